@@ -3,11 +3,11 @@
 use crate::invariants::entry_of;
 use crate::world::Outcome;
 use cryptorun_core::command::Command;
-use cryptorun_raft::probe::Seen;
+use cryptorun_raft::probe::AppliedEntry;
 use std::fmt::Write as _;
 
 /// One applied entry in a few words.
-pub(crate) fn entry(seen: Seen<'_>) -> String {
+pub(crate) fn entry(seen: AppliedEntry<'_>) -> String {
     let Some(entry) = entry_of(&seen) else { return "blank".to_owned() };
     let actor = &entry.actor;
     match &entry.command {

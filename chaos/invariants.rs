@@ -35,8 +35,8 @@ use cryptorun_core::machine::Machine;
 use cryptorun_core::position::{Hash, Position};
 use cryptorun_core::token::Token;
 use cryptorun_histories::history::Operation;
-use cryptorun_raft::probe::Seen;
-use cryptorun_worker::fenced_log::sink::View;
+use cryptorun_raft::probe::AppliedEntry;
+use cryptorun_worker::fenced_log::fence::SinkView;
 use openraft::EntryPayload;
 use std::time::Duration;
 
@@ -47,7 +47,7 @@ pub enum Event<'a> {
         /// The node.
         node: u64,
         /// What it saw.
-        seen: Seen<'a>,
+        seen: AppliedEntry<'a>,
     },
     /// A node took a snapshot from a peer.
     Installed {
@@ -128,7 +128,7 @@ pub enum Event<'a> {
         /// Which life of it.
         life: u64,
         /// What it says.
-        view: &'a View,
+        view: &'a SinkView,
     },
     /// An own write became visible.
     Visible {
@@ -199,7 +199,7 @@ pub fn all(theme: Theme) -> Vec<Box<dyn Invariant>> {
 }
 
 /// The command of an applied entry, where it has one.
-pub(crate) fn entry_of<'a>(seen: &Seen<'a>) -> Option<&'a Entry> {
+pub(crate) fn entry_of<'a>(seen: &AppliedEntry<'a>) -> Option<&'a Entry> {
     match &seen.entry.payload {
         EntryPayload::Normal(payload) => Some(payload.entry()),
         EntryPayload::Blank | EntryPayload::Membership(_) => None,
@@ -212,7 +212,7 @@ pub(crate) struct Once(u64);
 
 impl Once {
     /// Whether this is news.
-    pub fn is_new(&mut self, seen: &Seen<'_>) -> bool {
+    pub fn is_new(&mut self, seen: &AppliedEntry<'_>) -> bool {
         let new = seen.log_id.index > self.0;
         self.0 = self.0.max(seen.log_id.index);
         new

@@ -18,7 +18,7 @@ mod tests;
 use crate::cluster::{Cluster, region};
 use crate::directed::rest;
 use crate::world::{Outcome, World};
-use cryptorun_control::history::{History, What};
+use cryptorun_control::history::{History, LineBody};
 use cryptorun_control::views;
 use cryptorun_core::diagnose::{Class, Diagnosis, diagnose};
 use cryptorun_core::people::Actor;
@@ -272,13 +272,13 @@ fn reports_of(disk: &SimDisk) -> Reports {
             all,
             |_| true,
             |line| match line.what {
-                What::Report(own) if own.committed.is_none() => {
+                LineBody::Report(own) if own.committed.is_none() => {
                     found.in_vain.insert(own.report.wall);
                 }
-                What::Late(told) => {
+                LineBody::Late(told) => {
                     found.late.insert(told.report.wall);
                 }
-                What::Report(_) | What::Records(_) => {}
+                LineBody::Report(_) | LineBody::Records(_) => {}
             },
         )
     });

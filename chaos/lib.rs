@@ -1,5 +1,5 @@
 //! The cluster in one thread, from one seed: real nodes, API, detector and controller, real workers
-//! with their keepers, queues and sinks; simulated time, network, disks and clocks; faults more
+//! with their sessions, event logs and sinks; simulated time, network, disks and clocks; faults more
 //! frequent than nature's.
 //!
 //! What always holds: a seed decides everything, so the line a failure prints replays it. Processes

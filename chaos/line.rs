@@ -7,7 +7,7 @@ use crate::node::NodeHandle;
 use crate::world::World;
 use async_trait::async_trait;
 use bytes::Bytes;
-use cryptorun_control::api::{Api, Known};
+use cryptorun_control::api::{Api, KnownVersions};
 use cryptorun_control::caller::Caller;
 use cryptorun_control::problem::ApiError;
 use cryptorun_core::session::SessionKey;
@@ -147,7 +147,7 @@ async fn route(api: &Api, end: u64, name: &str, call: &Call) -> Result<Bytes, Ap
         let named = |pair: &str| pair.strip_prefix(name)?.strip_prefix('=')?.parse().ok();
         query.split('&').find_map(named)
     };
-    let known = Known { directed: known("directed"), people: known("people") };
+    let known = KnownVersions { directed: known("directed"), people: known("people") };
     let parts: Vec<&str> = path.trim_start_matches('/').split('/').collect();
     let session = |key: &str| key.parse::<SessionKey>().map_err(ApiError::bad);
     Ok(match (call.method.as_str(), parts.as_slice()) {

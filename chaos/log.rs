@@ -6,8 +6,9 @@ use crate::{boundaries, mutants};
 use async_trait::async_trait;
 use bytes::Bytes;
 use cryptorun_control::log::{
-    CallError, Changes, Committed, Extent, ForwardHandler, InFlight, Leadership, Log, Member,
-    MemberError, MemberView, Proposal, ProposeError, ReadError, ReadInfo, Voters, Whole,
+    CallError, Changes, Committed, ForwardHandler, InFlight, Leadership, LocalSnapshot, Log,
+    LogPositions, Member, MemberError, MemberView, Proposal, ProposeError, ReadError, ReadInfo,
+    Voters,
 };
 use cryptorun_core::audit::AuditEntry;
 use cryptorun_core::machine::Machine;
@@ -160,12 +161,12 @@ impl Log for SimLog {
         self.inner.state_hash_at(index)
     }
 
-    fn extent(&self) -> Extent {
+    fn extent(&self) -> LogPositions {
         self.inner.extent()
     }
 
-    async fn whole(&self) -> io::Result<Whole> {
-        self.inner.whole().await
+    async fn local_snapshot(&self) -> io::Result<LocalSnapshot> {
+        self.inner.local_snapshot().await
     }
 
     async fn audit(&self, from: u64, max: usize) -> io::Result<Vec<AuditEntry>> {

@@ -6,7 +6,7 @@
 
 use crate::stories::Story;
 use cryptorun_platform::disk::{Disk, DiskFile, DiskLock, Open, SimDisk, SyncMode};
-use cryptorun_raft::state_store::{Changes, StoreError};
+use cryptorun_raft::state_store::{StoreError, WriteBatch};
 use cryptorun_raft::{MemoryStore, StateStore};
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -106,12 +106,12 @@ pub const ALL: &[Mutant] = &[
     seeded("inherited_left_alone", "a new leader does not go on with a promotion that it finds"),
     seeded_in(
         Story::OneAwake,
-        "nobody_else_is_rung",
+        "nobody_else_is_notified",
         "who comes later on the ladder is never notified",
     ),
     seeded_in(
         Story::OnSilence,
-        "silence_before_rung",
+        "silence_before_notified",
         "silence counts before anybody was notified",
     ),
     seeded_in(Story::OnSilence, "silence_at_any_loss", "silence is an answer whatever may be lost"),
@@ -209,11 +209,11 @@ impl StateStore for Forgetful {
         Ok(content)
     }
 
-    fn write(&self, changes: Changes) -> Result<(), StoreError> {
+    fn write(&self, changes: WriteBatch) -> Result<(), StoreError> {
         self.0.write(changes)
     }
 
-    fn reset(&self, content: Changes) -> Result<(), StoreError> {
+    fn reset(&self, content: WriteBatch) -> Result<(), StoreError> {
         self.0.reset(content)
     }
 }

@@ -10,8 +10,8 @@ use crate::pager::Pager;
 use crate::spawn::{Life, SimSpawn};
 use crate::stories::Story;
 use crate::world::{Theme, World};
-use cryptorun_control::api::{Api, Parts, PeerAddress};
-use cryptorun_control::forward::Answerer;
+use cryptorun_control::api::{Api, ApiParts, PeerAddress};
+use cryptorun_control::forward::PeerHandler;
 use cryptorun_control::history::History;
 use cryptorun_control::log::Log;
 use cryptorun_control::watch::LeaseWatch;
@@ -23,7 +23,7 @@ use cryptorun_platform::disk::SimDisk;
 use cryptorun_platform::metrics::Metrics;
 use cryptorun_platform::random::SeededRandom;
 use cryptorun_platform::spawn::Spawn;
-use cryptorun_raft::probe::{Probe, Seen};
+use cryptorun_raft::probe::{AppliedEntry, Probe};
 use cryptorun_raft::{Io, Member, MemoryStore, Node, NodeSettings};
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -75,11 +75,11 @@ struct Window {
 }
 
 impl Probe for Window {
-    fn applied(&self, seen: Seen<'_>) {
+    fn applied(&self, seen: AppliedEntry<'_>) {
         if !self.world.is_alive(self.node, self.life) {
             return; // A dead node's tasks run on into nothing.
         }
-        let Seen { log_id, hash, .. } = seen;
+        let AppliedEntry { log_id, hash, .. } = seen;
         self.world.event(format_args!(
             "n{} applies {log_id} {} {}",
             self.node,
@@ -139,14 +139,14 @@ pub(crate) async fn start(
     let metrics = Metrics::new();
     let pager = Pager { world: world.clone(), node: id, life };
     let api = api(pager, &log, &platform, &remains.history, &metrics).ok_or("no history")?;
-    log.set_forward_handler(Arc::new(Answerer(api.clone())));
+    log.set_forward_handler(Arc::new(PeerHandler(api.clone())));
     let spawner = SimSpawn(tasks.clone());
     spawner.spawn("detector", Box::pin(detector::detect(api.clone())));
     spawner.spawn("access denials", Box::pin(access_denials::run(api.clone())));
     spawner.spawn("notifier", Box::pin(notifier::run(api.clone())));
     if world.theme == Theme::Story(Story::Drained) {
         // Anywhere else it does nothing within a run: a lead is left in peace for ten minutes.
-        spawner.spawn("upkeep", Box::pin(upkeep::keep_up(api.clone())));
+        spawner.spawn("upkeep", Box::pin(upkeep::run(api.clone())));
     }
     spawner.spawn("controller", Box::pin(controller::control(log.clone(), platform.clone())));
     let disk = remains.disk.clone();
@@ -170,7 +170,7 @@ fn api(
     let history = History::open(Arc::new(history.clone()), 1 << 20).ok()?;
     let id = pager.node;
     let others = NODES.into_iter().filter(|other| *other != id);
-    Some(Api::new(Parts {
+    Some(Api::new(ApiParts {
         log: log.clone(),
         platform: platform.clone(),
         region: region(id).into(),

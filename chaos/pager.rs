@@ -4,7 +4,7 @@
 use crate::stories::Story;
 use crate::world::{Theme, World};
 use async_trait::async_trait;
-use cryptorun_control::drivers::{NotTaken, NotificationSender};
+use cryptorun_control::drivers::{DeliveryError, NotificationSender};
 use cryptorun_core::name::Name;
 use cryptorun_core::notify::silence::OnSilence;
 use cryptorun_core::notify::{Driver, EscalationLevel, Notify, Way};
@@ -14,9 +14,9 @@ use cryptorun_core::wire::NoticeSent;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Rung at once.
+/// Notified at once.
 pub(crate) const PAGER: &str = "pager";
-/// Rung while nobody answers.
+/// Notified while nobody answers.
 pub(crate) const PHONE: &str = "phone";
 
 /// Beyond it silence is no answer.
@@ -32,7 +32,7 @@ pub(crate) struct Taken {
     pub command: Option<String>,
 }
 
-/// Whom such a run rings: a seed of four, and every story.
+/// Whom such a run notifies: a seed of four, and every story.
 pub(crate) fn notify(world: &World) -> Notify {
     let later = match world.theme {
         Theme::Story(_) => Millis::mins(1),
@@ -43,10 +43,10 @@ pub(crate) fn notify(world: &World) -> Notify {
         let way = Way::Command { argv: vec![format!("/{name}")] };
         (Name::new(name), Driver { way, bearer_file: None, may_refuse: false })
     };
-    let rung = |after, name: &str| EscalationLevel { after, ring: vec![Name::new(name)] };
+    let level = |after, name: &str| EscalationLevel { after, ring: vec![Name::new(name)] };
     Notify {
         drivers: [PAGER, PHONE].map(driver).into(),
-        ladder: vec![rung(Millis::ZERO, PAGER), rung(later, PHONE)],
+        ladder: vec![level(Millis::ZERO, PAGER), level(later, PHONE)],
     }
 }
 
@@ -70,7 +70,7 @@ pub(crate) struct Pager {
 
 #[async_trait]
 impl NotificationSender for Pager {
-    async fn send(&self, driver: &Driver, notice: &NoticeSent) -> Result<(), NotTaken> {
+    async fn send(&self, driver: &Driver, notice: &NoticeSent) -> Result<(), DeliveryError> {
         let world = &self.world;
         let Way::Command { argv } = &driver.way else {
             return Err("no such way".to_owned().into());
@@ -87,8 +87,8 @@ impl NotificationSender for Pager {
         }
         self.once(&name, notice);
         let (at, id) = (world.now(), notice.id.clone());
-        world.event(format_args!("n{} rings {name}: {id}", self.node));
-        world.tally("rung");
+        world.event(format_args!("n{} notifies {name}: {id}", self.node));
+        world.tally("notified");
         let (text, command) = (notice.text.clone(), notice.command.clone());
         world.state().taken.push(Taken { at, driver: name, id, text, command });
         if flaky && world.below(8) == 0 {
@@ -99,13 +99,18 @@ impl NotificationSender for Pager {
     }
 
     /// Neither of them forgets.
-    async fn remind(&self, _: &Driver, _: &[NoticeSent], _: &[NoticeSent]) -> Result<(), NotTaken> {
+    async fn remind(
+        &self,
+        _: &Driver,
+        _: &[NoticeSent],
+        _: &[NoticeSent],
+    ) -> Result<(), DeliveryError> {
         Ok(())
     }
 }
 
 impl Pager {
-    /// Whoever knows that a call was taken does not ring it again.
+    /// Whoever knows that a call was taken does not send it again.
     fn once(&self, driver: &str, notice: &NoticeSent) {
         let node = self.world.state().nodes.get(&self.node).cloned();
         let Some(handle) = node.filter(|handle| handle.life == self.life) else { return };
@@ -117,7 +122,8 @@ impl Pager {
             })
         });
         if known {
-            let text = format!("rings_once: n{} rings {driver} again: {}", self.node, notice.id);
+            let text =
+                format!("notifies_once: n{} notifies {driver} again: {}", self.node, notice.id);
             self.world.violation(text);
         }
     }

@@ -103,7 +103,9 @@ impl RareStates {
                     self.seen.push("barred_session");
                 }
             }
-            Command::BreakGlass(it) if machine.broken_glass().contains_key(&it.promotion) => {
+            Command::BreakGlass(it)
+                if machine.unreviewed_break_glass().contains_key(&it.promotion) =>
+            {
                 self.seen.push("glass_broken");
             }
             Command::StepStarted(it) => self.driven(it.promotion, by),
@@ -199,7 +201,7 @@ impl RareStates {
             {
                 let policy = machine.scopes().get(&promotion.scope).map(|s| s.policy.people);
                 let fewer = policy.is_some_and(|people| promotion.people_needed < people)
-                    && !machine.broken_glass().contains_key(id);
+                    && !machine.unreviewed_break_glass().contains_key(id);
                 if *outcome == Outcome::Done && fewer && promotion.people_needed > 0 {
                     self.seen.push("went_in_silence");
                 }

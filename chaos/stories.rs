@@ -291,7 +291,12 @@ impl Run<'_> {
     }
 
     /// When a driver first took such news of a promotion.
-    fn rung(&self, driver: &str, promotion: &Promotion, event: NoticeEvent) -> Option<Duration> {
+    fn notified(
+        &self,
+        driver: &str,
+        promotion: &Promotion,
+        event: NoticeEvent,
+    ) -> Option<Duration> {
         let about = format!("{}/{event}/", promotion.id);
         let state = self.world.state();
         let mut taken = state.taken.iter();

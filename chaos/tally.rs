@@ -114,7 +114,7 @@ pub const FIGURES: &[&str] = &[
     "api_operations",
     "visible_writes",
     "promises_checked",
-    "rung",
+    "notified",
     "checker_gave_up",
     "promotions",
 ];

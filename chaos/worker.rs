@@ -23,8 +23,8 @@ use cryptorun_platform::random::SeededRandom;
 use cryptorun_platform::segments::{Driver, Owner};
 use cryptorun_platform::spawn::{Spawn, Task};
 use cryptorun_worker::access::Access;
-use cryptorun_worker::events::{Queue, QueueSettings};
-use cryptorun_worker::fenced_log::sink::{Place, Sink};
+use cryptorun_worker::events::{EventLog, EventLogSettings};
+use cryptorun_worker::fenced_log::fence::{Sink, SinkLocation};
 use cryptorun_worker::ingest::feed::{
     FeedEvent, FeedReport, Phase, SymbolReport, SymbolState, Via,
 };
@@ -33,7 +33,7 @@ use cryptorun_worker::ingest::model::{Side, Source, Symbol, Trade, VenueId};
 use cryptorun_worker::replication::peers::Regions;
 use cryptorun_worker::replication::server::DataService;
 use cryptorun_worker::report::Sources;
-use cryptorun_worker::scope::{Parts, ScopeWorker, Status};
+use cryptorun_worker::scope::{ScopeParts, ScopeWorker, Status};
 use cryptorun_worker::session::client::SessionClient;
 use cryptorun_worker::session::control::Caller;
 use cryptorun_worker::session::state::SessionState;
@@ -64,7 +64,7 @@ pub(crate) struct WorkerHandle {
     pub disk: SimDisk,
     pub sink: Sink,
     pub candles: Candles,
-    pub queue: Queue,
+    pub queue: EventLog,
     pub state: Arc<SessionState>,
     pub client: Arc<SessionClient>,
     pub status: watch::Receiver<Status>,
@@ -137,9 +137,9 @@ pub(crate) fn start(world: &Arc<World>, place: u64, remains: &mut Remains) -> Re
         }
     };
     world.event(format_args!("w{place} starts, life {life}"));
-    let mut settings = QueueSettings::new("queue", owner(end));
+    let mut settings = EventLogSettings::new("queue", owner(end));
     settings.segment_bytes = 64 << 10;
-    let queue = Queue::open(
+    let queue = EventLog::open(
         platform.clock.clone(),
         platform.disk.clone(),
         settings,
@@ -148,7 +148,7 @@ pub(crate) fn start(world: &Arc<World>, place: u64, remains: &mut Remains) -> Re
     .map_err(|error| format!("queue: {error}: {:?}", std::error::Error::source(&error)))?;
     platform.disk.create_dir_all(Path::new("warm")).map_err(|error| error.to_string())?;
     let candles = Candles::open(&platform.spawn, None).map_err(|error| error.to_string())?;
-    let at = Place {
+    let at = SinkLocation {
         dir: Path::new("warm"),
         store: candles.store(),
         check: batch::check,
@@ -180,7 +180,7 @@ pub(crate) fn start(world: &Arc<World>, place: u64, remains: &mut Remains) -> Re
         scopes: BTreeMap::from([(warm(), (sink.clone(), status.subscribe()))]),
         feeds: BTreeMap::from([(VenueId::Kraken.to_string(), heard.subscribe())]),
         coverage: BTreeMap::new(),
-        keepers: BTreeMap::new(),
+        replicas: BTreeMap::new(),
         proving: Arc::default(),
     });
     let line = Arc::new(Line { world: world.clone(), end, life });
@@ -195,7 +195,7 @@ pub(crate) fn start(world: &Arc<World>, place: u64, remains: &mut Remains) -> Re
     let sources: BTreeSet<Source> = source().into_iter().collect();
     let (settings, history) = (CandleSettings::default(), Arc::new(VenueList(world.clone())));
     let feeder = Feeder::new(consumer, sources, settings, candles.clone(), history);
-    let parts = Parts {
+    let parts = ScopeParts {
         platform: platform.clone(),
         sink: sink.clone(),
         session: state.clone(),

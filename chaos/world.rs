@@ -143,7 +143,7 @@ pub(crate) struct State {
     pub heard_once: BTreeMap<u64, u64>,
     /// Whether the venue can be asked what was traded.
     pub venue_has_list: bool,
-    /// What rang people and was taken.
+    /// What notified people and was taken.
     pub taken: Vec<Taken>,
     /// Drivers that reach nobody.
     pub silent_drivers: std::collections::BTreeSet<String>,

@@ -58,7 +58,7 @@ limits:
 # traffic:
 #   balancer: { command: [/etc/cryptorun/haproxy, /run/haproxy/admin.sock, warm, warm/global] }
 
-# Whom to ring when something waits for people, went wrong or ended, through whichever node leads.
+# Whom to notify when something waits for people, went wrong or ended, through whichever node leads.
 # Try it with `cryptorun notify test`. Without drivers nobody is notified.
 # notify:
 #   drivers:

@@ -4,7 +4,7 @@
 
 use crate::codec::frame::{self, CodecError, Kind};
 use crate::codec::{self, command, log, record, rpc, snapshot};
-use crate::disk_id::{DiskId, Disks};
+use crate::disk_id::{DiskId, MemberDisks};
 use bytes::Bytes;
 use cryptorun_core::audit::AuditEntry;
 use cryptorun_platform::decoders::Decoder;
@@ -98,6 +98,6 @@ fn raft_messages(bytes: &[u8]) {
 }
 
 fn raft_envelope(bytes: &[u8]) {
-    let disks = Disks::new(DiskId::draw(&SeededRandom::new(1)));
+    let disks = MemberDisks::new(DiskId::draw(&SeededRandom::new(1)));
     let _ = disks.open(1, Bytes::copy_from_slice(bytes));
 }

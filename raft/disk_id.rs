@@ -51,7 +51,7 @@ impl fmt::Display for DiskId {
 
 /// This node's disk, and those that the members joined with.
 #[derive(Debug)]
-pub(crate) struct Disks {
+pub(crate) struct MemberDisks {
     own: DiskId,
     members: RwLock<BTreeMap<u64, DiskId>>,
 }
@@ -70,7 +70,7 @@ pub(crate) enum WrongDisk {
     Receiver { own: DiskId, meant: DiskId },
 }
 
-impl Disks {
+impl MemberDisks {
     pub fn new(own: DiskId) -> Self {
         Self { own, members: RwLock::default() }
     }
@@ -131,7 +131,7 @@ impl Disks {
 /// Peers, with every message in its envelope.
 pub(crate) struct DiskPeers {
     pub peers: Arc<dyn Peers>,
-    pub disks: Arc<Disks>,
+    pub disks: Arc<MemberDisks>,
 }
 
 #[async_trait]
@@ -162,8 +162,8 @@ mod tests {
     const OWN: DiskId = DiskId(7);
     const OTHER: DiskId = DiskId(9);
 
-    fn disks(own: DiskId, members: &[(u64, DiskId)]) -> Disks {
-        let disks = Disks::new(own);
+    fn disks(own: DiskId, members: &[(u64, DiskId)]) -> MemberDisks {
+        let disks = MemberDisks::new(own);
         let member = |disk| Member { disk: Some(disk), ..Member::default() };
         let nodes: BTreeMap<u64, Member> =
             members.iter().map(|(id, disk)| (*id, member(*disk))).collect();
@@ -180,14 +180,14 @@ mod tests {
 
     #[test]
     fn who_does_not_know_the_members_yet_is_heard() {
-        let (empty, member) = (Disks::new(OTHER), disks(OWN, &[(1, OWN), (2, OTHER)]));
+        let (empty, member) = (MemberDisks::new(OTHER), disks(OWN, &[(1, OWN), (2, OTHER)]));
         assert!(empty.open(1, member.seal(2, b"append")).is_ok());
         assert!(member.open(2, empty.seal(1, b"hello")).is_ok());
     }
 
     #[test]
     fn a_wiped_member_is_not_heard_and_does_not_listen_in_the_name_of_the_old_one() {
-        let (member, wiped) = (disks(OWN, &[(1, OWN), (2, OTHER)]), Disks::new(DiskId(99)));
+        let (member, wiped) = (disks(OWN, &[(1, OWN), (2, OTHER)]), MemberDisks::new(DiskId(99)));
         let vote = member.open(2, wiped.seal(1, b"vote"));
         assert_eq!(vote, Err(WrongDisk::Sender { node: 2, shown: DiskId(99), joined: OTHER }));
         let append = wiped.open(1, member.seal(2, b"append"));

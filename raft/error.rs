@@ -1,6 +1,6 @@
 //! What goes wrong, by what the caller will do next.
 
-use cryptorun_core::command::{Command, ProposeRules};
+use cryptorun_core::command::{ApproveRules, Command, ProposeRules};
 use cryptorun_core::config::CLUSTER_VERSION;
 use cryptorun_core::machine::Machine;
 use cryptorun_core::rules::Change;
@@ -62,12 +62,7 @@ impl Outdated {
     /// # Errors
     /// This program does not speak the version of this machine's cluster.
     pub fn check(machine: &Machine) -> Result<(), Self> {
-        match machine.cluster().map(|cluster| cluster.version) {
-            Some(cluster) if cluster > CLUSTER_VERSION => {
-                Err(Self { cluster, program: CLUSTER_VERSION })
-            }
-            _ => Ok(()),
-        }
+        machine.cluster().map_or(Ok(()), |cluster| Self::beyond(cluster.version))
     }
 
     /// The same of an entry that raises the version: who does not speak it would refuse what the others
@@ -75,17 +70,25 @@ impl Outdated {
     ///
     /// # Errors
     /// As above.
-    pub fn foresee(command: &Command) -> Result<(), Self> {
-        let to = match command {
-            Command::SetClusterVersion(set) => set.version,
-            Command::ProposeRules(ProposeRules {
-                change: Change::ClusterVersion { to, .. },
-                ..
-            }) => *to,
-            _ => return Ok(()),
+    pub fn check_entry(machine: &Machine, command: &Command) -> Result<(), Self> {
+        let change = match command {
+            Command::SetClusterVersion(set) => return Self::beyond(set.version),
+            Command::ProposeRules(ProposeRules { change, .. }) => Some(change),
+            // Asked for before this program came, and agreed to since.
+            Command::ApproveRules(ApproveRules { rule, .. }) => {
+                machine.rules().get(rule).filter(|rule| rule.is_open()).map(|rule| &rule.change)
+            }
+            _ => None,
         };
-        match to > CLUSTER_VERSION {
-            true => Err(Self { cluster: to, program: CLUSTER_VERSION }),
+        match change {
+            Some(Change::ClusterVersion { to, .. }) => Self::beyond(*to),
+            _ => Ok(()),
+        }
+    }
+
+    fn beyond(cluster: u32) -> Result<(), Self> {
+        match cluster > CLUSTER_VERSION {
+            true => Err(Self { cluster, program: CLUSTER_VERSION }),
             false => Ok(()),
         }
     }

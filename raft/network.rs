@@ -8,7 +8,9 @@
 //! Deliberately absent: connections and retries. `Peers` has the first, openraft the second.
 
 use crate::codec::log::entry_size;
-use crate::codec::rpc::{self, Append, AskVote, Chunk, Taken, Transfer, Transferred, Voted};
+use crate::codec::rpc::{
+    self, Append, AskVote, Chunk, ChunkReply, Transfer, TransferReply, VoteReply,
+};
 use crate::codec::{CodecError, MESSAGE_MAX};
 use crate::next_index::NextIndex;
 use crate::types::{LogId, Member, SnapshotData, SnapshotOf, TypeConfig, Vote};
@@ -50,7 +52,7 @@ pub mod lane {
     pub const FORWARD: u8 = 8;
 
     /// Whether a follower that was away catches up by it.
-    pub(crate) fn is_rafts(lane: u8) -> bool {
+    pub(crate) fn is_raft_traffic(lane: u8) -> bool {
         matches!(lane, APPEND | VOTE | PRE_VOTE | SNAPSHOT)
     }
 }
@@ -122,8 +124,8 @@ impl Connection {
             match answer.and_then(|bytes| {
                 rpc::read_taken(&bytes).map_err(|error| CallError::Refused(error.to_string()))
             }) {
-                Ok(Taken::Done(vote)) => return Ok(SnapshotResponse { vote }),
-                Ok(Taken::Next(offset)) => {
+                Ok(ChunkReply::Done(vote)) => return Ok(SnapshotResponse { vote }),
+                Ok(ChunkReply::Next(offset)) => {
                     at = usize::try_from(offset).unwrap_or(usize::MAX).min(whole.len());
                     failures = 0;
                 }
@@ -235,12 +237,12 @@ impl RaftNetworkV2<TypeConfig> for Connection {
 }
 
 impl Connection {
-    async fn ask_vote(&self, lane: u8, request: &AskVote, option: RPCOption) -> Rpc<Voted> {
+    async fn ask_vote(&self, lane: u8, request: &AskVote, option: RPCOption) -> Rpc<VoteReply> {
         let body = rpc::ask_vote(request).map_err(undecodable)?;
         rpc::read_voted(&self.call(lane, body, option.soft_ttl()).await?).map_err(undecodable)
     }
 
-    async fn transfer(&self, request: &Transfer, option: RPCOption) -> Rpc<Transferred> {
+    async fn transfer(&self, request: &Transfer, option: RPCOption) -> Rpc<TransferReply> {
         let body = rpc::transfer(request).map_err(undecodable)?;
         let answer = self.call(lane::TRANSFER, body, option.soft_ttl()).await?;
         rpc::read_transferred(&answer).map_err(undecodable)
@@ -260,7 +262,7 @@ struct Pipe<S> {
     /// A request without entries that has not left, and when it must. One that follows it says all
     /// that it says, and openraft takes an answer for that of everything before.
     held: Option<(Append, Instant)>,
-    /// Rings for what is held. It is not disarmed when that leaves sooner: an alarm set anew for each
+    /// Fires for what is held. It is not disarmed when that leaves sooner: an alarm set anew for each
     /// request would wake the runtime each time.
     alarm: Pin<Box<Sleep>>,
     is_armed: bool,
@@ -312,7 +314,7 @@ impl<S: Stream<Item = Append> + Unpin> Pipe<S> {
                     }
                 },
                 () = self.alarm.as_mut(), if self.is_armed => {
-                    if let Err(error) = self.rung().await {
+                    if let Err(error) = self.on_timer().await {
                         return Some(Err(error));
                     }
                 }
@@ -368,7 +370,7 @@ impl<S: Stream<Item = Append> + Unpin> Pipe<S> {
         }
     }
 
-    async fn rung(&mut self) -> Rpc<()> {
+    async fn on_timer(&mut self) -> Rpc<()> {
         self.is_armed = false;
         match &self.held {
             Some((_, leaves)) if *leaves > Instant::now() => {

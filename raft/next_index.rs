@@ -9,7 +9,7 @@
 //! What always holds: an append is put elsewhere only onto an entry that both hold. A follower that
 //! does not know it says so, and openraft searches.
 
-use crate::codec::rpc::{Append, AskVote, Voted};
+use crate::codec::rpc::{Append, AskVote, VoteReply};
 use crate::log_store::LogStore;
 use crate::types::{LeaderId, LogId};
 use std::collections::BTreeMap;
@@ -29,7 +29,7 @@ impl NextIndex {
     }
 
     /// A vote was answered.
-    pub fn voted(&self, by: u64, asked: &AskVote, answer: &Voted) {
+    pub fn voted(&self, by: u64, asked: &AskVote, answer: &VoteReply) {
         match answer.last_log_id.filter(|_| answer.vote_granted) {
             Some(end) => self.ends().insert(by, (asked.vote.leader_id, end)),
             None => self.ends().remove(&by),

@@ -8,18 +8,18 @@
 
 use crate::audit_log::AuditLog;
 use crate::codec::CodecError;
-use crate::disk_id::{DiskId, DiskPeers, Disks};
+use crate::disk_id::{DiskId, DiskPeers, MemberDisks};
 use crate::error::{MemberError, StartError};
 use crate::leadership::{Anchor, Leadership};
 use crate::log_store::{LogStore, PurgeGate};
 use crate::network::{Network, lane};
 use crate::next_index::NextIndex;
-use crate::promise::Promise;
-use crate::propose::Lanes;
+use crate::promise::VotePromise;
+use crate::propose::ProposalQueues;
 use crate::server::PeerService;
 use crate::settings::NodeSettings;
 use crate::snapshot::Snapshots;
-use crate::state_machine::{Parts, StateMachine};
+use crate::state_machine::{StateMachine, StateMachineParts};
 use crate::state_store::{self, StateStore, StoreError};
 use crate::types::{LogId, Member, TypeConfig};
 use async_trait::async_trait;
@@ -58,10 +58,10 @@ pub(crate) struct Inner {
     pub machine: StateMachine,
     pub log: LogStore,
     pub peers: Arc<dyn Peers>,
-    pub disks: Arc<Disks>,
+    pub disks: Arc<MemberDisks>,
     pub known: BTreeMap<u64, Member>,
-    pub promise: Promise,
-    pub lanes: Lanes,
+    pub promise: VotePromise,
+    pub lanes: ProposalQueues,
     pub anchor: watch::Receiver<Option<Anchor>>,
     pub leadership: watch::Sender<Leadership>,
     /// When each peer's last append came.
@@ -83,7 +83,7 @@ pub trait ForwardHandler: Send + Sync {
 
 /// Figures for metrics and `status`. Plain data.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Figures {
+pub struct NodeMetrics {
     /// This node.
     pub id: u64,
     /// Term.
@@ -180,8 +180,8 @@ impl Node {
         let (stored, logs) = tokio::join!(load, async { open_logs() });
         let (log, audit) = logs?;
         let stored = stored.unwrap_or_else(|error| Err(StoreError::Engine(error.to_string())));
-        let disks = Arc::new(Disks::new(log.disk()));
-        let parts = Parts {
+        let disks = Arc::new(MemberDisks::new(log.disk()));
+        let parts = StateMachineParts {
             id: settings.id,
             clock: platform.clock.clone(),
             store,
@@ -199,7 +199,7 @@ impl Node {
         }
         let peers: Arc<dyn Peers> = Arc::new(DiskPeers { peers, disks: disks.clone() });
         drop(gate.0.set(machine.gate()));
-        let promise = Promise::of(settings.id, log.vote(), &settings.timing);
+        let promise = VotePromise::of(settings.id, log.vote(), &settings.timing);
         let network = Network { peers: peers.clone(), next: NextIndex::new(log.clone()) };
         let raft = Raft::new(settings.id, config, network, log.clone(), machine.clone())
             .await
@@ -220,7 +220,7 @@ impl Node {
             disks,
             known: settings.known,
             promise,
-            lanes: Lanes::default(),
+            lanes: ProposalQueues::default(),
             leadership: watch::Sender::new(Leadership::default()),
             heard: Mutex::default(),
             quorum_lost: Mutex::default(),
@@ -310,7 +310,7 @@ impl Node {
     }
 
     /// Figures for metrics and `status`.
-    pub fn metrics(&self) -> Figures {
+    pub fn metrics(&self) -> NodeMetrics {
         let metrics = self.0.raft.metrics();
         let now = metrics.borrow_watched();
         let index = |id: &Option<LogId>| id.map(|id| id.index);
@@ -330,7 +330,7 @@ impl Node {
         }
         let voters: BTreeSet<u64> = now.membership_config.voter_ids().collect();
         voters_up.retain(|id| voters.contains(id));
-        Figures {
+        NodeMetrics {
             id: self.0.id,
             term: now.current_term,
             leader: now.current_leader,
@@ -461,7 +461,7 @@ impl Inner {
     /// The host's file names others, who are heard while this node belongs to no membership: before there
     /// is one, and until it has joined. A member that follows nobody may have missed who joined since, and
     /// would never learn of it: from the file's peers it takes what Raft itself says, and nothing else.
-    pub fn speaker(&self, region: &str, name: &str, lane: u8) -> Option<u64> {
+    pub fn member_by_certificate(&self, region: &str, name: &str, lane: u8) -> Option<u64> {
         let is = |member: &Member| member.region.as_str() == region && member.name == name;
         let joined = {
             let metrics = self.raft.metrics();
@@ -472,7 +472,7 @@ impl Inner {
             }
             now.membership_config.nodes().any(|(id, _)| *id == self.id)
         };
-        let brings_up_to_date = || lane::is_rafts(lane) && lock(&self.quorum_lost).is_some();
+        let brings_up_to_date = || lane::is_raft_traffic(lane) && lock(&self.quorum_lost).is_some();
         let known = self.known.iter().find(|(_, member)| is(member)).map(|(id, _)| *id);
         known.filter(|_| !joined || brings_up_to_date())
     }

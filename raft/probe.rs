@@ -20,7 +20,7 @@ use std::sync::Arc;
 /// Told what happens inside, in the order it happens. It must not call back.
 pub trait Probe: Send + Sync + 'static {
     /// One entry was applied; the machine is as after it.
-    fn applied(&self, seen: Seen<'_>) {
+    fn applied(&self, seen: AppliedEntry<'_>) {
         let _ = seen;
     }
 
@@ -32,7 +32,7 @@ pub trait Probe: Send + Sync + 'static {
 
 /// What [`Probe::applied`] sees.
 #[derive(Clone, Copy)]
-pub struct Seen<'a> {
+pub struct AppliedEntry<'a> {
     /// Its place in the log.
     pub log_id: &'a LogId,
     /// The entry.
@@ -45,7 +45,7 @@ pub struct Seen<'a> {
 
 /// What a message on its way to a peer promises to be on the sender's disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Promise {
+pub enum DurabilityClaim {
     /// The log up to this entry.
     Entry(LogId),
     /// This vote.
@@ -53,14 +53,14 @@ pub enum Promise {
 }
 
 /// The promise in an answer on the append stream, if it makes one.
-pub fn promised_by_append(answer: &[u8]) -> Option<Promise> {
-    rpc::read_appended(answer).ok()?.ok().flatten().map(Promise::Entry)
+pub fn promised_by_append(answer: &[u8]) -> Option<DurabilityClaim> {
+    rpc::read_appended(answer).ok()?.ok().flatten().map(DurabilityClaim::Entry)
 }
 
 /// The promise in the answer to a vote, if it was granted.
-pub fn promised_by_vote(answer: &[u8]) -> Option<Promise> {
+pub fn promised_by_vote(answer: &[u8]) -> Option<DurabilityClaim> {
     let voted = rpc::read_voted(answer).ok()?;
-    voted.vote_granted.then_some(Promise::Vote(voted.vote))
+    voted.vote_granted.then_some(DurabilityClaim::Vote(voted.vote))
 }
 
 /// Whether a node started from this disk would keep a promise.
@@ -69,7 +69,7 @@ pub fn promised_by_vote(answer: &[u8]) -> Option<Promise> {
 /// It would not start.
 #[boxed]
 pub async fn is_kept(
-    promise: Promise,
+    promise: DurabilityClaim,
     disk: Arc<dyn Disk>,
     dir: &Path,
     owner: Owner,
@@ -82,7 +82,7 @@ pub async fn is_kept(
     let gate = Arc::new(NoGate);
     let mut log = LogStore::open(disk, &dir, owner, Some(256 << 10), driver, gate, drawn)?;
     Ok(match promise {
-        Promise::Entry(id) => {
+        DurabilityClaim::Entry(id) => {
             let (_, purged) = log.ends();
             let in_log = log.log_id(id.index) == Some(id) || purged >= Some(id);
             // A snapshot may have come before an older append was answered, and taken its place.
@@ -90,7 +90,7 @@ pub async fn is_kept(
                 || snapshots.newest(read_where)?.and_then(|found| found.content.meta.last_log_id)
                     >= Some(id)
         }
-        Promise::Vote(vote) => {
+        DurabilityClaim::Vote(vote) => {
             matches!(log.read_vote().await, Ok(Some(kept)) if kept >= vote)
         }
     })

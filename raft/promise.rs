@@ -16,11 +16,11 @@ use tokio::time::Instant;
 
 /// See the module.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Promise {
+pub(crate) struct VotePromise {
     until: Option<Instant>,
 }
 
-impl Promise {
+impl VotePromise {
     /// Of a node that starts now, by the vote on its disk.
     pub fn of(node: u64, vote: Option<Vote>, timing: &Timing) -> Self {
         let follows = vote.is_some_and(|vote| vote.committed && vote.leader_id.node_id != node);
@@ -45,9 +45,9 @@ mod tests {
         let other = AskVote::new(Vote::new(8, 3), None);
         let handed_over = AskVote { leadership_transfer: true, ..other.clone() };
         for vote in [None, Some(Vote::new(7, 2)), Some(followed(1))] {
-            assert!(!Promise::of(1, vote, &timing).forbids(&other), "{vote:?}");
+            assert!(!VotePromise::of(1, vote, &timing).forbids(&other), "{vote:?}");
         }
-        let promise = Promise::of(1, Some(followed(2)), &timing);
+        let promise = VotePromise::of(1, Some(followed(2)), &timing);
         assert!(promise.forbids(&other) && !promise.forbids(&handed_over));
         tokio::time::advance(timing.election_max.to_duration()).await;
         assert!(!promise.forbids(&other));

@@ -31,7 +31,7 @@ pub const ADMISSIONS_MAX: usize = 1024;
 pub const RENEWALS_MAX: usize = 1024;
 
 /// The two lanes, the order of appending, and what was appended and is not answered yet.
-pub(crate) struct Lanes {
+pub(crate) struct ProposalQueues {
     admissions: Semaphore,
     renewals: Semaphore,
     appending: Mutex<()>,
@@ -46,7 +46,7 @@ pub type InFlight = BTreeMap<u64, Arc<Entry>>;
 
 /// A command's place among those in flight.
 struct Flight<'a> {
-    lanes: &'a Lanes,
+    lanes: &'a ProposalQueues,
     number: u64,
 }
 
@@ -56,7 +56,7 @@ impl Drop for Flight<'_> {
     }
 }
 
-impl Default for Lanes {
+impl Default for ProposalQueues {
     fn default() -> Self {
         Self {
             admissions: Semaphore::new(ADMISSIONS_MAX),
@@ -68,7 +68,7 @@ impl Default for Lanes {
     }
 }
 
-impl Lanes {
+impl ProposalQueues {
     fn of(&self, command: &Command) -> &Semaphore {
         match keeps_sessions(command) {
             true => &self.renewals,

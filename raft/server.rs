@@ -5,7 +5,7 @@
 //! it. What passes is copied out of the receive buffer by decoding.
 
 use crate::codec::frame::Kind;
-use crate::codec::rpc::{self, Chunk, ReadFrom, Taken};
+use crate::codec::rpc::{self, Chunk, ChunkReply, ReadFrom};
 use crate::network::lane;
 use crate::node::Inner;
 use crate::types::{SnapshotOf, Vote};
@@ -28,11 +28,11 @@ const APPENDS_MAX: usize = 64;
 pub(crate) struct PeerService {
     pub node: Arc<Inner>,
     /// Snapshots on their way in, by sender.
-    pub arriving: Mutex<BTreeMap<u64, Arriving>>,
+    pub arriving: Mutex<BTreeMap<u64, IncomingSnapshot>>,
 }
 
 /// Pieces so far.
-pub(crate) struct Arriving {
+pub(crate) struct IncomingSnapshot {
     vote: Vote,
     last: Option<crate::types::LogId>,
     bytes: Vec<u8>,
@@ -50,7 +50,7 @@ impl PeerService {
             return Err(ServiceError(format!("{id} is no node of {}", self.node.cluster)));
         }
         self.node
-            .speaker(&id.region, &id.id, lane)
+            .member_by_certificate(&id.region, &id.id, lane)
             .ok_or_else(|| ServiceError(format!("{id} is no member")))
     }
 
@@ -70,23 +70,23 @@ impl PeerService {
         Err(ServiceError(format!("node {from} speaks for node {}", vote.leader_id.node_id)))
     }
 
-    async fn take_chunk(&self, from: u64, piece: Chunk) -> Result<Taken, ServiceError> {
+    async fn take_chunk(&self, from: u64, piece: Chunk) -> Result<ChunkReply, ServiceError> {
         if piece.total > SNAPSHOT_MAX {
             return Err(ServiceError(format!("a snapshot of {} bytes is refused", piece.total)));
         }
         let last = piece.meta.last_log_id;
         let whole = {
             let mut arriving = self.arriving.lock().unwrap_or_else(PoisonError::into_inner);
-            let so_far = arriving.entry(from).or_insert_with(|| Arriving {
+            let so_far = arriving.entry(from).or_insert_with(|| IncomingSnapshot {
                 vote: piece.vote,
                 last,
                 bytes: Vec::new(),
             });
             if piece.offset == 0 || (so_far.vote, so_far.last) != (piece.vote, last) {
-                *so_far = Arriving { vote: piece.vote, last, bytes: Vec::new() };
+                *so_far = IncomingSnapshot { vote: piece.vote, last, bytes: Vec::new() };
             }
             if piece.offset != so_far.bytes.len() as u64 {
-                return Ok(Taken::Next(so_far.bytes.len() as u64));
+                return Ok(ChunkReply::Next(so_far.bytes.len() as u64));
             }
             so_far.bytes.extend_from_slice(&piece.bytes);
             let have = so_far.bytes.len() as u64;
@@ -95,7 +95,7 @@ impl PeerService {
                 return Err(ServiceError("a snapshot is longer than announced".to_owned()));
             }
             if have < piece.total {
-                return Ok(Taken::Next(have));
+                return Ok(ChunkReply::Next(have));
             }
             arriving.remove(&from).map(|done| done.bytes).unwrap_or_default()
         };
@@ -107,7 +107,7 @@ impl PeerService {
         let snapshot = SnapshotOf { meta: piece.meta, snapshot: Bytes::from(whole) };
         let raft = self.node.raft();
         let answer = raft.install_full_snapshot(piece.vote, snapshot).await.map_err(to_service)?;
-        Ok(Taken::Done(answer.vote))
+        Ok(ChunkReply::Done(answer.vote))
     }
 }
 

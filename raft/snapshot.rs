@@ -26,7 +26,7 @@ pub struct Snapshots {
 }
 
 /// A snapshot read back: what was asked of it, and all of it.
-pub(crate) struct Found<T> {
+pub(crate) struct LoadedSnapshot<T> {
     pub content: T,
     pub bytes: SnapshotData,
 }
@@ -49,7 +49,7 @@ impl Snapshots {
     pub(crate) fn newest<T>(
         &self,
         read: impl Fn(&[u8]) -> Result<T, CodecError>,
-    ) -> Result<Option<Found<T>>, StartError> {
+    ) -> Result<Option<LoadedSnapshot<T>>, StartError> {
         let names = self.names().map_err(|source| StartError::Disk {
             action: "list",
             path: self.shown(),
@@ -63,7 +63,9 @@ impl Snapshots {
                 source,
             })?;
             match read(&bytes) {
-                Ok(content) => return Ok(Some(Found { content, bytes: Bytes::from(bytes) })),
+                Ok(content) => {
+                    return Ok(Some(LoadedSnapshot { content, bytes: Bytes::from(bytes) }));
+                }
                 Err(error) => {
                     let path = self.disk.show(&path);
                     tracing::error!(path = %path.display(), %error, "snapshot is damaged");

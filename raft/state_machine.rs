@@ -16,20 +16,20 @@ pub mod changes;
 use crate::audit_log::AuditLog;
 use crate::codec::snapshot::{AppliedState, decode, encode, read_where};
 use crate::codec::{CodecError, record};
-use crate::disk_id::Disks;
+use crate::disk_id::MemberDisks;
 use crate::error::{Outdated, StartError};
 use crate::leadership::Anchor;
 use crate::log_store::{LogStore, PurgeGate};
-use crate::probe::{Probe, Seen};
-use crate::snapshot::{Found, Snapshots};
+use crate::probe::{AppliedEntry, Probe};
+use crate::snapshot::{LoadedSnapshot, Snapshots};
 use crate::state_store::{self, StateStore, StoreError};
 use crate::types::{
-    Answered, EntryPayload, LogEntry, LogId, SnapshotData, SnapshotMeta, SnapshotOf,
+    ApplyResponse, EntryPayload, LogEntry, LogId, SnapshotData, SnapshotMeta, SnapshotOf,
     StoredMembership, TypeConfig,
 };
 use async_trait::async_trait;
 use bytes::Bytes;
-use changes::Followers;
+use changes::Subscribers;
 use cryptorun_core::command::Answer;
 use cryptorun_core::machine::Machine;
 use cryptorun_core::position::Hash;
@@ -80,7 +80,7 @@ pub(crate) struct Inner {
     applied: watch::Sender<u64>,
     /// Index of the last entry that changed more than the time ([`Machine::last_change`]).
     last_change: watch::Sender<u64>,
-    followers: Followers,
+    followers: Subscribers,
     /// State hashes by index, the newest last.
     hashes: Mutex<VecDeque<(u64, Hash)>>,
     anchor: watch::Sender<Option<Anchor>>,
@@ -88,7 +88,7 @@ pub(crate) struct Inner {
     pub(crate) audit_gap: Notify,
     /// Why this program stopped applying.
     outdated: OnceLock<Outdated>,
-    disks: Arc<Disks>,
+    disks: Arc<MemberDisks>,
     probe: Option<Arc<dyn Probe>>,
 }
 
@@ -132,7 +132,7 @@ impl Blocking {
 }
 
 /// What a state machine is made of.
-pub(crate) struct Parts {
+pub(crate) struct StateMachineParts {
     pub id: u64,
     pub clock: Arc<dyn Clock>,
     pub store: Arc<dyn StateStore>,
@@ -141,15 +141,25 @@ pub(crate) struct Parts {
     pub snapshots: Snapshots,
     pub audit: AuditLog,
     pub blocking: Blocking,
-    pub disks: Arc<Disks>,
+    pub disks: Arc<MemberDisks>,
     pub probe: Option<Arc<dyn Probe>>,
 }
 
 impl StateMachine {
     /// Goes on from the newest standing that the log bears out: the store's, else a snapshot's, else the
     /// beginning.
-    pub(crate) fn open(parts: Parts, log: &LogStore) -> Result<Self, StartError> {
-        let Parts { id, clock, store, stored, snapshots, audit, blocking, disks, probe } = parts;
+    pub(crate) fn open(parts: StateMachineParts, log: &LogStore) -> Result<Self, StartError> {
+        let StateMachineParts {
+            id,
+            clock,
+            store,
+            stored,
+            snapshots,
+            audit,
+            blocking,
+            disks,
+            probe,
+        } = parts;
         let stored = stored.unwrap_or_else(|error| {
             tracing::warn!(%error, "state store is rebuilt");
             None
@@ -159,13 +169,14 @@ impl StateMachine {
         let stored = stored.filter(|(at, _)| goes_on(log, last, at.meta.last_log_id));
         let is_stored = stored.is_some();
         let (held, current) = match stored {
-            Some(stored) => {
-                (Some(stored), newest.map(|Found { content, bytes }| (content.meta, bytes)))
-            }
+            Some(stored) => (
+                Some(stored),
+                newest.map(|LoadedSnapshot { content, bytes }| (content.meta, bytes)),
+            ),
             // Read whole only where it is needed: it may be large.
             None => snapshots
                 .newest(decode)?
-                .map(|Found { content, bytes }| {
+                .map(|LoadedSnapshot { content, bytes }| {
                     let meta = content.0.meta.clone();
                     (content, (meta, bytes))
                 })
@@ -188,7 +199,7 @@ impl StateMachine {
             space: watch::Sender::new(Space::default()),
             applied: watch::Sender::new(applied.map_or(0, |id| id.index)),
             last_change: watch::Sender::new(0),
-            followers: Followers::default(),
+            followers: Subscribers::default(),
             hashes: Mutex::default(),
             anchor: watch::Sender::new(None),
             audit_gap: Notify::new(),
@@ -234,6 +245,10 @@ impl Inner {
         read(&held.machine, held.applied_state.meta.last_log_id.map_or(0, |id| id.index))
     }
 
+    fn cluster_version(&self) -> Option<u32> {
+        self.read().machine.cluster().map(|cluster| cluster.version)
+    }
+
     /// State hash and the index it is of.
     pub fn state_hash(&self) -> (Option<u64>, Hash) {
         let held = self.read();
@@ -266,7 +281,7 @@ impl Inner {
         self.last_change.subscribe()
     }
 
-    pub fn followers(&self) -> &Followers {
+    pub fn followers(&self) -> &Subscribers {
         &self.followers
     }
 
@@ -303,7 +318,9 @@ impl Inner {
     /// anything is changed: a newer program goes on from here.
     fn takes_part(&self, machine: &Machine, entry: &LogEntry) -> io::Result<()> {
         let checked = Outdated::check(machine).and_then(|()| match &entry.payload {
-            EntryPayload::Normal(payload) => Outdated::foresee(&payload.entry().command),
+            EntryPayload::Normal(payload) => {
+                Outdated::check_entry(machine, &payload.entry().command)
+            }
             EntryPayload::Blank | EntryPayload::Membership(_) => Ok(()),
         });
         checked.map_err(|outdated| {
@@ -325,7 +342,7 @@ impl Inner {
         self.takes_part(machine, entry)?;
         applied_state.meta.last_log_id = Some(log_id);
         let mut answer = None;
-        let mut chain = Chain::after(applied_state.hash, log_id.index, hashed);
+        let mut chain = StateHasher::after(applied_state.hash, log_id.index, hashed);
         match &entry.payload {
             EntryPayload::Blank => {}
             EntryPayload::Membership(members) => {
@@ -353,7 +370,12 @@ impl Inner {
         applied_state.hash = chain.end();
         self.remember_hash(log_id.index, applied_state.hash);
         if let Some(probe) = &self.probe {
-            probe.applied(Seen { log_id: &log_id, entry, hash: applied_state.hash, machine });
+            probe.applied(AppliedEntry {
+                log_id: &log_id,
+                entry,
+                hash: applied_state.hash,
+                machine,
+            });
         }
         if log_id.leader_id.node_id == self.id && (!self.leads(entry) || jumped(machine, entry)) {
             let base = machine.now().log;
@@ -406,7 +428,7 @@ impl Inner {
         let whole = {
             let mut held = self.write();
             held.unsaved.clear();
-            state_store::whole(&held.machine, &held.applied_state)
+            state_store::all_records(&held.machine, &held.applied_state)
         };
         self.stored(whole.map_err(StoreError::from).and_then(|whole| store.reset(whole)));
     }
@@ -421,9 +443,9 @@ impl Inner {
 
 /// One entry's link in the chained hash of the state: the link before, the entry's index, and each
 /// record that it changed, as it is now.
-pub struct Chain<'a>(&'a mut Vec<u8>);
+pub struct StateHasher<'a>(&'a mut Vec<u8>);
 
-impl<'a> Chain<'a> {
+impl<'a> StateHasher<'a> {
     /// The link after `hash`. What is in `space` is dropped; its allocation is used.
     pub fn after(hash: Hash, index: u64, space: &'a mut Vec<u8>) -> Self {
         space.clear();
@@ -506,9 +528,14 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         S: Stream<Item = Result<EntryResponder<TypeConfig>, io::Error>> + Unpin + OptionalSend,
     {
         while let Some((entry, responder)) = entries.try_next().await? {
+            let version = self.0.cluster_version();
             let answer = self.0.apply(&entry)?;
+            if self.0.cluster_version() != version {
+                // An older program that finds this disk has to see that it came too late.
+                self.0.save_state().await;
+            }
             if let Some(responder) = responder {
-                responder.send(Answered(answer));
+                responder.send(ApplyResponse(answer));
             }
         }
         Ok(())

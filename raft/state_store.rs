@@ -41,7 +41,7 @@ pub(crate) type Records = BTreeMap<Vec<u8>, Option<Vec<u8>>>;
 
 /// Records to write and to remove, in one step.
 #[derive(Clone, Debug, Default)]
-pub struct Changes {
+pub struct WriteBatch {
     pub(crate) records: Records,
     pub(crate) applied_state: Vec<u8>,
 }
@@ -58,13 +58,13 @@ pub trait StateStore: Send + Sync + 'static {
     ///
     /// # Errors
     /// They may be lost; what was there before is not.
-    fn write(&self, changes: Changes) -> Result<(), StoreError>;
+    fn write(&self, changes: WriteBatch) -> Result<(), StoreError>;
 
     /// Starts anew with this content; what was there is moved aside or dropped.
     ///
     /// # Errors
     /// The store cannot be used.
-    fn reset(&self, content: Changes) -> Result<(), StoreError>;
+    fn reset(&self, content: WriteBatch) -> Result<(), StoreError>;
 }
 
 /// The key of the standing: below every record's.
@@ -85,7 +85,7 @@ pub(crate) fn load(store: &dyn StateStore) -> Result<Option<(AppliedState, Machi
 }
 
 /// Everything of a machine, as [`StateStore::reset`] takes it.
-pub(crate) fn whole(machine: &Machine, at: &AppliedState) -> Result<Changes, CodecError> {
+pub(crate) fn all_records(machine: &Machine, at: &AppliedState) -> Result<WriteBatch, CodecError> {
     changes(machine, &machine.keys(), at)
 }
 
@@ -94,13 +94,13 @@ pub(crate) fn changes<'a>(
     machine: &Machine,
     keys: impl IntoIterator<Item = &'a RecordKey>,
     at: &AppliedState,
-) -> Result<Changes, CodecError> {
+) -> Result<WriteBatch, CodecError> {
     let mut records = Records::new();
     for key in keys {
         let content = machine.record(key).map(record::encode).transpose()?;
         records.insert(record::key(key)?, content);
     }
-    Ok(Changes { records, applied_state: applied_state(at)? })
+    Ok(WriteBatch { records, applied_state: applied_state(at)? })
 }
 
 /// In memory: for simulations, where a crash keeps as much of it as the test says.
@@ -124,7 +124,7 @@ impl StateStore for MemoryStore {
         Ok(self.content().clone())
     }
 
-    fn write(&self, changes: Changes) -> Result<(), StoreError> {
+    fn write(&self, changes: WriteBatch) -> Result<(), StoreError> {
         let mut content = self.content();
         for (key, value) in changes.records {
             match value {
@@ -136,7 +136,7 @@ impl StateStore for MemoryStore {
         Ok(())
     }
 
-    fn reset(&self, changes: Changes) -> Result<(), StoreError> {
+    fn reset(&self, changes: WriteBatch) -> Result<(), StoreError> {
         self.content().clear();
         self.write(changes)
     }
@@ -228,7 +228,7 @@ impl StateStore for SledStore {
         })
     }
 
-    fn write(&self, changes: Changes) -> Result<(), StoreError> {
+    fn write(&self, changes: WriteBatch) -> Result<(), StoreError> {
         let mut batch = sled::Batch::default();
         let count = changes.records.len();
         for (key, value) in changes.records {
@@ -240,12 +240,13 @@ impl StateStore for SledStore {
         batch.insert(APPLIED_STATE, changes.applied_state);
         self.with(|db| {
             db.apply_batch(batch)?;
+            db.flush()?; // To the file: otherwise a process that ends takes half a second of it along.
             free_replaced(count);
             Ok(())
         })
     }
 
-    fn reset(&self, content: Changes) -> Result<(), StoreError> {
+    fn reset(&self, content: WriteBatch) -> Result<(), StoreError> {
         if !self.with(|db| Ok(db.is_empty())).unwrap_or(false) {
             // Dropped first: two handles on one directory fight over its lock.
             drop(self.slot().take());
@@ -279,9 +280,9 @@ mod tests {
         for store in stores(dir.path()) {
             assert!(load(store.as_ref()).expect("reads").is_none());
             let machine = Machine::default();
-            store.reset(whole(&machine, &at(1)).expect("encodes")).expect("resets");
+            store.reset(all_records(&machine, &at(1)).expect("encodes")).expect("resets");
             let applied_state = applied_state(&at(2)).expect("encodes");
-            store.write(Changes { applied_state, ..Changes::default() }).expect("writes");
+            store.write(WriteBatch { applied_state, ..WriteBatch::default() }).expect("writes");
             let (applied_state, read) = load(store.as_ref()).expect("reads").expect("is there");
             assert_eq!((applied_state, read), (at(2), machine));
         }
@@ -292,7 +293,7 @@ mod tests {
         let root = tempfile::tempdir().expect("a directory");
         let dir = root.path().join("state");
         let store = SledStore::open(&dir).expect("opens");
-        store.reset(whole(&Machine::default(), &at(1)).expect("encodes")).expect("resets");
+        store.reset(all_records(&Machine::default(), &at(1)).expect("encodes")).expect("resets");
         drop(store);
         std::fs::write(dir.join("db"), vec![0xAB; 70_000]).expect("writes");
         std::fs::write(dir.join("conf"), b"not what any sled would have written").expect("writes");
@@ -317,9 +318,9 @@ mod tests {
     fn nothing_is_set_aside_where_nothing_was() {
         let root = tempfile::tempdir().expect("a directory");
         let store = SledStore::open(&root.path().join("state")).expect("opens");
-        store.reset(whole(&Machine::default(), &at(1)).expect("encodes")).expect("resets");
+        store.reset(all_records(&Machine::default(), &at(1)).expect("encodes")).expect("resets");
         assert!(!root.path().join("state.bad").exists());
-        store.reset(whole(&Machine::default(), &at(2)).expect("encodes")).expect("resets");
+        store.reset(all_records(&Machine::default(), &at(2)).expect("encodes")).expect("resets");
         assert!(root.path().join("state.bad").exists());
         let (applied_state, _) = load(&store).expect("reads").expect("is there");
         assert_eq!(applied_state, at(2));
@@ -328,7 +329,7 @@ mod tests {
     #[test]
     fn a_record_that_does_not_decode_spoils_the_store() {
         let store = MemoryStore::default();
-        store.reset(whole(&Machine::default(), &at(1)).expect("encodes")).expect("resets");
+        store.reset(all_records(&Machine::default(), &at(1)).expect("encodes")).expect("resets");
         if let Some(value) = store.content().values_mut().last() {
             value.truncate(crate::codec::frame::HEADER);
         }

@@ -17,7 +17,7 @@ openraft::declare_raft_types!(
     /// cryptorun's Raft.
     pub TypeConfig:
         D = Payload,
-        R = Answered,
+        R = ApplyResponse,
         NodeId = u64,
         Node = Member,
         AsyncRuntime = Runtime,
@@ -134,9 +134,9 @@ impl fmt::Display for Payload {
 
 /// What applying an entry told its proposer: nothing where it carried no command.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Answered(pub Option<Answer>);
+pub struct ApplyResponse(pub Option<Answer>);
 
-impl fmt::Display for Answered {
+impl fmt::Display for ApplyResponse {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self.0 {
             None => "nothing to say",

@@ -46,7 +46,7 @@ const SIGNS: [(&str, Kind); 14] = [
 impl Kind {
     /// By what stands in it; by its name where that says nothing.
     fn of(file: &Reader, path: &Path) -> Self {
-        let has = |key: &str| file.whole().is_some_and(|value| value.get(key).is_some());
+        let has = |key: &str| file.raw().is_some_and(|value| value.get(key).is_some());
         let name = path.file_name().unwrap_or_default().to_string_lossy().to_lowercase();
         match SIGNS.iter().find(|(key, _)| has(key)) {
             Some((_, kind)) => *kind,

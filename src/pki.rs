@@ -135,7 +135,7 @@ fn sign(
 }
 
 fn revoke(folder: &Path, cert: &Path) -> Result<(), PkiError> {
-    let revoked = Authority::load(folder)?.take_back(folder, cert)?;
+    let revoked = Authority::load(folder)?.add_to_crl(folder, cert)?;
     println!("{revoked} on the list in {}", folder.join("crl.pem").display());
     Ok(())
 }

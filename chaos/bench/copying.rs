@@ -21,10 +21,10 @@ use cryptorun_platform::segments::Owner;
 use cryptorun_platform::tls::{Expect, Protocol, TlsFiles, TlsStore};
 use cryptorun_worker::access::Access;
 use cryptorun_worker::cold::TRADES;
-use cryptorun_worker::cold::copier::{Copier, Missing};
+use cryptorun_worker::cold::copier::{Copier, MissingFile};
 use cryptorun_worker::replication::peers::Regions;
 use cryptorun_worker::replication::server::DataService;
-use cryptorun_worker::scope::kept::{self, Kept};
+use cryptorun_worker::scope::tier_store::{self, TierStore};
 use cryptorun_worker::session::state::SessionState;
 use std::collections::BTreeMap;
 use std::error::Error;
@@ -170,8 +170,9 @@ impl World {
         let tls = TlsStore::load(TlsFiles::in_folder(&data.join("pki")))?;
         let platform = Platform::real(data.clone());
         let own = RegionName::from(name);
-        let (sink, kept) = kept::open(&platform, &data, None, &scope(), &own, Owner([7; 16]))?;
-        let Kept::Tables(versions, folder) = kept else { return Err("no tables".into()) };
+        let (sink, kept) =
+            tier_store::open(&platform, &data, None, &scope(), &own, Owner([7; 16]))?;
+        let TierStore::Tables(versions, folder) = kept else { return Err("no tables".into()) };
         let framed = FramedPeers::new(
             &tls,
             Expect::workers(CLUSTER),
@@ -279,9 +280,9 @@ impl Region {
 
     /// Seconds until all are here.
     async fn bring(&self, files: &[DataFile]) -> Result<f64, Failed> {
-        let files = files.iter().map(|file| Missing::new(TRADES, file.clone())).collect();
+        let files = files.iter().map(|file| MissingFile::new(TRADES, file.clone())).collect();
         let begun = SystemClock.boot();
-        self.copier.bring(files, None).await?;
+        self.copier.fetch_missing(files, None).await?;
         Ok((SystemClock.boot() - begun).as_secs_f64())
     }
 

@@ -11,7 +11,7 @@ use cryptorun_lab::demo::{DemoOptions, Lab, tiers};
 use cryptorun_platform::clock::{Clock, SystemClock};
 use cryptorun_platform::disk::RealDisk;
 use cryptorun_platform::segments::{Driver, Owner};
-use cryptorun_worker::events::{Queue, QueueError, QueueSettings};
+use cryptorun_worker::events::{EventLog, EventLogError, EventLogSettings};
 use cryptorun_worker::ingest::feed::{FeedEvent, Via};
 use cryptorun_worker::ingest::model::{Side, Source, Trade, VenueId};
 use std::path::Path;
@@ -113,15 +113,15 @@ async fn through_the_log(folder: &Path) -> Result<Log, Box<dyn std::error::Error
     Ok(Log { per_core: EVENTS as f64 * 1e6 / took.max(1) as f64, opened })
 }
 
-fn open(folder: &Path) -> Result<Queue, QueueError> {
-    let settings = QueueSettings::new("queue", Owner::new(1, 1));
+fn open(folder: &Path) -> Result<EventLog, EventLogError> {
+    let settings = EventLogSettings::new("queue", Owner::new(1, 1));
     let disk = Arc::new(RealDisk::new(folder));
-    let queue = Queue::open(Arc::new(SystemClock), disk, settings, Arc::new(|| Driver::Thread))?;
-    queue.keep_via();
+    let queue = EventLog::open(Arc::new(SystemClock), disk, settings, Arc::new(|| Driver::Thread))?;
+    queue.enable_provenance();
     Ok(queue)
 }
 
-fn read_all(consumer: &mut cryptorun_worker::events::Consumer) -> Result<usize, QueueError> {
+fn read_all(consumer: &mut cryptorun_worker::events::Consumer) -> Result<usize, EventLogError> {
     let mut count = 0;
     loop {
         let events = consumer.poll(READ_BYTES)?;

@@ -14,7 +14,7 @@ use cryptorun_platform::random::{Random, SeededRandom};
 use cryptorun_worker::ingest::book::Book;
 use cryptorun_worker::ingest::decimal::{parse_fixed, render};
 use cryptorun_worker::ingest::feed::{FeedEvent, FeedReport};
-use cryptorun_worker::ingest::intake::{Act, Intake, Now};
+use cryptorun_worker::ingest::intake::{Action, Intake, Now};
 use cryptorun_worker::ingest::kraken::Kraken;
 use cryptorun_worker::ingest::kraken::checksum::book_checksum;
 use cryptorun_worker::ingest::model::{Level, Symbol};
@@ -119,7 +119,7 @@ fn through_the_intake(frames: &[String]) -> FeedReport {
     for frame in frames {
         intake.frame(now, frame.as_bytes(), &mut acts);
         for act in acts.drain(..) {
-            if let Act::Emit(FeedEvent::Trade(trade, _)) = act {
+            if let Action::Emit(FeedEvent::Trade(trade, _)) = act {
                 black_box(trade);
             }
         }

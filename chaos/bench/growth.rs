@@ -80,6 +80,9 @@ pub struct Options {
     /// Only rows whose name holds one of these words
     #[arg(long, value_delimiter = ',')]
     pub rows: Vec<String>,
+    /// Instead of the rows: a worker's start after so many GB of batches, as 1,10, beside that after none
+    #[arg(long, value_delimiter = ',', conflicts_with = "rows")]
+    pub batch_gb: Vec<u16>,
     #[command(flatten)]
     pub place: Place,
     /// Takes a worker's figures in this folder, and prints them; for this program itself
@@ -106,6 +109,9 @@ pub async fn run(options: Options) -> Result<bool, BenchError> {
         };
         println!("{}", figures.map_err(|error| BenchError::cannot("the figures", error))?);
         return Ok(true);
+    }
+    if !options.batch_gb.is_empty() {
+        return worker::opening(&options).await;
     }
     let before = machine::load();
     let mut rows = control::rows(&options).await?;

@@ -20,7 +20,7 @@ use cryptorun_core::token::Token;
 use cryptorun_core::wire::{RenewAnswer, RenewRequest};
 use cryptorun_lab::demo::{DemoOptions, Lab, REGIONS};
 use cryptorun_platform::clock::{Clock, SystemClock};
-use cryptorun_raft::state_machine::Chain;
+use cryptorun_raft::state_machine::StateHasher;
 use cryptorun_raft::types::Payload;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -168,7 +168,7 @@ impl Held {
         let sent = Payload::new(entry).map_err(coded)?;
         let taken = Payload::decode(sent.bytes()).map_err(coded)?;
         let applied = self.machine.apply(self.index, taken.entry());
-        let mut chain = Chain::after(self.hash, self.index, &mut self.hashed);
+        let mut chain = StateHasher::after(self.hash, self.index, &mut self.hashed);
         for key in applied.changed {
             chain.take(&self.machine, &key).map_err(coded)?;
             self.unsaved.insert(key);

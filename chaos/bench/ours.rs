@@ -124,7 +124,7 @@ impl Ours {
             let (first, path) = opening(&name, OsRandom.next_u64());
             let ask = move |n: u64, before: &[u8]| Asked {
                 method: Method::POST,
-                path: path.clone() + &directed(before),
+                path: path.clone() + &known(before),
                 body: json(&renewal(cluster, n + 1)),
             };
             (vec![first], Box::new(ask))
@@ -178,7 +178,7 @@ impl Ours {
             let (open, path) = opening(&worker(n), boot);
             let renew = move |_: u64, before: &[u8]| Asked {
                 method: Method::POST,
-                path: path.clone() + &directed(before),
+                path: path.clone() + &known(before),
                 body: json(&renewal(cluster, 1)),
             };
             for client in 0..each.min(count - n * each) {
@@ -322,15 +322,16 @@ fn opening(worker: &str, boot: u64) -> (Asked, String) {
     (asked, format!("/v1/sessions/{worker}.{boot:016x}/renew"))
 }
 
-/// What a worker gives back of the answer before: up to where it has been told what to be.
-fn directed(before: &[u8]) -> String {
+/// What a worker says it knows: from the answer before, up to where it has been told what to be; and the
+/// table of people, of which its session's opening told and which nobody changes here.
+fn known(before: &[u8]) -> String {
     const FIELD: &[u8] = b"\"directed\":";
     let at = before.windows(FIELD.len()).position(|part| part == FIELD);
     let rest = at.map(|at| &before[at + FIELD.len()..]).unwrap_or_default();
     let digits = rest.iter().take_while(|byte| byte.is_ascii_digit()).count();
     match String::from_utf8_lossy(&rest[..digits]) {
         index if index.is_empty() => String::new(),
-        index => format!("?directed={index}"),
+        index => format!("?directed={index}&people={}", u64::MAX),
     }
 }
 

@@ -6,7 +6,9 @@ use cryptorun_platform::clock::ManualClock;
 use cryptorun_platform::disk::{Keep, SimDisk};
 use cryptorun_platform::segments::{Driver, Owner};
 use cryptorun_platform::spawn::TokioSpawn;
-use cryptorun_worker::events::{Consumer, MakeDriver, Queue, QueueError, QueueSettings, Queued};
+use cryptorun_worker::events::{
+    Consumer, EventLog, EventLogError, EventLogSettings, LoggedEvent, MakeDriver,
+};
 use cryptorun_worker::ingest::feed::{FeedEvent, Gap, Via};
 use cryptorun_worker::ingest::model::{IdRange, Side, Source, Symbol, Trade, VenueId};
 use std::sync::Arc;
@@ -53,7 +55,7 @@ impl Part for WorkerQueue {
     }
 }
 
-async fn run(disk: &SimDisk, knows: &mut Knows) -> Result<(), QueueError> {
+async fn run(disk: &SimDisk, knows: &mut Knows) -> Result<(), EventLogError> {
     let queue = open(disk)?;
     let mut consumer = queue.consumer(CONSUMER)?;
     for round in 0..ROUNDS {
@@ -89,7 +91,7 @@ async fn run(disk: &SimDisk, knows: &mut Knows) -> Result<(), QueueError> {
 async fn check(disk: &SimDisk, knows: &Knows) -> Result<u64, Wrong> {
     let lost = |what: String| Err(Wrong::Lost(what));
     let queue = open(disk).map_err(|error| Wrong::Refused(chain(&error)))?;
-    let failed = |error: QueueError| Wrong::Lost(chain(&error));
+    let failed = |error: EventLogError| Wrong::Lost(chain(&error));
     let mut consumer = queue.consumer(CONSUMER).map_err(failed)?;
     let found = read(&mut consumer).map_err(failed)?;
     let first = found.first().copied().unwrap_or(knows.done);
@@ -114,7 +116,7 @@ async fn check(disk: &SimDisk, knows: &Knows) -> Result<u64, Wrong> {
     Ok(end + 1)
 }
 
-fn read(consumer: &mut Consumer) -> Result<Vec<u64>, QueueError> {
+fn read(consumer: &mut Consumer) -> Result<Vec<u64>, EventLogError> {
     let mut ids = Vec::new();
     loop {
         let queued = consumer.poll(ALL)?;
@@ -125,22 +127,29 @@ fn read(consumer: &mut Consumer) -> Result<Vec<u64>, QueueError> {
     }
 }
 
-fn trade_ids(queued: &[Queued]) -> Vec<u64> {
-    let id = |queued: &Queued| match &queued.event {
+fn trade_ids(queued: &[LoggedEvent]) -> Vec<u64> {
+    let id = |queued: &LoggedEvent| match &queued.event {
         FeedEvent::Trade(trade, _) => Some(trade.id),
         _ => None,
     };
     queued.iter().filter_map(id).collect()
 }
 
-fn open(disk: &SimDisk) -> Result<Queue, QueueError> {
+fn open(disk: &SimDisk) -> Result<EventLog, EventLogError> {
     let driver: MakeDriver = Arc::new(|| Driver::Task {
         spawn: Arc::new(TokioSpawn),
         sync_delay: Arc::new(|| Duration::from_millis(1)),
     });
-    let settings =
-        QueueSettings { segment_bytes: 4096, ..QueueSettings::new("queue", Owner::new(1, 2)) };
-    Queue::open(Arc::new(ManualClock::new(WallTime(0))), Arc::new(disk.clone()), settings, driver)
+    let settings = EventLogSettings {
+        segment_bytes: 4096,
+        ..EventLogSettings::new("queue", Owner::new(1, 2))
+    };
+    EventLog::open(
+        Arc::new(ManualClock::new(WallTime(0))),
+        Arc::new(disk.clone()),
+        settings,
+        driver,
+    )
 }
 
 fn source() -> Source {

@@ -12,8 +12,8 @@ use cryptorun_platform::disk::{Keep, SimDisk};
 use cryptorun_platform::random::SeededRandom;
 use cryptorun_platform::segments::{Driver, Owner};
 use cryptorun_platform::spawn::TokioSpawn;
+use cryptorun_worker::fenced_log::fence::{LeaseCheck, OpenError, Sink, SinkError, SinkLocation};
 use cryptorun_worker::fenced_log::record::{Header, Kind, position_after};
-use cryptorun_worker::fenced_log::sink::{LeaseCheck, OpenError, Place, Sink, SinkError};
 use cryptorun_worker::fenced_log::store::Store as _;
 use cryptorun_worker::ingest::model::{Source, Symbol, VenueId};
 use cryptorun_worker::warm::batch::{self, Batch};
@@ -170,7 +170,7 @@ fn open(disk: &SimDisk) -> Result<(Sink, Candles), OpenError> {
     let scope = ScopeId::new(Tier::Warm, "global");
     let candles = Candles::open(&platform.spawn, None)
         .map_err(|source| OpenError::Store { scope: scope.clone(), source })?;
-    let place = Place {
+    let place = SinkLocation {
         dir: Path::new("sink"),
         store: candles.store(),
         check: batch::check,

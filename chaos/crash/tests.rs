@@ -1,4 +1,4 @@
-//! Keepers that make the classic mistakes are caught, a careful one is not.
+//! Stores that make the classic mistakes are caught, a careful one is not.
 
 use super::part::{Part, Wrong};
 use super::{Extent, Report, count_panics, every};
@@ -7,7 +7,7 @@ use std::io;
 use std::path::Path;
 
 #[derive(Clone, Copy)]
-enum Keeper {
+enum Store {
     Careful,
     /// Says that it is kept before it is.
     NeverSyncs,
@@ -22,7 +22,7 @@ const FILE: &str = "one/kept";
 /// What is kept: a number and its complement.
 const NUMBERS: u8 = 4;
 
-impl Keeper {
+impl Store {
     fn keep(self, disk: &SimDisk, number: u8) -> io::Result<()> {
         let (path, bytes) = (Path::new(FILE), [number, !number]);
         if !matches!(self, Self::NeverSyncs | Self::TrustsBytes | Self::Fussy) {
@@ -43,7 +43,7 @@ impl Keeper {
     }
 }
 
-impl Part for Keeper {
+impl Part for Store {
     type Knows = Option<u8>;
 
     fn name(&self) -> &'static str {
@@ -78,28 +78,28 @@ impl Part for Keeper {
     }
 }
 
-fn report(keeper: Keeper) -> Report {
+fn report(store: Store) -> Report {
     count_panics();
-    every(&keeper, Extent { jobs: 1, step: 1, every: 1 })
+    every(&store, Extent { jobs: 1, step: 1, every: 1 })
 }
 
 #[test]
-fn a_careful_keeper_loses_nothing_and_refuses_damage_by_its_name() {
-    let report = report(Keeper::Careful);
+fn a_careful_store_loses_nothing_and_refuses_damage_by_its_name() {
+    let report = report(Store::Careful);
     assert_eq!((report.wrong, report.shown), (0, vec![]));
     assert!(report.refused > 0);
     assert!(report.points.values().sum::<u64>() > 100);
 }
 
 #[test]
-fn careless_keepers_are_caught() {
-    for (keeper, what) in [
-        (Keeper::NeverSyncs, "was kept"),
-        (Keeper::TrustsBytes, "was kept"),
-        (Keeper::Fussy, "start refused"),
-        (Keeper::Panics, "panic"),
+fn careless_stores_are_caught() {
+    for (store, what) in [
+        (Store::NeverSyncs, "was kept"),
+        (Store::TrustsBytes, "was kept"),
+        (Store::Fussy, "start refused"),
+        (Store::Panics, "panic"),
     ] {
-        let report = report(keeper);
+        let report = report(store);
         assert!(report.wrong > 0, "{what} was not seen");
         assert!(report.shown.iter().any(|shown| shown.contains(what)), "{:?}", report.shown);
     }

@@ -5,7 +5,7 @@ use super::{Event, Invariant, Once};
 use crate::cluster::warm;
 use cryptorun_core::scope::Epoch;
 use cryptorun_core::token::Token;
-use cryptorun_worker::fenced_log::sink::View;
+use cryptorun_worker::fenced_log::fence::SinkView;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -20,7 +20,7 @@ pub struct AcceptedInRange {
 
 impl AcceptedInRange {
     /// A record behind the start of an epoch that the sink knew of before it took it.
-    fn beyond(&self, view: &View, knew: Token) -> Option<&Epoch> {
+    fn beyond(&self, view: &SinkView, knew: Token) -> Option<&Epoch> {
         let last = view.last?;
         self.epochs.iter().find(|epoch| {
             last.token < epoch.token && epoch.token <= knew && view.end.seq > epoch.start.seq

@@ -5,13 +5,13 @@ use crate::world::World;
 use cryptorun_platform::disk::{Disk, Keep};
 use cryptorun_platform::segments::Driver;
 use cryptorun_platform::spawn::TokioSpawn;
-use cryptorun_raft::probe::{self, Promise};
+use cryptorun_raft::probe::{self, DurabilityClaim};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
 /// Looks whether a node started from what is on its medium now would keep this promise.
-pub(crate) async fn check(world: &Arc<World>, node: u64, promise: Promise) {
+pub(crate) async fn check(world: &Arc<World>, node: u64, promise: DurabilityClaim) {
     match kept(world, node, promise).await {
         Some(Ok(true)) => world.tally("promises_checked"),
         Some(Ok(false)) => world.violation(format!(
@@ -28,7 +28,7 @@ pub(crate) async fn check(world: &Arc<World>, node: u64, promise: Promise) {
 pub(crate) async fn kept(
     world: &Arc<World>,
     node: u64,
-    promise: Promise,
+    promise: DurabilityClaim,
 ) -> Option<Result<bool, String>> {
     let image = world.state().nodes.get(&node).map(|node| node.disk.copy())?;
     image.crash(Keep::Nothing);

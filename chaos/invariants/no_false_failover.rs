@@ -9,7 +9,7 @@ use cryptorun_core::people::Actor;
 use cryptorun_core::position::Position;
 use cryptorun_core::promotion::Kind;
 use cryptorun_core::region::Link;
-use cryptorun_raft::probe::Seen;
+use cryptorun_raft::probe::AppliedEntry;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -107,7 +107,7 @@ impl Invariant for NoFalseFailover {
 impl NoFalseFailover {
     /// Whether a holder has written nothing for as long as must be watched, or had until a moment ago:
     /// that it writes again is known from its next renewal on.
-    fn is_idle(&self, worker: u64, now: Duration, seen: &Seen<'_>) -> bool {
+    fn is_idle(&self, worker: u64, now: Duration, seen: &AppliedEntry<'_>) -> bool {
         let detection = seen.machine.limits().detection.to_duration();
         let told_within = seen.machine.timing().map_or(Duration::ZERO, |t| t.ttl.to_duration());
         let Some(End { since, before, .. }) = self.ends.get(&worker) else { return true };

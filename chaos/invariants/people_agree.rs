@@ -34,7 +34,7 @@ pub struct PeopleAgree {
     /// Names under rule changes.
     rules: BTreeMap<RuleId, BTreeSet<OperatorId>>,
     /// When somebody first took a call about it.
-    rung: BTreeMap<PromotionId, LogTime>,
+    notified: BTreeMap<PromotionId, LogTime>,
     /// As of the entry before.
     versions: BTreeMap<ScopeId, u64>,
     granted: BTreeMap<ScopeId, Token>,
@@ -86,7 +86,7 @@ impl PeopleAgree {
         let names = self.names.get(&id);
         let stand = |name: &&Name| name.version == version;
         let count = names.map_or(0, |names| names.values().filter(stand).count());
-        let alone = machine.broken_glass().contains_key(&id);
+        let alone = machine.unreviewed_break_glass().contains_key(&id);
         let enough = count >= scope.policy.people as usize || alone;
         if !enough && !self.silent(scope, id, machine, count) {
             let all: Vec<_> =
@@ -102,11 +102,12 @@ impl PeopleAgree {
 
     /// Whether the policy lets so few do, since the others have been silent for long enough.
     fn silent(&self, scope: &Scope, id: PromotionId, machine: &Machine, count: usize) -> bool {
-        let Some((policy, rung)) = scope.policy.on_silence.as_ref().zip(self.rung.get(&id)) else {
+        let Some((policy, notified)) = scope.policy.on_silence.as_ref().zip(self.notified.get(&id))
+        else {
             return false;
         };
         let most = |p: &Promotion| p.bound.loss_ceiling.rows <= policy.max_loss_rows;
-        machine.now().log.since(*rung) >= policy.after
+        machine.now().log.since(*notified) >= policy.after
             && count >= policy.people as usize
             && machine.promotions().get(&id).is_some_and(most)
     }
@@ -172,7 +173,7 @@ impl Invariant for PeopleAgree {
             (Command::NotificationResult(it), Actor::Controller) if it.failed.is_none() => {
                 let notice = &it.call.notice;
                 if let (News::Asked, Ok(id)) = (notice.event, notice.subject.parse()) {
-                    self.rung.entry(id).or_insert(entry.stamp.log);
+                    self.notified.entry(id).or_insert(entry.stamp.log);
                 }
             }
             _ => {}

@@ -2,7 +2,7 @@
 //!
 //! ρ is 1/4, a lease four ticks long, so that the worst case is met exactly at a tick: a slow holder
 //! stops three ticks after it sent, a fast leader lets a lease run out four ticks after the stamp. The
-//! formulas are the product's ([`Timing::holder_span`], [`Timing::run_out`]); only the numbers are the
+//! formulas are the product's ([`Timing::holder_span`], [`Timing::expiry`]); only the numbers are the
 //! model's, chosen so that both spans are whole ticks of the worst clock.
 
 use crate::mutants::Mutant;
@@ -65,7 +65,7 @@ mod tests {
     fn both_spans_are_whole_ticks_of_the_worst_clock() {
         let timing = timing(None);
         assert_eq!(timing.holder_span().0, 3 * Rate::Slow.ms());
-        assert_eq!(timing.run_out().0, 4 * Rate::Fast.ms());
+        assert_eq!(timing.expiry().0, 4 * Rate::Fast.ms());
         assert!(timing.guard.0 < TICK_MS, "a tick less than the proof's gap breaks the margin");
     }
 }

@@ -419,7 +419,7 @@ impl Lease {
         state.ended = None;
         state.quarantine = match self.is(Mutant::RestoreGrantsAtOnce) {
             true => 0,
-            false => clock::timing(self.mutant).run_out().0,
+            false => clock::timing(self.mutant).expiry().0,
         };
         let rate = state.leader.map_or(Rate::Fast, |leader| leader.rate);
         state.leader = Some(Leader { ahead: 0, rate, since: 0 });

@@ -6,7 +6,7 @@
 
 use crate::facts::Fact;
 use cryptorun_core::command::{Answer, Command, StepDone, StepFailed};
-use cryptorun_core::decide::{Ask, decide};
+use cryptorun_core::decide::{MoveRequest, decide};
 use cryptorun_core::machine::Machine;
 use cryptorun_core::plan::Step;
 use cryptorun_core::promotion::{Outcome as Ended, Promotion, State, StepState};
@@ -185,7 +185,7 @@ fn bind_anew(machine: &mut Machine) {
 }
 
 fn bind(machine: &Machine, promotion: &mut Promotion) {
-    let Ok(decision) = decide(machine, &Ask::of(promotion)) else { return };
+    let Ok(decision) = decide(machine, &MoveRequest::of(promotion)) else { return };
     let version = machine.scopes().get(&promotion.scope).map(|scope| scope.assignment_version);
     promotion.bound.assignment_version = version.unwrap_or_default();
     promotion.bound.plan = decision.plan.hash();

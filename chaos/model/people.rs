@@ -232,7 +232,7 @@ impl People {
                 Want::HandOver(HandOver { promotion, token, end, seal }) => {
                     worker.sealed = seal.or(worker.sealed);
                     let mut leases = HeldLeases::clone(&worker.leases);
-                    if leases.give_up(&self.scope).is_none() {
+                    if leases.relinquish(&self.scope).is_none() {
                         return;
                     }
                     worker.leases = Digested::new(leases);
@@ -260,7 +260,7 @@ impl People {
         worker.token = worker.token.max(token);
         worker.records = level.unwrap_or(worker.records);
         let mut leases = HeldLeases::clone(&worker.leases);
-        let Some(held) = leases.give_up(&self.scope) else { return };
+        let Some(held) = leases.relinquish(&self.scope) else { return };
         let session = leases.session().clone();
         let (scope, end) = (self.scope.clone(), position(worker.records));
         worker.leases = Digested::new(leases);

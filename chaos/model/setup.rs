@@ -23,7 +23,7 @@ pub fn regions() -> [RegionName; 3] {
 /// One scope in one region.
 pub fn one_region(timing: Timing) -> ClusterConfig {
     let limits = Limits {
-        report_fresh: timing.run_out(),
+        report_fresh: timing.expiry(),
         regrant_window: Millis::ZERO, // Regrants are not limited: the model bounds them.
         ..Limits::default()
     };

@@ -6,7 +6,7 @@ use crate::stranger;
 use crate::verdict::Verdicts;
 use crate::world::{Trouble, Wish, World, now, page, since};
 use bytes::Bytes;
-use cryptorun_control::forward::{Failed, Forwarded, Propose, Reply};
+use cryptorun_control::forward::{ForwardError, Forwarded, Propose, Reply};
 use cryptorun_core::command::{Approve, Command, Unpause};
 use cryptorun_core::people::Actor;
 use cryptorun_core::promotion::PromotionId;
@@ -39,8 +39,8 @@ const COUNTED_WITHIN: Millis = Millis::secs(3);
 const REFUSED: &str = "cryptorun_tls_refused_total";
 const FORWARDS: &str = "cryptorun_forwards_refused_total";
 
-/// A door and who counts there.
-struct Door {
+/// A port and who counts there.
+struct Port {
     name: String,
     address: SocketAddr,
     protocol: &'static [u8],
@@ -48,8 +48,8 @@ struct Door {
     process: String,
 }
 
-fn doors(site: &Site) -> Vec<Door> {
-    let door = |what: &str, address, protocol, health, process: String| Door {
+fn ports(site: &Site) -> Vec<Port> {
+    let port = |what: &str, address, protocol, health, process: String| Port {
         name: format!("{what} of {}", site.name),
         address,
         protocol,
@@ -58,10 +58,10 @@ fn doors(site: &Site) -> Vec<Door> {
     };
     let (node, worker) = (site.node_process(), site.worker_process());
     vec![
-        door("node api", site.node_api, HTTP, site.node_health, node.clone()),
-        door("raft port", site.node_raft, FRAMED, site.node_health, node),
-        door("worker api", site.worker_api, HTTP, site.worker_health, worker.clone()),
-        door("data port", site.worker_data, FRAMED, site.worker_health, worker),
+        port("node api", site.node_api, HTTP, site.node_health, node.clone()),
+        port("raft port", site.node_raft, FRAMED, site.node_health, node),
+        port("worker api", site.worker_api, HTTP, site.worker_health, worker.clone()),
+        port("data port", site.worker_data, FRAMED, site.worker_health, worker),
     ]
 }
 
@@ -82,18 +82,18 @@ pub async fn run(arguments: &Arguments, verdicts: &mut Verdicts) -> Result<(), T
 
 async fn knock(world: &World, verdicts: &mut Verdicts) -> Result<(), Trouble> {
     let strangers = Strangers::make(world)?;
-    for door in doors(world.site(REGIONS[0])?) {
+    for port in ports(world.site(REGIONS[0])?) {
         let no = |answer: Result<usize, String>| match answer {
             Ok(bytes) => Err(format!("answered {bytes} bytes")),
             Err(why) => Ok(why),
         };
-        let none = counted(&door, "no_certificate", verdicts, "no certificate", async || {
-            no(stranger::without_certificate(door.address, door.protocol).await)
+        let none = counted(&port, "no_certificate", verdicts, "no certificate", async || {
+            no(stranger::without_certificate(port.address, port.protocol).await)
         });
         none.await;
         let old =
-            counted(&door, "tls_version", verdicts, "TLS 1.2", async || {
-                match stranger::tls12(door.address).await {
+            counted(&port, "tls_version", verdicts, "TLS 1.2", async || {
+                match stranger::tls12(port.address).await {
                     Ok((2, 70)) => Ok("alert protocol_version".to_owned()),
                     Ok((level, alert)) => Err(format!("alert {alert} of level {level}")),
                     Err(why) => Err(why),
@@ -105,18 +105,18 @@ async fn knock(world: &World, verdicts: &mut Verdicts) -> Result<(), Trouble> {
             ("another cluster's name", &strangers.other_cluster, "other_cluster"),
         ] {
             let tried =
-                counted(&door, reason, verdicts, who, async || try_with(&door, store).await);
+                counted(&port, reason, verdicts, who, async || try_with(&port, store).await);
             tried.await;
         }
-        if door.protocol == FRAMED && door.name.starts_with("raft") {
+        if port.protocol == FRAMED && port.name.starts_with("raft") {
             let text = "a worker's certificate";
-            let tried = counted(&door, "wrong_class", verdicts, text, async || {
-                try_with(&door, &strangers.worker).await
+            let tried = counted(&port, "wrong_class", verdicts, text, async || {
+                try_with(&port, &strangers.worker).await
             });
             tried.await;
             let tried =
-                counted(&door, "wrong_class", verdicts, "a person's certificate", async || {
-                    try_with(&door, &strangers.person).await
+                counted(&port, "wrong_class", verdicts, "a person's certificate", async || {
+                    try_with(&port, &strangers.person).await
                 });
             tried.await;
         }
@@ -130,26 +130,26 @@ async fn knock(world: &World, verdicts: &mut Verdicts) -> Result<(), Trouble> {
 
 /// Knocks, and judges that it was turned away, counted once under its reason, and logged.
 async fn counted(
-    door: &Door,
+    port: &Port,
     reason: &str,
     verdicts: &mut Verdicts,
     who: &str,
     knock: impl AsyncFnOnce() -> Result<String, String>,
 ) {
     let label = format!("reason=\"{reason}\"");
-    let before = metric(door.health, REFUSED, &label).await.unwrap_or(0);
+    let before = metric(port.health, REFUSED, &label).await.unwrap_or(0);
     let answer = knock().await;
     let begun = now();
     let mut after = before;
     while after == before && since(begun) < COUNTED_WITHIN {
         tokio::time::sleep(Duration::from_millis(50)).await;
-        after = metric(door.health, REFUSED, &label).await.unwrap_or(before);
+        after = metric(port.health, REFUSED, &label).await.unwrap_or(before);
     }
     let text = match &answer {
         Ok(how) => format!("{how}; {REFUSED}{{{label}}} {before} -> {after}"),
         Err(why) => format!("NOT TURNED AWAY: {why}; {REFUSED}{{{label}}} {before} -> {after}"),
     };
-    let name = format!("{who} at the {}", door.name);
+    let name = format!("{who} at the {}", port.name);
     verdicts.check(&name, answer.is_ok() && after > before, text);
 }
 
@@ -192,7 +192,7 @@ async fn metric(health: SocketAddr, name: &str, label: &str) -> Result<u64, Stri
         .unwrap_or(0))
 }
 
-/// Credentials that must not open any door.
+/// Credentials that must not open any port.
 struct Strangers {
     other_ca: Arc<TlsStore>,
     other_cluster: Arc<TlsStore>,
@@ -226,17 +226,17 @@ impl Strangers {
 }
 
 /// Knocks with a certificate; how it was turned away.
-async fn try_with(door: &Door, store: &Arc<TlsStore>) -> Result<String, String> {
+async fn try_with(port: &Port, store: &Arc<TlsStore>) -> Result<String, String> {
     let expect = Expect::any_of(CLUSTER, &Class::ALL);
-    if door.protocol == HTTP {
+    if port.protocol == HTTP {
         let client = HttpsClient::new(store, expect);
         let request = Request::get("/v1/status");
-        return match client.send(&door.address.to_string(), request, WITHIN).await {
+        return match client.send(&port.address.to_string(), request, WITHIN).await {
             Ok(answer) => Err(format!("answered {}", answer.status)),
             Err(error) => Ok(chain(&error)),
         };
     }
-    let peers = framed(store, expect, door.address);
+    let peers = framed(store, expect, port.address);
     let called = peers.call(1, lane::READ_INDEX, Bytes::new(), WITHIN).await;
     let cause = peers.status().remove(&1).and_then(|status| status.cause).unwrap_or_default();
     match called {
@@ -299,7 +299,7 @@ async fn forge(world: &World, verdicts: &mut Verdicts) -> Result<(), Trouble> {
         let message = Forwarded::Propose(Box::new(Propose { actor, request: None, command }));
         let reply = send(&peers, disk, &message).await;
         let after = forwards(leader, &reasons).await;
-        let refused = matches!(&reply, Ok(Reply::Failed(Failed::Refused { .. })));
+        let refused = matches!(&reply, Ok(Reply::Failed(ForwardError::Refused { .. })));
         let text = format!("{reply:?}; {FORWARDS} {before} -> {after}");
         verdicts.check(&format!("{what} from {liar}"), refused && after == before + 1, text);
     }
@@ -313,8 +313,8 @@ async fn forge(world: &World, verdicts: &mut Verdicts) -> Result<(), Trouble> {
     let text = format!("{id} has the approval of {}", by.join(", "));
     verdicts.check("no forged approval counts", by == ["ana"], text);
     let reasons = ["no_certificate", "tls_version", "unknown_ca", "other_cluster", "wrong_class"];
-    let logs = doors(world.site(REGIONS[0])?);
-    for process in logs.iter().map(|door| &door.process).collect::<std::collections::BTreeSet<_>>()
+    let logs = ports(world.site(REGIONS[0])?);
+    for process in logs.iter().map(|port| &port.process).collect::<std::collections::BTreeSet<_>>()
     {
         let log = world.log_of(process);
         let lines: Vec<&str> = log.lines().filter(|l| l.contains("connection refused")).collect();

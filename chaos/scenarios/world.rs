@@ -9,9 +9,9 @@ use cryptorun_core::time::Millis;
 use cryptorun_core::token::Token;
 use cryptorun_core::wire::{Consistency, Journal, PartitionState, PromotionStatus, Status};
 use cryptorun_lab::demo::layout::{Lab, Site};
-use cryptorun_lab::demo::operator::{Operator, Said};
-use cryptorun_lab::demo::report::Teller;
-use cryptorun_lab::demo::stages::{self, People, is_level, sight, warm};
+use cryptorun_lab::demo::operator::{CommandOutput, Operator};
+use cryptorun_lab::demo::report::StagePrinter;
+use cryptorun_lab::demo::stages::{self, People, diagnostics, is_in_sync, warm};
 use cryptorun_lab::demo::{DemoOptions, REQUESTS_PER_SECOND};
 use cryptorun_lab::http;
 use cryptorun_lab::netns::Namespaces;
@@ -185,7 +185,7 @@ impl World {
         if let Some(equip) = &wish.equip {
             equip(&mut lab)?;
         }
-        let mut teller = Teller::new(true, String::new(), Vec::new());
+        let mut teller = StagePrinter::new(true, String::new(), Vec::new());
         match stages::bring_up(&lab, &options, &mut teller).await {
             Ok(people) => Ok(Self { lab, people, options, keep: arguments.keep }),
             Err(error) => {
@@ -332,8 +332,8 @@ impl World {
             }
         }
         let status = self.ana().status().await?;
-        if !is_level(&status) {
-            return Err(sight(&status));
+        if !is_in_sync(&status) {
+            return Err(diagnostics(&status));
         }
         if status.at.voters_up != status.at.voters {
             return Err(format!("{} of {} voters", status.at.voters_up, status.at.voters));
@@ -440,7 +440,7 @@ impl World {
         who: &Operator,
         words: &[&str],
         codes: &[i32],
-    ) -> Result<Said, Trouble> {
+    ) -> Result<CommandOutput, Trouble> {
         const TRIES: usize = 10;
         for _ in 0..TRIES {
             let said = who.types(words).await?;
@@ -457,7 +457,7 @@ impl World {
     }
 
     /// Somebody approves.
-    pub async fn approve(&self, who: &Operator, id: PromotionId) -> Result<Said, Trouble> {
+    pub async fn approve(&self, who: &Operator, id: PromotionId) -> Result<CommandOutput, Trouble> {
         let id = id.to_string();
         let words = ["replication", "approve", &id, "--yes", "--reason", "scenario"];
         self.types(who, &words, &[0, 3, 6, 7]).await

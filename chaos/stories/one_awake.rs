@@ -2,7 +2,7 @@
 //!
 //! Meanwhile nothing moves, and whoever asks is told the way: which verb is open and that another person
 //! is lacking. What was asked for expires, and is asked for again while its cause lasts. The pager is
-//! rung for each request, and the telephone for each that waits longer.
+//! notified for each request, and the telephone for each that waits longer.
 
 use super::{Run, waiting};
 use crate::cluster::{region, warm};
@@ -104,9 +104,9 @@ async fn names_the_way(run: &mut Run<'_>, place: u64) {
 
 /// The pager at once, the telephone a minute later, both before its end; and that it ended.
 fn was_escalated(run: &mut Run<'_>, promotion: &Promotion) {
-    let rung = |driver, event| run.rung(driver, promotion, event);
-    let (pager, phone) = (rung(PAGER, Event::Asked), rung(PHONE, Event::Asked));
-    let (soon, over) = (rung(PHONE, Event::Expiring), rung(PAGER, Event::Ended));
+    let notified = |driver, event| run.notified(driver, promotion, event);
+    let (pager, phone) = (notified(PAGER, Event::Asked), notified(PHONE, Event::Asked));
+    let (soon, over) = (notified(PHONE, Event::Expiring), notified(PAGER, Event::Ended));
     let (Some(pager), Some(phone), Some(_), Some(_)) = (pager, phone, soon, over) else {
         let told = (pager, phone, soon, over);
         return run.broken(format_args!("{} was not escalated: {told:?}", promotion.id));

@@ -53,11 +53,11 @@ pub(super) async fn run(run: &mut Run<'_>) {
         run.nothing_moves_for(UNREACHED).await;
         run.world.state().silent_drivers.clear();
     }
-    let Some(rung) = rung(run, &asked).await else { return };
+    let Some(notified) = notified(run, &asked).await else { return };
     let moves = run.world.span_ms(0, 500_000);
     run.nothing_moves_for(moves).await;
     lead_elsewhere(run).await;
-    let left = (rung + SILENCE).saturating_sub(run.world.now() + SLACK);
+    let left = (notified + SILENCE).saturating_sub(run.world.now() + SLACK);
     run.nothing_moves_for(left).await;
     let fits = asked.loss.known && asked.loss.rows <= MAX_LOSS_ROWS;
     if ana_says_yes && fits {
@@ -81,10 +81,10 @@ async fn others_lag(run: &Run<'_>) {
 }
 
 /// When somebody first took a call about it.
-async fn rung(run: &mut Run<'_>, asked: &Promotion) -> Option<Duration> {
+async fn notified(run: &mut Run<'_>, asked: &Promotion) -> Option<Duration> {
     let end = run.world.now() + REACHED_WITHIN;
     while run.world.now() < end && !run.world.is_bad() {
-        let taken = [PAGER, PHONE].map(|driver| run.rung(driver, asked, Event::Asked));
+        let taken = [PAGER, PHONE].map(|driver| run.notified(driver, asked, Event::Asked));
         if let Some(first) = taken.into_iter().flatten().min() {
             return Some(first);
         }

@@ -329,7 +329,7 @@ tests:
         exp_alerts:
           - exp_labels: { severity: page, driver: pager }
             exp_annotations:
-              summary: the cluster cannot ring people by pager
+              summary: the cluster cannot notify people by pager
               do: cryptorun notify list says why; what waits for people stands in cryptorun replication status
               runbook: docs/cli.md
 

@@ -1,7 +1,7 @@
 # Alerts over cryptorun's metrics (docs/metrics.md). Load it as a rule file; `alerts.test.yaml` beside it
 # says what fires when, and promtool runs that (.ci/run).
 #
-# Severities: `page` rings somebody now, `ticket` waits for the morning, `info` is for the record. What a
+# Severities: `page` notifies somebody now, `ticket` waits for the morning, `info` is for the record. What a
 # person must decide pages at once. What cryptorun has diagnosed and handles alone pages nobody: it is an
 # `info` or a `ticket` of its own class, and what follows from it stays silent meanwhile (`unless`). So does
 # what is down in a region that people drained.
@@ -182,7 +182,7 @@ groups:
         for: 3m
         labels: { severity: page }
         annotations:
-          summary: "the cluster cannot ring people by {{ $labels.driver }}"
+          summary: "the cluster cannot notify people by {{ $labels.driver }}"
           do: cryptorun notify list says why; what waits for people stands in cryptorun replication status
           runbook: docs/cli.md
       - alert: CryptorunStateDiverged

@@ -16,11 +16,11 @@ use openraft::raft::{
 const VERSION: u16 = 1;
 
 pub(crate) type Append = AppendEntriesRequest<TypeConfig>;
-pub(crate) type Appended = StreamAppendResult<TypeConfig>;
+pub(crate) type AppendReply = StreamAppendResult<TypeConfig>;
 pub(crate) type AskVote = VoteRequest<TypeConfig>;
-pub(crate) type Voted = VoteResponse<TypeConfig>;
+pub(crate) type VoteReply = VoteResponse<TypeConfig>;
 pub(crate) type Transfer = TransferLeaderRequest<TypeConfig>;
-pub(crate) type Transferred = TransferLeaderResponse<TypeConfig>;
+pub(crate) type TransferReply = TransferLeaderResponse<TypeConfig>;
 
 /// A piece of a snapshot: enough with each piece to know what it belongs to.
 #[derive(Clone, Debug, PartialEq)]
@@ -35,7 +35,7 @@ pub(crate) struct Chunk {
 
 /// What became of a piece.
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) enum Taken {
+pub(crate) enum ChunkReply {
     /// Send what follows this offset.
     Next(u64),
     /// All of it is installed, or there is a better leader: compare the vote.
@@ -73,7 +73,7 @@ pub(crate) fn read_append(bytes: &[u8]) -> Result<Append, CodecError> {
     })
 }
 
-pub(crate) fn appended(answer: &Appended) -> Result<Vec<u8>, CodecError> {
+pub(crate) fn appended(answer: &AppendReply) -> Result<Vec<u8>, CodecError> {
     frame::frame(Kind::Appended, VERSION, |out| {
         match answer {
             Ok(id) => {
@@ -93,7 +93,7 @@ pub(crate) fn appended(answer: &Appended) -> Result<Vec<u8>, CodecError> {
     })
 }
 
-pub(crate) fn read_appended(bytes: &[u8]) -> Result<Appended, CodecError> {
+pub(crate) fn read_appended(bytes: &[u8]) -> Result<AppendReply, CodecError> {
     read(bytes, Kind::Appended, |fields| {
         Ok(match fields.u8()? {
             0 => Ok(get_log_id_opt(fields)?),
@@ -121,7 +121,7 @@ pub(crate) fn read_ask_vote(bytes: &[u8]) -> Result<AskVote, CodecError> {
     })
 }
 
-pub(crate) fn voted(answer: &Voted) -> Result<Vec<u8>, CodecError> {
+pub(crate) fn voted(answer: &VoteReply) -> Result<Vec<u8>, CodecError> {
     frame::frame(Kind::Voted, VERSION, |out| {
         put_vote(out, &answer.vote);
         out.push(u8::from(answer.vote_granted));
@@ -130,9 +130,9 @@ pub(crate) fn voted(answer: &Voted) -> Result<Vec<u8>, CodecError> {
     })
 }
 
-pub(crate) fn read_voted(bytes: &[u8]) -> Result<Voted, CodecError> {
+pub(crate) fn read_voted(bytes: &[u8]) -> Result<VoteReply, CodecError> {
     read(bytes, Kind::Voted, |fields| {
-        Ok(Voted {
+        Ok(VoteReply {
             vote: get_vote(fields)?,
             vote_granted: fields.flag("granted")?,
             last_log_id: get_log_id_opt(fields)?,
@@ -162,14 +162,14 @@ pub(crate) fn read_chunk(bytes: &[u8]) -> Result<Chunk, CodecError> {
     })
 }
 
-pub(crate) fn taken(answer: &Taken) -> Result<Vec<u8>, CodecError> {
+pub(crate) fn taken(answer: &ChunkReply) -> Result<Vec<u8>, CodecError> {
     frame::frame(Kind::SnapshotTaken, VERSION, |out| {
         match answer {
-            Taken::Next(offset) => {
+            ChunkReply::Next(offset) => {
                 out.push(0);
                 out.extend_from_slice(&offset.to_le_bytes());
             }
-            Taken::Done(vote) => {
+            ChunkReply::Done(vote) => {
                 out.push(1);
                 put_vote(out, vote);
             }
@@ -178,11 +178,11 @@ pub(crate) fn taken(answer: &Taken) -> Result<Vec<u8>, CodecError> {
     })
 }
 
-pub(crate) fn read_taken(bytes: &[u8]) -> Result<Taken, CodecError> {
+pub(crate) fn read_taken(bytes: &[u8]) -> Result<ChunkReply, CodecError> {
     read(bytes, Kind::SnapshotTaken, |fields| {
         Ok(match fields.u8()? {
-            0 => Taken::Next(fields.u64()?),
-            1 => Taken::Done(get_vote(fields)?),
+            0 => ChunkReply::Next(fields.u64()?),
+            1 => ChunkReply::Done(get_vote(fields)?),
             tag => return Err(CodecError::Tag { what: "snapshot answer", tag: tag.into() }),
         })
     })
@@ -203,7 +203,7 @@ pub(crate) fn read_transfer(bytes: &[u8]) -> Result<Transfer, CodecError> {
     })
 }
 
-pub(crate) fn transferred(answer: &Transferred) -> Result<Vec<u8>, CodecError> {
+pub(crate) fn transferred(answer: &TransferReply) -> Result<Vec<u8>, CodecError> {
     frame::frame(Kind::TransferAnswer, VERSION, |out| {
         match answer {
             Ok(()) => out.push(0),
@@ -222,7 +222,7 @@ pub(crate) fn transferred(answer: &Transferred) -> Result<Vec<u8>, CodecError> {
     })
 }
 
-pub(crate) fn read_transferred(bytes: &[u8]) -> Result<Transferred, CodecError> {
+pub(crate) fn read_transferred(bytes: &[u8]) -> Result<TransferReply, CodecError> {
     read(bytes, Kind::TransferAnswer, |fields| {
         Ok(match fields.u8()? {
             0 => Ok(()),

@@ -29,20 +29,20 @@ impl Changes {
 
 /// Everybody who follows; whoever dropped their [`Changes`] is forgotten.
 #[derive(Debug, Default)]
-pub struct Followers(Mutex<Vec<Follower>>);
+pub struct Subscribers(Mutex<Vec<Subscriber>>);
 
 #[derive(Debug)]
-struct Follower {
+struct Subscriber {
     /// What it wants to hear of.
     of: fn(&RecordKey) -> bool,
     list: Weak<Mutex<Changed>>,
 }
 
-impl Followers {
+impl Subscribers {
     /// From now on `of` these.
     pub fn add(&self, of: fn(&RecordKey) -> bool) -> Changes {
         let list = Arc::new(Mutex::default());
-        self.each(|followers| followers.push(Follower { of, list: Arc::downgrade(&list) }));
+        self.each(|followers| followers.push(Subscriber { of, list: Arc::downgrade(&list) }));
         Changes(list)
     }
 
@@ -68,7 +68,7 @@ impl Followers {
         });
     }
 
-    fn each(&self, with: impl FnOnce(&mut Vec<Follower>)) {
+    fn each(&self, with: impl FnOnce(&mut Vec<Subscriber>)) {
         with(&mut self.0.lock().unwrap_or_else(PoisonError::into_inner));
     }
 }
@@ -86,7 +86,7 @@ mod tests {
 
     #[test]
     fn a_follower_hears_of_what_it_asked_for_once_and_of_another_machine() {
-        let followers = Followers::default();
+        let followers = Subscribers::default();
         let changes = followers.add(|key| matches!(key, RecordKey::Region(_)));
         let region = RecordKey::Region("us-east-1".into());
         followers.record(&BTreeSet::from([RecordKey::Clock, region.clone()]));

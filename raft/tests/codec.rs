@@ -10,7 +10,7 @@ mod samples;
 
 use super::frame::Kind;
 use super::log::LogRecord;
-use super::rpc::{self, Chunk, ReadFrom, Taken};
+use super::rpc::{self, Chunk, ChunkReply, ReadFrom};
 use super::snapshot::AppliedState;
 use super::*;
 use crate::disk_id::DiskId;
@@ -19,12 +19,12 @@ use crate::types::{
     EntryPayload, LeaderId, LogEntry, LogId, Member, Membership, Payload, SnapshotMeta,
     StoredMembership, Vote,
 };
-use cryptorun_core::command::{Command, ProposeRules};
+use cryptorun_core::command::{ApproveRules, Command, ProposeRules};
 use cryptorun_core::config::{CLUSTER_VERSION, Cluster};
 use cryptorun_core::machine::Machine;
 use cryptorun_core::position::Hash;
 use cryptorun_core::record::Record;
-use cryptorun_core::rules::Change;
+use cryptorun_core::rules::{self, Change, RuleChange, State};
 use openraft::raft::{StreamAppendError, TransferLeaderError};
 use proptest::prelude::*;
 use std::collections::{BTreeMap, BTreeSet};
@@ -107,6 +107,31 @@ fn commands_keep_their_bytes() {
     for (_, name) in command::TAGS {
         assert!(names.contains(*name), "no golden bytes for {name}");
     }
+}
+
+/// The hashes are the released program's, of each command that takes an idempotency key.
+#[test]
+fn requests_keep_their_hashes_of_cluster_version_2() {
+    for line in include_str!("golden/request_hashes.v2.txt").lines() {
+        let (name, released) = line.split_once('\t').expect("two parts");
+        let text = format!("{:?}", golden_command(name));
+        assert_eq!(hex(&Hash::of(text.as_bytes()).0), released, "a name has changed in {text}");
+    }
+}
+
+#[test]
+fn renamed_commands_are_forwarded_under_their_released_names() {
+    for (name, released) in [("SetNodeAddress", "SetSeat"), ("RemoveNode", "LeaveSeat")] {
+        let json = serde_json::to_value(golden_command(name)).expect("is JSON");
+        assert!(json.get(released).is_some(), "{json}");
+    }
+}
+
+fn golden_command(name: &str) -> Command {
+    let mut lines = include_str!("golden/commands.v1.txt").lines();
+    let line = lines.find_map(|line| line.strip_prefix(name)?.strip_prefix('\t'));
+    let (bytes, _) = line.and_then(|line| line.split_once('\t')).expect("has golden bytes");
+    command::decode(&unhex(bytes)).expect("decodes").command
 }
 
 #[test]
@@ -260,7 +285,7 @@ fn messages_and_snapshots_keep_their_bytes() {
         rpc::Append { vote, prev_log_id: Some(id(2, 6)), leader_commit: None, entries: entries() };
     let mut ask = rpc::AskVote::new(Vote::new(5, 2), Some(id(3, 9)));
     ask.leadership_transfer = true;
-    let voted = rpc::Voted { vote, vote_granted: true, last_log_id: Some(id(3, 9)) };
+    let voted = rpc::VoteReply { vote, vote_granted: true, last_log_id: Some(id(3, 9)) };
     let chunk = Chunk { vote, meta: meta(), total: 10, offset: 4, bytes: b"piece".to_vec() };
     let changed = TransferLeaderError::VoteChanged { expected: vote, actual: Vote::new(5, 1) };
     let unflushed = TransferLeaderError::LogNotFlushed { expected: Some(id(3, 9)), actual: None };
@@ -273,8 +298,8 @@ fn messages_and_snapshots_keep_their_bytes() {
         ("ask vote", rpc::ask_vote(&ask)),
         ("voted", rpc::voted(&voted)),
         ("chunk", rpc::chunk(&chunk)),
-        ("taken next", rpc::taken(&Taken::Next(9))),
-        ("taken done", rpc::taken(&Taken::Done(vote))),
+        ("taken next", rpc::taken(&ChunkReply::Next(9))),
+        ("taken done", rpc::taken(&ChunkReply::Done(vote))),
         ("transfer", rpc::transfer(&rpc::Transfer::new(vote, 3, Some(id(3, 9))))),
         ("transferred", rpc::transferred(&Ok(()))),
         ("transferred changed", rpc::transferred(&Err(changed))),
@@ -398,11 +423,25 @@ fn a_program_that_the_cluster_has_left_behind_says_what_to_install() {
 
 #[test]
 fn an_entry_that_raises_the_version_beyond_this_program_is_foreseen() {
-    let raise = |to| {
-        let change = Change::ClusterVersion { from: to - 1, to };
-        Outdated::foresee(&Command::ProposeRules(ProposeRules { change, reason: None }))
+    let change = |to| Change::ClusterVersion { from: to - 1, to };
+    let ask = |to| {
+        let command = Command::ProposeRules(ProposeRules { change: change(to), reason: None });
+        Outdated::check_entry(&Machine::default(), &command)
     };
-    assert_eq!(raise(CLUSTER_VERSION), Ok(()));
-    assert_eq!(raise(CLUSTER_VERSION + 1).unwrap_err().cluster, CLUSTER_VERSION + 1);
-    assert_eq!(Outdated::foresee(&Command::Tick), Ok(()));
+    // The disk has the question, the log the answer.
+    let agree = |to, state| {
+        let mut machine = Machine::default();
+        let rule = samples::rule();
+        let id = rule.id;
+        machine.load(Record::Rule(RuleChange { change: change(to), state, ..rule }));
+        let approve = ApproveRules { rule: id, reason: None, certificate: None };
+        Outdated::check_entry(&machine, &Command::ApproveRules(approve))
+    };
+    for raise in [&ask as &dyn Fn(u32) -> _, &|to| agree(to, State::Waiting)] {
+        assert_eq!(raise(CLUSTER_VERSION), Ok(()));
+        assert_eq!(raise(CLUSTER_VERSION + 1).unwrap_err().cluster, CLUSTER_VERSION + 1);
+    }
+    let ended = State::Ended(rules::Outcome::Expired);
+    assert_eq!(agree(CLUSTER_VERSION + 1, ended), Ok(()), "nothing follows from it");
+    assert_eq!(Outdated::check_entry(&Machine::default(), &Command::Tick), Ok(()));
 }

@@ -2,9 +2,9 @@
 
 use super::*;
 use crate::audit_log::AuditLog;
-use crate::disk_id::Disks;
+use crate::disk_id::MemberDisks;
 use crate::snapshot::Snapshots;
-use crate::state_machine::{Blocking, Parts, StateMachine};
+use crate::state_machine::{Blocking, StateMachine, StateMachineParts};
 use crate::state_store::MemoryStore;
 use crate::types::{EntryPayload, LeaderId};
 use cryptorun_core::time::WallTime;
@@ -47,7 +47,7 @@ impl StoreBuilder<TypeConfig, LogStore, StateMachine> for Builder {
         let owner = Owner::new(1, 1);
         let audit =
             AuditLog::open(disk.clone(), Path::new("audit"), owner, Some(64 << 10), driver());
-        let parts = Parts {
+        let parts = StateMachineParts {
             id: 1,
             clock: Arc::new(ManualClock::new(WallTime(0))),
             store: Arc::new(MemoryStore::default()),
@@ -55,7 +55,7 @@ impl StoreBuilder<TypeConfig, LogStore, StateMachine> for Builder {
             snapshots: Snapshots::open(disk, Path::new("snapshots")).expect("opens"),
             audit: audit.expect("opens"),
             blocking: Blocking::Inline,
-            disks: Arc::new(Disks::new(drawn())),
+            disks: Arc::new(MemberDisks::new(drawn())),
             probe: None,
         };
         let log = open(&sim).expect("opens");

@@ -36,7 +36,7 @@ async fn leading(own: u64) -> NextIndex {
 /// The follower says with its vote, or without one, where its log ends.
 fn voted(next: &NextIndex, term: u64, granted: bool, end: LogId) {
     let asked = AskVote::new(Vote::new(term, 1), Some(id(1, 99)));
-    let answer = Voted::new(Vote::new(term, 1), Some(end), granted);
+    let answer = VoteReply::new(Vote::new(term, 1), Some(end), granted);
     next.voted(FOLLOWER, &asked, &answer);
 }
 

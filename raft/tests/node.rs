@@ -4,11 +4,13 @@ use super::*;
 use crate::Proposal;
 use crate::settings::Io;
 use crate::state_store::MemoryStore;
-use cryptorun_core::command::{Command, Found, OpenSession, Outcome, PauseScope};
+use cryptorun_core::command::{
+    Command, Found, OpenSession, Outcome, PauseScope, SetClusterVersion,
+};
 use cryptorun_core::config::{ClusterConfig, ClusterId, Limits};
 use cryptorun_core::machine::Machine;
 use cryptorun_core::notify::Notify;
-use cryptorun_core::people::Actor;
+use cryptorun_core::people::{Actor, Grant, Person, Role};
 use cryptorun_core::record::RequestKey;
 use cryptorun_core::scope::{ScopeId, Tier};
 use cryptorun_core::session::{SessionKey, WorkerAddresses};
@@ -174,12 +176,13 @@ impl Cluster {
     }
 
     async fn found(&self) -> Committed {
+        let admin = Grant { role: Role::Admin, tier: None, region: None };
         let config = ClusterConfig {
             version: 1,
             name: "test".to_owned(),
             timing: Timing::of(Profile::Local),
             regions: BTreeMap::new(),
-            people: BTreeMap::new(),
+            people: BTreeMap::from([("root".into(), Person { grants: vec![admin] })]),
             scopes: BTreeMap::new(),
             limits: Limits::default(),
             notify: Notify::default(),
@@ -228,6 +231,24 @@ async fn a_command_is_answered_and_read_on_every_node() {
     cluster.level().await;
     let hashes: BTreeSet<_> = cluster.nodes.values().map(|(node, _)| node.state_hash()).collect();
     assert_eq!(hashes.len(), 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_raised_version_is_in_the_state_store_before_the_answer() {
+    let mut cluster = Cluster::of_three().await;
+    let stores: BTreeMap<_, _> = (1..=3).map(|id| (id, MemoryStore::default())).collect();
+    for (id, store) in &stores {
+        let disk = cluster.crash(*id);
+        cluster.start(*id, disk, store.clone()).await;
+    }
+    cluster.found().await;
+    let leader = cluster.leader().await;
+    let version = SetClusterVersion { version: 2 };
+    let raise = Proposal::new(Actor::Person("root".into()), Command::SetClusterVersion(version));
+    let raised = cluster.node(leader).propose(raise).await.expect("commits");
+    assert_eq!(raised.answer, Ok(Outcome::Done));
+    let (_, stored) = state_store::load(&stores[&leader]).expect("reads").expect("is there");
+    assert_eq!(stored.cluster().map(|cluster| cluster.version), Some(2));
 }
 
 #[tokio::test(start_paused = true)]
@@ -372,6 +393,8 @@ async fn a_full_disk_refuses_gives_the_lead_away_and_comes_back_alone() {
     let full = cluster.leader().await;
     let disk = cluster.nodes[&full].1.clone();
     disk.set_capacity(Some(0));
+    // Fills the log and not the state: opening a session looks at all others.
+    let filler = |number: u64| session(number % 16);
     let mut refused = None;
     let mut last = 0;
     for number in 1..20_000 {
@@ -384,7 +407,7 @@ async fn a_full_disk_refuses_gives_the_lead_away_and_comes_back_alone() {
             refused = Some(cluster.node(full).propose(Proposal::new(Actor::Node(1), pause)).await);
             break;
         }
-        last = cluster.propose(worker(), session(number)).await.index;
+        last = cluster.propose(worker(), filler(number)).await.index;
     }
     match refused.expect("the log never wanted another segment") {
         Err(crate::ProposeError::NoSpace(short)) => {
@@ -397,7 +420,7 @@ async fn a_full_disk_refuses_gives_the_lead_away_and_comes_back_alone() {
     let leader = cluster.leader().await;
     assert_ne!(leader, full, "it still leads");
     for number in 20_000..22_000 {
-        last = cluster.propose(worker(), session(number)).await.index;
+        last = cluster.propose(worker(), filler(number)).await.index;
     }
     let fatal = tokio::time::timeout(Duration::from_secs(60), cluster.node(full).failed()).await;
     assert!(fatal.is_err(), "{fatal:?}");

@@ -1,12 +1,11 @@
 //! One value of each kind, as rich as it gets: what the golden files are first written from.
 
 use cryptorun_core::audit::{AuditHead, Mark};
+use cryptorun_core::break_glass::BrokenGlass;
 use cryptorun_core::command::*;
-use cryptorun_core::compared::ComparedTrades;
 use cryptorun_core::config::{Cluster, ClusterConfig, ClusterId, Limits, RegionConfig};
 use cryptorun_core::decide::{Loss, Verdict};
 use cryptorun_core::drain::{Drain, Stage};
-use cryptorun_core::glass::BrokenGlass;
 use cryptorun_core::machine::Machine;
 use cryptorun_core::notify::silence::OnSilence;
 use cryptorun_core::notify::{
@@ -31,6 +30,7 @@ use cryptorun_core::scope::{self, Mode, PartitionWrites, ScopeId, ScopePolicy, T
 use cryptorun_core::session::{SessionKey, WorkerAddresses};
 use cryptorun_core::time::{LogTime, Millis, Profile, Stamp, Timing, WallTime};
 use cryptorun_core::token::Token;
+use cryptorun_core::trade_comparison::ComparedTrades;
 use std::collections::BTreeMap;
 
 fn east() -> RegionName {
@@ -216,9 +216,9 @@ pub fn commands() -> Vec<Command> {
             parts: 3,
             id: ClusterId(0xBEEF),
             incarnation: 1_800_000_000,
-            seats: vec![seat()],
+            seats: vec![address()],
         }))),
-        Command::SetNodeAddress(seat()),
+        Command::SetNodeAddress(address()),
         Command::PreferLeader(PreferLeader { regions: vec![east(), west()] }),
         Command::RemoveNode(RemoveNode { region: west(), node: 2 }),
         Command::TurnedAway(TurnedAway {
@@ -264,8 +264,8 @@ fn call() -> CallKey {
 fn notify() -> Notify {
     let way = Way::Webhook { url: "https://pager.example/x".to_owned() };
     let driver = Driver { way, bearer_file: Some("/etc/token".to_owned()), may_refuse: true };
-    let rung = EscalationLevel { after: Millis(0), ring: vec!["pager".into()] };
-    Notify { drivers: BTreeMap::from([("pager".into(), driver)]), ladder: vec![rung] }
+    let level = EscalationLevel { after: Millis(0), ring: vec!["pager".into()] };
+    Notify { drivers: BTreeMap::from([("pager".into(), driver)]), ladder: vec![level] }
 }
 
 /// The acts of a restore that [`commands`] does not show.
@@ -296,7 +296,7 @@ fn audit_head() -> AuditHead {
     head
 }
 
-fn seat() -> NodeAddress {
+fn address() -> NodeAddress {
     NodeAddress {
         region: west(),
         node: 4,
@@ -305,7 +305,7 @@ fn seat() -> NodeAddress {
     }
 }
 
-fn rule() -> RuleChange {
+pub fn rule() -> RuleChange {
     RuleChange {
         id: RuleId(2),
         change: Change::Restore {

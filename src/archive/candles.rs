@@ -111,7 +111,7 @@ fn candle(columns: &[Column], row: usize) -> Option<Candle> {
         volume: columns[7].decimal(row)?,
         quote_volume: columns[8].decimal(row)?,
         trades: columns[9].long(row)?.cast_unsigned(),
-        complete: columns[10].truth(row)?,
+        complete: columns[10].boolean(row)?,
         revision: columns[11].int(row)?.cast_unsigned(),
     })
 }

@@ -164,7 +164,7 @@ pub fn pointer(version: u64, checkpoint: &[u8], files: usize) -> Vec<u8> {
 }
 
 /// The version and the hash of the checkpoint that a pointer names; none where it is none of ours.
-pub fn pointed(pointer: &[u8]) -> Option<(u64, Hash)> {
+pub fn parse_pointer(pointer: &[u8]) -> Option<(u64, Hash)> {
     let pointer: serde_json::Value = serde_json::from_slice(pointer).ok()?;
     let tags = &pointer["tags"];
     if tags["layout"].as_str()? != LAYOUT.to_string() {
@@ -226,9 +226,9 @@ mod tests {
         let files: Vec<_> = (1..=28).map(|day| (file(day), WallTime(day))).collect();
         let settings = TableSettings { created: WallTime(4), keep_s: 60 };
         let bytes = write("trades", settings, "a schema", &files).unwrap();
-        let found = pointed(&pointer(32, &bytes, files.len()));
+        let found = parse_pointer(&pointer(32, &bytes, files.len()));
         assert_eq!(found, Some((32, Hash::of(&bytes))));
-        assert_eq!(pointed(b"{\"version\":32}"), None);
+        assert_eq!(parse_pointer(b"{\"version\":32}"), None);
 
         let bytes = Bytes::from(bytes);
         let paths = super::files(bytes.clone()).unwrap().into_iter().map(|file| file.path());

@@ -23,7 +23,7 @@ mod tests;
 mod text;
 pub mod times;
 
-use columns::{Chosen, SideOf};
+use columns::{ColumnOverrides, SideOf};
 use cryptorun_core::symbol::Symbol;
 use numbers::DecimalSign;
 use source::Venue;
@@ -31,10 +31,10 @@ use times::{DayOrder, Unit, Zone};
 
 /// What somebody says of their files; the rest is found out.
 #[derive(Clone, Debug, Default)]
-pub struct Said {
+pub struct ImportOptions {
     pub venue: Option<Venue>,
     pub symbol: Option<Symbol>,
-    pub columns: Option<Chosen>,
+    pub columns: Option<ColumnOverrides>,
     pub separator: Option<u8>,
     pub decimal: Option<DecimalSign>,
     pub unit: Option<Unit>,
@@ -48,7 +48,7 @@ pub struct Said {
 /// Why a file, or a row of it, is not taken.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{why}")]
-pub struct Refused {
+pub struct ImportError {
     /// Of a text; in Parquet the number of the row. None where it is about the whole file.
     pub line: Option<u64>,
     pub why: String,
@@ -56,7 +56,7 @@ pub struct Refused {
     pub hint: Option<String>,
 }
 
-impl Refused {
+impl ImportError {
     fn file(why: impl Into<String>) -> Self {
         Self { line: None, why: why.into(), hint: None }
     }

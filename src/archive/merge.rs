@@ -346,7 +346,7 @@ impl Column {
         Some(values[row])
     }
 
-    pub fn truth(&self, row: usize) -> Option<bool> {
+    pub fn boolean(&self, row: usize) -> Option<bool> {
         let Values::Bool(values) = &self.values else { return None };
         Some(values[row])
     }

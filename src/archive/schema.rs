@@ -64,7 +64,7 @@ pub fn schema(table: &str) -> String {
 
 /// What a table's log is to say next, where it says `known` now: this program's columns, and those of `known` that
 /// it has never heard of. None where the log says all that already.
-pub fn grown(table: &str, known: &str) -> Option<String> {
+pub fn evolve(table: &str, known: &str) -> Option<String> {
     let said: Value = serde_json::from_str(known).unwrap_or_default();
     let said = said["fields"].as_array().cloned().unwrap_or_default();
     let mut fields = said.clone();
@@ -78,7 +78,7 @@ pub fn grown(table: &str, known: &str) -> Option<String> {
 }
 
 /// What an entry says of its table's columns, if it does.
-pub fn said(entry: &[u8]) -> Option<String> {
+pub fn from_entry(entry: &[u8]) -> Option<String> {
     let mut actions = entry.split(|byte| *byte == b'\n').filter_map(|line| {
         let action: Value = serde_json::from_slice(line).ok()?;
         Some(action.get("metaData")?.get("schemaString")?.as_str()?.to_owned())
@@ -106,11 +106,11 @@ mod tests {
     #[test]
     fn a_schema_grows_and_loses_nothing() {
         for table in TABLES {
-            assert_eq!(grown(table, &schema(table)), None);
+            assert_eq!(evolve(table, &schema(table)), None);
             // As a program before said it, without comments and without the last column of the files.
             let bare = |name: &Value| json!({"name": name, "type": "string", "metadata": {}});
             let old: Vec<Value> = own(table).iter().skip(1).map(|it| bare(&it["name"])).collect();
-            let now: Value = serde_json::from_str(&grown(table, &text(&old)).unwrap()).unwrap();
+            let now: Value = serde_json::from_str(&evolve(table, &text(&old)).unwrap()).unwrap();
             let now = now["fields"].as_array().unwrap();
             assert!(
                 own(table).iter().all(|field| now.contains(field)) && now.len() == own(table).len()
@@ -119,9 +119,9 @@ mod tests {
             // As a later one says it.
             let mut later = own(table);
             later.insert(2, bare(&json!("fee")));
-            assert_eq!(grown(table, &text(&later)), None);
+            assert_eq!(evolve(table, &text(&later)), None);
             later.remove(0);
-            let grown = grown(table, &text(&later)).unwrap();
+            let grown = evolve(table, &text(&later)).unwrap();
             assert!(grown.contains("\"fee\"") && grown.contains("\"venue\""), "{grown}");
         }
     }

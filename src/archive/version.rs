@@ -251,7 +251,7 @@ impl Version {
     }
 
     /// Whether it leaves out files that nobody has any more.
-    pub fn gives_up(&self) -> bool {
+    pub fn drops_lost_files(&self) -> bool {
         !self.replaced.is_empty() && self.files.is_empty()
     }
 
@@ -262,7 +262,7 @@ impl Version {
 
     /// The same of a table that has other columns than this program knows, where it says them.
     pub fn render_with(&self, table: &str, schema: &str) -> Vec<u8> {
-        let (operation, parameters) = match (self.merges(), self.gives_up()) {
+        let (operation, parameters) = match (self.merges(), self.drops_lost_files()) {
             (true, _) => ("OPTIMIZE", json!({})),
             (_, true) => ("DELETE", json!({})),
             _ => ("WRITE", json!({ "mode": "Append" })),
@@ -401,7 +401,12 @@ mod tests {
         merged.replaced = merged.files.split_off(1);
         merged.settings = Some(TableSettings { created: WallTime(5), keep_s: 30 * DAY_S });
         let lost = Version { files: Vec::new(), number: 9, ..merged.clone() };
-        assert!(merged.merges() && !merged.gives_up() && lost.gives_up() && !lost.merges());
+        assert!(
+            merged.merges()
+                && !merged.drops_lost_files()
+                && lost.drops_lost_files()
+                && !lost.merges()
+        );
         let entry = lost.render("trades");
         assert_eq!(Version::parse(9, &entry), Ok(lost));
         for version in [version(0), version(7), merged] {

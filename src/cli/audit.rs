@@ -33,7 +33,7 @@ pub enum Verb {
     /// Follow the hash chain, the cluster's or an export's; exits 1 where it breaks
     Verify(verify::Verify),
     /// Tell one promotion from request to outcome
-    Report(report::Of),
+    Report(report::ReportArgs),
     /// Show everything an identity did or was refused
     Who(who::Who),
     /// Write a range of the audit into a file that proves itself

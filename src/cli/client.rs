@@ -9,10 +9,10 @@
 //! Deliberately absent: TLS, sockets ([`transport`]), what the answers mean to an operator.
 
 pub(crate) mod production;
-mod settle;
 pub mod transport;
+mod unknown_outcome;
 
-use crate::failure::{Failure, Tried, problem_kind};
+use crate::failure::{FailedEndpoint, Failure, problem_kind};
 use bytes::Bytes;
 use cryptorun_core::command::Outcome;
 use cryptorun_core::wire::{Accepted, Problem};
@@ -47,9 +47,9 @@ enum Heard {
     /// With a problem that the next endpoint would give too.
     No(Box<Problem>),
     /// With one that another endpoint, or the same later, may not give; nothing was done.
-    Later(Tried),
+    Later(FailedEndpoint),
     /// Not, or in a way that leaves open whether anything was done.
-    Open(Tried),
+    Open(FailedEndpoint),
 }
 
 impl Client {
@@ -131,7 +131,7 @@ impl Client {
             match self.hear(endpoint, &request).await {
                 Heard::Answer(reply) => match serde_json::from_slice(&reply.body) {
                     Ok(value) => return Ok(value),
-                    Err(e) => tried.push(Tried {
+                    Err(e) => tried.push(FailedEndpoint {
                         endpoint: endpoint.clone(),
                         cause: format!("its answer is not what this version reads: {e}"),
                     }),
@@ -196,11 +196,14 @@ impl Client {
                         return Err(Failure::Refused(Box::new(no)));
                     }
                     later => {
-                        tried.push(Tried { endpoint: endpoint.clone(), cause: later.detail });
+                        tried.push(FailedEndpoint {
+                            endpoint: endpoint.clone(),
+                            cause: later.detail,
+                        });
                     }
                 },
                 Err(SendError::NotSent(cause) | SendError::NoAnswer(cause)) => {
-                    tried.push(Tried { endpoint: endpoint.clone(), cause });
+                    tried.push(FailedEndpoint { endpoint: endpoint.clone(), cause });
                 }
             }
         }
@@ -211,7 +214,7 @@ impl Client {
         let mut at = endpoint.to_owned();
         let mut request = request.clone();
         for _ in 0..=REDIRECTS_MAX {
-            let place = |cause: String| Tried {
+            let place = |cause: String| FailedEndpoint {
                 endpoint: if at == endpoint { at.clone() } else { format!("{endpoint} → {at}") },
                 cause,
             };
@@ -241,14 +244,14 @@ impl Client {
                 }
             }
         }
-        Heard::Later(Tried {
+        Heard::Later(FailedEndpoint {
             endpoint: endpoint.to_owned(),
             cause: format!("sent on more than {REDIRECTS_MAX} times; the last was {at}"),
         })
     }
 }
 
-fn unreachable(tried: Vec<Tried>) -> Failure {
+fn unreachable(tried: Vec<FailedEndpoint>) -> Failure {
     Failure::Unreachable {
         tried,
         hint: Some(
@@ -265,7 +268,7 @@ fn accepted(reply: &Reply, key: &str) -> Result<Accepted, Failure> {
     }
     serde_json::from_slice(&reply.body).map_err(|e| Failure::Unknown {
         key: key.to_owned(),
-        tried: vec![Tried {
+        tried: vec![FailedEndpoint {
             endpoint: "answer".to_owned(),
             cause: format!("accepted, but not in a form that this version reads: {e}"),
         }],

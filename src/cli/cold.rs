@@ -27,11 +27,11 @@ const READ_WITHIN: Duration = Duration::from_secs(120);
 pub enum Verb {
     /// List the tables of each region; exits 1 where files are missing or histories differ
     #[command(visible_alias = "status")]
-    Ls(Which),
+    Ls(RegionArgs),
     /// Read every file to its end and compare the regions; exits 1 where something is not whole
     Verify(Verify),
     /// Look for every file now, and bring what is missing from other regions
-    Backfill(Scoped),
+    Backfill(TableArgs),
     /// Leave files out for good that no region has any more
     MarkLost(MarkLost),
     /// Take in trades that you have as CSV or Parquet; each stands in the table once
@@ -40,7 +40,7 @@ pub enum Verb {
 
 /// Which regions.
 #[derive(Clone, Debug, Args)]
-pub struct Which {
+pub struct RegionArgs {
     /// Only this region
     #[arg(long, value_name = "REGION", value_parser = crate::args::region)]
     region: Option<RegionName>,
@@ -48,9 +48,9 @@ pub struct Which {
 
 /// Which tables.
 #[derive(Clone, Debug, Args)]
-pub struct Scoped {
+pub struct TableArgs {
     #[command(flatten)]
-    which: Which,
+    which: RegionArgs,
     /// The group whose tables are meant
     #[arg(long, default_value = "global")]
     group: String,
@@ -59,7 +59,7 @@ pub struct Scoped {
 #[derive(Clone, Debug, Args)]
 pub struct Verify {
     #[command(flatten)]
-    of: Scoped,
+    of: TableArgs,
     /// As the tables stood at this moment
     #[arg(long, value_name = "TIME", value_parser = WallTime::parse)]
     at: Option<WallTime>,
@@ -121,8 +121,8 @@ pub async fn run(verb: Verb, context: &mut Context) -> Ended {
     let mut tables: Vec<ColdTable> = Vec::new();
     let (which, act) = match verb {
         Verb::Ls(which) => (which, None),
-        Verb::Backfill(Scoped { which, group }) => (which, Some(path("backfill", &group, None))),
-        Verb::Verify(Verify { of: Scoped { which, group }, at }) => {
+        Verb::Backfill(TableArgs { which, group }) => (which, Some(path("backfill", &group, None))),
+        Verb::Verify(Verify { of: TableArgs { which, group }, at }) => {
             (which, Some(path("verify", &group, at)))
         }
         Verb::MarkLost(args) => return mark_lost(args, context).await,

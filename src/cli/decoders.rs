@@ -2,7 +2,7 @@
 
 use crate::audit::file::Reader;
 use crate::cluster::backup::file::read_from;
-use cryptorun_archive::import::Said;
+use cryptorun_archive::import::ImportOptions;
 use cryptorun_archive::import::batch::{decode, encode};
 use cryptorun_archive::import::collect::{Collector, Order};
 use cryptorun_archive::import::files::Body;
@@ -13,7 +13,7 @@ use std::path::Path;
 pub const ALL: &[(&str, Decoder)] = &[
     ("backup", |bytes| drop(read_from(bytes, Path::new("b")))),
     ("trades_text", |bytes| {
-        let said = Said { venue: "kraken".parse().ok(), ..Said::default() };
+        let said = ImportOptions { venue: "kraken".parse().ok(), ..ImportOptions::default() };
         if let Ok(rows) = Rows::open(Body::Text(Box::new(bytes)), "XBTUSD.csv", &said) {
             let mut collector = Collector::new(Some(Order::OldestFirst));
             for row in rows.flatten() {

@@ -9,7 +9,7 @@ use std::fmt;
 
 /// An endpoint that gave no usable answer, and why.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Tried {
+pub struct FailedEndpoint {
     /// `host:port`.
     pub endpoint: String,
     /// In words.
@@ -34,7 +34,7 @@ pub enum Failure {
     #[error("no endpoint answered")]
     Unreachable {
         /// Each, in the order they were tried.
-        tried: Vec<Tried>,
+        tried: Vec<FailedEndpoint>,
         /// What to look at.
         hint: Option<String>,
     },
@@ -44,7 +44,7 @@ pub enum Failure {
         /// The idempotency key it carried.
         key: String,
         /// What was tried since.
-        tried: Vec<Tried>,
+        tried: Vec<FailedEndpoint>,
     },
     /// What was checked is not as it should be.
     #[error("{message}")]
@@ -124,7 +124,7 @@ impl Failure {
     }
 }
 
-fn list(text: &mut String, tried: &[Tried]) {
+fn list(text: &mut String, tried: &[FailedEndpoint]) {
     for one in tried {
         text.push_str(&format!("  {}: {}\n", one.endpoint, one.cause));
     }

@@ -123,7 +123,7 @@ async fn dispatch(verb: Verb, host: &Host, mut screen: Screen, connect: Connect<
     match connect(&client) {
         Err(failure) => told(Err(failure), &mut screen),
         Ok(way) => {
-            screen.tells_of(way.changed());
+            screen.track_committed(way.changed());
             let mut context =
                 Context { client: way, screen, format: client.output, ca: client.ca.clone() };
             let ended = verb.run(host, &mut context).await;
@@ -177,7 +177,7 @@ fn told(ended: Ended, screen: &mut Screen) -> Exit {
         failure.exit()
     });
     match exit {
-        Exit::Done if screen.went_astray() => Exit::CheckFailed,
+        Exit::Done if screen.output_failed() => Exit::CheckFailed,
         exit => exit,
     }
 }

@@ -54,7 +54,7 @@ impl Writer {
         let mut part = path.as_os_str().to_owned();
         part.push(".part");
         let part = PathBuf::from(part);
-        let file = private::create(&part).map_err(|e| cannot("write", &part, &e))?;
+        let file = private::create(&part).map_err(|e| file_error("write", &part, &e))?;
         let out = BufWriter::new(file);
         Ok(Self { out: Some(out), part, path: path.to_owned(), chain: Chain::default() })
     }
@@ -67,7 +67,7 @@ impl Writer {
                 bytes.push(b'\n');
                 self.out.as_mut().map_or(Ok(()), |out| out.write_all(&bytes))
             });
-        written.map_err(|e| cannot("write", &self.part, &e))
+        written.map_err(|e| file_error("write", &self.part, &e))
     }
 
     /// Ends the file and gives it its name; the hash that names what is in it.
@@ -86,7 +86,7 @@ impl Writer {
         };
         named.map_err(|e| {
             let _ = std::fs::remove_file(&self.part);
-            cannot("write", &self.path, &e)
+            file_error("write", &self.path, &e)
         })?;
         Ok(hash)
     }
@@ -117,7 +117,7 @@ fn parent(path: &Path) -> &Path {
 }
 
 /// A file that cannot be read or written.
-pub fn cannot(action: &str, path: &Path, error: &std::io::Error) -> Failure {
+pub fn file_error(action: &str, path: &Path, error: &std::io::Error) -> Failure {
     Failure::usage_hint(
         format!("cannot {action} {}: {error}", path.display()),
         "nothing was changed in the cluster",

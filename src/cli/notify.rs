@@ -1,4 +1,4 @@
-//! `cryptorun notify`: whom the cluster rings, how that went, and trying it.
+//! `cryptorun notify`: whom the cluster notifies, how that went, and trying it.
 
 use crate::Ended;
 use crate::context::Context;
@@ -12,7 +12,7 @@ use cryptorun_core::wire::{DriverTried, NotifyStatus, NotifyTestRequest};
 pub enum Verb {
     /// List the drivers, what nobody has taken yet and what was notified lately
     List,
-    /// Ring through every driver, and say how each did
+    /// Notify through every driver, and say how each did
     Test(Test),
 }
 

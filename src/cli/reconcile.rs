@@ -8,7 +8,7 @@ use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::render::table::Table;
 use crate::render::text::{list, moment};
-use crate::screen::Facts;
+use crate::screen::TerminalInfo;
 use clap::{Args, Subcommand};
 use cryptorun_core::reconcile::{End, Reconciliation};
 use cryptorun_core::wire::{
@@ -158,7 +158,7 @@ fn line(known: &Reconciliation) -> String {
     format!("{scope} {} by {by}: {reason}\n  {end}\n", moment(at.wall))
 }
 
-fn told(plan: &ReconciliationPlan, facts: &Facts) -> String {
+fn told(plan: &ReconciliationPlan, facts: &TerminalInfo) -> String {
     let mut text = String::new();
     if !plan.unheard.is_empty() {
         text.push_str(&format!(

@@ -31,7 +31,7 @@ const FAMILIES: [&str; 11] = [
 
 /// What is known of the streams.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Facts {
+pub struct TerminalInfo {
     /// Somebody sits at stdin and stderr: questions can be asked.
     pub interactive: bool,
     /// Stdout is a terminal.
@@ -44,7 +44,7 @@ pub struct Facts {
     pub colour: bool,
 }
 
-impl Facts {
+impl TerminalInfo {
     /// Of this process.
     pub fn of_process() -> Self {
         let stdout_terminal = std::io::stdout().is_terminal();
@@ -67,7 +67,7 @@ impl Facts {
 /// Where a command reads and writes.
 pub struct Screen {
     /// What is known of it.
-    pub facts: Facts,
+    pub facts: TerminalInfo,
     out: Box<dyn Write + Send>,
     err: Box<dyn Write + Send>,
     input: Box<dyn BufRead + Send>,
@@ -81,7 +81,7 @@ impl Screen {
     /// The process's own streams.
     pub fn of_process() -> Self {
         Self::new(
-            Facts::of_process(),
+            TerminalInfo::of_process(),
             Box::new(std::io::stdout()),
             Box::new(std::io::stderr()),
             Box::new(std::io::BufReader::new(std::io::stdin())),
@@ -90,7 +90,7 @@ impl Screen {
 
     /// Any other streams.
     pub fn new(
-        facts: Facts,
+        facts: TerminalInfo,
         out: Box<dyn Write + Send>,
         err: Box<dyn Write + Send>,
         input: Box<dyn BufRead + Send>,
@@ -107,7 +107,7 @@ impl Screen {
     }
 
     /// From when on this is true, results tell of a change that stands.
-    pub fn tells_of(&mut self, changed: Arc<AtomicBool>) {
+    pub fn track_committed(&mut self, changed: Arc<AtomicBool>) {
         self.changed = changed;
     }
 
@@ -128,7 +128,7 @@ impl Screen {
     }
 
     /// Whether a result could not be written where it belongs, and went to stderr.
-    pub fn went_astray(&self) -> bool {
+    pub fn output_failed(&self) -> bool {
         self.astray
     }
 

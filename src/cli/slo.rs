@@ -43,10 +43,10 @@ type Found<T> = Option<(T, String)>;
 /// Target, warning, critical; and how it is now.
 #[derive(Clone, Copy)]
 enum Bounds {
-    Spans(Millis, Millis, Millis, fn(&Seen) -> Found<Millis>),
-    Shares(Share, Share, Share, fn(&Seen) -> Found<Share>),
+    Spans(Millis, Millis, Millis, fn(&Observations) -> Found<Millis>),
+    Shares(Share, Share, Share, fn(&Observations) -> Found<Share>),
     /// Past them is what is less. Of a handful there is no share.
-    AtLeast(Share, Share, Share, fn(&Seen) -> Found<Option<Share>>),
+    AtLeast(Share, Share, Share, fn(&Observations) -> Found<Option<Share>>),
 }
 
 use Bounds::{AtLeast, Shares, Spans};
@@ -76,7 +76,7 @@ impl fmt::Display for Share {
 }
 
 /// What is seen of all regions.
-struct Seen {
+struct Observations {
     status: Status,
     regions: Vec<RegionStatus>,
     /// By the workers that answered.
@@ -89,8 +89,8 @@ struct Seen {
 fn lines() -> [Line; 8] {
     let line = |tier, what, bounds, recovery| Line { tier, what, bounds, recovery };
     let (secs, mins) = (Millis::secs, Millis::mins);
-    let warm = |seen: &Seen| oldest(seen, Tier::Warm);
-    let cold = |seen: &Seen| oldest(seen, Tier::Cold);
+    let warm = |seen: &Observations| oldest(seen, Tier::Warm);
+    let cold = |seen: &Observations| oldest(seen, Tier::Cold);
     [
         line("hot", "replication lag", Spans(Millis(500), secs(1), secs(5), slowest), "30 s"),
         line("hot", "gaps of a feed", Shares(Share(0), Share(1_000), Share(10_000), gaps), "60 s"),
@@ -110,7 +110,7 @@ fn lines() -> [Line; 8] {
 
 /// Where one stands.
 #[derive(Serialize)]
-struct Standing {
+struct SloStatus {
     tier: &'static str,
     what: &'static str,
     now_ms: Option<u64>,
@@ -125,7 +125,7 @@ struct Standing {
 }
 
 pub async fn run(args: Slo, context: &mut Context) -> Ended {
-    let mut seen = Seen {
+    let mut seen = Observations {
         status: context.client.get("/v1/status").await?,
         regions: context.client.get("/v1/regions").await?,
         streams: Vec::new(),
@@ -139,7 +139,7 @@ pub async fn run(args: Slo, context: &mut Context) -> Ended {
         seen.caches.extend(worker.get::<Vec<_>>("/v1/warm/cache").await.unwrap_or_default());
         seen.tables.extend(worker.get::<Vec<_>>("/v1/cold/tables").await.unwrap_or_default());
     }
-    let standings: Vec<Standing> = lines().iter().map(|line| standing(line, &seen)).collect();
+    let standings: Vec<SloStatus> = lines().iter().map(|line| evaluate(line, &seen)).collect();
     let past = standings.iter().any(|it| it.level.is_some_and(|level| level > Level::Ok));
     context.show(&standings, |standings, screen| {
         let mut table = Table::default();
@@ -154,9 +154,9 @@ pub async fn run(args: Slo, context: &mut Context) -> Ended {
     Ok(if args.check && past { Exit::CheckFailed } else { Exit::Done })
 }
 
-fn standing(line: &Line, seen: &Seen) -> Standing {
+fn evaluate(line: &Line, seen: &Observations) -> SloStatus {
     let Line { tier, what, recovery, .. } = *line;
-    let none = || Standing {
+    let none = || SloStatus {
         tier,
         what,
         now_ms: None,
@@ -172,13 +172,13 @@ fn standing(line: &Line, seen: &Seen) -> Standing {
         Spans(target, warn, crit, now) => {
             let (now, at) = now(seen).unzip();
             let level = now.map(|now| level(now, warn, crit));
-            let standing = Standing { now_ms: now.map(|now| now.0), at, level, ..none() };
+            let standing = SloStatus { now_ms: now.map(|now| now.0), at, level, ..none() };
             bounds(standing, [target, warn, crit])
         }
         Shares(target, warn, crit, now) => {
             let (now, at) = now(seen).unzip();
             let level = now.map(|now| level(now, warn, crit));
-            let standing = Standing { now_ppm: now.map(|now| now.0), at, level, ..none() };
+            let standing = SloStatus { now_ppm: now.map(|now| now.0), at, level, ..none() };
             bounds(standing, [target, warn, crit])
         }
         AtLeast(target, warn, crit, now) => {
@@ -186,7 +186,7 @@ fn standing(line: &Line, seen: &Seen) -> Standing {
             let judged = |now| level(Reverse(now), Reverse(warn), Reverse(crit));
             let level = now.map(|now| now.map_or(Level::Ok, judged));
             let now_ppm = now.flatten().map(|now| now.0);
-            let standing = Standing { now_ppm, at, level, ..none() };
+            let standing = SloStatus { now_ppm, at, level, ..none() };
             bounds(standing, [target, warn, crit])
         }
     }
@@ -200,13 +200,13 @@ fn level<T: Ord>(now: T, warn: T, crit: T) -> Level {
     }
 }
 
-fn bounds(standing: Standing, [target, warning, critical]: [impl ToString; 3]) -> Standing {
+fn bounds(standing: SloStatus, [target, warning, critical]: [impl ToString; 3]) -> SloStatus {
     let [target, warning, critical] =
         [target.to_string(), warning.to_string(), critical.to_string()];
-    Standing { target, warning, critical, ..standing }
+    SloStatus { target, warning, critical, ..standing }
 }
 
-fn row(it: &Standing) -> Vec<Cell> {
+fn row(it: &SloStatus) -> Vec<Cell> {
     let now = it.now_ms.map(|now| Millis(now).to_string());
     let now = now.or(it.now_ppm.map(|now| Share(now).to_string()));
     let now: Vec<String> = now.into_iter().chain(it.at.clone()).collect();
@@ -229,12 +229,12 @@ fn row(it: &Standing) -> Vec<Cell> {
 }
 
 /// The region that waits longest for trades that another one has.
-fn slowest(seen: &Seen) -> Found<Millis> {
+fn slowest(seen: &Observations) -> Found<Millis> {
     seen.streams.iter().map(|it| (it.lag, format!("{} in {}", it.symbol, it.region))).max()
 }
 
 /// The feed that lacks the largest part of its trades.
-fn gaps(seen: &Seen) -> Found<Share> {
+fn gaps(seen: &Observations) -> Found<Share> {
     let share = |it: &HotStream| {
         let missing = it.missing.iter().map(|ids| (ids.last - ids.first).saturating_add(1)).sum();
         (
@@ -246,7 +246,7 @@ fn gaps(seen: &Seen) -> Found<Share> {
 }
 
 /// The table that lacks the largest part of its files.
-fn lost(seen: &Seen) -> Found<Share> {
+fn lost(seen: &Observations) -> Found<Share> {
     let share = |it: &ColdTable| {
         (Share::of(it.missing, it.files), format!("{} {} in {}", it.scope, it.table, it.region))
     };
@@ -254,7 +254,7 @@ fn lost(seen: &Seen) -> Found<Share> {
 }
 
 /// The region whose readers wait for its disk most often.
-fn hits(seen: &Seen) -> Found<Option<Share>> {
+fn hits(seen: &Observations) -> Found<Option<Share>> {
     let asked = seen.caches.iter().filter(|it| it.reads >= READS_MIN);
     let share = |it: &WarmCache| {
         (Some(Share::of(it.hits, it.reads)), format!("{} in {}", it.scope, it.region))
@@ -264,7 +264,7 @@ fn hits(seen: &Seen) -> Found<Option<Share>> {
 }
 
 /// The oldest copy of a tier's data.
-fn oldest(seen: &Seen, tier: Tier) -> Found<Millis> {
+fn oldest(seen: &Observations, tier: Tier) -> Found<Millis> {
     let scopes = seen.status.scopes.iter().filter(|scope| scope.scope.tier == tier);
     let copies = scopes.flat_map(|scope| {
         let copy = |(region, sink): (&_, &cryptorun_core::wire::SinkStatus)| {
@@ -276,7 +276,7 @@ fn oldest(seen: &Seen, tier: Tier) -> Found<Millis> {
 }
 
 /// The slowest link between two nodes.
-fn longest_way(seen: &Seen) -> Found<Millis> {
+fn longest_way(seen: &Observations) -> Found<Millis> {
     let ways = seen.regions.iter().flat_map(|region| {
         let reports = region.report.iter().flat_map(|report| &report.control);
         reports.filter_map(|(to, path)| match path.reach {
@@ -290,7 +290,7 @@ fn longest_way(seen: &Seen) -> Found<Millis> {
 }
 
 /// The two clocks that are certainly furthest apart.
-fn widest_clock(seen: &Seen) -> Found<Millis> {
+fn widest_clock(seen: &Observations) -> Found<Millis> {
     let pairs = seen.regions.iter().flat_map(|region| {
         let offsets = region.report.iter().flat_map(|report| &report.offsets);
         offsets.map(|(other, offset)| {
@@ -317,10 +317,10 @@ mod tests {
             };
             let caches = reads.iter().map(cache).collect();
             let (status, regions) = (fixtures::status(), Vec::new());
-            let seen = Seen { status, regions, streams: vec![], tables: vec![], caches };
+            let seen = Observations { status, regions, streams: vec![], tables: vec![], caches };
             let lines = lines();
             let standing =
-                standing(lines.iter().find(|it| it.what == "cache hits").unwrap(), &seen);
+                evaluate(lines.iter().find(|it| it.what == "cache hits").unwrap(), &seen);
             (standing.now_ppm, standing.level)
         };
         assert_eq!(judged(&[]), (None, None));

@@ -26,7 +26,7 @@ pub enum Verb {
     Cold(Family<crate::cold::Verb>),
     /// Answer what an auditor asks
     Compliance(Family<crate::compliance::Verb>),
-    /// Whom the cluster rings, and trying it
+    /// Whom the cluster notifies, and trying it
     Notify(Family<crate::notify::Verb>),
     /// What the cluster agreed on, and changing it; checks files, too
     Config(Family<crate::config::Verb>),

@@ -7,14 +7,14 @@
 //!     day fills neither the log nor the audit; how many were left out stands with the next;
 //!  3. without a leader the newest wait, [`WAITING_MAX`] of them.
 //!
-//! The machine itself audits what it refuses (`core/machine/notes.rs`).
+//! The machine itself audits what it refuses (`core/machine/audit_entries.rs`).
 
 use crate::api::Api;
 use cryptorun_core::command::{Command, TurnedAway};
 use cryptorun_core::people::Actor;
 use cryptorun_platform::boxed;
 use cryptorun_platform::clock::BootTime;
-use cryptorun_platform::tls::Login;
+use cryptorun_platform::tls::DeniedLogin;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -97,7 +97,7 @@ impl AccessDenialLog {
 
 impl Api {
     /// Somebody was turned away here, for the audit.
-    pub(crate) fn turn_away(&self, who: Actor, subject: &str, why: &str) {
+    pub(crate) fn record_denial(&self, who: Actor, subject: &str, why: &str) {
         self.access_denials().note(self.parts().platform.clock.boot(), who, subject, why);
     }
 }
@@ -120,10 +120,10 @@ pub async fn run(api: Api) {
 }
 
 /// Certificates that were not let in at any of this process's ports, until their channel ends.
-pub async fn watch_logins(api: Api, mut logins: mpsc::Receiver<Login>) {
+pub async fn watch_logins(api: Api, mut logins: mpsc::Receiver<DeniedLogin>) {
     let me = Actor::Node(api.log().node());
     while let Some(login) = logins.recv().await {
-        api.turn_away(me.clone(), "login", &login.to_string());
+        api.record_denial(me.clone(), "login", &login.to_string());
     }
 }
 

@@ -12,10 +12,10 @@ mod certs;
 mod cluster;
 mod drains;
 mod founding;
+mod history;
 mod members;
 mod nodes;
 mod notify;
-mod past;
 mod promotions;
 mod read;
 mod reviews;
@@ -25,21 +25,21 @@ mod submit;
 
 pub use audit::AuditQuery;
 pub use founding::FOUND_PATIENCE;
-pub use past::simulate_elsewhere;
+pub use history::simulate_elsewhere;
 pub use read::ReadQuery;
-pub(crate) use read::Sight;
+pub(crate) use read::StatusInputs;
 pub(crate) use rules::can_approve as can_approve_rule;
-pub use sessions::Known;
+pub use sessions::KnownVersions;
 pub use submit::Submitted;
 
 use crate::access_denials::AccessDenialLog;
 use crate::caller::Caller;
 use crate::drivers::NotificationSender;
 use crate::history::History;
-use crate::log::{Log, look};
+use crate::log::{Log, read_machine};
 use crate::peer_directory::PeerDirectory;
 use crate::problem::ApiError;
-use crate::views::Decided;
+use crate::views::CandidateCache;
 use crate::watch::LeaseWatch;
 use cryptorun_core::machine::Machine;
 use cryptorun_core::path::HEARD_WITHIN;
@@ -58,15 +58,15 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 pub struct Api(Arc<Inner>);
 
 struct Inner {
-    parts: Parts,
-    decided: Decided,
+    parts: ApiParts,
+    decided: CandidateCache,
     /// When other nodes' probes last came in, by number.
     heard: Mutex<BTreeMap<u64, BootTime>>,
     access_denials: AccessDenialLog,
 }
 
 /// See [`Api::new`]. Plain data.
-pub struct Parts {
+pub struct ApiParts {
     /// The replicated log.
     pub log: Arc<dyn Log>,
     /// Clock, randomness, tasks, disk.
@@ -104,10 +104,10 @@ pub struct PeerAddress {
 
 impl Api {
     /// Builds the operations.
-    pub fn new(parts: Parts) -> Self {
+    pub fn new(parts: ApiParts) -> Self {
         Self(Arc::new(Inner {
             parts,
-            decided: Decided::default(),
+            decided: CandidateCache::default(),
             heard: Mutex::default(),
             access_denials: AccessDenialLog::default(),
         }))
@@ -123,11 +123,11 @@ impl Api {
         &self.0.parts.region
     }
 
-    pub(crate) fn parts(&self) -> &Parts {
+    pub(crate) fn parts(&self) -> &ApiParts {
         &self.0.parts
     }
 
-    pub(crate) fn decided(&self) -> &Decided {
+    pub(crate) fn decided(&self) -> &CandidateCache {
         &self.0.decided
     }
 
@@ -136,13 +136,13 @@ impl Api {
     }
 
     /// Another node's probe came in.
-    pub(crate) fn hear(&self, node: u64) {
+    pub(crate) fn record_probe(&self, node: u64) {
         let now = self.0.parts.platform.clock.boot();
         self.heard().insert(node, now);
     }
 
     /// Nodes whose probes came in lately.
-    pub(crate) fn hears(&self) -> Vec<u64> {
+    pub(crate) fn recent_probers(&self) -> Vec<u64> {
         let now = self.0.parts.platform.clock.boot();
         let within = HEARD_WITHIN.to_duration();
         self.heard().iter().filter(|(_, at)| now - **at <= within).map(|(node, _)| *node).collect()
@@ -154,14 +154,14 @@ impl Api {
     }
 
     /// Looks at the machine and its index.
-    pub(crate) fn look<R>(&self, with: impl FnOnce(&Machine, u64) -> R) -> R {
-        look(&*self.0.parts.log, with)
+    pub(crate) fn read_machine<R>(&self, with: impl FnOnce(&Machine, u64) -> R) -> R {
+        read_machine(&*self.0.parts.log, with)
     }
 
     /// Where a node's admin API is, as far as this node knows.
     pub(crate) fn api_of(&self, node: u64) -> Option<String> {
         self.0.parts.peers.get(&node).map(|peer| peer.api.clone()).or_else(|| {
-            self.look(|machine, _| {
+            self.read_machine(|machine, _| {
                 let config = &machine.cluster()?.config;
                 config.regions.values().find(|r| r.node == node).map(|r| r.api.clone())
             })
@@ -186,7 +186,7 @@ impl Api {
 
 /// A region by name or alias, or the error that lists the known ones.
 pub(crate) fn region_named(machine: &Machine, typed: &str) -> Result<RegionName, ApiError> {
-    let cluster = machine.cluster().ok_or_else(ApiError::knows_of_none)?;
+    let cluster = machine.cluster().ok_or_else(ApiError::no_local_state)?;
     resolve(typed, &cluster.config.names()).map_err(ApiError::bad)
 }
 
@@ -196,12 +196,16 @@ pub(crate) fn scope_named(machine: &Machine, tier: Tier, group: &str) -> Result<
     if let Ok(named) = id.resolve(machine.scopes().keys()) {
         return Ok(named);
     }
-    machine.cluster().ok_or_else(ApiError::knows_of_none)?;
+    machine.cluster().ok_or_else(ApiError::no_local_state)?;
     let known: Vec<String> = machine.scopes().keys().map(ToString::to_string).collect();
     Err(cryptorun_core::refusal::Refusal::NoScope { scope: id, known: known.join(", ") }.into())
 }
 
 /// Checks a caller against the local machine.
-pub(crate) fn check(api: &Api, caller: &Caller, need: crate::caller::Need) -> Result<(), ApiError> {
-    api.look(|machine, _| caller.check(machine, need, None, None))
+pub(crate) fn check(
+    api: &Api,
+    caller: &Caller,
+    need: crate::caller::Permission,
+) -> Result<(), ApiError> {
+    api.read_machine(|machine, _| caller.check(machine, need, None, None))
 }

@@ -25,7 +25,7 @@ pub struct Caller {
 
 /// What an operation takes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Need {
+pub enum Permission {
     /// Any certificate of this cluster.
     Any,
     /// At least this role; workers may not.
@@ -77,7 +77,7 @@ impl Caller {
     pub fn check(
         &self,
         machine: &Machine,
-        need: Need,
+        need: Permission,
         scope: Option<&ScopeId>,
         region: Option<&RegionName>,
     ) -> Result<(), ApiError> {
@@ -102,17 +102,17 @@ fn person<'m>(actor: &Actor, machine: &'m Machine) -> Option<&'m Person> {
 pub fn check(
     actor: &Actor,
     machine: &Machine,
-    need: Need,
+    need: Permission,
     scope: Option<&ScopeId>,
     region: Option<&RegionName>,
 ) -> Result<(), ApiError> {
     let worker = matches!(actor, Actor::Worker(_));
     let role = match need {
-        Need::Any => return Ok(()),
-        Need::Worker if worker => return Ok(()),
-        Need::Worker => return Err(ApiError::forbidden(format!("{actor} is not a worker"))),
-        Need::RoleOrWorker(_) if worker => return Ok(()),
-        Need::RoleOrWorker(role) | Need::Role(role) => role,
+        Permission::Any => return Ok(()),
+        Permission::Worker if worker => return Ok(()),
+        Permission::Worker => return Err(ApiError::forbidden(format!("{actor} is not a worker"))),
+        Permission::RoleOrWorker(_) if worker => return Ok(()),
+        Permission::RoleOrWorker(role) | Permission::Role(role) => role,
     };
     let unfounded = machine.cluster().is_none();
     let looks = unfounded && role == Role::Reader && matches!(actor, Actor::Person(_));
@@ -120,7 +120,7 @@ pub fn check(
         return Ok(());
     }
     match unfounded {
-        true => Err(ApiError::knows_of_none()),
+        true => Err(ApiError::no_local_state()),
         false => Err(ApiError::not_allowed(actor, role)),
     }
 }

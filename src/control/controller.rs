@@ -7,7 +7,7 @@
 //! While a promotion is under way it does not wait for a report to be committed: what follows from it
 //! is proposed as soon as it is appended ([`ahead`]).
 
-use crate::log::{Committed, Log, Proposal, ProposeError, look};
+use crate::log::{Committed, Log, Proposal, ProposeError, read_machine};
 use cryptorun_core::command::{Command, SetLink};
 use cryptorun_core::diagnose::region_lost;
 use cryptorun_core::machine::Machine;
@@ -70,7 +70,7 @@ async fn lead(log: &dyn Log, platform: &Platform) -> Result<Infallible, Over> {
         let now = platform.clock.boot();
         let in_flight = log.in_flight();
         let mut seen = in_flight.keys().next_back().copied().unwrap_or_default();
-        let (commands, hurried) = look(log, |machine, index| {
+        let (commands, hurried) = read_machine(log, |machine, index| {
             let commands = ahead(machine, index, in_flight.values(), |machine| {
                 let mut commands = all_commands(machine);
                 commands.retain(|command| memory.may_try(command, now));
@@ -118,7 +118,7 @@ fn has_news(log: &dyn Log, seen: &mut u64) -> bool {
     let mut in_flight = log.in_flight();
     let new = in_flight.split_off(&(*seen + 1));
     *seen = new.keys().next_back().copied().unwrap_or(*seen);
-    look(log, |machine, _| {
+    read_machine(log, |machine, _| {
         let mut others = new.values().filter(|entry| entry.actor != Actor::Controller);
         others.any(|entry| machine.may_change_state(&entry.command))
     })

@@ -11,13 +11,13 @@
 //!     see what the cut-off side saw;
 //!  3. a node that stood still says so, and does not count that time as others' silence.
 
-mod late;
 mod probes;
 mod stalls;
+mod unsent;
 mod workers;
 
 use crate::api::Api;
-use crate::history::{Line, OwnReport, What};
+use crate::history::{Line, LineBody, OwnReport};
 use cryptorun_core::command::{Command, Report};
 use cryptorun_core::machine::Machine;
 use cryptorun_core::path::Path;
@@ -29,11 +29,11 @@ use cryptorun_core::time::{Millis, WallTime};
 use cryptorun_platform::boxed;
 use cryptorun_platform::clock::BootTime;
 use cryptorun_platform::metrics::Metrics;
-use late::Late;
 use probes::Probes;
 use stalls::Stalls;
 use std::collections::VecDeque;
 use std::time::Duration;
+use unsent::UnsentReports;
 
 /// How often others are probed, and the shortest time between two reports.
 const PROBE_EVERY: Duration = Duration::from_secs(1);
@@ -47,7 +47,7 @@ const PROPOSE_WITHIN: Duration = Duration::from_secs(3);
 pub async fn detect(api: Api) {
     let stalls = Stalls::default();
     tokio::select! {
-        () = stalls.pulse(&*api.parts().platform.clock) => {}
+        () = stalls.run(&*api.parts().platform.clock) => {}
         () = look_around(&api, &stalls) => {}
     }
 }
@@ -57,15 +57,15 @@ async fn look_around(api: &Api, stalls: &Stalls) {
     let mut probes = Probes::default();
     let mut last: Option<(BootTime, Shape)> = None;
     let mut counted = Counted::default();
-    let mut late = Late::default();
+    let mut unsent = UnsentReports::default();
     let leadership = api.log().leadership();
     loop {
         let began = clock.boot();
         probes.ask(api).await;
-        probes.stood_still(stalls.since_asked());
+        probes.record_stall(stalls.since_asked());
         let answers = counted.lately(&api.parts().metrics, clock.boot());
-        let (longest, all) = stalls.lately_at(clock.boot());
-        let (report, every) = api.look(|machine, _| {
+        let (longest, all) = stalls.recent(clock.boot());
+        let (report, every) = api.read_machine(|machine, _| {
             let now = (clock.boot(), clock.wall());
             let report = compose(api, machine, &probes, now).map(|report| RegionReport {
                 answers,
@@ -90,8 +90,8 @@ async fn look_around(api: &Api, stalls: &Stalls) {
                 // What no quorum took is told again at the next look.
                 last = told.committed.is_some().then_some((telling, shape));
                 match told.committed {
-                    Some(_) => late.send(api, |node| probes.answers(node)).await,
-                    None => late.keep(probes.nodes(), &told),
+                    Some(_) => unsent.send(api, |node| probes.answers(node)).await,
+                    None => unsent.keep(probes.nodes(), &told),
                 }
             }
         }
@@ -144,8 +144,8 @@ fn compose(
         .collect();
     Some(RegionReport {
         wall,
-        control: probes.ways(region_of, now),
-        data: workers::best_ways(&workers),
+        control: probes.paths(region_of, now),
+        data: workers::best_paths(&workers),
         arrived_ago: workers::last_arrivals(&workers),
         feeds: workers::best_feeds(&workers),
         disk: workers::worst_disk(&workers),
@@ -204,6 +204,6 @@ async fn propose(api: &Api, report: RegionReport) -> OwnReport {
     let at = report.wall;
     let own = OwnReport { region, report, committed };
     // The recorder says so when the disk does not take history.
-    let _ = api.parts().history.append(&Line { at, what: What::Report(Box::new(own.clone())) });
+    let _ = api.parts().history.append(&Line { at, what: LineBody::Report(Box::new(own.clone())) });
     own
 }

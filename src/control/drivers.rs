@@ -30,7 +30,7 @@ const FILE_SCHEME: &str = "file://";
 
 /// Why a call was not taken, in a sentence.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum NotTaken {
+pub enum DeliveryError {
     /// It will be tried again.
     #[error("{0}")]
     Failed(String),
@@ -39,7 +39,7 @@ pub enum NotTaken {
     Refused(String),
 }
 
-impl From<String> for NotTaken {
+impl From<String> for DeliveryError {
     fn from(why: String) -> Self {
         Self::Failed(why)
     }
@@ -52,7 +52,7 @@ pub trait NotificationSender: Send + Sync + 'static {
     ///
     /// # Errors
     /// Why it was not taken.
-    async fn send(&self, driver: &Driver, notice: &NoticeSent) -> Result<(), NotTaken>;
+    async fn send(&self, driver: &Driver, notice: &NoticeSent) -> Result<(), DeliveryError>;
 
     /// Tells a driver that forgets what stands, and what is over.
     ///
@@ -63,7 +63,7 @@ pub trait NotificationSender: Send + Sync + 'static {
         driver: &Driver,
         standing: &[NoticeSent],
         over: &[NoticeSent],
-    ) -> Result<(), NotTaken>;
+    ) -> Result<(), DeliveryError>;
 }
 
 /// The real one.
@@ -90,7 +90,7 @@ impl Drivers {
         key: &str,
         bearer: Option<&str>,
         alerts: &[Alert],
-    ) -> Result<(), NotTaken> {
+    ) -> Result<(), DeliveryError> {
         if alerts.is_empty() {
             return Ok(());
         }
@@ -114,7 +114,7 @@ impl Drivers {
 
 #[async_trait]
 impl NotificationSender for Drivers {
-    async fn send(&self, driver: &Driver, notice: &NoticeSent) -> Result<(), NotTaken> {
+    async fn send(&self, driver: &Driver, notice: &NoticeSent) -> Result<(), DeliveryError> {
         let body = |body: Result<String, serde_json::Error>| body.map_err(|e| e.to_string());
         let call = async {
             let bearer = driver.bearer_file.as_deref().map(secret).transpose()?;
@@ -143,7 +143,7 @@ impl NotificationSender for Drivers {
         driver: &Driver,
         standing: &[NoticeSent],
         over: &[NoticeSent],
-    ) -> Result<(), NotTaken> {
+    ) -> Result<(), DeliveryError> {
         let Way::Alertmanager { url } = &driver.way else { return Ok(()) };
         let call = async {
             let bearer = driver.bearer_file.as_deref().map(secret).transpose()?;
@@ -156,7 +156,9 @@ impl NotificationSender for Drivers {
     }
 }
 
-async fn in_time(call: impl Future<Output = Result<(), NotTaken>>) -> Result<(), NotTaken> {
+async fn in_time(
+    call: impl Future<Output = Result<(), DeliveryError>>,
+) -> Result<(), DeliveryError> {
     let late = |_| Err(format!("no answer within {} s", CALL_MAX.as_secs()).into());
     tokio::time::timeout(CALL_MAX, call).await.unwrap_or_else(late)
 }

@@ -11,8 +11,8 @@
 //! version byte: older programs call it by its name in their source.
 
 use crate::api::Api;
-use crate::caller::{Need, check};
-use crate::history::{Line, OwnReport, What};
+use crate::caller::{Permission, check};
+use crate::history::{Line, LineBody, OwnReport};
 use crate::http::{Route, route};
 use crate::log::{CallError, Committed, ForwardHandler, Log, MemberView, Proposal, ProposeError};
 use crate::problem::ApiError;
@@ -29,7 +29,7 @@ use cryptorun_core::region::RegionName;
 use cryptorun_core::scope::ScopeId;
 use cryptorun_core::session::{SessionKey, worker_name, worker_named};
 use cryptorun_core::time::{Millis, Stamp, WallTime};
-use cryptorun_core::wire::{Credentials, NodeStanding, Versions};
+use cryptorun_core::wire::{Credentials, NodeStatus, Versions};
 use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
 use std::time::Duration;
@@ -89,7 +89,7 @@ pub enum Reply {
         answer: Answer,
     },
     /// It is not, or may not be.
-    Failed(Failed),
+    Failed(ForwardError),
     /// Here I am.
     Pong {
         /// The wall clock.
@@ -104,19 +104,19 @@ pub enum Reply {
     /// How far I have come.
     Standing {
         /// In full.
-        standing: Box<NodeStanding>,
+        standing: Box<NodeStatus>,
         /// The state hash asked for, while it is remembered.
         hash: Option<Hash>,
     },
     /// What I present and trust; none where nothing is encrypted.
     Credentials(Option<Box<Credentials>>),
     /// Who answers me, and how far each has come; nothing of either where I do not lead.
-    Members(Vec<Progress>),
+    Members(Vec<MemberProgress>),
 }
 
 /// How far a member has come, as the leader sees it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Progress {
+pub struct MemberProgress {
     /// Which.
     pub node: u64,
     /// Highest index known to be on its disk.
@@ -128,7 +128,7 @@ pub struct Progress {
 /// Why a forwarded proposal has no answer.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Failed {
+pub enum ForwardError {
     /// Another node leads now.
     NotLeader {
         /// Which.
@@ -186,7 +186,7 @@ impl From<Proposal> for Propose {
     }
 }
 
-impl Progress {
+impl MemberProgress {
     fn of(member: &MemberView) -> Self {
         Self { node: member.node, matched: member.matched, answered: member.answered }
     }
@@ -201,15 +201,17 @@ impl Reply {
         match self {
             Self::Committed { index, stamp, answer } => Ok(Committed { index, stamp, answer }),
             Self::Failed(failed) => Err(match failed {
-                Failed::NotLeader { leader } => ApiError::Elsewhere { node: leader, api: None },
-                Failed::NoLeader => ApiError::NoLeader,
-                Failed::NoSpace { why } => ApiError::NoSpace { why },
-                Failed::Overloaded => ApiError::Overloaded,
-                Failed::TooLarge { why } => ApiError::bad(why),
-                Failed::OutcomeUnknown => ApiError::OutcomeUnknown,
+                ForwardError::NotLeader { leader } => {
+                    ApiError::Elsewhere { node: leader, api: None }
+                }
+                ForwardError::NoLeader => ApiError::NoLeader,
+                ForwardError::NoSpace { why } => ApiError::NoSpace { why },
+                ForwardError::Overloaded => ApiError::Overloaded,
+                ForwardError::TooLarge { why } => ApiError::bad(why),
+                ForwardError::OutcomeUnknown => ApiError::OutcomeUnknown,
                 // Another leader will be found by trying again.
-                Failed::Stopped => ApiError::NoLeader,
-                Failed::Refused { why } => ApiError::forbidden(why),
+                ForwardError::Stopped => ApiError::NoLeader,
+                ForwardError::Refused { why } => ApiError::forbidden(why),
             }),
             Self::Pong { .. }
             | Self::Kept
@@ -221,7 +223,7 @@ impl Reply {
     }
 }
 
-impl From<ProposeError> for Failed {
+impl From<ProposeError> for ForwardError {
     fn from(error: ProposeError) -> Self {
         match error {
             ProposeError::NotLeader { leader } => Self::NotLeader { leader },
@@ -337,7 +339,7 @@ fn decode<T: for<'de> Deserialize<'de>>(bytes: &[u8]) -> Result<T, String> {
 }
 
 /// Whether a command may reach the leader through another node.
-pub fn may_travel(command: &Command) -> bool {
+pub fn is_forwardable(command: &Command) -> bool {
     match command {
         Command::Found(_)
         | Command::OpenSession(_)
@@ -384,14 +386,14 @@ pub fn may_travel(command: &Command) -> bool {
 
 /// Why a node's forwarded command is turned away, as the counter's label has it.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum TurnedAwayFor {
+pub(crate) enum RejectReason {
     LeaderOnly,
     OtherNode,
     Controller,
     NotAllowed,
 }
 
-impl TurnedAwayFor {
+impl RejectReason {
     pub const ALL: [Self; 4] =
         [Self::LeaderOnly, Self::OtherNode, Self::Controller, Self::NotAllowed];
 
@@ -412,7 +414,7 @@ impl TurnedAwayFor {
 /// What the actor lacks.
 pub fn authorize(machine: &Machine, actor: &Actor, command: &Command) -> Result<(), ApiError> {
     let needs = |route: &Route| match route.need {
-        Need::Role(role) if route.everywhere => everywhere(machine, actor, role),
+        Permission::Role(role) if route.everywhere => everywhere(machine, actor, role),
         need => check(actor, machine, need, None, None),
     };
     let about = |route: &Route, scope| about_scope(machine, actor, route.need, scope);
@@ -435,7 +437,7 @@ pub fn authorize(machine: &Machine, actor: &Actor, command: &Command) -> Result<
         },
         // Its route is open to readers, who may try it.
         Command::RequestPromotion(c) => {
-            check(actor, machine, Need::Role(Role::Operator), Some(&c.scope), Some(&c.to))
+            check(actor, machine, Permission::Role(Role::Operator), Some(&c.scope), Some(&c.to))
         }
         Command::Approve(c) => {
             moves(const { route("post", "/v1/promotions/{id}/approve") }, c.promotion)
@@ -519,7 +521,7 @@ fn own(
     region: Option<&RegionName>,
 ) -> Result<(), ApiError> {
     let Actor::Worker(name) = actor else {
-        return check(actor, machine, Need::Worker, None, None);
+        return check(actor, machine, Permission::Worker, None, None);
     };
     let region = region.or_else(|| machine.sessions().get(session).map(|known| &known.region));
     let (of, id) = worker_named(name);
@@ -536,7 +538,7 @@ fn own(
 
 /// What concerns everybody takes a person whose role no tier and no region limits.
 fn everywhere(machine: &Machine, actor: &Actor, role: Role) -> Result<(), ApiError> {
-    check(actor, machine, Need::Role(role), None, None)?;
+    check(actor, machine, Permission::Role(role), None, None)?;
     let people = machine.cluster().map(|cluster| &cluster.config.people);
     match actor {
         Actor::Person(id)
@@ -552,7 +554,7 @@ fn everywhere(machine: &Machine, actor: &Actor, role: Role) -> Result<(), ApiErr
 fn about_scope(
     machine: &Machine,
     actor: &Actor,
-    need: Need,
+    need: Permission,
     scope: Option<&ScopeId>,
 ) -> Result<(), ApiError> {
     check(actor, machine, need, scope, None)?;
@@ -565,7 +567,7 @@ fn about_scope(
 fn about_promotion(
     machine: &Machine,
     actor: &Actor,
-    need: Need,
+    need: Permission,
     id: PromotionId,
 ) -> Result<(), ApiError> {
     let promotion = machine.promotions().get(&id);
@@ -574,34 +576,35 @@ fn about_promotion(
 }
 
 /// The leader's side, and every node's answer to pings and hellos.
-pub struct Answerer(pub Api);
+pub struct PeerHandler(pub Api);
 
 #[async_trait]
-impl ForwardHandler for Answerer {
+impl ForwardHandler for PeerHandler {
     async fn handle(&self, from: u64, body: Bytes) -> Bytes {
         let reply = match Forwarded::decode(&body) {
             Ok(message) => self.answer(from, message).await,
-            Err(why) => Reply::Failed(Failed::Refused { why }),
+            Err(why) => Reply::Failed(ForwardError::Refused { why }),
         };
         // A reply that cannot be written is an answer that did not come.
         encode(&reply).unwrap_or_default()
     }
 }
 
-impl Answerer {
+impl PeerHandler {
     /// Another node's reports of a time without a quorum: its own alone.
     fn keep_late(&self, from: u64, reports: Vec<OwnReport>) -> Reply {
-        let region = self.0.look(|machine, _| machine.cluster()?.config.region_of(from).cloned());
+        let region =
+            self.0.read_machine(|machine, _| machine.cluster()?.config.region_of(from).cloned());
         if reports.iter().any(|report| Some(&report.region) != region.as_ref()) {
             let why = format!("node {from} may report for its own region alone");
-            return Reply::Failed(Failed::Refused { why });
+            return Reply::Failed(ForwardError::Refused { why });
         }
         let at = self.0.parts().platform.clock.wall();
         for report in reports {
-            let line = Line { at, what: What::Late(Box::new(report)) };
+            let line = Line { at, what: LineBody::Late(Box::new(report)) };
             if let Err(error) = self.0.parts().history.append(&line) {
                 tracing::warn!(%error, "late reports are not recorded");
-                return Reply::Failed(Failed::NoSpace { why: error.to_string() });
+                return Reply::Failed(ForwardError::NoSpace { why: error.to_string() });
             }
         }
         Reply::Kept
@@ -611,66 +614,66 @@ impl Answerer {
         let parts = self.0.parts();
         match message {
             Forwarded::Ping => {
-                self.0.hear(from);
-                Reply::Pong { wall: parts.platform.clock.wall(), hears: self.0.hears() }
+                self.0.record_probe(from);
+                Reply::Pong { wall: parts.platform.clock.wall(), hears: self.0.recent_probers() }
             }
             Forwarded::Late(reports) => self.keep_late(from, reports),
             Forwarded::Hello => Reply::Hello(self.0.hello()),
             Forwarded::Standing { hash_at } => Reply::Standing {
-                standing: Box::new(self.0.standing()),
+                standing: Box::new(self.0.local_status()),
                 hash: hash_at.and_then(|index| parts.log.state_hash_at(index)),
             },
             Forwarded::Credentials => Reply::Credentials(self.0.own_credentials().map(Box::new)),
             Forwarded::Members => {
                 let members = parts.log.members().into_iter();
-                Reply::Members(members.map(|m| Progress::of(&m)).collect())
+                Reply::Members(members.map(|m| MemberProgress::of(&m)).collect())
             }
             Forwarded::Propose(propose) => match self.admit(from, &propose) {
                 Ok(()) => self.propose(from, *propose).await,
                 Err((reason, why)) => {
                     self.turn_away(from, &propose, reason, &why);
-                    Reply::Failed(Failed::Refused { why })
+                    Reply::Failed(ForwardError::Refused { why })
                 }
             },
         }
     }
 
     /// Counted, logged, and told to the audit as the node's doing: in whose name it came is its word.
-    fn turn_away(&self, from: u64, propose: &Propose, reason: TurnedAwayFor, why: &str) {
+    fn turn_away(&self, from: u64, propose: &Propose, reason: RejectReason, why: &str) {
         let reason = reason.as_str();
         let Propose { actor, command, .. } = propose;
         self.0.parts().metrics.forwards_refused_total.inc([reason]);
         tracing::warn!(from, %actor, reason, "a forwarded command was turned away");
         let subject = command.subject().unwrap_or_else(|| "cluster".to_owned());
         let text = format!("{reason}: {} in the name of {actor}: {why}", command.as_str());
-        self.0.turn_away(Actor::Node(from), &subject, &text);
+        self.0.record_denial(Actor::Node(from), &subject, &text);
     }
 
     /// Whether a node may bring this in that actor's name.
-    fn admit(&self, from: u64, propose: &Propose) -> Result<(), (TurnedAwayFor, String)> {
+    fn admit(&self, from: u64, propose: &Propose) -> Result<(), (RejectReason, String)> {
         let Propose { actor, command, .. } = propose;
-        if !may_travel(command) {
+        if !is_forwardable(command) {
             let text = "this is verified at the leader alone and may not be forwarded";
-            return Err((TurnedAwayFor::LeaderOnly, text.to_owned()));
+            return Err((RejectReason::LeaderOnly, text.to_owned()));
         }
         match actor {
             Actor::Node(id) if *id != from => {
                 return Err((
-                    TurnedAwayFor::OtherNode,
+                    RejectReason::OtherNode,
                     format!("node {from} may not speak for node {id}"),
                 ));
             }
             Actor::Controller | Actor::Time => {
                 return Err((
-                    TurnedAwayFor::Controller,
+                    RejectReason::Controller,
                     format!("node {from} is not the controller"),
                 ));
             }
             Actor::Node(_) | Actor::Person(_) | Actor::Service(_) | Actor::Worker(_) => {}
         }
         self.0
-            .look(|machine, _| authorize(machine, actor, command))
-            .map_err(|error| (TurnedAwayFor::NotAllowed, error.to_string()))
+            .read_machine(|machine, _| authorize(machine, actor, command))
+            .map_err(|error| (RejectReason::NotAllowed, error.to_string()))
     }
 
     async fn propose(&self, from: u64, propose: Propose) -> Reply {

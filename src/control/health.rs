@@ -103,7 +103,7 @@ async fn holder(State(health): State<Health>, Query(query): Query<HolderQuery>) 
     let region = health.api.region().clone();
     // Without a quorum a lease that was live may have been given to somebody else.
     let partitioned = health.api.partition().partition_mode;
-    let holder = health.api.look(|machine, _| {
+    let holder = health.api.read_machine(|machine, _| {
         let scope = machine.scopes().get(&id)?;
         Some(views::live_holder(machine, scope).map(|session| session.region.clone()))
     });
@@ -132,7 +132,7 @@ async fn lag(State(health): State<Health>, Query(query): Query<LagQuery>) -> Res
     };
     let wall = health.api.parts().platform.clock.wall();
     let region = health.api.region().clone();
-    let worst = health.api.look(|machine, _| {
+    let worst = health.api.read_machine(|machine, _| {
         machine
             .scopes()
             .values()
@@ -160,7 +160,7 @@ async fn whole(State(health): State<Health>) -> Response {
     let api = &health.api;
     let (ready, _) = api.readiness();
     let lost = api.log().quorum_lost_for();
-    let report = api.look(|machine, index| HealthReport {
+    let report = api.read_machine(|machine, index| HealthReport {
         ready,
         leader: api.log().leadership().borrow().may_propose,
         founded: machine.cluster().is_some(),
@@ -197,7 +197,7 @@ impl Api {
     pub fn partition(&self) -> PartitionState {
         // Asked before looking: the log may hold its machine while it is looked at.
         let lost = self.log().quorum_lost_for();
-        self.look(|machine, _| self.partition_of(machine, lost))
+        self.read_machine(|machine, _| self.partition_of(machine, lost))
     }
 
     fn partition_of(&self, machine: &Machine, lost: Option<Millis>) -> PartitionState {
@@ -214,7 +214,7 @@ impl Api {
     fn readiness(&self) -> (bool, &'static str) {
         let full = self.log().no_space().is_some();
         let leader = self.log().leadership().borrow().leader.is_some();
-        match self.look(|machine, _| machine.cluster().is_some()) {
+        match self.read_machine(|machine, _| machine.cluster().is_some()) {
             false => (false, "waiting to be founded or joined"),
             true if self.partition().partition_mode => (false, "partition mode: no quorum"),
             true if !leader => (false, "no leader is known"),

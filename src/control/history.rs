@@ -3,7 +3,7 @@
 //! One file a day, one JSON object a line: this node's own reports, committed or not, those of others
 //! that came late, and the records of the machine that bear on decisions, whenever they changed. From
 //! these `simulate` rebuilds the machine as it stood and asks the deciding code again. A line says what
-//! differs from the ones before it (`history/written.rs`), and a day that is over is packed.
+//! differs from the ones before it (`history/delta.rs`), and a day that is over is packed.
 //!
 //! What always holds:
 //!  1. a line is written whole or, after a crash, cut off at the end of a file; readers skip it;
@@ -11,9 +11,9 @@
 //!  3. nothing here is needed for a decision: a full disk loses history, says so, and stops nothing;
 //!  4. files older than [`DAYS_MAX`], and the oldest beyond the byte bound, are removed.
 
+mod delta;
 mod difference;
 mod packed;
-mod written;
 
 use cryptorun_core::config::Cluster;
 use cryptorun_core::machine::Machine;
@@ -25,12 +25,12 @@ use cryptorun_core::scope::Scope;
 use cryptorun_core::session::{Session, SessionKey};
 use cryptorun_core::time::WallTime;
 use cryptorun_platform::disk::{Disk, DiskFile, Open};
+use delta::DeltaBase;
 use serde::{Deserialize, Serialize};
 use std::io::{self, Read};
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tokio_util::sync::CancellationToken;
-use written::Known;
 
 /// How long history is kept.
 pub const DAYS_MAX: usize = 90;
@@ -48,13 +48,13 @@ pub struct Line {
     pub at: WallTime,
     /// What.
     #[serde(flatten)]
-    pub what: What,
+    pub what: LineBody,
 }
 
 /// What a line says.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum What {
+pub enum LineBody {
     /// This node's own report.
     Report(Box<OwnReport>),
     /// A report of another node that no quorum took, as it told when there was one again.
@@ -65,45 +65,45 @@ pub enum What {
 
 /// What a line is, told by its first bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Head {
+pub struct LineHeader {
     /// When.
     pub at: WallTime,
     /// What it says.
-    pub kind: Kind,
+    pub kind: LineKind,
 }
 
-/// See [`What`].
+/// See [`LineBody`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Kind {
-    /// [`What::Report`].
+pub enum LineKind {
+    /// [`LineBody::Report`].
     Report,
-    /// [`What::Late`].
+    /// [`LineBody::Late`].
     Late,
-    /// [`What::Records`] that say what changed.
+    /// [`LineBody::Records`] that say what changed.
     Records,
-    /// [`What::Records`] that say everything.
+    /// [`LineBody::Records`] that say everything.
     Whole,
 }
 
-impl Head {
+impl LineHeader {
     /// None of a line that was cut off, or that this version does not write.
     fn of(line: &[u8]) -> Option<Self> {
         let rest = line.strip_prefix(b"{\"at\":")?;
         let digits = rest.iter().take_while(|byte| byte.is_ascii_digit()).count();
         let (at, rest) = rest.split_at(digits);
         let at = WallTime(std::str::from_utf8(at).ok()?.parse().ok()?);
-        let kinds: [(&[u8], Kind); 5] = [
-            (REPORT_CHANGES, Kind::Report),
-            (CHANGES, Kind::Records),
-            (b",\"report\":", Kind::Report),
-            (b",\"late\":", Kind::Late),
-            (b",\"records\":{\"index\":", Kind::Records),
+        let kinds: [(&[u8], LineKind); 5] = [
+            (REPORT_CHANGES, LineKind::Report),
+            (CHANGES, LineKind::Records),
+            (b",\"report\":", LineKind::Report),
+            (b",\"late\":", LineKind::Late),
+            (b",\"records\":{\"index\":", LineKind::Records),
         ];
         let (rest, kind) =
             kinds.into_iter().find_map(|(word, kind)| Some((rest.strip_prefix(word)?, kind)))?;
         let index = rest.iter().take_while(|byte| byte.is_ascii_digit()).count();
-        let whole = kind == Kind::Records && rest[index..].starts_with(b",\"whole\":true");
-        Some(Self { at, kind: if whole { Kind::Whole } else { kind } })
+        let whole = kind == LineKind::Records && rest[index..].starts_with(b",\"whole\":true");
+        Some(Self { at, kind: if whole { LineKind::Whole } else { kind } })
     }
 }
 
@@ -180,7 +180,7 @@ struct Current {
     /// Whether whole records stand in it since it was opened.
     whole: bool,
     /// What the lines since then say.
-    known: Known,
+    known: DeltaBase,
 }
 
 impl History {
@@ -202,7 +202,7 @@ impl History {
 
     /// Whether the next records must carry everything: none stand in the day's file yet, whatever else
     /// does.
-    pub fn wants_whole(&self, at: WallTime) -> bool {
+    pub fn needs_full_records(&self, at: WallTime) -> bool {
         let day = day_of(at);
         self.current().as_ref().is_none_or(|current| current.day != day || !current.whole)
     }
@@ -264,7 +264,7 @@ impl History {
             file.write_at(b"\n", end)?;
             end += 1;
         }
-        Ok(Current { day: day.to_owned(), file, end, whole: false, known: Known::default() })
+        Ok(Current { day: day.to_owned(), file, end, whole: false, known: DeltaBase::default() })
     }
 
     fn prune(&self, today: &str) -> io::Result<()> {
@@ -319,18 +319,18 @@ impl History {
     pub fn read(
         &self,
         (start, end): (WallTime, WallTime),
-        wanted: impl Fn(Head) -> bool,
+        wanted: impl Fn(LineHeader) -> bool,
         mut each: impl FnMut(Line),
     ) -> io::Result<()> {
         let (first, last) = (day_of(start), day_of(end));
         let days = self.days()?;
         for day in days.iter().filter(|day| **day >= first && **day <= last) {
-            let mut known = Known::default();
+            let mut known = DeltaBase::default();
             self.lines(day, |line| {
-                let Some(head) = Head::of(line) else { return };
+                let Some(head) = LineHeader::of(line) else { return };
                 let wanted = wanted(head);
                 // The next report may say what differs from this one.
-                let line = (wanted || head.kind == Kind::Report).then(|| known.read(line));
+                let line = (wanted || head.kind == LineKind::Report).then(|| known.read(line));
                 if let Some(line) = line.flatten().filter(|_| wanted) {
                     each(line);
                 }
@@ -349,7 +349,8 @@ impl History {
         for day in days.iter().rev().filter(|day| **day >= first && **day <= last) {
             let mut found = None;
             self.lines(day, |line| {
-                let whole = Head::of(line).filter(|h| h.kind == Kind::Whole && h.at <= at);
+                let whole =
+                    LineHeader::of(line).filter(|h| h.kind == LineKind::Whole && h.at <= at);
                 found = whole.map(|head| head.at).or(found);
             })?;
             if found.is_some() {
@@ -407,7 +408,7 @@ impl Current {
         bytes.push(b'\n');
         self.file.write_at(&bytes, self.end)?;
         self.end += bytes.len() as u64;
-        self.whole |= matches!(&line.what, What::Records(records) if records.whole);
+        self.whole |= matches!(&line.what, LineBody::Records(records) if records.whole);
         Ok(())
     }
 }
@@ -439,7 +440,7 @@ mod tests {
             report: RegionReport::default(),
             committed: None,
         };
-        Line { at: WallTime(at), what: What::Report(Box::new(own)) }
+        Line { at: WallTime(at), what: LineBody::Report(Box::new(own)) }
     }
 
     fn all(history: &History, start: u64, end: u64) -> Vec<Line> {
@@ -468,7 +469,7 @@ mod tests {
 
     fn records(at: u64, whole: bool) -> Line {
         let records = Records { index: 7, whole, ..Records::default() };
-        Line { at: WallTime(at), what: What::Records(Box::new(records)) }
+        Line { at: WallTime(at), what: LineBody::Records(Box::new(records)) }
     }
 
     fn in_folder() -> (tempfile::TempDir, History) {
@@ -492,7 +493,7 @@ mod tests {
             troubles: troubles.into_iter().chain([venue]).map(since).collect(),
         };
         let records = Records { whole: true, regions: vec![region], ..Records::default() };
-        let line = Line { at: WallTime(1_000), what: What::Records(Box::new(records)) };
+        let line = Line { at: WallTime(1_000), what: LineBody::Records(Box::new(records)) };
         history.append(&line).unwrap();
         let text = serde_json::to_string(&line).unwrap();
         assert_eq!(serde_json::from_str::<Line>(&text).unwrap(), line);
@@ -501,15 +502,18 @@ mod tests {
     #[test]
     fn a_new_day_wants_everything_also_where_a_report_came_first() {
         let (_dir, history) = in_folder();
-        assert!(history.wants_whole(WallTime(1)));
+        assert!(history.needs_full_records(WallTime(1)));
         history.append(&records(1, true)).unwrap();
-        assert!(!history.wants_whole(WallTime(2)));
+        assert!(!history.needs_full_records(WallTime(2)));
         history.append(&report(DAY_MS)).unwrap();
-        assert!(history.wants_whole(WallTime(DAY_MS + 1)), "a report is in the file, no records");
+        assert!(
+            history.needs_full_records(WallTime(DAY_MS + 1)),
+            "a report is in the file, no records"
+        );
         history.append(&records(DAY_MS + 1, false)).unwrap();
-        assert!(history.wants_whole(WallTime(DAY_MS + 2)), "only what changed");
+        assert!(history.needs_full_records(WallTime(DAY_MS + 2)), "only what changed");
         history.append(&records(DAY_MS + 2, true)).unwrap();
-        assert!(!history.wants_whole(WallTime(DAY_MS + 3)));
+        assert!(!history.needs_full_records(WallTime(DAY_MS + 3)));
         let last = |at: u64| history.last_whole(WallTime(0), WallTime(at)).unwrap();
         assert_eq!(last(DAY_MS + 2), Some(WallTime(DAY_MS + 2)));
         assert_eq!(last(DAY_MS + 1), Some(WallTime(1)), "from the day before");
@@ -523,19 +527,19 @@ mod tests {
             report: RegionReport::default(),
             committed: Some(1),
         };
-        let late = Line { at: WallTime(9), what: What::Late(Box::new(own)) };
+        let late = Line { at: WallTime(9), what: LineBody::Late(Box::new(own)) };
         for (line, kind) in [
-            (report(9), Kind::Report),
-            (late, Kind::Late),
-            (records(9, false), Kind::Records),
-            (records(9, true), Kind::Whole),
+            (report(9), LineKind::Report),
+            (late, LineKind::Late),
+            (records(9, false), LineKind::Records),
+            (records(9, true), LineKind::Whole),
         ] {
             let bytes = serde_json::to_vec(&line).unwrap();
-            assert_eq!(Head::of(&bytes), Some(Head { at: WallTime(9), kind }));
-            assert_eq!(Head::of(&bytes[..12]), None, "cut off");
+            assert_eq!(LineHeader::of(&bytes), Some(LineHeader { at: WallTime(9), kind }));
+            assert_eq!(LineHeader::of(&bytes[..12]), None, "cut off");
         }
-        assert_eq!(Head::of(b""), None);
-        assert_eq!(Head::of(br#"{"at":9,"another":{}}"#), None);
+        assert_eq!(LineHeader::of(b""), None);
+        assert_eq!(LineHeader::of(br#"{"at":9,"another":{}}"#), None);
     }
 
     #[test]
@@ -546,9 +550,9 @@ mod tests {
             report: RegionReport::default(),
             committed: None,
         };
-        let long = Line { at: WallTime(1), what: What::Report(Box::new(own.clone())) };
+        let long = Line { at: WallTime(1), what: LineBody::Report(Box::new(own.clone())) };
         own.region = "us-east-1".into();
-        let short = Line { at: WallTime(2), what: What::Report(Box::new(own)) };
+        let short = Line { at: WallTime(2), what: LineBody::Report(Box::new(own)) };
         for line in [&short, &long, &short] {
             history.append(line).unwrap();
         }

@@ -6,13 +6,13 @@
 mod answer;
 mod audit;
 mod cluster;
+mod dispatch;
 mod drains;
 mod extract;
-mod front;
+mod history;
 pub(crate) mod json;
 mod leases;
 mod notify;
-mod past;
 mod promotions;
 mod reads;
 mod reviews;
@@ -21,7 +21,7 @@ mod rules;
 mod sessions;
 
 pub use answer::Limiter;
-pub use front::Front;
+pub use dispatch::Dispatcher;
 pub use routes::{ROUTES, Route};
 pub(crate) use routes::{reaches_all, route};
 
@@ -42,37 +42,42 @@ pub(crate) const OPENAPI: &str = include_str!("../../docs/openapi.json");
 
 /// What handlers work with. Cheap to clone: each layer of a request has one.
 #[derive(Clone)]
-pub(crate) struct Web(Arc<Parts>);
+pub(crate) struct HttpState(Arc<HttpParts>);
 
-pub(crate) struct Parts {
+pub(crate) struct HttpParts {
     pub api: Api,
     pub limiter: Limiter,
     /// Ends streams when the node goes down.
     pub stop: CancellationToken,
-    pub rendered: reads::Rendered,
+    pub rendered: reads::ScopeCache,
 }
 
-impl Deref for Web {
-    type Target = Parts;
+impl Deref for HttpState {
+    type Target = HttpParts;
 
-    fn deref(&self) -> &Parts {
+    fn deref(&self) -> &HttpParts {
         &self.0
     }
 }
 
 /// The API, with the health routes beside it.
 pub fn router(api: Api, health: Health, limiter: Limiter, stop: CancellationToken) -> Router {
-    front(api, health, limiter, stop).into_router()
+    dispatcher(api, health, limiter, stop).into_router()
 }
 
-/// The same behind the front.
-pub fn front(api: Api, health: Health, limiter: Limiter, stop: CancellationToken) -> Front {
-    let rendered = reads::Rendered::default();
-    let web = Web(Arc::new(Parts { api, limiter, stop, rendered }));
-    Front::new(web.clone(), routes(web, health))
+/// The same with the fast path.
+pub fn dispatcher(
+    api: Api,
+    health: Health,
+    limiter: Limiter,
+    stop: CancellationToken,
+) -> Dispatcher {
+    let rendered = reads::ScopeCache::default();
+    let web = HttpState(Arc::new(HttpParts { api, limiter, stop, rendered }));
+    Dispatcher::new(web.clone(), routes(web, health))
 }
 
-fn routes(web: Web, health: Health) -> Router {
+fn routes(web: HttpState, health: Health) -> Router {
     let v1 = routes::router(&web)
         .fallback(answer::no_route)
         .method_not_allowed_fallback(answer::no_method)
@@ -80,5 +85,5 @@ fn routes(web: Web, health: Health) -> Router {
     health::routes(health)
         .merge(v1)
         .layer(DefaultBodyLimit::max(BODY_BYTES_MAX))
-        .layer(middleware::from_fn_with_state(web, answer::around))
+        .layer(middleware::from_fn_with_state(web, answer::middleware))
 }

@@ -3,23 +3,24 @@
 //!
 //! Reading order: [`log`] (what it stands on), [`caller`] (who may), [`api`] (the operations),
 //! [`forward`] (between nodes), [`access_denials`] (who was turned away), [`views`], [`http`] (the operations over HTTP), [`detector`] (what
-//! is seen), [`controller`] (what the leader does about it), [`notifier`] (whom it rings).
+//! is seen), [`controller`] (what the leader does about it), [`notifier`] (whom it notifies).
 //!
 //! Deliberately absent: deciding (`core::decide`), agreeing (`cryptorun-raft`), data.
 
 pub mod access_denials;
 pub mod api;
 pub mod caller;
+mod clock_sync;
 pub mod controller;
 pub mod decoders;
 pub mod detector;
 pub mod drivers;
-pub mod figures;
 pub mod forward;
 pub mod health;
 pub mod history;
 pub mod http;
 pub mod log;
+pub mod metrics;
 pub mod notifier;
 pub mod peer_directory;
 pub mod problem;
@@ -30,11 +31,8 @@ mod replay;
 pub mod run;
 pub mod settings;
 pub mod simulate;
-#[cfg(any(test, feature = "testing"))]
-pub mod solo;
 #[cfg(test)]
 mod tests;
-mod timekeeper;
 pub mod upkeep;
 pub mod views;
 pub mod watch;

@@ -21,8 +21,8 @@ use cryptorun_core::wire::Consistency;
 pub use cryptorun_platform::net::CallError;
 pub use cryptorun_raft::state_machine::changes::Changes;
 pub use cryptorun_raft::{
-    Committed, ForwardHandler, InFlight, Leadership, Member, MemberError, Proposal, ProposeError,
-    ReadError, ReadInfo, Whole,
+    Committed, ForwardHandler, InFlight, Leadership, LocalSnapshot, Member, MemberError, Proposal,
+    ProposeError, ReadError, ReadInfo,
 };
 use std::collections::BTreeMap;
 use std::io;
@@ -56,7 +56,7 @@ pub struct MemberView {
 
 /// How far one node's log and machine reach. Plain data.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Extent {
+pub struct LogPositions {
     /// Raft term it knows.
     pub term: u64,
     /// Last entry it applied.
@@ -77,7 +77,7 @@ pub trait Log: Send + Sync + 'static {
     /// Makes the local machine good for a read.
     async fn read(&self, consistency: Consistency) -> Result<ReadInfo, ReadError>;
     /// Looks at the machine. Short, and without asking the log anything meanwhile: applying waits.
-    /// [`look`] is the pleasant form.
+    /// [`read_machine`] is the pleasant form.
     fn with_machine(&self, look: &mut dyn FnMut(&Machine, u64));
     /// The applied index as it grows.
     fn applied(&self) -> watch::Receiver<u64>;
@@ -113,9 +113,9 @@ pub trait Log: Send + Sync + 'static {
     /// The same as it was at an index, while that is remembered.
     fn state_hash_at(&self, index: u64) -> Option<Hash>;
     /// How far this node's log and machine reach.
-    fn extent(&self) -> Extent;
+    fn extent(&self) -> LogPositions;
     /// What this node has, whether or not anybody else has it.
-    async fn whole(&self) -> io::Result<Whole>;
+    async fn local_snapshot(&self) -> io::Result<LocalSnapshot>;
     /// Audit entries from `from` on, or from the oldest there is, oldest first.
     async fn audit(&self, from: u64, max: usize) -> io::Result<Vec<AuditEntry>>;
     /// Hands leadership to another voter.
@@ -141,7 +141,7 @@ pub trait Log: Send + Sync + 'static {
 }
 
 /// Looks at the machine and its index.
-pub fn look<R>(log: &dyn Log, look: impl FnOnce(&Machine, u64) -> R) -> R {
+pub fn read_machine<R>(log: &dyn Log, look: impl FnOnce(&Machine, u64) -> R) -> R {
     let mut look = Some(look);
     let mut seen = None;
     log.with_machine(&mut |machine, index| {

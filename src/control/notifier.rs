@@ -2,7 +2,7 @@
 //! ([`cryptorun_core::notify`], [`cryptorun_core::traffic`]), each through its driver, until it is taken.
 //!
 //! What always holds:
-//!  1. a call that was taken is told to the log before anything else is tried, and not rung again by this
+//!  1. a call that was taken is told to the log before anything else is tried, and not sent again by this
 //!     node; by the next leader only where the receipt did not get there, under the same id;
 //!  2. a call that failed is tried again after [`RETRY`], each time later, [`RETRY_MAX`] at most;
 //!  3. [`AT_ONCE`] calls run at a time; a slow driver holds up nobody else's.
@@ -12,8 +12,8 @@
 mod reminder;
 
 use crate::api::Api;
-use crate::drivers::NotTaken;
-use crate::log::{Proposal, look};
+use crate::drivers::DeliveryError;
+use crate::log::{Proposal, read_machine};
 use cryptorun_core::command::{Command, NotificationResult};
 use cryptorun_core::notify::due::calls;
 use cryptorun_core::notify::{Call, CallKey};
@@ -31,7 +31,7 @@ const AT_ONCE: usize = 8;
 const RETRY: Duration = Duration::from_secs(5);
 const RETRY_MAX: Duration = Duration::from_secs(60);
 
-/// Rings while this node leads, until the log stops.
+/// Notifies while this node leads, until the log stops.
 #[boxed]
 pub async fn run(api: Api) {
     let mut leadership = api.parts().log.leadership();
@@ -68,7 +68,7 @@ async fn lead(api: &Api) {
     loop {
         last_change.mark_unchanged();
         let now = api.parts().platform.clock.boot();
-        let due = look(api.log(), |machine, _| calls(machine));
+        let due = read_machine(api.log(), |machine, _| calls(machine));
         tried.retain(|key, _| due.iter().any(|call| call.key() == *key));
         for call in due {
             let before = tried.get(&call.key()).copied().unwrap_or_default();
@@ -96,14 +96,14 @@ async fn one(api: &Api, call: Call, before: Tried) -> (CallKey, Tried) {
     if let Err(why) = &told {
         tracing::warn!(notice = %key.notice, driver = %key.driver, %why, "a call was not taken");
     }
-    let refused = matches!(told, Err(NotTaken::Refused(_)));
+    let refused = matches!(told, Err(DeliveryError::Refused(_)));
     if told.is_ok() || refused || call.failed.is_none() {
         let why = told.as_ref().err().map(ToString::to_string);
-        let rang = NotificationResult {
+        let result = NotificationResult {
             refused,
             ..NotificationResult::new(key.clone(), tries, why.as_deref())
         };
-        let command = Command::NotificationResult(rang);
+        let command = Command::NotificationResult(result);
         let proposal = Proposal { actor: Actor::Controller, via: None, request: None, command };
         match api.parts().log.propose(proposal).await {
             Ok(committed) => {
@@ -123,8 +123,8 @@ async fn one(api: &Api, call: Call, before: Tried) -> (CallKey, Tried) {
 }
 
 /// Through its driver.
-async fn send(api: &Api, call: &Call) -> Result<(), NotTaken> {
-    let found = look(api.log(), |machine, _| {
+async fn send(api: &Api, call: &Call) -> Result<(), DeliveryError> {
+    let found = read_machine(api.log(), |machine, _| {
         let cluster = machine.cluster()?;
         let driver = cluster.config.driver(&call.driver)?.clone();
         Some((driver, NoticeSent::of(&call.notice, &cluster.config.name, cluster.id)))

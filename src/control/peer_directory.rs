@@ -22,7 +22,7 @@ impl PeerDirectory for () {
 }
 
 /// The connections of a node in production.
-pub struct Book {
+pub struct AddressBook {
     peers: Arc<FramedPeers>,
     own: u64,
     ways: PeerRoutes,
@@ -55,7 +55,7 @@ impl PeerRoutes {
     }
 }
 
-impl Book {
+impl AddressBook {
     pub fn new(peers: Arc<FramedPeers>, own: u64, ways: PeerRoutes) -> Arc<Self> {
         Arc::new(Self { peers, own, ways, met: Mutex::default() })
     }
@@ -92,7 +92,7 @@ impl Book {
     }
 }
 
-impl PeerDirectory for Book {
+impl PeerDirectory for AddressBook {
     fn meet(&self, node: u64, at: &Member) {
         if node == self.own {
             return;

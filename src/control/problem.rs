@@ -154,7 +154,7 @@ impl ApiError {
     }
 
     /// This node has nothing to judge by: not founded yet, or its disk is new. Others may.
-    pub fn knows_of_none() -> Self {
+    pub fn no_local_state() -> Self {
         let why = "this node knows of no cluster: it is not founded, or has not joined yet";
         Self::NotReady { why: why.to_owned() }
     }

@@ -1,8 +1,9 @@
 //! The log in production: the Raft node of this process.
 
 use crate::log::{
-    CallError, Changes, Committed, Extent, ForwardHandler, InFlight, Leadership, Log, Member,
-    MemberError, MemberView, Proposal, ProposeError, ReadError, ReadInfo, Voters, Whole,
+    CallError, Changes, Committed, ForwardHandler, InFlight, Leadership, LocalSnapshot, Log,
+    LogPositions, Member, MemberError, MemberView, Proposal, ProposeError, ReadError, ReadInfo,
+    Voters,
 };
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -114,9 +115,9 @@ impl Log for Node {
         self.hash_at(index)
     }
 
-    fn extent(&self) -> Extent {
+    fn extent(&self) -> LogPositions {
         let figures = self.metrics();
-        Extent {
+        LogPositions {
             term: figures.term,
             applied: figures.applied.unwrap_or(0),
             committed: figures.committed.unwrap_or(0),
@@ -124,8 +125,8 @@ impl Log for Node {
         }
     }
 
-    async fn whole(&self) -> io::Result<Whole> {
-        self.whole().await
+    async fn local_snapshot(&self) -> io::Result<LocalSnapshot> {
+        self.local_snapshot().await
     }
 
     fn state_hash(&self) -> (u64, Hash) {

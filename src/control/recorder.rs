@@ -5,8 +5,8 @@
 //! The log says which records changed. Only those are looked at and copied, and nothing else is done
 //! while applying waits: what a cluster has gathered in years costs nothing here.
 
-use crate::history::{History, Line, Records, What};
-use crate::log::{Changes, Log, look};
+use crate::history::{History, Line, LineBody, Records};
+use crate::log::{Changes, Log, read_machine};
 use cryptorun_core::machine::Machine;
 use cryptorun_core::promotion::PromotionId;
 use cryptorun_core::record::RecordKey;
@@ -32,12 +32,12 @@ pub async fn record(log: Arc<dyn Log>, platform: Platform, history: Arc<History>
     let mut full = false;
     loop {
         let (now, wall) = (platform.clock.boot(), platform.clock.wall());
-        let asked = Asked { due: now >= next, whole: history.wants_whole(wall) };
-        let records = look(&*log, |machine, index| unwritten.take(machine, index, asked));
+        let asked = Asked { due: now >= next, whole: history.needs_full_records(wall) };
+        let records = read_machine(&*log, |machine, index| unwritten.take(machine, index, asked));
         if let Some(records) = records {
             let whole = records.whole;
             next = now + EVERY;
-            let line = Line { at: wall, what: What::Records(Box::new(records)) };
+            let line = Line { at: wall, what: LineBody::Records(Box::new(records)) };
             let written = match whole {
                 true => append_beside(&platform, &history, line).await,
                 false => history.append(&line),
@@ -188,7 +188,7 @@ mod tests {
     use cryptorun_core::record::Record;
     use cryptorun_core::report::RegionRecord;
     use cryptorun_core::time::LogTime;
-    use cryptorun_raft::state_machine::changes::Followers;
+    use cryptorun_raft::state_machine::changes::Subscribers;
 
     const EAST: &str = "us-east-1";
     const WEST: &str = "us-west-2";
@@ -212,7 +212,7 @@ mod tests {
 
     #[test]
     fn only_records_that_the_log_names_are_looked_at() {
-        let followers = Followers::default();
+        let followers = Subscribers::default();
         let mut unwritten = Unwritten::of(followers.add(bears_on_decisions));
         let mut machine = Machine::default();
         let text = include_str!("../../config/cluster.yaml");

@@ -3,7 +3,7 @@
 //! A window begins with the newest whole records before it; what changed since is put on top. Lines that
 //! nobody asks for are told by their first bytes and not parsed: a day has a hundred thousand.
 
-use crate::history::{Head, History, Kind, Line, OwnReport, Records, What};
+use crate::history::{History, Line, LineBody, LineHeader, LineKind, OwnReport, Records};
 use cryptorun_core::machine::Machine;
 use cryptorun_core::record::Record;
 use cryptorun_core::time::{Millis, WallTime};
@@ -15,7 +15,7 @@ const LOOK_BACK: Millis = Millis::mins(24 * 60);
 const TOLD_WITHIN: Millis = Millis::mins(24 * 60);
 
 /// What history shows, in order.
-pub(crate) enum Seen<'a> {
+pub(crate) enum ReplayEvent<'a> {
     /// The machine changed in what bears on decisions; so many reports of regions and workers came.
     State { at: WallTime, machine: &'a Machine, reports: usize },
     /// This node's own report.
@@ -31,19 +31,19 @@ pub(crate) enum Seen<'a> {
 pub(crate) fn replay(
     history: &History,
     (start, end): (WallTime, WallTime),
-    mut each: impl FnMut(Seen<'_>),
+    mut each: impl FnMut(ReplayEvent<'_>),
 ) -> io::Result<()> {
     let mut rebuilt = Rebuilt::default();
     lines(history, (start, end), |line| match line.what {
-        What::Records(records) => {
+        LineBody::Records(records) => {
             let reports = records.regions.len() + records.sessions.len();
             rebuilt.take(*records);
             if line.at >= start {
-                each(Seen::State { at: line.at, machine: &rebuilt.machine, reports });
+                each(ReplayEvent::State { at: line.at, machine: &rebuilt.machine, reports });
             }
         }
-        What::Report(own) => each(Seen::Report { at: line.at, own: &own }),
-        What::Late(told) => each(Seen::Late(&told)),
+        LineBody::Report(own) => each(ReplayEvent::Report { at: line.at, own: &own }),
+        LineBody::Late(told) => each(ReplayEvent::Late(&told)),
     })
 }
 
@@ -54,7 +54,7 @@ pub(crate) fn replay(
 pub(crate) fn begin(history: &History, start: WallTime) -> io::Result<Option<Machine>> {
     let mut rebuilt = Rebuilt::default();
     lines(history, (start, start), |line| {
-        if let What::Records(records) = line.what {
+        if let LineBody::Records(records) = line.what {
             rebuilt.take(*records);
         }
     })?;
@@ -74,12 +74,12 @@ pub(crate) fn incident(
     let at = start - Millis(1); // Not part of the window: nothing is decided on it.
     let all = |before: Rebuilt| {
         let records = Box::new(Records::all(&before.machine, before.index));
-        Line { at, what: What::Records(records) }
+        Line { at, what: LineBody::Records(records) }
     };
     let mut before = Some(Rebuilt::default());
     lines(history, (start, end), |line| {
         if line.at < start {
-            if let (What::Records(records), Some(rebuilt)) = (line.what, &mut before) {
+            if let (LineBody::Records(records), Some(rebuilt)) = (line.what, &mut before) {
                 rebuilt.take(*records);
             }
             return;
@@ -102,10 +102,10 @@ fn lines(
     each: impl FnMut(Line),
 ) -> io::Result<()> {
     let first = history.last_whole(start - LOOK_BACK, start)?.unwrap_or(start - LOOK_BACK);
-    let wanted = |head: Head| match head.kind {
-        Kind::Records | Kind::Whole => head.at >= first && head.at <= end,
-        Kind::Report => head.at >= start && head.at <= end,
-        Kind::Late => head.at >= start,
+    let wanted = |head: LineHeader| match head.kind {
+        LineKind::Records | LineKind::Whole => head.at >= first && head.at <= end,
+        LineKind::Report => head.at >= start && head.at <= end,
+        LineKind::Late => head.at >= start,
     };
     history.read((first, end + TOLD_WITHIN), wanted, each)
 }

@@ -1,18 +1,18 @@
 //! `cryptorun node`: one control-plane node, from its settings to its clean end.
 
-use crate::api::{Api, Parts, PeerAddress};
+use crate::api::{Api, ApiParts, PeerAddress};
 use crate::caller::node_number;
 use crate::drivers::Drivers;
-use crate::forward::Answerer;
+use crate::forward::PeerHandler;
 use crate::health::{self, Health};
 use crate::history::History;
 use crate::http::{self, Limiter};
 use crate::log::Log;
-use crate::peer_directory::{Book, PeerRoutes};
+use crate::peer_directory::{AddressBook, PeerRoutes};
 use crate::settings::NodeSettings;
 use crate::watch::LeaseWatch;
 use crate::{
-    access_denials, controller, detector, figures, notifier, recorder, timekeeper, upkeep,
+    access_denials, clock_sync, controller, detector, metrics, notifier, recorder, upkeep,
 };
 use cryptorun_core::region::RegionName;
 use cryptorun_core::time::Timing;
@@ -129,7 +129,8 @@ pub async fn run(settings: NodeSettings, shutdown: Shutdown) -> Result<(), Start
         platform.random.clone(),
     );
     let relays = settings.peers.iter().filter(|p| p.relay).map(|p| p.region.clone()).collect();
-    let book = Book::new(peers.clone(), settings.node, PeerRoutes { file: known.clone(), relays });
+    let book =
+        AddressBook::new(peers.clone(), settings.node, PeerRoutes { file: known.clone(), relays });
     let node = open(&settings, &platform, &id.cluster, known, peers).await?;
     platform.spawn.spawn("peer directory", Box::pin(book.clone().follow(node.clone())));
     let log: Arc<dyn Log> = node.clone();
@@ -137,7 +138,7 @@ pub async fn run(settings: NodeSettings, shutdown: Shutdown) -> Result<(), Start
         .map_err(|source| StartError::Data { path: settings.data.join("history"), source })?;
     let notification_sender = Drivers::new(platform.clock.clone(), settings.programs.clone())
         .map_err(StartError::Client)?;
-    let api = Api::new(Parts {
+    let api = Api::new(ApiParts {
         log: log.clone(),
         platform: platform.clone(),
         region: settings.region.clone(),
@@ -258,13 +259,13 @@ impl Service {
     ) -> Result<(), StartError> {
         let stop = CancellationToken::new();
         let spawn = self.platform.spawn.clone();
-        self.log.set_forward_handler(Arc::new(Answerer(self.api.clone())));
-        figures::export(&self.api, &self.metrics);
+        self.log.set_forward_handler(Arc::new(PeerHandler(self.api.clone())));
+        metrics::export(&self.api, &self.metrics);
         self.api.parts().leases.follow(self.log.clone(), &*spawn);
         let health = Health { api: self.api.clone(), metrics: self.metrics.clone() };
         let plain = health::routes(health.clone());
         let limiter = Limiter::new(settings.requests_per_second);
-        let front = http::front(self.api.clone(), health, limiter, stop.clone());
+        let dispatcher = http::dispatcher(self.api.clone(), health, limiter, stop.clone());
 
         let logins = self.tls.refusals().logins();
         let peers = serve_framed(raft_port, self.node.service(), stop.clone());
@@ -274,9 +275,9 @@ impl Service {
             spawn.spawn("health", Box::pin(serve_http(health_port, plain, stop.clone()))),
             spawn.spawn("credentials", Box::pin(self.tls.clone().watch(stop.clone()))),
             spawn.spawn("detector", Box::pin(detector::detect(self.api.clone()))),
-            spawn.spawn("upkeep", Box::pin(upkeep::keep_up(self.api.clone()))),
+            spawn.spawn("upkeep", Box::pin(upkeep::run(self.api.clone()))),
             spawn.spawn("access denials", Box::pin(access_denials::run(self.api.clone()))),
-            spawn.spawn("timekeeper", Box::pin(timekeeper::keep_time(self.api.clone(), set_clock))),
+            spawn.spawn("clock sync", Box::pin(clock_sync::run(self.api.clone(), set_clock))),
             spawn.spawn("notifier", Box::pin(notifier::run(self.api.clone()))),
             spawn.spawn("logins", Box::pin(access_denials::watch_logins(self.api.clone(), logins))),
             spawn.spawn(
@@ -293,7 +294,8 @@ impl Service {
             ),
         ];
         let answers = CancellationToken::new();
-        let serving = spawn.spawn("api", Box::pin(serve_http(api_port, front, answers.clone())));
+        let serving =
+            spawn.spawn("api", Box::pin(serve_http(api_port, dispatcher, answers.clone())));
         tracing::info!(node = settings.node, region = %settings.region, "node runs");
 
         let failure = tokio::select! {

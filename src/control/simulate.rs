@@ -5,14 +5,13 @@
 //! or when history shows that a promotion of the scope was opened there. Where somebody else held
 //! the scope than the simulation names, the decision says so by its own predicates.
 
-mod asks;
+mod requests;
 
 use crate::history::{History, OwnReport};
-use crate::replay::{self, Seen};
-use asks::Asks;
+use crate::replay::{self, ReplayEvent};
 use cryptorun_core::config::ClusterConfig;
 use cryptorun_core::decide::{
-    Ask, Asker, Choice, Decision, PredicateName, Verdict, decide, fitting_kind,
+    Choice, Decision, MoveRequest, PredicateName, Requester, Verdict, decide, fitting_kind,
 };
 use cryptorun_core::machine::Machine;
 use cryptorun_core::position::Hash;
@@ -21,6 +20,7 @@ use cryptorun_core::region::RegionName;
 use cryptorun_core::scope::ScopeId;
 use cryptorun_core::time::{Millis, WallTime};
 use cryptorun_core::wire::{LateReports, SimulatedMoment, Simulation};
+use requests::RequestTracker;
 use std::collections::BTreeMap;
 use std::io;
 
@@ -48,20 +48,20 @@ pub struct Window {
 pub fn replay(history: &History, window: &Window) -> io::Result<Simulation> {
     let mut run = Run::new(window);
     replay::replay(history, (window.start, window.end), |seen| match seen {
-        Seen::Report { at, own } => {
+        ReplayEvent::Report { at, own } => {
             run.covers(at);
             if own.committed.is_none() {
                 run.late(own);
             }
         }
-        Seen::Late(told) => run.late(told),
-        Seen::State { at, machine, reports } => {
+        ReplayEvent::Late(told) => run.late(told),
+        ReplayEvent::State { at, machine, reports } => {
             if reports > 0 {
                 run.covers(at);
             }
-            run.asks.look(at, machine);
+            run.asks.observe(at, machine);
             if let Some(asks) = &mut run.by_policy {
-                asks.look(at, machine);
+                asks.observe(at, machine);
             }
             run.look(at, machine);
         }
@@ -80,8 +80,8 @@ struct Run<'w> {
     moments: Vec<SimulatedMoment>,
     hasher: blake3::Hasher,
     late: BTreeMap<RegionName, LateReports>,
-    asks: Asks<'w>,
-    by_policy: Option<Asks<'w>>,
+    asks: RequestTracker<'w>,
+    by_policy: Option<RequestTracker<'w>>,
 }
 
 /// What makes a decision another one; values move all the time.
@@ -99,8 +99,11 @@ impl<'w> Run<'w> {
             moments: Vec::new(),
             hasher: blake3::Hasher::new(),
             late: BTreeMap::new(),
-            asks: Asks::new(&window.scope, None),
-            by_policy: window.policy.as_deref().map(|p| Asks::new(&window.scope, Some(p))),
+            asks: RequestTracker::new(&window.scope, None),
+            by_policy: window
+                .policy
+                .as_deref()
+                .map(|p| RequestTracker::new(&window.scope, Some(p))),
         }
     }
 
@@ -140,18 +143,18 @@ impl<'w> Run<'w> {
         let opened = self.newly_opened(machine);
         let ask = match opened.and_then(|id| machine.promotions().get(&id)) {
             // What was opened then is judged as what it was.
-            Some(promotion) => Ask {
+            Some(promotion) => MoveRequest {
                 kind: promotion.kind,
                 scope: promotion.scope.clone(),
                 to: promotion.to.clone(),
-                by: Asker::Controller,
+                by: Requester::Controller,
                 promotion: Some(promotion.id),
             },
-            None => Ask {
+            None => MoveRequest {
                 kind: fitting_kind(machine, &self.window.scope, &self.window.to),
                 scope: self.window.scope.clone(),
                 to: self.window.to.clone(),
-                by: Asker::Controller,
+                by: Requester::Controller,
                 promotion: None,
             },
         };
@@ -197,7 +200,7 @@ impl<'w> Run<'w> {
             decisions: Hash(*self.hasher.finalize().as_bytes()),
             late: self.late.into_values().collect(),
             asks: self.asks.finish(),
-            by_policy: self.by_policy.map(Asks::finish),
+            by_policy: self.by_policy.map(RequestTracker::finish),
         }
     }
 }

@@ -3,8 +3,8 @@
 mod approvals;
 mod configuration;
 mod dry_runs;
-mod figures;
 mod forwarding;
+mod metrics;
 mod notifying;
 mod openapi;
 mod promotions;
@@ -12,5 +12,6 @@ mod recorded_day;
 mod roles;
 mod routes;
 mod sessions;
+mod solo_log;
 mod story;
 mod world;

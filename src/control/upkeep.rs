@@ -3,7 +3,7 @@
 
 use crate::api::Api;
 use cryptorun_core::machine::Machine;
-use cryptorun_core::preference::Watch;
+use cryptorun_core::preference::PreferenceTracker;
 use cryptorun_core::region::RegionName;
 use cryptorun_core::time::Millis;
 use std::time::Duration;
@@ -19,13 +19,13 @@ const NEARLY_ALL: u64 = 64;
 
 /// What is remembered of one leadership.
 struct Lead {
-    watch: Watch,
+    watch: PreferenceTracker,
     joint_since: Option<Millis>,
     compared: Millis,
 }
 
 /// Sees to it while this node leads, for ever.
-pub async fn keep_up(api: Api) {
+pub async fn run(api: Api) {
     let mut lead: Option<Lead> = None;
     loop {
         tokio::time::sleep(LOOK_EVERY).await;
@@ -35,7 +35,7 @@ pub async fn keep_up(api: Api) {
         }
         let now = boot(&api);
         let lead = lead.get_or_insert_with(|| Lead {
-            watch: Watch::new(now),
+            watch: PreferenceTracker::new(now),
             joint_since: None,
             compared: now,
         });
@@ -70,8 +70,8 @@ impl Lead {
     }
 
     async fn hand_over(&mut self, api: &Api, now: Millis) {
-        let in_use = |machine: &Machine, region: &RegionName| !machine.is_kept_out(region);
-        let (preferred, drained) = api.look(|machine, _| {
+        let in_use = |machine: &Machine, region: &RegionName| !machine.is_cordoned(region);
+        let (preferred, drained) = api.read_machine(|machine, _| {
             let preferred = machine.leader_preference().iter();
             let preferred = preferred.filter(|region| in_use(machine, region)).cloned();
             (preferred.collect::<Vec<RegionName>>(), !in_use(machine, api.region()))
@@ -93,7 +93,7 @@ impl Lead {
         };
         let to = match drained {
             true => preferred.iter().find(|region| well(region)).cloned().or_else(anybody),
-            false => self.watch.look(now, api.region(), &preferred, well),
+            false => self.watch.observe(now, api.region(), &preferred, well),
         };
         let Some(to) = to else { return };
         let voter = members.iter().find(|member| member.at.region == to && member.voter);
@@ -102,7 +102,7 @@ impl Lead {
         if let Err(error) = api.log().transfer_leader(node).await {
             tracing::warn!(%error, %to, "leadership was not handed over");
         }
-        self.watch = Watch::new(now);
+        self.watch = PreferenceTracker::new(now);
     }
 }
 

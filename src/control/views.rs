@@ -8,7 +8,8 @@ mod scopes;
 
 pub use promotions::{dry_run, promotion_status};
 pub use scopes::{
-    Decided, RegionSinks, holder_session, lease_left, live_holder, scope_status, sinks, sinks_of,
+    CandidateCache, RegionSinks, holder_session, lease_left, live_holder, scope_status, sinks,
+    sinks_of,
 };
 
 use crate::api::can_approve_rule;
@@ -29,7 +30,7 @@ use cryptorun_core::wire::{Consistency, ReadAt, RegionStatus, SessionStatus, Sta
 
 /// How an answer came about, for [`read_at`]. Plain data.
 #[derive(Clone, Debug)]
-pub struct Seen {
+pub struct ReadContext {
     /// The read itself.
     pub info: ReadInfo,
     /// Who decides.
@@ -45,7 +46,7 @@ pub struct Seen {
 }
 
 /// What every read says of itself.
-pub fn read_at(machine: &Machine, index: u64, seen: &Seen) -> ReadAt {
+pub fn read_at(machine: &Machine, index: u64, seen: &ReadContext) -> ReadAt {
     let cluster = machine.cluster();
     let region_of = |node| cluster.and_then(|c| c.config.region_of(node)).cloned();
     ReadAt {
@@ -67,9 +68,9 @@ pub fn read_at(machine: &Machine, index: u64, seen: &Seen) -> ReadAt {
 pub fn status(
     machine: &Machine,
     index: u64,
-    seen: &Seen,
+    seen: &ReadContext,
     caller: &Caller,
-    decided: &Decided,
+    decided: &CandidateCache,
 ) -> Status {
     let open: Vec<&Promotion> = machine.open_promotions().collect();
     Status {
@@ -163,7 +164,7 @@ fn todo(machine: &Machine, open: &[&Promotion], caller: &Caller) -> Vec<String> 
     for it in machine.schedule().values().filter(|it| it.missed.is_none()) {
         others.push(format!("{} goes to {} at {} ({})", it.scope, it.to, it.at, it.rule));
     }
-    for glass in machine.broken_glass().values() {
+    for glass in machine.unreviewed_break_glass().values() {
         let (id, by) = (glass.promotion, &glass.by);
         let line = format!("{id} was moved by {by} alone: cryptorun replication review {id}");
         if caller.operator() == Some(by) { others.push(line) } else { mine.push(line) }

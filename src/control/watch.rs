@@ -9,7 +9,7 @@
 //!
 //! Renewals are no events: a lease that goes on has not changed.
 
-use crate::log::{Log, look};
+use crate::log::{Log, read_machine};
 use crate::views::live_holder;
 use cryptorun_core::machine::Machine;
 use cryptorun_core::scope::ScopeId;
@@ -65,7 +65,7 @@ impl LeaseWatch {
     /// Follows the log until it stops.
     pub fn follow(&self, log: Arc<dyn Log>, spawn: &dyn Spawn) {
         let this = self.clone();
-        let first = look(&*log, |machine, index| (index, states(machine)));
+        let first = read_machine(&*log, |machine, index| (index, states(machine)));
         {
             let mut kept = this.kept();
             kept.now = first.1;
@@ -79,7 +79,7 @@ impl LeaseWatch {
                     changed = last_change.changed() => if changed.is_err() { return },
                     () = tokio::time::sleep(SEEN_EVERY) => {}
                 }
-                let (index, now) = look(&*log, |machine, index| (index, states(machine)));
+                let (index, now) = read_machine(&*log, |machine, index| (index, states(machine)));
                 this.note(index, now);
             }
         };

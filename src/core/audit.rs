@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 pub use checkpoint::{Checkpoint, Proof, Signed};
 pub use filter::Filter;
 pub use marks::Mark;
-pub use tree::{Beside, Tree, Way};
+pub use tree::{Beside, MerkleTree, ProofBuilder};
 
 /// Entries kept in the machine; older bodies are in every node's segments, for as long as [`marks`] says.
 pub const KEPT: u64 = 10_000;
@@ -66,7 +66,7 @@ pub struct AuditHead {
     /// Count and hash of the chain.
     pub end: Position,
     /// What its entries come to, for short proofs.
-    pub tree: Tree,
+    pub tree: MerkleTree,
 }
 
 impl AuditHead {

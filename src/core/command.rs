@@ -5,7 +5,6 @@
 
 pub mod codec;
 
-use crate::compared::ComparedTrades;
 use crate::config::edit::Edit;
 use crate::config::{ClusterConfig, ClusterId};
 use crate::notify::{CallKey, Receipt};
@@ -23,6 +22,7 @@ use crate::scope::{ScopeId, Withheld};
 use crate::session::{SessionKey, WorkerAddresses};
 use crate::time::{LogTime, Millis, Stamp};
 use crate::token::Token;
+use crate::trade_comparison::ComparedTrades;
 use serde::{Deserialize, Serialize};
 
 /// One entry of the log.
@@ -41,6 +41,8 @@ pub struct Entry {
 }
 
 /// What to do. `apply` is the check: each is refused unless the machine allows it.
+///
+/// Before cluster version 3 nodes forward commands as JSON, so its names are those of the released program.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Command {
     /// The first entry of a cluster.
@@ -102,12 +104,14 @@ pub enum Command {
     /// Makes a cluster from a backup.
     Restore(Restore),
     /// A region's control node is another one, or stands elsewhere.
+    #[serde(rename = "SetSeat")]
     SetNodeAddress(NodeAddress),
     /// Which regions' nodes shall lead.
     PreferLeader(PreferLeader),
     /// A control node was taken out of the membership.
+    #[serde(rename = "LeaveSeat")]
     RemoveNode(RemoveNode),
-    /// A node turned somebody away at its door.
+    /// A node denied somebody access.
     TurnedAway(TurnedAway),
     /// People were notified, or could not be.
     NotificationResult(NotificationResult),

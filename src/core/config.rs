@@ -2,7 +2,7 @@
 //! together ([`edit`]).
 
 pub mod edit;
-pub mod hidden;
+pub mod redacted;
 pub mod sources;
 #[cfg(test)]
 mod tests;
@@ -119,7 +119,7 @@ pub struct ClusterConfig {
     pub scopes: BTreeMap<ScopeId, ScopePolicy>,
     /// Times and bounds.
     pub limits: Limits,
-    /// Whom to ring.
+    /// Whom to notify.
     pub notify: Notify,
     /// What follows whoever writes, by name; none of them is also in `notify`.
     #[cfg_attr(feature = "openapi", schema(value_type = BTreeMap<String, Driver>))]

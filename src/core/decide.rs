@@ -211,7 +211,7 @@ impl Decision {
 
 /// Who asks, and so what holds it up: a mode, a rest and a budget bind the controller's own acts.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Asker {
+pub enum Requester {
     /// The controller by itself.
     Controller,
     /// A person, now.
@@ -221,7 +221,7 @@ pub enum Asker {
     Before(OperatorId),
 }
 
-impl Asker {
+impl Requester {
     /// The person who stands behind it.
     pub fn person(&self) -> Option<&OperatorId> {
         match self {
@@ -231,7 +231,7 @@ impl Asker {
     }
 }
 
-impl From<Option<OperatorId>> for Asker {
+impl From<Option<OperatorId>> for Requester {
     fn from(person: Option<OperatorId>) -> Self {
         person.map_or(Self::Controller, Self::Person)
     }
@@ -239,7 +239,7 @@ impl From<Option<OperatorId>> for Asker {
 
 /// What is being asked.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Ask {
+pub struct MoveRequest {
     /// Kind.
     pub kind: Kind,
     /// The scope.
@@ -247,12 +247,12 @@ pub struct Ask {
     /// The target.
     pub to: RegionName,
     /// Who asks; a person counts as one.
-    pub by: Asker,
+    pub by: Requester,
     /// The promotion this is about, once there is one: its people count.
     pub promotion: Option<PromotionId>,
 }
 
-impl Ask {
+impl MoveRequest {
     /// The question a promotion put.
     pub fn of(promotion: &Promotion) -> Self {
         Self {
@@ -260,12 +260,12 @@ impl Ask {
             scope: promotion.scope.clone(),
             to: promotion.to.clone(),
             by: match &promotion.requester {
-                Actor::Person(id) => Asker::Person(id.clone()),
+                Actor::Person(id) => Requester::Person(id.clone()),
                 _ if promotion.was_agreed_before() => {
                     let first = promotion.approvals.keys().next();
-                    first.map_or(Asker::Controller, |id| Asker::Before(id.clone()))
+                    first.map_or(Requester::Controller, |id| Requester::Before(id.clone()))
                 }
-                _ => Asker::Controller,
+                _ => Requester::Controller,
             },
             promotion: Some(promotion.id),
         }
@@ -277,7 +277,7 @@ impl Ask {
 /// # Errors
 /// Questions that make no sense: an unknown scope, a region that keeps no copy, data that may not
 /// leave its region, a target that holds the scope already.
-pub fn decide(machine: &Machine, ask: &Ask) -> Result<Decision, Refusal> {
+pub fn decide(machine: &Machine, ask: &MoveRequest) -> Result<Decision, Refusal> {
     let scope = machine.scopes().get(&ask.scope).ok_or_else(|| Refusal::NoScope {
         scope: ask.scope.clone(),
         known: machine.scopes().keys().map(ToString::to_string).collect::<Vec<_>>().join(", "),
@@ -289,11 +289,11 @@ pub fn decide(machine: &Machine, ask: &Ask) -> Result<Decision, Refusal> {
 }
 
 /// The decision without what would turn it.
-fn judge(machine: &Machine, scope: &Scope, ask: &Ask) -> Decision {
+fn judge(machine: &Machine, scope: &Scope, ask: &MoveRequest) -> Decision {
     let view = View::new(machine, scope, ask);
     let loss = match ask.kind {
         Kind::Switchover => Loss::none(),
-        Kind::Failover | Kind::Emergency => loss::risked(machine, scope, &ask.to),
+        Kind::Failover | Kind::Emergency => loss::at_risk(machine, scope, &ask.to),
     };
     let mut predicates = vec![view.holder(), view.primary()];
     predicates.extend(view.witnesses());
@@ -343,12 +343,17 @@ fn judge(machine: &Machine, scope: &Scope, ask: &Ask) -> Decision {
 
 /// The smallest set of changes after which it would go: another kind that is open, where there is
 /// one, or what the predicates need together. With the people that it takes then.
-fn changes(machine: &Machine, scope: &Scope, ask: &Ask, decision: &Decision) -> Vec<Change> {
+fn changes(
+    machine: &Machine,
+    scope: &Scope,
+    ask: &MoveRequest,
+    decision: &Decision,
+) -> Vec<Change> {
     let people = |missing| (missing > 0).then_some(Change::MorePeople { missing });
     if decision.choice == Choice::Refuse && ask.promotion.is_none() {
         let others = Kind::ALL.into_iter().filter(|kind| *kind != ask.kind);
         let open = others
-            .map(|kind| judge(machine, scope, &Ask { kind, ..ask.clone() }))
+            .map(|kind| judge(machine, scope, &MoveRequest { kind, ..ask.clone() }))
             .find(|other| other.choice != Choice::Refuse);
         if let Some(other) = open {
             let ask_for = Change::AskFor { kind: other.kind };
@@ -380,7 +385,7 @@ pub fn fitting_kind(machine: &Machine, id: &ScopeId, to: &RegionName) -> Kind {
     }
 }
 
-fn makes_sense(scope: &Scope, ask: &Ask) -> Result<(), Refusal> {
+fn makes_sense(scope: &Scope, ask: &MoveRequest) -> Result<(), Refusal> {
     if let Some(home) = scope.policy.residency.as_ref().filter(|home| **home != ask.to) {
         return Err(Refusal::Residency {
             scope: scope.id.clone(),

@@ -18,7 +18,7 @@ pub use clocks::{
 };
 pub use health::health;
 pub use lost::{gone, region_lost};
-pub use troubles::{cause, troubles, unwell};
+pub use troubles::{cause, stalled_holder, troubles};
 
 use crate::machine::Machine;
 use crate::region::RegionName;

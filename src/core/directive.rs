@@ -51,7 +51,7 @@ pub struct Directive {
 
 impl Directive {
     /// Whether it says what another does, under whatever number.
-    pub fn says_what(&self, other: &Self) -> bool {
+    pub fn same_content(&self, other: &Self) -> bool {
         let Self { scope, rev: _, want, epochs, peers, .. } = self;
         let Self { reconcile, partition_writes, quarantined, residency, cluster_version, .. } =
             self;
@@ -141,13 +141,6 @@ pub struct HandOver {
     pub seal: Option<Token>,
 }
 
-impl Want {
-    /// Whether it takes something away and so acts at once.
-    pub fn is_restrictive(&self) -> bool {
-        !matches!(self, Self::Primary { .. })
-    }
-}
-
 /// What one session should be for each scope that its region keeps.
 pub fn for_session(machine: &Machine, key: &SessionKey) -> Vec<Directive> {
     let Some(session) = machine.live_session(key) else { return Vec::new() };
@@ -179,9 +172,9 @@ pub fn for_session(machine: &Machine, key: &SessionKey) -> Vec<Directive> {
 /// keeps the scope as well.
 fn peers(machine: &Machine, scope: &Scope, own: &Session) -> Vec<DirectivePeer> {
     // To older programs nobody else is in the same region.
-    let others = |region: &&RegionName| machine.speaks(3) || **region != own.region;
+    let others = |region: &&RegionName| machine.has_cluster_version(3) || **region != own.region;
     let members = scope.policy.members.iter().filter(others);
-    let keeper = |region| {
+    let worker = |region| {
         let mut all = machine.sink_sessions(region, scope);
         all.find(|session| session.key != own.key)
     };
@@ -190,7 +183,7 @@ fn peers(machine: &Machine, scope: &Scope, own: &Session) -> Vec<DirectivePeer> 
         worker: session.key.worker.to_string(),
         addresses: session.addresses.clone(),
     };
-    members.filter_map(keeper).map(peer).collect()
+    members.filter_map(worker).map(peer).collect()
 }
 
 fn want(machine: &Machine, scope: &Scope, session: &Session) -> Want {
@@ -201,8 +194,10 @@ fn want(machine: &Machine, scope: &Scope, session: &Session) -> Want {
             None => as_holder(machine, scope, lease.token),
         };
     }
-    let mut keepers = machine.sink_sessions(&session.region, scope);
-    if !machine.speaks(3) && keepers.next().is_none_or(|newest| newest.key != session.key) {
+    let mut workers = machine.sink_sessions(&session.region, scope);
+    if !machine.has_cluster_version(3)
+        && workers.next().is_none_or(|newest| newest.key != session.key)
+    {
         return Want::Idle; // Another session of the region keeps the sink.
     }
     match &scope.reservation {
@@ -219,7 +214,7 @@ fn as_holder(machine: &Machine, scope: &Scope, token: Token) -> Want {
             let seal = Some(reservation.token);
             return Want::HandOver(HandOver { promotion: promotion.id, token, end, seal });
         }
-        let run_out = machine.timing().map(|timing| timing.run_out()).unwrap_or_default();
+        let run_out = machine.timing().map(|timing| timing.expiry()).unwrap_or_default();
         return Want::Drain {
             promotion: promotion.id,
             token,

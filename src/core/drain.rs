@@ -70,7 +70,7 @@ impl Drain {
     }
 
     /// Whether the region takes no scope and no lead.
-    pub fn keeps_out(&self, now: Stamp) -> bool {
+    pub fn is_cordoned(&self, now: Stamp) -> bool {
         self.stage == Stage::Away && !self.is_over(now)
     }
 

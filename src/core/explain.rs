@@ -1,6 +1,6 @@
 //! Explaining: which verb is open for a target, what it lacks, and when the next one opens.
 
-use crate::decide::{self, Ask, Choice, Decision, PredicateName};
+use crate::decide::{self, Choice, Decision, MoveRequest, PredicateName};
 use crate::diagnose;
 use crate::machine::Machine;
 use crate::notify::silence::Silence;
@@ -36,7 +36,7 @@ pub fn explain(
     to: &RegionName,
     by: Option<OperatorId>,
 ) -> Result<Explained, Refusal> {
-    let ask = |kind, promotion| Ask {
+    let ask = |kind, promotion| MoveRequest {
         kind,
         scope: scope.clone(),
         to: to.clone(),
@@ -47,7 +47,7 @@ pub fn explain(
         .open_promotions()
         .find(|p| p.state == State::Waiting && p.scope == *scope && p.to == *to);
     if let Some(promotion) = waiting {
-        let decision = decide::decide(machine, &Ask::of(promotion))?;
+        let decision = decide::decide(machine, &MoveRequest::of(promotion))?;
         let counts = by.as_ref().is_none_or(|who| !promotion.approvals.contains_key(who));
         let command = (decision.choice != Choice::Refuse && counts)
             .then(|| format!("cryptorun replication approve {}", promotion.id));

@@ -79,11 +79,6 @@ impl HeldLeases {
         self.cluster
     }
 
-    /// Timings in force.
-    pub fn timing(&self) -> &Timing {
-        &self.timing
-    }
-
     /// Before each attempt, with the clock read before it: the number to send. While an attempt is
     /// outstanding this is a retry and keeps the first attempt's time.
     pub fn attempt(&mut self, now: BootNs) -> u64 {
@@ -128,7 +123,7 @@ impl HeldLeases {
     }
 
     /// Before a release or hand-over is sent: the token is never acted under again.
-    pub fn give_up(&mut self, scope: &ScopeId) -> Option<Token> {
+    pub fn relinquish(&mut self, scope: &ScopeId) -> Option<Token> {
         let held = self.held.remove(scope)?;
         self.given_up.insert((scope.clone(), held.token));
         Some(held.token)
@@ -139,25 +134,11 @@ impl HeldLeases {
         self.given_up.remove(&(scope.clone(), token));
     }
 
-    /// Drops what is past its deadline; the scopes that ended.
-    pub fn drop_overdue(&mut self, now: BootNs) -> Vec<ScopeId> {
-        let over: Vec<ScopeId> = self
-            .held
-            .iter()
-            .filter(|(_, held)| now >= held.deadline)
-            .map(|(scope, _)| scope.clone())
-            .collect();
-        for scope in &over {
-            self.held.remove(scope);
-        }
-        over
-    }
-
     /// The clock's rate is off by more than it may be: nothing counted on it stands.
     pub fn drop_all(&mut self) -> Vec<ScopeId> {
         let all: Vec<ScopeId> = self.held.keys().cloned().collect();
         for scope in &all {
-            self.give_up(scope);
+            self.relinquish(scope);
         }
         all
     }
@@ -225,7 +206,7 @@ mod tests {
         leases.attempt(0);
         leases.answered(&answer(1, &[TOKEN]));
         leases.attempt(1);
-        assert_eq!(leases.give_up(&warm()), Some(TOKEN));
+        assert_eq!(leases.relinquish(&warm()), Some(TOKEN));
         leases.answered(&answer(2, &[TOKEN]));
         assert_eq!(leases.may_act(&warm(), 2), None);
         leases.refused(&warm(), TOKEN);
@@ -277,7 +258,7 @@ mod tests {
                     Event::Answer(seq) => {
                         leases.answered(&answer(seq, &[TOKEN]));
                     }
-                    Event::GiveUp => gone |= leases.give_up(&warm()).is_some(),
+                    Event::GiveUp => gone |= leases.relinquish(&warm()).is_some(),
                 }
                 prop_assert!(!(gone && leases.may_act(&warm(), now).is_some()));
                 if let Some(held) = leases.held(&warm()) {

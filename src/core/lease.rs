@@ -20,12 +20,12 @@ use crate::time::{LogTime, Timing};
 
 /// When the session has run out: its last renewal and `TTL·(1+ρ)`.
 pub fn session_expires(session: &Session, timing: &Timing) -> LogTime {
-    session.renewed_at + timing.run_out()
+    session.renewed_at + timing.expiry()
 }
 
 /// When the lease has run out: with its session, or earlier where a renewal was withheld.
 pub fn expires(lease: &Lease, session: &Session, timing: &Timing) -> LogTime {
-    lease.withheld_from.unwrap_or(session.renewed_at) + timing.run_out()
+    lease.withheld_from.unwrap_or(session.renewed_at) + timing.expiry()
 }
 
 impl Machine {

@@ -5,7 +5,9 @@
 //! to when, until the answer is another one. Values move all the time; an answer is another one when
 //! other conditions refuse.
 
-use crate::decide::{Ask, Asker, Choice, Decision, PredicateName, Verdict, decide, fitting_kind};
+use crate::decide::{
+    Choice, Decision, MoveRequest, PredicateName, Requester, Verdict, decide, fitting_kind,
+};
 use crate::diagnose::cause;
 use crate::machine::Machine;
 use crate::promotion::Kind;
@@ -19,7 +21,7 @@ use std::collections::{BTreeMap, VecDeque};
 pub const KEPT: usize = 500;
 
 /// See the module.
-pub struct Ledger {
+pub struct RefusalLedger {
     scope: ScopeId,
     /// What each region's latest answer is, while it lasts.
     lasting: BTreeMap<RegionName, (Shape, RefusedSpan)>,
@@ -30,14 +32,14 @@ pub struct Ledger {
 /// What makes an answer another one.
 type Shape = (Kind, Vec<(PredicateName, Verdict)>);
 
-impl Ledger {
+impl RefusalLedger {
     /// Nothing seen yet.
     pub fn of(scope: ScopeId) -> Self {
         Self { scope, lasting: BTreeMap::new(), over: VecDeque::new(), left_out: 0 }
     }
 
     /// Takes the next state in.
-    pub fn look(&mut self, at: WallTime, machine: &Machine) {
+    pub fn observe(&mut self, at: WallTime, machine: &Machine) {
         let refused = self.refused(machine);
         let (mut over, mut goes_on) = (Vec::new(), BTreeMap::new());
         for (region, (shape, span)) in std::mem::take(&mut self.lasting) {
@@ -63,11 +65,11 @@ impl Ledger {
             return refused;
         };
         for to in scope.policy.members.iter().filter(|member| **member != scope.assigned) {
-            let ask = Ask {
+            let ask = MoveRequest {
                 kind: fitting_kind(machine, &self.scope, to),
                 scope: self.scope.clone(),
                 to: to.clone(),
-                by: Asker::Controller,
+                by: Requester::Controller,
                 promotion: None,
             };
             match decide(machine, &ask) {
@@ -106,7 +108,7 @@ impl Ledger {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::machine::world::{World, warm};
+    use crate::machine::tests::world::{World, warm};
     use crate::scope::Mode;
     use crate::time::Millis;
 
@@ -117,11 +119,11 @@ mod tests {
     #[test]
     fn each_answer_stands_once_with_the_time_it_lasted_and_none_once_it_is_asked_for() {
         let mut world = World::running(Mode::Approve);
-        let mut ledger = Ledger::of(warm());
+        let mut ledger = RefusalLedger::of(warm());
         let mut shown = |world: &mut World, secs: u64| {
             for _ in 0..secs {
                 world.advance(Millis::secs(1));
-                ledger.look(world.wall(), &world.machine);
+                ledger.observe(world.wall(), &world.machine);
             }
         };
         shown(&mut world, 20);

@@ -5,23 +5,24 @@
 //! leave as values. The same entries give the same machine on every node.
 //!
 //! Reading order: [`time`], [`token`], [`scope`], [`session`], [`lease`], [`held_leases`] (the holder's
-//! side), [`promotion`], [`rules`], [`glass`], [`schedule`], [`drain`], [`reconcile`], [`notify`], [`traffic`], [`steps`], [`path`], [`offset`], [`report`], [`diagnose`], [`decide`], [`machine`].
+//! side), [`promotion`], [`rules`], [`break_glass`], [`schedule`], [`drain`], [`reconcile`], [`notify`], [`traffic`], [`steps`], [`path`], [`offset`], [`report`], [`diagnose`], [`decide`], [`machine`].
 
 #![warn(missing_docs)]
 
 pub mod audit;
+pub mod break_glass;
 pub mod chain;
 pub mod codec;
 pub mod command;
-pub mod compared;
 pub mod config;
 pub mod decide;
 pub mod decimal;
 pub mod diagnose;
 pub mod directive;
 pub mod drain;
+pub mod dry_run;
 pub mod explain;
-pub mod glass;
+pub mod feed_stand_in;
 pub mod held_leases;
 pub mod lease;
 pub mod ledger;
@@ -45,11 +46,10 @@ pub mod rules;
 pub mod schedule;
 pub mod scope;
 pub mod session;
-pub mod stand_in;
 pub mod steps;
 pub mod symbol;
 pub mod time;
 pub mod token;
+pub mod trade_comparison;
 pub mod traffic;
-pub mod trial;
 pub mod wire;

@@ -10,58 +10,37 @@
 //!  3. `changed` names exactly the records that differ.
 //!
 //! Deliberately absent: clocks, randomness, I/O, Raft's terms.
-//! Next: `machine/sessions.rs`, `machine/authority.rs`, `machine/promotions.rs`, `machine/rules.rs`,
-//! `machine/configure.rs`, `machine/drains.rs`, `machine/restore.rs`, `machine/upkeep.rs`.
+//! Next: `machine/sessions.rs`, `machine/leases.rs`, `machine/promotions.rs`,
+//! `machine/approvals.rs`, `machine/rules.rs`, `machine/configure.rs`, `machine/drains.rs`, `machine/restore.rs`, `machine/upkeep.rs`.
 
-#[cfg(test)]
-mod alone;
-mod authority;
-#[cfg(test)]
-mod changes;
-#[cfg(test)]
-mod classes;
-mod compared;
+mod actual_loss;
+mod approvals;
+mod audit_entries;
+mod break_glass;
 mod configure;
-#[cfg(test)]
-mod configured;
-#[cfg(test)]
-mod covered;
-#[cfg(test)]
-mod day_two;
-#[cfg(test)]
-mod drained;
 mod drains;
-#[cfg(test)]
-mod found_by_simulation;
-mod glass;
 mod index;
+mod leases;
 mod node_addresses;
-mod notes;
 mod notifications;
 mod promotions;
-#[cfg(test)]
-mod properties;
 mod reconcile;
 mod restore;
 mod rules;
 mod schedule;
-#[cfg(test)]
-mod scheduled;
-#[cfg(test)]
-mod scripts;
 mod sessions;
-mod settle;
-mod upkeep;
 #[cfg(test)]
-pub(crate) mod world;
+pub(crate) mod tests;
+mod trade_comparison;
+mod upkeep;
 
 pub use sessions::STALLED_MAX;
 
 use crate::audit::{AuditEntry, AuditHead, Mark};
+use crate::break_glass::BrokenGlass;
 use crate::command::{Answer, Command, Entry, Outcome, codec};
 use crate::config::{CLUSTER_VERSION_MIN, Cluster};
 use crate::drain::Drain;
-use crate::glass::BrokenGlass;
 use crate::notify::{CallKey, Receipt};
 use crate::people::{Actor, OperatorId, Role};
 use crate::position::Hash;
@@ -207,7 +186,7 @@ impl Machine {
 
     /// Whether what came with a cluster version is in force. Until an upgrade is finished every node
     /// does what the older program does, or their states would part.
-    pub fn speaks(&self, version: u32) -> bool {
+    pub fn has_cluster_version(&self, version: u32) -> bool {
         self.cluster.as_ref().is_some_and(|cluster| cluster.version >= version)
     }
 
@@ -273,7 +252,7 @@ impl Machine {
             directs: false,
             changed: BTreeSet::from([RecordKey::Clock]),
         };
-        self.run_out(&mut context);
+        self.expire(&mut context);
         let answer = match self.recall(entry) {
             Some(earlier) => earlier,
             None => {
@@ -287,7 +266,7 @@ impl Machine {
         };
         context.changed.iter().for_each(|key| self.index_record(key));
         if context.changed.contains(&RecordKey::Cluster) {
-            self.index.look_again(); // Lease times may have changed.
+            self.index.invalidate_expiry(); // Lease times may have changed.
         }
         if self.changes_state(&entry.command, &context) || self.index.is_unknown() {
             self.index.set_last_change(index);
@@ -366,14 +345,14 @@ impl Machine {
             Command::ApproveRules(approve) => self.approve_rules(context, approve),
             Command::DenyRules(deny) => self.deny_rules(context, deny),
             Command::CancelRules(cancel) => self.cancel_rules(context, cancel),
-            Command::SetNodeAddress(seat) => self.set_node_address(context, seat),
+            Command::SetNodeAddress(address) => self.set_node_address(context, address),
             Command::PreferLeader(prefer) => self.prefer_leader(context, prefer),
             Command::RemoveNode(leave) => self.remove_node(context, leave),
-            Command::TurnedAway(away) => self.turned_away(context, away),
+            Command::TurnedAway(away) => self.audit_access_denial(context, away),
             Command::NotificationResult(result) => self.notification_result(context, result),
             Command::RestoreRegion(restore) => self.restore_region(context, restore),
             Command::BreakGlass(word) => self.break_glass(context, word),
-            Command::ReviewGlass(review) => self.review_glass(context, review),
+            Command::ReviewGlass(review) => self.review_break_glass(context, review),
             Command::Reconcile(ask) => self.reconcile(context, ask),
             Command::ClaimReview(claim) => self.claim_review(context, claim),
             Command::CompareTrades(compared) => self.compare_trades(context, compared),
@@ -428,9 +407,10 @@ impl Machine {
         })
     }
 
-    /// Tells one command from another under the same idempotency key.
+    /// Tells one command from another under the same idempotency key. Before cluster version 3 that is its
+    /// `Debug` text, which therefore stays as released, in every type within it.
     fn hash_of(&self, command: &Command) -> Hash {
-        match self.speaks(3) {
+        match self.has_cluster_version(3) {
             true => codec::hash(command),
             false => Hash::of(format!("{command:?}").as_bytes()),
         }
@@ -469,7 +449,7 @@ impl Machine {
         id: &ScopeId,
         change: impl FnOnce(&mut Scope),
     ) {
-        let run_out = self.timing().map(|timing| timing.run_out()).unwrap_or_default();
+        let run_out = self.timing().map(|timing| timing.expiry()).unwrap_or_default();
         if let Some(scope) = self.scopes.get_mut(id) {
             let phase = scope.phase.clone();
             let holder = scope.lease.as_ref().map(|lease| lease.holder.clone());

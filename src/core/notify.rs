@@ -1,16 +1,16 @@
-//! Ringing people: what they are to be told, through what, and whom next when nobody answers.
+//! Notifying people: what they are to be told, through what, and whom next when nobody answers.
 //!
 //! Nothing is queued. What there is to tell follows from the machine ([`due::notices`]); what was told stands
-//! in it as receipts; [`due::calls`] is the difference. So whoever leads next goes on ringing where the last
-//! one stopped, and what was taken once is not rung again.
+//! in it as receipts; [`due::calls`] is the difference. So whoever leads next goes on notifying where the last
+//! one stopped, and what was taken once is not sent again.
 //!
 //! What always holds:
 //!  1. a call that was taken is never due again;
 //!  2. who comes later on the ladder is notified when their time has come, or at once when nobody before them
 //!     could be reached;
-//!  3. what is older than [`RELEVANT`] rings nobody: a page about the past helps no one.
+//!  3. what is older than [`RELEVANT`] notifies nobody: a page about the past helps no one.
 //!
-//! Next: `due.rs` for what there is to tell, `silence.rs` for what follows when nobody answers, `standing.rs` for receivers that forget.
+//! Next: `due.rs` for what there is to tell, `silence.rs` for what follows when nobody answers, `firing.rs` for receivers that forget.
 
 pub mod due;
 pub mod firing;
@@ -26,14 +26,14 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fmt;
 
-/// Older news rings nobody.
+/// Older news notifies nobody.
 pub const RELEVANT: Millis = Millis::mins(60);
 /// A region that is cut off for so long is critical.
 pub const LONG_ISOLATED: Millis = Millis::mins(30);
 /// Receipts are kept for so long; what they are about is not told any more by then.
 pub(crate) const RECEIPT_KEPT: Millis = Millis::mins(120);
 
-/// Whom the cluster rings, as configured. Without drivers nobody is.
+/// Whom the cluster notifies, as configured. Without drivers nobody is.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Notify {
@@ -50,7 +50,7 @@ impl Notify {
 }
 
 /// A step of the ladder.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct EscalationLevel {
     /// So long after something happened, while it waits for people.
@@ -58,6 +58,13 @@ pub struct EscalationLevel {
     /// Drivers.
     #[cfg_attr(feature = "openapi", schema(value_type = Vec<String>))]
     pub ring: Vec<Name>,
+}
+
+/// Under its released name: before cluster version 3 a hash of this text is part of the state.
+impl fmt::Debug for EscalationLevel {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Rung").field("after", &self.after).field("ring", &self.ring).finish()
+    }
 }
 
 /// A way to reach people. What it takes to be let in there stays in a file on the nodes: nothing secret
@@ -264,7 +271,7 @@ impl Notice {
     /// For trying the drivers.
     pub fn test(at: Stamp, by: &str) -> Self {
         let key = NoticeKey { subject: Name::new("notify"), event: Event::Test, at: at.log };
-        let summary = format!("{by} tries this way of ringing people; nothing is wrong");
+        let summary = format!("{by} tries this way of notifying people; nothing is wrong");
         Self::new(key, at, summary)
     }
 

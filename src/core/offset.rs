@@ -32,9 +32,9 @@ const SAMPLES: usize = 8;
 
 /// The last samples of one other clock.
 #[derive(Clone, Debug, Default)]
-pub struct Filter(Vec<Offset>);
+pub struct OffsetFilter(Vec<Offset>);
 
-impl Filter {
+impl OffsetFilter {
     /// Its wall clock said `theirs` between `asked` and `answered` by our wall clock, in milliseconds,
     /// `rtt_us` apart.
     pub fn take(&mut self, theirs: u64, (asked, answered): (u64, u64), rtt_us: u64) {
@@ -59,7 +59,7 @@ mod tests {
 
     #[test]
     fn a_late_answer_does_not_move_a_clock() {
-        let mut filter = Filter::default();
+        let mut filter = OffsetFilter::default();
         assert_eq!(filter.best(), None);
         filter.take(10_040, (1_000, 1_080), 80_000);
         assert_eq!(filter.best(), Some(Offset { ms: 9_000, within_ms: 40 }));
@@ -80,7 +80,7 @@ mod tests {
         /// Whatever the ways take, what is said holds the truth.
         #[test]
         fn the_truth_lies_within(truth in -100_000i64..100_000, ways in prop::collection::vec((0u64..900, 0u64..900), 1..30)) {
-            let mut filter = Filter::default();
+            let mut filter = OffsetFilter::default();
             let mut now = 1_000_000_u64;
             for (there, back) in ways {
                 let theirs = (now + there).checked_add_signed(truth).unwrap_or(0);

@@ -1,7 +1,7 @@
 //! The way to a peer, as its probes find it: now, usually, and how steadily.
 //!
 //! Nodes probe nodes (the control path), workers probe workers (the data path); both remember what
-//! came back in a [`Watch`] and report it as a [`Path`].
+//! came back in a [`PathMonitor`] and report it as a [`Path`].
 //!
 //! What always holds:
 //!  1. two lost probes are no outage;
@@ -117,7 +117,7 @@ const MINUTES: usize = 10;
 /// What a prober remembers of one peer. Its caller hands in the time: elapsed, on a clock that counts
 /// sleep, from whatever beginning.
 #[derive(Clone, Debug, Default)]
-pub struct Watch {
+pub struct PathMonitor {
     /// Newest last.
     lately: Vec<u64>,
     failed: u32,
@@ -139,7 +139,7 @@ struct Minute {
     changes: u32,
 }
 
-impl Watch {
+impl PathMonitor {
     /// A probe came back.
     pub fn answered(&mut self, now: Millis, rtt_us: u64) {
         self.failed = 0;
@@ -170,7 +170,7 @@ impl Watch {
     }
 
     /// The prober itself stood still for so long, up to now: nobody looked, and nobody listened.
-    pub fn stood_still(&mut self, span: Millis) {
+    pub fn record_stall(&mut self, span: Millis) {
         for at in [Some(&mut self.failing_since), self.heard.as_mut()].into_iter().flatten() {
             at.0 = at.0.saturating_add(span.0);
         }
@@ -244,7 +244,7 @@ mod tests {
 
     #[test]
     fn two_lost_probes_are_no_outage_and_three_are() {
-        let mut watch = Watch::default();
+        let mut watch = PathMonitor::default();
         assert_eq!(watch.path(secs(1)), None);
         watch.answered(secs(1), 70_000);
         watch.failed(secs(2), secs(3));
@@ -260,10 +260,10 @@ mod tests {
 
     #[test]
     fn who_stood_still_did_not_see_silence() {
-        let mut watch = Watch::default();
+        let mut watch = PathMonitor::default();
         watch.answered(secs(1), 70_000);
         watch.failed(secs(2), secs(3));
-        watch.stood_still(secs(70));
+        watch.record_stall(secs(70));
         watch.failed(secs(73), secs(74));
         watch.failed(secs(74), secs(75));
         assert_eq!(watch.path(secs(75)).unwrap().down_for(), secs(3));
@@ -271,7 +271,7 @@ mod tests {
 
     #[test]
     fn a_slow_answer_among_quick_ones_is_no_slow_peer() {
-        let mut watch = Watch::default();
+        let mut watch = PathMonitor::default();
         for (at, rtt) in [(1, 70), (2, 71), (3, 900), (4, 72), (5, 71)] {
             watch.answered(secs(at), rtt);
         }
@@ -285,7 +285,7 @@ mod tests {
 
     #[test]
     fn what_is_older_than_the_window_is_forgotten() {
-        let mut watch = Watch::default();
+        let mut watch = PathMonitor::default();
         watch.answered(secs(1), 10);
         watch.failed(secs(2), secs(3));
         watch.failed(secs(3), secs(4));
@@ -301,7 +301,7 @@ mod tests {
         /// Against the plain definition over the whole list of what happened.
         #[test]
         fn a_watch_is_what_its_probes_say(probes in prop::collection::vec((1u64..40_000, prop::option::of(1u64..500_000)), 1..120)) {
-            let mut watch = Watch::default();
+            let mut watch = PathMonitor::default();
             let (mut now, mut seen) = (0, Vec::new());
             for (after, answer) in probes {
                 now += after;

@@ -17,13 +17,13 @@ pub const REST: Millis = Millis::mins(10);
 
 /// One leadership's view of the others. A new leadership starts anew, and with it the rest.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Watch {
+pub struct PreferenceTracker {
     began: Millis,
     /// Since when each region's node has been well.
     well_since: BTreeMap<RegionName, Millis>,
 }
 
-impl Watch {
+impl PreferenceTracker {
     /// A leadership begins now, on any clock that only grows.
     pub fn new(now: Millis) -> Self {
         Self { began: now, well_since: BTreeMap::new() }
@@ -31,7 +31,7 @@ impl Watch {
 
     /// Notes whose nodes are well: they answer and have nearly all of the log. Says to which region
     /// leadership should go, if it should.
-    pub fn look(
+    pub fn observe(
         &mut self,
         now: Millis,
         own: &RegionName,
@@ -71,15 +71,15 @@ mod tests {
      {
         let preferred = regions(&["us-east-1", "us-west-2"]);
         let own = RegionName::from("eu-west-1");
-        let mut watch = Watch::new(Millis(5));
+        let mut watch = PreferenceTracker::new(Millis(5));
         for second in 0..599 {
-            let seen = watch.look(Millis(5 + second * 1000), &own, &preferred, |_| true);
+            let seen = watch.observe(Millis(5 + second * 1000), &own, &preferred, |_| true);
             assert_eq!(seen, None, "at {second} s");
         }
-        let seen = watch.look(Millis(5 + 600_000), &own, &preferred, |_| true);
+        let seen = watch.observe(Millis(5 + 600_000), &own, &preferred, |_| true);
         assert_eq!(seen, Some("us-east-1".into()));
         let east_is_gone = |region: &RegionName| region.as_str() != "us-east-1";
-        let seen = watch.look(Millis(5 + 601_000), &own, &preferred, east_is_gone);
+        let seen = watch.observe(Millis(5 + 601_000), &own, &preferred, east_is_gone);
         assert_eq!(seen, Some("us-west-2".into()), "the next best is well");
     }
 
@@ -87,22 +87,22 @@ mod tests {
     fn a_region_that_comes_and_goes_gets_nothing() {
         let preferred = regions(&["us-east-1"]);
         let own = RegionName::from("eu-west-1");
-        let mut watch = Watch::new(Millis(0));
+        let mut watch = PreferenceTracker::new(Millis(0));
         for second in 0..3600 {
             let well = second % 50 != 0;
-            assert_eq!(watch.look(Millis(second * 1000), &own, &preferred, |_| well), None);
+            assert_eq!(watch.observe(Millis(second * 1000), &own, &preferred, |_| well), None);
         }
     }
 
     #[test]
     fn who_leads_where_it_is_wanted_or_where_nothing_is_wanted_stays() {
         let own = RegionName::from("us-east-1");
-        let mut watch = Watch::new(Millis(0));
+        let mut watch = PreferenceTracker::new(Millis(0));
         let preferred = regions(&["us-east-1", "us-west-2"]);
         for hour in 0..10 {
             let now = Millis(hour * 3_600_000);
-            assert_eq!(watch.look(now, &own, &preferred, |_| true), None);
-            assert_eq!(watch.look(now, &own, &[], |_| true), None);
+            assert_eq!(watch.observe(now, &own, &preferred, |_| true), None);
+            assert_eq!(watch.observe(now, &own, &[], |_| true), None);
         }
     }
 }

@@ -331,7 +331,7 @@ pub struct Promotion {
     pub approvals: BTreeMap<OperatorId, Approval>,
     /// Where it is.
     pub state: State,
-    /// When somebody was first rung for it, and took it.
+    /// When somebody was first notified for it, and took it.
     pub rung: Option<Stamp>,
     /// When enough people had agreed.
     pub agreed: Option<Stamp>,
@@ -364,11 +364,6 @@ impl Promotion {
     /// Whether it is still open.
     pub fn is_open(&self) -> bool {
         !matches!(self.state, State::Ended(_))
-    }
-
-    /// Whether a token has been reserved for it and the grant has not been made.
-    pub fn is_past_reserve(&self) -> bool {
-        self.is_open() && self.token.is_some()
     }
 
     /// Whether the grant was made: there is no way back but another promotion.

@@ -1,9 +1,9 @@
 //! The records the machine is made of: what `raft/` stores one by one and snapshots as a whole.
 
 use crate::audit::{AuditEntry, AuditHead, Mark};
+use crate::break_glass::BrokenGlass;
 use crate::config::Cluster;
 use crate::drain::Drain;
-use crate::glass::BrokenGlass;
 use crate::notify::{CallKey, Receipt};
 use crate::promotion::{Promotion, PromotionId};
 use crate::reconcile::Reconciliation;

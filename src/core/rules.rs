@@ -80,7 +80,7 @@ pub enum Change {
         /// When.
         at: WallTime,
     },
-    /// Change people, policies, bounds, or whom to ring.
+    /// Change people, policies, bounds, or whom to notify.
     Configuration {
         /// Each of them, or none.
         edits: Vec<Edit>,

@@ -6,7 +6,7 @@
 //!
 //! Next: `machine/schedule.rs`.
 
-use crate::decide::{self, Ask, Asker, Choice};
+use crate::decide::{self, Choice, MoveRequest, Requester};
 use crate::machine::Machine;
 use crate::people::OperatorId;
 use crate::promotion::{Approval, Kind};
@@ -54,11 +54,11 @@ impl Scheduled {
 /// Where a scope shall go now, and why; none before every condition holds.
 pub fn next(machine: &Machine, scope: &Scope) -> Option<(RegionName, String)> {
     let due = machine.schedule().get(&scope.id).filter(|it| it.is_due(machine.now()))?;
-    let ask = Ask {
+    let ask = MoveRequest {
         kind: Kind::Switchover,
         scope: scope.id.clone(),
         to: due.to.clone(),
-        by: Asker::Before(due.by.clone()),
+        by: Requester::Before(due.by.clone()),
         promotion: None,
     };
     let goes = decide::decide(machine, &ask).is_ok_and(|it| it.choice != Choice::Refuse);

@@ -323,11 +323,6 @@ pub struct Reservation {
 }
 
 impl Reservation {
-    /// Whether every required sink has answered.
-    pub fn is_sealed(&self) -> bool {
-        self.required.iter().all(|region| self.sealed.contains_key(region))
-    }
-
     /// The highest end position a sealed sink answered: what the candidate must have.
     pub fn tail(&self) -> Position {
         self.sealed.values().copied().max().unwrap_or_default()
@@ -395,7 +390,7 @@ pub struct Scope {
     pub kept_until: Option<LogTime>,
     /// The last known end of the last holder's chain, from a committed report.
     pub last_known: Option<KnownEnd>,
-    /// The last record that each region is known to have written apart ([`crate::report::Fork::is_isolated`]).
+    /// The last record that each region is known to have written in isolation ([`crate::report::Fork::is_isolated`]).
     #[serde(default)]
     pub apart: BTreeMap<RegionName, u64>,
     /// Log index that last changed what workers should be for it: the `rev` of its directives.

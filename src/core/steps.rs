@@ -10,9 +10,10 @@ use crate::command::{
     Answer, Command, Done, Entry, Grant, RequestPromotion, Reserve, Rollback, StepDone, StepFailed,
     StepStarted,
 };
-use crate::decide::{self, Ask, Asker, Choice};
+use crate::decide::{self, Choice, MoveRequest, Requester};
 use crate::diagnose::{self, Diagnosis};
 use crate::drain;
+use crate::feed_stand_in;
 use crate::machine::Machine;
 use crate::people::Actor;
 use crate::plan::Step;
@@ -21,7 +22,6 @@ use crate::region::RegionName;
 use crate::schedule;
 use crate::scope::{Mode, Phase, Reservation, Role, Scope};
 use crate::session::{Session, SessionKey};
-use crate::stand_in;
 use crate::time::Millis;
 use crate::traffic;
 use std::sync::Arc;
@@ -77,7 +77,7 @@ pub fn ahead<'a>(
     in_flight: impl IntoIterator<Item = &'a Arc<Entry>>,
     next: impl Fn(&Machine) -> Vec<Command>,
 ) -> Vec<Command> {
-    let (copy, mut ahead) = (|| machine.without_its_past(), None);
+    let (copy, mut ahead) = (|| machine.clone_without_history(), None);
     if is_under_way(machine) {
         for entry in in_flight.into_iter().filter(|entry| machine.may_change_state(&entry.command))
         {
@@ -115,7 +115,7 @@ pub(crate) fn take(machine: &mut Machine, index: u64, command: &Command) -> Answ
 fn asks_nobody(machine: &Machine, scope: &Scope) -> Option<Command> {
     let (to, reason) = schedule::next(machine, scope)
         .or_else(|| drain::moves::next(machine, scope))
-        .or_else(|| stand_in::next(machine, scope))?;
+        .or_else(|| feed_stand_in::next(machine, scope))?;
     Some(Command::RequestPromotion(RequestPromotion {
         kind: Kind::Switchover,
         scope: scope.id.clone(),
@@ -172,7 +172,7 @@ fn ask(machine: &Machine, scope: &Scope) -> Option<Command> {
     if waiting {
         return None;
     }
-    let Wanted { kind, to, cause } = wanted(machine, scope)?;
+    let SuggestedMove { kind, to, cause } = wanted(machine, scope)?;
     Some(Command::RequestPromotion(RequestPromotion {
         kind,
         scope: scope.id.clone(),
@@ -184,7 +184,7 @@ fn ask(machine: &Machine, scope: &Scope) -> Option<Command> {
 }
 
 /// A move that the controller would ask people for.
-pub struct Wanted {
+pub struct SuggestedMove {
     /// Kind.
     pub kind: Kind,
     /// Where to.
@@ -194,13 +194,13 @@ pub struct Wanted {
 }
 
 /// What the controller would ask for now, whatever waits already.
-pub fn wanted(machine: &Machine, scope: &Scope) -> Option<Wanted> {
+pub fn wanted(machine: &Machine, scope: &Scope) -> Option<SuggestedMove> {
     if scope.mode == Mode::Observe || scope.policy.members.len() < 2 {
         return None;
     }
     let cause = diagnose::cause(machine, scope).filter(|found| found.confirmed)?;
     let (kind, to) = best_candidate(machine, scope)?;
-    Some(Wanted { kind, to, cause })
+    Some(SuggestedMove { kind, to, cause })
 }
 
 /// Where the controller would go: a failover before an emergency, then the most data, then the
@@ -211,8 +211,8 @@ fn best_candidate(machine: &Machine, scope: &Scope) -> Option<(Kind, RegionName)
         for (rank, to) in
             scope.policy.members.iter().enumerate().filter(|(_, to)| **to != scope.assigned)
         {
-            let (id, by) = (scope.id.clone(), Asker::Controller);
-            let ask = Ask { kind, scope: id, to: to.clone(), by, promotion: None };
+            let (id, by) = (scope.id.clone(), Requester::Controller);
+            let ask = MoveRequest { kind, scope: id, to: to.clone(), by, promotion: None };
             let goes = decide::decide(machine, &ask).is_ok_and(|d| d.choice != Choice::Refuse);
             if goes {
                 let end = machine.sink_of(to, &scope.id).map_or(0, |(_, report)| report.end.seq);
@@ -252,7 +252,9 @@ fn drive(machine: &Machine, scope: &Scope, promotion: &Promotion) -> Option<Comm
         Step::Grant => run.grant(),
         Step::Activate => run.activate(),
         // Told in the words of the older program, while one may be among the nodes.
-        Step::InvalidateCaches if !machine.speaks(3) => Some(run.skip("no cache is configured")),
+        Step::InvalidateCaches if !machine.has_cluster_version(3) => {
+            Some(run.skip("no cache is configured"))
+        }
         Step::InvalidateCaches => Some(run.skip("each region's cache follows its own copy")),
         Step::Redirect => run.redirect(),
         Step::Validate => run.validate(),
@@ -301,7 +303,7 @@ impl<'a> Run<'a> {
     }
 
     fn is_late(&self) -> bool {
-        let run_out = self.machine.timing().map(|timing| timing.run_out()).unwrap_or_default();
+        let run_out = self.machine.timing().map(|timing| timing.expiry()).unwrap_or_default();
         self.took() > self.record.step.deadline(run_out)
     }
 
@@ -318,7 +320,7 @@ impl<'a> Run<'a> {
     }
 
     fn preflight(&self) -> Option<Command> {
-        let decision = match decide::decide(self.machine, &Ask::of(self.promotion)) {
+        let decision = match decide::decide(self.machine, &MoveRequest::of(self.promotion)) {
             Ok(decision) => decision,
             Err(refusal) => return Some(self.failed(refusal.to_string())),
         };
@@ -331,7 +333,7 @@ impl<'a> Run<'a> {
             return Some(self.failed(no));
         }
         let hold = format!("{} predicates hold", decision.predicates.len());
-        let unheard = traffic::unheard(self.machine, self.promotion);
+        let unheard = traffic::pending_drivers(self.machine, self.promotion);
         let names: Vec<&str> = unheard.iter().map(|call| call.driver.as_str()).collect();
         let silent = || format!("{} did not say whether it may go", names.join(", "));
         match (names.is_empty(), self.is_late()) {

@@ -4,7 +4,7 @@
 //! [`WallTime`] rides along for people: it may refuse a permission, never extend one.
 //!
 //! What always holds: the holder gives ρ and the guard away ([`Timing::holder_span`]), the cluster
-//! waits ρ longer ([`Timing::run_out`]), so a successor starts at least the guard after the holder
+//! waits ρ longer ([`Timing::expiry`]), so a successor starts at least the guard after the holder
 //! stopped. `docs/safety.md` carries the proof.
 
 use serde::{Deserialize, Serialize};
@@ -369,7 +369,7 @@ impl Timing {
 
     /// How long after the last renewal a lease has run out: `TTL·(1+ρ)`, rounded up, and one more
     /// millisecond because stamps are rounded down to whole ones.
-    pub fn run_out(&self) -> Millis {
+    pub fn expiry(&self) -> Millis {
         let give = (self.ttl.0 * u64::from(self.rate_error_permille)).div_ceil(1000);
         Millis(self.ttl.0 + give + 1)
     }
@@ -508,7 +508,7 @@ mod tests {
             // True time, in thousandths of a millisecond: the holder's clock is slow, the leader's fast.
             let rho = u128::from(permille);
             let holder_stops = u128::from(timing.holder_span().0) * 1_000_000 / (1000 - rho);
-            let run_out = u128::from(timing.run_out().0 - 1) * 1_000_000 / (1000 + rho);
+            let run_out = u128::from(timing.expiry().0 - 1) * 1_000_000 / (1000 + rho);
             prop_assert!(run_out >= holder_stops + u128::from(guard) * 1000 - 1000);
         }
     }

@@ -1,7 +1,7 @@
 //! Traffic: whatever leads clients to a scope's writer follows it from region to region.
 //!
 //! A driver is told who leads now, never to change something: told twice, late or by two leaders it does
-//! the same, and the token tells it which of two is later. As with ringing people ([`crate::notify`])
+//! the same, and the token tells it which of two is later. As with notifying people ([`crate::notify`])
 //! nothing is queued: who leads follows from the epochs, that a driver has followed stands in the machine
 //! as a receipt, and what is due is the difference. Whoever has followed is told again each minute: a balancer
 //! forgets where it led on a reload.
@@ -101,7 +101,7 @@ pub fn followed(machine: &Machine) -> Vec<Call> {
 
 /// What is due for all scopes, however long ago it moved: a driver may have been configured just now.
 pub(crate) fn calls(machine: &Machine) -> impl Iterator<Item = Call> {
-    let asked = machine.open_promotions().flat_map(|promotion| unheard(machine, promotion));
+    let asked = machine.open_promotions().flat_map(|promotion| pending_drivers(machine, promotion));
     machine.scopes().values().flat_map(|scope| behind(machine, scope)).chain(asked)
 }
 
@@ -143,7 +143,7 @@ fn answers<'m>(
 }
 
 /// Drivers whose answer a promotion waits for.
-pub fn unheard(machine: &Machine, promotion: &Promotion) -> Vec<Call> {
+pub fn pending_drivers(machine: &Machine, promotion: &Promotion) -> Vec<Call> {
     let over = |receipt: Option<&Receipt>| receipt.is_some_and(Receipt::is_over);
     answers(machine, promotion).filter(|(_, said)| !over(*said)).map(|(call, _)| call).collect()
 }
@@ -158,7 +158,7 @@ pub fn refused(machine: &Machine, promotion: &Promotion) -> Option<String> {
 }
 
 /// Whether a notice tells of a scope as it still is: who has followed need not be told again.
-pub(crate) fn stands(machine: &Machine, notice: &NoticeKey) -> bool {
+pub(crate) fn is_current(machine: &Machine, notice: &NoticeKey) -> bool {
     let scope = notice.subject.parse().ok().and_then(|id: ScopeId| machine.scopes().get(&id));
     let came = scope.and_then(came).map(|(epoch, _)| epoch.at.log);
     notice.event == Event::Leads && came == Some(notice.at)

@@ -15,7 +15,8 @@ use super::decimal::SCALE_MAX;
 use super::fields::{Fields, read, scale_of_step};
 use super::model::{Instrument, Level, Side, Symbol, Trade, VenueId};
 use super::venue::{
-    BookMessage, Capabilities, Channel, Cursor, DecodeError, Place, TradePage, Venue, VenueEvent,
+    BookMessage, Capabilities, Channel, Cursor, DecodeError, TradePage, UpdateRange, Venue,
+    VenueEvent,
 };
 
 /// The most trades in one answer.
@@ -244,7 +245,10 @@ impl Venue for Binance {
                     bids: levels(pair, &data.b)?,
                     asks: levels(pair, &data.a)?,
                     checksum: None,
-                    place: Some(Place { after: data.first.saturating_sub(1), last: data.last }),
+                    place: Some(UpdateRange {
+                        after: data.first.saturating_sub(1),
+                        last: data.last,
+                    }),
                     at_us: Some(data.at_ms.saturating_mul(1_000)),
                 }));
             }
@@ -307,7 +311,7 @@ impl Venue for Binance {
             bids: levels(pair, &listing.bids)?,
             asks: levels(pair, &listing.asks)?,
             checksum: None,
-            place: Some(Place { after: listing.last, last: listing.last }),
+            place: Some(UpdateRange { after: listing.last, last: listing.last }),
             at_us: None,
         })
     }

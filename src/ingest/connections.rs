@@ -3,13 +3,13 @@
 use super::feed::{FeedEvent, FeedReport};
 use super::history::VenueHistory;
 use super::intake::Intake;
-use super::neighbours::{Followers, TOLD_MAX, Told};
 use super::pace::ConnectBudget;
+use super::region_updates::{RegionUpdate, UPDATES_MAX, UpdateRouter};
 use super::rest::RestClient;
 use super::sequence::ResumePoints;
 use super::session::{Feed, Session};
 use super::settings::VenueSettings;
-use super::socket::{Address, Reach};
+use super::socket::{Address, Connector};
 use super::venue::Channel;
 use cryptorun_platform::Platform;
 use cryptorun_platform::boxed;
@@ -36,8 +36,8 @@ struct Several {
     reports: Vec<watch::Receiver<Arc<FeedReport>>>,
     joined: watch::Sender<Arc<FeedReport>>,
     /// What other regions tell, and who follows the trades that it is about.
-    told: mpsc::Receiver<Told>,
-    followers: Followers,
+    told: mpsc::Receiver<RegionUpdate>,
+    followers: UpdateRouter,
 }
 
 impl Connections {
@@ -57,7 +57,7 @@ impl Connections {
         let budget =
             ConnectBudget::new(abilities.connect_every * share, abilities.connect_burst / share);
         let (rest, budget) = (Arc::new(rest), Arc::new(Mutex::new(budget)));
-        let reach = Reach { clock, dial, rest: Arc::clone(&rest), budget };
+        let reach = Connector { clock, dial, rest: Arc::clone(&rest), budget };
         let (mut sessions, mut feeds) = (Vec::new(), Vec::new());
         for line in settings.lines() {
             let brings_trades = line.venue.capabilities().channels.contains(&Channel::Trade);
@@ -76,12 +76,12 @@ impl Connections {
             return Ok((Self { rest, sessions, several: None }, feed));
         }
         let reports = feeds.iter().map(|(feed, _)| feed.report.clone()).collect();
-        let follows = |(feed, symbols): (Feed, Option<Vec<_>>)| Some((symbols?, feed.neighbours));
-        let followers = Followers::new(feeds.into_iter().filter_map(follows));
+        let follows = |(feed, symbols): (Feed, Option<Vec<_>>)| Some((symbols?, feed.updates));
+        let followers = UpdateRouter::new(feeds.into_iter().filter_map(follows));
         let (joined, report) = watch::channel(Arc::default());
-        let (neighbours, told) = mpsc::channel(TOLD_MAX);
+        let (updates, told) = mpsc::channel(UPDATES_MAX);
         let several = Some(Several { reports, joined, told, followers });
-        Ok((Self { rest, sessions, several }, Feed { report, neighbours }))
+        Ok((Self { rest, sessions, several }, Feed { report, updates }))
     }
 
     /// The venue's history, asked in the same line as everything else.
@@ -119,7 +119,7 @@ impl Several {
         loop {
             tokio::select! {
                 () = &mut join_reports => return,
-                Some(told) = told.recv() => followers.tell(&told).await,
+                Some(told) = told.recv() => followers.send(&told).await,
             }
         }
     }

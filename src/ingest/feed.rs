@@ -11,7 +11,7 @@ use cryptorun_core::time::Millis;
 use cryptorun_platform::clock::BootTime;
 
 use super::model::{IdRange, Quote, Source, Symbol, Trade, VenueId};
-use super::sequence::Seen;
+use super::sequence::TradeMark;
 
 /// In the order things were learnt. A trade is sent once; a gap is named before what follows it.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -138,7 +138,7 @@ pub struct SymbolReport {
     pub trades: u64,
     pub duplicates: u64,
     pub backfilled: u64,
-    pub last_trade: Option<Seen>,
+    pub last_trade: Option<TradeMark>,
     pub watermark_us: u64,
     pub gaps: u64,
     pub gaps_open: u32,

@@ -19,7 +19,7 @@ use super::book::Book;
 use super::delay::Delay;
 use super::feed::{BookGap, FeedEvent, FeedReport, Phase};
 use super::model::{Source, Symbol, Trade};
-use super::neighbours::{News, Told};
+use super::region_updates::{RegionUpdate, Update};
 use super::sequence::ResumePoints;
 use super::stream::{BookVerdict, Snapshots, Stream};
 use super::venue::{BookMessage, Capabilities, Channel, DecodeError, TradePage, Venue, VenueEvent};
@@ -68,7 +68,7 @@ pub struct Now {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Act {
+pub enum Action {
     Send(String),
     Emit(FeedEvent),
     Fetch(Fetch),
@@ -189,7 +189,7 @@ impl Intake {
         self.abilities
     }
 
-    pub fn connected(&mut self, now: Now, out: &mut Vec<Act>) {
+    pub fn connected(&mut self, now: Now, out: &mut Vec<Action>) {
         self.counts.connections += 1;
         self.heard = now.boot;
         self.spoke = now.boot;
@@ -204,7 +204,7 @@ impl Intake {
         let lives = self.abilities.lives_for;
         self.replace_at = lives.map(|life| now.boot + life.saturating_sub(REPLACE_BEFORE));
         self.streams.values_mut().for_each(|stream| stream.connected(now.boot));
-        out.extend(self.venue.hello().into_iter().map(Act::Send));
+        out.extend(self.venue.hello().into_iter().map(Action::Send));
     }
 
     /// For another connection about the same pairs.
@@ -214,12 +214,12 @@ impl Intake {
     }
 
     /// Whether everything that was asked for comes by this connection.
-    pub fn is_whole(&self) -> bool {
-        self.phase == Phase::Live && self.streams.values().all(Stream::has_all_asked)
+    pub fn is_fully_subscribed(&self) -> bool {
+        self.phase == Phase::Live && self.streams.values().all(Stream::is_fully_subscribed)
     }
 
     /// Goes on where another left off, with what this connection has heard beside that one.
-    pub fn take_over(&mut self, now: Now, before: Self, heard: Vec<Trade>, out: &mut Vec<Act>) {
+    pub fn take_over(&mut self, now: Now, before: Self, heard: Vec<Trade>, out: &mut Vec<Action>) {
         for (symbol, stream) in before.streams {
             if let Some(own) = self.streams.get_mut(&symbol) {
                 own.take_over(now.boot, stream);
@@ -229,7 +229,7 @@ impl Intake {
         self.counts.add(&before.counts);
         for trade in heard {
             if let Some(stream) = self.stream_of(&trade.source) {
-                stream.take_heard(now.boot, trade, out);
+                stream.take_from_connection(now.boot, trade, out);
             }
         }
     }
@@ -244,7 +244,7 @@ impl Intake {
         self.heard = now.boot;
     }
 
-    pub fn frame(&mut self, now: Now, frame: &[u8], out: &mut Vec<Act>) {
+    pub fn frame(&mut self, now: Now, frame: &[u8], out: &mut Vec<Action>) {
         self.heard(now);
         self.counts.frames += 1;
         let mut events = std::mem::take(&mut self.events);
@@ -265,7 +265,7 @@ impl Intake {
 
     /// A frame we could not read may have been a piece of a book. A trade it may have been shows
     /// by itself: the next id will not fit.
-    fn quarantine(&mut self, now: Now, error: &DecodeError, out: &mut Vec<Act>) {
+    fn quarantine(&mut self, now: Now, error: &DecodeError, out: &mut Vec<Action>) {
         self.counts.quarantined += 1;
         tracing::warn!(
             venue = self.abilities.venue.as_str(),
@@ -288,12 +288,12 @@ impl Intake {
         }
     }
 
-    fn event(&mut self, now: Now, event: VenueEvent, out: &mut Vec<Act>) {
+    fn event(&mut self, now: Now, event: VenueEvent, out: &mut Vec<Action>) {
         match event {
             VenueEvent::Status { online } => self.counts.venue_online = online,
             VenueEvent::Heartbeat | VenueEvent::Ignored | VenueEvent::Unsubscribed { .. } => {}
             VenueEvent::Unknown => self.counts.unknown += 1,
-            VenueEvent::FramesLost => out.push(Act::Reconnect(EndReason::FramesLost)),
+            VenueEvent::FramesLost => out.push(Action::Reconnect(EndReason::FramesLost)),
             VenueEvent::Ending => self.replace_at = Some(now.boot),
             VenueEvent::Time { at_us } => {
                 if now.boot - self.spoke <= QUIET_MAX {
@@ -341,7 +341,7 @@ impl Intake {
         }
     }
 
-    fn take_book(&mut self, now: Now, message: BookMessage, out: &mut Vec<Act>) {
+    fn take_book(&mut self, now: Now, message: BookMessage, out: &mut Vec<Action>) {
         let symbol = message.symbol.clone();
         let Some(stream) = self.streams.get_mut(&symbol) else { return };
         let verdict = stream.take_book(now.boot, message, self.venue.as_ref(), out);
@@ -380,46 +380,46 @@ impl Intake {
     }
 
     /// Begins a book again, unless that has happened too often.
-    fn resync(&mut self, now: Now, symbol: &Symbol, out: &mut Vec<Act>) {
+    fn resync(&mut self, now: Now, symbol: &Symbol, out: &mut Vec<Action>) {
         let minute = Duration::from_secs(60);
         self.resyncs.push_back(now.boot);
         while self.resyncs.front().is_some_and(|at| now.boot - *at >= minute) {
             self.resyncs.pop_front();
         }
         if self.resyncs.len() > RESYNCS_PER_MINUTE {
-            out.push(Act::Reconnect(EndReason::TooManyResyncs));
+            out.push(Action::Reconnect(EndReason::TooManyResyncs));
             return;
         }
         self.ask_book_again(symbol, out);
     }
 
     /// Whether the book's snapshots come by REST; then one is under way.
-    fn fetch_book(&self, symbol: &Symbol, out: &mut Vec<Act>) -> bool {
+    fn fetch_book(&self, symbol: &Symbol, out: &mut Vec<Action>) -> bool {
         let path = self.venue.book_path(symbol);
         let fetch = path.map(|path| Fetch { symbol: symbol.clone(), kind: FetchKind::Book, path });
         let by_rest = fetch.is_some();
-        out.extend(fetch.map(Act::Fetch));
+        out.extend(fetch.map(Action::Fetch));
         by_rest
     }
 
-    fn ask_book_again(&mut self, symbol: &Symbol, out: &mut Vec<Act>) {
+    fn ask_book_again(&mut self, symbol: &Symbol, out: &mut Vec<Action>) {
         if self.fetch_book(symbol, out) {
             return;
         }
         let only = std::slice::from_ref(symbol);
         let frames = self.venue.unsubscribe(Channel::Book, only).into_iter();
-        out.extend(frames.chain(self.venue.subscribe(Channel::Book, only)).map(Act::Send));
+        out.extend(frames.chain(self.venue.subscribe(Channel::Book, only)).map(Action::Send));
     }
 
     /// Moves to the next phase when the present one has all it waited for.
-    fn settle(&mut self, now: Now, out: &mut Vec<Act>) {
+    fn settle(&mut self, now: Now, out: &mut Vec<Action>) {
         let answered = |stream: &Stream| stream.known || stream.is_refused();
         if self.phase == Phase::Instruments && self.streams.values().all(answered) {
             self.subscribe_known(now, out);
         }
         if self.phase == Phase::Subscribing && self.awaiting.is_empty() {
             if self.streams.values().all(Stream::is_refused) {
-                out.push(Act::Reconnect(EndReason::AllRefused));
+                out.push(Action::Reconnect(EndReason::AllRefused));
             } else {
                 self.phase = Phase::Live;
             }
@@ -429,7 +429,7 @@ impl Intake {
         }
     }
 
-    fn subscribe_known(&mut self, now: Now, out: &mut Vec<Act>) {
+    fn subscribe_known(&mut self, now: Now, out: &mut Vec<Action>) {
         let known: Vec<Symbol> = self
             .streams
             .iter()
@@ -437,11 +437,11 @@ impl Intake {
             .map(|(symbol, _)| symbol.clone())
             .collect();
         if known.is_empty() {
-            out.push(Act::Reconnect(EndReason::AllRefused));
+            out.push(Action::Reconnect(EndReason::AllRefused));
             return;
         }
         for channel in self.abilities.channels.iter().copied() {
-            out.extend(self.venue.subscribe(channel, &known).into_iter().map(Act::Send));
+            out.extend(self.venue.subscribe(channel, &known).into_iter().map(Action::Send));
             self.awaiting.extend(known.iter().map(|symbol| (channel, symbol.clone())));
         }
         let books = self.abilities.channels.contains(&Channel::Book);
@@ -455,40 +455,40 @@ impl Intake {
     }
 
     /// Called a few times a second: everything that happens because nothing happened.
-    pub fn tick(&mut self, now: Now, out: &mut Vec<Act>) {
+    pub fn tick(&mut self, now: Now, out: &mut Vec<Action>) {
         match self.phase {
             Phase::Disconnected => return,
             Phase::Instruments => self.instruments_due(now, out),
             Phase::Subscribing if now.boot >= self.deadline => {
-                out.push(Act::Reconnect(EndReason::NotAcknowledged));
+                out.push(Action::Reconnect(EndReason::NotAcknowledged));
             }
             Phase::Subscribing | Phase::Live => {}
         }
         let silent = now.boot - self.heard;
         if self.phase == Phase::Live && silent > self.abilities.silence_max {
-            out.push(Act::Reconnect(EndReason::Silence));
+            out.push(Action::Reconnect(EndReason::Silence));
         }
         if let Some(since) = self.behind.filter(|since| now.boot - *since > BEHIND_MAX) {
             self.behind = None;
             if self.spoke < since {
-                out.push(Act::Reconnect(EndReason::Silence));
+                out.push(Action::Reconnect(EndReason::Silence));
             }
         }
         self.ask_a_quiet_market(now, out);
         if self.replace_at.is_some_and(|at| now.boot >= at) {
             self.replace_at = Some(now.boot + REPLACE_EVERY);
-            out.push(Act::Replace);
+            out.push(Action::Replace);
         }
         if now.boot >= self.next_ping {
             self.next_ping = now.boot + PING_EVERY;
-            out.extend(self.venue.ping().map(Act::Send));
+            out.extend(self.venue.ping().map(Action::Send));
         }
         let mut broken = Vec::new();
         for (symbol, stream) in &mut self.streams {
-            match stream.look_at_book(now.boot, out) {
+            match stream.check_book(now.boot, out) {
                 BookVerdict::Fine => {}
                 BookVerdict::Broken => broken.push(symbol.clone()),
-                BookVerdict::Stuck => out.push(Act::Reconnect(EndReason::ResyncStuck)),
+                BookVerdict::Stuck => out.push(Action::Reconnect(EndReason::ResyncStuck)),
             }
             stream.advance(now.boot, self.venue_us, out);
         }
@@ -500,7 +500,7 @@ impl Intake {
 
     /// A connection that lives and tells of no market may be stalled behind its heartbeats. A new
     /// snapshot tells the two apart: one that does not come ends the connection.
-    fn ask_a_quiet_market(&mut self, now: Now, out: &mut Vec<Act>) {
+    fn ask_a_quiet_market(&mut self, now: Now, out: &mut Vec<Action>) {
         let quiet = now.boot - self.spoke > self.abilities.silence_max;
         let first = self.streams.iter_mut().find(|(_, stream)| !stream.is_refused());
         let Some((symbol, stream)) = first.filter(|_| quiet && self.phase == Phase::Live) else {
@@ -519,7 +519,7 @@ impl Intake {
         }
     }
 
-    fn instruments_due(&mut self, now: Now, out: &mut Vec<Act>) {
+    fn instruments_due(&mut self, now: Now, out: &mut Vec<Action>) {
         if now.boot >= self.deadline {
             if self.streams.values().any(|stream| stream.known && !stream.is_refused()) {
                 for stream in self.streams.values_mut().filter(|stream| !stream.known) {
@@ -527,7 +527,7 @@ impl Intake {
                 }
                 self.subscribe_known(now, out);
             } else {
-                out.push(Act::Reconnect(EndReason::NoInstruments));
+                out.push(Action::Reconnect(EndReason::NoInstruments));
             }
         } else if !self.asked_rest
             && (!self.abilities.lists_pairs
@@ -539,35 +539,35 @@ impl Intake {
                 let (symbol, kind) = (symbol.clone(), FetchKind::Instrument);
                 let path = self.venue.instrument_path(&symbol);
                 if asked.insert(path.clone()) {
-                    out.push(Act::Fetch(Fetch { symbol, kind, path }));
+                    out.push(Action::Fetch(Fetch { symbol, kind, path }));
                 }
             }
         }
     }
 
     /// What another region has and this one may lack, connected or not.
-    pub fn told(&mut self, now: Now, told: Told, out: &mut Vec<Act>) {
-        match told.news {
-            News::Trades(trades) => {
+    pub fn on_region_update(&mut self, now: Now, told: RegionUpdate, out: &mut Vec<Action>) {
+        match told.update {
+            Update::Trades(trades) => {
                 for trade in trades {
                     if let Some(stream) = self.stream_of(&trade.source) {
-                        stream.take_told(now.boot, trade, &told.region, out);
+                        stream.take_from_region(now.boot, trade, &told.region, out);
                     }
                 }
             }
-            News::Repaired(trades) => {
+            Update::Repaired(trades) => {
                 for trade in trades {
                     if let Some(stream) = self.stream_of(&trade.source) {
                         stream.take_repaired(now.boot, trade, &told.region, out);
                     }
                 }
             }
-            News::Complete { source, at_us } => {
+            Update::Complete { source, at_us } => {
                 let wall_us = now.wall.0.saturating_mul(1_000);
                 if at_us <= wall_us.saturating_add(AHEAD_MAX_US)
                     && let Some(stream) = self.stream_of(&source)
                 {
-                    stream.told_complete(now.boot, at_us, out);
+                    stream.complete_from_region(now.boot, at_us, out);
                 }
             }
         }
@@ -579,7 +579,7 @@ impl Intake {
     }
 
     /// An answer to a [`Fetch`]; `None` when there was none.
-    pub fn fetched(&mut self, now: Now, fetch: &Fetch, body: Option<&[u8]>, out: &mut Vec<Act>) {
+    pub fn fetched(&mut self, now: Now, fetch: &Fetch, body: Option<&[u8]>, out: &mut Vec<Action>) {
         match fetch.kind {
             FetchKind::Trades => self.trades_fetched(now, &fetch.symbol, body, out),
             FetchKind::Instrument => self.instruments_fetched(fetch, body),
@@ -593,7 +593,7 @@ impl Intake {
         now: Now,
         symbol: &Symbol,
         body: Option<&[u8]>,
-        out: &mut Vec<Act>,
+        out: &mut Vec<Action>,
     ) {
         let Some(stream) = self.streams.get_mut(symbol) else { return };
         let page: Option<TradePage> = body.and_then(|body| {
@@ -637,7 +637,13 @@ impl Intake {
     }
 
     /// A snapshot by REST: what changes go on from, or a look at whether a quiet stream lives.
-    fn book_fetched(&mut self, now: Now, symbol: &Symbol, body: Option<&[u8]>, out: &mut Vec<Act>) {
+    fn book_fetched(
+        &mut self,
+        now: Now,
+        symbol: &Symbol,
+        body: Option<&[u8]>,
+        out: &mut Vec<Action>,
+    ) {
         let (Some(stream), Some(body)) = (self.streams.get(symbol), body) else { return };
         match self.venue.decode_book(symbol, body) {
             Ok(snapshot) if stream.has_valid_book() => {

@@ -16,8 +16,8 @@ use super::decimal::render;
 use super::fields::{Fields, dashed, from_dashed, read, scale_of_step};
 use super::model::{Instrument, Level, Side, Symbol, Trade, VenueId};
 use super::venue::{
-    BookMessage, Capabilities, Channel, Check, Cursor, DecodeError, Place, TradePage, Venue,
-    VenueEvent,
+    BookMessage, Capabilities, Channel, ChecksumResult, Cursor, DecodeError, TradePage,
+    UpdateRange, Venue, VenueEvent,
 };
 
 /// The most trades in one answer.
@@ -178,7 +178,7 @@ impl Okx {
             let number = |id: i64| u64::try_from(id).ok();
             let place = data.seq_id.and_then(number).map(|last| {
                 // The first has none before it.
-                Place { after: data.prev_seq_id.and_then(number).unwrap_or(last), last }
+                UpdateRange { after: data.prev_seq_id.and_then(number).unwrap_or(last), last }
             });
             out.push(VenueEvent::Book(BookMessage {
                 symbol: symbol.clone(),
@@ -306,9 +306,13 @@ impl Venue for Okx {
         Ok(())
     }
 
-    fn check(&self, book: &Book, symbol: &Symbol, claimed: u32) -> Check {
+    fn check(&self, book: &Book, symbol: &Symbol, claimed: u32) -> ChecksumResult {
         let computed = self.pairs.get(symbol).map_or(0, |pair| checksum(book, pair));
-        if computed == claimed { Check::Passed } else { Check::Failed { computed } }
+        if computed == claimed {
+            ChecksumResult::Passed
+        } else {
+            ChecksumResult::Failed { computed }
+        }
     }
 
     fn learn(&mut self, instrument: Instrument) {

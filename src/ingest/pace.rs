@@ -44,12 +44,12 @@ impl ConnectBudget {
 
 /// Requests that stand in lines: what a venue counts apart need not wait for each other.
 #[derive(Debug, Default)]
-pub struct Lines {
+pub struct RequestQueues {
     /// When the next of a line may leave.
     next: BTreeMap<String, BootTime>,
 }
 
-impl Lines {
+impl RequestQueues {
     /// Takes the last place in a line in which one leaves per `every`, and says how long to wait.
     pub fn take(&mut self, now: BootTime, line: &str, every: Duration) -> Duration {
         let next = self.next.entry(line.to_owned()).or_default();

@@ -16,12 +16,12 @@ const SAY_EVERY: Duration = Duration::from_secs(10);
 
 /// Trades that a feed knows of and does not have.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Missing {
+pub struct RepairProgress {
     pub symbols: usize,
     pub trades: u64,
 }
 
-impl Missing {
+impl RepairProgress {
     pub fn of(report: &FeedReport) -> Self {
         let lacking = report.symbols.values().map(|symbol| symbol.ids_missing);
         lacking.filter(|trades| *trades > 0).fold(Self::default(), |sum, trades| Self {
@@ -33,12 +33,12 @@ impl Missing {
 
 /// Says it in the log until told to stop.
 #[boxed]
-pub async fn say(venue: String, report: watch::Receiver<Arc<FeedReport>>, stop: CancellationToken) {
-    let mut before = Missing::default();
+pub async fn run(venue: String, report: watch::Receiver<Arc<FeedReport>>, stop: CancellationToken) {
+    let mut before = RepairProgress::default();
     while stop.run_until_cancelled(tokio::time::sleep(SAY_EVERY)).await.is_some() {
-        let now = Missing::of(&report.borrow());
-        let Missing { symbols, trades } = now;
-        if now != Missing::default() {
+        let now = RepairProgress::of(&report.borrow());
+        let RepairProgress { symbols, trades } = now;
+        if now != RepairProgress::default() {
             tracing::info!(venue, symbols, trades, "fetching trades that were missed");
         } else if before != now {
             tracing::info!(venue, "no trades are missing any more");
@@ -59,7 +59,7 @@ mod tests {
         let symbols = [("BTC/USD", 0), ("ETH/USD", 40), ("SOL/USD", 2)];
         let symbols = symbols.map(|(name, missing)| (symbol(name), lacks(missing))).into();
         let report = FeedReport { symbols, ..FeedReport::default() };
-        assert_eq!(Missing::of(&report), Missing { symbols: 2, trades: 42 });
-        assert_eq!(Missing::of(&FeedReport::default()), Missing::default());
+        assert_eq!(RepairProgress::of(&report), RepairProgress { symbols: 2, trades: 42 });
+        assert_eq!(RepairProgress::of(&FeedReport::default()), RepairProgress::default());
     }
 }

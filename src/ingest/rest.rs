@@ -20,7 +20,7 @@ use hyper::Request;
 use hyper::header::{ACCEPT, HOST, USER_AGENT};
 use hyper_util::rt::TokioIo;
 
-use super::pace::Lines;
+use super::pace::RequestQueues;
 
 /// A thousand trades are about 100 kB; a list of every pair is 1 MB.
 const BODY_MAX: usize = 8 << 20;
@@ -48,7 +48,7 @@ pub struct RestClient {
     clock: Arc<dyn Clock>,
     endpoint: Endpoint,
     every: Duration,
-    lines: Mutex<Lines>,
+    lines: Mutex<RequestQueues>,
 }
 
 impl RestClient {

@@ -14,14 +14,14 @@ use super::model::{IdRange, Symbol, Trade};
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct TradeSequence {
-    last: Option<Seen>,
+    last: Option<TradeMark>,
     missing: IdSet,
     /// Ids that no source could give; kept as a number, so that a gap percentage stays honest.
     given_up: u64,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Seen {
+pub struct TradeMark {
     pub id: u64,
     pub at_us: u64,
 }
@@ -29,17 +29,17 @@ pub struct Seen {
 /// Where a source's stored trades end, and which of those before are missing: what a feed needs to
 /// go on after a restart or a takeover without losing or repeating a trade.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Resume {
-    pub last: Seen,
-    pub missing: Vec<Missing>,
+pub struct ResumePoint {
+    pub last: TradeMark,
+    pub missing: Vec<MissingIds>,
 }
 
 /// By symbol of one venue.
-pub type ResumePoints = BTreeMap<Symbol, Resume>;
+pub type ResumePoints = BTreeMap<Symbol, ResumePoint>;
 
 /// Ids that were not seen, and a time before which they cannot lie.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Missing {
+pub struct MissingIds {
     pub ids: IdRange,
     pub since_us: u64,
 }
@@ -60,7 +60,7 @@ pub enum Verdict {
 
 impl TradeSequence {
     /// Goes on after what was stored: the first trade to come proves what was missed meanwhile.
-    pub fn resume(from: Option<&Resume>) -> Self {
+    pub fn resume(from: Option<&ResumePoint>) -> Self {
         let mut sequence = Self { last: from.map(|resume| resume.last), ..Self::default() };
         for missing in from.into_iter().flat_map(|resume| &resume.missing) {
             sequence.missing.insert_range(missing.ids);
@@ -68,8 +68,8 @@ impl TradeSequence {
         sequence
     }
 
-    pub fn see(&mut self, trade: &Trade) -> Verdict {
-        let now = Seen { id: trade.id, at_us: trade.at_us };
+    pub fn observe(&mut self, trade: &Trade) -> Verdict {
+        let now = TradeMark { id: trade.id, at_us: trade.at_us };
         let Some(last) = self.last else {
             self.last = Some(now);
             return Verdict::Next;
@@ -108,7 +108,7 @@ impl TradeSequence {
         lost
     }
 
-    pub fn last(&self) -> Option<Seen> {
+    pub fn last(&self) -> Option<TradeMark> {
         self.last
     }
 
@@ -134,32 +134,32 @@ mod tests {
     #[test]
     fn a_jump_names_exactly_the_ids_between() {
         let mut sequence = TradeSequence::default();
-        assert_eq!(sequence.see(&trade(10)), Verdict::Next);
-        assert_eq!(sequence.see(&trade(11)), Verdict::Next);
+        assert_eq!(sequence.observe(&trade(10)), Verdict::Next);
+        assert_eq!(sequence.observe(&trade(11)), Verdict::Next);
         let since_us = trade(11).at_us;
         let missing = IdRange { first: 12, last: 14 };
-        assert_eq!(sequence.see(&trade(15)), Verdict::AfterGap { missing, since_us });
-        assert_eq!(sequence.see(&trade(13)), Verdict::Fills);
-        assert_eq!(sequence.see(&trade(13)), Verdict::Duplicate);
-        assert_eq!(sequence.see(&trade(9)), Verdict::Duplicate);
+        assert_eq!(sequence.observe(&trade(15)), Verdict::AfterGap { missing, since_us });
+        assert_eq!(sequence.observe(&trade(13)), Verdict::Fills);
+        assert_eq!(sequence.observe(&trade(13)), Verdict::Duplicate);
+        assert_eq!(sequence.observe(&trade(9)), Verdict::Duplicate);
         assert_eq!(
             sequence.give_up(missing),
             [IdRange { first: 12, last: 12 }, IdRange { first: 14, last: 14 }]
         );
         assert_eq!((sequence.has_gap(), sequence.given_up()), (false, 2));
-        assert_eq!(sequence.see(&trade(14)), Verdict::Duplicate);
+        assert_eq!(sequence.observe(&trade(14)), Verdict::Duplicate);
     }
 
     #[test]
     fn a_restart_proves_what_was_missed_while_away() {
-        let mut sequence = TradeSequence::resume(Some(&Resume {
-            last: Seen { id: 100, at_us: 7 },
-            missing: vec![Missing { ids: IdRange { first: 90, last: 91 }, since_us: 5 }],
+        let mut sequence = TradeSequence::resume(Some(&ResumePoint {
+            last: TradeMark { id: 100, at_us: 7 },
+            missing: vec![MissingIds { ids: IdRange { first: 90, last: 91 }, since_us: 5 }],
         }));
-        assert_eq!(sequence.see(&trade(91)), Verdict::Fills);
-        assert_eq!(sequence.see(&trade(92)), Verdict::Duplicate);
+        assert_eq!(sequence.observe(&trade(91)), Verdict::Fills);
+        assert_eq!(sequence.observe(&trade(92)), Verdict::Duplicate);
         let missing = IdRange { first: 101, last: 149 };
-        assert_eq!(sequence.see(&trade(150)), Verdict::AfterGap { missing, since_us: 7 });
+        assert_eq!(sequence.observe(&trade(150)), Verdict::AfterGap { missing, since_us: 7 });
     }
 
     proptest! {
@@ -171,7 +171,7 @@ mod tests {
             for (id, copies) in kept.iter().enumerate() {
                 for _ in 0..*copies {
                     sent.push(id as u64);
-                    match sequence.see(&trade(id as u64)) {
+                    match sequence.observe(&trade(id as u64)) {
                         Verdict::Duplicate => {}
                         _ => passed.push(id as u64),
                     }

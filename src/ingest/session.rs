@@ -2,7 +2,7 @@
 //!
 //! It owns what the intake must not have: the socket, the clock, the waits. It connects within the
 //! venue's budget, hands frames in, does what comes out, and begins anew after any end, for ever. Where an end
-//! is known before, the next connection is ready by then (`successor.rs`).
+//! is known before, the next connection is ready by then (`next_connection.rs`).
 //! Events go to a bounded channel; a consumer that falls behind slows the socket down, and nothing
 //! is dropped in between.
 
@@ -20,11 +20,11 @@ use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
 use super::feed::{FeedEvent, FeedReport};
-use super::intake::{Act, EndReason, Intake};
-use super::neighbours::{TOLD_MAX, Told};
+use super::intake::{Action, EndReason, Intake};
+use super::next_connection::NextConnection;
 use super::pace::backoff;
-use super::socket::{Address, End, Heard, Reach, Socket};
-use super::successor::Successor;
+use super::region_updates::{RegionUpdate, UPDATES_MAX};
+use super::socket::{Address, CloseReason, Connector, Socket, SocketEvent};
 
 /// Events between the session and whoever stores them: a second of the busiest market there is.
 pub const EVENTS_MAX: usize = 8_192;
@@ -44,32 +44,32 @@ const LISTED_AFTER: Duration = Duration::from_secs(300);
 pub struct Feed {
     /// Renewed a few times a second.
     pub report: watch::Receiver<Arc<FeedReport>>,
-    pub neighbours: mpsc::Sender<Told>,
+    pub updates: mpsc::Sender<RegionUpdate>,
 }
 
 pub struct Session {
-    reach: Reach,
+    reach: Connector,
     random: Arc<dyn Random>,
     /// None where this region leaves the venue alone.
     to: Option<Address>,
     intake: Intake,
     events: mpsc::Sender<FeedEvent>,
     report: watch::Sender<Arc<FeedReport>>,
-    told: mpsc::Receiver<Told>,
+    told: mpsc::Receiver<RegionUpdate>,
 }
 
 impl Session {
     pub fn new(
-        reach: Reach,
+        reach: Connector,
         random: Arc<dyn Random>,
         to: Option<Address>,
         intake: Intake,
         events: mpsc::Sender<FeedEvent>,
     ) -> (Self, Feed) {
         let (report, report_out) = watch::channel(Arc::default());
-        let (neighbours, told) = mpsc::channel(TOLD_MAX);
+        let (updates, told) = mpsc::channel(UPDATES_MAX);
         let session = Self { reach, random, to, intake, events, report, told };
-        (session, Feed { report: report_out, neighbours })
+        (session, Feed { report: report_out, updates })
     }
 
     /// Runs until told to stop or until nobody listens any more.
@@ -91,8 +91,10 @@ impl Session {
             self.intake.disconnected(self.reach.now());
             self.publish();
             at_least = match &end {
-                End::Stopped => return,
-                End::Broken(EndReason::AllRefused) if failures >= REFUSED_OFTEN => LISTED_AFTER,
+                CloseReason::Stopped => return,
+                CloseReason::Broken(EndReason::AllRefused) if failures >= REFUSED_OFTEN => {
+                    LISTED_AFTER
+                }
                 _ => Duration::ZERO,
             };
             let lived = clock.boot() - begun;
@@ -107,12 +109,12 @@ impl Session {
         }
     }
 
-    async fn connection(&mut self, to: &Address, stop: &CancellationToken) -> End {
+    async fn connection(&mut self, to: &Address, stop: &CancellationToken) -> CloseReason {
         let reach = self.reach.clone();
         let socket = match self.meanwhile(Socket::connect(&reach, to), stop).await {
             Some(Ok(socket)) => socket,
             Some(Err(end)) => return end,
-            None => return End::Stopped,
+            None => return CloseReason::Stopped,
         };
         match self.converse(socket, to, stop).await {
             Ok(never) => match never {},
@@ -134,12 +136,12 @@ impl Session {
                 () = stop.cancelled() => return None,
                 done = &mut what => return Some(done),
                 Some(told) = self.told.recv() => {
-                    self.intake.told(self.reach.now(), told, &mut acts);
+                    self.intake.on_region_update(self.reach.now(), told, &mut acts);
                 }
             }
             for act in acts.drain(..) {
                 // Repair goes on with the next connection.
-                if let Act::Emit(event) = act
+                if let Action::Emit(event) = act
                     && self.emit(event, stop).await.is_err()
                 {
                     return None;
@@ -153,8 +155,8 @@ impl Session {
         mut socket: Socket,
         to: &Address,
         stop: &CancellationToken,
-    ) -> Result<Infallible, End> {
-        let mut successor: Option<BoxFuture<'static, Result<Successor, End>>> = None;
+    ) -> Result<Infallible, CloseReason> {
+        let mut successor: Option<BoxFuture<'static, Result<NextConnection, CloseReason>>> = None;
         let mut acts = Vec::new();
         self.intake.connected(self.reach.now(), &mut acts);
         loop {
@@ -162,14 +164,14 @@ impl Session {
             let mut ended = None;
             for act in acts.drain(..) {
                 match act {
-                    Act::Emit(event) => self.emit(event, stop).await?,
+                    Action::Emit(event) => self.emit(event, stop).await?,
                     _ if ended.is_some() => {}
-                    Act::Send(text) => ended = socket.send(text).await.err(),
-                    Act::Fetch(fetch) => socket.ask(fetch),
-                    Act::Reconnect(reason) => ended = Some(reason.into()),
-                    Act::Replace => {
+                    Action::Send(text) => ended = socket.send(text).await.err(),
+                    Action::Fetch(fetch) => socket.ask(fetch),
+                    Action::Reconnect(reason) => ended = Some(reason.into()),
+                    Action::Replace => {
                         let (reach, intake) = (self.reach.clone(), self.intake.successor());
-                        let prepare = || Successor::prepare(reach, to.clone(), intake).boxed();
+                        let prepare = || NextConnection::prepare(reach, to.clone(), intake).boxed();
                         successor.get_or_insert_with(prepare);
                     }
                 }
@@ -181,10 +183,10 @@ impl Session {
                 biased;
                 () = stop.cancelled() => {
                     socket.close().await;
-                    return Err(End::Stopped);
+                    return Err(CloseReason::Stopped);
                 }
                 Some(told) = self.told.recv() => {
-                    self.intake.told(self.reach.now(), told, &mut acts);
+                    self.intake.on_region_update(self.reach.now(), told, &mut acts);
                 }
                 Some(prepared) = OptionFuture::from(successor.as_mut()) => {
                     successor = None;
@@ -194,8 +196,8 @@ impl Session {
                 }
                 heard = socket.next() => {
                     let heard = heard?;
-                    let is_tick = matches!(heard, Heard::Tick);
-                    heard.tell(&mut self.intake, self.reach.now(), &mut acts);
+                    let is_tick = matches!(heard, SocketEvent::Tick);
+                    heard.dispatch(&mut self.intake, self.reach.now(), &mut acts);
                     if is_tick {
                         self.publish();
                     }
@@ -205,10 +207,14 @@ impl Session {
     }
 
     /// The socket to go on with, where the next connection is ready.
-    fn replace(&mut self, prepared: Result<Successor, End>, acts: &mut Vec<Act>) -> Option<Socket> {
+    fn replace(
+        &mut self,
+        prepared: Result<NextConnection, CloseReason>,
+        acts: &mut Vec<Action>,
+    ) -> Option<Socket> {
         let venue = self.intake.capabilities().venue;
         match prepared {
-            Ok(Successor { socket, intake, trades }) => {
+            Ok(NextConnection { socket, intake, trades }) => {
                 let before = std::mem::replace(&mut self.intake, intake);
                 self.intake.take_over(self.reach.now(), before, trades, acts);
                 self.publish();
@@ -223,7 +229,7 @@ impl Session {
         }
     }
 
-    async fn emit(&self, event: FeedEvent, stop: &CancellationToken) -> Result<(), End> {
+    async fn emit(&self, event: FeedEvent, stop: &CancellationToken) -> Result<(), CloseReason> {
         match &event {
             FeedEvent::GapOpened { source, gap } => {
                 tracing::warn!(%source, ?gap, "gap opened");
@@ -236,12 +242,12 @@ impl Session {
         }
         let event = match self.events.try_send(event) {
             Ok(()) => return Ok(()),
-            Err(TrySendError::Closed(_)) => return Err(End::Stopped),
+            Err(TrySendError::Closed(_)) => return Err(CloseReason::Stopped),
             Err(TrySendError::Full(event)) => event,
         };
         tokio::select! {
-            sent = self.events.send(event) => sent.map_err(|_| End::Stopped),
-            () = stop.cancelled() => Err(End::Stopped),
+            sent = self.events.send(event) => sent.map_err(|_| CloseReason::Stopped),
+            () = stop.cancelled() => Err(CloseReason::Stopped),
         }
     }
 

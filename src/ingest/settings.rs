@@ -49,7 +49,7 @@ impl VenueSettings {
     }
 
     /// The connections that it takes, each with no more pairs than the venue wants.
-    pub fn lines(&self) -> Vec<Line> {
+    pub fn lines(&self) -> Vec<ConnectionSpec> {
         let parts = match self.venue {
             VenueId::Okx => vec![
                 (behind(&self.ws_url, "/business"), self.adapter()),
@@ -63,7 +63,7 @@ impl VenueSettings {
             let some = self.symbols.chunks(venue.capabilities().pairs_max);
             let line = |symbols: &[Symbol]| {
                 let (url, venue, symbols) = (url.clone(), venue.anew(), symbols.to_vec());
-                Line { url, venue, symbols }
+                ConnectionSpec { url, venue, symbols }
             };
             some.map(line).collect::<Vec<_>>()
         });
@@ -78,7 +78,7 @@ fn behind(url: &str, path: &str) -> String {
 }
 
 /// Where a connection goes, and what speaks there of which pairs.
-pub struct Line {
+pub struct ConnectionSpec {
     pub url: String,
     pub venue: Box<dyn Venue>,
     pub symbols: Vec<Symbol>,

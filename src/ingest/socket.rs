@@ -15,7 +15,7 @@ use tokio_tungstenite::tungstenite::client::IntoClientRequest;
 use tokio_tungstenite::tungstenite::protocol::WebSocketConfig;
 use tokio_tungstenite::tungstenite::{Error, Message};
 
-use super::intake::{Act, EndReason, Fetch, FetchKind, Intake, Now};
+use super::intake::{Action, EndReason, Fetch, FetchKind, Intake, Now};
 use super::pace::ConnectBudget;
 use super::rest::RestClient;
 
@@ -36,7 +36,7 @@ const TICK: Duration = Duration::from_millis(250);
 
 /// Why a connection ended.
 #[derive(Debug, thiserror::Error)]
-pub enum End {
+pub enum CloseReason {
     #[error("stopping")]
     Stopped,
     #[error(transparent)]
@@ -57,14 +57,14 @@ pub enum End {
 
 /// What all connections to one venue share: what it allows an address counts for them together.
 #[derive(Clone)]
-pub struct Reach {
+pub struct Connector {
     pub clock: Arc<dyn Clock>,
     pub dial: Arc<dyn Dial>,
     pub rest: Arc<RestClient>,
     pub budget: Arc<Mutex<ConnectBudget>>,
 }
 
-impl Reach {
+impl Connector {
     pub fn now(&self) -> Now {
         Now { boot: self.clock.boot(), wall: self.clock.wall() }
     }
@@ -97,15 +97,15 @@ pub struct Socket {
 }
 
 /// What there is to tell the intake.
-pub enum Heard {
+pub enum SocketEvent {
     /// Time has passed.
     Tick,
     Answer(Fetch, Option<Bytes>),
     Message(Message),
 }
 
-impl Heard {
-    pub fn tell(self, intake: &mut Intake, now: Now, acts: &mut Vec<Act>) {
+impl SocketEvent {
+    pub fn dispatch(self, intake: &mut Intake, now: Now, acts: &mut Vec<Action>) {
         match self {
             Self::Tick => intake.tick(now, acts),
             Self::Answer(fetch, body) => intake.fetched(now, &fetch, body.as_deref(), acts),
@@ -117,9 +117,9 @@ impl Heard {
 }
 
 impl Socket {
-    pub async fn connect(reach: &Reach, to: &Address) -> Result<Self, End> {
+    pub async fn connect(reach: &Connector, to: &Address) -> Result<Self, CloseReason> {
         let connected = async {
-            let wire = reach.dial.dial(&to.endpoint).await.map_err(End::Unreachable)?;
+            let wire = reach.dial.dial(&to.endpoint).await.map_err(CloseReason::Unreachable)?;
             let request = to.url.as_str().into_client_request().map_err(Box::new)?;
             let config = WebSocketConfig::default()
                 .read_buffer_size(READ_BYTES)
@@ -130,7 +130,7 @@ impl Socket {
             let (stream, _response) = connected.await.map_err(Box::new)?;
             Ok(stream)
         };
-        let stream = timeout(CONNECT_MAX, connected).await.unwrap_or(Err(End::TimedOut))?;
+        let stream = timeout(CONNECT_MAX, connected).await.unwrap_or(Err(CloseReason::TimedOut))?;
         let mut ticks = interval(TICK);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let answers = FuturesUnordered::new();
@@ -139,24 +139,24 @@ impl Socket {
 
     /// The next thing that happens. Nothing is lost where nobody waits for it to the end; a ping is answered with
     /// the next read.
-    pub async fn next(&mut self) -> Result<Heard, End> {
+    pub async fn next(&mut self) -> Result<SocketEvent, CloseReason> {
         // Ticks and answers are few, so the socket that comes last is never starved by them.
         tokio::select! {
             biased;
-            _ = self.ticks.tick() => Ok(Heard::Tick),
-            Some((fetch, body)) = self.answers.next() => Ok(Heard::Answer(fetch, body)),
+            _ = self.ticks.tick() => Ok(SocketEvent::Tick),
+            Some((fetch, body)) = self.answers.next() => Ok(SocketEvent::Answer(fetch, body)),
             message = self.stream.next() => match message {
-                Some(Ok(Message::Close(_))) | None => Err(End::Closed),
-                Some(Ok(message)) => Ok(Heard::Message(message)),
+                Some(Ok(Message::Close(_))) | None => Err(CloseReason::Closed),
+                Some(Ok(message)) => Ok(SocketEvent::Message(message)),
                 Some(Err(error)) => Err(Box::new(error).into()),
             },
         }
     }
 
-    pub async fn send(&mut self, text: String) -> Result<(), End> {
+    pub async fn send(&mut self, text: String) -> Result<(), CloseReason> {
         match timeout(SEND_MAX, self.stream.send(Message::text(text))).await {
             Ok(sent) => Ok(sent.map_err(Box::new)?),
-            Err(_) => Err(End::Blocked),
+            Err(_) => Err(CloseReason::Blocked),
         }
     }
 

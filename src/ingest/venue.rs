@@ -35,8 +35,8 @@ pub trait Venue: Send + Sync + 'static {
     fn decode(&mut self, frame: &[u8], out: &mut Vec<VenueEvent>) -> Result<(), DecodeError>;
 
     /// Whether the book is what the venue says it is. Asked where its messages carry a checksum.
-    fn check(&self, _book: &Book, _symbol: &Symbol, _claimed: u32) -> Check {
-        Check::Passed
+    fn check(&self, _book: &Book, _symbol: &Symbol, _claimed: u32) -> ChecksumResult {
+        ChecksumResult::Passed
     }
 
     /// Takes precision learnt elsewhere (REST, settings).
@@ -102,7 +102,7 @@ pub struct Capabilities {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Check {
+pub enum ChecksumResult {
     Passed,
     Failed { computed: u32 },
 }
@@ -180,13 +180,13 @@ pub struct BookMessage {
     pub asks: Vec<Level>,
     pub checksum: Option<u32>,
     /// Where the venue numbers a book's changes.
-    pub place: Option<Place>,
+    pub place: Option<UpdateRange>,
     pub at_us: Option<u64>,
 }
 
 /// Which changes of a book a message brings: those behind `after`, up to `last`. Of a snapshot only `last` counts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Place {
+pub struct UpdateRange {
     pub after: u64,
     pub last: u64,
 }

@@ -1,7 +1,7 @@
 //! Every decoder of this crate by name, for whoever feeds them arbitrary bytes (`chaos/fuzz`).
 //!
 //! Each takes any bytes and ends without a panic; where what was read can be written, it must read
-//! back the same. A checksum would turn arbitrary bytes away at the door, so some make theirs right.
+//! back the same. A checksum would turn arbitrary bytes away at once, so some make theirs right.
 
 use crate::framed::wire::FrameReader;
 use crate::identity::SpiffeId;

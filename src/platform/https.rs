@@ -76,13 +76,6 @@ pub struct Response {
     pub body: Bytes,
 }
 
-impl Response {
-    /// A header's value, where it is there and is text.
-    pub fn header(&self, name: &str) -> Option<&str> {
-        self.headers.get(name)?.to_str().ok()
-    }
-}
-
 #[derive(Debug, thiserror::Error)]
 pub enum HttpError {
     /// The server has not seen the request: safe to retry.
@@ -120,14 +113,6 @@ impl HttpError {
         match self {
             Self::NotSent { .. } => true,
             Self::NoAnswer { .. } | Self::NotEvents { .. } => false,
-        }
-    }
-
-    pub fn endpoint(&self) -> &str {
-        match self {
-            Self::NotSent { endpoint, .. }
-            | Self::NoAnswer { endpoint, .. }
-            | Self::NotEvents { endpoint, .. } => endpoint,
         }
     }
 

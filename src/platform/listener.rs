@@ -32,14 +32,14 @@ use tokio::task::{JoinHandle, JoinSet};
 use tracing::warn;
 
 pub use body::RequestBody;
-pub use serve::{Answer, Spoken, serve_draining, serve_http};
+pub use serve::{Handler, HttpVersion, serve_draining, serve_http};
 
 use crate::net::Peer;
 use crate::tls::{ServerStream, ServerTls};
 
-mod body;
 #[cfg(test)]
-mod door_tests;
+mod accept_tests;
+mod body;
 mod holder;
 mod serve;
 #[cfg(test)]
@@ -114,7 +114,7 @@ impl MtlsListener {
         let (listener, bound) = bind(addr).await?;
         let own = Peer::named(bound, tls.store().id());
         let (ready, incoming) = mpsc::channel(limits.handshakes);
-        let door = Door {
+        let acceptor = Acceptor {
             listener,
             tls: Arc::new(tls),
             limits,
@@ -123,7 +123,7 @@ impl MtlsListener {
             shaking: Arc::new(Semaphore::new(limits.handshakes)),
             live: Arc::default(),
         };
-        Ok(Self { incoming, own, accepting: tokio::spawn(door.run()) })
+        Ok(Self { incoming, own, accepting: tokio::spawn(acceptor.run()) })
     }
 
     /// The address that was bound, with the port the system chose if 0 was asked for.
@@ -206,7 +206,7 @@ fn lock(live: &Mutex<Live>) -> MutexGuard<'_, Live> {
 }
 
 /// What the accepting task works with.
-struct Door {
+struct Acceptor {
     listener: TcpListener,
     tls: Arc<ServerTls>,
     limits: Limits,
@@ -216,7 +216,7 @@ struct Door {
     live: Arc<Mutex<Live>>,
 }
 
-impl Door {
+impl Acceptor {
     async fn run(self) {
         let mut handshakes = JoinSet::new();
         let mut changes = self.tls.store().changes();
@@ -267,7 +267,9 @@ impl Door {
                 return;
             };
             // Asked once it is on the list: a reload from here on finds it there.
-            if tls.is_overtaken(&accepted) && !tls.still_welcome(&accepted.peer, &accepted.chain) {
+            if tls.predates_reload(&accepted)
+                && !tls.is_still_trusted(&accepted.peer, &accepted.chain)
+            {
                 return;
             }
             let io = MtlsIo { stream: accepted.stream, cut, _entry: entry, _slot: slot };
@@ -278,7 +280,7 @@ impl Door {
 
     fn cut_unwelcome(&self, suspect: impl Fn(&Known) -> bool) {
         for known in lock(&self.live).connections.values().filter(|known| suspect(known)) {
-            if !self.tls.still_welcome(&known.peer, &known.chain) {
+            if !self.tls.is_still_trusted(&known.peer, &known.chain) {
                 known.cut.cut();
             }
         }

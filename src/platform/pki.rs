@@ -205,7 +205,7 @@ impl Authority {
 
     /// Adds a certificate to the list `crl.pem` in the authority's folder; how many are on it then.
     /// One that stands there already is no mistake.
-    pub fn take_back(&self, folder: &Path, cert: &Path) -> Result<usize, PkiError> {
+    pub fn add_to_crl(&self, folder: &Path, cert: &Path) -> Result<usize, PkiError> {
         let key = folder.join("ca.key");
         // Two at once would each write the list without the other's certificate.
         let lock = std::fs::File::open(&key).and_then(|file| file.lock().map(|()| file));

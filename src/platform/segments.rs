@@ -61,7 +61,7 @@ use tokio::sync::watch;
 
 use crate::disk::{Disk, SyncMode};
 use crate::spawn::Spawn;
-use driver::{Shared, Then};
+use driver::{Completion, Shared};
 pub use error::{Failure, NoSpace, OpenError, ReadError};
 pub use format::{MAX_KIND, Owner};
 pub use writer::Batch;
@@ -85,9 +85,9 @@ pub struct Record {
 }
 
 /// Called once the record is on the medium, or surely not acknowledged.
-pub type Done = Box<dyn FnOnce(io::Result<()>) + Send>;
-/// As [`Done`], with the place where the record can be read.
-pub type Placed = Box<dyn FnOnce(io::Result<Position>) + Send>;
+pub type OnDurable = Box<dyn FnOnce(io::Result<()>) + Send>;
+/// As [`OnDurable`], with the place where the record can be read.
+pub type OnDurableAt = Box<dyn FnOnce(io::Result<Position>) + Send>;
 /// Restates the owner's small state at the start of a segment. See [`Settings::at_segment_start`].
 pub type Restate = Arc<dyn Fn(&mut Batch) + Send + Sync>;
 
@@ -107,7 +107,7 @@ pub type SyncDelay = Arc<dyn Fn() -> Duration + Send + Sync>;
 /// A record may be this large. The frame of a peer is smaller.
 pub const MAX_RECORD: usize = 64 << 20;
 /// More than this waiting means that the disk has hung for long: the log fails rather than eat the
-/// memory. Callers that can wait ask [`Log::room`] and never get here.
+/// memory. Callers that can wait ask [`Log::wait_for_capacity`] and never get here.
 pub const MAX_QUEUED: usize = 256 << 20;
 
 #[derive(Clone)]
@@ -193,20 +193,20 @@ impl Log {
 
     /// Queues a record; `fill` writes its body. Without `done` the record is lazy: it rides with
     /// the next sync somebody asks for. `kind` is at most [`MAX_KIND`].
-    pub fn append(&self, kind: u8, fill: impl FnOnce(&mut Vec<u8>), done: Option<Done>) {
-        self.shared().append(kind, fill, done.map(Then::Done));
+    pub fn append(&self, kind: u8, fill: impl FnOnce(&mut Vec<u8>), done: Option<OnDurable>) {
+        self.shared().append(kind, fill, done.map(Completion::Done));
     }
 
     /// As [`Log::append`] for those who will want to read the record again.
-    pub fn append_placed(&self, kind: u8, fill: impl FnOnce(&mut Vec<u8>), placed: Placed) {
-        self.shared().append(kind, fill, Some(Then::Placed(placed)));
+    pub fn append_placed(&self, kind: u8, fill: impl FnOnce(&mut Vec<u8>), placed: OnDurableAt) {
+        self.shared().append(kind, fill, Some(Completion::Placed(placed)));
     }
 
     /// Appends and waits until it is on the medium. Cancelling the wait does not take it back.
     #[boxed]
     pub async fn append_durable(&self, kind: u8, body: &[u8]) -> io::Result<Position> {
         let (tell, told) = tokio::sync::oneshot::channel();
-        let placed: Placed = Box::new(move |result| drop(tell.send(result)));
+        let placed: OnDurableAt = Box::new(move |result| drop(tell.send(result)));
         self.append_placed(kind, |buf| buf.extend_from_slice(body), placed);
         told.await.unwrap_or_else(|_| Err(self.shared().stopped()))
     }
@@ -221,8 +221,8 @@ impl Log {
 
     /// Waits while the queue holds more than the writer takes at once.
     #[boxed]
-    pub async fn room(&self) {
-        self.shared().room().await;
+    pub async fn wait_for_capacity(&self) {
+        self.shared().wait_for_capacity().await;
     }
 
     /// Writes what is queued, seals the last batch and lets go of the directory. Later appends

@@ -123,14 +123,6 @@ pub fn secret(path: &str) -> Result<String, String> {
     }
 }
 
-/// Reads a settings file; `check` asks for its keys.
-pub fn read_file<T>(
-    path: &Path,
-    check: impl FnOnce(&Reader) -> Option<T>,
-) -> Result<T, SettingsError> {
-    Ok(Reader::open(path)?.build(check)?)
-}
-
 /// What the readers of one file share.
 struct Notes {
     file: String,
@@ -243,11 +235,11 @@ impl Reader {
     }
 
     pub fn bool(&self, key: &str) -> Field<'_, bool> {
-        self.field(key, fields::truth)
+        self.field(key, fields::parse_bool)
     }
 
     pub fn integer(&self, key: &str) -> Field<'_, u64> {
-        self.field(key, fields::whole)
+        self.field(key, fields::parse_integer)
     }
 
     /// A whole number of four bytes.
@@ -345,30 +337,9 @@ impl Reader {
             .collect()
     }
 
-    /// A mapping from chosen names to values that read themselves from text.
-    pub fn parsed_entries<T>(&self, key: &str) -> Vec<(String, T)>
-    where
-        T: FromStr + 'static,
-        T::Err: fmt::Display,
-    {
-        let map = self.map(key);
-        let Some(Value::Mapping(entries)) = &map.value else { return Vec::new() };
-        entries
-            .keys()
-            .filter_map(Value::as_str)
-            .filter_map(|name| Some((name.to_owned(), map.parsed::<T>(name).required()?)))
-            .collect()
-    }
-
     /// All that stands here, for what is known by its whole shape.
-    pub fn whole(&self) -> Option<&Value> {
+    pub fn raw(&self) -> Option<&Value> {
         self.value.as_ref()
-    }
-
-    /// The value as it stands, for what has a shape of its own.
-    pub fn raw(&self, key: &str) -> Option<Value> {
-        self.ask(&self.join(key), false);
-        self.peek(key).cloned()
     }
 
     /// Notes a problem that only shows when several settings are seen together.
@@ -380,11 +351,6 @@ impl Reader {
     /// The file's name in problems.
     pub fn file(&self) -> String {
         self.notes.borrow().file.clone()
-    }
-
-    /// Where this reader stands, as problems name it.
-    pub fn location(&self) -> &str {
-        &self.path
     }
 
     fn inside(&self, path: String, value: Value) -> Reader {

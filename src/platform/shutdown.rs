@@ -17,11 +17,6 @@ pub struct Shutdown {
 }
 
 impl Shutdown {
-    /// Stops only when told by [`Shutdown::drain`].
-    pub fn manual() -> Self {
-        Self::default()
-    }
-
     /// Drains at the first SIGTERM or SIGINT, stops at the second.
     pub fn on_signals() -> io::Result<Self> {
         let mut term = signal(SignalKind::terminate())?;

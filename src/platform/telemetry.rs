@@ -15,9 +15,6 @@ use tracing_subscriber::{Layer, fmt};
 
 mod json;
 
-/// Names the filter; settings and arguments come before it.
-pub const FILTER_VARIABLE: &str = "CRYPTORUN_LOG";
-
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Format {
     #[default]

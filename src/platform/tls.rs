@@ -32,23 +32,23 @@ use tracing::{info, warn};
 use crate::identity::SpiffeId;
 use crate::metrics::Metrics;
 
-pub use checkpoint::{NotSigned, signer};
+pub use checkpoint::{SignatureError, signer};
 pub(crate) use dial::refused_by_peer;
 pub use dial::{DialError, ServerStream, TlsIo};
 pub use expect::{Expect, Mismatch};
 pub use material::TlsError;
-pub use refusals::{Login, Reason, Refusals};
+pub use refusals::{DeniedLogin, Reason, Refusals};
 pub use verify::{peer_id, spiffe_of};
 
 use material::{Fingerprint, Material};
 
 mod checkpoint;
+mod credentials;
 mod dial;
 mod expect;
 mod material;
 mod refusals;
 mod revocation;
-mod standing;
 #[cfg(test)]
 mod tests;
 mod unusable;
@@ -118,7 +118,7 @@ pub struct TlsStore {
     generation: watch::Sender<u64>,
     attempt: Mutex<Attempt>,
     refusals: Arc<Refusals>,
-    peers: standing::Peers,
+    peers: credentials::PeerCertificates,
 }
 
 /// The last time the files were read.
@@ -138,7 +138,7 @@ impl TlsStore {
             generation: watch::Sender::new(0),
             attempt: Mutex::new(Attempt { seen, failed: None }),
             refusals: Arc::default(),
-            peers: standing::Peers::default(),
+            peers: credentials::PeerCertificates::default(),
         }))
     }
 

@@ -10,7 +10,7 @@
 //!  2. before a scope's first directive its data goes to nobody outside the worker's own region;
 //!  3. nodes and workers need no role.
 //!
-//! Next: `api.rs` and `warm/server.rs` for the ports that ask.
+//! Next: `api.rs` and `replication/server.rs` for the ports that ask.
 
 use crate::session::state::{KnownPeople, SessionState};
 use cryptorun_core::people::{Actor, OperatorId, Role, line_of};

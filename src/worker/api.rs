@@ -6,16 +6,16 @@
 //! that asks for more than there is gets 409 with what there is, never older data in silence.
 
 mod cold;
-mod figures;
 mod hot;
+mod metrics;
 mod warm;
 
-pub use figures::export;
+pub use metrics::export;
 
 use crate::access::{Access, Denied};
-use crate::cold::keeper::Keeper;
+use crate::cold::replica::TableReplica;
 use crate::cold::{TRADES, writer};
-use crate::fenced_log::sink::{Sink, View};
+use crate::fenced_log::fence::{Sink, SinkView};
 use crate::fenced_log::store::StoreError;
 use crate::hot::Hot;
 use crate::ingest::model::{Source, Symbol, VenueId};
@@ -44,7 +44,7 @@ use cryptorun_core::wire::{
     Credentials, ForkStatus, Journal, PartitionState, Problem, ReconciledRow, ReconciliationPlan,
 };
 use cryptorun_platform::clock::Clock;
-use cryptorun_platform::listener::{Spoken, serve_draining};
+use cryptorun_platform::listener::{HttpVersion, serve_draining};
 use cryptorun_platform::metrics::{CONTENT_TYPE, Metrics};
 use cryptorun_platform::net::Peer;
 use cryptorun_platform::settings::parse_seconds;
@@ -81,7 +81,7 @@ pub struct ScopeHandle {
 #[derive(Clone)]
 pub enum Rows {
     Candles(Candles),
-    Tables(Arc<Keeper>),
+    Tables(Arc<TableReplica>),
     None,
 }
 
@@ -114,7 +114,7 @@ pub struct Api {
 /// nothing, holds no connection for long.
 pub async fn serve<L>(port: L, routes: Router, stop: CancellationToken)
 where
-    L: Listener<Io: Spoken>,
+    L: Listener<Io: HttpVersion>,
     L::Addr: Clone + Send + Sync + 'static,
 {
     serve_draining(port, routes, stop, DRAIN_WITHIN).await;
@@ -244,8 +244,8 @@ async fn reconciliation(
                 let compared = reconcile::compare(candles, &cut_off, |_| None).await;
                 minutes = compared.map_err(failed)?;
             }
-            Rows::Tables(keeper) => {
-                let known = keeper.copier.versions.ask(|store| store.ids(TRADES)).await;
+            Rows::Tables(replica) => {
+                let known = replica.copier.versions.ask(|store| store.ids(TRADES)).await;
                 let taken = writer::compare(&known.map_err(failed)?, &found.records);
                 (fates, trades) = (taken.fates, taken.gained);
             }
@@ -307,7 +307,7 @@ async fn journal(
 
 /// When this process believed that it might write which scope.
 async fn beliefs(State(api): State<Api>) -> Json<Vec<LeaseSpan>> {
-    Json(api.session.beliefs())
+    Json(api.session.lease_history())
 }
 
 async fn certs(State(api): State<Api>) -> Json<Credentials> {
@@ -421,7 +421,7 @@ async fn metrics(State(api): State<Api>) -> Response {
 }
 
 /// What an answer says of the data in it.
-pub struct Facts {
+pub struct Provenance {
     pub authority: &'static str,
     pub token: cryptorun_core::token::Token,
     pub staleness: Millis,
@@ -468,8 +468,8 @@ impl Api {
         })
     }
 
-    pub fn facts(&self, handle: &ScopeHandle) -> Facts {
-        let view: View = handle.sink.view();
+    pub fn facts(&self, handle: &ScopeHandle) -> Provenance {
+        let view: SinkView = handle.sink.view();
         let last = view.last;
         let token = last.map(|last| last.token).unwrap_or_default();
         let held = self.session.holds(handle.sink.scope()).is_some_and(|held| {
@@ -488,23 +488,23 @@ impl Api {
         // The venue's time is right where the writer's is not.
         let misdated = self.session.is_misdated(handle.sink.scope(), token);
         let staleness = self.age(if misdated { watermark } else { sealed_at });
-        Facts { authority, token, staleness, watermark }
+        Provenance { authority, token, staleness, watermark }
     }
 
     fn is_quarantined(&self, handle: &ScopeHandle, region: &RegionName) -> bool {
         self.session.is_quarantined(handle.sink.scope(), region)
     }
 
-    /// What readers of this region are told: where it goes on apart, more than others.
-    fn facts_here(&self, handle: &ScopeHandle) -> Facts {
+    /// What readers of this region are told: where it goes on in isolation, more than others.
+    fn facts_here(&self, handle: &ScopeHandle) -> Provenance {
         let facts = self.facts(handle);
         let isolated = match &handle.rows {
-            Rows::Candles(candles) => candles.isolated().stands(),
+            Rows::Candles(candles) => candles.isolated().freshness(),
             Rows::Tables(_) | Rows::None => None,
         };
         match isolated {
             Some((at, watermark)) => {
-                Facts { authority: "fork", staleness: self.age(at), watermark, ..facts }
+                Provenance { authority: "fork", staleness: self.age(at), watermark, ..facts }
             }
             None => facts,
         }

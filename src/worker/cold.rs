@@ -9,10 +9,10 @@
 //!  2. a trade is in the table once, whoever wrote it: ids decide;
 //!  3. files never change; what is missing or damaged comes back from whoever has it.
 //!
-//! `writer.rs` makes versions: of trades, of candles that `closed.rs` brings and `longer.rs` sums, and of `quotes.rs`.
+//! `writer.rs` makes versions: of trades, of candles that `closed.rs` brings and `rollup.rs` sums, and of `quotes.rs`.
 //! `merger.rs` makes few files of many, `versions.rs` keeps versions, `folder.rs` and `checkpoints.rs` are what
 //! readers open, `storage.rs` and `bucket.rs` where that lies, `copier.rs` brings files through `transfer.rs`,
-//! `keeper.rs` shows versions, looks after files and cleans up, `lost.rs` gives up what nobody has,
+//! `replica.rs` shows versions, looks after files and cleans up, `lost.rs` gives up what nobody has,
 //! `import.rs` takes in what people have.
 
 pub mod bucket;
@@ -22,12 +22,12 @@ pub mod copier;
 pub mod folder;
 pub mod import;
 pub mod incoming;
-pub mod keeper;
-pub mod longer;
 pub mod lost;
 pub mod merger;
 pub mod progress;
 pub mod quotes;
+pub mod replica;
+pub mod rollup;
 pub mod storage;
 #[cfg(test)]
 mod tests;
@@ -36,7 +36,7 @@ pub mod transfer;
 pub mod versions;
 pub mod writer;
 
-use crate::fenced_log::sink::Sink;
+use crate::fenced_log::fence::Sink;
 use crate::ingest::decimal::rescale;
 use crate::session::state::SessionState;
 use cryptorun_archive::file::SCALE;

@@ -46,7 +46,7 @@ impl Coverage {
     }
 
     /// Learns in the background what the chain holds, where that is due: a renewal waits for no disk.
-    pub fn look_again(coverage: &Arc<Self>, of: &Candles, spawn: &dyn Spawn, now: BootTime) {
+    pub fn refresh(coverage: &Arc<Self>, of: &Candles, spawn: &dyn Spawn, now: BootTime) {
         let mut seen = coverage.seen();
         if seen.looked.is_some_and(|at| now - at < LOOK_EVERY) {
             return;

@@ -2,7 +2,7 @@
 
 use crate::events;
 use crate::fenced_log::fork;
-use crate::fenced_log::journal::Note;
+use crate::fenced_log::journal::JournalEntry;
 use crate::fenced_log::log;
 use crate::fenced_log::record::decode_header;
 use crate::ingest::decimal::parse_fixed;
@@ -62,8 +62,8 @@ fn batch_log(bytes: &[u8]) {
         rest = after;
     }
     log::replay_any(&entries);
-    if let Ok(note) = Note::decode(bytes) {
-        assert_eq!(Note::decode(&note.encode()), Ok(note));
+    if let Ok(note) = JournalEntry::decode(bytes) {
+        assert_eq!(JournalEntry::decode(&note.encode()), Ok(note));
     }
 }
 

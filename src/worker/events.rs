@@ -21,10 +21,10 @@
 //! log beneath.
 
 mod codec;
-mod marks;
 mod segments;
 #[cfg(test)]
 mod tests;
+mod time_index;
 
 use cryptorun_platform::boxed;
 use std::collections::BTreeMap;
@@ -45,11 +45,11 @@ use tokio::sync::{Notify, mpsc};
 use tokio::time::Instant;
 
 pub use self::codec::CodecError;
-use self::marks::Marks;
-use self::segments::Starts;
+use self::segments::SegmentStarts;
+use self::time_index::TimeIndex;
 use crate::ingest::feed::{FeedEvent, Gap};
 use crate::ingest::model::{Source, VenueId};
-use crate::ingest::sequence::{Missing, Resume, ResumePoints, Seen};
+use crate::ingest::sequence::{MissingIds, ResumePoint, ResumePoints, TradeMark};
 
 /// Hours of every market this is meant for, and no disk worth the name is smaller.
 pub const BYTES_MAX: u64 = 8 << 30;
@@ -86,7 +86,7 @@ const BATCH_EVENTS: usize = 1_024;
 const APPEND_EVERY: Duration = Duration::from_millis(10);
 
 #[derive(Clone)]
-pub struct QueueSettings {
+pub struct EventLogSettings {
     pub dir: PathBuf,
     pub owner: Owner,
     pub bytes_max: u64,
@@ -95,7 +95,7 @@ pub struct QueueSettings {
     pub sync: SyncMode,
 }
 
-impl QueueSettings {
+impl EventLogSettings {
     pub fn new(dir: impl Into<PathBuf>, owner: Owner) -> Self {
         Self {
             dir: dir.into(),
@@ -112,7 +112,7 @@ impl QueueSettings {
 pub type MakeDriver = Arc<dyn Fn() -> Driver + Send + Sync>;
 
 #[derive(Debug, thiserror::Error)]
-pub enum QueueError {
+pub enum EventLogError {
     #[error("cannot open the queue")]
     Open(#[from] OpenError),
     #[error("the queue holds a record that cannot be understood, at segment {} offset {}", at.segment, at.offset)]
@@ -127,7 +127,7 @@ pub enum QueueError {
 
 /// How full the queue is, by the bytes that some consumer still needs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Level {
+pub enum FillLevel {
     Ok,
     Above70,
     Above90,
@@ -135,7 +135,7 @@ pub enum Level {
     Full,
 }
 
-impl Level {
+impl FillLevel {
     fn of(waiting: u64, bytes_max: u64) -> Self {
         let percent = u128::from(waiting) * 100 / u128::from(bytes_max.max(1));
         match percent {
@@ -151,7 +151,7 @@ impl Level {
 pub struct QueueStatus {
     pub waiting_bytes: u64,
     pub bytes_max: u64,
-    pub level: Level,
+    pub level: FillLevel,
     pub disk: DiskState,
     /// Syncs that succeeded since start.
     pub syncs: u64,
@@ -164,23 +164,23 @@ pub struct QueueStatus {
 struct Small {
     /// By consumer: everything before it is done.
     acknowledged: BTreeMap<String, Position>,
-    resume: BTreeMap<Source, Resume>,
+    resume: BTreeMap<Source, ResumePoint>,
 }
 
 /// A handle; clones share the queue.
 #[derive(Clone)]
-pub struct Queue {
+pub struct EventLog {
     inner: Arc<Inner>,
 }
 
 struct Inner {
     clock: Arc<dyn Clock>,
     disk: Arc<dyn Disk>,
-    settings: QueueSettings,
+    settings: EventLogSettings,
     driver: MakeDriver,
     log: Mutex<Log>,
     small: Arc<Mutex<Small>>,
-    starts: Mutex<Starts>,
+    starts: Mutex<SegmentStarts>,
     /// No older program will have to open it.
     keeps_via: AtomicBool,
     status: Mutex<Status>,
@@ -198,34 +198,34 @@ struct Status {
     /// When the oldest sync that has not come back was asked for.
     syncing: Option<BootTime>,
     /// As last said in the log.
-    level: Level,
+    level: FillLevel,
 }
 
 /// An event with the position to acknowledge once it and all before it are done.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Queued {
+pub struct LoggedEvent {
     pub event: FeedEvent,
     pub next: Position,
 }
 
-impl Queue {
+impl EventLog {
     /// Opens or founds the queue. Blocks.
     pub fn open(
         clock: Arc<dyn Clock>,
         disk: Arc<dyn Disk>,
-        settings: QueueSettings,
+        settings: EventLogSettings,
         driver: MakeDriver,
-    ) -> Result<Self, QueueError> {
+    ) -> Result<Self, EventLogError> {
         let small = Arc::new(Mutex::new(Small::default()));
         let mut recovered = Small::default();
-        let (mut damage, mut starts) = (None, Starts::default());
+        let (mut damage, mut starts) = (None, SegmentStarts::default());
         let visit = |record: Record| match recovered.take(&record) {
             Ok(()) if record.kind == codec::SMALL => {
                 starts.begin(record.at.segment, &recovered.resume);
             }
             Ok(()) => {}
             Err(source) => {
-                damage.get_or_insert(QueueError::Record { at: record.at, source });
+                damage.get_or_insert(EventLogError::Record { at: record.at, source });
             }
         };
         let log = open_log(&disk, &settings, &driver, small.clone(), visit)?;
@@ -239,7 +239,7 @@ impl Queue {
             syncs: 0,
             synced_at: None,
             syncing: None,
-            level: Level::Ok,
+            level: FillLevel::Ok,
         };
         let inner = Inner {
             clock,
@@ -258,13 +258,13 @@ impl Queue {
     }
 
     /// What it ever knew of each source.
-    pub fn resume_all(&self) -> BTreeMap<Source, Resume> {
+    pub fn resume_all(&self) -> BTreeMap<Source, ResumePoint> {
         lock(&self.inner.small).resume.clone()
     }
 
     /// Shows the events of the newest segments, of which there is always one that is full or the first.
     /// Blocks.
-    pub fn newest(&self, mut see: impl FnMut(FeedEvent)) -> Result<(), QueueError> {
+    pub fn newest(&self, mut see: impl FnMut(FeedEvent)) -> Result<(), EventLogError> {
         let log = self.inner.log();
         let segment = log.end().segment.saturating_sub(1).max(log.first_segment());
         let mut at = Position { segment, offset: 0 };
@@ -285,7 +285,7 @@ impl Queue {
     }
 
     /// By source, the last trade before the oldest that are all there. Blocks.
-    pub fn whole_behind(&self) -> Result<BTreeMap<Source, u64>, QueueError> {
+    pub fn complete_after(&self) -> Result<BTreeMap<Source, u64>, EventLogError> {
         let log = self.inner.log();
         if log.first_segment() == 0 {
             return Ok(BTreeMap::new()); // Nothing was ever deleted.
@@ -295,14 +295,14 @@ impl Queue {
         let at = Position { segment, offset: 0 };
         let mut before = Small::default();
         for record in log.read(at, 1)? {
-            before.take(&record).map_err(|source| QueueError::Record { at, source })?;
+            before.take(&record).map_err(|source| EventLogError::Record { at, source })?;
         }
         Ok(before.resume.into_iter().map(|(source, resume)| (source, resume.last.id)).collect())
     }
 
     /// Some events from there on, whoever still needs them, and where to go on; the same place at the end.
     /// Blocks.
-    pub fn read(&self, from: Position) -> Result<(Vec<FeedEvent>, Position), QueueError> {
+    pub fn read(&self, from: Position) -> Result<(Vec<FeedEvent>, Position), EventLogError> {
         let records = self.inner.log().read(from, READ_BYTES)?;
         let next = records.last().map_or(from, |last| last.next);
         let mut events = Vec::with_capacity(records.len());
@@ -313,7 +313,7 @@ impl Queue {
     }
 
     /// No older program will have to open it: from now on trades are kept with how they came.
-    pub fn keep_via(&self) {
+    pub fn enable_provenance(&self) {
         self.inner.keeps_via.store(true, Ordering::Relaxed);
     }
 
@@ -326,7 +326,7 @@ impl Queue {
 
     /// Stores events; on return they are on the medium. Waits while there is no room. How many bytes they are.
     #[boxed]
-    pub async fn append(&self, events: &[FeedEvent]) -> Result<u64, QueueError> {
+    pub async fn append(&self, events: &[FeedEvent]) -> Result<u64, EventLogError> {
         let mut stored = 0;
         for batch in events.chunks(BATCH_EVENTS) {
             self.room().await;
@@ -345,7 +345,7 @@ impl Queue {
                     }
                     Err(error) => {
                         self.inner.disk_is(DiskState::Failed, Some(&error));
-                        return Err(QueueError::Failed(error));
+                        return Err(EventLogError::Failed(error));
                     }
                 }
             }
@@ -363,12 +363,12 @@ impl Queue {
     /// Proves that the disk takes a write: a small record, synced. For each renewal. A full disk
     /// takes none: what is left of the segment is for acknowledgements, which make room.
     #[boxed]
-    pub async fn prove(&self) -> Result<(), QueueError> {
+    pub async fn prove(&self) -> Result<(), EventLogError> {
         let log = self.inner.log();
         if let Some(short) = log.no_space() {
             let error = short.to_io();
             self.inner.disk_is(DiskState::Full, Some(&error));
-            return Err(QueueError::Failed(error));
+            return Err(EventLogError::Failed(error));
         }
         let begun = self.inner.syncing();
         let body = begun.0.to_le_bytes();
@@ -381,19 +381,19 @@ impl Queue {
                 let full = is_full(&error);
                 let state = if full { DiskState::Full } else { DiskState::Failed };
                 self.inner.disk_is(state, Some(&error));
-                Err(QueueError::Failed(error))
+                Err(EventLogError::Failed(error))
             }
         }
     }
 
     /// A reader with a place of its own, kept under its name. A new one begins at the oldest event
     /// there is; from now on nothing it has not acknowledged is deleted.
-    pub fn consumer(&self, name: &str) -> Result<Consumer, QueueError> {
+    pub fn consumer(&self, name: &str) -> Result<Consumer, EventLogError> {
         if name.is_empty() || name.len() > usize::from(u8::MAX) {
-            return Err(QueueError::Name);
+            return Err(EventLogError::Name);
         }
         let at = *lock(&self.inner.small).acknowledged.entry(name.to_owned()).or_default();
-        let (queue, marks, due) = (self.clone(), Marks::default(), Instant::now());
+        let (queue, marks, due) = (self.clone(), TimeIndex::default(), Instant::now());
         Ok(Consumer { queue, name: name.to_owned(), at, due, marks })
     }
 
@@ -425,7 +425,7 @@ impl Queue {
         QueueStatus {
             waiting_bytes,
             bytes_max,
-            level: Level::of(waiting_bytes, bytes_max),
+            level: FillLevel::of(waiting_bytes, bytes_max),
             disk,
             syncs: status.syncs,
             synced_at: status.synced_at,
@@ -441,7 +441,7 @@ impl Queue {
 
     async fn try_append(&self, batch: &[FeedEvent]) -> io::Result<u64> {
         let log = self.inner.log();
-        log.room().await;
+        log.wait_for_capacity().await;
         let mut bytes = 0;
         let via = self.inner.keeps_via.load(Ordering::Relaxed);
         for event in batch {
@@ -460,7 +460,7 @@ impl Queue {
         loop {
             let shrunk = self.inner.shrunk.notified();
             let (waiting, _) = self.inner.waiting();
-            if Level::of(waiting, self.inner.settings.bytes_max) < Level::Full {
+            if FillLevel::of(waiting, self.inner.settings.bytes_max) < FillLevel::Full {
                 return;
             }
             self.inner.say_level();
@@ -500,7 +500,7 @@ impl Queue {
 
     /// The log beneath stops for good when a sync finds no room; a new one takes its place once the
     /// disk has some.
-    async fn reopen(&self) -> Result<(), QueueError> {
+    async fn reopen(&self) -> Result<(), EventLogError> {
         let _ = self.inner.log().close().await; // Its error is why we are here.
         loop {
             tokio::time::sleep(FULL_RETRY).await;
@@ -521,19 +521,19 @@ impl Queue {
 
 /// Reads in order, from what it acknowledged last.
 pub struct Consumer {
-    queue: Queue,
+    queue: EventLog,
     name: String,
     at: Position,
     /// When it is to wait for events no longer.
     due: Instant,
     /// While another region writes what is made of these events.
-    marks: Marks,
+    marks: TimeIndex,
 }
 
 impl Consumer {
     /// What has come, about `max_bytes` of it; waits when there is nothing.
     #[boxed]
-    pub async fn next(&mut self, max_bytes: usize) -> Result<Vec<Queued>, QueueError> {
+    pub async fn next(&mut self, max_bytes: usize) -> Result<Vec<LoggedEvent>, EventLogError> {
         let inner = self.queue.inner.clone();
         loop {
             tokio::time::sleep_until(self.due).await;
@@ -551,7 +551,7 @@ impl Consumer {
     }
 
     /// As [`Consumer::next`], without waiting. Blocks for a read from the disk.
-    pub fn poll(&mut self, max_bytes: usize) -> Result<Vec<Queued>, QueueError> {
+    pub fn poll(&mut self, max_bytes: usize) -> Result<Vec<LoggedEvent>, EventLogError> {
         loop {
             let kept = lock(&self.queue.inner.small).acknowledged.get(&self.name).copied();
             self.at = self.at.max(kept.unwrap_or_default()); // It may have been passed over.
@@ -560,7 +560,9 @@ impl Consumer {
             self.at = last.next;
             let mut events = Vec::new();
             for record in &records {
-                events.extend(event_in(record)?.map(|event| Queued { event, next: record.next }));
+                events.extend(
+                    event_in(record)?.map(|event| LoggedEvent { event, next: record.next }),
+                );
             }
             if !events.is_empty() {
                 return Ok(events);
@@ -617,10 +619,10 @@ impl Consumer {
 
 /// Moves a feed into the queue for as long as the feed lives; `stored` is shown what is on the disk then.
 pub async fn fill(
-    queue: &Queue,
+    queue: &EventLog,
     events: &mut mpsc::Receiver<FeedEvent>,
     stored: impl Fn(&[FeedEvent], u64),
-) -> Result<(), QueueError> {
+) -> Result<(), EventLogError> {
     let mut batch = Vec::with_capacity(BATCH_EVENTS);
     while events.recv_many(&mut batch, BATCH_EVENTS).await > 0 {
         let next = Instant::now() + APPEND_EVERY;
@@ -748,7 +750,7 @@ impl Inner {
 
     fn say_level(&self) {
         let (waiting_bytes, _) = self.waiting();
-        let level = Level::of(waiting_bytes, self.settings.bytes_max);
+        let level = FillLevel::of(waiting_bytes, self.settings.bytes_max);
         let before = std::mem::replace(&mut lock(&self.status).level, level);
         if before == level {
             return;
@@ -759,14 +761,16 @@ impl Inner {
         let last = small.acknowledged.iter().min_by_key(|(_, at)| **at);
         let held_by = last.map(|(name, _)| name.as_str());
         match level {
-            Level::Ok => tracing::info!(waiting_bytes, bytes_max, "the queue is below 70 % again"),
-            Level::Above70 => {
+            FillLevel::Ok => {
+                tracing::info!(waiting_bytes, bytes_max, "the queue is below 70 % again")
+            }
+            FillLevel::Above70 => {
                 tracing::warn!(waiting_bytes, bytes_max, held_by, "the queue is above 70 %")
             }
-            Level::Above90 => {
+            FillLevel::Above90 => {
                 tracing::error!(waiting_bytes, bytes_max, held_by, "the queue is above 90 %")
             }
-            Level::Full => {
+            FillLevel::Full => {
                 tracing::error!(waiting_bytes, bytes_max, held_by, "the queue is full: it waits")
             }
         }
@@ -816,18 +820,18 @@ impl Small {
     fn note(&mut self, event: &FeedEvent) {
         match event {
             FeedEvent::Trade(trade, _) => {
-                let seen = Seen { id: trade.id, at_us: trade.at_us };
+                let seen = TradeMark { id: trade.id, at_us: trade.at_us };
                 let resume = self
                     .resume
                     .entry(trade.source.clone())
-                    .or_insert(Resume { last: seen, missing: Vec::new() });
+                    .or_insert(ResumePoint { last: seen, missing: Vec::new() });
                 if seen.id > resume.last.id {
                     resume.last = seen;
                 }
             }
             FeedEvent::GapOpened { source, gap: Gap::Trades(ids) } => {
                 if let Some(resume) = self.resume.get_mut(source) {
-                    let missing = Missing { ids: *ids, since_us: resume.last.at_us };
+                    let missing = MissingIds { ids: *ids, since_us: resume.last.at_us };
                     resume.missing.retain(|known| known.ids != *ids);
                     resume.missing.push(missing);
                 }
@@ -846,14 +850,14 @@ impl Small {
 }
 
 /// None in the log's own records.
-fn event_in(record: &Record) -> Result<Option<FeedEvent>, QueueError> {
+fn event_in(record: &Record) -> Result<Option<FeedEvent>, EventLogError> {
     let event = codec::read_event(record.kind, record.version, &record.body);
-    event.map_err(|source| QueueError::Record { at: record.at, source })
+    event.map_err(|source| EventLogError::Record { at: record.at, source })
 }
 
 fn open_log(
     disk: &Arc<dyn Disk>,
-    settings: &QueueSettings,
+    settings: &EventLogSettings,
     driver: &MakeDriver,
     small: Arc<Mutex<Small>>,
     visit: impl FnMut(Record),

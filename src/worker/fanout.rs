@@ -3,7 +3,7 @@
 //! It is one more reader of the log. While the broker is away the log keeps what it needs, as for everybody
 //! (`events.rs`), and nothing else waits.
 
-use crate::events::{Consumer, QueueError};
+use crate::events::{Consumer, EventLogError};
 use crate::hot::{self, Hot};
 use crate::ingest::feed::{FeedEvent, Via};
 use crate::ingest::model::{Source, Symbol, Trade};
@@ -69,7 +69,7 @@ impl Fanout {
         log: &mut Consumer,
         hot: &Hot,
         broker: &dyn Broker,
-    ) -> Result<(), QueueError> {
+    ) -> Result<(), EventLogError> {
         loop {
             let events = log.next(READ_BYTES).await?;
             let Some(next) = events.last().map(|last| last.next) else { continue };

@@ -13,14 +13,14 @@
 //! Best bids and asks are no events: `hot/quotes.rs`, and `cascade.rs` for the venue to go by. Whose are served
 //! where a feed is down: `hot/scope.rs`.
 //! Next: `hot/peer.rs` for who is owed what, `link.rs` for the conversation, `recent.rs` for what is at hand,
-//! `past.rs` for what was, `reconcile.rs` for what is on the disks.
+//! `catch_up.rs` for what was, `reconcile.rs` for what is on the disks.
 
 mod cascade;
-mod gains;
+mod catch_up;
+mod gained_ids;
 mod lag;
 mod link;
 mod message;
-mod past;
 mod peer;
 mod quotes;
 mod recent;
@@ -30,34 +30,34 @@ pub mod scope;
 mod tests;
 
 pub use cascade::UNCERTAIN_US;
-pub use quotes::{Changes, Offer};
-pub use recent::Heard;
-pub use reconcile::{Comparison, EVERY as COMPARE_EVERY, Run, Tally};
+pub use quotes::{Changes, SourcedQuote};
+pub use recent::ReceivedTrade;
+pub use reconcile::{CompareProgress, Comparison, EVERY as COMPARE_EVERY, Run};
 
 use crate::access::{Access, Denied};
-use crate::events::{Queue, QueueError};
+use crate::events::{EventLog, EventLogError};
 use crate::ingest::decimal::render;
 use crate::ingest::feed::{FeedEvent, Phase, Via};
 use crate::ingest::history::History;
 use crate::ingest::model::{IdRange, Source, Symbol, Trade, VenueId};
-use crate::ingest::neighbours::{News, Told};
+use crate::ingest::region_updates::{RegionUpdate, Update};
 use crate::ingest::session::Feed;
 use crate::replication::peers::Regions;
 use crate::session::state::SessionState;
-use cryptorun_core::compared::ComparedTrades;
 use cryptorun_core::directive::Want;
 use cryptorun_core::region::RegionName;
 use cryptorun_core::scope::{ScopeId, Tier};
 use cryptorun_core::time::WallTime;
 use cryptorun_core::token::Token;
+use cryptorun_core::trade_comparison::ComparedTrades;
 use cryptorun_core::wire::HotTrade;
 use cryptorun_platform::Platform;
 use cryptorun_platform::boxed;
 use cryptorun_platform::clock::BootTime;
 use cryptorun_platform::net::Duplex;
-use lag::Lags;
-use message::{Held, State};
-use recent::Recent;
+use lag::LagTracker;
+use message::{SourceState, State};
+use recent::RecentTrades;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -78,21 +78,21 @@ const LASTED: Duration = Duration::from_secs(10);
 
 /// What a region shares of its trades, and with whom.
 pub struct Hot {
-    parts: Parts,
+    parts: HotParts,
     /// What is at hand no longer.
-    log: Option<Queue>,
-    recent: Mutex<Recent>,
-    lags: Mutex<Lags>,
-    told_quotes: Mutex<quotes::Told>,
+    log: Option<EventLog>,
+    recent: Mutex<RecentTrades>,
+    lags: Mutex<LagTracker>,
+    told_quotes: Mutex<quotes::PeerQuotes>,
     traffic: Mutex<Traffic>,
-    leads: Mutex<cascade::Leads>,
+    leads: Mutex<cascade::PreferredVenues>,
     comparisons: reconcile::Comparisons,
     /// The offset behind the last trade at hand, as it grows.
     end: watch::Sender<u64>,
 }
 
 /// What it takes.
-pub struct Parts {
+pub struct HotParts {
     pub region: RegionName,
     pub platform: Platform,
     pub regions: Arc<Regions>,
@@ -121,7 +121,7 @@ pub struct StreamView {
     pub missing: Vec<IdRange>,
     /// Trades at hand, of which `trades` are some.
     pub count: usize,
-    pub trades: Vec<Heard>,
+    pub trades: Vec<ReceivedTrade>,
 }
 
 /// Bytes since the start: of what the event log took in, and of what was sent to whom.
@@ -145,14 +145,14 @@ pub fn shown(trade: &Trade, via: &Via) -> HotTrade {
 
 impl Hot {
     /// Begins with what the event log has of late. Blocks.
-    pub fn open(parts: Parts, queue: &Queue) -> Result<Arc<Self>, QueueError> {
-        let mut recent = Recent::new(queue.resume_all());
+    pub fn open(parts: HotParts, queue: &EventLog) -> Result<Arc<Self>, EventLogError> {
+        let mut recent = RecentTrades::new(queue.resume_all());
         let now = parts.platform.clock.boot();
         queue.newest(|event| recent.take(&event, now))?;
         Ok(Self::new(parts, Some(queue.clone()), recent))
     }
 
-    fn new(parts: Parts, log: Option<Queue>, recent: Recent) -> Arc<Self> {
+    fn new(parts: HotParts, log: Option<EventLog>, recent: RecentTrades) -> Arc<Self> {
         let end = watch::Sender::new(recent.end());
         Arc::new(Self {
             parts,
@@ -169,17 +169,17 @@ impl Hot {
 
     /// Without anything at hand, and without other regions to hear from.
     #[cfg(test)]
-    pub(crate) fn empty(parts: Parts) -> Arc<Self> {
-        Self::new(parts, None, Recent::default())
+    pub(crate) fn empty(parts: HotParts) -> Arc<Self> {
+        Self::new(parts, None, RecentTrades::default())
     }
 
     /// Events that are on the disk now.
-    pub fn took(&self, events: &[FeedEvent]) {
+    pub fn on_stored(&self, events: &[FeedEvent]) {
         let now = self.now();
         let end = {
             let mut recent = self.recent();
             events.iter().for_each(|event| recent.take(event, now));
-            self.lags().look(&recent, now);
+            self.lags().update(&recent, now);
             recent.end()
         };
         self.end.send_replace(end);
@@ -218,7 +218,7 @@ impl Hot {
     }
 
     /// Trades of a source in the order in which they came, behind an offset; and the offset to go on with.
-    pub fn arrived(&self, source: &Source, from: u64) -> (Vec<Heard>, u64) {
+    pub fn arrived(&self, source: &Source, from: u64) -> (Vec<ReceivedTrade>, u64) {
         let recent = self.recent();
         let new = (from.max(recent.first())..recent.end()).filter_map(|offset| recent.get(offset));
         (new.filter(|heard| heard.trade.source == *source).cloned().collect(), recent.end())
@@ -286,7 +286,7 @@ impl Hot {
     /// Keeps a conversation with each of them until told to stop.
     #[boxed]
     pub async fn run(self: Arc<Self>, stop: CancellationToken) {
-        let compared = Arc::clone(&self).keep_compared(stop.clone());
+        let compared = Arc::clone(&self).run_anti_entropy(stop.clone());
         drop(self.parts.platform.spawn.spawn("compare", Box::pin(compared)));
         let mut known = BTreeSet::new();
         loop {
@@ -312,7 +312,7 @@ impl Hot {
     pub async fn answer(&self, stream: u8, region: &RegionName, duplex: Duplex) {
         match message::venue_of(stream) {
             Some(venue) if self.parts.feeds.contains_key(&venue) => {
-                link::speak(self, venue, region, duplex).await;
+                link::run(self, venue, region, duplex).await;
             }
             None if stream == message::COMPARE => self.answer_comparison(region, duplex).await,
             _ => {}
@@ -332,7 +332,7 @@ impl Hot {
             let begun = self.now();
             let spoken = async {
                 if let Ok(duplex) = self.parts.regions.peers.stream(number, stream).await {
-                    link::speak(&self, venue, &region, duplex).await;
+                    link::run(&self, venue, &region, duplex).await;
                 }
             };
             if stop.run_until_cancelled(spoken).await.is_none() {
@@ -347,9 +347,9 @@ impl Hot {
     }
 
     /// What another region brought: the feed takes in what it lacks, as if it had heard it itself.
-    async fn told(&self, venue: VenueId, region: &RegionName, news: News) {
+    async fn told(&self, venue: VenueId, region: &RegionName, update: Update) {
         if let Some(feed) = self.parts.feeds.get(&venue) {
-            drop(feed.neighbours.send(Told { region: region.clone(), news }).await);
+            drop(feed.updates.send(RegionUpdate { region: region.clone(), update }).await);
         }
     }
 
@@ -360,14 +360,15 @@ impl Hot {
         let after_ms = u32::try_from(after.as_millis()).unwrap_or(u32::MAX);
         let recent = self.recent();
         let sources = self.sources_for(venue, region);
-        let held = |source: &Source| Held { source: source.clone(), ids: recent.held(source) };
+        let held =
+            |source: &Source| SourceState { source: source.clone(), ids: recent.held(source) };
         (State { after_ms, first, sources: sources.map(held).collect() }, recent.end())
     }
 
     /// How long that region shall wait for our word before it pushes what it has: the nearest one begins,
     /// and each further one gives it as long again. Whether it is the nearest.
     fn push_after(&self, venue: VenueId, region: &RegionName) -> (Duration, bool) {
-        let ways = self.parts.regions.ways();
+        let ways = self.parts.regions.paths();
         let one_way = |to: &RegionName| {
             ways.get(to).map_or(WAY_UNKNOWN, |way| Duration::from_micros(way.usual_us / 2))
         };
@@ -426,12 +427,12 @@ impl Hot {
         self.parts.scopes.values().flatten().collect()
     }
 
-    fn recent(&self) -> MutexGuard<'_, Recent> {
+    fn recent(&self) -> MutexGuard<'_, RecentTrades> {
         self.recent.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Taken after `recent`, where both are.
-    fn lags(&self) -> MutexGuard<'_, Lags> {
+    fn lags(&self) -> MutexGuard<'_, LagTracker> {
         self.lags.lock().unwrap_or_else(PoisonError::into_inner)
     }
 

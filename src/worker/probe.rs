@@ -53,7 +53,7 @@ pub async fn run(
         }
         let over = (platform.clock.boot() - rests).saturating_sub(EVERY);
         if over > LATE {
-            regions.stood_still(over);
+            regions.record_stall(over);
         }
     }
 }

@@ -1,9 +1,9 @@
 //! Scopes that left `worker.yaml`: nobody reads the queue for them any more, so they must not hold it.
 //!
-//! One exception: a scope that was writing apart (`isolated_writer.rs`) when it left. What it told this region's
+//! One exception: a scope that was writing in isolation (`isolated_writer.rs`) when it left. What it told this region's
 //! readers last is in the queue alone, so it is kept, and said.
 
-use crate::events::Queue;
+use crate::events::EventLog;
 use crate::fenced_log::fork::Forks;
 use cryptorun_core::region::RegionName;
 use cryptorun_core::scope::ScopeId;
@@ -18,7 +18,7 @@ pub fn folder(scope: &ScopeId) -> PathBuf {
 
 /// Dismisses all consumers that are not `configured`.
 pub fn dismiss(
-    queue: &Queue,
+    queue: &EventLog,
     disk: &dyn Disk,
     region: &RegionName,
     configured: impl Fn(&str) -> bool,
@@ -52,7 +52,7 @@ fn is_isolated(disk: &dyn Disk, region: &RegionName, scope: &ScopeId) -> io::Res
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::events::QueueSettings;
+    use crate::events::EventLogSettings;
     use crate::fenced_log::record::Kind;
     use crate::warm::batch::tests::batch;
     use bytes::Bytes;
@@ -67,15 +67,17 @@ mod tests {
     use std::time::Duration;
 
     #[tokio::test(start_paused = true)]
-    async fn a_scope_that_left_the_settings_holds_the_queue_only_while_it_was_writing_apart() {
+    async fn a_scope_that_left_the_settings_holds_the_queue_only_while_it_was_writing_in_isolation()
+    {
         let disk = SimDisk::new();
         let driver = || Driver::Task {
             spawn: Arc::new(TokioSpawn),
             sync_delay: Arc::new(|| Duration::ZERO),
         };
         let (clock, region) = (Arc::new(ManualClock::new(WallTime(0))), RegionName::from("eu"));
-        let settings = QueueSettings::new("queue", Owner([7; 16]));
-        let queue = Queue::open(clock, Arc::new(disk.clone()), settings, Arc::new(driver)).unwrap();
+        let settings = EventLogSettings::new("queue", Owner([7; 16]));
+        let queue =
+            EventLog::open(clock, Arc::new(disk.clone()), settings, Arc::new(driver)).unwrap();
         for name in ["warm/apart", "warm/ended", "warm/global", "warm/old"] {
             queue.consumer(name).unwrap();
         }

@@ -1,9 +1,9 @@
 //! What this worker says of itself with each renewal.
 
-use crate::cold::keeper::Keeper;
+use crate::cold::replica::TableReplica;
 use crate::coverage::Coverage;
-use crate::events::Queue;
-use crate::fenced_log::sink::Sink;
+use crate::events::EventLog;
+use crate::fenced_log::fence::Sink;
 use crate::ingest::feed::FeedReport;
 use crate::replication::peers::Regions;
 use crate::scope::Status;
@@ -32,13 +32,13 @@ pub struct Sources {
     pub spawn: Arc<dyn Spawn>,
     pub session: Arc<SessionState>,
     pub regions: Arc<Regions>,
-    pub queue: Queue,
+    pub queue: EventLog,
     pub scopes: BTreeMap<ScopeId, (Sink, watch::Receiver<Status>)>,
     pub feeds: BTreeMap<String, watch::Receiver<Arc<FeedReport>>>,
     /// Of each scope that is written from those feeds, with what is written.
     pub coverage: BTreeMap<ScopeId, (Arc<Coverage>, Candles)>,
     /// Of each scope that has tables.
-    pub keepers: BTreeMap<ScopeId, Arc<Keeper>>,
+    pub replicas: BTreeMap<ScopeId, Arc<TableReplica>>,
     /// A proof that the disk takes writes is under way.
     pub proving: Arc<AtomicBool>,
 }
@@ -58,7 +58,7 @@ impl Reporter for Sources {
                 .map(|(id, (sink, status))| {
                     let mut report = of(sink, status, now);
                     report.checks.extend(self.covers(id, now));
-                    report.checks.extend(self.keepers.get(id).and_then(|it| lacks_files(it)));
+                    report.checks.extend(self.replicas.get(id).and_then(|it| lacks_files(it)));
                     (id.clone(), report)
                 })
                 .collect(),
@@ -69,7 +69,7 @@ impl Reporter for Sources {
             queue_syncs: queue.syncs,
             feeds: feeds.collect(),
             arrived_ago: self.regions.arrived_ago(),
-            reach: self.regions.ways(),
+            reach: self.regions.paths(),
             fenced: scopes().map(|(id, (sink, _))| (id.clone(), sink.view().fenced)).collect(),
         }
     }
@@ -78,7 +78,7 @@ impl Reporter for Sources {
 impl Sources {
     fn covers(&self, scope: &ScopeId, now: BootTime) -> BTreeMap<String, Verdict> {
         let Some((coverage, candles)) = self.coverage.get(scope) else { return BTreeMap::new() };
-        Coverage::look_again(coverage, candles, self.spawn.as_ref(), now);
+        Coverage::refresh(coverage, candles, self.spawn.as_ref(), now);
         let feeds: Vec<_> = self.feeds.values().map(|feed| feed.borrow().clone()).collect();
         coverage.checks(&feeds, now)
     }
@@ -102,8 +102,8 @@ impl Sources {
 }
 
 /// In doubt, not failed: tables that lack files are better than none where the holder is lost.
-fn lacks_files(keeper: &Keeper) -> Option<(String, Verdict)> {
-    let lacks = keeper.inventory().values().any(|table| table.missing > 0);
+fn lacks_files(replica: &TableReplica) -> Option<(String, Verdict)> {
+    let lacks = replica.inventory().values().any(|table| table.missing > 0);
     lacks.then(|| ("files".to_owned(), Verdict::Inconclusive))
 }
 

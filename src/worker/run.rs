@@ -7,12 +7,12 @@ use crate::access::{self, Access};
 use crate::api::{self, Api, Rows, ScopeHandle};
 use crate::cold::closed::ClosedCandles;
 use crate::cold::copier::Copier;
-use crate::cold::keeper::Keeper;
 use crate::cold::quotes::RecentQuotes;
+use crate::cold::replica::TableReplica;
 use crate::cold::writer::TableWriter;
 use crate::coverage::Coverage;
-use crate::events::{self, Queue, QueueError, QueueSettings};
-use crate::fenced_log::sink::{self, Sink};
+use crate::events::{self, EventLog, EventLogError, EventLogSettings};
+use crate::fenced_log::fence::{self, Sink};
 use crate::hot::scope::ServedFeed;
 use crate::hot::{self, Hot};
 use crate::ingest::connections::Connections;
@@ -27,20 +27,20 @@ use crate::replication::follower::Blobs;
 use crate::replication::peers::Regions;
 use crate::replication::server::DataService;
 use crate::report::Sources;
-use crate::scope::kept::{self, Kept};
 use crate::scope::tier::Tier;
-use crate::scope::{Parts, ScopeWorker, Status};
+use crate::scope::tier_store::{self, TierStore};
+use crate::scope::{ScopeParts, ScopeWorker, Status};
 use crate::session::client::SessionClient;
 use crate::session::control::{Caller, HttpsControl};
 use crate::session::state::{KnownPeople, SessionState};
 use crate::settings::{ScopeSettings, WorkerSettings};
 use crate::warm::candle::CandleSettings;
 use crate::warm::feeder::Feeder;
-use cryptorun_core::compared::ComparedTrades;
 use cryptorun_core::config::CLUSTER_VERSION_MIN;
 use cryptorun_core::position::Hash;
 use cryptorun_core::region::RegionName;
 use cryptorun_core::scope::ScopeId;
+use cryptorun_core::trade_comparison::ComparedTrades;
 use cryptorun_platform::Platform;
 use cryptorun_platform::boxed;
 use cryptorun_platform::clock::RateMeter;
@@ -89,9 +89,9 @@ pub enum StartError {
     #[error(transparent)]
     Listen(#[from] ListenError),
     #[error(transparent)]
-    Sink(#[from] sink::OpenError),
+    Sink(#[from] fence::OpenError),
     #[error("queue: {}", with_cause(_0))]
-    Queue(#[from] QueueError),
+    Queue(#[from] EventLogError),
     #[error("venue: {0}")]
     Venue(String),
     /// Ran, and had to stop.
@@ -163,8 +163,8 @@ fn claim(platform: &Platform, path: &Path) -> Result<Box<dyn DiskLock>, StartErr
 /// What is on the disk.
 struct Opened {
     people: Option<KnownPeople>,
-    queue: Queue,
-    scopes: BTreeMap<ScopeId, (Sink, Kept)>,
+    queue: EventLog,
+    scopes: BTreeMap<ScopeId, (Sink, TierStore)>,
 }
 
 impl Opened {
@@ -175,13 +175,13 @@ impl Opened {
         id: &str,
     ) -> Result<Self, StartError> {
         let owner = owner(cluster, id);
-        let queue = Queue::open(
+        let queue = EventLog::open(
             Arc::clone(&platform.clock),
             Arc::clone(&platform.disk),
-            QueueSettings {
+            EventLogSettings {
                 bytes_max: settings.queue_bytes,
                 keep: settings.queue_keep,
-                ..QueueSettings::new("queue", owner)
+                ..EventLogSettings::new("queue", owner)
             },
             Arc::new(|| Driver::Thread),
         )?;
@@ -193,7 +193,7 @@ impl Opened {
             .map_err(|source| StartError::Data { path: settings.data.clone(), source })?;
         let mut scopes = BTreeMap::new();
         for scope in settings.scopes.keys() {
-            let opened = kept::open(
+            let opened = tier_store::open(
                 platform,
                 &settings.data,
                 settings.bucket.as_ref(),
@@ -222,7 +222,7 @@ fn owner(cluster: &str, id: &str) -> Owner {
 /// What a scope does until the worker stops.
 type Work = Box<dyn FnOnce(CancellationToken) -> BoxFuture<'static, ()> + Send>;
 
-fn work<T: Tier>(parts: Parts, tier: T) -> Work {
+fn work<T: Tier>(parts: ScopeParts, tier: T) -> Work {
     Box::new(|stop| ScopeWorker::new(parts, tier).run(stop))
 }
 
@@ -233,10 +233,10 @@ struct Worker {
     state: Arc<SessionState>,
     client: Arc<SessionClient>,
     regions: Arc<Regions>,
-    queue: Queue,
+    queue: EventLog,
     sinks: BTreeMap<ScopeId, Sink>,
     scopes: Vec<Work>,
-    keepers: BTreeMap<ScopeId, Arc<Keeper>>,
+    replicas: BTreeMap<ScopeId, Arc<TableReplica>>,
     quotes: Vec<Arc<RecentQuotes>>,
     feeds: Vec<VenueFeed>,
     events: mpsc::Receiver<FeedEvent>,
@@ -258,7 +258,7 @@ impl Worker {
         let cluster = tls.id().cluster;
         let state = SessionState::new(Arc::clone(&platform.clock));
         if let Some(people) = people {
-            state.know_people(people);
+            state.set_people(people);
         }
         let framed = FramedPeers::new(
             tls,
@@ -286,22 +286,24 @@ impl Worker {
             Some(status) => status.subscribe(),
             None => watch::channel(Status::default()).1,
         };
-        let covered = |(id, (_, kept)): (&ScopeId, &(Sink, Kept))| {
-            let Kept::Candles(candles) = kept else { return None };
+        let covered = |(id, (_, kept)): (&ScopeId, &(Sink, TierStore))| {
+            let TierStore::Candles(candles) = kept else { return None };
             let sources = settings.scopes.get(id)?.sources.clone();
             let coverage = Arc::new(Coverage::new(sources));
             Some((id.clone(), (coverage, candles.clone())))
         };
-        let keeper = |(id, (sink, kept)): (&ScopeId, &(Sink, Kept))| {
-            let Kept::Tables(versions, folder) = kept else { return None };
+        let replica = |(id, (sink, kept)): (&ScopeId, &(Sink, TierStore))| {
+            let TierStore::Tables(versions, folder) = kept else { return None };
             let (folder, regions) = (Arc::clone(folder), Arc::clone(&regions));
             let copier = Copier::new(id.clone(), folder, versions.clone(), regions);
             let copier = Arc::new(copier.at_most(settings.copy_rate));
             let (state, clock) = (Arc::clone(&state), Arc::clone(&platform.clock));
-            let keeper = Keeper::new(sink.clone(), copier, state, clock, settings.look_every);
-            Some((id.clone(), Arc::new(keeper)))
+            let replica =
+                TableReplica::new(sink.clone(), copier, state, clock, settings.look_every);
+            Some((id.clone(), Arc::new(replica)))
         };
-        let keepers: BTreeMap<ScopeId, Arc<Keeper>> = opened.iter().filter_map(keeper).collect();
+        let replicas: BTreeMap<ScopeId, Arc<TableReplica>> =
+            opened.iter().filter_map(replica).collect();
         let reporter = Arc::new(Sources {
             clock: Arc::clone(&platform.clock),
             spawn: Arc::clone(&platform.spawn),
@@ -311,7 +313,7 @@ impl Worker {
             scopes: sinks.iter().map(|(id, s)| (id.clone(), (s.clone(), watched(id)))).collect(),
             feeds: connected().map(report).collect(),
             coverage: opened.iter().filter_map(covered).collect(),
-            keepers: keepers.clone(),
+            replicas: replicas.clone(),
             proving: Arc::default(),
         });
         let client = HttpsClient::new(tls, Expect::nodes(&cluster));
@@ -334,7 +336,7 @@ impl Worker {
                 continue;
             };
             let (name, sources) = (id.to_string(), own.sources.clone());
-            let mut parts = Parts {
+            let mut parts = ScopeParts {
                 platform: platform.clone(),
                 sink: sink.clone(),
                 session: Arc::clone(&state),
@@ -345,23 +347,24 @@ impl Worker {
                 blobs: None,
             };
             let (sink, status) = (sink.clone(), parts.status.subscribe());
-            let rows = match (kept, keepers.get(&id)) {
-                (Kept::Candles(candles), _) => {
+            let rows = match (kept, replicas.get(&id)) {
+                (TierStore::Candles(candles), _) => {
                     let (how, history) = (CandleSettings::default(), Arc::clone(&history));
                     let consumer = queue.consumer(&name)?;
                     let feeder = Feeder::new(consumer, sources, how, candles.clone(), history);
                     scopes.push(work(parts, feeder));
                     Rows::Candles(candles.clone())
                 }
-                (Kept::Tables(..), Some(keeper)) => {
+                (TierStore::Tables(..), Some(replica)) => {
                     parts.seal_every = settings.commit_every;
-                    parts.blobs = Some(Arc::clone(&keeper.copier) as Arc<dyn Blobs>);
-                    let (copier, clock) = (Arc::clone(&keeper.copier), Arc::clone(&platform.clock));
+                    parts.blobs = Some(Arc::clone(&replica.copier) as Arc<dyn Blobs>);
+                    let (copier, clock) =
+                        (Arc::clone(&replica.copier), Arc::clone(&platform.clock));
                     let warm = cryptorun_core::scope::Tier::Warm;
                     let beside = opened.get(&ScopeId::new(warm, id.group.as_str()));
                     let closed = beside.and_then(|(sink, kept)| match kept {
-                        Kept::Tables(..) | Kept::Feed => None,
-                        Kept::Candles(candles) => {
+                        TierStore::Tables(..) | TierStore::Feed => None,
+                        TierStore::Candles(candles) => {
                             let (sink, candles) = (sink.clone(), candles.clone());
                             let (session, sources) = (Arc::clone(&state), sources.clone());
                             Some(ClosedCandles::new(sink, candles, session, sources))
@@ -377,14 +380,14 @@ impl Worker {
                         quotes.push(recent);
                     }
                     scopes.push(work(parts, writer));
-                    Rows::Tables(Arc::clone(keeper))
+                    Rows::Tables(Arc::clone(replica))
                 }
-                (Kept::Feed, _) => {
+                (TierStore::Feed, _) => {
                     let reports = feeds.iter().map(|feed| feed.feed.report.clone());
                     scopes.push(work(parts, ServedFeed(reports.collect())));
                     Rows::None
                 }
-                (Kept::Tables(..), None) => continue,
+                (TierStore::Tables(..), None) => continue,
             };
             handles.insert(id, ScopeHandle { sink, rows, status });
         }
@@ -394,7 +397,7 @@ impl Worker {
         let homes = settings.scopes.iter().filter_map(home).collect();
         let access = Access::new(Arc::clone(&state), settings.region.clone(), homes);
         let sources = |(id, scope): (&ScopeId, &ScopeSettings)| (id.clone(), scope.sources.clone());
-        let parts = hot::Parts {
+        let parts = hot::HotParts {
             region: settings.region.clone(),
             platform: platform.clone(),
             regions: Arc::clone(&regions),
@@ -428,7 +431,7 @@ impl Worker {
             queue,
             sinks,
             scopes,
-            keepers,
+            replicas,
             quotes,
             feeds,
             events,
@@ -456,7 +459,7 @@ impl Worker {
             Arc::clone(&self.api.access),
             Arc::clone(&self.platform.clock),
         );
-        let copiers = self.keepers.iter().map(|(id, it)| (id.clone(), Arc::clone(&it.copier)));
+        let copiers = self.replicas.iter().map(|(id, it)| (id.clone(), Arc::clone(&it.copier)));
         let service = service.with_files(copiers.collect());
         let service = service.with_trades(Arc::clone(&self.api.hot)).until(ports.clone());
         let service = Arc::new(service);
@@ -470,7 +473,7 @@ impl Worker {
         spawn.spawn("people", Box::pin(keep));
         let report = Arc::clone(&self.api.access).report_contradictions(ports.clone());
         spawn.spawn("residency", Box::pin(report));
-        let told = Arc::clone(&self.client).tell_compared(self.compared);
+        let told = Arc::clone(&self.client).report_comparison(self.compared);
         let stop = session.clone();
         let told = async move {
             stop.run_until_cancelled(told).await;
@@ -506,7 +509,7 @@ impl Worker {
         for feed in self.feeds {
             if feed.settings.connects {
                 let (venue, report) = (feed.settings.venue, feed.feed.report.clone());
-                let said = progress::say(venue.to_string(), report, work.clone());
+                let said = progress::run(venue.to_string(), report, work.clone());
                 spawn.spawn("progress", Box::pin(said));
             }
             let run = feed.run(Arc::clone(&self.state), work.clone());
@@ -517,10 +520,10 @@ impl Worker {
         let state = Arc::clone(&self.state);
         let fill = async move {
             let stored = |events: &[_], bytes| {
-                if state.speaks(events::VIA_SINCE) {
-                    queue.keep_via();
+                if state.has_cluster_version(events::VIA_SINCE) {
+                    queue.enable_provenance();
                 }
-                hot.took(events);
+                hot.on_stored(events);
                 hot.stored(bytes);
             };
             if let Err(error) = events::fill(&queue, &mut events, stored).await {
@@ -534,14 +537,14 @@ impl Worker {
             spawn.spawn("fanout", Box::pin(fanout.run(log, hot, work.clone())));
         }
         let tables: Vec<_> =
-            self.keepers.values().map(|keeper| Arc::clone(&keeper.copier.folder)).collect();
+            self.replicas.values().map(|replica| Arc::clone(&replica.copier.folder)).collect();
         let close_tables = || tables.iter().for_each(|folder| folder.close());
         for recent in self.quotes {
             let (hot, clock) = (Arc::clone(&self.api.hot), Arc::clone(&self.platform.clock));
             spawn.spawn("quotes", Box::pin(recent.watch(hot, clock, work.clone())));
         }
-        for keeper in self.keepers.into_values() {
-            spawn.spawn("tables", Box::pin(keeper.run(work.clone())));
+        for replica in self.replicas.into_values() {
+            spawn.spawn("tables", Box::pin(replica.run(work.clone())));
         }
         let scopes: Vec<_> = self
             .scopes
@@ -600,7 +603,7 @@ impl VenueFeed {
     fn all(
         settings: &WorkerSettings,
         platform: &Platform,
-        queue: &Queue,
+        queue: &EventLog,
         events: &mpsc::Sender<FeedEvent>,
     ) -> Result<Vec<Self>, StartError> {
         let dial = TcpDial::new().map_err(|error| StartError::Venue(error.to_string()))?;
@@ -621,7 +624,7 @@ impl VenueFeed {
     async fn run(self, state: Arc<SessionState>, stop: CancellationToken) {
         let venue = self.settings.venue;
         if venue.since() > CLUSTER_VERSION_MIN && !self.is_kept {
-            let upgraded = state.until_speaks(venue.since());
+            let upgraded = state.wait_for_cluster_version(venue.since());
             let upgraded = async {
                 tokio::pin!(upgraded);
                 if tokio::time::timeout(SAY_AFTER, &mut upgraded).await.is_err() {

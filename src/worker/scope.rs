@@ -8,15 +8,15 @@
 //!  1. nothing is applied, served as a tail or written before the epochs known are acknowledged;
 //!  2. a restrictive directive interrupts whatever waits; `Primary` alone allows nothing.
 
-pub mod kept;
 pub mod primary_writer;
 pub mod tier;
+pub mod tier_store;
 
+use crate::fenced_log::fence::Sink;
 use crate::fenced_log::record::Kind;
-use crate::fenced_log::sink::Sink;
 use crate::replication::follower::{Blobs, Follower, Step};
 use crate::replication::peers::Regions;
-use crate::scope::primary_writer::{End, PrimaryWriter};
+use crate::scope::primary_writer::{EpochEnd, PrimaryWriter};
 use crate::scope::tier::Tier;
 use crate::session::client::{ReleaseOutcome, SessionClient};
 use crate::session::state::SessionState;
@@ -63,7 +63,7 @@ pub struct Status {
 }
 
 /// What the acts of one scope share.
-pub struct Parts {
+pub struct ScopeParts {
     pub platform: Platform,
     pub sink: Sink,
     pub session: Arc<SessionState>,
@@ -78,7 +78,7 @@ pub struct Parts {
 /// The cluster version whose programs open a batch log that has lost its oldest segments.
 const SHORTENED_SINCE: u32 = 3;
 
-impl Parts {
+impl ScopeParts {
     pub fn set_rev(&self, rev: u64) {
         set_rev(&self.status, rev);
     }
@@ -129,7 +129,7 @@ impl Parts {
 }
 
 pub struct ScopeWorker<T> {
-    parts: Parts,
+    parts: ScopeParts,
     tier: T,
     follower: Follower,
     /// Records were cut: on the way back until level again.
@@ -139,7 +139,7 @@ pub struct ScopeWorker<T> {
 }
 
 impl<T: Tier> ScopeWorker<T> {
-    pub fn new(parts: Parts, tier: T) -> Self {
+    pub fn new(parts: ScopeParts, tier: T) -> Self {
         let follower =
             Follower::new(parts.sink.clone(), Arc::clone(&parts.regions), parts.blobs.clone());
         Self { parts, tier, follower, rejoining: false, unacknowledged: None }
@@ -185,7 +185,7 @@ impl<T: Tier> ScopeWorker<T> {
         match self.parts.sink.acknowledge(directive.epochs.clone()).await {
             Ok(cut) => {
                 if let Some(why) = self.unacknowledged.take() {
-                    self.parts.sink.take_back(&why);
+                    self.parts.sink.clear_degraded(&why);
                 }
                 if cut {
                     self.rejoining = true;
@@ -195,7 +195,7 @@ impl<T: Tier> ScopeWorker<T> {
                 }
             }
             // A seal above the last grant is on: the directive says what to do about it.
-            Err(crate::fenced_log::sink::SinkError::Fenced { .. }) => {}
+            Err(crate::fenced_log::fence::SinkError::Fenced { .. }) => {}
             Err(error) => {
                 tracing::error!(scope = %directive.scope, %error, "epochs not acknowledged");
                 self.unacknowledged = Some(error.to_string());
@@ -273,17 +273,17 @@ impl<T: Tier> ScopeWorker<T> {
         let epoch = PrimaryWriter::new(&self.parts, &mut self.tier, token);
         let end = epoch.run(stop).await;
         let role = match end {
-            End::Fenced => Role::Fenced,
+            EpochEnd::Fenced => Role::Fenced,
             _ => Role::CatchingUp,
         };
-        if let End::Failed(why) = &end {
+        if let EpochEnd::Failed(why) = &end {
             tracing::error!(scope = %directive.scope, why, "writing failed");
             tokio::time::sleep(PAUSE).await;
         }
         self.parts.status.send_modify(|status| status.role = role);
         // Directed: what it does next is told with it, a seal above all. A renewal on its way already
         // would hold that back by a round trip and a commit.
-        if end != End::Directed {
+        if end != EpochEnd::Directed {
             self.parts.session.renew_now();
         }
     }
@@ -426,7 +426,7 @@ async fn news(
     loop {
         directives.borrow_and_update();
         changes.borrow_and_update();
-        let said = session.directive(scope).filter(|said| said.says_what(acted_on));
+        let said = session.directive(scope).filter(|said| said.same_content(acted_on));
         let Some(said) = said.filter(|_| session.holds(scope).map(|h| h.token) == held) else {
             return;
         };

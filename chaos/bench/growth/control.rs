@@ -9,7 +9,7 @@ use crate::machine::resident_mib;
 use crate::ours;
 use crate::report::median;
 use cryptorun_control::api::simulate_elsewhere;
-use cryptorun_control::history::{History, Line, Records, What};
+use cryptorun_control::history::{History, Line, LineBody, Records};
 use cryptorun_core::command::Outcome;
 use cryptorun_core::scope::Tier;
 use cryptorun_core::time::{LogTime, Millis, WallTime};
@@ -241,7 +241,9 @@ impl People<'_> {
         let lines = found.days.values().flatten();
         let mut lines = lines.filter_map(|line| serde_json::from_str::<Line>(line).ok());
         let whole = lines.find_map(|line| match line.what {
-            What::Records(records) if records.whole && records.cluster.is_some() => Some(*records),
+            LineBody::Records(records) if records.whole && records.cluster.is_some() => {
+                Some(*records)
+            }
             _ => None,
         });
         let whole = whole.ok_or_else(|| BenchError::answer("an incident", "it has no records"))?;
@@ -276,7 +278,7 @@ fn a_quiet_day(folder: &Path, mut records: Records) -> std::io::Result<(WallTime
     let start = WallTime(records.clock.now.wall.0 / A_DAY * A_DAY);
     for passed in (0..A_DAY).step_by(EVERY as usize) {
         let at = start + Millis(passed);
-        let line = Line { at, what: What::Records(Box::new(records.clone())) };
+        let line = Line { at, what: LineBody::Records(Box::new(records.clone())) };
         history.append(&line)?;
         if records.whole {
             (records.whole, records.cluster) = (false, None);

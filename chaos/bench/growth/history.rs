@@ -24,14 +24,14 @@ use cryptorun_worker::cold::copier::Copier;
 use cryptorun_worker::cold::folder::Folder;
 use cryptorun_worker::cold::versions::{Entry, Versions};
 use cryptorun_worker::cold::writer::TableWriter;
-use cryptorun_worker::events::{Queue, QueueSettings};
+use cryptorun_worker::events::{EventLog, EventLogSettings};
+use cryptorun_worker::fenced_log::fence::Sink;
 use cryptorun_worker::fenced_log::record::{Header, Kind, Record};
-use cryptorun_worker::fenced_log::sink::Sink;
 use cryptorun_worker::ingest::feed::{FeedEvent, Via};
 use cryptorun_worker::ingest::model::{Side, Source, Trade, VenueId};
 use cryptorun_worker::replication::peers::Regions;
-use cryptorun_worker::scope::kept::{self, Kept};
-use cryptorun_worker::scope::tier::{Ready, Tier as _};
+use cryptorun_worker::scope::tier::{PendingWrite, Tier as _};
+use cryptorun_worker::scope::tier_store::{self, TierStore};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fmt::Display;
@@ -104,9 +104,9 @@ pub async fn look(folder: &Path) -> Result<Figures, BenchError> {
     let memory_mib = own.and_then(resident_mib).unwrap_or(f64::NAN);
 
     let platform = Platform::real(folder.to_owned());
-    let settings = QueueSettings::new("queue", Owner::new(1, 1));
+    let settings = EventLogSettings::new("queue", Owner::new(1, 1));
     let (clock, disk) = (Arc::clone(&platform.clock), Arc::clone(&platform.disk));
-    let queue = Queue::open(clock, disk, settings, Arc::new(|| Driver::Thread));
+    let queue = EventLog::open(clock, disk, settings, Arc::new(|| Driver::Thread));
     let queue = queue.map_err(|error| cannot(&error))?;
     let at_us = platform.clock.wall().0 * 1_000;
     // Later than all that the table has: each look writes one more.
@@ -185,7 +185,8 @@ async fn fill(folder: &Path, days: u64) -> Result<(), BenchError> {
         let kind = if first == 0 { Kind::EpochStart } else { Kind::Data };
         // The log keeps records by their time.
         let at = WallTime(begins + next * EVERY_MS);
-        write(&sink, token, kind, at, Ready { rows, count, ..Ready::default() }).await?;
+        write(&sink, token, kind, at, PendingWrite { rows, count, ..PendingWrite::default() })
+            .await?;
     }
     sink.close().await.map_err(|error| cannot(&error))
 }
@@ -193,9 +194,9 @@ async fn fill(folder: &Path, days: u64) -> Result<(), BenchError> {
 fn open(folder: &Path) -> Result<(Sink, Versions, Arc<Folder>), BenchError> {
     let platform = Platform::real(folder.to_owned());
     let region = RegionName::from("us-east-1");
-    let opened = kept::open(&platform, folder, None, &scope(), &region, Owner::new(1, 1));
+    let opened = tier_store::open(&platform, folder, None, &scope(), &region, Owner::new(1, 1));
     match opened.map_err(|error| cannot(&error))? {
-        (sink, Kept::Tables(versions, tables)) => Ok((sink, versions, tables)),
+        (sink, TierStore::Tables(versions, tables)) => Ok((sink, versions, tables)),
         _ => Err(cannot(&"there are none")),
     }
 }
@@ -209,7 +210,7 @@ async fn write(
     token: Token,
     kind: Kind,
     at: WallTime,
-    ready: Ready,
+    ready: PendingWrite,
 ) -> Result<(), BenchError> {
     let make = move |prev: Position| {
         let (opened_at, sealed_at, watermark, rows) = (at, at, ready.watermark, ready.count);

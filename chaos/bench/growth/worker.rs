@@ -16,8 +16,8 @@ use cryptorun_core::token::Token;
 use cryptorun_platform::Platform;
 use cryptorun_platform::clock::{Clock, SystemClock};
 use cryptorun_platform::segments::{Driver, Owner};
+use cryptorun_worker::fenced_log::fence::{SEGMENT_BYTES, Sink, SinkLocation};
 use cryptorun_worker::fenced_log::record::{Header, Kind, ROWS_MAX};
-use cryptorun_worker::fenced_log::sink::{Place, SEGMENT_BYTES, Sink};
 use cryptorun_worker::ingest::model::{Source, Symbol, VenueId};
 use cryptorun_worker::warm::batch::{self, Batch};
 use cryptorun_worker::warm::candle::{Aggregator, Candle, CandleSettings, CandleState};
@@ -61,17 +61,7 @@ pub async fn rows(options: &Options) -> Result<Vec<Row>, BenchError> {
     }
     let mut looks: Vec<Vec<Figures>> = Vec::new();
     for size in SIZES {
-        let folder = options.place.data.join(format!("worker-{}", size.days));
-        drop(std::fs::remove_dir_all(&folder)); // Of an earlier run, if there was one.
-        std::fs::create_dir_all(&folder)
-            .map_err(|error| BenchError::cannot("the folder", error))?;
-        fill(&folder, size).await?;
-        // Gigabytes are still on their way to the disk: a minute's candles would wait for them.
-        let written = std::process::Command::new("sync").status();
-        written.map_err(|error| BenchError::cannot("the disk", error))?;
-        let taken: Result<_, _> = (0..options.rounds).map(|_| look_from_outside(&folder)).collect();
-        looks.push(taken?);
-        drop(std::fs::remove_dir_all(&folder)); // Gigabytes.
+        looks.push(measure(options, size).await?);
     }
     let row = |(what, grows, of)| Row {
         what,
@@ -79,6 +69,41 @@ pub async fn rows(options: &Options) -> Result<Vec<Row>, BenchError> {
         grows,
     };
     Ok(wanted.into_iter().map(row).collect())
+}
+
+/// Prints what opening costs after so many GB of batches; false where that is over 2 s, or 50 MB more than after none.
+///
+/// # Errors
+/// What prevented the measurement.
+pub async fn opening(options: &Options) -> Result<bool, BenchError> {
+    const START_MS_MAX: f64 = 2_000.0;
+    const MORE_MIB_MAX: f64 = 50e6 / (1 << 20) as f64;
+    let day_bytes = batch::encode_rows(&minute(SIZES[0].symbols, 1)).len() * 24 * 60;
+    let (mut empty_mib, mut holds) = (None, true);
+    println!("| batches written, GB | days | opens in, ms | memory, MiB |\n|---|---|---|---|");
+    for gb in [&0].into_iter().chain(&options.batch_gb) {
+        let days = (usize::from(*gb) * 1_000_000_000).div_ceil(day_bytes);
+        let looks = measure(options, Size { days, ..SIZES[0] }).await?;
+        let middle = |of: Of| median(looks.iter().map(of).collect());
+        let (start_ms, mib) = (middle(|f| f.start_ms), middle(|f| f.memory_mib));
+        println!("| {gb} | {days} | {start_ms:.0} | {mib:.0} |");
+        holds &= start_ms <= START_MS_MAX && mib - *empty_mib.get_or_insert(mib) <= MORE_MIB_MAX;
+    }
+    Ok(holds)
+}
+
+/// Fills a folder, and takes its figures once a round.
+async fn measure(options: &Options, size: Size) -> Result<Vec<Figures>, BenchError> {
+    let folder = options.place.data.join(format!("worker-{}", size.days));
+    drop(std::fs::remove_dir_all(&folder)); // Of an earlier run, if there was one.
+    std::fs::create_dir_all(&folder).map_err(|error| BenchError::cannot("the folder", error))?;
+    fill(&folder, size).await?;
+    // Gigabytes are still on their way to the disk: a minute's candles would wait for them.
+    let written = std::process::Command::new("sync").status();
+    written.map_err(|error| BenchError::cannot("the disk", error))?;
+    let taken = (0..options.rounds).map(|_| look_from_outside(&folder)).collect();
+    drop(std::fs::remove_dir_all(&folder)); // Gigabytes.
+    taken
 }
 
 /// Runs this program again for the look alone.
@@ -167,7 +192,7 @@ fn open(folder: &Path) -> Result<(Sink, Candles), BenchError> {
     let platform = Platform::real(folder.to_owned());
     let candles = Candles::open(&platform.spawn, Some(&folder.join("candles.sqlite")))
         .map_err(|error| cannot(&error))?;
-    let place = Place {
+    let place = SinkLocation {
         dir: Path::new("warm-global"),
         store: candles.store(),
         check: batch::check,

@@ -114,7 +114,7 @@ impl Model for Lease {
                 state.left.given -= 1;
                 let process = &mut state.processes[from];
                 let mut leases = HeldLeases::clone(process.leases.as_ref()?);
-                let token = leases.give_up(&self.scope)?;
+                let token = leases.relinquish(&self.scope)?;
                 process.leases = Some(Digested::new(leases));
                 state.requests.insert(Request::Release { from, token });
             }

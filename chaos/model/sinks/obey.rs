@@ -66,7 +66,7 @@ impl Sinks {
 
     pub(super) fn give_up(&self, site: &mut Site) -> Option<Token> {
         let mut leases = HeldLeases::clone(site.leases.as_ref()?);
-        let token = leases.give_up(&self.scope);
+        let token = leases.relinquish(&self.scope);
         site.leases = Some(Digested::new(leases));
         token
     }

@@ -325,7 +325,7 @@ impl Actor<'_> {
     }
 
     /// Where a region connects to reach others, by purpose.
-    fn doors(&self, from: &str, to: Option<&str>, purposes: &[&str]) -> String {
+    fn ports(&self, from: &str, to: Option<&str>, purposes: &[&str]) -> String {
         let routes = self.world.lab.routes.iter().filter(|route| {
             route.from == from
                 && to.is_none_or(|to| route.to == to)
@@ -341,9 +341,9 @@ impl Actor<'_> {
         let some = format!("numgen random mod 100 < {LOST}");
         for (from, to) in [(Some(a), b), (b, Some(a))] {
             let Some(from) = from else { continue };
-            let doors = self.doors(from, to, &[]);
+            let ports = self.ports(from, to, &[]);
             let matches =
-                [format!("tcp dport {doors} {some}"), format!("tcp sport {doors} {some}")];
+                [format!("tcp dport {ports} {some}"), format!("tcp sport {ports} {some}")];
             spaces.drop_packets(from, TABLE, &matches)?;
         }
         let begun = now();
@@ -358,11 +358,11 @@ impl Actor<'_> {
 
     async fn node_from_peers(&self) -> Result<Done, Trouble> {
         let (site, spaces) = (self.site(), self.spaces()?);
-        let doors = self.doors(site.name, None, &["raft"]);
+        let ports = self.ports(site.name, None, &["raft"]);
         let own = site.node_raft.port();
         let matches = [
-            format!("tcp dport {doors}"),
-            format!("tcp sport {doors}"),
+            format!("tcp dport {ports}"),
+            format!("tcp sport {ports}"),
             format!("tcp dport {own}"),
             format!("tcp sport {own}"),
         ];
@@ -376,11 +376,11 @@ impl Actor<'_> {
     async fn worker_from_nodes(&self, kind: Kind) -> Result<Done, Trouble> {
         let (site, spaces) = (self.holder_site().await?, self.spaces()?);
         self.truth.away(site.name, kind.name());
-        let doors = self.doors(site.name, None, &["api"]);
+        let ports = self.ports(site.name, None, &["api"]);
         let (own, at) = (site.node_api.port(), site.node_api.ip());
         let matches = [
-            format!("tcp dport {doors}"),
-            format!("tcp sport {doors}"),
+            format!("tcp dport {ports}"),
+            format!("tcp sport {ports}"),
             // At home: people still reach the node.
             format!("ip saddr {at} ip daddr {at} tcp dport {own}"),
             format!("ip saddr {at} ip daddr {at} tcp sport {own}"),

@@ -100,7 +100,7 @@ impl Bends {
                 File::create(&page)?.set_len(PAGE_BYTES)?;
                 let preload = ("LD_PRELOAD".to_owned(), self.library.display().to_string());
                 let variable = (VARIABLE.to_owned(), page.display().to_string());
-                lab.equip(&name, [preload, variable]);
+                lab.add_environment(&name, [preload, variable]);
             }
         }
         Ok(())

@@ -27,7 +27,7 @@ const RUNS_MAX: usize = 2_000;
 
 /// Why rows cannot be told apart.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Unfit {
+pub enum CollectError {
     #[error("{at} stands more than a minute behind other times: sort the file by time")]
     OutOfOrder { at: WallTime },
     #[error("{HELD_MAX} rows are within a minute of {at}: is that column their time?")]
@@ -49,14 +49,14 @@ pub enum Order {
 
 /// Finds out which way the rows of a file go, before any is sent.
 #[derive(Default)]
-pub struct Course {
+pub struct OrderDetector {
     /// The oldest and the newest time of each source.
     ends: BTreeMap<(Cow<'static, str>, Symbol), (u64, u64)>,
     /// The first time that is too late for each order.
     late: [Option<u64>; 2],
 }
 
-impl Course {
+impl OrderDetector {
     pub fn add(&mut self, trade: &Trade) {
         let (at, source) = (trade.at_us, (trade.venue.clone(), trade.symbol.clone()));
         let (oldest, newest) = self.ends.entry(source).or_insert((at, at));
@@ -70,11 +70,11 @@ impl Course {
         }
     }
 
-    pub fn order(&self) -> Result<Order, Unfit> {
+    pub fn order(&self) -> Result<Order, CollectError> {
         match self.late {
             [None, _] => Ok(Order::OldestFirst),
             [_, None] => Ok(Order::NewestFirst),
-            [Some(at), _] => Err(Unfit::OutOfOrder { at: WallTime(at / 1000) }),
+            [Some(at), _] => Err(CollectError::OutOfOrder { at: WallTime(at / 1000) }),
         }
     }
 }
@@ -103,7 +103,7 @@ impl Collector {
     }
 
     /// Takes a row in; gives batches once there are enough.
-    pub fn add(&mut self, trade: Trade) -> Result<Vec<Vec<Group>>, Unfit> {
+    pub fn add(&mut self, trade: Trade) -> Result<Vec<Vec<Group>>, CollectError> {
         let at = trade.at_us;
         let Some(venue) = Venue::exact(&trade.venue) else { return Ok(Vec::new()) }; // Rows have no other.
         let held = self.held.entry((venue, trade.symbol.clone())).or_default();
@@ -113,7 +113,7 @@ impl Collector {
             None => false,
         });
         if is_late {
-            return Err(Unfit::OutOfOrder { at: WallTime(at / 1000) });
+            return Err(CollectError::OutOfOrder { at: WallTime(at / 1000) });
         }
         held.trades.push(trade);
         self.rows += 1;
@@ -122,31 +122,32 @@ impl Collector {
         }
         let batches = self.take(false)?;
         if self.rows >= HELD_MAX {
-            return Err(Unfit::Crowded { at: WallTime(at / 1000) });
+            return Err(CollectError::Crowded { at: WallTime(at / 1000) });
         }
         self.enough = ROWS_MAX.max(self.rows * 2);
         Ok(batches)
     }
 
     /// The rest.
-    pub fn end(&mut self) -> Result<Vec<Vec<Group>>, Unfit> {
+    pub fn end(&mut self) -> Result<Vec<Vec<Group>>, CollectError> {
         self.take(true)
     }
 
-    fn take(&mut self, is_end: bool) -> Result<Vec<Vec<Group>>, Unfit> {
+    fn take(&mut self, is_end: bool) -> Result<Vec<Vec<Group>>, CollectError> {
         let (mut batches, mut rows, mut days, mut runs) = (vec![Vec::new()], 0, BTreeSet::new(), 0);
         for ((venue, symbol), held) in &mut self.held {
             let trades = match self.order {
                 Some(order) => held.ready(order, is_end),
                 None => {
                     let (trades, count) =
-                        numbered(std::mem::take(&mut held.trades)).map_err(|id| Unfit::SameId {
-                            source_name: format!("{venue}:{symbol}"),
-                            id,
+                        numbered(std::mem::take(&mut held.trades)).map_err(|id| {
+                            CollectError::SameId { source_name: format!("{venue}:{symbol}"), id }
                         })?;
                     runs += count;
                     if runs > RUNS_MAX {
-                        return Err(Unfit::Sparse { source_name: format!("{venue}:{symbol}") });
+                        return Err(CollectError::Sparse {
+                            source_name: format!("{venue}:{symbol}"),
+                        });
                     }
                     trades
                 }
@@ -270,7 +271,7 @@ mod tests {
         Trade { id: 0, at_us, quantity: i128::from(at_us), ..trade(0) }
     }
 
-    fn all(order: Option<Order>, trades: &[Trade]) -> Result<Vec<Vec<Group>>, Unfit> {
+    fn all(order: Option<Order>, trades: &[Trade]) -> Result<Vec<Vec<Group>>, CollectError> {
         let (mut collector, mut batches) = (Collector::new(order), Vec::new());
         for trade in trades {
             batches.extend(collector.add(trade.clone())?);
@@ -286,9 +287,9 @@ mod tests {
         assert_eq!(batches[0][0].trades, of(&[1, 2, 3]), "a row that is there twice is one trade");
         let mut other = of(&[3, 1, 3]);
         other[2].price += 1;
-        assert!(matches!(all(None, &other), Err(Unfit::SameId { id: 3, .. })));
+        assert!(matches!(all(None, &other), Err(CollectError::SameId { id: 3, .. })));
         let sparse: Vec<u64> = (0..2 * RUNS_MAX as u64).map(|id| id * 2).collect();
-        assert!(matches!(all(None, &of(&sparse)), Err(Unfit::Sparse { .. })));
+        assert!(matches!(all(None, &of(&sparse)), Err(CollectError::Sparse { .. })));
     }
 
     #[test]
@@ -308,7 +309,7 @@ mod tests {
                     .chain([at(begin)])
                     .collect::<Vec<_>>()
             ),
-            Err(Unfit::OutOfOrder { .. })
+            Err(CollectError::OutOfOrder { .. })
         ));
     }
 

@@ -1,6 +1,6 @@
 //! Parquet of any make, row by row, its cells as the texts that a CSV would have.
 
-use super::{Refused, quoted};
+use super::{ImportError, quoted};
 use cryptorun_core::decimal::render;
 use cryptorun_core::time::WallTime;
 use parquet::basic::{ConvertedType, LogicalType, TimeUnit};
@@ -29,7 +29,7 @@ pub(super) struct Columnar {
 }
 
 impl Columnar {
-    pub fn open(file: File) -> Result<Self, Refused> {
+    pub fn open(file: File) -> Result<Self, ImportError> {
         let file = SerializedFileReader::new(file).map_err(failed)?;
         let schema = file.metadata().file_metadata().schema_descr();
         let is_flat = |leaf: &usize| {
@@ -47,7 +47,7 @@ impl Columnar {
     }
 
     /// The first rows, of all columns; then it begins anew with these alone.
-    pub fn sample(&mut self) -> Result<Vec<Vec<String>>, Refused> {
+    pub fn sample(&mut self) -> Result<Vec<Vec<String>>, ImportError> {
         self.read()?;
         let rows = self.block.first().map_or(0, Vec::len);
         Ok((0..rows).map(|row| self.block.iter().map(|it| it[row].clone()).collect()).collect())
@@ -61,7 +61,7 @@ impl Columnar {
     }
 
     /// The cells of the next row, of the columns that were chosen.
-    pub fn next(&mut self) -> Result<Option<impl Iterator<Item = &str>>, Refused> {
+    pub fn next(&mut self) -> Result<Option<impl Iterator<Item = &str>>, ImportError> {
         if self.at == self.block.first().map_or(0, Vec::len) && !self.read()? {
             return Ok(None);
         }
@@ -71,7 +71,7 @@ impl Columnar {
     }
 
     /// Reads on; false at the end.
-    fn read(&mut self) -> Result<bool, Refused> {
+    fn read(&mut self) -> Result<bool, ImportError> {
         self.at = 0;
         loop {
             let schema = self.file.metadata().file_metadata().schema_descr();
@@ -80,7 +80,7 @@ impl Columnar {
             self.block = block.collect::<Result<_, _>>().map_err(failed)?;
             let rows = self.block.first().map_or(0, Vec::len);
             if self.block.iter().any(|column| column.len() != rows) {
-                return Err(Refused::file("its columns have different numbers of rows"));
+                return Err(ImportError::file("its columns have different numbers of rows"));
             }
             if rows > 0 || self.group == self.file.num_row_groups() {
                 return Ok(rows > 0);
@@ -93,8 +93,8 @@ impl Columnar {
     }
 }
 
-fn failed(error: ParquetError) -> Refused {
-    Refused::file(format!("it cannot be read as Parquet: {}", quoted(&error.to_string())))
+fn failed(error: ParquetError) -> ImportError {
+    ImportError::file(format!("it cannot be read as Parquet: {}", quoted(&error.to_string())))
 }
 
 fn read(column: &mut ColumnReader, of: &ColumnDescriptor) -> Result<Vec<String>, ParquetError> {

@@ -1,13 +1,13 @@
 //! Which column has what: by its name, by what somebody says, or by the shape of a download that has no names.
 
-use super::{Refused, quoted};
+use super::{ImportError, quoted};
 use crate::trades::Taker;
 use std::collections::BTreeMap;
 use std::str::FromStr;
 
 /// What a column may have.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Role {
+pub enum ColumnRole {
     Id,
     /// The day, where the time is in a column of its own.
     Date,
@@ -21,7 +21,7 @@ pub enum Role {
     Symbol,
 }
 
-impl Role {
+impl ColumnRole {
     pub const ALL: [Self; 9] = [
         Self::Id,
         Self::Date,
@@ -106,7 +106,7 @@ impl Role {
     }
 }
 
-impl FromStr for Role {
+impl FromStr for ColumnRole {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
@@ -118,14 +118,14 @@ impl FromStr for Role {
 
 /// What somebody says of the columns.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Chosen {
+pub enum ColumnOverrides {
     /// All of them from the first on: `time,price,-,quantity`.
-    InOrder(Vec<Option<Role>>),
+    InOrder(Vec<Option<ColumnRole>>),
     /// Some by their name or number: `price=Kurs,quantity=4`.
-    Named(Vec<(Role, String)>),
+    Named(Vec<(ColumnRole, String)>),
 }
 
-impl FromStr for Chosen {
+impl FromStr for ColumnOverrides {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
@@ -165,7 +165,7 @@ impl FromStr for SideOf {
 /// Which column has what, counted from zero.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Columns {
-    pub at: BTreeMap<Role, usize>,
+    pub at: BTreeMap<ColumnRole, usize>,
     /// Binance's list of single fills, which it numbers apart from its trades.
     pub is_of_fills: bool,
 }
@@ -177,25 +177,27 @@ impl Columns {
     pub(super) fn named(
         names: &[String],
         first: &[String],
-        said: Option<&Chosen>,
-    ) -> Result<Self, Refused> {
+        said: Option<&ColumnOverrides>,
+    ) -> Result<Self, ImportError> {
         let plain: Vec<String> = names.iter().map(|name| plain(name)).collect();
         let has = |name: &str| plain.iter().any(|it| it == name);
         if has("open") && has("high") && has("low") && has("close") {
-            return Err(Refused::file("it has candles: only single trades are imported"));
+            return Err(ImportError::file("it has candles: only single trades are imported"));
         }
         let mut at = BTreeMap::new();
-        for role in Role::ALL {
+        for role in ColumnRole::ALL {
             let known = role.names().iter();
             let found: Vec<usize> =
                 known.filter_map(|name| plain.iter().position(|it| it == name)).collect();
             let shown = |column: &usize| first.get(*column).map_or("", String::as_str);
             let column = match role {
                 // A `type` may also be that of an order.
-                Role::Side => found
+                ColumnRole::Side => found
                     .iter()
                     .find(|it| plain[**it].ends_with("side") || taker(shown(it)).is_some()),
-                Role::Price | Role::Quantity if found.len() > 1 && !says(said, role) => {
+                ColumnRole::Price | ColumnRole::Quantity
+                    if found.len() > 1 && !says(said, role) =>
+                {
                     let (a, b) = (&names[found[0]], &names[found[1]]);
                     let why = format!(
                         "{} and {} may both be the {}",
@@ -204,24 +206,27 @@ impl Columns {
                         role.as_str()
                     );
                     let hint = format!("say which: --columns '{}={a}'", role.as_str());
-                    return Err(Refused::file(why).hint(hint));
+                    return Err(ImportError::file(why).hint(hint));
                 }
                 _ => found.first(),
             };
             at.extend(column.map(|column| (role, *column)));
         }
         // A clock's time needs its day; any other tells it.
-        let time = at.get(&Role::Time).and_then(|column| first.get(*column));
+        let time = at.get(&ColumnRole::Time).and_then(|column| first.get(*column));
         if time.is_none_or(|time| !is_clock(time)) {
-            at.remove(&Role::Date);
+            at.remove(&ColumnRole::Date);
         }
         let is_of_fills = has("quoteqty") && !has("aggtradeid");
         Self { at, is_of_fills }.with(said, names, &plain)
     }
 
     /// Of a table whose columns have none; `first` is its first row.
-    pub(super) fn unnamed(first: &[String], said: Option<&Chosen>) -> Result<Self, Refused> {
-        use Role::{BuyerMaker, Id, Price, Quantity, Time};
+    pub(super) fn unnamed(
+        first: &[String],
+        said: Option<&ColumnOverrides>,
+    ) -> Result<Self, ImportError> {
+        use ColumnRole::{BuyerMaker, Id, Price, Quantity, Time};
         let is_word = |cell: &String| matches!(plain(cell).as_str(), "true" | "false");
         let (at, is_of_fills) = match (first.len(), first.iter().position(is_word)) {
             // Kraken's downloads, and those of Bitcoincharts.
@@ -243,39 +248,44 @@ impl Columns {
     /// What somebody says counts.
     fn with(
         mut self,
-        said: Option<&Chosen>,
+        said: Option<&ColumnOverrides>,
         names: &[String],
         plain_names: &[String],
-    ) -> Result<Self, Refused> {
+    ) -> Result<Self, ImportError> {
         match said {
             None => {}
-            Some(Chosen::InOrder(roles)) if roles.len() > names.len() => {
+            Some(ColumnOverrides::InOrder(roles)) if roles.len() > names.len() => {
                 let why = format!("it has {} columns, not {}", names.len(), roles.len());
-                return Err(Refused::file(why));
+                return Err(ImportError::file(why));
             }
-            Some(Chosen::InOrder(roles)) => {
-                let of = |(column, role): (usize, &Option<Role>)| role.map(|role| (role, column));
+            Some(ColumnOverrides::InOrder(roles)) => {
+                let of =
+                    |(column, role): (usize, &Option<ColumnRole>)| role.map(|role| (role, column));
                 self = Self { at: roles.iter().enumerate().filter_map(of).collect(), ..self };
             }
-            Some(Chosen::Named(roles)) => {
+            Some(ColumnOverrides::Named(roles)) => {
                 for (role, name) in roles {
                     let by_name = plain_names.iter().position(|it| *it == plain(name));
                     let number = name.parse::<usize>().ok().and_then(|it| it.checked_sub(1));
                     let column = by_name.or(number.filter(|it| *it < names.len()));
                     let column = column.ok_or_else(|| {
-                        Refused::file(format!("it has no column {}: {}", quoted(name), list(names)))
+                        ImportError::file(format!(
+                            "it has no column {}: {}",
+                            quoted(name),
+                            list(names)
+                        ))
                     })?;
                     self.at.retain(|_, known| *known != column);
                     self.at.insert(*role, column);
                 }
             }
         }
-        let lacks = [Role::Time, Role::Price, Role::Quantity];
+        let lacks = [ColumnRole::Time, ColumnRole::Price, ColumnRole::Quantity];
         match lacks.into_iter().find(|role| !self.at.contains_key(role)) {
             None => Ok(self),
             Some(role) => {
                 let why = format!("no {} is known among columns {}", role.as_str(), list(names));
-                Err(Refused::file(why).hint(SAY))
+                Err(ImportError::file(why).hint(SAY))
             }
         }
     }
@@ -285,15 +295,15 @@ impl Columns {
 pub(super) fn are_names(cells: &[String]) -> bool {
     let known = |cell: &&String| {
         let cell = plain(cell);
-        Role::ALL.iter().any(|role| role.names().contains(&cell.as_str()))
+        ColumnRole::ALL.iter().any(|role| role.names().contains(&cell.as_str()))
     };
     cells.iter().filter(known).count() > 1
 }
 
-fn says(said: Option<&Chosen>, role: Role) -> bool {
+fn says(said: Option<&ColumnOverrides>, role: ColumnRole) -> bool {
     match said {
-        Some(Chosen::InOrder(_)) => true,
-        Some(Chosen::Named(roles)) => roles.iter().any(|(said, _)| *said == role),
+        Some(ColumnOverrides::InOrder(_)) => true,
+        Some(ColumnOverrides::Named(roles)) => roles.iter().any(|(said, _)| *said == role),
         None => false,
     }
 }

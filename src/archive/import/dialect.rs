@@ -1,7 +1,7 @@
 //! How a text separates its columns, and where its table begins.
 
 use super::columns::are_names;
-use super::{Refused, quoted};
+use super::{ImportError, quoted};
 use csv::{ByteRecord, ReaderBuilder, Terminator};
 use std::collections::BTreeMap;
 
@@ -22,7 +22,7 @@ pub(super) struct Dialect {
 
 impl Dialect {
     /// Of a text that begins like this, and ends there where it `is_whole`.
-    pub fn of(text: &[u8], is_whole: bool, said: Option<u8>) -> Result<Self, Refused> {
+    pub fn of(text: &[u8], is_whole: bool, said: Option<u8>) -> Result<Self, ImportError> {
         let said = said.as_ref().map(std::slice::from_ref);
         for &separator in said.unwrap_or(&SEPARATORS) {
             let records = records(text, is_whole, separator);
@@ -48,7 +48,8 @@ impl Dialect {
             true => "it is empty".to_owned(),
             false => format!("no table with a time, a price and a quantity: {}", quoted(first)),
         };
-        Err(Refused::file(why).hint("if it is one, say what is between columns: --separator ';'"))
+        Err(ImportError::file(why)
+            .hint("if it is one, say what is between columns: --separator ';'"))
     }
 }
 

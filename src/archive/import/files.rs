@@ -1,6 +1,6 @@
 //! What is in a file: a text, packed or not, or Parquet; of an archive each file in it.
 
-use super::{Refused, quoted};
+use super::{ImportError, quoted};
 use flate2::read::MultiGzDecoder;
 use std::fs::File;
 use std::io::{self, Cursor, Read, Seek, SeekFrom};
@@ -24,7 +24,7 @@ pub enum Body<'a> {
 }
 
 /// What a file has to read.
-pub fn parts(path: &Path) -> Result<Vec<Part>, Refused> {
+pub fn parts(path: &Path) -> Result<Vec<Part>, ImportError> {
     let name = path.display().to_string();
     let mut file = File::open(path).map_err(failed)?;
     let mut first = Vec::new();
@@ -34,7 +34,7 @@ pub fn parts(path: &Path) -> Result<Vec<Part>, Refused> {
     }
     let archive = ZipArchive::new(file).map_err(damaged)?;
     if archive.file_names().any(|name| name == "[Content_Types].xml") {
-        return Err(Refused::file("it is a spreadsheet: save it as CSV"));
+        return Err(ImportError::file("it is a spreadsheet: save it as CSV"));
     }
     let mut parts = Vec::new();
     for (entry, inside) in archive.file_names().enumerate() {
@@ -55,8 +55,8 @@ impl Part {
     pub fn read<T>(
         &self,
         done: &AtomicU64,
-        act: impl FnOnce(Body<'_>) -> Result<T, Refused>,
-    ) -> Result<T, Refused> {
+        act: impl FnOnce(Body<'_>) -> Result<T, ImportError>,
+    ) -> Result<T, ImportError> {
         let file = File::open(&self.path).map_err(failed)?;
         let Some(entry) = self.entry else {
             let (magic, text) = begun(Counted { file: &file, done }).map_err(failed)?;
@@ -68,7 +68,7 @@ impl Part {
         let mut archive = ZipArchive::new(Counted { file: &file, done }).map_err(damaged)?;
         let (magic, text) = begun(archive.by_index(entry).map_err(damaged)?).map_err(failed)?;
         match &magic {
-            b"PAR1" => Err(Refused::file("it is Parquet in an archive: unpack it first")),
+            b"PAR1" => Err(ImportError::file("it is Parquet in an archive: unpack it first")),
             _ => act(Body::Text(unpacked(magic, text)?)),
         }
     }
@@ -82,8 +82,8 @@ fn begun<'a>(mut from: impl Read + 'a) -> io::Result<([u8; 4], impl Read + 'a)> 
     Ok((magic, Cursor::new(first).chain(from)))
 }
 
-fn unpacked<'a>(magic: [u8; 4], text: impl Read + 'a) -> Result<Box<dyn Read + 'a>, Refused> {
-    let other = |what: &str| Err(Refused::file(format!("it is {what}, which is not read")));
+fn unpacked<'a>(magic: [u8; 4], text: impl Read + 'a) -> Result<Box<dyn Read + 'a>, ImportError> {
+    let other = |what: &str| Err(ImportError::file(format!("it is {what}, which is not read")));
     match magic {
         [0x1F, 0x8B, ..] => Ok(Box::new(MultiGzDecoder::new(text))),
         [0x28, 0xB5, 0x2F, 0xFD] => Ok(Box::new(zstd::Decoder::new(text).map_err(failed)?)),
@@ -97,12 +97,12 @@ fn unpacked<'a>(magic: [u8; 4], text: impl Read + 'a) -> Result<Box<dyn Read + '
     }
 }
 
-pub(super) fn failed(error: io::Error) -> Refused {
-    Refused::file(format!("it cannot be read: {error}"))
+pub(super) fn failed(error: io::Error) -> ImportError {
+    ImportError::file(format!("it cannot be read: {error}"))
 }
 
-fn damaged(error: zip::result::ZipError) -> Refused {
-    Refused::file(format!("its archive cannot be read: {}", quoted(&error.to_string())))
+fn damaged(error: zip::result::ZipError) -> ImportError {
+    ImportError::file(format!("its archive cannot be read: {}", quoted(&error.to_string())))
 }
 
 /// Counts how far a file has been read.

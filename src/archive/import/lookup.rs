@@ -20,14 +20,14 @@ const QUANTITY: usize = 5;
 
 /// A trade as the table has it. Plain data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Found {
+pub struct StoredTrade {
     pub id: u64,
     pub at_us: u64,
     pub price: i128,
     pub quantity: i128,
 }
 
-impl Found {
+impl StoredTrade {
     /// Whether it is the same trade; times may have been written less exactly.
     pub fn is(&self, trade: &Trade) -> bool {
         (self.price, self.quantity) == (trade.price, trade.quantity)
@@ -44,10 +44,10 @@ pub fn oldest<R: ChunkReader + 'static>(
     file: R,
     (venue, symbol): (&Venue, &Symbol),
     ids: RangeInclusive<u64>,
-) -> Result<Option<Found>, FileError> {
+) -> Result<Option<StoredTrade>, FileError> {
     let (venue, symbol) = (venue.as_str().as_bytes(), symbol.as_str().as_bytes());
     let file = SerializedFileReader::new(file)?;
-    let mut oldest: Option<Found> = None;
+    let mut oldest: Option<StoredTrade> = None;
     for number in 0..file.num_row_groups() {
         let about = file.metadata().row_group(number);
         if !may_have(about, VENUE, venue)
@@ -81,7 +81,7 @@ pub fn oldest<R: ChunkReader + 'static>(
         };
         let (price, quantity) = (number(PRICE)?, number(QUANTITY)?);
         let (id, at_us) = (all[row].cast_unsigned(), times[row].cast_unsigned());
-        oldest = Some(Found { id, at_us, price, quantity });
+        oldest = Some(StoredTrade { id, at_us, price, quantity });
     }
     Ok(oldest)
 }

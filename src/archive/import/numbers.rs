@@ -91,7 +91,7 @@ pub(super) struct Exact {
 
 /// Why a text is no number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum NoNumber {
+pub enum NumberError {
     #[error("is no number")]
     Malformed,
     /// `1.70407E+12`, as spreadsheets save what does not fit into a cell.
@@ -100,11 +100,11 @@ pub enum NoNumber {
 }
 
 impl Exact {
-    pub fn read(text: &str, sign: DecimalSign) -> Result<Self, NoNumber> {
+    pub fn read(text: &str, sign: DecimalSign) -> Result<Self, NumberError> {
         let text = text.trim();
         let (text, exponent) = match text.split_once(['e', 'E']) {
             Some((text, exponent)) => {
-                (text, exponent.parse::<i16>().map_err(|_| NoNumber::Malformed)?)
+                (text, exponent.parse::<i16>().map_err(|_| NumberError::Malformed)?)
             }
             None => (text, 0),
         };
@@ -120,7 +120,7 @@ impl Exact {
         let (mut between, mut run) = (None, 0);
         for c in whole.chars() {
             if let Some(digit) = c.to_digit(10) {
-                digits = more(digits, digit).ok_or(NoNumber::Malformed)?;
+                digits = more(digits, digit).ok_or(NumberError::Malformed)?;
                 run += 1;
                 continue;
             }
@@ -129,22 +129,22 @@ impl Exact {
                 Some(before) => c == before && run == 3,
             };
             if !fits {
-                return Err(NoNumber::Malformed);
+                return Err(NumberError::Malformed);
             }
             (between, run) = (Some(c), 0);
         }
         if whole.is_empty() && part.is_empty() || between.is_some() && run != 3 {
-            return Err(NoNumber::Malformed);
+            return Err(NumberError::Malformed);
         }
         for c in part.chars() {
-            let digit = c.to_digit(10).ok_or(NoNumber::Malformed)?;
+            let digit = c.to_digit(10).ok_or(NumberError::Malformed)?;
             if scale < FINE {
                 let Some(finer) = more(digits, digit) else { continue };
                 (digits, scale) = (finer, scale + 1);
             }
         }
         let scale = match u32::try_from(exponent) {
-            Ok(up) => scale.checked_sub(up).ok_or(NoNumber::Lossy)?,
+            Ok(up) => scale.checked_sub(up).ok_or(NumberError::Lossy)?,
             Err(_) => scale + u32::from(exponent.unsigned_abs()),
         };
         Ok(Self { digits: if is_negative { -digits } else { digits }, scale })
@@ -159,7 +159,7 @@ impl Exact {
     }
 
     /// Where it has no fraction.
-    pub fn whole(self) -> Option<i128> {
+    pub fn as_integer(self) -> Option<i128> {
         let by = 10_i128.checked_pow(self.scale)?;
         (self.digits % by == 0).then_some(self.digits / by)
     }
@@ -198,9 +198,9 @@ mod tests {
         for text in
             ["", "-", ".", "1.2.3", "12,34.5", "1234,567", "1,23", "1,234 567", "x", "NaN", "0x1"]
         {
-            assert_eq!(Exact::read(text, Point), Err(NoNumber::Malformed), "{text}");
+            assert_eq!(Exact::read(text, Point), Err(NumberError::Malformed), "{text}");
         }
-        assert_eq!(Exact::read("1.70407E+12", Point), Err(NoNumber::Lossy));
+        assert_eq!(Exact::read("1.70407E+12", Point), Err(NumberError::Lossy));
         assert_eq!(Exact::read("99999999999999999999999", Point).unwrap().in_table(), None);
     }
 

@@ -1,13 +1,13 @@
 //! The rows of a file as trades.
 
 use super::columnar::Columnar;
-use super::columns::{Columns, Role, SideOf, taker, taker_beside};
+use super::columns::{ColumnRole, Columns, SideOf, taker, taker_beside};
 use super::dialect::{self, Dialect};
 use super::files::{self, Body};
 use super::numbers::{DecimalSign, Exact};
 use super::source::{Venue, pair_in};
-use super::times::{NoTime, Times};
-use super::{Refused, Said, batch, quoted, text};
+use super::times::{TimeError, TimeParser};
+use super::{ImportError, ImportOptions, batch, quoted, text};
 use crate::trades::{Taker, Trade};
 use cryptorun_core::symbol::Symbol;
 use csv::ByteRecord;
@@ -27,7 +27,7 @@ pub struct Row {
 
 /// How a file is read: for whoever wants to see it before it counts.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub struct Understood {
+pub struct DetectedFormat {
     /// Between columns; none in Parquet.
     pub separator: Option<char>,
     pub decimal: DecimalSign,
@@ -43,7 +43,7 @@ pub struct Rows<'a> {
     names: Option<Vec<String>>,
     separator: Option<u8>,
     decimal: DecimalSign,
-    times: Times,
+    times: TimeParser,
     side: Option<SideOf>,
     /// Bitfinex's way to name the taker: less than nothing where it sold.
     has_signs: bool,
@@ -52,7 +52,7 @@ pub struct Rows<'a> {
     /// Most rows are of the same source as the one before.
     last: Option<([String; 2], (Venue, Symbol))>,
     /// Of the row that is read, by role.
-    cells: BTreeMap<Role, String>,
+    cells: BTreeMap<ColumnRole, String>,
     has_ended: bool,
 }
 
@@ -63,7 +63,7 @@ enum Table<'a> {
 
 impl<'a> Rows<'a> {
     /// `name` is the file's.
-    pub fn open(body: Body<'a>, name: &str, said: &Said) -> Result<Self, Refused> {
+    pub fn open(body: Body<'a>, name: &str, said: &ImportOptions) -> Result<Self, ImportError> {
         let (table, names, separator, sample) = match body {
             Body::Text(from) => {
                 let (mut from, mut first) = (text::utf8(from).map_err(files::failed)?, Vec::new());
@@ -93,29 +93,31 @@ impl<'a> Rows<'a> {
         };
         let mut columns = columns;
         if said.without_ids {
-            columns.at.remove(&Role::Id);
+            columns.at.remove(&ColumnRole::Id);
         }
-        let of = |role: Role| {
+        let of = |role: ColumnRole| {
             let column = columns.at.get(&role).copied();
             sample.iter().filter_map(move |row| row.get(column?).map(String::as_str))
         };
-        let numbers = || of(Role::Price).chain(of(Role::Quantity));
+        let numbers = || of(ColumnRole::Price).chain(of(ColumnRole::Quantity));
         let decimal = match said.decimal {
             Some(sign) => sign,
             None => DecimalSign::of(numbers(), separator).map_err(|example| {
                 let why = format!("{} may be a thousand or a fraction", quoted(&example));
-                Refused::file(why).hint("say it: --decimal point, or --decimal comma")
+                ImportError::file(why).hint("say it: --decimal point, or --decimal comma")
             })?,
         };
-        let mut times = Times::of(said);
-        times.learn(of(match columns.at.contains_key(&Role::Date) {
-            true => Role::Date,
-            false => Role::Time,
+        let mut times = TimeParser::of(said);
+        times.learn(of(match columns.at.contains_key(&ColumnRole::Date) {
+            true => ColumnRole::Date,
+            false => ColumnRole::Time,
         }));
-        let tells = [Role::Side, Role::BuyerMaker].iter().any(|role| columns.at.contains_key(role));
-        let has_signs = !tells && of(Role::Quantity).any(|cell| cell.starts_with('-'));
+        let tells = [ColumnRole::Side, ColumnRole::BuyerMaker]
+            .iter()
+            .any(|role| columns.at.contains_key(role));
+        let has_signs = !tells && of(ColumnRole::Quantity).any(|cell| cell.starts_with('-'));
         let symbol = said.symbol.clone();
-        let symbol = match columns.at.contains_key(&Role::Symbol) {
+        let symbol = match columns.at.contains_key(&ColumnRole::Symbol) {
             true => symbol,
             false => symbol.or_else(|| pair_in(name.rsplit(['/', '\\']).next().unwrap_or(name))),
         };
@@ -142,16 +144,16 @@ impl<'a> Rows<'a> {
 
     /// Whether rows have numbers of their venue's.
     pub fn is_numbered(&self) -> bool {
-        self.columns.at.contains_key(&Role::Id)
+        self.columns.at.contains_key(&ColumnRole::Id)
     }
 
     /// As it is known once a row was read.
-    pub fn understood(&self) -> Understood {
+    pub fn understood(&self) -> DetectedFormat {
         let name = |column: usize| match &self.names {
             Some(names) => names[column].clone(),
             None => (column + 1).to_string(),
         };
-        Understood {
+        DetectedFormat {
             separator: self.separator.map(char::from),
             decimal: self.decimal,
             columns: self.columns.at.iter().map(|(role, at)| (role.as_str(), name(*at))).collect(),
@@ -160,7 +162,7 @@ impl<'a> Rows<'a> {
     }
 
     /// Reads the cells of the next row; none at the end.
-    fn read(&mut self) -> Result<Option<u64>, Refused> {
+    fn read(&mut self) -> Result<Option<u64>, ImportError> {
         let columns = self.columns.at.values();
         match &mut self.table {
             Table::Parquet { table, row } => {
@@ -186,7 +188,7 @@ impl<'a> Rows<'a> {
                 let has_more = record.iter().skip(width).any(|cell| !is_empty(cell));
                 if has_more || columns.clone().any(|column| *column >= record.len()) {
                     let why = format!("{} columns, not {width}", record.len());
-                    return Err(Refused::file(why).at(line));
+                    return Err(ImportError::file(why).at(line));
                 }
                 for (to, column) in self.cells.values_mut().zip(columns.clone()) {
                     to.clear();
@@ -203,43 +205,43 @@ impl<'a> Rows<'a> {
         }
     }
 
-    fn trade(&mut self) -> Result<Trade, Refused> {
+    fn trade(&mut self) -> Result<Trade, ImportError> {
         let (venue, symbol) = self.source()?;
-        let cell = |role: Role| self.cells.get(&role).map_or("", |cell| cell.trim());
-        let wrong = |role: Role, why: &dyn std::fmt::Display| {
-            Refused::file(format!("{} {} {why}", role.as_str(), quoted(cell(role))))
+        let cell = |role: ColumnRole| self.cells.get(&role).map_or("", |cell| cell.trim());
+        let wrong = |role: ColumnRole, why: &dyn std::fmt::Display| {
+            ImportError::file(format!("{} {} {why}", role.as_str(), quoted(cell(role))))
         };
         let both;
-        let time = match self.cells.get(&Role::Date) {
+        let time = match self.cells.get(&ColumnRole::Date) {
             Some(date) => {
-                both = format!("{} {}", date.trim(), cell(Role::Time));
+                both = format!("{} {}", date.trim(), cell(ColumnRole::Time));
                 &both
             }
-            None => cell(Role::Time),
+            None => cell(ColumnRole::Time),
         };
-        let at_us = self.times.read(time).map_err(|why: NoTime| {
-            let refused = wrong(Role::Time, &why);
-            why.hint().into_iter().fold(refused, Refused::hint)
+        let at_us = self.times.read(time).map_err(|why: TimeError| {
+            let refused = wrong(ColumnRole::Time, &why);
+            why.hint().into_iter().fold(refused, ImportError::hint)
         })?;
-        let number = |role: Role| {
+        let number = |role: ColumnRole| {
             let number = Exact::read(cell(role), self.decimal).map_err(|why| wrong(role, &why))?;
             number.in_table().ok_or_else(|| wrong(role, &"is too large"))
         };
-        let (price, quantity) = (number(Role::Price)?, number(Role::Quantity)?);
+        let (price, quantity) = (number(ColumnRole::Price)?, number(ColumnRole::Quantity)?);
         if price <= 0 {
-            return Err(wrong(Role::Price, &"is no price"));
+            return Err(wrong(ColumnRole::Price, &"is no price"));
         }
         if quantity < 0 && !self.has_signs {
-            return Err(wrong(Role::Quantity, &"is less than nothing"));
+            return Err(wrong(ColumnRole::Quantity, &"is less than nothing"));
         }
-        let taker = if self.cells.contains_key(&Role::BuyerMaker) {
-            let told = taker_beside(cell(Role::BuyerMaker));
-            told.ok_or_else(|| wrong(Role::BuyerMaker, &"is neither true nor false"))?
+        let taker = if self.cells.contains_key(&ColumnRole::BuyerMaker) {
+            let told = taker_beside(cell(ColumnRole::BuyerMaker));
+            told.ok_or_else(|| wrong(ColumnRole::BuyerMaker, &"is neither true nor false"))?
         } else if self.has_signs {
             if quantity < 0 { Taker::Sell } else { Taker::Buy }
         } else {
-            let told = taker(cell(Role::Side));
-            let told = told.ok_or_else(|| wrong(Role::Side, &"is neither buy nor sell"))?;
+            let told = taker(cell(ColumnRole::Side));
+            let told = told.ok_or_else(|| wrong(ColumnRole::Side, &"is neither buy nor sell"))?;
             match (told, self.side) {
                 (Taker::Buy, Some(SideOf::Maker)) => Taker::Sell,
                 (Taker::Sell, Some(SideOf::Maker)) => Taker::Buy,
@@ -249,11 +251,11 @@ impl<'a> Rows<'a> {
         let id = match self.is_numbered() {
             false => 0,
             true => {
-                let id = Exact::read(cell(Role::Id), DecimalSign::Point).ok();
-                let id = id.and_then(Exact::whole).and_then(|id| u64::try_from(id).ok());
+                let id = Exact::read(cell(ColumnRole::Id), DecimalSign::Point).ok();
+                let id = id.and_then(Exact::as_integer).and_then(|id| u64::try_from(id).ok());
                 id.filter(|id| !batch::is_timed(*id)).ok_or_else(|| {
                     let hint = "if trades have no numbers, leave them out: --without-ids";
-                    wrong(Role::Id, &"is no trade's number").hint(hint)
+                    wrong(ColumnRole::Id, &"is no trade's number").hint(hint)
                 })?
             }
         };
@@ -262,9 +264,9 @@ impl<'a> Rows<'a> {
     }
 
     /// What the row says of its venue and pair, and what was said of all rows.
-    fn source(&mut self) -> Result<(Venue, Symbol), Refused> {
-        let cell = |role: Role| self.cells.get(&role).map_or("", |cell| cell.trim());
-        let (venue, symbol) = (cell(Role::Venue), cell(Role::Symbol));
+    fn source(&mut self) -> Result<(Venue, Symbol), ImportError> {
+        let cell = |role: ColumnRole| self.cells.get(&role).map_or("", |cell| cell.trim());
+        let (venue, symbol) = (cell(ColumnRole::Venue), cell(ColumnRole::Symbol));
         if let Some((of, source)) = &self.last
             && of[0] == venue
             && of[1] == symbol
@@ -273,17 +275,18 @@ impl<'a> Rows<'a> {
         }
         let of = [venue.to_owned(), symbol.to_owned()];
         let unknown = |what: &str| {
-            Refused::file(format!("nothing says {what}")).hint("say it: --source kraken:BTC/USD")
+            ImportError::file(format!("nothing says {what}"))
+                .hint("say it: --source kraken:BTC/USD")
         };
         let venue = match (&self.venue, venue) {
             (Some(said), "") => said.clone(),
             (None, "") => return Err(unknown("which venue's trades these are")),
             (None, name) => name.parse::<Venue>().map_err(|why| {
-                Refused::file(why).hint("say it of all rows: --source binance.com")
+                ImportError::file(why).hint("say it of all rows: --source binance.com")
             })?,
             (Some(said), name) => match name.parse::<Venue>() {
                 Ok(other) if other != *said => {
-                    return Err(Refused::file(format!("its venue is {other}, not {said}")));
+                    return Err(ImportError::file(format!("its venue is {other}, not {said}")));
                 }
                 _ => said.clone(),
             },
@@ -292,38 +295,39 @@ impl<'a> Rows<'a> {
             (Some(said), "") => said.clone(),
             (None, "") => return Err(unknown("which pair this is")),
             (said, name) => {
-                let read = name.parse::<Symbol>().map_err(|why| Refused::file(why.to_string()))?;
+                let read =
+                    name.parse::<Symbol>().map_err(|why| ImportError::file(why.to_string()))?;
                 match said {
                     Some(said) if *said != read => {
-                        return Err(Refused::file(format!("its pair is {read}, not {said}")));
+                        return Err(ImportError::file(format!("its pair is {read}, not {said}")));
                     }
                     _ => read,
                 }
             }
         };
         if venue.as_str() == "coinbase"
-            && self.cells.contains_key(&Role::Side)
+            && self.cells.contains_key(&ColumnRole::Side)
             && self.side.is_none()
         {
             let why = "Coinbase's own lists name the maker's side, those of others the taker's";
-            return Err(Refused::file(why).hint("say which: --side maker, or --side taker"));
+            return Err(ImportError::file(why).hint("say which: --side maker, or --side taker"));
         }
         if venue.as_str() == "binance" && self.columns.is_of_fills && self.is_numbered() {
             let why =
                 "these are single fills, and Binance.US's trades are kept as it puts them together";
-            return Err(Refused::file(why).hint("take its aggTrades instead"));
+            return Err(ImportError::file(why).hint("take its aggTrades instead"));
         }
         self.last = Some((of, (venue.clone(), symbol.clone())));
         Ok((venue, symbol))
     }
 }
 
-fn unreadable(error: csv::Error) -> Refused {
-    Refused::file(format!("it cannot be read further: {error}"))
+fn unreadable(error: csv::Error) -> ImportError {
+    ImportError::file(format!("it cannot be read further: {error}"))
 }
 
 impl Iterator for Rows<'_> {
-    type Item = Result<Row, Refused>;
+    type Item = Result<Row, ImportError>;
 
     /// After a row that is refused the next one comes; nothing does where the file cannot be read further.
     fn next(&mut self) -> Option<Self::Item> {

@@ -11,12 +11,12 @@ const ONE: i128 = 1_000_000_000_000_000_000;
 /// 2026-01-02T03:04:05Z
 const AT: u64 = 1_767_323_045_000_000;
 
-fn said(source: &str) -> Said {
+fn said(source: &str) -> ImportOptions {
     let (venue, symbol) = source::read(source).unwrap();
-    Said { venue: Some(venue), symbol, ..Said::default() }
+    ImportOptions { venue: Some(venue), symbol, ..ImportOptions::default() }
 }
 
-fn read(text: &str, name: &str, said: &Said) -> Result<Vec<Trade>, Refused> {
+fn read(text: &str, name: &str, said: &ImportOptions) -> Result<Vec<Trade>, ImportError> {
     let rows = Rows::open(Body::Text(Box::new(text.as_bytes())), name, said)?;
     rows.map(|row| row.map(|Row { trade, .. }| trade)).collect()
 }
@@ -104,7 +104,7 @@ fn a_table_is_the_same_in_every_form() {
         let rows = rows.map(|(a, b, c, d)| [a, b, c, d].map(cell).join(separator) + ends);
         format!("{names}{ends}{}", rows.concat())
     };
-    let said = Said { zone: Some("UTC".parse().unwrap()), ..said("kraken:BTC/USD") };
+    let said = ImportOptions { zone: Some("UTC".parse().unwrap()), ..said("kraken:BTC/USD") };
     let wanted = vec![
         trade(0, AT + 500_000, 452_811 * ONE / 10, ONE / 200, Taker::Buy),
         trade(0, AT + 1_000_000, 45_280 * ONE, 12_345 * ONE / 10, Taker::Sell),
@@ -123,7 +123,10 @@ fn a_table_is_the_same_in_every_form() {
     ] {
         assert_eq!(read(&text, "x.csv", &said), Ok(wanted.clone()), "{text}");
     }
-    let named = Said { columns: Some("price=3,quantity=Menge,time=Wann".parse().unwrap()), ..said };
+    let named = ImportOptions {
+        columns: Some("price=3,quantity=Menge,time=Wann".parse().unwrap()),
+        ..said
+    };
     let text = "Wann;Art;Kurs;Menge\n2026-01-02 03:04:05,5;x;45281,1;0,005\n";
     let found = read(text, "x.csv", &named).unwrap();
     assert_eq!(found, [Trade { taker: Taker::Unknown, ..wanted[0].clone() }]);
@@ -184,7 +187,7 @@ fn what_is_not_understood_is_refused_with_its_line_and_a_way_out() {
             );
         }
     }
-    let nobodys = read("1767323045,1.5,1\n", "trades.csv", &Said::default()).unwrap_err();
+    let nobodys = read("1767323045,1.5,1\n", "trades.csv", &ImportOptions::default()).unwrap_err();
     assert!(nobodys.hint.unwrap().contains("--source"));
     let fills = "7,45281.1,0.005,226.4,1767323045000,True,True\n";
     let fills = read(fills, "BTCUSD.csv", &said("binance.us")).unwrap_err();

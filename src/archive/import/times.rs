@@ -3,8 +3,8 @@
 //! A count is told by its length: seconds have 10 digits from 2001 to 2286, milliseconds 13, and so on. A clock's
 //! time needs a zone, and `01/02/2026` the order of day and month; where the file has neither, somebody must say it.
 
-use super::Said;
-use super::numbers::{DecimalSign, Exact, NoNumber};
+use super::ImportOptions;
+use super::numbers::{DecimalSign, Exact, NumberError};
 use cryptorun_core::time::WallTime;
 use std::str::FromStr;
 
@@ -92,7 +92,7 @@ impl FromStr for DayOrder {
 
 /// Why a text gives no time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum NoTime {
+pub enum TimeError {
     #[error("is no time")]
     Malformed,
     #[error("is no time since 1970 in s, ms, µs or ns, by its length")]
@@ -109,7 +109,7 @@ pub enum NoTime {
     FarOff,
 }
 
-impl NoTime {
+impl TimeError {
     pub(super) fn hint(self) -> Option<&'static str> {
         match self {
             Self::NoZone => Some("say it: --zone UTC, or --zone +01:00"),
@@ -123,7 +123,7 @@ impl NoTime {
 
 /// Reads the times of a file.
 #[derive(Debug, Default)]
-pub(super) struct Times {
+pub(super) struct TimeParser {
     pub unit: Option<Unit>,
     pub zone: Option<Zone>,
     pub days: Option<DayOrder>,
@@ -134,9 +134,9 @@ pub(super) struct Times {
     offset: Option<(String, Zone)>,
 }
 
-impl Times {
-    pub fn of(said: &Said) -> Self {
-        let Said { unit, zone, days, .. } = *said;
+impl TimeParser {
+    pub fn of(said: &ImportOptions) -> Self {
+        let ImportOptions { unit, zone, days, .. } = *said;
         Self { unit, zone, days, ..Self::default() }
     }
 
@@ -154,35 +154,35 @@ impl Times {
         self.days = self.days.or_else(|| sure.take(1).next());
     }
 
-    pub fn read(&mut self, text: &str) -> Result<u64, NoTime> {
+    pub fn read(&mut self, text: &str) -> Result<u64, TimeError> {
         let text = text.trim();
         let number = match Exact::read(text, DecimalSign::Point) {
-            Err(NoNumber::Malformed) => Exact::read(text, DecimalSign::Comma),
+            Err(NumberError::Malformed) => Exact::read(text, DecimalSign::Comma),
             read => read,
         };
         let at = match number {
             Ok(number) => self.count(number)?,
-            Err(NoNumber::Lossy) => return Err(NoTime::Lossy),
-            Err(NoNumber::Malformed) => self.clock(text)?,
+            Err(NumberError::Lossy) => return Err(TimeError::Lossy),
+            Err(NumberError::Malformed) => self.clock(text)?,
         };
-        (FIRST_US..END_US).contains(&at).then_some(at).ok_or(NoTime::FarOff)
+        (FIRST_US..END_US).contains(&at).then_some(at).ok_or(TimeError::FarOff)
     }
 
-    fn count(&mut self, number: Exact) -> Result<u64, NoTime> {
+    fn count(&mut self, number: Exact) -> Result<u64, TimeError> {
         let whole = number.in_units(0).unwrap_or(0);
         let digits = whole.checked_ilog10().map_or(0, |log| log + 1);
         let fits = |(unit, len, _): &(Unit, u32, u32)| match self.unit {
             Some(said) => *unit == said,
             None => *len == digits,
         };
-        let (unit, _, places) = Unit::ALL.into_iter().find(fits).ok_or(NoTime::NoUnit)?;
+        let (unit, _, places) = Unit::ALL.into_iter().find(fits).ok_or(TimeError::NoUnit)?;
         self.seen = Some(unit);
         let seconds = Exact { scale: number.scale + places, ..number };
-        seconds.in_units(6).and_then(|at| u64::try_from(at).ok()).ok_or(NoTime::FarOff)
+        seconds.in_units(6).and_then(|at| u64::try_from(at).ok()).ok_or(TimeError::FarOff)
     }
 
-    fn clock(&mut self, text: &str) -> Result<u64, NoTime> {
-        let ([a, b, c], sign, rest) = date(text).ok_or(NoTime::Malformed)?;
+    fn clock(&mut self, text: &str) -> Result<u64, TimeError> {
+        let ([a, b, c], sign, rest) = date(text).ok_or(TimeError::Malformed)?;
         let (year, in_year, in_month) = if a.len() == 4 && is_number(a) {
             (a, b, c)
         } else if !is_number(a) {
@@ -190,29 +190,29 @@ impl Times {
         } else if !is_number(b) || sign == '.' {
             (c, b, a)
         } else {
-            match self.days.ok_or(NoTime::DayOrMonth)? {
+            match self.days.ok_or(TimeError::DayOrMonth)? {
                 DayOrder::DayFirst => (c, b, a),
                 DayOrder::MonthFirst => (c, a, b),
             }
         };
         if year.len() != 4 {
-            return Err(NoTime::Malformed);
+            return Err(TimeError::Malformed);
         }
-        let month = month(in_year).ok_or(NoTime::Malformed)?;
+        let month = month(in_year).ok_or(TimeError::Malformed)?;
         let midnight = self.midnight((number(year)?, month, number(in_month)?))?;
         let rest = rest.trim_start_matches(['T', 't', ' ', ',']);
         if rest.is_empty() {
-            return Err(NoTime::DayAlone);
+            return Err(TimeError::DayAlone);
         }
         let end = rest.find(|c: char| !c.is_ascii_digit() && !":.,".contains(c));
         let (clock, zone) = rest.split_at(end.unwrap_or(rest.len()));
         let (clock, fraction) = clock.split_once(['.', ',']).unwrap_or((clock, "0"));
-        let parts: Result<Vec<u64>, NoTime> =
+        let parts: Result<Vec<u64>, TimeError> =
             clock.split(':').map(|part| number(part).map(u64::from)).collect();
         let (hour, minute, second) = match parts?[..] {
             [hour, minute] => (hour, minute, 0),
             [hour, minute, second] => (hour, minute, second),
-            _ => return Err(NoTime::Malformed),
+            _ => return Err(TimeError::Malformed),
         };
         let zone = zone.trim();
         let half = zone.get(..2).map(str::to_ascii_lowercase);
@@ -222,37 +222,37 @@ impl Times {
             _ => (hour, zone),
         };
         if hour > 23 || minute > 59 || second > 59 || !is_number(fraction) {
-            return Err(NoTime::Malformed);
+            return Err(TimeError::Malformed);
         }
         let fraction: u64 = format!("{fraction:0<6}")[..6].parse().unwrap_or(0);
         let local = midnight + ((hour * 60 + minute) * 60 + second) * 1_000_000 + fraction;
         let Zone(ahead) = self.offset(zone.trim())?;
         self.seen = None;
-        local.checked_add_signed(-ahead).ok_or(NoTime::FarOff)
+        local.checked_add_signed(-ahead).ok_or(TimeError::FarOff)
     }
 
-    fn midnight(&mut self, day: (u16, u16, u16)) -> Result<u64, NoTime> {
+    fn midnight(&mut self, day: (u16, u16, u16)) -> Result<u64, TimeError> {
         if let Some((_, midnight)) = self.midnight.filter(|(known, _)| *known == day) {
             return Ok(midnight);
         }
         let (year, month, in_month) = day;
         let text = format!("{year:04}-{month:02}-{in_month:02}T00:00:00Z");
-        let midnight = WallTime::parse(&text).map_err(|_| NoTime::Malformed)?.0 * 1000;
+        let midnight = WallTime::parse(&text).map_err(|_| TimeError::Malformed)?.0 * 1000;
         self.midnight = Some((day, midnight));
         Ok(midnight)
     }
 
     /// What the text itself says counts.
-    fn offset(&mut self, text: &str) -> Result<Zone, NoTime> {
+    fn offset(&mut self, text: &str) -> Result<Zone, TimeError> {
         if text.is_empty() {
-            return self.zone.ok_or(NoTime::NoZone);
+            return self.zone.ok_or(TimeError::NoZone);
         }
         match &self.offset {
             Some((known, zone)) if known == text => Ok(*zone),
             _ => {
                 // Some programs write `+0000 UTC`.
                 let first = text.split(' ').next().unwrap_or(text);
-                let zone = first.parse().map_err(|_| NoTime::Malformed)?;
+                let zone = first.parse().map_err(|_| TimeError::Malformed)?;
                 self.offset = Some((text.to_owned(), zone));
                 Ok(zone)
             }
@@ -279,8 +279,8 @@ fn is_number(text: &str) -> bool {
     !text.is_empty() && text.bytes().all(|b| b.is_ascii_digit())
 }
 
-fn number(text: &str) -> Result<u16, NoTime> {
-    Some(text).filter(|it| is_number(it)).and_then(|it| it.parse().ok()).ok_or(NoTime::Malformed)
+fn number(text: &str) -> Result<u16, TimeError> {
+    Some(text).filter(|it| is_number(it)).and_then(|it| it.parse().ok()).ok_or(TimeError::Malformed)
 }
 
 fn month(text: &str) -> Option<u16> {
@@ -299,7 +299,7 @@ mod tests {
 
     #[test]
     fn a_time_is_the_same_however_it_is_written() {
-        let mut times = Times { days: Some(DayOrder::MonthFirst), ..Times::default() };
+        let mut times = TimeParser { days: Some(DayOrder::MonthFirst), ..TimeParser::default() };
         for text in [
             "1767323045.123456",
             "1767323045,123456",
@@ -327,27 +327,27 @@ mod tests {
 
     #[test]
     fn what_may_be_two_times_is_none() {
-        let mut times = Times::default();
+        let mut times = TimeParser::default();
         for (text, why) in [
-            ("2026-01-02 03:04:05", NoTime::NoZone),
-            ("01/02/2026 03:04:05Z", NoTime::DayOrMonth),
-            ("2026-01-02", NoTime::DayAlone),
-            ("1.76732E+12", NoTime::Lossy),
-            ("46024.127", NoTime::NoUnit),
-            ("176732304512", NoTime::NoUnit),
-            ("1167323045", NoTime::FarOff),
-            ("2026-02-30T00:00:00Z", NoTime::Malformed),
-            ("2026-01-02T24:00:00Z", NoTime::Malformed),
-            ("26-01-02T03:04:05Z", NoTime::DayOrMonth),
-            ("yesterday", NoTime::Malformed),
-            ("", NoTime::Malformed),
+            ("2026-01-02 03:04:05", TimeError::NoZone),
+            ("01/02/2026 03:04:05Z", TimeError::DayOrMonth),
+            ("2026-01-02", TimeError::DayAlone),
+            ("1.76732E+12", TimeError::Lossy),
+            ("46024.127", TimeError::NoUnit),
+            ("176732304512", TimeError::NoUnit),
+            ("1167323045", TimeError::FarOff),
+            ("2026-02-30T00:00:00Z", TimeError::Malformed),
+            ("2026-01-02T24:00:00Z", TimeError::Malformed),
+            ("26-01-02T03:04:05Z", TimeError::DayOrMonth),
+            ("yesterday", TimeError::Malformed),
+            ("", TimeError::Malformed),
         ] {
             assert_eq!(times.read(text), Err(why), "{text}");
         }
         times.learn(["01/02/2026 1:00Z", "14/02/2026 1:00Z"].into_iter());
         assert_eq!(times.read("01/02/2026 00:00Z"), times.read("2026-02-01 00:00Z"));
-        assert_eq!(times.read("02/14/2026 00:00Z"), Err(NoTime::Malformed));
+        assert_eq!(times.read("02/14/2026 00:00Z"), Err(TimeError::Malformed));
         times.unit = Some(Unit::Millis);
-        assert_eq!(times.read("1767323045"), Err(NoTime::FarOff));
+        assert_eq!(times.read("1767323045"), Err(TimeError::FarOff));
     }
 }

@@ -9,7 +9,7 @@
 //! chain that holds. A hash of a later entry from a source one trusts shows it.
 
 use crate::failure::Failure;
-use crate::lines::{Chain, cannot};
+use crate::lines::{Chain, file_error};
 use cryptorun_core::audit::AuditEntry;
 use cryptorun_core::chain;
 use cryptorun_core::config::ClusterId;
@@ -83,7 +83,7 @@ pub struct Damage {
 
 /// Why reading stopped.
 #[derive(Debug)]
-pub enum Stopped {
+pub enum ReadError {
     /// It was not possible to look.
     Unread(Failure),
     /// This does not hold.
@@ -100,16 +100,16 @@ pub struct Reader<R> {
 }
 
 /// Opens a file and reads what it is of.
-pub fn open(path: &Path) -> Result<Reader<BufReader<File>>, Stopped> {
+pub fn open(path: &Path) -> Result<Reader<BufReader<File>>, ReadError> {
     match File::open(path) {
         Ok(file) => Reader::new(BufReader::new(file), path),
-        Err(error) => Err(Stopped::Unread(cannot("read", path, &error))),
+        Err(error) => Err(ReadError::Unread(file_error("read", path, &error))),
     }
 }
 
 impl<R: BufRead> Reader<R> {
     /// As [`open`], from bytes at hand; `path` is for messages.
-    pub fn new(mut from: R, path: &Path) -> Result<Self, Stopped> {
+    pub fn new(mut from: R, path: &Path) -> Result<Self, ReadError> {
         let mut chain = Chain::default();
         let expected = "a line that says what the file is of, {\"cryptorun_audit\":…}";
         let damage = |found: String| damaged(None, 1, expected, found);
@@ -118,7 +118,7 @@ impl<R: BufRead> Reader<R> {
             Err(found) => return Err(damage(found)),
         };
         if let Some(format) = format_of(&text).filter(|format| *format != u64::from(FORMAT)) {
-            return Err(Stopped::Unread(Failure::usage_hint(
+            return Err(ReadError::Unread(Failure::usage_hint(
                 format!("{} has layout {format}, this reads {FORMAT}", path.display()),
                 "read it with the cryptorun that wrote it, or a later one",
             )));
@@ -143,7 +143,7 @@ impl<R: BufRead> Reader<R> {
     }
 
     /// The next entry that holds; none once the file has ended as it should.
-    pub fn entry(&mut self) -> Result<Option<AuditEntry>, Stopped> {
+    pub fn entry(&mut self) -> Result<Option<AuditEntry>, ReadError> {
         let (number, next) = (self.chain.lines + 1, self.at.seq.saturating_add(1));
         let over = self.at.seq == self.header.last.seq;
         let (entry, expected) = match over {
@@ -185,7 +185,7 @@ impl<R: BufRead> Reader<R> {
     }
 
     /// The chain after an entry, if what stands there is what was chained.
-    fn holds(&self, entry: &AuditEntry, line: u64) -> Result<Position, Stopped> {
+    fn holds(&self, entry: &AuditEntry, line: u64) -> Result<Position, ReadError> {
         let damage =
             |expected: String, found: String| damaged(Some(entry.seq), line, expected, found);
         let reached = chain::Chain::Audit.append(self.at, &entry.body());
@@ -216,16 +216,16 @@ impl<R: BufRead> Reader<R> {
     }
 }
 
-fn damaged(entry: Option<u64>, line: u64, expected: impl Into<String>, found: String) -> Stopped {
-    Stopped::Damaged(Box::new(Damage { entry, line, expected: expected.into(), found }))
+fn damaged(entry: Option<u64>, line: u64, expected: impl Into<String>, found: String) -> ReadError {
+    ReadError::Damaged(Box::new(Damage { entry, line, expected: expected.into(), found }))
 }
 
 /// The next line without its end, or what stands there instead of one.
-fn line(from: &mut impl BufRead, path: &Path) -> Result<Result<Vec<u8>, String>, Stopped> {
+fn line(from: &mut impl BufRead, path: &Path) -> Result<Result<Vec<u8>, String>, ReadError> {
     let mut text = Vec::new();
     from.take(LINE_MAX)
         .read_until(b'\n', &mut text)
-        .map_err(|error| Stopped::Unread(cannot("read", path, &error)))?;
+        .map_err(|error| ReadError::Unread(file_error("read", path, &error)))?;
     Ok(match text.pop() {
         Some(b'\n') => Ok(text),
         None => Err("the end of the file".to_owned()),

@@ -4,7 +4,7 @@
 //! takes the authority's certificate. Without a signature an export does: the entry with every one that
 //! follows it, up to a head that somebody trusts.
 
-use super::file::{Damage, Stopped, open};
+use super::file::{Damage, ReadError, open};
 use crate::Ended;
 use crate::args::{ClientArgs, Format};
 use crate::context::{Context, show};
@@ -17,7 +17,7 @@ use cryptorun_core::audit::{AuditEntry, Proof as ShortProof, Signed};
 use cryptorun_core::position::{Hash, Position};
 use cryptorun_platform::disk::private;
 use cryptorun_platform::identity::SpiffeId;
-use cryptorun_platform::tls::{self, NotSigned};
+use cryptorun_platform::tls::{self, SignatureError};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use std::path::{Path, PathBuf};
@@ -119,7 +119,7 @@ fn judge(
 pub(super) fn signer(
     signed: &Signed,
     ca: Option<&Path>,
-) -> Result<Result<SpiffeId, NotSigned>, Failure> {
+) -> Result<Result<SpiffeId, SignatureError>, Failure> {
     let ca = ca.ok_or_else(|| {
         Failure::usage_hint(
             "whom to trust is not said",
@@ -134,15 +134,15 @@ fn by_export(seq: u64, file: PathBuf, head: Hash, format: Format, screen: &mut S
         Proof { file, seq, head, entry: None, head_at: None, proven: false, damage: None };
     match follow(&mut proof) {
         Ok(()) => {}
-        Err(Stopped::Damaged(damage)) => proof.damage = Some(damage),
-        Err(Stopped::Unread(failure)) => return Err(failure),
+        Err(ReadError::Damaged(damage)) => proof.damage = Some(damage),
+        Err(ReadError::Unread(failure)) => return Err(failure),
     }
     show(format, screen, &proof, |proof, screen| render::proof(proof, &screen.facts))?;
     Ok(if proof.proven { Exit::Done } else { Exit::CheckFailed })
 }
 
 /// Up to the head; what follows it in the file proves nothing and is not read.
-fn follow(proof: &mut Proof) -> Result<(), Stopped> {
+fn follow(proof: &mut Proof) -> Result<(), ReadError> {
     let mut reader = open(&proof.file)?;
     while let Some(entry) = reader.entry()? {
         let at = Position { seq: entry.seq, hash: entry.hash };

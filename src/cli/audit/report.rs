@@ -6,7 +6,7 @@
 //! stand beside them.
 
 use super::report_gaps;
-use super::source::{Found, Gap, find, find_in};
+use super::source::{Gap, Matches, find, find_in};
 use crate::Ended;
 use crate::args::Format;
 use crate::context::{Context, show};
@@ -15,7 +15,7 @@ use crate::failure::{Failure, problem_kind};
 use crate::render::audit as render;
 use crate::screen::Screen;
 use clap::Args;
-use cryptorun_core::audit::sentence::{Asked, more_needed};
+use cryptorun_core::audit::sentence::{RequestSummary, more_needed};
 use cryptorun_core::audit::{AuditEntry, Filter};
 use cryptorun_core::people::Actor;
 use cryptorun_core::position::Position;
@@ -27,7 +27,7 @@ use std::path::PathBuf;
 use std::str::FromStr;
 
 #[derive(Clone, Debug, Args)]
-pub struct Of {
+pub struct ReportArgs {
     /// Which, as P-7
     #[arg(value_parser = PromotionId::from_str)]
     id: PromotionId,
@@ -45,7 +45,7 @@ pub struct Report {
     /// When.
     pub opened: Option<Stamp>,
     /// For what and why, as the entry says; none where that entry is not to be had.
-    pub asked: Option<Asked>,
+    pub asked: Option<RequestSummary>,
     /// The outcome's word, once it is over.
     pub outcome: Option<String>,
     /// The sentence that goes with it.
@@ -73,11 +73,11 @@ pub struct Phase {
     pub took: Millis,
 }
 
-pub async fn run(args: Of, context: &mut Context) -> Ended {
+pub async fn run(args: ReportArgs, context: &mut Context) -> Ended {
     let id = args.id.to_string();
     let about = |what: &str| Filter { about: Some(what.to_owned()), ..Filter::default() };
     let mut found = find(&about(&id), 1, None, context).await?;
-    if let Some(Life { scope, from, to }) = life(&id, &found.entries) {
+    if let Some(PromotionReport { scope, from, to }) = life(&id, &found.entries) {
         let meanwhile = find(&about(&scope), from, to, context).await?;
         for entry in meanwhile.entries {
             if entry.subject == scope && !found.entries.contains(&entry) {
@@ -97,12 +97,12 @@ pub async fn run(args: Of, context: &mut Context) -> Ended {
 }
 
 /// From an export: read twice, as its scope is known only once its request was found.
-pub fn offline(args: &Of, format: Format, screen: &mut Screen) -> Ended {
+pub fn offline(args: &ReportArgs, format: Format, screen: &mut Screen) -> Ended {
     let (id, file) = (args.id.to_string(), args.file.clone().unwrap_or_default());
     let named = find_in(&file, |entry| entry.names(&id))?;
     let life = life(&id, &named.entries);
     let found = find_in(&file, |entry| {
-        let meanwhile = |life: &Life| {
+        let meanwhile = |life: &PromotionReport| {
             let within = entry.seq >= life.from && life.to.is_none_or(|to| entry.seq <= to);
             within && entry.subject == life.scope
         };
@@ -118,17 +118,17 @@ fn print(report: &Report, format: Format, screen: &mut Screen) -> Ended {
 }
 
 /// Where a promotion was open: its scope, the entry that opened it, the one that ended it.
-struct Life {
+struct PromotionReport {
     scope: String,
     from: u64,
     to: Option<u64>,
 }
 
-fn life(id: &str, entries: &[AuditEntry]) -> Option<Life> {
+fn life(id: &str, entries: &[AuditEntry]) -> Option<PromotionReport> {
     let request = request(id, entries)?;
-    let asked: Asked = request.detail.parse().ok()?;
+    let asked: RequestSummary = request.detail.parse().ok()?;
     let to = outcome(id, entries).map(|entry| entry.seq);
-    Some(Life { scope: asked.scope.to_string(), from: request.seq, to })
+    Some(PromotionReport { scope: asked.scope.to_string(), from: request.seq, to })
 }
 
 fn request<'e>(id: &str, entries: &'e [AuditEntry]) -> Option<&'e AuditEntry> {
@@ -143,10 +143,10 @@ fn outcome<'e>(id: &str, entries: &'e [AuditEntry]) -> Option<&'e AuditEntry> {
 impl Report {
     fn new(
         promotion: PromotionId,
-        found: Found,
+        found: Matches,
         record: Option<PromotionStatus>,
     ) -> Result<Self, Failure> {
-        let Found { entries, first, end, gaps, .. } = found;
+        let Matches { entries, first, end, gaps, .. } = found;
         let id = promotion.to_string();
         if record.is_none() && !entries.iter().any(|entry| entry.is_about(&id)) {
             return Err(Failure::usage_hint(
@@ -178,7 +178,7 @@ fn phases(id: &str, entries: &[AuditEntry]) -> Vec<Phase> {
     let own = || entries.iter().filter(|entry| entry.is_about(id));
     let first = |action: &str| own().find(|entry| entry.action == action);
     let agreed = own().find(|entry| match entry.action.as_str() {
-        "request" => entry.detail.parse::<Asked>().is_ok_and(|asked| asked.missing == 0),
+        "request" => entry.detail.parse::<RequestSummary>().is_ok_and(|asked| asked.missing == 0),
         "approve" => more_needed(&entry.detail) == Some(0),
         _ => false,
     });

@@ -4,7 +4,7 @@
 //! named as a gap.
 
 use super::PAGE_MAX;
-use super::file::{Damage, Stopped, open};
+use super::file::{Damage, ReadError, open};
 use crate::client::query;
 use crate::context::Context;
 use crate::failure::Failure;
@@ -32,7 +32,7 @@ impl std::fmt::Display for Gap {
 
 /// What was found, and among what.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Found {
+pub struct Matches {
     /// Oldest first.
     pub entries: Vec<AuditEntry>,
     /// Where the audit begins: see [`AuditPage`].
@@ -51,9 +51,9 @@ pub async fn find(
     first: u64,
     to: Option<u64>,
     context: &Context,
-) -> Result<Found, Failure> {
+) -> Result<Matches, Failure> {
     let asked = asked(filter);
-    let mut found = Found { first, ..Found::default() };
+    let mut found = Matches { first, ..Matches::default() };
     let mut next = first;
     loop {
         let path = format!("/v1/audit?from={next}&limit={PAGE_MAX}{asked}");
@@ -106,14 +106,18 @@ fn asked(filter: &Filter) -> String {
 }
 
 /// What `takes` lets through of an export; all of it is verified first to last.
-pub fn find_in(path: &Path, mut takes: impl FnMut(&AuditEntry) -> bool) -> Result<Found, Failure> {
-    let damaged = |stopped: Stopped| match stopped {
-        Stopped::Unread(failure) => failure,
-        Stopped::Damaged(damage) => refused(path, &damage),
+pub fn find_in(
+    path: &Path,
+    mut takes: impl FnMut(&AuditEntry) -> bool,
+) -> Result<Matches, Failure> {
+    let damaged = |stopped: ReadError| match stopped {
+        ReadError::Unread(failure) => failure,
+        ReadError::Damaged(damage) => refused(path, &damage),
     };
     let mut reader = open(path).map_err(damaged)?;
     let of = reader.header();
-    let mut found = Found { start: of.before, first: of.first(), end: of.last, ..Found::default() };
+    let mut found =
+        Matches { start: of.before, first: of.first(), end: of.last, ..Matches::default() };
     while let Some(entry) = reader.entry().map_err(damaged)? {
         if takes(&entry) {
             found.entries.push(entry);

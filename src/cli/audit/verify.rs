@@ -1,7 +1,7 @@
 //! `audit verify`: the chain followed twice, by the node that holds it and here; or an export of it,
 //! without a server.
 
-use super::file::{Damage, Header, Stopped, open};
+use super::file::{Damage, Header, ReadError, open};
 use super::{PAGE_MAX, prove};
 use crate::Ended;
 use crate::args::Format;
@@ -143,8 +143,8 @@ pub fn offline(args: Verify, format: Format, screen: &mut Screen) -> Ended {
     let mut verdict = FileVerdict { head: args.head, ..FileVerdict::default() };
     match read(&file, &mut verdict) {
         Ok(()) => {}
-        Err(Stopped::Damaged(damage)) => verdict.damage = Some(damage),
-        Err(Stopped::Unread(failure)) => return Err(failure),
+        Err(ReadError::Damaged(damage)) => verdict.damage = Some(damage),
+        Err(ReadError::Unread(failure)) => return Err(failure),
     }
     verdict.file = file;
     let holds = verdict.damage.is_none() && verdict.head.is_some() == verdict.head_at.is_some();
@@ -152,7 +152,7 @@ pub fn offline(args: Verify, format: Format, screen: &mut Screen) -> Ended {
     Ok(if holds { Exit::Done } else { Exit::CheckFailed })
 }
 
-fn read(file: &Path, verdict: &mut FileVerdict) -> Result<(), Stopped> {
+fn read(file: &Path, verdict: &mut FileVerdict) -> Result<(), ReadError> {
     let mut reader = open(file)?;
     verdict.of = Some(reader.header().clone());
     while let Some(entry) = reader.entry()? {

@@ -1,7 +1,7 @@
 //! `audit who`: everything an identity did or was refused.
 
 use super::report_gaps;
-use super::source::{Found, Gap, find, find_in};
+use super::source::{Gap, Matches, find, find_in};
 use crate::Ended;
 use crate::args::Format;
 use crate::context::{Context, show};
@@ -65,8 +65,8 @@ impl Who {
         Ok(Filter { by, about: None, since: self.since, until: self.until })
     }
 
-    fn acts(self, found: Found) -> Acts {
-        let Found { entries, first, end, gaps, .. } = found;
+    fn acts(self, found: Matches) -> Acts {
+        let Matches { entries, first, end, gaps, .. } = found;
         let refused = entries.iter().filter(|entry| entry.action == "refused").count();
         let Self { who, since, until, .. } = self;
         Acts { who, since, until, refused, entries, first, end, gaps }

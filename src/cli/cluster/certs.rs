@@ -7,7 +7,7 @@ use crate::context::Context;
 use crate::exit::Exit;
 use crate::render::table::Table;
 use crate::render::text::{NONE, moment};
-use crate::screen::Facts;
+use crate::screen::TerminalInfo;
 use clap::Args;
 use cryptorun_core::time::{Millis, WallTime};
 use cryptorun_core::wire::{CertificateSeen, Credentials, NodeCredentials, SessionStatus};
@@ -217,7 +217,7 @@ fn unlisted(one: &Credentials, presented: &BTreeMap<String, Presents>) -> Option
     })
 }
 
-fn text(picture: &Picture, facts: &Facts) -> String {
+fn text(picture: &Picture, facts: &TerminalInfo) -> String {
     let said = picture.processes.iter().filter(|process| process.credentials.is_some()).count();
     let mut authorities = Table::default();
     for title in ["AUTHORITY", "UNTIL", "TRUSTED BY", "PRESENTED BY"] {

@@ -5,9 +5,9 @@ use crate::context::Context;
 use crate::exit::Exit;
 use crate::render::table::Table;
 use crate::render::text::{NONE, or_none};
-use crate::screen::Facts;
+use crate::screen::TerminalInfo;
 use clap::Args;
-use cryptorun_core::wire::{NodeSeen, NodeStanding};
+use cryptorun_core::wire::{NodeSeen, NodeStatus};
 
 #[derive(Clone, Debug, Args)]
 pub struct Nodes {
@@ -33,16 +33,15 @@ fn cause(node: &NodeSeen) -> String {
 }
 
 /// Also shown by `upgrade`.
-pub fn table(nodes: &[NodeSeen], facts: &Facts) -> String {
+pub fn table(nodes: &[NodeSeen], facts: &TerminalInfo) -> String {
     let mut table = Table::default();
     for title in ["NODE", "REGION", "PROGRAM", "VERSIONS", "APPLIED", "STATE", "DISK"] {
         table = table.column(title);
     }
     table = table.sentences("CAUSE");
     for node in nodes {
-        let said = |show: fn(&NodeStanding) -> String| {
-            node.standing.as_ref().map_or(NONE.to_owned(), show)
-        };
+        let said =
+            |show: fn(&NodeStatus) -> String| node.standing.as_ref().map_or(NONE.to_owned(), show);
         let state = match (node.agrees, node.compared) {
             (Some(true), Some(index)) => format!("same at {index}"),
             (Some(false), Some(index)) => format!("DIFFERS at {index}"),

@@ -12,9 +12,9 @@ use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::render::table::Table;
 use crate::render::text::NONE;
-use crate::screen::Facts;
+use crate::screen::TerminalInfo;
 use clap::Args;
-use cryptorun_core::wire::{Backup, ClusterStatus, NodeStanding};
+use cryptorun_core::wire::{Backup, ClusterStatus, NodeStatus};
 use serde::Serialize;
 use std::path::PathBuf;
 
@@ -32,7 +32,7 @@ pub struct Recover {
 #[derive(Clone, Debug, Serialize)]
 struct Asked {
     endpoint: String,
-    standing: Option<NodeStanding>,
+    standing: Option<NodeStatus>,
     cause: Option<String>,
 }
 
@@ -91,7 +91,7 @@ pub async fn run(args: Recover, context: &mut Context) -> Ended {
 async fn ask_each(context: &Context) -> Vec<Asked> {
     let mut asked = Vec::new();
     for endpoint in context.client.endpoints() {
-        let answer = context.client.at(endpoint).get::<NodeStanding>("/v1/cluster/node").await;
+        let answer = context.client.at(endpoint).get::<NodeStatus>("/v1/cluster/node").await;
         let (standing, cause) = match answer {
             Ok(standing) => (Some(standing), None),
             Err(failure) => (None, Some(failure.to_string())),
@@ -110,7 +110,7 @@ fn best(asked: &[Asked]) -> Option<&Asked> {
         .max_by_key(|one| one.standing.as_ref().map(|s| (s.last_term, s.last)))
 }
 
-fn explain(best: &NodeStanding) -> String {
+fn explain(best: &NodeStatus) -> String {
     let beyond = best.last.saturating_sub(best.applied);
     format!(
         "node {} in {} knows most: {} entries applied, {beyond} more in its log.\n\
@@ -120,7 +120,7 @@ fn explain(best: &NodeStanding) -> String {
     )
 }
 
-fn table(asked: &[Asked], facts: &Facts) -> String {
+fn table(asked: &[Asked], facts: &TerminalInfo) -> String {
     let mut table = Table::default();
     for title in ["ENDPOINT", "NODE", "REGION", "APPLIED", "LAST IN LOG", "WITHOUT QUORUM"] {
         table = table.column(title);
@@ -128,7 +128,7 @@ fn table(asked: &[Asked], facts: &Facts) -> String {
     table = table.sentences("CAUSE");
     for one in asked {
         let said =
-            |show: fn(&NodeStanding) -> String| one.standing.as_ref().map_or(NONE.to_owned(), show);
+            |show: fn(&NodeStatus) -> String| one.standing.as_ref().map_or(NONE.to_owned(), show);
         table.row(vec![
             one.endpoint.clone().into(),
             said(|s| s.node.to_string()).into(),
@@ -150,7 +150,7 @@ mod tests {
     use cryptorun_core::wire::Versions;
 
     fn asked(node: u64, last: Option<(u64, u64)>) -> Asked {
-        let standing = last.map(|(last_term, last)| NodeStanding {
+        let standing = last.map(|(last_term, last)| NodeStatus {
             node,
             region: "us-east-1".into(),
             program: "0.1.0".to_owned(),

@@ -29,7 +29,7 @@ pub struct Restore {
     #[arg(long, value_name = "N")]
     expect: u32,
     /// A node that stands elsewhere than in the backup: REGION=N,RAFT,API; as often as needed
-    #[arg(long = "seat", value_name = "REGION=N,RAFT,API", value_parser = seat)]
+    #[arg(long = "seat", value_name = "REGION=N,RAFT,API", value_parser = parse_node_address)]
     seats: Vec<NodeAddress>,
 }
 
@@ -120,7 +120,7 @@ fn parts(audit: Vec<AuditEntry>, records: Vec<String>) -> Vec<Part> {
     parts
 }
 
-fn seat(text: &str) -> Result<NodeAddress, String> {
+fn parse_node_address(text: &str) -> Result<NodeAddress, String> {
     let wrong =
         || format!("'{text}' is not REGION=N,RAFT,API, as us-west-2=4,10.0.0.4:7401,10.0.0.4:7400");
     let (region, rest) = text.split_once('=').ok_or_else(wrong)?;
@@ -148,9 +148,12 @@ mod tests {
     }
 
     #[test]
-    fn a_seat_reads_from_one_word() {
-        let seat = seat("us-west-2=4,h:1,h:2").unwrap();
-        assert_eq!((seat.region.as_str(), seat.node), ("us-west-2", 4));
-        assert!(super::seat("us-west-2").is_err() && super::seat("us-west-2=x,h:1,h:2").is_err());
+    fn a_node_address_reads_from_one_word() {
+        let address = parse_node_address("us-west-2=4,h:1,h:2").unwrap();
+        assert_eq!((address.region.as_str(), address.node), ("us-west-2", 4));
+        assert!(
+            super::parse_node_address("us-west-2").is_err()
+                && super::parse_node_address("us-west-2=x,h:1,h:2").is_err()
+        );
     }
 }

@@ -6,7 +6,7 @@ use crate::exit::Exit;
 use crate::render::status::read_at;
 use crate::render::table::Table;
 use crate::render::text::{NONE, or_none};
-use crate::screen::Facts;
+use crate::screen::TerminalInfo;
 use clap::Args;
 use cryptorun_core::wire::ClusterStatus;
 
@@ -32,7 +32,7 @@ pub async fn run(args: Status, context: &mut Context) -> Ended {
     Ok(if args.check && !well { Exit::CheckFailed } else { Exit::Done })
 }
 
-fn table(status: &ClusterStatus, facts: &Facts) -> String {
+fn table(status: &ClusterStatus, facts: &TerminalInfo) -> String {
     let mut text = read_at(&status.at);
     let profile = status
         .timing

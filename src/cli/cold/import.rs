@@ -5,7 +5,7 @@
 //! line.
 
 mod reading;
-mod shown;
+mod summary;
 
 use super::{READ_WITHIN, scope};
 use crate::Ended;
@@ -15,8 +15,8 @@ use crate::exit::Exit;
 use crate::failure::{Failure, problem_kind};
 use bytes::Bytes;
 use clap::Args;
-use cryptorun_archive::import::Said;
-use cryptorun_archive::import::columns::{Chosen, SideOf};
+use cryptorun_archive::import::ImportOptions;
+use cryptorun_archive::import::columns::{ColumnOverrides, SideOf};
 use cryptorun_archive::import::numbers::DecimalSign;
 use cryptorun_archive::import::source::{self, Venue};
 use cryptorun_archive::import::times::{DayOrder, Unit, Zone};
@@ -55,7 +55,7 @@ pub struct Import {
     dry_run: bool,
     /// What columns have: time,price,-,quantity in their order, or price=NAME,id=4
     #[arg(long, value_name = "ROLES")]
-    columns: Option<Chosen>,
+    columns: Option<ColumnOverrides>,
     /// What stands between columns: a sign, or tab
     #[arg(long, value_name = "SIGN", value_parser = separator)]
     separator: Option<u8>,
@@ -103,7 +103,7 @@ struct Report {
 
 pub async fn run(args: Import, context: &mut Context) -> Ended {
     let (venue, symbol) = args.source.clone().map_or((None, None), |(a, b)| (Some(a), b));
-    let said = Arc::new(Said {
+    let said = Arc::new(ImportOptions {
         venue,
         symbol,
         columns: args.columns.clone(),
@@ -129,10 +129,10 @@ pub async fn run(args: Import, context: &mut Context) -> Ended {
     let is_refused = |file: &FileReport| !file.is_readable(args.skip_unreadable);
     if files.iter().any(is_refused) {
         if !args.dry_run {
-            return Err(shown::refused(&files, args.skip_unreadable));
+            return Err(summary::refused(&files, args.skip_unreadable));
         }
         let report = Report { dry_run: true, files, sources: Vec::new() };
-        context.show(&report, shown::report)?;
+        context.show(&report, summary::report)?;
         return Ok(Exit::Usage);
     }
     let mut sources = BTreeMap::new();
@@ -148,7 +148,7 @@ pub async fn run(args: Import, context: &mut Context) -> Ended {
     // What was understood, and what is done, is shown whatever came of the rest.
     if ended.is_ok() || args.dry_run || !sources.is_empty() {
         let sources = sources.into_values().collect();
-        context.show(&Report { dry_run: args.dry_run, files, sources }, shown::report)?;
+        context.show(&Report { dry_run: args.dry_run, files, sources }, summary::report)?;
     }
     if ended.is_err() && has_written {
         context.screen.say("what is imported stays; the same line goes on with the rest");
@@ -159,7 +159,7 @@ pub async fn run(args: Import, context: &mut Context) -> Ended {
 /// Sends a file's rows, batch by batch.
 async fn import(
     source: Source,
-    said: &Arc<Said>,
+    said: &Arc<ImportOptions>,
     writer: &mut Writer,
     sources: &mut BTreeMap<String, ImportedRows>,
     context: &mut Context,

@@ -36,7 +36,7 @@ pub async fn run(args: Explain, host: &Host, context: &mut Context) -> Ended {
     };
     context.show(&moments, |moments, _| {
         let head = format!("{scope}, from its holder's last sign of life:\n");
-        let line = |m: &cryptorun_core::config::timeline::Moment| {
+        let line = |m: &cryptorun_core::config::timeline::TimelineEvent| {
             format!("  {:>8}  {}  ({})\n", m.after.to_string(), m.what, m.by)
         };
         head + &moments.iter().map(line).collect::<String>()

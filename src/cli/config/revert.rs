@@ -31,7 +31,7 @@ pub async fn run(args: Revert, context: &mut Context) -> Ended {
     if !applied {
         return Err(not_one(args.rule, "did not take effect"));
     }
-    let edits = edits.into_iter().rev().map(Edit::back).collect();
+    let edits = edits.into_iter().rev().map(Edit::inverse).collect();
     let again = format!("cryptorun config revert {}", args.rule);
     ask(edits, (args.execute, args.reason), &again, context).await
 }

@@ -5,7 +5,7 @@ use crate::context::Context;
 use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::render::table::{Cell, Table, Tone};
-use crate::replication::follow::bar;
+use crate::replication::follow::spinner;
 use crate::workers::workers;
 use clap::Args;
 use cryptorun_core::region::RegionName;
@@ -36,7 +36,7 @@ pub async fn run(args: Reconcile, context: &mut Context) -> Ended {
         together(region, look().await?)
     } else {
         let begun = workers.ask(async |worker| Ok(vec![worker.ask(PATH, &()).await?])).await?;
-        let bar = bar(context);
+        let bar = spinner(context);
         let say = |now: &HotReconciliation| {
             if let (Some(bar), Some(with)) = (&bar, now.with.last()) {
                 bar.set_message(format!("{region} and {}: {}", with.region, told(with)));

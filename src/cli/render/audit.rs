@@ -5,7 +5,7 @@ use super::table::{Cell, Table, Tone};
 use super::text::{list, measured, moment};
 use crate::audit::file::Damage;
 use crate::audit::{Acts, FileVerdict, Phase, Proof, Report};
-use crate::screen::Facts;
+use crate::screen::TerminalInfo;
 use cryptorun_core::audit::sentence::conditions;
 use cryptorun_core::audit::{AuditEntry, Proof as ShortProof};
 use cryptorun_core::time::WallTime;
@@ -14,7 +14,7 @@ use cryptorun_platform::identity::SpiffeId;
 use std::fmt::Display;
 
 /// A page of entries and the chain's end.
-pub fn page(page: &AuditPage, facts: &Facts) -> String {
+pub fn page(page: &AuditPage, facts: &TerminalInfo) -> String {
     if page.entries.is_empty() {
         return format!("no entries here; the chain holds {}\n", page.end.seq);
     }
@@ -26,7 +26,7 @@ pub fn page(page: &AuditPage, facts: &Facts) -> String {
 fn entries<'e>(
     entries: impl IntoIterator<Item = &'e AuditEntry>,
     when: fn(WallTime) -> String,
-    facts: &Facts,
+    facts: &TerminalInfo,
 ) -> String {
     let mut table = Table::default();
     for title in ["SEQ", "AT", "WHO", "ACTION", "SUBJECT"] {
@@ -53,7 +53,7 @@ fn entries<'e>(
 }
 
 /// `who`.
-pub fn acts(acts: &Acts, facts: &Facts) -> String {
+pub fn acts(acts: &Acts, facts: &TerminalInfo) -> String {
     let mut text = match acts.entries.is_empty() {
         true => String::new(),
         false => entries(&acts.entries, moment, facts),
@@ -78,7 +78,7 @@ pub fn acts(acts: &Acts, facts: &Facts) -> String {
 }
 
 /// A promotion from its request to its outcome.
-pub fn report(report: &Report, facts: &Facts) -> String {
+pub fn report(report: &Report, facts: &TerminalInfo) -> String {
     let mut text = heading(report);
     text.push('\n');
     text.push_str(&entries(&report.entries, |at| at.to_string(), facts));
@@ -223,7 +223,7 @@ pub fn short_proof(
     proof: &ShortProof,
     signer: Option<&SpiffeId>,
     wrong: Option<&str>,
-    facts: &Facts,
+    facts: &TerminalInfo,
 ) -> String {
     let mut text = entries([&proof.entry], |at| at.to_string(), facts);
     let (seq, under) = (proof.entry.seq, &proof.under.checkpoint);
@@ -238,7 +238,7 @@ pub fn short_proof(
 }
 
 /// `prove`, by an export.
-pub fn proof(proof: &Proof, facts: &Facts) -> String {
+pub fn proof(proof: &Proof, facts: &TerminalInfo) -> String {
     let (seq, file, head) = (proof.seq, proof.file.display(), proof.head);
     let mut text = match (&proof.entry, &proof.damage) {
         (_, Some(damage)) => broken(&file, damage),

@@ -2,25 +2,25 @@
 
 use super::table::{Cell, Table, Tone};
 use super::text::moment;
-use crate::screen::Facts;
+use crate::screen::TerminalInfo;
 use cryptorun_core::notify::Receipt;
 use cryptorun_core::wire::{DriverTried, NotifyStatus};
 
 /// `notify list`.
-pub fn status(status: &NotifyStatus, facts: &Facts) -> String {
+pub fn status(status: &NotifyStatus, facts: &TerminalInfo) -> String {
     if status.drivers.is_empty() {
         return "nobody is notified: `notify` in cluster.yaml names no driver\n".to_owned();
     }
-    let mut drivers = Table::default().column("DRIVER").column("WAY").column("TO").column("RUNG");
+    let mut drivers = Table::default().column("DRIVER").column("WAY").column("TO").column("WHEN");
     drivers = drivers.sentences("LAST");
     for driver in &status.drivers {
         let after: Vec<String> = status
             .ladder
             .iter()
-            .filter(|rung| rung.ring.iter().any(|name| *name == driver.name))
-            .map(|rung| match rung.after.0 {
+            .filter(|level| level.ring.iter().any(|name| *name == driver.name))
+            .map(|level| match level.after.0 {
                 0 => "at once".to_owned(),
-                _ => format!("after {}", rung.after),
+                _ => format!("after {}", level.after),
             })
             .collect();
         drivers.row(vec![

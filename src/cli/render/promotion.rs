@@ -2,7 +2,7 @@
 
 use super::table::Table;
 use super::text::{list, measured, moment, one_line, or_none};
-use crate::screen::Facts;
+use crate::screen::TerminalInfo;
 use cryptorun_core::notify::Receipt;
 use cryptorun_core::people::more_people;
 use cryptorun_core::promotion::{Kind, Outcome, Promotion, State, StepRecord, StepState};
@@ -10,7 +10,7 @@ use cryptorun_core::time::WallTime;
 use cryptorun_core::wire::PromotionStatus;
 
 /// `history` without an id.
-pub fn table(promotions: &[PromotionStatus], facts: &Facts) -> String {
+pub fn table(promotions: &[PromotionStatus], facts: &TerminalInfo) -> String {
     let mut table = Table::default();
     for title in
         ["ID", "ASKED", "KIND", "SCOPE", "FROM", "TO", "BY", "STATE", "WRITE PAUSE", "LOST"]
@@ -47,7 +47,7 @@ pub fn chosen(kind: Kind) -> String {
 }
 
 /// What waits for a person.
-pub fn waiting(promotions: &[PromotionStatus], facts: &Facts) -> String {
+pub fn waiting(promotions: &[PromotionStatus], facts: &TerminalInfo) -> String {
     let mut table = Table::default();
     for title in ["ID", "KIND", "SCOPE", "FROM", "TO", "BY", "MISSING", "LOSS", "EXPIRES"] {
         table = table.column(title);
@@ -214,7 +214,7 @@ fn people(p: &Promotion) -> String {
 }
 
 /// One promotion, whole.
-pub fn whole(status: &PromotionStatus) -> String {
+pub fn details(status: &PromotionStatus) -> String {
     let p = &status.promotion;
     let mut text = bound(status);
     text.push_str(&format!("  {:<10}{}\n", "evidence", p.evidence.short()));
@@ -236,7 +236,7 @@ pub fn whole(status: &PromotionStatus) -> String {
         }
     };
     for receipt in &status.rung {
-        field("notified", Some(rung(receipt)));
+        field("notified", Some(receipt_line(receipt)));
     }
     field("silence", status.silence.as_ref().map(ToString::to_string));
     field("token", p.token.map(|t| t.to_string()));
@@ -257,7 +257,7 @@ pub fn whole(status: &PromotionStatus) -> String {
 }
 
 /// `2026-… pager: asked`.
-fn rung(receipt: &Receipt) -> String {
+fn receipt_line(receipt: &Receipt) -> String {
     let (driver, event) = (&receipt.call.driver, receipt.call.notice.event);
     let failed = receipt.failed.as_ref().map(|why| format!(", not taken: {why}"));
     format!("{} {driver}: {event}{}", exact(receipt.at.wall), failed.unwrap_or_default())

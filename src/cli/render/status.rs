@@ -2,7 +2,7 @@
 
 use super::table::{Cell, Table, Tone, painted};
 use super::text::{NONE, list, moment, or_none};
-use crate::screen::Facts;
+use crate::screen::TerminalInfo;
 use cryptorun_core::diagnose::{Class, Diagnosis, Severity};
 use cryptorun_core::region::RegionName;
 use cryptorun_core::scope::{Phase, Role};
@@ -11,7 +11,7 @@ use cryptorun_core::wire::{Consistency, Level, ReadAt, ScopeStatus, SinkStatus, 
 use std::collections::BTreeSet;
 
 /// Everything, or the columns of one region.
-pub fn status(status: &Status, only: Option<&RegionName>, facts: &Facts) -> String {
+pub fn status(status: &Status, only: Option<&RegionName>, facts: &TerminalInfo) -> String {
     let mut text = read_at(&status.at);
     text.push_str(&truth(status, facts));
     text.push('\n');
@@ -54,7 +54,7 @@ pub fn read_at(at: &ReadAt) -> String {
 }
 
 /// The second: what is wrong, and what *you* must do.
-fn truth(status: &Status, facts: &Facts) -> String {
+fn truth(status: &Status, facts: &TerminalInfo) -> String {
     let mut wrong: Vec<String> =
         shown(status).map(|found| diagnosis(found, status.at.wall, facts)).collect();
     let figures = past_target(status);
@@ -79,7 +79,7 @@ fn shown(status: &Status) -> impl Iterator<Item = &Diagnosis> {
 }
 
 /// A diagnosis in one line.
-pub fn diagnosis(found: &Diagnosis, now: WallTime, facts: &Facts) -> String {
+pub fn diagnosis(found: &Diagnosis, now: WallTime, facts: &TerminalInfo) -> String {
     let what = match &found.class {
         Class::RegionLost { region } if found.severity == Severity::Info => {
             format!("down {region}")
@@ -136,7 +136,7 @@ fn past_target(status: &Status) -> Option<String> {
 }
 
 /// Whether anything is past a warning line; what `--check` answers.
-pub fn is_well(status: &Status) -> bool {
+pub fn is_healthy(status: &Status) -> bool {
     let calm = shown(status).all(|found| found.severity == Severity::Info);
     calm && past_target(status).is_none()
 }

@@ -2,7 +2,7 @@
 //! `title value` lines where a row does not fit at all.
 
 use super::text::one_line;
-use crate::screen::Facts;
+use crate::screen::TerminalInfo;
 
 const GAP: usize = 2;
 /// A column that shrinks keeps this much, enough to tell its values apart.
@@ -78,7 +78,7 @@ impl Table {
     }
 
     /// As text, each line ended.
-    pub fn draw(&self, facts: &Facts) -> String {
+    pub fn draw(&self, facts: &TerminalInfo) -> String {
         let mut widths: Vec<usize> = self.titles.iter().map(|t| length(t)).collect();
         for row in &self.rows {
             for (width, cell) in widths.iter_mut().zip(row) {
@@ -122,7 +122,7 @@ impl Table {
         }
     }
 
-    fn blocks(&self, facts: &Facts) -> String {
+    fn blocks(&self, facts: &TerminalInfo) -> String {
         let title = self.titles.iter().map(|t| length(t)).max().unwrap_or(0);
         let mut text = String::new();
         for (n, row) in self.rows.iter().enumerate() {
@@ -153,7 +153,7 @@ fn shorten(text: &str, width: usize) -> String {
 }
 
 /// Text in its tone's colour, where colour may be used.
-pub fn painted(text: &str, tone: Tone, facts: &Facts) -> String {
+pub fn painted(text: &str, tone: Tone, facts: &TerminalInfo) -> String {
     match (facts.colour, tone) {
         (true, Tone::Warn) => format!("\x1b{WARN}{text}\x1b{PLAIN}"),
         (true, Tone::Bad) => format!("\x1b{BAD}{text}\x1b{PLAIN}"),

@@ -107,7 +107,7 @@ async fn approve(id: PromotionId, args: Approve, context: &mut Context) -> Ended
         return Ok(Exit::Pending);
     };
     if args.wait.waits(interactive) {
-        return follow::until_over(id, status, args.wait.timeout, context).await;
+        return follow::until_ended(id, status, args.wait.timeout, context).await;
     }
     context.show(&status, |status, _| match status.promotion.state {
         State::Running => format!("{id} goes: enough people stand behind it\n"),

@@ -66,7 +66,7 @@ enum Left {
 }
 
 /// Stays until the promotion is over; first says where it stands.
-pub async fn until_over(
+pub async fn until_ended(
     id: PromotionId,
     first: PromotionStatus,
     timeout: Option<Duration>,
@@ -75,7 +75,7 @@ pub async fn until_over(
     if first.promotion.is_open() {
         context.screen.say(headline(&first));
     }
-    let bar = bar(context);
+    let bar = spinner(context);
     let patience = async {
         match timeout {
             Some(span) => tokio::time::sleep(span).await,
@@ -108,7 +108,7 @@ pub async fn until_over(
 }
 
 /// Shows that something is under way, where somebody sees it.
-pub fn bar(context: &Context) -> Option<ProgressBar> {
+pub fn spinner(context: &Context) -> Option<ProgressBar> {
     context.screen.facts.stderr_terminal.then(|| {
         let bar = ProgressBar::new_spinner();
         bar.enable_steady_tick(Duration::from_millis(120));

@@ -4,7 +4,7 @@ use crate::Ended;
 use crate::context::Context;
 use crate::exit::Exit;
 use crate::render::table::Table;
-use crate::screen::Facts;
+use crate::screen::TerminalInfo;
 use clap::Subcommand;
 use cryptorun_core::wire::{ForkStatus, Status};
 
@@ -25,7 +25,7 @@ pub async fn run(args: Forks, context: &mut Context) -> Ended {
     Ok(Exit::Done)
 }
 
-fn table(forks: &[ForkStatus], facts: &Facts) -> String {
+fn table(forks: &[ForkStatus], facts: &TerminalInfo) -> String {
     let mut table = Table::default();
     for title in ["NAME", "SCOPE", "REGION", "TOKEN", "RECORDS", "ROWS", "BYTES"] {
         table = table.column(title);

@@ -23,7 +23,7 @@ pub async fn run(args: History, context: &mut Context) -> Ended {
     match args.id {
         Some(Proposal::Promotion(id)) => {
             let status = follow::fetch(id, None, context).await?;
-            context.show(&status, |status, _| render::whole(status))?;
+            context.show(&status, |status, _| render::details(status))?;
             return Ok(Exit::Done);
         }
         Some(Proposal::Rule(id)) => return rules::show(id, context).await,

@@ -176,7 +176,7 @@ async fn opened(
         context.screen.say(render::chosen(status.promotion.kind));
     }
     if args.wait.waits(context.screen.facts.interactive) {
-        return follow::until_over(id, status, args.wait.timeout, context).await;
+        return follow::until_ended(id, status, args.wait.timeout, context).await;
     }
     context.show(&status, |status, _| follow::headline(status) + "\n")?;
     Ok(Exit::of(&status.promotion.state))

@@ -8,7 +8,7 @@ use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::render::table::Table;
 use crate::render::text::{NONE, moment, one_line};
-use crate::screen::Facts;
+use crate::screen::TerminalInfo;
 use cryptorun_core::people::more_people;
 use cryptorun_core::rules::{Outcome, RuleId, State};
 use cryptorun_core::wire::{Accepted, RuleStatus, WordRequest};
@@ -98,7 +98,7 @@ async fn word(id: RuleId, verb: &str, reason: Option<String>, context: &mut Cont
 }
 
 /// Those that wait for me, and how to agree.
-pub fn waiting(rules: &[RuleStatus], facts: &Facts) -> String {
+pub fn waiting(rules: &[RuleStatus], facts: &TerminalInfo) -> String {
     let mut table = Table::default();
     for title in ["ID", "BY", "MISSING", "EXPIRES"] {
         table = table.column(title);

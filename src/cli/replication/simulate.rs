@@ -7,7 +7,7 @@ use crate::context::{Context, Host, show};
 use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::render::decision;
-use crate::replication::follow::bar;
+use crate::replication::follow::spinner;
 use crate::screen::Screen;
 use clap::Args;
 use cryptorun_core::region::RegionName;
@@ -63,7 +63,7 @@ impl Simulate {
 
 pub async fn run(args: Simulate, host: &Host, context: &mut Context) -> Ended {
     let request = args.request(host)?;
-    let waits = bar(context);
+    let waits = spinner(context);
     if let Some(bar) = &waits {
         let style = ProgressStyle::with_template("{spinner} {msg}, {elapsed}");
         bar.set_style(style.unwrap_or(ProgressStyle::default_spinner()));

@@ -69,7 +69,7 @@ async fn look(args: &Status, context: &mut Context) -> Ended {
     }
     context
         .show(&answer, |answer, screen| render::status(answer, region.as_ref(), &screen.facts))?;
-    match args.check && !render::is_well(&answer) {
+    match args.check && !render::is_healthy(&answer) {
         true => Ok(Exit::CheckFailed),
         false => Ok(Exit::Done),
     }

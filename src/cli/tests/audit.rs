@@ -5,13 +5,13 @@ use super::world::{Cluster, Ran, run, run_on, run_with};
 use crate::audit::file::Reader;
 use crate::exit::Exit;
 use crate::failure::Failure;
-use crate::screen::Facts;
+use crate::screen::TerminalInfo;
 use axum::extract::Query;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use axum::{Json, Router};
-use cryptorun_core::audit::sentence::{Asked, approval};
+use cryptorun_core::audit::sentence::{RequestSummary, approval};
 use cryptorun_core::audit::{AuditEntry, AuditHead, Filter};
 use cryptorun_core::config::ClusterId;
 use cryptorun_core::position::{Hash, Position};
@@ -27,7 +27,7 @@ const SCAN: u64 = 5;
 
 /// P-3 from request to done, with what happened around it.
 fn story() -> (Vec<AuditEntry>, AuditHead) {
-    let asked = Asked::of(&promotion()).to_string();
+    let asked = RequestSummary::of(&promotion()).to_string();
     let agreed = approval(&done(), Some("seen"));
     let held = "w1.0000000000000001 token=0.3";
     let mut head = AuditHead::default();
@@ -127,7 +127,7 @@ fn whole() -> Cluster {
 /// Runs a line without a cluster and without settings for one.
 async fn alone(line: &str) -> Ran {
     let nobody = |_: &_| Err(Failure::usage("this needs no cluster"));
-    run_with(&nobody, line, Facts::default(), "").await
+    run_with(&nobody, line, TerminalInfo::default(), "").await
 }
 
 /// An export of the story; the folder keeps it.
@@ -338,7 +338,7 @@ async fn an_export_takes_nobodys_place_and_says_what_it_could_not_get() {
     assert!(ran.exit == Exit::CheckFailed && ran.err.contains("entry 7 was edited"), "{ran:?}");
     assert_eq!(std::fs::read_dir(folder.path()).unwrap().count(), 1, "only the first");
 
-    let facts = Facts { stderr_terminal: true, ..Facts::default() };
+    let facts = TerminalInfo { stderr_terminal: true, ..TerminalInfo::default() };
     let ran = run_on(&whole(), &export, facts, "").await;
     assert_eq!(ran.err, "entry 5 of 1 to 14\nentry 10 of 1 to 14\nentry 14 of 1 to 14\n");
 }

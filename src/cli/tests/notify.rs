@@ -1,4 +1,4 @@
-//! Whom the cluster rings, as it is drawn.
+//! Whom the cluster notifies, as it is drawn.
 
 use super::fixtures::{at, promotion, read_at, shown};
 use super::world::{Cluster, run};
@@ -30,14 +30,14 @@ fn status() -> NotifyStatus {
     };
     let taken = receipt("pager", 900, 2, None);
     let refused = receipt("phone", 300_000, 4, Some("/usr/local/bin/page ended with 3: no modem"));
-    let rung = |after, ring: &str| EscalationLevel { after, ring: vec![Name::new(ring)] };
+    let level = |after, ring: &str| EscalationLevel { after, ring: vec![Name::new(ring)] };
     NotifyStatus {
         at: read_at(),
         drivers: vec![
             driver("pager", "webhook", "pager.example", Some(taken.clone())),
             driver("phone", "command", "/usr/local/bin/page", Some(refused.clone())),
         ],
-        ladder: vec![rung(Millis::ZERO, "pager"), rung(Millis::mins(5), "phone")],
+        ladder: vec![level(Millis::ZERO, "pager"), level(Millis::mins(5), "phone")],
         due: vec![CallDue {
             notice: notice(),
             text: "P-3 switchover warm/global us-east-1 → us-west-2 waits for 1 more person".into(),
@@ -57,9 +57,9 @@ async fn list(status: NotifyStatus) -> String {
 }
 
 #[tokio::test]
-async fn drivers_what_is_due_and_what_was_rung_stand_on_one_page() {
+async fn drivers_what_is_due_and_what_was_notified_stand_on_one_page() {
     assert_snapshot!(list(status()).await, @r"
-    DRIVER  WAY      TO                   RUNG         LAST
+    DRIVER  WAY      TO                   WHEN         LAST
     pager   webhook  pager.example        at once      2026-01-02T14:02:31Z took it
     phone   command  /usr/local/bin/page  after 300 s  2026-01-02T14:07:31Z did not take it: /usr/local/bin/page ended with 3: no modem
     due for 300 s: P-3/asked/600000 by phone: /usr/local/bin/page ended with 3: no modem
@@ -93,7 +93,7 @@ async fn a_try_says_how_each_did_and_fails_with_any() {
 }
 
 #[tokio::test]
-async fn a_promotion_shows_who_was_rung_and_what_silence_does() {
+async fn a_promotion_shows_who_was_notified_and_what_silence_does() {
     let mut status = shown(promotion());
     status.rung =
         vec![receipt("pager", 900, 2, None), receipt("phone", 300_000, 4, Some("no modem"))];

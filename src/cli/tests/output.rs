@@ -4,7 +4,7 @@ use super::fixtures::{decision, promotion, shown, status};
 use super::world::{Cluster, run, run_to};
 use crate::args::ClientArgs;
 use crate::exit::Exit;
-use crate::screen::Facts;
+use crate::screen::TerminalInfo;
 use axum::routing::{get, post};
 use axum::{Json, Router};
 use cryptorun_core::command::Outcome;
@@ -39,7 +39,7 @@ fn cluster() -> Cluster {
 async fn run_into(why: ErrorKind, line: &str) -> (Exit, String) {
     let client = cluster().client();
     let connect = move |_: &ClientArgs| Ok(client.clone());
-    run_to(&connect, line, Facts::default(), "", Box::new(Full(why))).await
+    run_to(&connect, line, TerminalInfo::default(), "", Box::new(Full(why))).await
 }
 
 const PAUSE: &str = "cryptorun replication pause --tier warm --for 5m --reason x";

@@ -3,7 +3,7 @@
 use super::fixtures::{at, done, dry_run, problem, promotion, running, shown, status};
 use super::world::{Cluster, run, run_on};
 use crate::exit::Exit;
-use crate::screen::Facts;
+use crate::screen::TerminalInfo;
 use axum::body::Bytes;
 use axum::extract::Query;
 use axum::http::StatusCode;
@@ -18,7 +18,7 @@ use cryptorun_core::wire::{
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
-const PERSON: Facts = Facts {
+const PERSON: TerminalInfo = TerminalInfo {
     interactive: true,
     stdout_terminal: false,
     stderr_terminal: false,

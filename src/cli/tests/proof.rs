@@ -4,11 +4,13 @@ use super::fixtures::at;
 use super::world::{Cluster, Ran, run, run_with};
 use crate::exit::Exit;
 use crate::failure::Failure;
-use crate::screen::Facts;
+use crate::screen::TerminalInfo;
 use axum::extract::Query;
 use axum::routing::get;
 use axum::{Json, Router};
-use cryptorun_core::audit::{AuditEntry, AuditHead, Checkpoint, Proof, Signed, Tree, Way};
+use cryptorun_core::audit::{
+    AuditEntry, AuditHead, Checkpoint, MerkleTree, Proof, ProofBuilder, Signed,
+};
 use cryptorun_core::config::ClusterId;
 use cryptorun_core::people::Actor;
 use cryptorun_core::position::{Hash, Position};
@@ -53,7 +55,7 @@ fn signed(head: &AuditHead, folder: &Path) -> Signed {
 }
 
 fn proof(entries: &[AuditEntry], seq: u64, under: Signed) -> Proof {
-    let mut way = Way::of(seq, 0, &Tree::default());
+    let mut way = ProofBuilder::of(seq, 0, &MerkleTree::default());
     entries.iter().for_each(|entry| way.pass(entry.hash));
     let of = |seq: u64| entries.iter().find(|entry| entry.seq == seq).cloned();
     let before = of(seq - 1).map_or(Hash::ZERO, |entry| entry.hash);
@@ -63,7 +65,7 @@ fn proof(entries: &[AuditEntry], seq: u64, under: Signed) -> Proof {
 /// Without a cluster.
 async fn alone(line: &str) -> Ran {
     let nobody = |_: &_| Err(Failure::usage("this needs no cluster"));
-    run_with(&nobody, line, Facts::default(), "").await
+    run_with(&nobody, line, TerminalInfo::default(), "").await
 }
 
 #[tokio::test]

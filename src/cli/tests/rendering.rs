@@ -3,7 +3,7 @@
 use super::fixtures::{self, done, dry_run, explanation, lost, promotion, shown, status};
 use super::world::{Cluster, Node, Ran, run, run_on};
 use crate::exit::Exit;
-use crate::screen::Facts;
+use crate::screen::TerminalInfo;
 use axum::extract::Query;
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
@@ -119,7 +119,7 @@ async fn a_misspelt_region_lists_what_is_known() {
 #[tokio::test]
 async fn a_narrow_terminal_shortens_sentences_and_then_stacks() {
     let on = async |width| {
-        let facts = Facts { width: Some(width), ..Facts::default() };
+        let facts = TerminalInfo { width: Some(width), ..TerminalInfo::default() };
         run_on(&says(status()), "cryptorun replication status --tier warm", facts, "").await.out
     };
     let narrow = on(106).await;
@@ -162,7 +162,7 @@ async fn a_narrow_terminal_shortens_sentences_and_then_stacks() {
 
 #[tokio::test]
 async fn colour_stays_within_a_terminal() {
-    let facts = Facts { colour: true, stdout_terminal: true, ..Facts::default() };
+    let facts = TerminalInfo { colour: true, stdout_terminal: true, ..TerminalInfo::default() };
     let line = "cryptorun replication status";
     let coloured = run_on(&says(lost()), line, facts, "").await.out;
     assert!(coloured.contains("\x1b[1;31mLOST us-east-1\x1b[0m"), "{coloured}");
@@ -535,8 +535,12 @@ impl std::io::Write for Closed {
 #[test]
 fn a_reader_that_went_away_ends_the_command_quietly() {
     let input = Box::new(std::io::empty());
-    let mut screen =
-        crate::screen::Screen::new(Facts::default(), Box::new(Closed), Box::new(Closed), input);
+    let mut screen = crate::screen::Screen::new(
+        TerminalInfo::default(),
+        Box::new(Closed),
+        Box::new(Closed),
+        input,
+    );
     let failure = screen.line("more").unwrap_err();
     assert_eq!((failure.exit(), failure.text().as_str()), (Exit::Done, ""));
 }

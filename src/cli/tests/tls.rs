@@ -4,7 +4,7 @@ use super::fixtures::status;
 use super::world::{Ran, run_with};
 use crate::client::production::connect;
 use crate::exit::Exit;
-use crate::screen::Facts;
+use crate::screen::TerminalInfo;
 use axum::extract::ConnectInfo;
 use axum::routing::get;
 use axum::{Json, Router};
@@ -68,7 +68,7 @@ async fn ask(line: &str, endpoints: &str, credentials: &Path) -> Ran {
         files.cert.display(),
         files.key.display()
     );
-    run_with(&connect, &line, Facts::default(), "").await
+    run_with(&connect, &line, TerminalInfo::default(), "").await
 }
 
 #[tokio::test]
@@ -124,7 +124,7 @@ async fn a_node_whose_certificate_was_taken_back_is_not_believed() {
         ask("cryptorun whoami", &at, &ana).await
     };
     assert_eq!(whoami().await.exit, Exit::Done);
-    authority.take_back(&folder, &credentials.join("cert.pem")).unwrap();
+    authority.add_to_crl(&folder, &credentials.join("cert.pem")).unwrap();
     let ran = whoami().await;
     assert_eq!(ran.exit, Exit::Unreachable, "{ran:?}");
     assert!(ran.err.contains("revoked"), "{}", ran.err);

@@ -6,7 +6,7 @@ use crate::client::transport::{Event, Events, Method, Reply, Request, SendError,
 use crate::context::{Checker, Host};
 use crate::exit::Exit;
 use crate::failure::Failure;
-use crate::screen::{Facts, Screen};
+use crate::screen::{Screen, TerminalInfo};
 use async_trait::async_trait;
 use axum::Router;
 use axum::body::Body;
@@ -147,11 +147,11 @@ pub struct Ran {
 
 /// Runs a line as a script would, on a terminal of no width.
 pub async fn run(cluster: &Cluster, line: &str) -> Ran {
-    run_on(cluster, line, Facts::default(), "").await
+    run_on(cluster, line, TerminalInfo::default(), "").await
 }
 
 /// Runs a line as a person would who types `input`; the line's words are split at blanks.
-pub async fn run_on(cluster: &Cluster, line: &str, facts: Facts, input: &str) -> Ran {
+pub async fn run_on(cluster: &Cluster, line: &str, facts: TerminalInfo, input: &str) -> Ran {
     let client = cluster.client();
     let connect = move |args: &ClientArgs| Ok(client.clone().with_request(args.request.clone()));
     run_with(&connect, line, facts, input).await
@@ -161,7 +161,7 @@ pub async fn run_on(cluster: &Cluster, line: &str, facts: Facts, input: &str) ->
 pub async fn run_with(
     connect: &(dyn Fn(&ClientArgs) -> Result<Client, Failure> + Sync),
     line: &str,
-    facts: Facts,
+    facts: TerminalInfo,
     input: &str,
 ) -> Ran {
     let out = Paper::default();
@@ -173,7 +173,7 @@ pub async fn run_with(
 pub async fn run_to(
     connect: &(dyn Fn(&ClientArgs) -> Result<Client, Failure> + Sync),
     line: &str,
-    facts: Facts,
+    facts: TerminalInfo,
     input: &str,
     out: Box<dyn Write + Send>,
 ) -> (Exit, String) {

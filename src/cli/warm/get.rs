@@ -6,7 +6,7 @@ use crate::context::Context;
 use crate::exit::Exit;
 use crate::render::table::Table;
 use crate::render::text::moment;
-use crate::screen::Facts;
+use crate::screen::TerminalInfo;
 use clap::Args;
 use cryptorun_core::region::RegionName;
 use cryptorun_core::scope::{ScopeId, Tier};
@@ -84,7 +84,7 @@ pub async fn run(args: Get, context: &mut Context) -> Ended {
     Ok(Exit::Done)
 }
 
-fn table(candles: &Candles, facts: &Facts) -> String {
+fn table(candles: &Candles, facts: &TerminalInfo) -> String {
     let mut text = format!(
         "{} · token {} · position {} · {} old · complete to {}\n",
         candles.authority,

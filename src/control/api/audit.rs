@@ -2,7 +2,7 @@
 
 use super::{Api, ReadQuery};
 use crate::problem::ApiError;
-use cryptorun_core::audit::{AuditEntry, Checkpoint, Filter, Proof, Signed, Way, verify};
+use cryptorun_core::audit::{AuditEntry, Checkpoint, Filter, Proof, ProofBuilder, Signed, verify};
 use cryptorun_core::position::Position;
 use cryptorun_core::wire::{AuditPage, AuditVerdict};
 use cryptorun_platform::boxed;
@@ -44,7 +44,7 @@ impl Api {
 
     /// The entry before the oldest that is kept, and the newest.
     fn audit_span(&self) -> (Position, Position) {
-        self.look(|machine, _| (machine.audit_start().end, machine.audit_head().end))
+        self.read_machine(|machine, _| (machine.audit_start().end, machine.audit_head().end))
     }
 
     /// What the filter takes of the next [`SCAN_MAX`] entries. It stops at a gap, so that whoever
@@ -81,7 +81,7 @@ impl Api {
     /// The newest are in the machine, the older ones in this node's audit files.
     async fn entries(&self, from: u64, max: usize) -> Result<Vec<AuditEntry>, ApiError> {
         let from = from.max(1);
-        let (oldest, mut kept) = self.look(|machine, _| {
+        let (oldest, mut kept) = self.read_machine(|machine, _| {
             let audit = machine.audit();
             let oldest = audit.keys().next().copied().unwrap_or(0);
             let reaches = from.saturating_add(max as u64) > oldest;
@@ -110,7 +110,7 @@ impl Api {
 
     /// The same for whatever leaves the cluster; none where nothing can be signed.
     pub(crate) fn checkpoint(&self) -> Option<Signed> {
-        let checkpoint = self.look(|machine, _| {
+        let checkpoint = self.read_machine(|machine, _| {
             let (cluster, head) = (machine.cluster()?.id, machine.audit_head());
             let at = self.parts().platform.clock.wall();
             Some(Checkpoint { cluster, end: head.end, root: head.tree.root(), at })
@@ -122,14 +122,14 @@ impl Api {
     #[boxed]
     pub async fn audit_proof(&self, seq: u64, query: ReadQuery) -> Result<Proof, ApiError> {
         // Before the checkpoint: what it covers goes on from here, whatever is given up meanwhile.
-        let start = self.look(|machine, _| machine.audit_start());
+        let start = self.read_machine(|machine, _| machine.audit_start());
         let under = self.audit_checkpoint(query).await?;
         let (first, end) = (start.end.seq + 1, under.checkpoint.end.seq);
         let none = || ApiError::not_found(format!("no entry {seq}: they go from {first} to {end}"));
         if !(first..=end).contains(&seq) {
             return Err(none());
         }
-        let (mut way, mut found) = (Way::of(seq, start.end.seq, &start.tree), None);
+        let (mut way, mut found) = (ProofBuilder::of(seq, start.end.seq, &start.tree), None);
         let mut before = start.end.hash;
         let mut next = first;
         while next <= end {

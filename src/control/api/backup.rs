@@ -6,7 +6,7 @@
 //!
 //! Next: `cryptorun_core::restore` for what comes of it.
 
-use super::founding::Gathered;
+use super::founding::InitialVoters;
 use super::{Api, ReadQuery};
 use crate::caller::Caller;
 use crate::problem::ApiError;
@@ -33,11 +33,11 @@ impl Api {
         if alone {
             let cannot =
                 |error| ApiError::Internal { why: format!("cannot read the log: {error}") };
-            let alone = self.log().whole().await.map_err(cannot)?;
+            let alone = self.log().local_snapshot().await.map_err(cannot)?;
             return written(&alone.machine, alone.index, alone.committed);
         }
         self.ready(ReadQuery { consistency: Consistency::Linearizable, wait_index: None }).await?;
-        self.look(|machine, index| written(machine, index, index))
+        self.read_machine(|machine, index| written(machine, index, index))
     }
 
     /// `POST /v1/cluster/restore`: once, to any node.
@@ -46,7 +46,9 @@ impl Api {
         caller: &Caller,
         request: RestoreRequest,
     ) -> Result<Accepted, ApiError> {
-        if let Some(id) = self.look(|machine, _| machine.cluster().map(|cluster| cluster.id)) {
+        if let Some(id) =
+            self.read_machine(|machine, _| machine.cluster().map(|cluster| cluster.id))
+        {
             return Err(Refusal::AlreadyFounded { id }.into());
         }
         let begin = begun(&request.begin)?;
@@ -56,15 +58,15 @@ impl Api {
         if !person.is_some_and(|person| person.has_everywhere(Role::Admin)) {
             return Err(ApiError::not_allowed(&caller.actor, Role::Admin));
         }
-        let seats = self.seats_of(&begin, &request.seats)?;
-        if usize::try_from(request.expect) != Ok(seats.len()) {
+        let addresses = self.node_addresses_of(&begin, &request.seats)?;
+        if usize::try_from(request.expect) != Ok(addresses.len()) {
             return Err(ApiError::bad(format!(
                 "expect {}: the backup is of a cluster with {} nodes",
                 request.expect,
-                seats.len()
+                addresses.len()
             )));
         }
-        let gathered: Gathered = self.gather(&seats).await?;
+        let gathered: InitialVoters = self.gather(&addresses).await?;
         let needs = begin.cluster.version;
         if gathered.version < needs {
             return Err(ApiError::Conflict {
@@ -76,7 +78,7 @@ impl Api {
         }
         self.start(&gathered).await?;
         // Asked again, it goes on where it was.
-        let next = self.look(|machine, _| match machine.restored() {
+        let next = self.read_machine(|machine, _| match machine.restored() {
             Some(restored)
                 if restored.backup == request.backup && Some(&restored.by) == caller.operator() =>
             {
@@ -119,16 +121,17 @@ impl Api {
         request: RestoreFinishRequest,
     ) -> Result<Accepted, ApiError> {
         caller.operator().ok_or_else(|| ApiError::not_allowed(&caller.actor, Role::Admin))?;
-        let begin = self.look(|machine, _| match machine.restored().map(|r| &r.progress) {
-            Some(Progress::Arriving { begin, .. }) => Ok(begin.clone()),
-            _ => Err(ApiError::Conflict { why: "no restore is under way".to_owned() }),
-        })?;
+        let begin =
+            self.read_machine(|machine, _| match machine.restored().map(|r| &r.progress) {
+                Some(Progress::Arriving { begin, .. }) => Ok(begin.clone()),
+                _ => Err(ApiError::Conflict { why: "no restore is under way".to_owned() }),
+            })?;
         let second = self.parts().platform.clock.wall().0 / 1000;
         let act = Act::Finish(Finish {
             parts: request.parts,
             id: self.draw_id(),
             incarnation: u32::try_from(second).unwrap_or(u32::MAX),
-            seats: self.seats_of(&begin, &request.seats)?,
+            seats: self.node_addresses_of(&begin, &request.seats)?,
         });
         let command = Command::Restore(Restore { backup: request.backup, act });
         let accepted = self.submit_accepted(caller, None, command).await?;
@@ -136,9 +139,13 @@ impl Api {
         Ok(accepted)
     }
 
-    /// A seat for each of the backup's regions: the node that this host's file names there, where
+    /// An address for each of the backup's regions: the node that this host's file names there, where
     /// the backup had one or where it was said to stand now.
-    fn seats_of(&self, begin: &Begin, moved: &[NodeAddress]) -> Result<Vec<NodeAddress>, ApiError> {
+    fn node_addresses_of(
+        &self,
+        begin: &Begin,
+        moved: &[NodeAddress],
+    ) -> Result<Vec<NodeAddress>, ApiError> {
         let config = &begin.cluster.config;
         let own = (self.parts().region.clone(), self.log().node());
         let nodes: Vec<_> = self
@@ -148,12 +155,14 @@ impl Api {
             .map(|(node, at)| (at.region.clone(), *node))
             .chain([own])
             .collect();
-        if let Some(seat) = moved.iter().find(|seat| !config.regions.contains_key(&seat.region)) {
-            return Err(ApiError::bad(format!("the backup has no region {}", seat.region)));
+        if let Some(address) =
+            moved.iter().find(|address| !config.regions.contains_key(&address.region))
+        {
+            return Err(ApiError::bad(format!("the backup has no region {}", address.region)));
         }
-        let seats = config.regions.iter().map(|(region, known)| {
-            if let Some(seat) = moved.iter().find(|seat| seat.region == *region) {
-                return Ok(seat.clone());
+        let addresses = config.regions.iter().map(|(region, known)| {
+            if let Some(address) = moved.iter().find(|address| address.region == *region) {
+                return Ok(address.clone());
             }
             let node = nodes.iter().find(|(there, _)| there == region).map(|(_, node)| *node);
             let missing = || {
@@ -168,7 +177,7 @@ impl Api {
                 api: known.api.clone(),
             })
         });
-        seats.collect()
+        addresses.collect()
     }
 }
 

@@ -8,7 +8,7 @@ use crate::caller::Caller;
 use crate::forward::{self, Forwarded, Reply};
 use crate::log::MemberView;
 use crate::problem::ApiError;
-use crate::views::{self, Seen};
+use crate::views::{self, ReadContext};
 use cryptorun_core::command::Outcome;
 use cryptorun_core::config::ClusterConfig;
 use cryptorun_core::refusal::Refusal;
@@ -21,7 +21,7 @@ impl Api {
     pub async fn cluster(&self, query: ReadQuery) -> Result<ClusterStatus, ApiError> {
         let mut seen = match self.seen(query).await {
             // Before founding there is no quorum to ask, and nothing that could be stale.
-            Err(_) if self.look(|machine, _| machine.cluster().is_none()) => {
+            Err(_) if self.read_machine(|machine, _| machine.cluster().is_none()) => {
                 self.seen(ReadQuery { consistency: Consistency::Stale, wait_index: None }).await?
             }
             other => other?,
@@ -29,7 +29,7 @@ impl Api {
         let members = self.members_seen(&mut seen).await;
         let leader = self.log().leadership().borrow().leader;
         let (hash_index, state_hash) = self.log().state_hash();
-        Ok(self.look(|machine, index| {
+        Ok(self.read_machine(|machine, index| {
             let cluster = machine.cluster();
             let mut at = views::read_at(machine, index, &seen);
             at.index = hash_index;
@@ -51,7 +51,7 @@ impl Api {
 
     /// The members with what only the leader knows of them: it is asked for it, unless the answer may
     /// be stale. Where it does not say, this node's own view stays.
-    async fn members_seen(&self, seen: &mut Seen) -> Vec<MemberView> {
+    async fn members_seen(&self, seen: &mut ReadContext) -> Vec<MemberView> {
         let mut members = self.log().members();
         let leadership = *self.log().leadership().borrow();
         let Some(leader) = leadership.leader.filter(|_| !leadership.may_propose) else {
@@ -82,7 +82,7 @@ impl Api {
         request: TransferRequest,
     ) -> Result<Accepted, ApiError> {
         self.leader_only()?;
-        let (region, node) = self.look(|machine, _| {
+        let (region, node) = self.read_machine(|machine, _| {
             let region = region_named(machine, &request.to)?;
             let node =
                 machine.cluster().and_then(|c| c.config.regions.get(&region)).map(|r| r.node);
@@ -104,7 +104,7 @@ impl Api {
     /// Where this host's file and the replicated configuration disagree.
     pub fn drift(&self) -> Vec<String> {
         let (node, region) = (self.log().node(), &self.parts().region);
-        self.look(|machine, _| {
+        self.read_machine(|machine, _| {
             let Some(cluster) = machine.cluster() else { return Vec::new() };
             let config = &cluster.config;
             let mut lines = Vec::new();

@@ -20,7 +20,7 @@ impl Api {
         query: ReadQuery,
     ) -> Result<DrainStatus, ApiError> {
         self.ready(query).await?;
-        self.look(|machine, _| {
+        self.read_machine(|machine, _| {
             let region = region_named(machine, region)?;
             let drain = machine.drains().get(&region).cloned();
             // Who only looks learns what an operator would.
@@ -40,7 +40,7 @@ impl Api {
         request: DrainRequest,
     ) -> Result<Accepted, ApiError> {
         reason_fits(request.reason.as_deref())?;
-        let region = self.look(|machine, _| region_named(machine, region))?;
+        let region = self.read_machine(|machine, _| region_named(machine, region))?;
         let change = Change::Drain { region, span: Millis(request.for_ms) };
         let command = Command::ProposeRules(ProposeRules { change, reason: request.reason });
         self.submit_accepted(caller, key, command).await
@@ -53,7 +53,7 @@ impl Api {
         key: Option<&str>,
         region: &str,
     ) -> Result<Accepted, ApiError> {
-        let region = self.look(|machine, _| region_named(machine, region))?;
+        let region = self.read_machine(|machine, _| region_named(machine, region))?;
         let command = Command::RestoreRegion(RestoreRegion { region });
         self.submit_accepted(caller, key, command).await
     }

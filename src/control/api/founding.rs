@@ -27,7 +27,7 @@ const HELLO_TTL: Duration = Duration::from_secs(2);
 const FIRST_COMMIT: Duration = Duration::from_secs(20);
 
 /// The nodes that will vote, by number.
-pub(super) struct Gathered {
+pub(super) struct InitialVoters {
     pub voters: BTreeMap<u64, Member>,
     /// An earlier attempt has started Raft already.
     pub started: bool,
@@ -40,13 +40,15 @@ impl Api {
     #[boxed]
     pub async fn init(&self, caller: &Caller, request: InitRequest) -> Result<Accepted, ApiError> {
         let config = request.config;
-        if let Some(id) = self.look(|machine, _| machine.cluster().map(|cluster| cluster.id)) {
+        if let Some(id) =
+            self.read_machine(|machine, _| machine.cluster().map(|cluster| cluster.id))
+        {
             return Err(Refusal::AlreadyFounded { id }.into());
         }
         let command = Command::Found(Found { id: self.draw_id(), config: config.clone() });
-        self.look(|machine, _| authorize(machine, &caller.actor, &command))?;
+        self.read_machine(|machine, _| authorize(machine, &caller.actor, &command))?;
         self.fits(&config, request.expect)?;
-        let gathered = self.gather(&seats(&config)).await?;
+        let gathered = self.gather(&node_addresses(&config)).await?;
         self.start(&gathered).await?;
         let (index, outcome) = self.first(caller, command).await?;
         tracing::info!(name = config.name, index, "the cluster is founded");
@@ -64,7 +66,7 @@ impl Api {
     }
 
     /// Starts Raft with these voters, unless it has been.
-    pub(super) async fn start(&self, gathered: &Gathered) -> Result<(), ApiError> {
+    pub(super) async fn start(&self, gathered: &InitialVoters) -> Result<(), ApiError> {
         if gathered.started {
             return Ok(());
         }
@@ -115,16 +117,19 @@ impl Api {
     }
 
     /// Waits for every node's hello.
-    pub(super) async fn gather(&self, seats: &[NodeAddress]) -> Result<Gathered, ApiError> {
-        let mut gathered = Gathered {
+    pub(super) async fn gather(
+        &self,
+        addresses: &[NodeAddress],
+    ) -> Result<InitialVoters, ApiError> {
+        let mut gathered = InitialVoters {
             voters: BTreeMap::new(),
             started: !self.log().is_empty(),
             version: Versions::OWN.max,
         };
         let asking = async {
-            for seat in seats {
+            for address in addresses {
                 let hello = loop {
-                    match self.hello_of(seat.node).await {
+                    match self.hello_of(address.node).await {
                         Some(hello) => break hello,
                         None => tokio::time::sleep(ASK_AGAIN).await,
                     }
@@ -132,25 +137,25 @@ impl Api {
                 if let Some(cluster) = hello.cluster {
                     return Err(Refusal::AlreadyFounded { id: cluster }.into());
                 }
-                if hello.region != seat.region || hello.node != seat.node {
+                if hello.region != address.region || hello.node != address.node {
                     return Err(ApiError::bad(format!(
                         "{} is answered by node {} of {}, not by node {}",
-                        seat.region, hello.node, hello.region, seat.node
+                        address.region, hello.node, hello.region, address.node
                     )));
                 }
                 gathered.started |= !hello.empty;
                 gathered.version = gathered.version.min(hello.versions.max);
-                gathered.voters.insert(seat.node, address(seat, &hello));
+                gathered.voters.insert(address.node, member(address, &hello));
             }
             Ok::<(), ApiError>(())
         };
         match tokio::time::timeout(FOUND_PATIENCE, asking).await {
             Ok(done) => done?,
             Err(_) => {
-                let missing: Vec<String> = seats
+                let missing: Vec<String> = addresses
                     .iter()
-                    .filter(|seat| !gathered.voters.contains_key(&seat.node))
-                    .map(|seat| format!("node {} in {}", seat.node, seat.region))
+                    .filter(|address| !gathered.voters.contains_key(&address.node))
+                    .map(|address| format!("node {} in {}", address.node, address.region))
                     .collect();
                 return Err(ApiError::NotReady {
                     why: format!(
@@ -181,7 +186,7 @@ impl Api {
             region: self.parts().region.clone(),
             name: self.parts().name.clone(),
             empty: self.log().is_empty(),
-            cluster: self.look(|machine, _| machine.cluster().map(|cluster| cluster.id)),
+            cluster: self.read_machine(|machine, _| machine.cluster().map(|cluster| cluster.id)),
             disk: self.log().disk(),
             versions: Versions::OWN,
         }
@@ -189,7 +194,7 @@ impl Api {
 }
 
 /// Where the configuration has its nodes.
-pub(super) fn seats(config: &ClusterConfig) -> Vec<NodeAddress> {
+pub(super) fn node_addresses(config: &ClusterConfig) -> Vec<NodeAddress> {
     let regions = config.regions.iter();
     regions
         .map(|(region, at)| NodeAddress {
@@ -201,7 +206,7 @@ pub(super) fn seats(config: &ClusterConfig) -> Vec<NodeAddress> {
         .collect()
 }
 
-pub(super) fn address(seat: &NodeAddress, hello: &Hello) -> Member {
+pub(super) fn member(address: &NodeAddress, hello: &Hello) -> Member {
     let disk = hello.disk.and_then(DiskId::new);
-    Member { name: hello.name.clone(), disk, ..Member::from(seat) }
+    Member { name: hello.name.clone(), disk, ..Member::from(address) }
 }

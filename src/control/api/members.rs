@@ -8,7 +8,7 @@
 //!  2. Raft changes nothing for whom the machine would refuse it afterwards: it is asked first
 //!     ([`Api::change_members`]).
 
-use super::founding::{ASK_AGAIN, address};
+use super::founding::{ASK_AGAIN, member};
 use super::{Api, region_named};
 use crate::caller::Caller;
 use crate::forward::Hello;
@@ -35,31 +35,31 @@ impl Api {
         request: AddMemberRequest,
     ) -> Result<Accepted, ApiError> {
         self.leader_only()?;
-        let region = self.look(|machine, _| region_named(machine, &request.region))?;
-        let seat = NodeAddress {
+        let region = self.read_machine(|machine, _| region_named(machine, &request.region))?;
+        let address = NodeAddress {
             region: region.clone(),
             node: request.node,
             raft: request.raft,
             api: request.api,
         };
         let join = async {
-            let member = self.log().members().into_iter().find(|m| m.node == seat.node);
+            let member = self.log().members().into_iter().find(|m| m.node == address.node);
             if member.as_ref().is_some_and(|member| member.voter) {
                 return Ok(());
             }
-            self.fits_beside(&seat, request.replaces)?;
-            self.follow(&seat, member.and_then(|member| member.at.disk).map(DiskId::number))
+            self.fits_beside(&address, request.replaces)?;
+            self.follow(&address, member.and_then(|member| member.at.disk).map(DiskId::number))
                 .await?;
             // Catching up takes its time, and rights may be gone by then.
-            self.may_change(caller, &Command::SetNodeAddress(seat.clone()))?;
+            self.may_change(caller, &Command::SetNodeAddress(address.clone()))?;
             let voted = match request.replaces {
-                None => self.log().promote(seat.node).await,
-                Some(old) => self.log().replace(old, seat.node).await,
+                None => self.log().promote(address.node).await,
+                Some(old) => self.log().replace(old, address.node).await,
             };
             voted.map_err(|error| ApiError::Conflict { why: error.to_string() })
         };
         // The log says who stands in a region from here on; asked again, it says so again.
-        let told = Command::SetNodeAddress(seat.clone());
+        let told = Command::SetNodeAddress(address.clone());
         let accepted = self.change_members(caller, told, join).await?;
         tracing::info!(actor = %caller.actor, node = request.node, %region, "a member was added");
         Ok(accepted)
@@ -82,30 +82,32 @@ impl Api {
     fn may_change(&self, caller: &Caller, told: &Command) -> Result<(), ApiError> {
         let denied = || ApiError::not_allowed(&caller.actor, Role::Admin);
         let who = caller.operator().ok_or_else(denied)?;
-        self.look(|machine, _| match told {
-            Command::SetNodeAddress(seat) => machine.may_seat(who, seat).map_err(ApiError::from),
+        self.read_machine(|machine, _| match told {
+            Command::SetNodeAddress(address) => {
+                machine.may_set_node_address(who, address).map_err(ApiError::from)
+            }
             Command::RemoveNode(_) => machine.may_leave(who).map_err(ApiError::from),
             _ => Err(denied()),
         })
     }
 
     /// A region has one node: another may come only in its place.
-    fn fits_beside(&self, seat: &NodeAddress, replaces: Option<u64>) -> Result<(), ApiError> {
+    fn fits_beside(&self, address: &NodeAddress, replaces: Option<u64>) -> Result<(), ApiError> {
         let members = self.log().members();
         if let Some(old) = replaces {
             let Some(member) = members.iter().find(|member| member.node == old) else {
                 return Err(ApiError::bad(format!("node {old} is no member, so none is replaced")));
             };
-            if member.at.region != seat.region {
+            if member.at.region != address.region {
                 return Err(ApiError::bad(format!(
                     "node {old} stands in {}, and the new one in {}",
-                    member.at.region, seat.region
+                    member.at.region, address.region
                 )));
             }
         }
         let there = members.iter().find(|member| {
-            member.at.region == seat.region
-                && member.node != seat.node
+            member.at.region == address.region
+                && member.node != address.node
                 && Some(member.node) != replaces
         });
         match there {
@@ -114,42 +116,42 @@ impl Api {
                 why: format!(
                     "node {} stands in {}; to put node {} in its place: cryptorun cluster replace \
                      --old {} --node {} …",
-                    other.node, seat.region, seat.node, other.node, seat.node
+                    other.node, address.region, address.node, other.node, address.node
                 ),
             }),
         }
     }
 
     /// Lets a node take in what the others have.
-    async fn follow(&self, seat: &NodeAddress, joined: Option<u64>) -> Result<(), ApiError> {
-        let hello = self.meet(seat).await?;
+    async fn follow(&self, address: &NodeAddress, joined: Option<u64>) -> Result<(), ApiError> {
+        let hello = self.meet(address).await?;
         // One that has begun to follow is not empty any more, and is the one that began.
         let begun = joined.is_some() && hello.disk == joined;
-        if hello.region != seat.region || !(hello.empty || begun) {
+        if hello.region != address.region || !(hello.empty || begun) {
             return Err(ApiError::Conflict {
                 why: format!(
                     "node {} of {} has {} disk; a new member comes with an empty one, in {}",
                     hello.node,
                     hello.region,
                     if hello.empty { "an empty" } else { "a used" },
-                    seat.region
+                    address.region
                 ),
             });
         }
         self.speaks_our_version(&hello)?;
         if !begun {
-            let added = self.log().add_learner(seat.node, address(seat, &hello)).await;
+            let added = self.log().add_learner(address.node, member(address, &hello)).await;
             added.map_err(|error| ApiError::Conflict { why: error.to_string() })?;
         }
-        self.caught_up(seat.node).await
+        self.caught_up(address.node).await
     }
 
     /// Finds the node at the address it was named with.
-    async fn meet(&self, seat: &NodeAddress) -> Result<Hello, ApiError> {
-        self.parts().peer_directory.meet(seat.node, &Member::from(seat));
+    async fn meet(&self, address: &NodeAddress) -> Result<Hello, ApiError> {
+        self.parts().peer_directory.meet(address.node, &Member::from(address));
         let asking = async {
             loop {
-                match self.hello_of(seat.node).await {
+                match self.hello_of(address.node).await {
                     Some(hello) => break hello,
                     None => tokio::time::sleep(ASK_AGAIN).await,
                 }
@@ -159,15 +161,15 @@ impl Api {
             why: format!(
                 "node {} does not answer at {} within {} s; is it up, and are this cluster's nodes \
                  among its peers?",
-                seat.node,
-                seat.raft,
+                address.node,
+                address.raft,
                 MEET.as_secs()
             ),
         })
     }
 
     fn speaks_our_version(&self, hello: &Hello) -> Result<(), ApiError> {
-        let version = self.look(|machine, _| machine.cluster().map_or(0, |c| c.version));
+        let version = self.read_machine(|machine, _| machine.cluster().map_or(0, |c| c.version));
         let versions = hello.versions;
         if (versions.min..=versions.max).contains(&version) {
             return Ok(());

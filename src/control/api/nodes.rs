@@ -5,7 +5,7 @@ use crate::forward::{self, Forwarded, Reply};
 use crate::problem::ApiError;
 use cryptorun_core::position::Hash;
 use cryptorun_core::region::RegionName;
-use cryptorun_core::wire::{NodeSeen, NodeStanding, Versions};
+use cryptorun_core::wire::{NodeSeen, NodeStatus, Versions};
 use futures_util::future::join_all;
 use std::time::Duration;
 
@@ -14,20 +14,20 @@ pub(super) const STANDING_TTL: Duration = Duration::from_millis(1500);
 
 impl Api {
     /// `GET /v1/cluster/node`: this node alone, with or without a quorum.
-    pub async fn node_standing(&self) -> Result<NodeStanding, ApiError> {
-        Ok(self.standing())
+    pub async fn node_status(&self) -> Result<NodeStatus, ApiError> {
+        Ok(self.local_status())
     }
 
-    pub(crate) fn standing(&self) -> NodeStanding {
+    pub(crate) fn local_status(&self) -> NodeStatus {
         let (log, parts) = (self.log(), self.parts());
         let extent = log.extent();
-        NodeStanding {
+        NodeStatus {
             node: log.node(),
             region: parts.region.clone(),
             program: env!("CARGO_PKG_VERSION").to_owned(),
             versions: Versions::OWN,
             disk: log.disk().map(|disk| format!("{disk:016x}")),
-            cluster: self.look(|machine, _| machine.cluster().map(|cluster| cluster.id)),
+            cluster: self.read_machine(|machine, _| machine.cluster().map(|cluster| cluster.id)),
             empty: log.is_empty(),
             leads: log.leadership().borrow().may_propose,
             term: extent.term,
@@ -80,10 +80,10 @@ impl Api {
         &self,
         node: u64,
         hash_at: Option<u64>,
-    ) -> Result<(NodeStanding, Option<Hash>), String> {
+    ) -> Result<(NodeStatus, Option<Hash>), String> {
         if node == self.log().node() {
             let hash = hash_at.and_then(|index| self.log().state_hash_at(index));
-            return Ok((self.standing(), hash));
+            return Ok((self.local_status(), hash));
         }
         match forward::ask(self.log(), node, &Forwarded::Standing { hash_at }, STANDING_TTL).await {
             Ok(Reply::Standing { standing, hash }) => Ok((*standing, hash)),

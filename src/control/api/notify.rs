@@ -1,4 +1,4 @@
-//! How ringing people stands, and trying it.
+//! How notifying people stands, and trying it.
 
 use super::{Api, ReadQuery};
 use crate::caller::Caller;
@@ -25,8 +25,8 @@ impl Api {
     /// `GET /v1/notify`.
     pub async fn notify(&self, query: ReadQuery) -> Result<NotifyStatus, ApiError> {
         let seen = self.seen(query).await?;
-        self.look(|machine, index| {
-            let cluster = machine.cluster().ok_or_else(ApiError::knows_of_none)?;
+        self.read_machine(|machine, index| {
+            let cluster = machine.cluster().ok_or_else(ApiError::no_local_state)?;
             let notify = &cluster.config.notify;
             let mut receipts: Vec<Receipt> = machine.receipts().values().cloned().collect();
             receipts.sort_by_key(|receipt| std::cmp::Reverse(receipt.at.log));
@@ -51,7 +51,7 @@ impl Api {
         })
     }
 
-    /// `POST /v1/notify/test`: at the leader, which rings in earnest too.
+    /// `POST /v1/notify/test`: at the leader, which notifies in earnest too.
     pub async fn notify_test(
         &self,
         caller: &Caller,
@@ -59,15 +59,15 @@ impl Api {
     ) -> Result<Vec<DriverTried>, ApiError> {
         self.leader_only()?;
         if request.driver.is_none() {
-            // That rings everybody.
-            self.look(|machine, _| reaches_all(machine, caller, Role::Operator))?;
+            // That notifies everybody.
+            self.read_machine(|machine, _| reaches_all(machine, caller, Role::Operator))?;
         }
         let who = caller
             .operator()
             .cloned()
             .ok_or_else(|| ApiError::not_allowed(&caller.actor, Role::Operator))?;
-        let (drivers, notice, sent) = self.look(|machine, _| {
-            let cluster = machine.cluster().ok_or_else(ApiError::knows_of_none)?;
+        let (drivers, notice, sent) = self.read_machine(|machine, _| {
+            let cluster = machine.cluster().ok_or_else(ApiError::no_local_state)?;
             let drivers = chosen(machine, request.driver.as_deref())?;
             let notice = Notice::test(machine.now(), &who.to_string());
             let sent = NoticeSent::of(&notice, &cluster.config.name, cluster.id);
@@ -82,8 +82,8 @@ impl Api {
                 let took = Millis::from(clock.boot() - begun);
                 let call = CallKey { notice: notice.key.clone(), driver: name.clone() };
                 let failed = told.err().map(|why| why.to_string());
-                let rang = NotificationResult::new(call, 1, failed.as_deref());
-                self.submit(caller, None, Command::NotificationResult(rang)).await?;
+                let result = NotificationResult::new(call, 1, failed.as_deref());
+                self.submit(caller, None, Command::NotificationResult(result)).await?;
                 let (driver, way) = (name.to_string(), driver.way.as_str().to_owned());
                 Ok(DriverTried { driver, way, took, failed })
             }
@@ -93,7 +93,7 @@ impl Api {
 }
 
 fn chosen(machine: &Machine, named: Option<&str>) -> Result<Vec<(Name, Driver)>, ApiError> {
-    let Some(cluster) = machine.cluster() else { return Err(ApiError::knows_of_none()) };
+    let Some(cluster) = machine.cluster() else { return Err(ApiError::no_local_state()) };
     let all = &cluster.config.notify.drivers;
     if all.is_empty() {
         let why = "no driver is configured: `notify` in cluster.yaml names them".to_owned();

@@ -8,7 +8,8 @@ use cryptorun_core::command::{
     Approve, BreakGlass, Cancel, Command, Deny, PauseScope, ProposeRules, RequestPromotion,
     ReviewGlass, Unpause,
 };
-use cryptorun_core::decide::{Ask, decide, fitting_kind};
+use cryptorun_core::decide::{MoveRequest, decide, fitting_kind};
+use cryptorun_core::dry_run;
 use cryptorun_core::machine::Machine;
 use cryptorun_core::position::Hash;
 use cryptorun_core::promotion::{Kind, PromotionId};
@@ -17,7 +18,6 @@ use cryptorun_core::region::RegionName;
 use cryptorun_core::rules::Change;
 use cryptorun_core::scope::{PAUSE_MAX, ScopeId, Tier};
 use cryptorun_core::time::{Millis, WallTime};
-use cryptorun_core::trial;
 use cryptorun_core::wire::{
     Accepted, DryRun, PauseRequest, PromotionRequest, PromotionStatus, WordRequest,
 };
@@ -27,7 +27,7 @@ const REASON_BYTES_MAX: usize = 500;
 
 /// A request with its names resolved.
 struct Asked {
-    ask: Ask,
+    ask: MoveRequest,
     from: Option<RegionName>,
 }
 
@@ -40,7 +40,7 @@ impl Api {
         query: ReadQuery,
     ) -> Result<DryRun, ApiError> {
         self.ready(query).await?;
-        self.look(|machine, _| {
+        self.read_machine(|machine, _| {
             let asked = asked(machine, caller, request)?;
             let decision = decide(machine, &asked.ask)?;
             let plan = request.plan.as_deref();
@@ -48,7 +48,7 @@ impl Api {
             // Why, people are asked when they do it.
             let reason = request.reason.clone().or_else(|| Some("a dry run".to_owned()));
             let command = command(asked, request.at, reason, plan)?;
-            let refusal = trial::answer(machine, &caller.actor, command).err();
+            let refusal = dry_run::answer(machine, &caller.actor, command).err();
             Ok(views::dry_run(machine, decision, refusal))
         })
     }
@@ -63,7 +63,7 @@ impl Api {
         reason_fits(request.reason.as_deref())?;
         // What the request names must be looked up where it is true.
         self.ready(ReadQuery::default()).await?;
-        let command = self.look(|machine, _| {
+        let command = self.read_machine(|machine, _| {
             let asked = asked(machine, caller, request)?;
             let plan = match &request.plan {
                 Some(named) => Some(same_plan(named, decide(machine, &asked.ask)?.plan.hash())?),
@@ -81,7 +81,7 @@ impl Api {
         query: ReadQuery,
     ) -> Result<Vec<PromotionStatus>, ApiError> {
         self.ready(query).await?;
-        Ok(self.look(|machine, _| {
+        Ok(self.read_machine(|machine, _| {
             let newest_first = machine.promotions().values().rev();
             newest_first.map(|p| views::promotion_status(machine, p, caller)).collect()
         }))
@@ -95,7 +95,7 @@ impl Api {
         query: ReadQuery,
     ) -> Result<PromotionStatus, ApiError> {
         self.ready(query).await?;
-        self.look(|machine, _| {
+        self.read_machine(|machine, _| {
             let promotion =
                 machine.promotions().get(&id).ok_or(Refusal::NoPromotion { promotion: id })?;
             Ok(views::promotion_status(machine, promotion, caller))
@@ -206,7 +206,7 @@ impl Api {
     }
 
     pub(super) fn scope_id(&self, tier: Tier, group: &str) -> Result<ScopeId, ApiError> {
-        self.look(|machine, _| scope_named(machine, tier, group))
+        self.read_machine(|machine, _| scope_named(machine, tier, group))
     }
 }
 
@@ -218,7 +218,7 @@ fn command(
     plan: Option<Hash>,
 ) -> Result<Command, ApiError> {
     let Some(at) = at else {
-        let Ask { kind, scope, to, .. } = ask;
+        let MoveRequest { kind, scope, to, .. } = ask;
         let request = RequestPromotion { kind, scope, from, to, reason, plan };
         return Ok(Command::RequestPromotion(request));
     };
@@ -239,7 +239,7 @@ fn asked(
     let from = request.from.as_deref().map(|from| region_named(machine, from)).transpose()?;
     let kind = request.kind.unwrap_or_else(|| fitting_kind(machine, &scope, &to));
     let by = caller.operator().cloned().into();
-    Ok(Asked { ask: Ask { kind, scope, to, by, promotion: None }, from })
+    Ok(Asked { ask: MoveRequest { kind, scope, to, by, promotion: None }, from })
 }
 
 /// A plan named in full or by its first digits.

@@ -4,7 +4,7 @@ use super::{Api, region_named, scope_named};
 use crate::caller::Caller;
 use crate::log::{ReadInfo, wait_applied};
 use crate::problem::ApiError;
-use crate::views::{self, Seen};
+use crate::views::{self, ReadContext};
 use cryptorun_core::explain::explain;
 use cryptorun_core::people::OperatorId;
 use cryptorun_core::record::{Request, RequestKey};
@@ -32,7 +32,7 @@ impl Default for ReadQuery {
 }
 
 /// What a scope's status depends on. Plain data.
-pub(crate) struct Sight {
+pub(crate) struct StatusInputs {
     /// The index and the wall clock: the age of what sinks have grows with it.
     pub moment: (u64, WallTime),
     /// The scope, and who asks: a rest of the controller binds no person.
@@ -71,10 +71,10 @@ impl Api {
     }
 
     /// The same, with what the answer says of itself.
-    pub(crate) async fn seen(&self, query: ReadQuery) -> Result<Seen, ApiError> {
+    pub(crate) async fn seen(&self, query: ReadQuery) -> Result<ReadContext, ApiError> {
         let info = self.ready(query).await?;
         let parts = self.parts();
-        Ok(Seen {
+        Ok(ReadContext {
             info,
             voters: self.log().voters(),
             via: parts.region.clone(),
@@ -88,7 +88,7 @@ impl Api {
     pub async fn status(&self, caller: &Caller, query: ReadQuery) -> Result<Status, ApiError> {
         let seen = self.seen(query).await?;
         let drift = self.drift();
-        Ok(self.look(|machine, index| {
+        Ok(self.read_machine(|machine, index| {
             let mut status = views::status(machine, index, &seen, caller, self.decided());
             status.todo.extend(drift.into_iter().map(|line| format!("config drift: {line}")));
             status
@@ -103,7 +103,7 @@ impl Api {
     ) -> Result<Vec<ScopeStatus>, ApiError> {
         self.ready(query).await?;
         let wall = self.parts().platform.clock.wall();
-        Ok(self.look(|machine, index| {
+        Ok(self.read_machine(|machine, index| {
             let scopes = machine.scopes().values();
             let by = caller.operator();
             let status =
@@ -130,23 +130,23 @@ impl Api {
         tier: Tier,
         group: &str,
         query: ReadQuery,
-        show: impl FnOnce(Sight, &dyn Fn() -> ScopeStatus) -> R,
+        show: impl FnOnce(StatusInputs, &dyn Fn() -> ScopeStatus) -> R,
     ) -> Result<R, ApiError> {
         self.ready(query).await?;
         let wall = self.parts().platform.clock.wall();
-        self.look(|machine, index| {
+        self.read_machine(|machine, index| {
             let id = scope_named(machine, tier, group)?;
             let scope = machine.scopes().get(&id).ok_or_else(|| ApiError::not_found("no scope"))?;
             let by = caller.operator();
             let status = || views::scope_status((machine, index), scope, wall, by, self.decided());
-            Ok(show(Sight { moment: (index, wall), of: (id, by.cloned()) }, &status))
+            Ok(show(StatusInputs { moment: (index, wall), of: (id, by.cloned()) }, &status))
         })
     }
 
     /// `GET /v1/regions`.
     pub async fn regions(&self, query: ReadQuery) -> Result<Vec<RegionStatus>, ApiError> {
         self.ready(query).await?;
-        Ok(self.look(|machine, _| views::regions(machine)))
+        Ok(self.read_machine(|machine, _| views::regions(machine)))
     }
 
     /// `GET /v1/sessions`.
@@ -156,7 +156,7 @@ impl Api {
         query: ReadQuery,
     ) -> Result<Vec<SessionStatus>, ApiError> {
         self.ready(query).await?;
-        Ok(self.look(|machine, _| views::sessions(machine)))
+        Ok(self.read_machine(|machine, _| views::sessions(machine)))
     }
 
     /// `GET /v1/requests/{key}`: only one's own.
@@ -168,7 +168,7 @@ impl Api {
     ) -> Result<Request, ApiError> {
         self.ready(query).await?;
         let key = RequestKey { identity: caller.spiffe.to_string(), key: key.to_owned() };
-        self.look(|machine, _| machine.request(&key).cloned()).ok_or_else(|| {
+        self.read_machine(|machine, _| machine.request(&key).cloned()).ok_or_else(|| {
             ApiError::not_found(format!("no request with key {} of {}", key.key, key.identity))
         })
     }
@@ -182,7 +182,7 @@ impl Api {
         query: ReadQuery,
     ) -> Result<Explanation, ApiError> {
         let seen = self.seen(query).await?;
-        self.look(|machine, index| {
+        self.read_machine(|machine, index| {
             let scope = scope_named(machine, tier, group)?;
             let to = region_named(machine, target)?;
             let explained = explain(machine, &scope, &to, caller.operator().cloned())?;
@@ -199,7 +199,7 @@ impl Api {
 
     /// `GET /v1/whoami`.
     pub async fn whoami(&self, caller: &Caller) -> Result<WhoAmI, ApiError> {
-        Ok(self.look(|machine, _| WhoAmI {
+        Ok(self.read_machine(|machine, _| WhoAmI {
             spiffe: caller.spiffe.to_string(),
             grants: caller.person(machine).map(|line| line.grants.clone()).unwrap_or_default(),
             waiting: machine
@@ -222,7 +222,7 @@ impl Api {
         (tier, group): (Tier, &str),
         region: Option<&str>,
     ) -> Result<std::convert::Infallible, ApiError> {
-        self.look(|machine, _| {
+        self.read_machine(|machine, _| {
             let scope = scope_named(machine, tier, group)?;
             let region = match region {
                 Some(typed) => region_named(machine, typed)?,

@@ -13,7 +13,7 @@ impl Api {
     /// `GET /v1/reviews`, newest first.
     pub async fn reviews(&self, query: ReadQuery) -> Result<Vec<Review>, ApiError> {
         self.ready(query).await?;
-        Ok(self.look(|machine, _| machine.reviews().values().rev().cloned().collect()))
+        Ok(self.read_machine(|machine, _| machine.reviews().values().rev().cloned().collect()))
     }
 
     /// `POST /v1/reviews/{id}/claim`.
@@ -29,7 +29,7 @@ impl Api {
     /// `GET /v1/reconciliations`, one a scope.
     pub async fn reconciliations(&self, query: ReadQuery) -> Result<Vec<Reconciliation>, ApiError> {
         self.ready(query).await?;
-        Ok(self.look(|machine, _| machine.reconciliations().values().cloned().collect()))
+        Ok(self.read_machine(|machine, _| machine.reconciliations().values().cloned().collect()))
     }
 
     /// `POST /v1/reconciliations`: the scope's holder does it, and says what came of it.

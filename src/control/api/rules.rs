@@ -10,7 +10,7 @@ use cryptorun_core::command::{
 };
 use cryptorun_core::config::ClusterConfig;
 use cryptorun_core::config::edit::Edit;
-use cryptorun_core::config::hidden::Secrets;
+use cryptorun_core::config::redacted::Secrets;
 use cryptorun_core::machine::Machine;
 use cryptorun_core::people::Role;
 use cryptorun_core::refusal::Refusal;
@@ -23,7 +23,9 @@ impl Api {
     /// `GET /v1/config`: what the cluster agreed on, without what is secret in it.
     pub async fn config(&self, query: ReadQuery) -> Result<ClusterConfig, ApiError> {
         self.ready(query).await?;
-        self.look(|machine, _| Ok(machine.cluster().ok_or(Refusal::NotFounded)?.config.shown()))
+        self.read_machine(|machine, _| {
+            Ok(machine.cluster().ok_or(Refusal::NotFounded)?.config.shown())
+        })
     }
 
     /// `POST /v1/config/diff`: what another configuration would change, told without what is secret. Whether
@@ -33,7 +35,7 @@ impl Api {
         caller: &Caller,
         wanted: &ClusterConfig,
     ) -> Result<Vec<Edit>, ApiError> {
-        self.look(|machine, _| {
+        self.read_machine(|machine, _| {
             let config = &machine.cluster().ok_or(Refusal::NotFounded)?.config;
             let changes_it =
                 caller.person(machine).is_some_and(|it| it.has_everywhere(Role::Admin));
@@ -51,7 +53,7 @@ impl Api {
         query: ReadQuery,
     ) -> Result<Vec<RuleStatus>, ApiError> {
         self.ready(query).await?;
-        Ok(self.look(|machine, _| {
+        Ok(self.read_machine(|machine, _| {
             machine.rules().values().rev().map(|rule| shown(machine, rule, caller)).collect()
         }))
     }
@@ -64,7 +66,7 @@ impl Api {
         query: ReadQuery,
     ) -> Result<RuleStatus, ApiError> {
         self.ready(query).await?;
-        self.look(|machine, _| {
+        self.read_machine(|machine, _| {
             let rule = machine.rules().get(&id).ok_or(Refusal::NoRule { rule: id })?;
             Ok(shown(machine, rule, caller))
         })
@@ -82,20 +84,21 @@ impl Api {
         let change = match request.change {
             RuleAsked::ClusterVersion { to } => {
                 self.everybody_speaks(to).await?;
-                let from = self.look(|machine, _| machine.cluster().map_or(0, |c| c.version));
+                let from =
+                    self.read_machine(|machine, _| machine.cluster().map_or(0, |c| c.version));
                 Change::ClusterVersion { from, to }
             }
             RuleAsked::Configuration { edits } => {
-                let edits = self.look(|machine, _| {
+                let edits = self.read_machine(|machine, _| {
                     let config = &machine.cluster().ok_or(Refusal::NotFounded)?.config;
                     let secrets = Secrets { config, rules: machine.rules() };
                     secrets.restore(edits).map_err(|why| ApiError::Bad { why })
                 })?;
-                let becomes = self.look(|machine, _| machine.edited(&edits))?;
+                let becomes = self.read_machine(|machine, _| machine.edited(&edits))?;
                 check_cluster(&becomes).map_err(|why| ApiError::Bad { why })?;
                 Change::Configuration { edits }
             }
-            RuleAsked::Restore => self.look(|machine, _| {
+            RuleAsked::Restore => self.read_machine(|machine, _| {
                 let refused = || ApiError::Conflict {
                     why: "this cluster does not wait for people to agree to a restore".to_owned(),
                 };
@@ -119,7 +122,8 @@ impl Api {
     ) -> Result<Accepted, ApiError> {
         self.leader_only()?;
         reason_fits(word.reason.as_deref())?;
-        let change = self.look(|machine, _| machine.rules().get(&rule).map(|r| r.change.clone()));
+        let change =
+            self.read_machine(|machine, _| machine.rules().get(&rule).map(|r| r.change.clone()));
         if let Some(Change::ClusterVersion { to, .. }) = change {
             // An older program that joined, or came back, since it was asked for.
             self.everybody_speaks(to).await?;
@@ -161,7 +165,7 @@ impl Api {
         key: Option<&str>,
         request: PreferenceRequest,
     ) -> Result<Accepted, ApiError> {
-        let regions = self.look(|machine, _| {
+        let regions = self.read_machine(|machine, _| {
             let named = request.regions.iter().map(|typed| region_named(machine, typed));
             named.collect::<Result<Vec<_>, _>>()
         })?;

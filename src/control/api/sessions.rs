@@ -2,13 +2,12 @@
 
 use super::Api;
 use super::submit::Submitted;
-use crate::caller::{Caller, Need};
-use crate::log::{look, wait_applied};
+use crate::caller::{Caller, Permission};
+use crate::log::{read_machine, wait_applied};
 use crate::problem::ApiError;
 use cryptorun_core::command::{
     Command, CompareTrades, EndSession, Handover, OpenSession, Outcome, Release, Renew, Renewed,
 };
-use cryptorun_core::compared::ComparedTrades;
 use cryptorun_core::config::ClusterConfig;
 use cryptorun_core::directive::{Directive, for_session};
 use cryptorun_core::machine::Machine;
@@ -17,6 +16,7 @@ use cryptorun_core::refusal::Refusal;
 use cryptorun_core::region::RegionName;
 use cryptorun_core::session::SessionKey;
 use cryptorun_core::time::Millis;
+use cryptorun_core::trade_comparison::ComparedTrades;
 use cryptorun_core::wire::{
     Accepted, HandoverRequest, OpenSessionRequest, ReleaseRequest, RenewAnswer, RenewRequest,
     SessionOpened,
@@ -32,7 +32,7 @@ const DIRECTIVES_BOUND: usize = 4;
 
 /// What a worker that renews has been told before.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Known {
+pub struct KnownVersions {
     /// The index of its directives.
     pub directed: Option<u64>,
     /// The version of its people table.
@@ -64,7 +64,7 @@ impl Api {
         let renewed = renewed(outcome)?;
         // Timings are in the configuration, which this node may not have applied yet.
         wait_applied(self.log(), index, CATCH_UP).await;
-        self.look(|machine, _| {
+        self.read_machine(|machine, _| {
             let config = &machine.cluster().ok_or(Refusal::NotFounded)?.config;
             Ok(SessionOpened {
                 renewed,
@@ -83,9 +83,9 @@ impl Api {
         caller: &Caller,
         session: SessionKey,
         request: RenewRequest,
-        known: Known,
+        known: KnownVersions,
     ) -> Result<RenewAnswer, ApiError> {
-        let cluster = self.look(|machine, _| machine.cluster().map(|cluster| cluster.id));
+        let cluster = self.read_machine(|machine, _| machine.cluster().map(|cluster| cluster.id));
         if cluster.is_some_and(|id| id != request.cluster) {
             return Err(ApiError::Conflict {
                 why: format!("the session belongs to cluster {}, this is another", request.cluster),
@@ -99,7 +99,7 @@ impl Api {
         let (index, outcome) = self.submit_renewal(caller, command).await?;
         let renewed = renewed(outcome)?;
         // Directives say by `rev` how new they are: no waiting on the renewal's path.
-        Ok(self.look(|machine, at| RenewAnswer {
+        Ok(self.read_machine(|machine, at| RenewAnswer {
             index,
             wall: self.parts().platform.clock.wall(),
             renewed,
@@ -197,7 +197,7 @@ impl Api {
         }
         let here = RegionName::from(caller.spiffe.region.as_str());
         let own = |machine: &Machine, _| Some(machine.live_session(&session)?.region == here);
-        match self.look(own) {
+        match self.read_machine(own) {
             Some(true) => {}
             Some(false) => {
                 let why = format!("session {session} is of another region's worker {worker}");
@@ -211,7 +211,7 @@ impl Api {
             let mut last_change = log.last_change();
             let mut last: Option<Vec<Directive>> = None;
             loop {
-                let now = look(&*log, |machine, _| {
+                let now = read_machine(&*log, |machine, _| {
                     machine.live_session(&session).map(|_| for_session(machine, &session))
                 });
                 let Some(now) = now else { return };
@@ -244,7 +244,7 @@ fn worker_of(caller: &Caller) -> Result<&str, ApiError> {
         cryptorun_core::people::Actor::Worker(id) => Ok(id),
         other => Err(ApiError::forbidden(format!(
             "{other} is not a worker; sessions are for workers ({:?})",
-            Need::Worker
+            Permission::Worker
         ))),
     }
 }

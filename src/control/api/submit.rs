@@ -32,7 +32,7 @@ impl Api {
         command: Command,
     ) -> Result<Submitted, ApiError> {
         let request = key.map(|key| request_key(caller, key)).transpose()?;
-        let actor = self.look(|machine, _| {
+        let actor = self.read_machine(|machine, _| {
             authorize(machine, &in_full(caller), &command)?;
             Ok::<_, ApiError>(in_log(machine, caller))
         })?;
@@ -53,7 +53,7 @@ impl Api {
 
     /// How the log names a caller.
     pub(crate) fn named_in_log(&self, caller: &Caller) -> Actor {
-        self.look(|machine, _| in_log(machine, caller))
+        self.read_machine(|machine, _| in_log(machine, caller))
     }
 
     /// Proposes in an actor's name, forwarding where that is allowed.
@@ -86,10 +86,10 @@ impl Api {
     }
 
     async fn propose_at(&self, leader: u64, proposal: Proposal) -> Result<Committed, ApiError> {
-        if !forward::may_travel(&proposal.command) {
+        if !forward::is_forwardable(&proposal.command) {
             return Err(self.elsewhere(leader));
         }
-        let as_the_log = self.look(|machine, _| machine.speaks(3));
+        let as_the_log = self.read_machine(|machine, _| machine.has_cluster_version(3));
         forward::propose(&*self.parts().log, leader, proposal, as_the_log).await.map_err(|error| {
             match error {
                 ApiError::Elsewhere { node, .. } => self.elsewhere(node),
@@ -109,7 +109,7 @@ fn in_full(caller: &Caller) -> Actor {
 
 /// As the log names them: older programs take a worker's region for a part of its id.
 fn in_log(machine: &Machine, caller: &Caller) -> Actor {
-    if machine.speaks(3) { in_full(caller) } else { caller.actor.clone() }
+    if machine.has_cluster_version(3) { in_full(caller) } else { caller.actor.clone() }
 }
 
 fn request_key(caller: &Caller, key: &str) -> Result<RequestKey, ApiError> {

@@ -2,8 +2,8 @@
 
 use crate::api::Api;
 use crate::forward::{self, Forwarded, Reply};
-use cryptorun_core::offset::{Filter, Offset};
-use cryptorun_core::path::{Path, Watch};
+use cryptorun_core::offset::{Offset, OffsetFilter};
+use cryptorun_core::path::{Path, PathMonitor};
 use cryptorun_core::region::RegionName;
 use cryptorun_platform::clock::BootTime;
 use futures_util::future::join_all;
@@ -19,8 +19,8 @@ pub(super) struct Probes(BTreeMap<u64, Probed>);
 
 #[derive(Default)]
 struct Probed {
-    watch: Watch,
-    clock: Filter,
+    watch: PathMonitor,
+    clock: OffsetFilter,
     /// Nodes that it heard when it last answered.
     hears: Vec<u64>,
 }
@@ -30,7 +30,7 @@ impl Probes {
     pub async fn ask(&mut self, api: &Api) {
         let clock = &api.parts().platform.clock;
         let me = api.log().node();
-        let others: Vec<u64> = api.look(|machine, _| {
+        let others: Vec<u64> = api.read_machine(|machine, _| {
             let configured = machine.cluster().into_iter().flat_map(|c| c.config.regions.values());
             configured.map(|region| region.node).filter(|node| *node != me).collect()
         });
@@ -70,12 +70,12 @@ impl Probes {
     }
 
     /// This node stood still for so long: it did not look.
-    pub fn stood_still(&mut self, span: Duration) {
-        self.0.values_mut().for_each(|probed| probed.watch.stood_still(span.into()));
+    pub fn record_stall(&mut self, span: Duration) {
+        self.0.values_mut().for_each(|probed| probed.watch.record_stall(span.into()));
     }
 
     /// The ways there.
-    pub fn ways(
+    pub fn paths(
         &self,
         region_of: impl Fn(u64) -> Option<RegionName>,
         now: BootTime,

@@ -28,7 +28,7 @@ struct Lately {
 
 impl Stalls {
     /// Beats for ever.
-    pub async fn pulse(&self, clock: &dyn Clock) {
+    pub async fn run(&self, clock: &dyn Clock) {
         loop {
             let rests = clock.boot();
             tokio::time::sleep(PULSE).await;
@@ -52,7 +52,7 @@ impl Stalls {
     }
 
     /// The longest stall of the last minute, and all of them together.
-    pub fn lately_at(&self, now: BootTime) -> (Duration, Duration) {
+    pub fn recent(&self, now: BootTime) -> (Duration, Duration) {
         let mut lately = self.lately();
         while lately.stalls.front().is_some_and(|(at, _)| now - *at > KEPT) {
             lately.stalls.pop_front();
@@ -81,8 +81,8 @@ mod tests {
         stalls.beat(at(5530), at(6780));
         assert_eq!(stalls.since_asked(), ms(6000));
         assert_eq!(stalls.since_asked(), Duration::ZERO);
-        assert_eq!(stalls.lately_at(at(60_000)), (ms(5000), ms(6000)));
-        assert_eq!(stalls.lately_at(at(66_000)), (ms(1000), ms(1000)));
-        assert_eq!(stalls.lately_at(at(70_000)), (Duration::ZERO, Duration::ZERO));
+        assert_eq!(stalls.recent(at(60_000)), (ms(5000), ms(6000)));
+        assert_eq!(stalls.recent(at(66_000)), (ms(1000), ms(1000)));
+        assert_eq!(stalls.recent(at(70_000)), (Duration::ZERO, Duration::ZERO));
     }
 }

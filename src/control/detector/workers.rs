@@ -8,7 +8,7 @@ use cryptorun_core::time::Millis;
 use std::collections::BTreeMap;
 
 /// A region is reached when any worker reaches it; who did not reach it has not since.
-pub(super) fn best_ways(workers: &[(&Session, Millis)]) -> BTreeMap<RegionName, Path> {
+pub(super) fn best_paths(workers: &[(&Session, Millis)]) -> BTreeMap<RegionName, Path> {
     let mut best: BTreeMap<RegionName, Path> = BTreeMap::new();
     for (session, age) in workers {
         for (region, way) in &session.report.reach {
@@ -87,7 +87,7 @@ mod tests {
     fn what_a_worker_did_not_reach_it_has_not_reached_since() {
         let down = session(Path::down(Millis(58_000)));
         let seen = |workers: &[(&Session, Millis)]| {
-            best_ways(workers).get(&RegionName("b".into())).copied()
+            best_paths(workers).get(&RegionName("b".into())).copied()
         };
         let late = Path::down(Millis(60_500));
         assert_eq!(seen(&[(&down, Millis(2_500))]), Some(late));

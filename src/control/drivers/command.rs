@@ -1,6 +1,6 @@
 //! A program of this machine: the notice on its standard input, the most of it in its environment.
 
-use super::NotTaken;
+use super::DeliveryError;
 use std::fmt;
 use std::process::Stdio;
 use std::time::Duration;
@@ -22,7 +22,7 @@ pub(crate) async fn run(
     argv: &[String],
     variables: &[(&'static str, String)],
     body: String,
-) -> Result<(), NotTaken> {
+) -> Result<(), DeliveryError> {
     let Some((program, args)) = argv.split_first() else {
         return Err("names no program".to_owned().into());
     };
@@ -64,8 +64,8 @@ pub(crate) async fn run(
     let said = said.map(|said| format!(": {said}")).unwrap_or_default();
     let why = format!("{program} ended with {status}{said}");
     Err(match status.code() {
-        Some(REFUSED) => NotTaken::Refused(why),
-        _ => NotTaken::Failed(why),
+        Some(REFUSED) => DeliveryError::Refused(why),
+        _ => DeliveryError::Failed(why),
     })
 }
 

@@ -1,6 +1,6 @@
 //! One POST, on a connection of its own: calls are rare, and a pool can hold a dead one.
 
-use super::NotTaken;
+use super::DeliveryError;
 use axum::http::{StatusCode, Uri};
 use bytes::Bytes;
 use cryptorun_platform::dial::{Dial, Endpoint, driving};
@@ -20,7 +20,7 @@ pub(super) async fn post(
     key: &str,
     bearer: Option<&str>,
     body: String,
-) -> Result<(), NotTaken> {
+) -> Result<(), DeliveryError> {
     let endpoint = Endpoint::of(url).map_err(|_| "its URL is none".to_owned())?;
     let to = endpoint.authority();
     let broken = |error: hyper::Error| format!("the exchange with {to} broke off: {error}");
@@ -53,8 +53,8 @@ pub(super) async fn post(
         let why =
             format!("{to} answered {status}{}{said}", if said.is_empty() { "" } else { ": " });
         Err(match status {
-            StatusCode::CONFLICT => NotTaken::Refused(why),
-            _ => NotTaken::Failed(why),
+            StatusCode::CONFLICT => DeliveryError::Refused(why),
+            _ => DeliveryError::Failed(why),
         })
     };
     driving(connection, answer).await

@@ -134,7 +134,7 @@ async fn a_webhook_says_no_by_409() {
     let (at, server) = answering("409 Conflict", "a sale is on").await;
     let way = Way::Webhook { url: format!("http://{at}/") };
     let why = drivers().send(&driver(way), &notice("moving")).await.unwrap_err();
-    assert_eq!(why, NotTaken::Refused(format!("{at} answered 409 Conflict: a sale is on")));
+    assert_eq!(why, DeliveryError::Refused(format!("{at} answered 409 Conflict: a sale is on")));
     server.await.unwrap();
 }
 
@@ -219,9 +219,15 @@ async fn a_program_has_the_notice_on_its_input_and_its_exit_says_whether_it_took
     let told: NoticeSent = serde_json::from_slice(&std::fs::read(&file).unwrap()).unwrap();
     assert_eq!(told, notice("asked"));
     let why = run("echo no modem >&2; exit 1".to_owned()).await.unwrap_err();
-    assert_eq!(why, NotTaken::Failed("/bin/sh ended with exit status: 1: no modem".to_owned()));
+    assert_eq!(
+        why,
+        DeliveryError::Failed("/bin/sh ended with exit status: 1: no modem".to_owned())
+    );
     let why = run("echo not tonight >&2; exit 3".to_owned()).await.unwrap_err();
-    assert_eq!(why, NotTaken::Refused("/bin/sh ended with exit status: 3: not tonight".to_owned()));
+    assert_eq!(
+        why,
+        DeliveryError::Refused("/bin/sh ended with exit status: 3: not tonight".to_owned())
+    );
     for (program, says) in [
         ("/bin/no-such-program", "/bin/no-such-program: "),
         ("/sbin/halt", "this node may not run /sbin/halt: name it, or its folder, under programs"),

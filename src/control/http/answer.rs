@@ -1,7 +1,7 @@
 //! What surrounds every handler: identity, rate, time, and how a no is written.
 
-use super::Web;
-use super::extract::{peer_of, whole};
+use super::HttpState;
+use super::extract::{peer_of, read_body};
 use super::json::Json;
 use crate::caller::Caller;
 use crate::problem::ApiError;
@@ -81,12 +81,16 @@ impl IntoResponse for ApiError {
 }
 
 /// Every request that finds its way by the router passes here.
-pub(super) async fn around(State(web): State<Web>, request: Request, next: Next) -> Response {
+pub(super) async fn middleware(
+    State(web): State<HttpState>,
+    request: Request,
+    next: Next,
+) -> Response {
     let asked = request.uri().clone();
     let identity = peer_of(request.extensions()).map(|peer| Arc::clone(&peer.id));
     let answer = async {
         let (head, body) = request.into_parts();
-        match whole(body).await {
+        match read_body(body).await {
             Ok(body) => next.run(Request::from_parts(head, Body::from(body))).await,
             Err(error) => error.into_response(),
         }
@@ -97,7 +101,7 @@ pub(super) async fn around(State(web): State<Web>, request: Request, next: Next)
 /// What every request passes, whichever way it takes: the rate of its identity, the time it may take,
 /// and what is told and counted of its answer.
 pub(super) async fn guarded(
-    web: &Web,
+    web: &HttpState,
     asked: &Uri,
     identity: Option<&Arc<SpiffeId>>,
     answer: impl Future<Output = Response>,
@@ -123,7 +127,7 @@ pub(super) async fn guarded(
         // Whose certificate names nobody was told so in `why`; there is nobody to audit.
         if let Ok(caller) = Caller::new(Arc::clone(identity), None) {
             let actor = web.api.named_in_log(&caller);
-            web.api.turn_away(actor, about(asked.path()), &why);
+            web.api.record_denial(actor, about(asked.path()), &why);
         }
     }
     if let Some(points_to) = response.extensions_mut().remove::<PointsTo>() {

@@ -1,7 +1,7 @@
 //! The audit's routes.
 
-use super::Web;
-use super::extract::{Asked, At, Number, Read, time};
+use super::HttpState;
+use super::extract::{Number, PathParam, QueryParams, Read, time};
 use super::json::Json;
 use crate::api::AuditQuery;
 use crate::problem::ApiError;
@@ -32,8 +32,8 @@ impl PageQuery {
 }
 
 pub(super) async fn page(
-    State(web): State<Web>,
-    Asked(mut asked): Asked<PageQuery>,
+    State(web): State<HttpState>,
+    QueryParams(mut asked): QueryParams<PageQuery>,
     Read(read): Read,
 ) -> Result<Json<AuditPage>, ApiError> {
     let filter = asked.filter().map_err(ApiError::bad)?;
@@ -42,22 +42,22 @@ pub(super) async fn page(
 }
 
 pub(super) async fn verify(
-    State(web): State<Web>,
+    State(web): State<HttpState>,
     Read(read): Read,
 ) -> Result<Json<AuditVerdict>, ApiError> {
     web.api.audit_verify(read).await.map(Json)
 }
 
 pub(super) async fn checkpoint(
-    State(web): State<Web>,
+    State(web): State<HttpState>,
     Read(read): Read,
 ) -> Result<Json<Signed>, ApiError> {
     web.api.audit_checkpoint(read).await.map(Json)
 }
 
 pub(super) async fn proof(
-    State(web): State<Web>,
-    At(Number(seq)): At<Number>,
+    State(web): State<HttpState>,
+    PathParam(Number(seq)): PathParam<Number>,
     Read(read): Read,
 ) -> Result<Json<Proof>, ApiError> {
     web.api.audit_proof(seq, read).await.map(Json)

@@ -1,13 +1,13 @@
 //! Routes for operating the cluster.
 
-use super::Web;
-use super::extract::{Asked, At, Body, Key, Read, Who};
+use super::HttpState;
+use super::extract::{Authorized, Body, IdempotencyKey, PathParam, QueryParams, Read};
 use super::json::Json;
 use crate::problem::ApiError;
 use axum::extract::State;
 use cryptorun_core::wire::{
     Accepted, AddMemberRequest, Backup, ClusterStatus, Credentials, InitRequest, NodeCredentials,
-    NodeSeen, NodeStanding, PreferenceRequest, RestoreFinishRequest, RestorePartRequest,
+    NodeSeen, NodeStatus, PreferenceRequest, RestoreFinishRequest, RestorePartRequest,
     RestoreRequest, TransferRequest,
 };
 use serde::Deserialize;
@@ -15,50 +15,53 @@ use std::str::FromStr;
 
 type Answer<T> = Result<Json<T>, ApiError>;
 
-pub(super) async fn status(State(web): State<Web>, Read(read): Read) -> Answer<ClusterStatus> {
+pub(super) async fn status(
+    State(web): State<HttpState>,
+    Read(read): Read,
+) -> Answer<ClusterStatus> {
     web.api.cluster(read).await.map(Json)
 }
 
 pub(super) async fn init(
-    State(web): State<Web>,
-    Who(caller): Who,
+    State(web): State<HttpState>,
+    Authorized(caller): Authorized,
     Body(body): Body<InitRequest>,
 ) -> Answer<Accepted> {
     web.api.init(&caller, body).await.map(Json)
 }
 
 pub(super) async fn transfer_leader(
-    State(web): State<Web>,
-    Who(caller): Who,
+    State(web): State<HttpState>,
+    Authorized(caller): Authorized,
     Body(body): Body<TransferRequest>,
 ) -> Answer<Accepted> {
     web.api.transfer_leader(&caller, body).await.map(Json)
 }
 
-pub(super) async fn node(State(web): State<Web>) -> Answer<NodeStanding> {
-    web.api.node_standing().await.map(Json)
+pub(super) async fn node(State(web): State<HttpState>) -> Answer<NodeStatus> {
+    web.api.node_status().await.map(Json)
 }
 
-pub(super) async fn nodes(State(web): State<Web>) -> Answer<Vec<NodeSeen>> {
+pub(super) async fn nodes(State(web): State<HttpState>) -> Answer<Vec<NodeSeen>> {
     web.api.nodes().await.map(Json)
 }
 
-pub(super) async fn certs(State(web): State<Web>) -> Answer<Vec<NodeCredentials>> {
+pub(super) async fn certs(State(web): State<HttpState>) -> Answer<Vec<NodeCredentials>> {
     web.api.certs().await.map(Json)
 }
 
-pub(super) async fn own_certs(State(web): State<Web>) -> Answer<Credentials> {
+pub(super) async fn own_certs(State(web): State<HttpState>) -> Answer<Credentials> {
     web.api.node_certs().map(Json)
 }
 
-pub(super) async fn snapshot(State(web): State<Web>) -> Answer<Accepted> {
+pub(super) async fn snapshot(State(web): State<HttpState>) -> Answer<Accepted> {
     web.api.snapshot().await.map(Json)
 }
 
 pub(super) async fn prefer(
-    State(web): State<Web>,
-    Who(caller): Who,
-    key: Key,
+    State(web): State<HttpState>,
+    Authorized(caller): Authorized,
+    key: IdempotencyKey,
     Body(body): Body<PreferenceRequest>,
 ) -> Answer<Accepted> {
     web.api.prefer_leader(&caller, key.as_deref(), body).await.map(Json)
@@ -71,40 +74,40 @@ pub(super) struct BackupQuery {
 }
 
 pub(super) async fn backup(
-    State(web): State<Web>,
-    Asked(query): Asked<BackupQuery>,
+    State(web): State<HttpState>,
+    QueryParams(query): QueryParams<BackupQuery>,
 ) -> Answer<Backup> {
     web.api.backup(query.alone).await.map(Json)
 }
 
 pub(super) async fn restore(
-    State(web): State<Web>,
-    Who(caller): Who,
+    State(web): State<HttpState>,
+    Authorized(caller): Authorized,
     Body(body): Body<RestoreRequest>,
 ) -> Answer<Accepted> {
     web.api.restore(&caller, body).await.map(Json)
 }
 
 pub(super) async fn restore_part(
-    State(web): State<Web>,
-    Who(caller): Who,
+    State(web): State<HttpState>,
+    Authorized(caller): Authorized,
     Body(body): Body<RestorePartRequest>,
 ) -> Answer<Accepted> {
     web.api.restore_part(&caller, body).await.map(Json)
 }
 
 pub(super) async fn restore_finish(
-    State(web): State<Web>,
-    Who(caller): Who,
+    State(web): State<HttpState>,
+    Authorized(caller): Authorized,
     Body(body): Body<RestoreFinishRequest>,
 ) -> Answer<Accepted> {
     web.api.restore_finish(&caller, body).await.map(Json)
 }
 
 pub(super) async fn remove_member(
-    State(web): State<Web>,
-    Who(caller): Who,
-    At(NodeNumber(node)): At<NodeNumber>,
+    State(web): State<HttpState>,
+    Authorized(caller): Authorized,
+    PathParam(NodeNumber(node)): PathParam<NodeNumber>,
 ) -> Answer<Accepted> {
     web.api.remove_member(&caller, node).await.map(Json)
 }
@@ -120,8 +123,8 @@ impl FromStr for NodeNumber {
 }
 
 pub(super) async fn add_member(
-    State(web): State<Web>,
-    Who(caller): Who,
+    State(web): State<HttpState>,
+    Authorized(caller): Authorized,
     Body(body): Body<AddMemberRequest>,
 ) -> Answer<Accepted> {
     web.api.add_member(&caller, body).await.map(Json)

@@ -1,7 +1,7 @@
 //! Routes for draining a region.
 
-use super::Web;
-use super::extract::{Body, Key, Read, Who};
+use super::HttpState;
+use super::extract::{Authorized, Body, IdempotencyKey, Read};
 use super::json::Json;
 use crate::problem::ApiError;
 use axum::extract::{Path, State};
@@ -10,8 +10,8 @@ use cryptorun_core::wire::{Accepted, DrainRequest, DrainStatus};
 type Answer<T> = Result<Json<T>, ApiError>;
 
 pub(super) async fn status(
-    State(web): State<Web>,
-    Who(caller): Who,
+    State(web): State<HttpState>,
+    Authorized(caller): Authorized,
     Path(region): Path<String>,
     Read(read): Read,
 ) -> Answer<DrainStatus> {
@@ -19,9 +19,9 @@ pub(super) async fn status(
 }
 
 pub(super) async fn drain(
-    State(web): State<Web>,
-    Who(caller): Who,
-    key: Key,
+    State(web): State<HttpState>,
+    Authorized(caller): Authorized,
+    key: IdempotencyKey,
     Path(region): Path<String>,
     Body(body): Body<DrainRequest>,
 ) -> Answer<Accepted> {
@@ -29,9 +29,9 @@ pub(super) async fn drain(
 }
 
 pub(super) async fn restore(
-    State(web): State<Web>,
-    Who(caller): Who,
-    key: Key,
+    State(web): State<HttpState>,
+    Authorized(caller): Authorized,
+    key: IdempotencyKey,
     Path(region): Path<String>,
 ) -> Answer<Accepted> {
     web.api.restore_region(&caller, key.as_deref(), &region).await.map(Json)

@@ -1,6 +1,6 @@
 //! From a request to checked values: who calls, under which key, how to read, and the body.
 
-use super::{BODY_BYTES_MAX, Web};
+use super::{BODY_BYTES_MAX, HttpState};
 use crate::api::ReadQuery;
 use crate::caller::Caller;
 use crate::problem::ApiError;
@@ -24,30 +24,30 @@ pub(super) fn peer_of(extensions: &Extensions) -> Option<&Peer> {
 
 /// The caller, once the route let it in.
 #[derive(Clone)]
-pub(super) struct Who(pub Caller);
+pub(super) struct Authorized(pub Caller);
 
-impl FromRequestParts<Web> for Who {
+impl FromRequestParts<HttpState> for Authorized {
     type Rejection = ApiError;
 
-    async fn from_request_parts(parts: &mut Parts, _: &Web) -> Result<Self, ApiError> {
+    async fn from_request_parts(parts: &mut Parts, _: &HttpState) -> Result<Self, ApiError> {
         let why = || "no route has checked who calls".to_owned();
         parts.extensions.get::<Self>().cloned().ok_or_else(|| ApiError::Internal { why: why() })
     }
 }
 
 /// The `Idempotency-Key`.
-pub(super) struct Key(Option<String>);
+pub(super) struct IdempotencyKey(Option<String>);
 
-impl Key {
+impl IdempotencyKey {
     pub(super) fn as_deref(&self) -> Option<&str> {
         self.0.as_deref()
     }
 }
 
-impl FromRequestParts<Web> for Key {
+impl FromRequestParts<HttpState> for IdempotencyKey {
     type Rejection = ApiError;
 
-    async fn from_request_parts(parts: &mut Parts, _: &Web) -> Result<Self, ApiError> {
+    async fn from_request_parts(parts: &mut Parts, _: &HttpState) -> Result<Self, ApiError> {
         let Some(value) = parts.headers.get("idempotency-key") else { return Ok(Self(None)) };
         let text = value.to_str();
         text.map(|text| Self(Some(text.to_owned())))
@@ -66,7 +66,7 @@ struct ReadParameters {
 
 impl Read {
     pub(super) fn of(uri: &Uri) -> Result<Self, ApiError> {
-        let Asked(given) = Asked::<ReadParameters>::of(uri)?;
+        let QueryParams(given) = QueryParams::<ReadParameters>::of(uri)?;
         Ok(Self(ReadQuery {
             consistency: given.consistency.unwrap_or(Consistency::Linearizable),
             wait_index: given.wait_index,
@@ -74,26 +74,26 @@ impl Read {
     }
 }
 
-impl FromRequestParts<Web> for Read {
+impl FromRequestParts<HttpState> for Read {
     type Rejection = ApiError;
 
-    async fn from_request_parts(parts: &mut Parts, _: &Web) -> Result<Self, ApiError> {
+    async fn from_request_parts(parts: &mut Parts, _: &HttpState) -> Result<Self, ApiError> {
         Self::of(&parts.uri)
     }
 }
 
 /// The query string as a struct.
-pub(super) struct Asked<T>(pub T);
+pub(super) struct QueryParams<T>(pub T);
 
-impl<T: DeserializeOwned> FromRequestParts<Web> for Asked<T> {
+impl<T: DeserializeOwned> FromRequestParts<HttpState> for QueryParams<T> {
     type Rejection = ApiError;
 
-    async fn from_request_parts(parts: &mut Parts, _: &Web) -> Result<Self, ApiError> {
+    async fn from_request_parts(parts: &mut Parts, _: &HttpState) -> Result<Self, ApiError> {
         Self::of(&parts.uri)
     }
 }
 
-impl<T: DeserializeOwned> Asked<T> {
+impl<T: DeserializeOwned> QueryParams<T> {
     pub(super) fn of(uri: &Uri) -> Result<Self, ApiError> {
         match Query::<T>::try_from_uri(uri) {
             Ok(Query(value)) => Ok(Self(value)),
@@ -105,15 +105,15 @@ impl<T: DeserializeOwned> Asked<T> {
 }
 
 /// A path's parameter that reads itself from text.
-pub(super) struct At<T>(pub T);
+pub(super) struct PathParam<T>(pub T);
 
-impl<T> FromRequestParts<Web> for At<T>
+impl<T> FromRequestParts<HttpState> for PathParam<T>
 where
     T: FromStr<Err = String> + Send,
 {
     type Rejection = ApiError;
 
-    async fn from_request_parts(parts: &mut Parts, web: &Web) -> Result<Self, ApiError> {
+    async fn from_request_parts(parts: &mut Parts, web: &HttpState) -> Result<Self, ApiError> {
         let Path(text) = Path::<String>::from_request_parts(parts, web)
             .await
             .map_err(|error| ApiError::bad(error.body_text()))?;
@@ -134,10 +134,10 @@ impl FromStr for Number {
 /// The body as JSON; `T` refuses unknown fields itself.
 pub(super) struct Body<T>(pub T);
 
-impl<T: DeserializeOwned> FromRequest<Web> for Body<T> {
+impl<T: DeserializeOwned> FromRequest<HttpState> for Body<T> {
     type Rejection = ApiError;
 
-    async fn from_request(request: Request, web: &Web) -> Result<Self, ApiError> {
+    async fn from_request(request: Request, web: &HttpState) -> Result<Self, ApiError> {
         let bytes = Bytes::from_request(request, web).await.map_err(|error| {
             match error.status().as_u16() {
                 413 => ApiError::TooLarge { max: BODY_BYTES_MAX },
@@ -150,7 +150,7 @@ impl<T: DeserializeOwned> FromRequest<Web> for Body<T> {
 
 /// A body that fits, read to its end before anything is answered: who is answered while still sending may
 /// find the connection closed and never see the answer.
-pub(super) async fn whole<B>(body: B) -> Result<Bytes, ApiError>
+pub(super) async fn read_body<B>(body: B) -> Result<Bytes, ApiError>
 where
     B: HttpBody<Data = Bytes, Error: Into<BoxError>>,
 {

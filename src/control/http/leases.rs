@@ -4,8 +4,8 @@
 //! says every ten seconds up to which index nothing was missed. An index that is no longer covered is
 //! answered 410, with one `state` event as its body, so that the client goes on from there.
 
-use super::Web;
-use super::extract::Asked;
+use super::HttpState;
+use super::extract::QueryParams;
 use super::sessions::SSE_ALIVE;
 use crate::problem::ApiError;
 use crate::watch::{LeaseWatch, Start};
@@ -30,8 +30,8 @@ pub(super) struct WatchQuery {
 }
 
 pub(super) async fn watch(
-    axum::extract::State(web): axum::extract::State<Web>,
-    Asked(asked): Asked<WatchQuery>,
+    axum::extract::State(web): axum::extract::State<HttpState>,
+    QueryParams(asked): QueryParams<WatchQuery>,
 ) -> Result<Response, ApiError> {
     let leases = web.api.parts().leases.clone();
     let (first, from) = match leases.start(asked.watch_from) {

@@ -1,7 +1,7 @@
 //! Promotions and pauses.
 
-use super::Web;
-use super::extract::{Asked, At, Body, Key, Read, Who};
+use super::HttpState;
+use super::extract::{Authorized, Body, IdempotencyKey, PathParam, QueryParams, Read};
 use super::json::Json;
 use super::reads::global;
 use crate::problem::ApiError;
@@ -20,9 +20,9 @@ type Answer<T> = Result<Json<T>, ApiError>;
 
 /// 200 with what would happen, or 202 with where to look.
 pub(super) async fn create(
-    State(web): State<Web>,
-    Who(caller): Who,
-    key: Key,
+    State(web): State<HttpState>,
+    Authorized(caller): Authorized,
+    key: IdempotencyKey,
     Read(read): Read,
     Body(body): Body<PromotionRequest>,
 ) -> Result<Response, ApiError> {
@@ -41,76 +41,76 @@ pub(super) async fn create(
 }
 
 pub(super) async fn list(
-    State(web): State<Web>,
-    Who(caller): Who,
+    State(web): State<HttpState>,
+    Authorized(caller): Authorized,
     Read(read): Read,
 ) -> Answer<Vec<PromotionStatus>> {
     web.api.promotions(&caller, read).await.map(Json)
 }
 
 pub(super) async fn one(
-    State(web): State<Web>,
-    Who(caller): Who,
-    At(id): At<PromotionId>,
+    State(web): State<HttpState>,
+    Authorized(caller): Authorized,
+    PathParam(id): PathParam<PromotionId>,
     Read(read): Read,
 ) -> Answer<PromotionStatus> {
     web.api.promotion(&caller, id, read).await.map(Json)
 }
 
 pub(super) async fn approve(
-    State(web): State<Web>,
-    Who(caller): Who,
-    key: Key,
-    At(id): At<PromotionId>,
+    State(web): State<HttpState>,
+    Authorized(caller): Authorized,
+    key: IdempotencyKey,
+    PathParam(id): PathParam<PromotionId>,
     Body(word): Body<WordRequest>,
 ) -> Answer<Accepted> {
     web.api.approve(&caller, key.as_deref(), id, word).await.map(Json)
 }
 
 pub(super) async fn break_glass(
-    State(web): State<Web>,
-    Who(caller): Who,
-    key: Key,
-    At(id): At<PromotionId>,
+    State(web): State<HttpState>,
+    Authorized(caller): Authorized,
+    key: IdempotencyKey,
+    PathParam(id): PathParam<PromotionId>,
     Body(word): Body<WordRequest>,
 ) -> Answer<Accepted> {
     web.api.break_glass(&caller, key.as_deref(), id, word).await.map(Json)
 }
 
 pub(super) async fn review(
-    State(web): State<Web>,
-    Who(caller): Who,
-    key: Key,
-    At(id): At<PromotionId>,
+    State(web): State<HttpState>,
+    Authorized(caller): Authorized,
+    key: IdempotencyKey,
+    PathParam(id): PathParam<PromotionId>,
     Body(word): Body<WordRequest>,
 ) -> Answer<Accepted> {
     web.api.review(&caller, key.as_deref(), id, word).await.map(Json)
 }
 
 pub(super) async fn deny(
-    State(web): State<Web>,
-    Who(caller): Who,
-    key: Key,
-    At(id): At<PromotionId>,
+    State(web): State<HttpState>,
+    Authorized(caller): Authorized,
+    key: IdempotencyKey,
+    PathParam(id): PathParam<PromotionId>,
     Body(word): Body<WordRequest>,
 ) -> Answer<Accepted> {
     web.api.deny(&caller, key.as_deref(), id, word).await.map(Json)
 }
 
 pub(super) async fn cancel(
-    State(web): State<Web>,
-    Who(caller): Who,
-    key: Key,
-    At(id): At<PromotionId>,
+    State(web): State<HttpState>,
+    Authorized(caller): Authorized,
+    key: IdempotencyKey,
+    PathParam(id): PathParam<PromotionId>,
     Body(_): Body<WordRequest>,
 ) -> Answer<Accepted> {
     web.api.cancel(&caller, key.as_deref(), id).await.map(Json)
 }
 
 pub(super) async fn pause(
-    State(web): State<Web>,
-    Who(caller): Who,
-    key: Key,
+    State(web): State<HttpState>,
+    Authorized(caller): Authorized,
+    key: IdempotencyKey,
     Body(body): Body<PauseRequest>,
 ) -> Answer<Accepted> {
     web.api.pause(&caller, key.as_deref(), body).await.map(Json)
@@ -124,10 +124,10 @@ pub(super) struct ScopeQuery {
 }
 
 pub(super) async fn unpause(
-    State(web): State<Web>,
-    Who(caller): Who,
-    key: Key,
-    Asked(scope): Asked<ScopeQuery>,
+    State(web): State<HttpState>,
+    Authorized(caller): Authorized,
+    key: IdempotencyKey,
+    QueryParams(scope): QueryParams<ScopeQuery>,
 ) -> Answer<Accepted> {
     web.api.unpause(&caller, key.as_deref(), (scope.tier, &scope.group)).await.map(Json)
 }

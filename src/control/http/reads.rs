@@ -1,9 +1,9 @@
 //! `GET` routes that answer from the machine.
 
-use super::Web;
-use super::extract::{Asked, Read, Who};
+use super::HttpState;
+use super::extract::{Authorized, QueryParams, Read};
 use super::json::Json;
-use crate::api::{ReadQuery, Sight};
+use crate::api::{ReadQuery, StatusInputs};
 use crate::caller::Caller;
 use crate::problem::ApiError;
 use axum::body::Bytes;
@@ -22,24 +22,24 @@ use std::sync::{Mutex, PoisonError};
 type Answer<T> = Result<Json<T>, ApiError>;
 
 pub(super) async fn status(
-    State(web): State<Web>,
-    Who(caller): Who,
+    State(web): State<HttpState>,
+    Authorized(caller): Authorized,
     Read(read): Read,
 ) -> Answer<Status> {
     web.api.status(&caller, read).await.map(Json)
 }
 
 pub(super) async fn scopes(
-    State(web): State<Web>,
-    Who(caller): Who,
+    State(web): State<HttpState>,
+    Authorized(caller): Authorized,
     Read(read): Read,
 ) -> Answer<Vec<ScopeStatus>> {
     web.api.scopes(&caller, read).await.map(Json)
 }
 
 pub(super) async fn scope(
-    State(web): State<Web>,
-    Who(caller): Who,
+    State(web): State<HttpState>,
+    Authorized(caller): Authorized,
     Path((tier, group)): Path<(String, String)>,
     Read(read): Read,
 ) -> Result<Response, ApiError> {
@@ -48,7 +48,7 @@ pub(super) async fn scope(
 
 /// One scope, by whichever way it was asked for.
 pub(super) async fn one_scope(
-    web: &Web,
+    web: &HttpState,
     caller: &Caller,
     tier: &str,
     group: &str,
@@ -63,7 +63,7 @@ pub(super) async fn one_scope(
 /// Scopes as they were written out for the moment that was asked about last: at tens of thousands of
 /// reads a second many fall into one.
 #[derive(Default)]
-pub(crate) struct Rendered(Mutex<Moment>);
+pub(crate) struct ScopeCache(Mutex<Moment>);
 
 /// Scopes of one moment, each for whoever asked.
 #[derive(Default)]
@@ -75,8 +75,12 @@ struct Moment {
 /// Texts kept for one moment.
 const RENDERED_MAX: usize = 256;
 
-impl Rendered {
-    fn json(&self, sight: Sight, status: &dyn Fn() -> ScopeStatus) -> Result<Bytes, ApiError> {
+impl ScopeCache {
+    fn json(
+        &self,
+        sight: StatusInputs,
+        status: &dyn Fn() -> ScopeStatus,
+    ) -> Result<Bytes, ApiError> {
         let mut kept = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if kept.at != sight.moment || kept.texts.len() >= RENDERED_MAX {
             kept.at = sight.moment;
@@ -92,13 +96,16 @@ impl Rendered {
     }
 }
 
-pub(super) async fn regions(State(web): State<Web>, Read(read): Read) -> Answer<Vec<RegionStatus>> {
+pub(super) async fn regions(
+    State(web): State<HttpState>,
+    Read(read): Read,
+) -> Answer<Vec<RegionStatus>> {
     web.api.regions(read).await.map(Json)
 }
 
 pub(super) async fn request(
-    State(web): State<Web>,
-    Who(caller): Who,
+    State(web): State<HttpState>,
+    Authorized(caller): Authorized,
     Path(key): Path<String>,
     Read(read): Read,
 ) -> Answer<Request> {
@@ -118,9 +125,9 @@ pub(super) fn global() -> String {
 }
 
 pub(super) async fn explain(
-    State(web): State<Web>,
-    Who(caller): Who,
-    Asked(asked): Asked<ExplainQuery>,
+    State(web): State<HttpState>,
+    Authorized(caller): Authorized,
+    QueryParams(asked): QueryParams<ExplainQuery>,
     Read(read): Read,
 ) -> Answer<Explanation> {
     let scope = (asked.tier, asked.group.as_str());
@@ -134,7 +141,10 @@ pub(super) struct JournalQuery {
 }
 
 /// Never answers itself: the journal is at the worker.
-pub(super) async fn journal(State(web): State<Web>, Asked(asked): Asked<JournalQuery>) -> ApiError {
+pub(super) async fn journal(
+    State(web): State<HttpState>,
+    QueryParams(asked): QueryParams<JournalQuery>,
+) -> ApiError {
     let scope: ScopeId = match asked.scope.parse() {
         Ok(scope) => scope,
         Err(why) => return ApiError::bad(why),
@@ -146,7 +156,10 @@ pub(super) async fn journal(State(web): State<Web>, Asked(asked): Asked<JournalQ
     }
 }
 
-pub(super) async fn whoami(State(web): State<Web>, Who(caller): Who) -> Answer<WhoAmI> {
+pub(super) async fn whoami(
+    State(web): State<HttpState>,
+    Authorized(caller): Authorized,
+) -> Answer<WhoAmI> {
     web.api.whoami(&caller).await.map(Json)
 }
 

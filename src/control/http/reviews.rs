@@ -1,7 +1,7 @@
 //! Routes for what only a person may settle.
 
-use super::Web;
-use super::extract::{At, Body, Key, Number, Read, Who};
+use super::HttpState;
+use super::extract::{Authorized, Body, IdempotencyKey, Number, PathParam, Read};
 use super::json::Json;
 use crate::problem::ApiError;
 use axum::extract::State;
@@ -10,43 +10,43 @@ use cryptorun_core::record::Review;
 use cryptorun_core::wire::{Accepted, ReconcileRequest, WordRequest};
 
 pub(super) async fn list(
-    State(web): State<Web>,
+    State(web): State<HttpState>,
     Read(read): Read,
 ) -> Result<Json<Vec<Review>>, ApiError> {
     web.api.reviews(read).await.map(Json)
 }
 
 pub(super) async fn decide(
-    State(web): State<Web>,
-    Who(caller): Who,
-    key: Key,
-    At(Number(id)): At<Number>,
+    State(web): State<HttpState>,
+    Authorized(caller): Authorized,
+    key: IdempotencyKey,
+    PathParam(Number(id)): PathParam<Number>,
     Body(word): Body<WordRequest>,
 ) -> Result<Json<Accepted>, ApiError> {
     web.api.decide_review(&caller, key.as_deref(), id, word).await.map(Json)
 }
 
 pub(super) async fn claim(
-    State(web): State<Web>,
-    Who(caller): Who,
-    key: Key,
-    At(Number(id)): At<Number>,
+    State(web): State<HttpState>,
+    Authorized(caller): Authorized,
+    key: IdempotencyKey,
+    PathParam(Number(id)): PathParam<Number>,
     Body(_): Body<WordRequest>,
 ) -> Result<Json<Accepted>, ApiError> {
     web.api.claim_review(&caller, key.as_deref(), id).await.map(Json)
 }
 
 pub(super) async fn reconciliations(
-    State(web): State<Web>,
+    State(web): State<HttpState>,
     Read(read): Read,
 ) -> Result<Json<Vec<Reconciliation>>, ApiError> {
     web.api.reconciliations(read).await.map(Json)
 }
 
 pub(super) async fn reconcile(
-    State(web): State<Web>,
-    Who(caller): Who,
-    key: Key,
+    State(web): State<HttpState>,
+    Authorized(caller): Authorized,
+    key: IdempotencyKey,
     Body(request): Body<ReconcileRequest>,
 ) -> Result<Json<Accepted>, ApiError> {
     web.api.reconcile(&caller, key.as_deref(), request).await.map(Json)

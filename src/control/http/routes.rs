@@ -2,15 +2,16 @@
 //!
 //! There is this one table. The router is made of it, and so are the OpenAPI document and the tests; what a
 //! forwarded command needs is looked up here as well ([`need`]). So a route without a role cannot be written,
-//! and who calls is checked before a handler sees the request ([`Web::admit`]): handlers and operations look
+//! and who calls is checked before a handler sees the request ([`HttpState::admit`]): handlers and operations look
 //! closer, at the scope and the region that it is about.
 
-use super::extract::{Who, peer_of};
+use super::extract::{Authorized, peer_of};
 use super::{
-    Web, audit, cluster, drains, leases, notify, past, promotions, reads, reviews, rules, sessions,
+    HttpState, audit, cluster, drains, history, leases, notify, promotions, reads, reviews, rules,
+    sessions,
 };
 use crate::api::check;
-use crate::caller::{Caller, Need};
+use crate::caller::{Caller, Permission};
 use crate::problem::ApiError;
 use axum::Router;
 use axum::extract::{Request, State};
@@ -29,23 +30,23 @@ pub struct Route {
     /// With `{parameters}`.
     pub path: &'static str,
     /// Who may call it; operations on one scope look closer.
-    pub need: Need,
+    pub need: Permission,
     /// Whether it concerns everybody: a role that a tier or a region limits is not enough.
     pub everywhere: bool,
     /// Whether the leader alone answers, where rights are as new as can be; other nodes say where it is.
     pub at_leader: bool,
     /// One line.
     pub what: &'static str,
-    answer: fn() -> MethodRouter<Web>,
+    answer: fn() -> MethodRouter<HttpState>,
 }
 
-const ANYBODY: Need = Need::Any;
-const READER: Need = Need::Role(Role::Reader);
-const READER_OR_WORKER: Need = Need::RoleOrWorker(Role::Reader);
-const OPERATOR: Need = Need::Role(Role::Operator);
-const APPROVER: Need = Need::Role(Role::Approver);
-const WORKER: Need = Need::Worker;
-const ADMIN: Need = Need::Role(Role::Admin);
+const ANYBODY: Permission = Permission::Any;
+const READER: Permission = Permission::Role(Role::Reader);
+const READER_OR_WORKER: Permission = Permission::RoleOrWorker(Role::Reader);
+const OPERATOR: Permission = Permission::Role(Role::Operator);
+const APPROVER: Permission = Permission::Role(Role::Approver);
+const WORKER: Permission = Permission::Worker;
+const ADMIN: Permission = Permission::Role(Role::Admin);
 
 const fn given(words: &[&str]) -> bool {
     !words.is_empty()
@@ -123,18 +124,18 @@ routes! {
     "End a pause"
     delete "/v1/pauses" OPERATOR => promotions::unpause;
     "Replay recorded reports through the deciding code"
-    post "/v1/simulations" READER => past::simulate;
+    post "/v1/simulations" READER => history::simulate;
     "A stretch of time, to be replayed elsewhere"
-    get "/v1/incident" READER => past::incident;
+    get "/v1/incident" READER => history::incident;
     "What became of one's own request"
     get "/v1/requests/{key}" ANYBODY => reads::request;
     "Why a scope that was not well did not move, as recorded"
-    get "/v1/refusals" READER => past::refusals;
+    get "/v1/refusals" READER => history::refusals;
     "Which verb is open for a target, and what it lacks"
     get "/v1/explain" READER => reads::explain;
     "Whom the cluster notifies, and how that went"
     get "/v1/notify" READER => notify::status;
-    "Ring everybody, to try it; at the leader"
+    "Notify everybody, to try it; at the leader"
     post "/v1/notify/test" OPERATOR at leader => notify::test;
     "The audit"
     get "/v1/audit" READER => audit::page;
@@ -209,7 +210,7 @@ routes! {
 }
 
 /// The router that the table describes.
-pub(super) fn router(web: &Web) -> Router<Web> {
+pub(super) fn router(web: &HttpState) -> Router<HttpState> {
     ROUTES.iter().fold(Router::new(), |router, route| {
         let access_denials = middleware::from_fn_with_state((web.clone(), route), let_in);
         router.route(route.path, (route.answer)().route_layer(access_denials))
@@ -217,18 +218,18 @@ pub(super) fn router(web: &Web) -> Router<Web> {
 }
 
 async fn let_in(
-    State((web, route)): State<(Web, &'static Route)>,
+    State((web, route)): State<(HttpState, &'static Route)>,
     mut request: Request,
     next: Next,
 ) -> Result<Response, ApiError> {
     let peer = peer_of(request.extensions())
         .ok_or_else(|| ApiError::forbidden("this connection carries no identity"))?;
-    let who = Who(web.admit(peer, route)?);
+    let who = Authorized(web.admit(peer, route)?);
     request.extensions_mut().insert(who);
     Ok(next.run(request).await)
 }
 
-impl Web {
+impl HttpState {
     /// Whoever calls, if the route is open to them: the one place where that is decided.
     pub(super) fn admit(&self, peer: &Peer, route: &Route) -> Result<Caller, ApiError> {
         let caller = Caller::new(peer.id.clone(), peer.serial.clone())?;
@@ -236,8 +237,8 @@ impl Web {
             self.api.leader_only()?;
         }
         check(&self.api, &caller, route.need)?;
-        if let (Need::Role(role), true) = (route.need, route.everywhere) {
-            self.api.look(|machine, _| reaches_all(machine, &caller, role))?;
+        if let (Permission::Role(role), true) = (route.need, route.everywhere) {
+            self.api.read_machine(|machine, _| reaches_all(machine, &caller, role))?;
         }
         Ok(caller)
     }

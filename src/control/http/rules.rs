@@ -1,7 +1,7 @@
 //! Routes for rule changes.
 
-use super::Web;
-use super::extract::{At, Body, Key, Read, Who};
+use super::HttpState;
+use super::extract::{Authorized, Body, IdempotencyKey, PathParam, Read};
 use super::json::Json;
 use crate::problem::ApiError;
 use axum::extract::State;
@@ -12,69 +12,72 @@ use cryptorun_core::wire::{Accepted, RuleRequest, RuleStatus, WordRequest};
 
 type Answer<T> = Result<Json<T>, ApiError>;
 
-pub(super) async fn config(State(web): State<Web>, Read(read): Read) -> Answer<ClusterConfig> {
+pub(super) async fn config(
+    State(web): State<HttpState>,
+    Read(read): Read,
+) -> Answer<ClusterConfig> {
     web.api.config(read).await.map(Json)
 }
 
 pub(super) async fn config_diff(
-    State(web): State<Web>,
-    Who(caller): Who,
+    State(web): State<HttpState>,
+    Authorized(caller): Authorized,
     Body(wanted): Body<ClusterConfig>,
 ) -> Answer<Vec<Edit>> {
     web.api.config_diff(&caller, &wanted).map(Json)
 }
 
 pub(super) async fn list(
-    State(web): State<Web>,
-    Who(caller): Who,
+    State(web): State<HttpState>,
+    Authorized(caller): Authorized,
     Read(read): Read,
 ) -> Answer<Vec<RuleStatus>> {
     web.api.rules(&caller, read).await.map(Json)
 }
 
 pub(super) async fn one(
-    State(web): State<Web>,
-    Who(caller): Who,
-    At(id): At<RuleId>,
+    State(web): State<HttpState>,
+    Authorized(caller): Authorized,
+    PathParam(id): PathParam<RuleId>,
     Read(read): Read,
 ) -> Answer<RuleStatus> {
     web.api.rule(&caller, id, read).await.map(Json)
 }
 
 pub(super) async fn create(
-    State(web): State<Web>,
-    Who(caller): Who,
-    key: Key,
+    State(web): State<HttpState>,
+    Authorized(caller): Authorized,
+    key: IdempotencyKey,
     Body(body): Body<RuleRequest>,
 ) -> Answer<Accepted> {
     web.api.propose_rule(&caller, key.as_deref(), body).await.map(Json)
 }
 
 pub(super) async fn approve(
-    State(web): State<Web>,
-    Who(caller): Who,
-    key: Key,
-    At(id): At<RuleId>,
+    State(web): State<HttpState>,
+    Authorized(caller): Authorized,
+    key: IdempotencyKey,
+    PathParam(id): PathParam<RuleId>,
     Body(word): Body<WordRequest>,
 ) -> Answer<Accepted> {
     web.api.approve_rule(&caller, key.as_deref(), id, word).await.map(Json)
 }
 
 pub(super) async fn deny(
-    State(web): State<Web>,
-    Who(caller): Who,
-    key: Key,
-    At(id): At<RuleId>,
+    State(web): State<HttpState>,
+    Authorized(caller): Authorized,
+    key: IdempotencyKey,
+    PathParam(id): PathParam<RuleId>,
     Body(word): Body<WordRequest>,
 ) -> Answer<Accepted> {
     web.api.deny_rule(&caller, key.as_deref(), id, word).await.map(Json)
 }
 
 pub(super) async fn cancel(
-    State(web): State<Web>,
-    Who(caller): Who,
-    key: Key,
-    At(id): At<RuleId>,
+    State(web): State<HttpState>,
+    Authorized(caller): Authorized,
+    key: IdempotencyKey,
+    PathParam(id): PathParam<RuleId>,
     Body(_): Body<WordRequest>,
 ) -> Answer<Accepted> {
     web.api.cancel_rule(&caller, key.as_deref(), id).await.map(Json)

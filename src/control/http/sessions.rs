@@ -1,14 +1,14 @@
 //! Workers' routes. Directives are events named `directives`, each a whole list that replaces the last.
 
-use super::Web;
-use super::extract::{Asked, At, Body, Key, Read, Who};
+use super::HttpState;
+use super::extract::{Authorized, Body, IdempotencyKey, PathParam, QueryParams, Read};
 use super::json::Json;
-use crate::api::Known;
+use crate::api::KnownVersions;
 use crate::problem::ApiError;
 use axum::extract::State;
 use axum::response::sse::{Event, KeepAlive, Sse};
-use cryptorun_core::compared::ComparedTrades;
 use cryptorun_core::session::SessionKey;
+use cryptorun_core::trade_comparison::ComparedTrades;
 use cryptorun_core::wire::{
     Accepted, HandoverRequest, OpenSessionRequest, ReleaseRequest, RenewAnswer, RenewRequest,
     SessionOpened, SessionStatus,
@@ -25,26 +25,26 @@ pub(super) const SSE_ALIVE: Duration = Duration::from_secs(5);
 type Answer<T> = Result<Json<T>, ApiError>;
 
 pub(super) async fn list(
-    State(web): State<Web>,
-    Who(caller): Who,
+    State(web): State<HttpState>,
+    Authorized(caller): Authorized,
     Read(read): Read,
 ) -> Answer<Vec<SessionStatus>> {
     web.api.sessions(&caller, read).await.map(Json)
 }
 
 pub(super) async fn open(
-    State(web): State<Web>,
-    Who(caller): Who,
+    State(web): State<HttpState>,
+    Authorized(caller): Authorized,
     Body(body): Body<OpenSessionRequest>,
 ) -> Answer<SessionOpened> {
     web.api.open_session(&caller, body).await.map(Json)
 }
 
 pub(super) async fn renew(
-    State(web): State<Web>,
-    Who(caller): Who,
-    At(session): At<SessionKey>,
-    Asked(asked): Asked<RenewQuery>,
+    State(web): State<HttpState>,
+    Authorized(caller): Authorized,
+    PathParam(session): PathParam<SessionKey>,
+    QueryParams(asked): QueryParams<RenewQuery>,
     Body(body): Body<RenewRequest>,
 ) -> Answer<RenewAnswer> {
     web.api.renew(&caller, session, body, asked.known()).await.map(Json)
@@ -59,51 +59,51 @@ pub(super) struct RenewQuery {
 }
 
 impl RenewQuery {
-    pub(super) fn known(&self) -> Known {
-        Known { directed: self.directed, people: self.people }
+    pub(super) fn known(&self) -> KnownVersions {
+        KnownVersions { directed: self.directed, people: self.people }
     }
 }
 
 pub(super) async fn release(
-    State(web): State<Web>,
-    Who(caller): Who,
-    At(session): At<SessionKey>,
+    State(web): State<HttpState>,
+    Authorized(caller): Authorized,
+    PathParam(session): PathParam<SessionKey>,
     Body(body): Body<ReleaseRequest>,
 ) -> Answer<Accepted> {
     web.api.release(&caller, session, body).await.map(Json)
 }
 
 pub(super) async fn handover(
-    State(web): State<Web>,
-    Who(caller): Who,
-    At(session): At<SessionKey>,
+    State(web): State<HttpState>,
+    Authorized(caller): Authorized,
+    PathParam(session): PathParam<SessionKey>,
     Body(body): Body<HandoverRequest>,
 ) -> Answer<Accepted> {
     web.api.handover(&caller, session, body).await.map(Json)
 }
 
 pub(super) async fn compared(
-    State(web): State<Web>,
-    Who(caller): Who,
-    key: Key,
-    At(session): At<SessionKey>,
+    State(web): State<HttpState>,
+    Authorized(caller): Authorized,
+    key: IdempotencyKey,
+    PathParam(session): PathParam<SessionKey>,
     Body(found): Body<ComparedTrades>,
 ) -> Answer<Accepted> {
     web.api.compared_trades(&caller, key.as_deref(), session, found).await.map(Json)
 }
 
 pub(super) async fn end(
-    State(web): State<Web>,
-    Who(caller): Who,
-    At(session): At<SessionKey>,
+    State(web): State<HttpState>,
+    Authorized(caller): Authorized,
+    PathParam(session): PathParam<SessionKey>,
 ) -> Answer<Accepted> {
     web.api.end_session(&caller, session).await.map(Json)
 }
 
 pub(super) async fn directives(
-    State(web): State<Web>,
-    Who(caller): Who,
-    At(session): At<SessionKey>,
+    State(web): State<HttpState>,
+    Authorized(caller): Authorized,
+    PathParam(session): PathParam<SessionKey>,
 ) -> Result<Sse<impl Stream<Item = Result<Event, Infallible>>>, ApiError> {
     let sets = web.api.directives(&caller, session)?;
     let events = ReceiverStream::new(sets)

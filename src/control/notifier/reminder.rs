@@ -6,8 +6,8 @@
 //! A repetition leaves no receipt: neither the log nor the audit grows by it.
 
 use crate::api::Api;
-use crate::drivers::NotTaken;
-use crate::log::look;
+use crate::drivers::DeliveryError;
+use crate::log::read_machine;
 use cryptorun_core::machine::Machine;
 use cryptorun_core::name::Name;
 use cryptorun_core::notify::firing::firing;
@@ -60,7 +60,7 @@ pub(super) async fn remind(api: &Api) {
 struct Failing(BTreeSet<(Name, Name)>);
 
 impl Failing {
-    fn heard(&mut self, driver: &Name, about: &Name, taken: Result<(), NotTaken>) {
+    fn heard(&mut self, driver: &Name, about: &Name, taken: Result<(), DeliveryError>) {
         let key = (driver.clone(), about.clone());
         match taken {
             Err(why) => {
@@ -82,7 +82,7 @@ async fn who_leads(api: &Api) {
     let mut failing = Failing::default();
     loop {
         tokio::time::sleep(REPEAT_EVERY).await;
-        let due = look(api.log(), |machine, _| {
+        let due = read_machine(api.log(), |machine, _| {
             let Some(cluster) = machine.cluster() else { return Vec::new() };
             let calls = traffic::followed(machine).into_iter().filter_map(|call| {
                 let driver = cluster.config.driver(&call.driver)?.clone();
@@ -106,7 +106,7 @@ async fn what_stands(api: &Api) {
     let alerts = Name::new("alerts");
     loop {
         tokio::time::sleep(LOOK_EVERY).await;
-        let drivers = look(api.log(), |machine, _| forgetful(machine));
+        let drivers = read_machine(api.log(), |machine, _| forgetful(machine));
         told.retain(|name, _| drivers.contains_key(name));
         for (name, (driver, firing)) in drivers {
             let now = api.parts().platform.clock.boot();

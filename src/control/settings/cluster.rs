@@ -1,7 +1,7 @@
 //! `cluster.yaml`: what the cluster starts from and agrees on ever after.
 
 use super::node::{host_port, is_name, region_field};
-use super::notify::{can_be_silent, notify, on_silence, traffic};
+use super::notify::{check_on_silence, notify, on_silence, traffic};
 use super::printed;
 use super::sources::{DataSources, is_rate, permille, read_sources};
 use cryptorun_core::config::edit::exact;
@@ -78,7 +78,7 @@ pub(super) fn cluster(r: &Reader, sources: Option<&DataSources>) -> Option<Clust
     let limits = limits(r, sources);
     let notify = notify(r);
     let traffic = traffic(r, &notify);
-    can_be_silent(r, &notify, limits.approval, &scopes);
+    check_on_silence(r, &notify, limits.approval, &scopes);
     let (version, name, timing) = (1, name?, timing?);
     let config =
         ClusterConfig { version, name, timing, regions, people, scopes, limits, notify, traffic };

@@ -1,4 +1,4 @@
-//! `notify`, `on_silence` and `traffic` of `cluster.yaml`: whom to ring, what follows when nobody
+//! `notify`, `on_silence` and `traffic` of `cluster.yaml`: whom to notify, what follows when nobody
 //! answers, and what follows whoever writes.
 
 use crate::drivers::check_place;
@@ -128,7 +128,7 @@ fn ladder(map: &Reader, drivers: &BTreeMap<Name, Driver>) -> Vec<EscalationLevel
         ladder.push(EscalationLevel { after, ring });
     }
     for name in drivers.keys() {
-        if !ladder.iter().any(|rung| rung.ring.contains(name)) {
+        if !ladder.iter().any(|level| level.ring.contains(name)) {
             map.problem("ladder", format!("never notifies {name}"), "");
         }
     }
@@ -165,7 +165,7 @@ pub(super) fn on_silence(entry: &Reader, people: u32) -> Option<OnSilence> {
 }
 
 /// Silence that could never be: nobody is notified, or the request is over before.
-pub(super) fn can_be_silent(
+pub(super) fn check_on_silence(
     r: &Reader,
     notify: &Notify,
     approval: Millis,

@@ -13,7 +13,7 @@ use serde_yaml_ng::Value;
 const KEYS: [&str; 2] = ["name", "timing"];
 
 pub(super) fn is_printed(file: &Reader) -> bool {
-    KEYS.iter().all(|key| file.whole().is_some_and(|value| value.get(key).is_some()))
+    KEYS.iter().all(|key| file.raw().is_some_and(|value| value.get(key).is_some()))
 }
 
 /// Reads and checks it.
@@ -24,7 +24,7 @@ pub(super) fn read(file: &Reader) -> Result<ClusterConfig, Problems> {
     let name = file.file();
     let broken = |reason: String| Problems::of_all(&name, reason);
     let given =
-        file.whole().and_then(json).ok_or_else(|| broken("has a key that is no text".into()))?;
+        file.raw().and_then(json).ok_or_else(|| broken("has a key that is no text".into()))?;
     let config: ClusterConfig = serde_json::from_value(given.clone()).map_err(|error| {
         broken(format!("is the cluster's configuration as config show prints it, and {error}"))
     })?;

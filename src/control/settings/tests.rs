@@ -116,7 +116,7 @@ fn silent(text: &str) -> String {
 }
 
 #[test]
-fn whom_to_ring_and_what_silence_does_are_read() {
+fn whom_to_notify_and_what_silence_does_are_read() {
     let cluster = read_cluster_text("cluster.yaml", CLUSTER, None).unwrap();
     assert_eq!(cluster.notify, Default::default(), "as shipped nobody is notified");
     let text = silent("after: 10m") + NOTIFY;

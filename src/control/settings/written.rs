@@ -142,8 +142,8 @@ fn notify(text: &mut String, notify: &Notify) {
         let _ = writeln!(text, "    {name}: {}", driver(it));
     }
     let _ = writeln!(text, "  ladder:");
-    for rung in &notify.ladder {
-        let (after, ring) = (exact(rung.after), list(&rung.ring));
+    for level in &notify.ladder {
+        let (after, ring) = (exact(level.after), list(&level.ring));
         let _ = writeln!(text, "    - {{ after: {after}, ring: {ring} }}");
     }
 }

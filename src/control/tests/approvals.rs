@@ -8,11 +8,11 @@ use cryptorun_core::command::Outcome;
 use cryptorun_core::people::Actor;
 use cryptorun_core::promotion::PromotionId;
 use cryptorun_core::wire::{Accepted, Problem};
-use cryptorun_platform::tls::{Login, Reason};
+use cryptorun_platform::tls::{DeniedLogin, Reason};
 use std::time::Duration;
 use tokio::sync::mpsc;
 
-/// At rest, with the door's way to the audit.
+/// At rest, with denials going to the audit.
 async fn at_rest() -> Story {
     let mut story = Story::start().await;
     tokio::spawn(access_denials::run(story.world.api.clone()));
@@ -42,7 +42,7 @@ impl Story {
         let path = format!("/v1/promotions/{id}/approve");
         let (status, problem): (u16, Problem) =
             self.world.json(&person(who), "POST", &path, r#"{"reason":"go"}"#).await;
-        tokio::time::sleep(Duration::from_millis(10)).await; // The door tells.
+        tokio::time::sleep(Duration::from_millis(10)).await; // The denial is audited.
         let told = self.told();
         assert_eq!(told.len(), before + 1, "{who} {id}: {problem:?}");
         let kind = problem.kind.rsplit('/').next().unwrap_or_default().to_owned();
@@ -154,7 +154,7 @@ async fn a_certificate_that_is_not_let_in_stands_in_the_audit() {
     let story = at_rest().await;
     let (doorman, logins) = mpsc::channel(4);
     tokio::spawn(access_denials::watch_logins(story.world.api.clone(), logins));
-    let login = Login {
+    let login = DeniedLogin {
         reason: Reason::Revoked,
         id: Some((*person("ben").spiffe).clone()),
         serial: Some("0b".to_owned()),

@@ -1,4 +1,4 @@
-//! The configuration, read and changed through the API: what no file could say is refused at the door.
+//! The configuration, read and changed through the API: what no file could say is refused at once.
 
 use super::world::{World, person};
 use cryptorun_core::command::Outcome;

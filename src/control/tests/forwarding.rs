@@ -3,9 +3,9 @@
 use super::sessions;
 use super::world::{EAST, WEST, World, person, worker};
 use crate::access_denials;
-use crate::api::Known;
-use crate::forward::{Failed, Forwarded, Propose, Reply, ask};
-use crate::history::{Line, OwnReport, What};
+use crate::api::KnownVersions;
+use crate::forward::{ForwardError, Forwarded, Propose, Reply, ask};
+use crate::history::{Line, LineBody, OwnReport};
 use crate::log::Log;
 use cryptorun_core::command::{Approve, Command, PauseScope, Report};
 use cryptorun_core::path::Path;
@@ -48,7 +48,7 @@ async fn an_approval_forwarded_in_anothers_name_is_refused_counted_and_audited()
     let approve =
         Command::Approve(Approve { promotion: PromotionId(1), reason: None, certificate: None });
     let reply = forward(&follower, person("ana").actor, approve).await;
-    assert!(matches!(reply, Reply::Failed(Failed::Refused { .. })), "{reply:?}");
+    assert!(matches!(reply, Reply::Failed(ForwardError::Refused { .. })), "{reply:?}");
     assert_eq!(leader.metrics.forwards_refused_total.get(["leader_only"]), 1);
     assert_eq!(leader.log.machine().1, index, "the approval is not in the log");
     tokio::spawn(access_denials::run(leader.api.clone()));
@@ -106,7 +106,7 @@ async fn the_leader_looks_at_roles_again() {
         span: Millis::mins(1),
     });
     let reply = forward(&follower, person("stranger").actor, pause).await;
-    assert!(matches!(reply, Reply::Failed(Failed::Refused { .. })), "{reply:?}");
+    assert!(matches!(reply, Reply::Failed(ForwardError::Refused { .. })), "{reply:?}");
     assert_eq!(leader.metrics.forwards_refused_total.get(["not_allowed"]), 1);
 }
 
@@ -146,7 +146,8 @@ async fn a_renewal_handed_to_a_leader_that_died_goes_to_the_next_at_once() {
     };
     leader.log.set_commit_takes(Duration::from_secs(3600));
     let caller = worker(WEST);
-    let renewal = follower.api.renew(&caller, opened.renewed.session, renew, Known::default());
+    let renewal =
+        follower.api.renew(&caller, opened.renewed.session, renew, KnownVersions::default());
     let election = async {
         tokio::time::sleep(Duration::from_millis(700)).await;
         follower.log.reach(&next.log, true);
@@ -211,14 +212,14 @@ async fn late_reports_are_kept_for_simulations_and_only_those_of_the_node_that_t
         ask(&*follower.log, 1, &message, Duration::from_secs(1)).await.unwrap()
     };
     let others = tell(vec![cut(WEST, 1), cut("eu-west-1", 2)]).await;
-    assert!(matches!(others, Reply::Failed(Failed::Refused { .. })), "{others:?}");
+    assert!(matches!(others, Reply::Failed(ForwardError::Refused { .. })), "{others:?}");
     for _ in 0..2 {
         // The answer to the first time was lost.
         assert_eq!(tell(vec![cut(WEST, 1), cut(WEST, 2)]).await, Reply::Kept);
     }
     // A report of its own that no quorum took is recorded like any other.
     let own = Box::new(cut(EAST, 30));
-    let line = Line { at: start + Millis::secs(3), what: What::Report(own) };
+    let line = Line { at: start + Millis::secs(3), what: LineBody::Report(own) };
     leader.api.parts().history.append(&line).unwrap();
     leader.clock.advance(Duration::from_secs(60));
     let request = SimulationRequest {
@@ -248,7 +249,7 @@ async fn a_command_travels_as_the_log_has_it_once_every_node_reads_that() {
             leader.raise_version().await;
             catch_up(&leader, &follower);
         }
-        assert_eq!(follower.log.machine().0.speaks(3), version == 3);
+        assert_eq!(follower.log.machine().0.has_cluster_version(3), version == 3);
         let pause = r#"{"tier":"warm","reason":"new disks","for_ms":60000}"#;
         let (status, _): (u16, Accepted) =
             follower.json(&person("eve"), "POST", "/v1/pauses", pause).await;

@@ -26,7 +26,7 @@ fn asked(story: &Story) -> Vec<(String, String)> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn whoever_must_answer_is_rung_once_and_the_next_when_nobody_does() {
+async fn whoever_must_answer_is_notified_once_and_the_next_when_nobody_does() {
     let mut story = Story::start().await;
     lost(&mut story, 20).await;
     let pager = ("/bin/pager".to_owned(), "P-1".to_owned());
@@ -62,11 +62,11 @@ async fn an_alertmanager_is_told_again_what_stands_and_the_audit_is_not() {
     world.config.notify.ladder[0].ring.push("alerts".into());
     let mut story = Story::on(world).await;
     lost(&mut story, 20).await;
-    let rings = |story: &Story| {
+    let notifications = |story: &Story| {
         let (machine, _) = story.world.log.machine();
         machine.audit().values().filter(|it| it.detail.contains("alerts (alertmanager)")).count()
     };
-    let before = rings(&story);
+    let before = notifications(&story);
     assert!(before > 0, "it was told the first time as everybody is");
     story.world.notification_sender.reminded.lock().unwrap().clear();
     for _ in 0..180 {
@@ -76,7 +76,7 @@ async fn an_alertmanager_is_told_again_what_stands_and_the_audit_is_not() {
     let told = std::mem::take(&mut *story.world.notification_sender.reminded.lock().unwrap());
     assert!((2..=4).contains(&told.len()), "once a minute: {told:?}");
     assert!(told.iter().all(|(standing, _)| standing.contains(&waits)), "{told:?}");
-    assert_eq!(rings(&story), before, "a repetition is no call");
+    assert_eq!(notifications(&story), before, "a repetition is no call");
     story.two_agree(PromotionId(1)).await;
     for _ in 0..90 {
         story.second().await;
@@ -108,7 +108,7 @@ async fn a_balancer_that_has_followed_is_told_again_each_minute() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn that_nobody_can_be_rung_is_said_where_people_look() {
+async fn that_nobody_can_be_notified_is_said_where_people_look() {
     let mut story = Story::start().await;
     *story.world.notification_sender.failing.lock().unwrap() =
         Some("connection refused".to_owned());
@@ -123,7 +123,7 @@ async fn that_nobody_can_be_rung_is_said_where_people_look() {
     assert!(notify.receipts.iter().all(|receipt| receipt.failed.is_some()));
     let tries = asked(&story).len();
     assert!((4..=8).contains(&tries), "{tries} tries in twenty seconds by two drivers");
-    crate::figures::export(&story.world.api, &story.world.metrics);
+    crate::metrics::export(&story.world.api, &story.world.metrics);
     let page = story.world.metrics.render();
     assert!(page.contains("cryptorun_calls_failing{driver=\"pager\"} 2"), "{page}");
 
@@ -151,13 +151,15 @@ async fn drivers_are_tried_by_operators_and_the_audit_tells() {
     let (_, tried): (u16, Vec<DriverTried>) = world.json(&ana, "POST", path, body).await;
     assert_eq!(tried.len(), 1);
     assert_eq!((tried[0].driver.as_str(), tried[0].failed.as_deref()), ("phone", Some("gone")));
-    let rings: Vec<String> = {
+    let notifications: Vec<String> = {
         let (machine, _) = world.log.machine();
-        let rings = machine.audit().values().filter(|entry| entry.action == "ring");
-        rings.map(|entry| format!("{} {} {}", entry.actor, entry.subject, entry.detail)).collect()
+        let notifications = machine.audit().values().filter(|entry| entry.action == "ring");
+        notifications
+            .map(|entry| format!("{} {} {}", entry.actor, entry.subject, entry.detail))
+            .collect()
     };
-    assert_eq!(rings.len(), 3, "{rings:?}");
-    assert_eq!(rings[2], "ana notify test: phone (command) did not take it: gone");
+    assert_eq!(notifications.len(), 3, "{notifications:?}");
+    assert_eq!(notifications[2], "ana notify test: phone (command) did not take it: gone");
     let told = world.notification_sender.told.lock().unwrap().len();
     let (status, problem): (u16, Problem) =
         world.json(&ana, "POST", path, r#"{"driver":"drum"}"#).await;

@@ -6,14 +6,14 @@
 
 pub mod examples;
 
-use crate::caller::Need;
+use crate::caller::Permission;
 use crate::http::{ROUTES, Route};
 use cryptorun_core::audit::{Proof, Signed};
-use cryptorun_core::compared::ComparedTrades;
 use cryptorun_core::config::ClusterConfig;
 use cryptorun_core::config::edit::Edit;
 use cryptorun_core::reconcile::Reconciliation;
 use cryptorun_core::record::{Request, Review};
+use cryptorun_core::trade_comparison::ComparedTrades;
 use cryptorun_core::wire;
 use serde_json::{Map, Value, json};
 use std::collections::BTreeSet;
@@ -167,7 +167,7 @@ fn shape(method: &str, path: &str) -> Option<Shape> {
         ("post", "/v1/cluster/transfer-leader") => change(Some(of::<wire::TransferRequest>)),
         ("post", "/v1/cluster/members") => change(Some(of::<wire::AddMemberRequest>)),
         ("delete", "/v1/cluster/members/{node}") => change(None),
-        ("get", "/v1/cluster/node") => Shape { query: &[], ..read(of::<wire::NodeStanding>) },
+        ("get", "/v1/cluster/node") => Shape { query: &[], ..read(of::<wire::NodeStatus>) },
         ("get", "/v1/cluster/certs") => Shape { query: &[], ..read(list::<wire::NodeCredentials>) },
         ("get", "/v1/certs") => Shape { query: &[], ..read(of::<wire::Credentials>) },
         ("get", "/v1/cluster/nodes") => Shape { query: &[], ..read(list::<wire::NodeSeen>) },
@@ -229,10 +229,10 @@ fn build() -> Value {
 
 fn operation(route: &Route, shape: &Shape, problem: &Value, schemas: &mut Schemas) -> Value {
     let need = match route.need {
-        Need::Any => "any certificate of this cluster".to_owned(),
-        Need::Role(role) => format!("role {role}"),
-        Need::RoleOrWorker(role) => format!("role {role}, or a worker"),
-        Need::Worker => "a worker, for its own session".to_owned(),
+        Permission::Any => "any certificate of this cluster".to_owned(),
+        Permission::Role(role) => format!("role {role}"),
+        Permission::RoleOrWorker(role) => format!("role {role}, or a worker"),
+        Permission::Worker => "a worker, for its own session".to_owned(),
     };
     let mut parameters: Vec<Value> = route
         .path
@@ -255,7 +255,7 @@ fn operation(route: &Route, shape: &Shape, problem: &Value, schemas: &mut Schema
             "schema": { "type": kind },
         })
     }));
-    let mutates = route.method != "get" && route.need != Need::Worker;
+    let mutates = route.method != "get" && route.need != Permission::Worker;
     if mutates && !READS.contains(&route.path) {
         parameters.push(json!({
             "name": "Idempotency-Key", "in": "header", "required": false,

@@ -2,7 +2,7 @@
 
 use super::story::{EU, Story, warm};
 use super::world::{EAST, WEST, World, person};
-use crate::history::{Line, OwnReport, What};
+use crate::history::{Line, LineBody, OwnReport};
 use cryptorun_core::path::Path;
 use cryptorun_core::promotion::PromotionId;
 use cryptorun_core::report::RegionReport;
@@ -27,7 +27,7 @@ fn own_report(story: &Story) -> Line {
     let ways = || BTreeMap::from([(WEST.into(), Path::up(70_000)), (EU.into(), Path::up(80_000))]);
     let report = RegionReport { wall, control: ways(), data: ways(), ..RegionReport::default() };
     let own = OwnReport { region: EAST.into(), report, committed: Some(1) };
-    Line { at: wall, what: What::Report(Box::new(own)) }
+    Line { at: wall, what: LineBody::Report(Box::new(own)) }
 }
 
 #[tokio::test(start_paused = true)]

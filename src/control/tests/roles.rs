@@ -2,7 +2,7 @@
 
 use super::openapi::examples;
 use super::world::{EAST, World, caller, config, person, worker};
-use crate::caller::{Caller, Need};
+use crate::caller::{Caller, Permission};
 use crate::http::{ROUTES, route};
 use crate::log::{Log, Proposal};
 use crate::problem::ApiError;
@@ -49,13 +49,13 @@ fn concrete(path: &str) -> String {
     }
 }
 
-fn may(who: &Caller, role: Option<Role>, need: Need) -> bool {
+fn may(who: &Caller, role: Option<Role>, need: Permission) -> bool {
     let worker = matches!(who.actor, cryptorun_core::people::Actor::Worker(_));
     match need {
-        Need::Any => true,
-        Need::Worker => worker,
-        Need::RoleOrWorker(least) => worker || role.is_some_and(|role| role >= least),
-        Need::Role(least) => role.is_some_and(|role| role >= least),
+        Permission::Any => true,
+        Permission::Worker => worker,
+        Permission::RoleOrWorker(least) => worker || role.is_some_and(|role| role >= least),
+        Permission::Role(least) => role.is_some_and(|role| role >= least),
     }
 }
 
@@ -76,7 +76,7 @@ async fn every_route_lets_in_exactly_those_its_role_names() {
         for route in ROUTES {
             // oncall may approve for warm towards us-west-2, which is narrower than the table says.
             if who.spiffe.id == "oncall"
-                && matches!(route.need, Need::Role(least) if least > Role::Reader)
+                && matches!(route.need, Permission::Role(least) if least > Role::Reader)
             {
                 continue;
             }
@@ -195,7 +195,7 @@ async fn an_admin_of_one_region_or_tier_changes_nothing_that_concerns_everybody(
 #[tokio::test(start_paused = true)]
 async fn raft_is_not_asked_for_what_the_machine_would_refuse_afterwards() {
     let world = with_a_limited_admin().await;
-    let seat = |region: &str| AddMemberRequest {
+    let address = |region: &str| AddMemberRequest {
         node: 4,
         region: region.to_owned(),
         raft: "10.0.0.9:7401".to_owned(),
@@ -208,8 +208,8 @@ async fn raft_is_not_asked_for_what_the_machine_would_refuse_afterwards() {
         Ok(done) => panic!("{done:?}"),
     };
     not_allowed(world.api.remove_member(&ben, 1).await);
-    not_allowed(world.api.add_member(&ben, seat("us-west-2")).await);
-    let taken = AddMemberRequest { node: 2, ..seat("eu-west-1") };
+    not_allowed(world.api.add_member(&ben, address("us-west-2")).await);
+    let taken = AddMemberRequest { node: 2, ..address("eu-west-1") };
     let refused = world.api.add_member(&person("eve"), taken).await.unwrap_err();
     assert!(refused.to_string().contains("is us-west-2's"), "{refused}");
     let further = world.api.remove_member(&person("eve"), 1).await.unwrap_err();

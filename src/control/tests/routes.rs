@@ -135,7 +135,7 @@ async fn a_node_without_a_quorum_says_so_and_still_answers_stale_reads() {
 #[tokio::test(start_paused = true)]
 async fn metrics_carry_the_scopes_and_regions_of_the_machine() {
     let world = World::founded().await;
-    crate::figures::export(&world.api, &world.metrics);
+    crate::metrics::export(&world.api, &world.metrics);
     let (_, page) = text(&world, "/metrics").await;
     for line in [
         r#"cryptorun_authority_epoch{tier="warm",group="global"} 0"#,

@@ -1,7 +1,7 @@
 //! Workers' sessions and their directives.
 
 use super::world::{EAST, WEST, World, caller, worker};
-use crate::api::Known;
+use crate::api::KnownVersions;
 use crate::log::Log;
 use cryptorun_core::directive::Want;
 use cryptorun_core::people::PeopleTable;
@@ -34,8 +34,11 @@ async fn a_worker_opens_renews_and_is_told_what_to_be() {
         seq: opened.renewed.seq + 1,
         report: WorkerReport::default(),
     };
-    let answer =
-        world.api.renew(&worker(EAST), key(EAST), renew.clone(), Known::default()).await.unwrap();
+    let answer = world
+        .api
+        .renew(&worker(EAST), key(EAST), renew.clone(), KnownVersions::default())
+        .await
+        .unwrap();
     assert_eq!(answer.renewed.seq, renew.seq);
     assert_eq!(answer.wall, cryptorun_platform::clock::Clock::wall(&*world.clock));
     // Over HTTP the same, and the same number again is answered again.
@@ -95,8 +98,11 @@ async fn a_session_of_another_cluster_is_told_so() {
         seq: 1,
         report: WorkerReport::default(),
     };
-    let error =
-        world.api.renew(&worker(EAST), key(EAST), renew, Known::default()).await.unwrap_err();
+    let error = world
+        .api
+        .renew(&worker(EAST), key(EAST), renew, KnownVersions::default())
+        .await
+        .unwrap_err();
     assert_eq!(error.status(), 409);
 }
 
@@ -114,7 +120,7 @@ async fn directives_are_pushed_when_they_change_and_only_then() {
     report.scopes.insert("warm/global".parse().unwrap(), Default::default());
     let cluster = cryptorun_core::config::ClusterId(7);
     let renew = RenewRequest { cluster, seq: 1, report };
-    world.api.renew(&worker(EAST), key(EAST), renew, Known::default()).await.unwrap();
+    world.api.renew(&worker(EAST), key(EAST), renew, KnownVersions::default()).await.unwrap();
     let set = sets.recv().await.unwrap();
     let seals = set.iter().filter(|told| matches!(told.want, Want::Seal { .. }));
     let scopes: Vec<String> = seals.map(|told| told.scope.to_string()).collect();
@@ -141,11 +147,12 @@ async fn two_regions_may_each_have_a_worker_of_the_same_id() {
     world.api.open_session(&west, later).await.unwrap();
     let (session, cluster) = (opened.renewed.session, opened.renewed.cluster);
     let renew = RenewRequest { cluster, seq: 1, report: WorkerReport::default() };
-    let taken = world.api.renew(&west, session.clone(), renew.clone(), Known::default()).await;
+    let taken =
+        world.api.renew(&west, session.clone(), renew.clone(), KnownVersions::default()).await;
     let refused = taken.unwrap_err().to_string();
     assert!(refused.contains("us-west-2/w1 may not act for worker us-east-1/w1"), "{refused}");
     assert!(world.api.directives(&west, session.clone()).is_err());
-    world.api.renew(&east, session.clone(), renew, Known::default()).await.unwrap();
+    world.api.renew(&east, session.clone(), renew, KnownVersions::default()).await.unwrap();
     assert!(world.api.directives(&east, session.clone()).is_ok());
     world.api.end_session(&east, session).await.unwrap();
 }

@@ -2,8 +2,8 @@
 //! controller's part, what people see meanwhile, and what a simulation of it finds afterwards.
 
 use super::world::{EAST, WEST, World, caller, config, person, worker};
-use crate::api::{Known, simulate_elsewhere};
-use crate::log::{Log, Proposal, look};
+use crate::api::{KnownVersions, simulate_elsewhere};
+use crate::log::{Log, Proposal, read_machine};
 use crate::{controller, recorder};
 use cryptorun_core::command::{Command, Report};
 use cryptorun_core::config::ClusterId;
@@ -153,7 +153,7 @@ impl Story {
         let answer = self
             .world
             .api
-            .renew(&worker(hand.region), session, request, Known::default())
+            .renew(&worker(hand.region), session, request, KnownVersions::default())
             .await
             .unwrap();
         hand.obey(&answer.directives, wall);
@@ -194,7 +194,7 @@ impl Story {
     }
 
     pub fn holder(&self) -> Option<String> {
-        self.world.api.look(|machine, _| {
+        self.world.api.read_machine(|machine, _| {
             crate::views::live_holder(machine, &machine.scopes()[&warm()])
                 .map(|session| session.region.to_string())
         })
@@ -383,7 +383,7 @@ async fn what_a_report_allows_takes_one_commit_with_it() {
     let log = story.world.log.clone();
     let (mut applied, asked) = (log.applied(), tokio::time::Instant::now());
     let granted = async {
-        while look(&*log, |machine, _| machine.scopes()[&warm()].lease.is_none()) {
+        while read_machine(&*log, |machine, _| machine.scopes()[&warm()].lease.is_none()) {
             applied.changed().await.unwrap();
         }
         asked.elapsed()

@@ -1,15 +1,15 @@
 //! A founded cluster on one node, with people, workers and a clock that moves when told to.
 
-use crate::api::{Api, Parts, PeerAddress};
+use super::solo_log::SoloLog;
+use crate::api::{Api, ApiParts, PeerAddress};
 use crate::caller::Caller;
-use crate::drivers::{NotTaken, NotificationSender, shown};
-use crate::forward::Answerer;
+use crate::drivers::{DeliveryError, NotificationSender, shown};
+use crate::forward::PeerHandler;
 use crate::health::Health;
 use crate::history::History;
 use crate::http::{Limiter, router};
 use crate::log::{Log, Proposal};
 use crate::settings::read_cluster_text;
-use crate::solo::SoloLog;
 use crate::watch::LeaseWatch;
 use axum::Router;
 use axum::body::Body;
@@ -45,10 +45,10 @@ pub(crate) fn config() -> ClusterConfig {
         let way = Way::Command { argv: vec![format!("/bin/{name}")] };
         (name.into(), Driver { way, bearer_file: None, may_refuse: false })
     };
-    let rung = |after, name: &str| EscalationLevel { after, ring: vec![name.into()] };
+    let level = |after, name: &str| EscalationLevel { after, ring: vec![name.into()] };
     config.notify = Notify {
         drivers: ["pager", "phone"].map(driver).into(),
-        ladder: vec![rung(Millis::ZERO, "pager"), rung(Millis::mins(5), "phone")],
+        ladder: vec![level(Millis::ZERO, "pager"), level(Millis::mins(5), "phone")],
     };
     config
 }
@@ -76,7 +76,7 @@ pub(crate) struct Pager {
 
 #[async_trait::async_trait]
 impl NotificationSender for Pager {
-    async fn send(&self, driver: &Driver, notice: &NoticeSent) -> Result<(), NotTaken> {
+    async fn send(&self, driver: &Driver, notice: &NoticeSent) -> Result<(), DeliveryError> {
         self.told.lock().unwrap().push((shown(&driver.way), notice.clone()));
         self.failing.lock().unwrap().clone().map_or(Ok(()), |why| Err(why.into()))
     }
@@ -86,7 +86,7 @@ impl NotificationSender for Pager {
         _: &Driver,
         standing: &[NoticeSent],
         over: &[NoticeSent],
-    ) -> Result<(), NotTaken> {
+    ) -> Result<(), DeliveryError> {
         let named = |notices: &[NoticeSent]| {
             notices.iter().map(|notice| format!("{} {}", notice.subject, notice.event)).collect()
         };
@@ -134,7 +134,7 @@ impl World {
         let metrics = Metrics::new();
         let history = Arc::new(History::open(platform.disk.clone(), u64::MAX).unwrap());
         let notification_sender = Arc::new(Pager::default());
-        let api = Api::new(Parts {
+        let api = Api::new(ApiParts {
             log: log.clone(),
             platform: platform.clone(),
             region: region.into(),
@@ -148,7 +148,7 @@ impl World {
             metrics: metrics.clone(),
             notification_sender: notification_sender.clone(),
         });
-        log.set_forward_handler(Arc::new(Answerer(api.clone())));
+        log.set_forward_handler(Arc::new(PeerHandler(api.clone())));
         let stop = CancellationToken::new();
         let health = Health { api: api.clone(), metrics: metrics.clone() };
         let router = router(api.clone(), health, Limiter::new(per_second), stop.clone());

@@ -2,7 +2,7 @@
 
 use super::can_approve;
 use crate::caller::Caller;
-use cryptorun_core::decide::{Ask, Decision, decide};
+use cryptorun_core::decide::{Decision, MoveRequest, decide};
 use cryptorun_core::machine::Machine;
 use cryptorun_core::notify::Receipt;
 use cryptorun_core::notify::silence::Silence;
@@ -20,7 +20,7 @@ pub fn promotion_status(
 ) -> PromotionStatus {
     let waiting = promotion.state == State::Waiting;
     let by = caller.operator().filter(|_| can_approve(machine, promotion, caller)).cloned();
-    let ask = Ask {
+    let ask = MoveRequest {
         kind: promotion.kind,
         scope: promotion.scope.clone(),
         to: promotion.to.clone(),
@@ -40,13 +40,13 @@ pub fn promotion_status(
         decision,
         differences,
         silence: Silence::of(machine, promotion),
-        rung: rung_for(machine, promotion),
+        rung: receipts_for(machine, promotion),
         promotion: promotion.clone(),
     }
 }
 
 /// Who was notified for it, or could not be, the first first.
-fn rung_for(machine: &Machine, promotion: &Promotion) -> Vec<Receipt> {
+fn receipts_for(machine: &Machine, promotion: &Promotion) -> Vec<Receipt> {
     let subject = promotion.id.to_string();
     let about = |receipt: &&Receipt| receipt.call.notice.subject == subject;
     let mut found: Vec<Receipt> = machine.receipts().values().filter(about).cloned().collect();

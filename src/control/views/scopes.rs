@@ -1,6 +1,6 @@
 //! One line of the table that tells the truth: a scope, its holder, its sinks, where it could go.
 
-use cryptorun_core::decide::{Ask, Loss, age, behind, decide, fitting_kind};
+use cryptorun_core::decide::{Loss, MoveRequest, age, behind, decide, fitting_kind};
 use cryptorun_core::machine::Machine;
 use cryptorun_core::people::OperatorId;
 use cryptorun_core::region::RegionName;
@@ -21,7 +21,7 @@ pub fn scope_status(
     scope: &Scope,
     wall: WallTime,
     by: Option<&OperatorId>,
-    decided: &Decided,
+    decided: &CandidateCache,
 ) -> ScopeStatus {
     let holder = live_holder(machine, scope);
     ScopeStatus {
@@ -157,14 +157,14 @@ fn level_of_feeds(holds: bool, uncovered: &[String]) -> Level {
 /// Where scopes could go, as it was decided for the index that was asked about last: reads come
 /// more often than entries, and a decision depends on nothing but the machine.
 #[derive(Default)]
-pub struct Decided(Mutex<(u64, BTreeMap<Question, Vec<Candidate>>)>);
+pub struct CandidateCache(Mutex<(u64, BTreeMap<Question, Vec<Candidate>>)>);
 
 type Question = (ScopeId, Option<OperatorId>);
 
 /// Answers kept for one index: its scopes, for a handful of people.
 const DECIDED_MAX: usize = 256;
 
-impl Decided {
+impl CandidateCache {
     fn candidates(
         &self,
         (machine, index): (&Machine, u64),
@@ -187,7 +187,7 @@ fn candidates(machine: &Machine, scope: &Scope, by: Option<&OperatorId>) -> Vec<
     let targets = scope.policy.members.iter().filter(|member| **member != scope.assigned);
     targets
         .map(|region| {
-            let ask = Ask {
+            let ask = MoveRequest {
                 kind: fitting_kind(machine, &scope.id, region),
                 scope: scope.id.clone(),
                 to: region.clone(),

@@ -37,7 +37,7 @@ pub fn pass(marks: &mut Vec<Mark>, head: &AuditHead, now: LogTime, kept: Millis)
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::audit::{AuditEntry, Way, tree::root_above, verify};
+    use crate::audit::{AuditEntry, ProofBuilder, tree::root_above, verify};
     use crate::people::Actor;
     use crate::position::Hash;
     use crate::time::Stamp;
@@ -81,7 +81,7 @@ mod tests {
 
             prop_assert_eq!(verify(start.end, rest), Ok(head.end));
             let of = &rest[rest.len() / 2];
-            let mut way = Way::of(of.seq, start.end.seq, &start.tree);
+            let mut way = ProofBuilder::of(of.seq, start.end.seq, &start.tree);
             rest.iter().for_each(|entry| way.pass(entry.hash));
             prop_assert_eq!(root_above(of.hash, &way.end().unwrap()), head.tree.root());
         }

@@ -35,7 +35,7 @@ pub fn conditions(evidence: &str) -> impl Iterator<Item = &str> {
 
 /// What was asked for, as the entry `request` of a promotion says it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Asked {
+pub struct RequestSummary {
     /// Kind.
     pub kind: Kind,
     /// Which scope.
@@ -56,7 +56,7 @@ pub struct Asked {
     pub missing: u32,
 }
 
-impl Asked {
+impl RequestSummary {
     /// What is said of a promotion as it is opened.
     pub fn of(p: &Promotion) -> Self {
         Self {
@@ -73,7 +73,7 @@ impl Asked {
     }
 }
 
-impl fmt::Display for Asked {
+impl fmt::Display for RequestSummary {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { kind, scope, from, to, reason, plan, loss, evidence, missing } = self;
         write!(
@@ -84,7 +84,7 @@ impl fmt::Display for Asked {
     }
 }
 
-impl FromStr for Asked {
+impl FromStr for RequestSummary {
     type Err = String;
 
     /// From both ends inwards: the reason in the middle is anybody's text.
@@ -145,7 +145,7 @@ mod tests {
             loss in prop_oneof![Just("0"), Just("at most 14 rows, 9.0 s (records 813–814, 2)"), Just("0, and what was written in the 10 s after its last report")],
             missing in 0u32..4,
         ) {
-            let asked = Asked {
+            let asked = RequestSummary {
                 kind: Kind::Failover,
                 scope: "warm/global".parse().unwrap(),
                 from: "us-east-1".into(),
@@ -156,14 +156,14 @@ mod tests {
                 evidence: "b26fcc30".to_owned(),
                 missing,
             };
-            prop_assert_eq!(asked.to_string().parse::<Asked>(), Ok(asked));
+            prop_assert_eq!(asked.to_string().parse::<RequestSummary>(), Ok(asked));
         }
     }
 
     #[test]
     fn other_sentences_are_not_taken_for_a_request() {
         for text in ["", "R-1 something: x", "failover warm/global a -> b: why; plan 1"] {
-            assert!(text.parse::<Asked>().is_err(), "{text}");
+            assert!(text.parse::<RequestSummary>().is_err(), "{text}");
         }
         assert_eq!(more_needed("warm/global a -> b: 7 more needed; 1 more needed"), Some(1));
         assert_eq!(more_needed("by ana: no"), None);

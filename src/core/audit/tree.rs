@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 /// The whole subtrees that entries fall into, the largest first: one for each bit set in their number.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-pub struct Tree {
+pub struct MerkleTree {
     /// Their roots.
     peaks: Vec<Hash>,
 }
@@ -26,7 +26,7 @@ pub enum Beside {
     Right(Hash),
 }
 
-impl Tree {
+impl MerkleTree {
     /// Takes in the entry that makes them `count`, by its chain hash.
     pub fn push(&mut self, count: u64, entry: Hash) {
         let mut node = leaf(entry);
@@ -64,7 +64,7 @@ pub fn root_above(entry: Hash, way: &[Beside]) -> Hash {
 
 /// Finds the way of one entry while all of them go by in order: what is kept is one hash a level.
 #[derive(Clone, Debug)]
-pub struct Way {
+pub struct ProofBuilder {
     /// The entry's number.
     entry: u64,
     /// So many went by.
@@ -74,10 +74,10 @@ pub struct Way {
     beside: Vec<Beside>,
 }
 
-impl Way {
+impl ProofBuilder {
     /// Of the entry with that number, counted from one. The first `count` entries, which it is none of, went
     /// by before and came to `tree`.
-    pub fn of(entry: u64, count: u64, tree: &Tree) -> Self {
+    pub fn of(entry: u64, count: u64, tree: &MerkleTree) -> Self {
         let peaks = tree.peaks.iter().map(|peak| (*peak, false)).collect();
         Self { entry, count, peaks, beside: Vec::new() }
     }
@@ -121,8 +121,8 @@ mod tests {
         Hash::of(&number.to_le_bytes())
     }
 
-    fn tree(count: u64) -> Tree {
-        let mut tree = Tree::default();
+    fn tree(count: u64) -> MerkleTree {
+        let mut tree = MerkleTree::default();
         (1..=count).for_each(|number| tree.push(number, entry(number)));
         tree
     }
@@ -132,7 +132,7 @@ mod tests {
     }
 
     fn way_after(gone: u64, of: u64, count: u64) -> Option<Vec<Beside>> {
-        let mut way = Way::of(of, gone, &tree(gone));
+        let mut way = ProofBuilder::of(of, gone, &tree(gone));
         (gone + 1..=count).for_each(|number| way.pass(entry(number)));
         way.end()
     }

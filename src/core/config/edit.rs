@@ -86,7 +86,7 @@ pub enum Edit {
         /// As they shall be.
         becomes: Limits,
     },
-    /// Whom to ring.
+    /// Whom to notify.
     Notify {
         /// As it is.
         was: Notify,
@@ -122,7 +122,7 @@ pub enum Edit {
 
 impl Edit {
     /// The same the other way round.
-    pub fn back(self) -> Self {
+    pub fn inverse(self) -> Self {
         match self {
             Self::Person { id, was, becomes } => Self::Person { id, was: becomes, becomes: was },
             Self::Scope { id, was, becomes } => Self::Scope { id, was: becomes, becomes: was },
@@ -305,11 +305,11 @@ fn limits(limits: &Limits) -> Values {
 }
 
 fn notify(notify: &Notify) -> Values {
-    let rungs = notify.ladder.iter().map(|rung| {
-        let ring: Vec<String> = rung.ring.iter().map(ToString::to_string).collect();
-        format!("{} {}", exact(rung.after), ring.join(", "))
+    let levels = notify.ladder.iter().map(|level| {
+        let ring: Vec<String> = level.ring.iter().map(ToString::to_string).collect();
+        format!("{} {}", exact(level.after), ring.join(", "))
     });
-    let ladder = rungs.collect::<Vec<_>>().join("; ");
+    let ladder = levels.collect::<Vec<_>>().join("; ");
     let drivers = drivers(&notify.drivers).into_iter();
     let drivers = drivers.map(|(name, driver)| (format!("drivers.{name}"), driver));
     drivers.chain([("ladder".to_owned(), ladder)]).collect()

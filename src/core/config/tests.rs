@@ -2,7 +2,7 @@
 
 use super::edit::Edit;
 use super::{ClusterConfig, Limits};
-use crate::machine::world::{config, warm};
+use crate::machine::tests::world::{config, warm};
 use crate::name::Name;
 use crate::notify::silence::OnSilence;
 use crate::notify::{Driver, EscalationLevel, Notify, Way};
@@ -75,11 +75,11 @@ proptest! {
             prop_assert_eq!(edit.apply(&mut config), Ok(()));
         }
         prop_assert_eq!(&config, &other);
-        for edit in edits.iter().cloned().map(Edit::back) {
+        for edit in edits.iter().cloned().map(Edit::inverse) {
             prop_assert_eq!(edit.apply(&mut config), Ok(()));
         }
         prop_assert_eq!(&config, &one);
-        for edit in edits.into_iter().map(Edit::back) {
+        for edit in edits.into_iter().map(Edit::inverse) {
             let second = edit.apply(&mut config);
             prop_assert!(second.is_err() && config == one, "it applies to nothing else");
         }

@@ -11,7 +11,7 @@ use serde::Serialize;
 
 /// Something that follows, so long after the holder's last sign of life.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub struct Moment {
+pub struct TimelineEvent {
     /// When, at the earliest.
     pub after: Millis,
     /// What.
@@ -22,17 +22,17 @@ pub struct Moment {
 
 impl ClusterConfig {
     /// What follows for a scope, in its order; none for one that is not configured.
-    pub fn timeline(&self, scope: &ScopeId) -> Option<Vec<Moment>> {
+    pub fn timeline(&self, scope: &ScopeId) -> Option<Vec<TimelineEvent>> {
         let policy = self.scopes.get(scope)?;
         let (timing, limits) = (&self.timing, &self.limits);
         let Limits { detection, approval, emergency_age, .. } = *limits;
         let lost_and = |span: Millis| Millis(detection.0.saturating_add(span.0));
         let mut moments = Vec::new();
-        let mut say = |after, by, what: String| moments.push(Moment { after, what, by });
+        let mut say = |after, by, what: String| moments.push(TimelineEvent { after, what, by });
         let stops = "the holder has stopped writing, by its own clock, if it lives".to_owned();
         say(timing.holder_span(), "profile", stops);
         let free = "its lease has run out: a worker of the same region is granted again";
-        say(timing.run_out(), "profile", free.to_owned());
+        say(timing.expiry(), "profile", free.to_owned());
         let moves = policy.members.len() > 1;
         if !moves {
             let stays = "it counts as lost; its data stays where it is, and so does the scope";
@@ -52,10 +52,10 @@ impl ClusterConfig {
             say(emergency_age.max(detection), "limits.emergency_age", emergency.to_owned());
         }
         if moves && policy.mode == Mode::Approve {
-            for rung in &self.notify.ladder {
-                let ring: Vec<String> = rung.ring.iter().map(ToString::to_string).collect();
+            for level in &self.notify.ladder {
+                let ring: Vec<String> = level.ring.iter().map(ToString::to_string).collect();
                 let what = format!("{} is notified, while it waits", ring.join(", "));
-                say(lost_and(rung.after), "notify.ladder", what);
+                say(lost_and(level.after), "notify.ladder", what);
             }
             if let Some(silence) = &policy.on_silence {
                 let kinds: Vec<String> = silence.kinds.iter().map(ToString::to_string).collect();

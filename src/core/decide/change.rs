@@ -2,7 +2,7 @@
 //!
 //! Each predicate that refuses names the ways in which it would be turned. One way of each, put
 //! together so that the fewest things have to change, is what `explain` prints. Applying all of them
-//! gives a go, leaving any one out does not (`machine/changes.rs` holds it to that).
+//! gives a go, leaving any one out does not (`machine/tests/changes.rs` holds it to that).
 
 use crate::people::more_people;
 use crate::promotion::Kind;

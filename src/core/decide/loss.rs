@@ -109,7 +109,7 @@ pub fn behind(machine: &Machine, scope: &Scope, region: &RegionName) -> Loss {
 
 /// What a move away from a holder that does not answer may cost: what it is known to have had, and
 /// whatever it wrote between its last report and its deadline.
-pub(super) fn risked(machine: &Machine, scope: &Scope, to: &RegionName) -> Loss {
+pub(super) fn at_risk(machine: &Machine, scope: &Scope, to: &RegionName) -> Loss {
     let loss = behind(machine, scope, to);
     let ttl = machine.timing().map(|timing| timing.ttl).unwrap_or_default();
     let unreported = if scope.history.is_empty() { Millis::ZERO } else { ttl };

@@ -2,7 +2,7 @@
 
 use super::change::{Change, Ways};
 use super::loss::{Loss, age, behind};
-use super::{Ask, Asker, Predicate, PredicateName, Verdict, holder_answers};
+use super::{MoveRequest, Predicate, PredicateName, Requester, Verdict, holder_answers};
 use crate::diagnose::{self, CLOCK_CRITICAL_MS, CLOCK_TARGET_MS, Diagnosis};
 use crate::machine::Machine;
 use crate::people::Actor;
@@ -20,7 +20,7 @@ const TICK: Millis = Millis::secs(1);
 pub(super) struct View<'a> {
     machine: &'a Machine,
     scope: &'a Scope,
-    ask: &'a Ask,
+    ask: &'a MoveRequest,
     /// The target's sink.
     target: Option<(&'a crate::session::Session, &'a ScopeReport)>,
     /// That the holder is gone, for how long, and who says so.
@@ -30,10 +30,10 @@ pub(super) struct View<'a> {
 }
 
 impl<'a> View<'a> {
-    pub(super) fn new(machine: &'a Machine, scope: &'a Scope, ask: &'a Ask) -> Self {
+    pub(super) fn new(machine: &'a Machine, scope: &'a Scope, ask: &'a MoveRequest) -> Self {
         let gone = diagnose::gone(machine, scope);
         let unwell = match (&gone, ask.kind) {
-            (None, Kind::Emergency) => diagnose::unwell(machine, scope),
+            (None, Kind::Emergency) => diagnose::stalled_holder(machine, scope),
             _ => None,
         };
         Self { machine, scope, ask, target: machine.sink_of(&ask.to, &scope.id), gone, unwell }
@@ -230,7 +230,7 @@ impl<'a> View<'a> {
     /// Only for a target that is drained: nothing goes there before it is restored.
     pub(super) fn drain(&self) -> Option<Predicate> {
         let drain = self.machine.drains().get(&self.ask.to)?;
-        self.machine.is_kept_out(&self.ask.to).then(|| Predicate {
+        self.machine.is_cordoned(&self.ask.to).then(|| Predicate {
             value: format!("drained until {} ({})", drain.until_wall, drain.rule),
             threshold: "in use".to_owned(),
             turned_by: vec![vec![Change::RegionRestored { region: self.ask.to.clone() }]],
@@ -332,7 +332,7 @@ impl<'a> View<'a> {
 
     pub(super) fn checks(&self) -> Predicate {
         let checks = self.target.map(|(_, report)| &report.checks);
-        let by_symbol = self.machine.speaks(3);
+        let by_symbol = self.machine.has_cluster_version(3);
         let with = |wanted: Verdict| -> Vec<String> {
             let all = checks.into_iter().flatten();
             all.filter(|(name, _)| !by_symbol || !name.starts_with(COVERS))
@@ -424,7 +424,7 @@ impl<'a> View<'a> {
                 format!("by {} until {}: {}", p.owner, p.until_wall, p.reason)
             }),
             threshold: "none".to_owned(),
-            hard: !matches!(self.ask.by, Asker::Person(_)),
+            hard: !matches!(self.ask.by, Requester::Person(_)),
             turned_by: pause.map_or_else(Vec::new, |p| {
                 vec![vec![Change::PersonAsks], vec![Change::PauseEnds { owner: p.owner.clone() }]]
             }),

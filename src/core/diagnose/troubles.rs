@@ -215,7 +215,7 @@ pub(super) fn stalled(machine: &Machine) -> Vec<Diagnosis> {
 
 /// The holder of a scope renews and does nothing with what it has, by whatever fault: what an
 /// emergency may go by once it has lasted for the detection time.
-pub fn unwell(machine: &Machine, scope: &Scope) -> Option<Diagnosis> {
+pub fn stalled_holder(machine: &Machine, scope: &Scope) -> Option<Diagnosis> {
     let session = machine.live_session(&machine.live_lease(&scope.id)?.holder)?;
     let mut found = stands(machine, session, &scope.id)?;
     found.confirmed = found.lasting > machine.limits().detection;
@@ -230,7 +230,7 @@ pub fn unwell(machine: &Machine, scope: &Scope) -> Option<Diagnosis> {
 
 /// What the controller asks people for a move by: the holder is gone, or does nothing.
 pub fn cause(machine: &Machine, scope: &Scope) -> Option<Diagnosis> {
-    super::gone(machine, scope).or_else(|| unwell(machine, scope))
+    super::gone(machine, scope).or_else(|| stalled_holder(machine, scope))
 }
 
 fn stands(machine: &Machine, session: &Session, scope: &ScopeId) -> Option<Diagnosis> {

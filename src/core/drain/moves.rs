@@ -1,7 +1,7 @@
 //! Where a drained region's scopes go, and when they come back.
 
 use super::{Move, Stage};
-use crate::decide::{self, Ask, Asker, Choice, Predicate};
+use crate::decide::{self, Choice, MoveRequest, Predicate, Requester};
 use crate::machine::Machine;
 use crate::people::OperatorId;
 use crate::promotion::{Kind, Outcome, Promotion, State};
@@ -58,11 +58,11 @@ fn target(machine: &Machine, scope: &Scope, by: &OperatorId) -> Result<RegionNam
 
 /// Why a switchover there would not go now; none where it would.
 fn refused(machine: &Machine, scope: &Scope, to: &RegionName, by: &OperatorId) -> Option<String> {
-    let ask = Ask {
+    let ask = MoveRequest {
         kind: Kind::Switchover,
         scope: scope.id.clone(),
         to: to.clone(),
-        by: Asker::Before(by.clone()),
+        by: Requester::Before(by.clone()),
         promotion: None,
     };
     match decide::decide(machine, &ask) {
@@ -76,7 +76,7 @@ fn refused(machine: &Machine, scope: &Scope, to: &RegionName, by: &OperatorId) -
 pub fn next(machine: &Machine, scope: &Scope) -> Option<(RegionName, String)> {
     let now = machine.now();
     let drain = machine.drains().values().find(|drain| match drain.stage {
-        Stage::Away => drain.region == scope.assigned && drain.keeps_out(now),
+        Stage::Away => drain.region == scope.assigned && drain.is_cordoned(now),
         Stage::Back => drain.covers(scope, &drain.region, now),
     })?;
     if rests(machine, scope) {

@@ -46,7 +46,7 @@ impl Machine {
             cluster.config = config;
         }
         context.touch(RecordKey::Cluster);
-        let masks = self.speaks(3); // Older programs write addresses with what is secret in them.
+        let masks = self.has_cluster_version(3); // Older programs write addresses with what is secret in them.
         let shown = |edit: &Edit| if masks { edit.shown_in(rule).lines() } else { edit.lines() };
         for line in edits.iter().flat_map(shown) {
             self.note(context, "configure", &version.to_string(), &format!("{line} ({rule})"));
@@ -59,12 +59,12 @@ impl Machine {
     fn void_what_it_changed(&mut self, context: &mut ApplyContext) {
         let waiting = self.open_promotions().filter(|p| p.state == State::Waiting);
         for id in waiting.map(|p| p.id).collect::<Vec<_>>() {
-            let _ = self.bound_or_void(context, id); // What is refused for another reason may go later.
+            let _ = self.void_if_facts_changed(context, id); // What is refused for another reason may go later.
         }
     }
 
     /// Somebody whose name stands under a promotion and who may not put it there any more.
-    pub(super) fn gone_from(&self, promotion: &Promotion) -> Option<Difference> {
+    pub(super) fn revoked_approver(&self, promotion: &Promotion) -> Option<Difference> {
         let asked = |who: &OperatorId| {
             promotion.requester == Actor::Person(who.clone()) || promotion.was_agreed_before()
         };
@@ -77,7 +77,7 @@ impl Machine {
     }
 
     /// The same of a rule change.
-    pub(super) fn gone_from_rule(&self, rule: &RuleChange) -> Option<Difference> {
+    pub(super) fn revoked_rule_approver(&self, rule: &RuleChange) -> Option<Difference> {
         let may = |who: &OperatorId| {
             let asked = rule.requester == Actor::Person(who.clone());
             let role = if asked { rule.change.asked_by() } else { Role::Approver };

@@ -22,8 +22,8 @@ impl Machine {
     }
 
     /// Whether a region takes no scope and no lead, because it is drained.
-    pub fn is_kept_out(&self, region: &RegionName) -> bool {
-        self.drains.get(region).is_some_and(|drain| drain.keeps_out(self.clock.now))
+    pub fn is_cordoned(&self, region: &RegionName) -> bool {
+        self.drains.get(region).is_some_and(|drain| drain.is_cordoned(self.clock.now))
     }
 
     /// The drain of a region about which nobody is to be woken.

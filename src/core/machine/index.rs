@@ -164,7 +164,7 @@ impl Index {
     }
 
     /// Something may run out at any time.
-    pub fn look_again(&mut self) {
+    pub fn invalidate_expiry(&mut self) {
         self.ends(LogTime::default());
     }
 
@@ -172,11 +172,11 @@ impl Index {
         now < self.quiet_until
     }
 
-    pub fn looked(&mut self, now: LogTime, quiet_until: LogTime) {
+    pub fn record_expiry_scan(&mut self, now: LogTime, quiet_until: LogTime) {
         (self.looked_at, self.quiet_until) = (now, quiet_until);
     }
 
-    pub fn looked_at(&self) -> LogTime {
+    pub fn last_expiry_scan(&self) -> LogTime {
         self.looked_at
     }
 
@@ -191,7 +191,7 @@ impl Index {
     /// From here on by the entry that comes next.
     pub fn loaded(&mut self) {
         self.last_change = UNKNOWN;
-        self.look_again();
+        self.invalidate_expiry();
     }
 
     pub fn is_unknown(&self) -> bool {
@@ -224,7 +224,7 @@ impl Machine {
     ) -> impl Iterator<Item = &'m Session> {
         let places = self.index.sink_sessions.get(region);
         // To older programs whoever was opened last kept all scopes of a region.
-        let share = self.speaks(3) && self.is_shared(region);
+        let share = self.has_cluster_version(3) && self.is_shared(region);
         let there = |key| self.live_session(key).filter(|session| session.region == *region);
         let holder = scope.lease.iter().map(|lease| &lease.holder);
         let candidate = scope.reservation.iter().map(|reservation| &reservation.candidate);
@@ -257,7 +257,7 @@ impl Machine {
     }
 
     /// The open ones and what people may still have to be told of, by number.
-    pub(crate) fn untold_promotions(&self) -> Vec<&Promotion> {
+    pub(crate) fn promotions_to_notify(&self) -> Vec<&Promotion> {
         self.open_and(&self.index.untold, RELEVANT)
     }
 
@@ -296,7 +296,7 @@ impl Machine {
     fn look_whether_told(&mut self, id: PromotionId) {
         let Some(promotion) = self.promotions.get(&id).filter(|it| !it.is_open()) else { return };
         let end = end(promotion);
-        if notify::due::is_told(self, promotion) {
+        if notify::due::is_delivered(self, promotion) {
             self.index.untold.remove(&end);
         } else {
             self.index.untold.insert(end);
@@ -319,7 +319,7 @@ impl Machine {
 
     /// A copy to think ahead on. What ended long ago is left out, and the audit but for its end: nothing
     /// that comes next depends on it, and copying all of it would take longer with each year.
-    pub fn without_its_past(&self) -> Self {
+    pub fn clone_without_history(&self) -> Self {
         /// The controller's budget is a day's.
         const A_DAY: Millis = Millis::mins(24 * 60);
         /// A refusal is told once, unless others were since.
@@ -398,8 +398,8 @@ mod tests {
     use super::*;
     use crate::command::{Cancel, Command, DecideReview, Entry, OpenReview, Outcome};
     use crate::machine::ApplyContext;
+    use crate::machine::tests::world::{World, warm};
     use crate::machine::upkeep::REVIEWS_KEPT;
-    use crate::machine::world::{World, warm};
     use crate::record::Record;
     use crate::scope::Mode;
 
@@ -453,7 +453,7 @@ mod tests {
             directs: false,
             changed: BTreeSet::new(),
         };
-        let id = world.machine.leave_to_people(&mut context, &warm(), "two rows".to_owned());
+        let id = world.machine.create_review(&mut context, &warm(), "two rows".to_owned());
         assert!(world.machine.open_reviews().any(|review| review.id == id));
     }
 
@@ -466,7 +466,7 @@ mod tests {
         }
         assert_eq!(world.machine.promotions().len(), 20);
         assert_eq!(world.machine.recent_promotions(Millis::mins(1)).len(), 20);
-        let copied = |world: &World| world.machine.without_its_past().promotions().len();
+        let copied = |world: &World| world.machine.clone_without_history().promotions().len();
         assert_eq!(copied(&world), 0, "what people asked for is in no budget");
         for mut promotion in world.machine.promotions().values().cloned().collect::<Vec<_>>() {
             promotion.requester = Actor::Controller;

@@ -20,16 +20,20 @@ impl Machine {
     ///
     /// # Errors
     /// What would be answered.
-    pub fn may_seat(&self, who: &OperatorId, seat: &NodeAddress) -> Result<(), Refusal> {
+    pub fn may_set_node_address(
+        &self,
+        who: &OperatorId,
+        address: &NodeAddress,
+    ) -> Result<(), Refusal> {
         self.allowed_everywhere(who, Role::Admin)?;
         let invalid = |what, why| Err(Refusal::Invalid { what, why });
         let Some(cluster) = &self.cluster else { return Err(Refusal::NotFounded) };
-        match cluster.config.region_of(seat.node) {
-            Some(other) if *other != seat.region => {
-                invalid(format!("node {}", seat.node), format!("is {other}'s"))
+        match cluster.config.region_of(address.node) {
+            Some(other) if *other != address.region => {
+                invalid(format!("node {}", address.node), format!("is {other}'s"))
             }
-            _ if !cluster.config.regions.contains_key(&seat.region) => {
-                invalid(format!("region {}", seat.region), "is not configured".to_owned())
+            _ if !cluster.config.regions.contains_key(&address.region) => {
+                invalid(format!("region {}", address.region), "is not configured".to_owned())
             }
             _ => Ok(()),
         }
@@ -46,23 +50,24 @@ impl Machine {
     pub(super) fn set_node_address(
         &mut self,
         context: &mut ApplyContext,
-        seat: &NodeAddress,
+        address: &NodeAddress,
     ) -> Answer {
-        self.may_seat(&context.person(Role::Admin)?, seat)?;
-        let known = self.cluster.as_mut().and_then(|c| c.config.regions.get_mut(&seat.region));
+        self.may_set_node_address(&context.person(Role::Admin)?, address)?;
+        let known = self.cluster.as_mut().and_then(|c| c.config.regions.get_mut(&address.region));
         let Some(region) = known else { return Err(Refusal::NotFounded) };
         let before = region.node;
-        (region.node, region.raft, region.api) = (seat.node, seat.raft.clone(), seat.api.clone());
+        (region.node, region.raft, region.api) =
+            (address.node, address.raft.clone(), address.api.clone());
         if let Some(cluster) = &mut self.cluster {
             cluster.config.version += 1;
         }
         context.touch(RecordKey::Cluster);
-        let detail = format!("node {before} -> node {} at {}", seat.node, seat.raft);
-        self.note(context, "seat", seat.region.as_str(), &detail);
+        let detail = format!("node {before} -> node {} at {}", address.node, address.raft);
+        self.note(context, "seat", address.region.as_str(), &detail);
         Ok(Outcome::Done)
     }
 
-    /// Raft took it out; its region's seat stays named until another node takes it.
+    /// Raft took it out; its region's address stays named until another node takes it.
     pub(super) fn remove_node(&mut self, context: &mut ApplyContext, leave: &RemoveNode) -> Answer {
         self.may_leave(&context.person(Role::Admin)?)?;
         let detail = format!("node {} was taken out", leave.node);

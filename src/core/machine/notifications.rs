@@ -62,7 +62,7 @@ impl Machine {
             return Ok(Outcome::Done);
         }
         if event == Event::Asked && notification_result.failed.is_none() {
-            self.first_rung(context, &call.notice.subject);
+            self.record_first_notification(context, &call.notice.subject);
         }
         let receipt = Receipt {
             call: call.clone(),
@@ -83,7 +83,7 @@ impl Machine {
     }
 
     /// From now on, whoever does not answer is silent.
-    fn first_rung(&mut self, context: &mut ApplyContext, subject: &str) {
+    fn record_first_notification(&mut self, context: &mut ApplyContext, subject: &str) {
         let Ok(id) = subject.parse::<PromotionId>() else { return };
         if self.promotions.get(&id).is_some_and(|p| p.state == State::Waiting && p.rung.is_none()) {
             let at = context.at;
@@ -92,7 +92,7 @@ impl Machine {
     }
 
     /// Promotions that fewer people are enough for by now, because the others do not answer.
-    pub(super) fn silence_is_an_answer(&mut self, context: &mut ApplyContext) {
+    pub(super) fn apply_on_silence(&mut self, context: &mut ApplyContext) {
         let now = context.at;
         let enough: Vec<(PromotionId, Silence)> = self
             .open_promotions()
@@ -142,7 +142,7 @@ impl Machine {
             .receipts
             .values()
             .filter(|receipt| now.since(receipt.at.log) >= RECEIPT_KEPT)
-            .filter(|receipt| !traffic::stands(self, &receipt.call.notice))
+            .filter(|receipt| !traffic::is_current(self, &receipt.call.notice))
             .map(|receipt| receipt.call.clone())
             .collect();
         for call in stale {

@@ -1,23 +1,20 @@
-//! Promotions: asked for, stood behind, carried out step by step, ended.
+//! Promotions: asked for, carried out step by step, ended.
 
-use super::authority::finish;
+use super::leases::finish;
 use super::{ApplyContext, Machine};
 use crate::audit::sentence;
 use crate::command::{
-    Answer, Approve, Cancel, Deny, Done, Outcome, RequestPromotion, StepDone, StepFailed,
-    StepStarted,
+    Answer, Cancel, Deny, Done, Outcome, RequestPromotion, StepDone, StepFailed, StepStarted,
 };
-use crate::decide::{self, Ask, Asker, Decision, PredicateName};
+use crate::decide::{self, Decision, MoveRequest, Requester};
 use crate::people::{Actor, OperatorId, Role};
 use crate::plan::Step;
 use crate::position::Hash;
-use crate::promotion::{
-    self, BoundFacts, Kind, Promotion, PromotionId, State, StepRecord, StepState,
-};
+use crate::promotion::{self, Kind, Promotion, PromotionId, State, StepRecord, StepState};
 use crate::record::RecordKey;
 use crate::refusal::Refusal;
 use crate::region::RegionName;
-use crate::scope::{Mode, Phase, Scope, ScopeId};
+use crate::scope::{Mode, Phase, Scope};
 use std::collections::BTreeMap;
 
 impl Machine {
@@ -32,11 +29,11 @@ impl Machine {
                 self.allowed(id, Role::Operator, &ask.scope, Some(&ask.to))?;
                 let (at, reason) = (context.at, ask.reason.clone());
                 let approval = promotion::Approval { at, reason, certificate: None };
-                (Asker::Person(id.clone()), BTreeMap::from([(id.clone(), approval)]))
+                (Requester::Person(id.clone()), BTreeMap::from([(id.clone(), approval)]))
             }
-            Actor::Controller => match self.stand_behind(scope, &ask.to, context) {
-                Some((by, names)) if ask.kind == Kind::Switchover => (Asker::Before(by), names),
-                _ => (Asker::Controller, BTreeMap::new()),
+            Actor::Controller => match self.advance_approvers(scope, &ask.to, context) {
+                Some((by, names)) if ask.kind == Kind::Switchover => (Requester::Before(by), names),
+                _ => (Requester::Controller, BTreeMap::new()),
             },
             other => {
                 return Err(Refusal::NotAllowed { who: other.to_string(), role: Role::Operator });
@@ -49,7 +46,7 @@ impl Machine {
         self.nothing_in_the_way(ask)?;
         let decision = decide::decide(
             self,
-            &Ask {
+            &MoveRequest {
                 kind: ask.kind,
                 scope: ask.scope.clone(),
                 to: ask.to.clone(),
@@ -132,7 +129,7 @@ impl Machine {
             ended: None,
         };
         let missing = promotion.people_missing();
-        let detail = sentence::Asked::of(&promotion).to_string();
+        let detail = sentence::RequestSummary::of(&promotion).to_string();
         let along: Vec<(OperatorId, String)> = match context.actor {
             Actor::Person(_) => Vec::new(), // Told as the one who asked.
             _ => promotion
@@ -153,70 +150,6 @@ impl Machine {
             self.agree(context, id);
         }
         id
-    }
-
-    pub(super) fn approve(&mut self, context: &mut ApplyContext, approve: &Approve) -> Answer {
-        let operator = context.person(Role::Approver)?;
-        let promotion = self.promotion(approve.promotion)?.clone();
-        self.still_waiting(context, &promotion)?;
-        self.allowed(&operator, Role::Approver, &promotion.scope, Some(&promotion.to))?;
-        if promotion.approvals.contains_key(&operator) {
-            return Err(Refusal::SamePerson { operator, promotion: promotion.id });
-        }
-        if promotion.reason.is_none()
-            && promotion.approvals.values().all(|a| is_blank(&a.reason))
-            && is_blank(&approve.reason)
-        {
-            return Err(Refusal::ReasonMissing { what: format!("approving {}", promotion.id) });
-        }
-        self.bound_or_void(context, promotion.id)?;
-        let approval = promotion::Approval {
-            at: context.at,
-            reason: approve.reason.clone(),
-            certificate: approve.certificate.clone(),
-        };
-        self.change_promotion(context, promotion.id, |p| {
-            p.approvals.insert(operator, approval);
-        });
-        let agreed = self.promotion(promotion.id)?;
-        let people_missing = agreed.people_missing();
-        let detail = sentence::approval(agreed, approve.reason.as_deref());
-        self.note(context, "approve", &promotion.id.to_string(), &detail);
-        if people_missing == 0 {
-            // What was so when it was agreed to, beside what was when it was asked for.
-            let decision = decide::decide(self, &Ask::of(&promotion))?;
-            self.note(
-                context,
-                "evidence",
-                &promotion.id.to_string(),
-                &sentence::evidence(&decision),
-            );
-            self.agree(context, promotion.id);
-        }
-        Ok(Outcome::Promotion { id: promotion.id, people_missing })
-    }
-
-    /// Whether people agree to what was asked for; where that has changed, the promotion ends here.
-    pub(super) fn bound_or_void(
-        &mut self,
-        context: &mut ApplyContext,
-        id: PromotionId,
-    ) -> Result<(), Refusal> {
-        let refused = self.still_bound(self.promotion(id)?);
-        if let Err(Refusal::Void { differences, .. }) = &refused {
-            let differences = differences.clone();
-            self.end_promotion(context, id, promotion::Outcome::Void { differences });
-        }
-        refused
-    }
-
-    pub(super) fn agree(&mut self, context: &mut ApplyContext, id: PromotionId) {
-        let at = context.at;
-        self.change_promotion(context, id, |promotion| {
-            promotion.state = State::Running;
-            promotion.agreed = Some(at);
-        });
-        context.direct();
     }
 
     pub(super) fn deny(&mut self, context: &mut ApplyContext, deny: &Deny) -> Answer {
@@ -444,35 +377,6 @@ impl Machine {
         Err(Refusal::NotAtStep { promotion: promotion.id, step: step.to_string() })
     }
 
-    pub(super) fn still_waiting(
-        &self,
-        context: &ApplyContext,
-        promotion: &Promotion,
-    ) -> Result<(), Refusal> {
-        let over = |outcome: String| Refusal::Ended { promotion: promotion.id, outcome };
-        match &promotion.state {
-            State::Waiting => {}
-            State::Running => {
-                return Err(Refusal::TooLate {
-                    promotion: promotion.id,
-                    step: "its people".to_owned(),
-                    hint: "it runs already".to_owned(),
-                });
-            }
-            State::Ended(promotion::Outcome::Superseded { by }) if self.speaks(3) => {
-                return Err(over(format!("superseded by {by}")));
-            }
-            State::Ended(outcome) => return Err(over(outcome.as_str().to_owned())),
-        }
-        // A permission ends with whichever clock passes first.
-        let over_time =
-            context.now() >= promotion.expires_log || context.at.wall >= promotion.expires_wall;
-        if over_time {
-            return Err(over("expired".to_owned()));
-        }
-        Ok(())
-    }
-
     fn before_reserve(&self, promotion: &Promotion) -> Result<(), Refusal> {
         match &promotion.state {
             State::Ended(outcome) => Err(Refusal::Ended {
@@ -486,35 +390,6 @@ impl Machine {
             }),
             _ => Ok(()),
         }
-    }
-
-    pub(super) fn allowed(
-        &self,
-        operator: &OperatorId,
-        role: Role,
-        scope: &ScopeId,
-        region: Option<&RegionName>,
-    ) -> Result<(), Refusal> {
-        let person = self.cluster.as_ref().and_then(|c| c.config.people.get(operator));
-        if person.is_some_and(|person| person.has(role, Some(scope), region)) {
-            return Ok(());
-        }
-        Err(Refusal::NotAllowed { who: operator.to_string(), role })
-    }
-
-    /// For what concerns a scope and no move of it, such as its pause and its reviews: whoever may move it to
-    /// some of its regions only may not do that.
-    pub(super) fn allowed_in(
-        &self,
-        operator: &OperatorId,
-        role: Role,
-        scope: &ScopeId,
-    ) -> Result<(), Refusal> {
-        self.allowed(operator, role, scope, None)?;
-        // To older programs a role for one target was enough.
-        let members = self.scopes.get(scope).filter(|_| self.speaks(3));
-        let mut regions = members.iter().flat_map(|scope| &scope.policy.members);
-        regions.try_for_each(|region| self.allowed(operator, role, scope, Some(region)))
     }
 
     fn named_holder_holds(&self, scope: &Scope, named: Option<&RegionName>) -> Result<(), Refusal> {
@@ -545,72 +420,9 @@ impl Machine {
         }
         Ok(())
     }
-
-    fn bound(&self, decision: &Decision) -> BoundFacts {
-        let version = self.scopes.get(&decision.scope).map_or(0, |s| s.assignment_version);
-        BoundFacts {
-            assignment_version: version,
-            from: decision.from.clone(),
-            to: decision.to.clone(),
-            kind: decision.kind,
-            plan: decision.plan.hash(),
-            verdicts: decision
-                .predicates
-                .iter()
-                .filter(|p| p.hard)
-                // Who stands behind it is counted; who saw it matters for opening it.
-                .filter(|p| !matches!(p.name, PredicateName::People | PredicateName::Witnesses))
-                .map(|p| (p.name, p.verdict))
-                .collect(),
-            loss_ceiling: decision.loss.clone(),
-        }
-    }
-
-    /// What changed of what approvals bind; verdicts are judged as they are now, not remembered.
-    pub fn bound_differences(&self, promotion: &Promotion) -> Vec<promotion::Difference> {
-        match decide::decide(self, &Ask::of(promotion)) {
-            Ok(decision) => promotion.bound.differences(&self.bound(&decision)),
-            Err(_) => Vec::new(),
-        }
-    }
-
-    /// Whether what people agreed to still stands. A changed fact voids; a hard predicate that does
-    /// not hold at the moment refuses, and the promotion goes on waiting.
-    pub(super) fn still_bound(&self, promotion: &Promotion) -> Result<(), Refusal> {
-        let decision = decide::decide(self, &Ask::of(promotion))?;
-        let now = self.bound(&decision);
-        let mut facts = promotion.bound.clone();
-        facts.verdicts.clear();
-        let mut differences = facts.differences(&now);
-        differences.extend(self.gone_from(promotion));
-        if !differences.is_empty() {
-            return Err(Refusal::Void { promotion: promotion.id, differences });
-        }
-        // Once a token is reserved, the lease and the old primary are being dealt with.
-        let settled = |name: PredicateName| {
-            promotion.token.is_some()
-                && matches!(
-                    name,
-                    PredicateName::Lease
-                        | PredicateName::Primary
-                        | PredicateName::Age
-                        | PredicateName::Behind
-                        | PredicateName::Token
-                )
-        };
-        if decision.blocking().any(|p| !settled(p.name)) {
-            return Err(Refusal::Predicates {
-                kind: promotion.kind,
-                scope: promotion.scope.clone(),
-                to: promotion.to.clone(),
-                predicates: decision.predicates,
-            });
-        }
-        Ok(())
-    }
 }
 
-fn is_blank(reason: &Option<String>) -> bool {
+pub(super) fn is_blank(reason: &Option<String>) -> bool {
     reason.as_deref().is_none_or(|text| text.trim().is_empty())
 }
 

@@ -80,7 +80,7 @@ impl Machine {
     }
 
     /// What a worker says of an order. Only the one that is open counts, and only once.
-    pub(super) fn carried(
+    pub(super) fn record_reconcile_result(
         &mut self,
         context: &mut ApplyContext,
         id: &ScopeId,
@@ -111,7 +111,7 @@ impl Machine {
             if open.is_empty() {
                 let rows = fates.quarantined;
                 let what = format!("{rows} rows of forks contradict what leads");
-                self.leave_to_people(context, &known.scope, what);
+                self.create_review(context, &known.scope, what);
             }
             return;
         }
@@ -130,7 +130,7 @@ mod tests {
     use super::*;
     use crate::command::{ClaimReview, Command, DecideReview, PauseScope, Unpause};
     use crate::config::CLUSTER_VERSION;
-    use crate::machine::world::{World, warm};
+    use crate::machine::tests::world::{World, warm};
     use crate::people::{Grant, Person};
     use crate::position::{Hash, Position};
     use crate::region::RegionName;

@@ -168,15 +168,15 @@ impl Machine {
         let mut cluster = begin.cluster;
         cluster.id = finish.id;
         cluster.incarnation = finish.incarnation.max(cluster.incarnation.saturating_add(1));
-        for seat in &finish.seats {
-            let Some(region) = cluster.config.regions.get_mut(&seat.region) else {
-                return Err(invalid("region", format!("{} is not configured", seat.region)));
+        for address in &finish.seats {
+            let Some(region) = cluster.config.regions.get_mut(&address.region) else {
+                return Err(invalid("region", format!("{} is not configured", address.region)));
             };
             (region.node, region.raft, region.api) =
-                (seat.node, seat.raft.clone(), seat.api.clone());
+                (address.node, address.raft.clone(), address.api.clone());
         }
         let incarnation = cluster.incarnation;
-        let run_out = cluster.config.timing.run_out();
+        let run_out = cluster.config.timing.expiry();
         self.cluster = Some(cluster);
         context.touch(RecordKey::Cluster);
         // LogTime goes on from where it was: what ends by it was counted by it.

@@ -45,7 +45,7 @@ impl Machine {
 
     /// What the audit says of a change. Older programs write addresses with what is secret in them.
     fn told(&self, rule: &RuleChange) -> Change {
-        match self.speaks(3) {
+        match self.has_cluster_version(3) {
             true => rule.change.shown(rule.id),
             false => rule.change.clone(),
         }
@@ -112,7 +112,7 @@ impl Machine {
         if rule.approvals.values().all(|a| blank(&a.reason)) && blank(&approve.reason) {
             return Err(Refusal::ReasonMissing { what: format!("approving {}", rule.id) });
         }
-        let gone = self.gone_from_rule(&rule).map(|gone| Refusal::Invalid {
+        let gone = self.revoked_rule_approver(&rule).map(|gone| Refusal::Invalid {
             what: rule.id.to_string(),
             why: format!("{} {}", gone.field, gone.now),
         });
@@ -154,7 +154,7 @@ impl Machine {
             Change::Restore { .. } => self.agree_to_restore(context),
             Change::Drain { region, span } => self.begin_drain(context, rule, region, *span),
             Change::Switchover { scope, to, at } => {
-                self.keep_scheduled(context, rule, (scope, to, *at))
+                self.add_scheduled(context, rule, (scope, to, *at))
             }
             Change::Configuration { edits } => self.configure(context, edits, rule.id),
         }
@@ -200,7 +200,7 @@ impl Machine {
         for id in expired {
             self.end_rule(context, id, rules::Outcome::Expired);
         }
-        if self.speaks(3) {
+        if self.has_cluster_version(3) {
             let waiting = self.rules.values().filter(|rule| rule.is_open());
             let dead = waiting.filter_map(|rule| Some((rule.id, self.end_of(context, rule)?)));
             for (id, outcome) in dead.collect::<Vec<_>>() {
@@ -228,13 +228,14 @@ impl Machine {
             // A restored cluster waits for as long as it takes.
             Change::Restore { .. } => None,
             Change::ClusterVersion { .. } | Change::Drain { .. } | Change::Switchover { .. } => {
-                self.gone_from_rule(rule).map(|gone| void(format!("{} {}", gone.field, gone.now)))
+                self.revoked_rule_approver(rule)
+                    .map(|gone| void(format!("{} {}", gone.field, gone.now)))
             }
         }
     }
 
     /// What became of a change that had been agreed to ahead of its time.
-    pub(super) fn came_to(
+    pub(super) fn record_scheduled_outcome(
         &mut self,
         context: &mut ApplyContext,
         id: RuleId,

@@ -45,7 +45,7 @@ impl Machine {
     }
 
     /// People have agreed to it.
-    pub(super) fn keep_scheduled(
+    pub(super) fn add_scheduled(
         &mut self,
         context: &mut ApplyContext,
         rule: &RuleChange,
@@ -68,7 +68,7 @@ impl Machine {
 
     /// Who stands behind a switchover that the controller asks for: they agreed to it ahead of its time, or
     /// to the drain that it follows from.
-    pub(super) fn stand_behind(
+    pub(super) fn advance_approvers(
         &self,
         scope: &Scope,
         to: &RegionName,
@@ -106,8 +106,12 @@ impl Machine {
         let scope = found.scope.clone();
         self.note(context, "cancelled", &rule.to_string(), &format!("{scope} stays where it is"));
         self.unschedule(context, &scope);
-        if self.speaks(3) {
-            self.came_to(context, rule, rules::Outcome::Cancelled { by: who.clone() });
+        if self.has_cluster_version(3) {
+            self.record_scheduled_outcome(
+                context,
+                rule,
+                rules::Outcome::Cancelled { by: who.clone() },
+            );
         }
         Ok(true)
     }
@@ -127,8 +131,12 @@ impl Machine {
             }
             let detail = format!("{} did not go to {} at {}", it.scope, it.to, it.at);
             self.note_time(context, "missed", &it.rule.to_string(), &detail);
-            if self.speaks(3) {
-                self.came_to(context, it.rule, rules::Outcome::Void { why: detail });
+            if self.has_cluster_version(3) {
+                self.record_scheduled_outcome(
+                    context,
+                    it.rule,
+                    rules::Outcome::Void { why: detail },
+                );
             }
             context.touch(RecordKey::Scheduled(it.scope.clone()));
             self.schedule.insert(it.scope.clone(), Scheduled { missed: Some(now), ..it });

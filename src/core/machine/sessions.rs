@@ -1,6 +1,6 @@
 //! Sessions: open, renew, end; and what runs out by itself.
 
-use super::settle::may_settle;
+use super::actual_loss::may_settle;
 use super::{ApplyContext, Machine};
 use crate::command::{Answer, EndSession, Extended, OpenSession, Outcome, Renew, Renewed};
 use crate::lease;
@@ -38,7 +38,7 @@ impl Machine {
             .range(first..)
             .take_while(|(key, _)| key.worker == open.session.worker)
             // To older programs a worker of the same id was the same worker, wherever it was.
-            .filter(|(_, session)| session.region == open.region || !self.speaks(3))
+            .filter(|(_, session)| session.region == open.region || !self.has_cluster_version(3))
             .map(|(key, _)| key.clone())
             .collect();
         for key in siblings {
@@ -61,7 +61,7 @@ impl Machine {
         };
         context.touch(RecordKey::Session(open.session.clone()));
         self.index.opened(&session);
-        let run_out = self.timing().map(|timing| timing.run_out()).unwrap_or_default();
+        let run_out = self.timing().map(|timing| timing.expiry()).unwrap_or_default();
         self.index.ends(context.now() + run_out);
         self.sessions.insert(open.session.clone(), session);
         context.direct();
@@ -140,10 +140,10 @@ impl Machine {
         }
         for id in told {
             self.settle(context, &id);
-            self.wrote_apart(context, &id, &renew.session);
+            self.record_isolated_writes(context, &id, &renew.session);
         }
         for (id, carried) in carried {
-            self.carried(context, &id, &carried);
+            self.record_reconcile_result(context, &id, &carried);
         }
         answer.seq = renew.seq;
         Ok(Outcome::Renewed(answer))
@@ -163,7 +163,7 @@ impl Machine {
         region: Option<&RegionName>,
     ) -> Result<(), Refusal> {
         let own = match context.actor {
-            Actor::Worker(name) if self.speaks(3) => {
+            Actor::Worker(name) if self.has_cluster_version(3) => {
                 *worker_named(name).1 == *session.worker
                     && region.is_none_or(|region| is_from(context, region))
             }
@@ -222,13 +222,13 @@ impl Machine {
     }
 
     /// Takes away what has run out by now. Before every command, so that *run out* is final.
-    pub(super) fn run_out(&mut self, context: &mut ApplyContext) {
+    pub(super) fn expire(&mut self, context: &mut ApplyContext) {
         let Some(timing) = self.timing().copied() else { return };
         let now = context.now();
         if self.index.is_quiet(now) {
             return;
         }
-        let since = self.index.looked_at();
+        let since = self.index.last_expiry_scan();
         let ended = self.sessions.values().filter(|session| !session.barred).any(|session| {
             let end = lease::session_expires(session, &timing);
             since < end && end <= now
@@ -249,7 +249,7 @@ impl Machine {
             .map(|scope| scope.id.clone())
             .collect();
         let next = self.next_end();
-        self.index.looked(now, next);
+        self.index.record_expiry_scan(now, next);
         for id in over {
             let detail = format!("lease ran out: {}", self.vacate(context, &id));
             self.note_time(context, "vacant", &id.to_string(), &detail);
@@ -376,7 +376,7 @@ fn is_from(context: &ApplyContext, region: &RegionName) -> bool {
 mod tests {
     use super::*;
     use crate::command::{Command, Release};
-    use crate::machine::world::{World, warm};
+    use crate::machine::tests::world::{World, warm};
     use crate::position::Position;
     use crate::session::{WorkerAddresses, worker_name};
 

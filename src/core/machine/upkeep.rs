@@ -153,13 +153,13 @@ impl Machine {
             return Err(Refusal::NotAllowed { who: context.actor.to_string(), role: Role::Admin });
         }
         self.scope(&open.scope)?;
-        let id = self.leave_to_people(context, &open.scope, open.what.clone());
+        let id = self.create_review(context, &open.scope, open.what.clone());
         self.note(context, "review", &open.scope.to_string(), &open.what);
         Ok(Outcome::Review { id })
     }
 
     /// What only a person may settle; told in the audit by who calls.
-    pub(super) fn leave_to_people(
+    pub(super) fn create_review(
         &mut self,
         context: &mut ApplyContext,
         scope: &ScopeId,
@@ -272,7 +272,7 @@ impl Machine {
         self.expire_rules(context);
         self.miss_scheduled(context);
         self.void_what_has_no_cause(context);
-        self.silence_is_an_answer(context);
+        self.apply_on_silence(context);
         let rested: Vec<ScopeId> = self
             .scopes
             .values()
@@ -310,7 +310,7 @@ impl Machine {
             });
         }
         self.live_lease(&promotion.scope)?;
-        let decision = decide::decide(self, &decide::Ask::of(promotion)).ok()?;
+        let decision = decide::decide(self, &decide::MoveRequest::of(promotion)).ok()?;
         let back =
             |p: &&decide::Predicate| p.name == PredicateName::Primary && p.verdict == Verdict::No;
         let primary = decision.predicates.iter().find(back)?;
@@ -344,7 +344,7 @@ impl Machine {
             self.promotions.remove(&id);
             context.touch(RecordKey::Promotion(id));
         }
-        while self.speaks(3) && self.reviews.len() > REVIEWS_KEPT {
+        while self.has_cluster_version(3) && self.reviews.len() > REVIEWS_KEPT {
             let decided = self.reviews.iter().find(|(_, review)| review.decided.is_some());
             let Some((&id, _)) = decided else { break };
             self.reviews.remove(&id);

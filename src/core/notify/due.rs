@@ -3,7 +3,7 @@
 use super::{
     Call, CallKey, Event, LONG_ISOLATED, Notice, NoticeKey, Notify, RELEVANT, Reach, Receipt,
 };
-use crate::glass::BrokenGlass;
+use crate::break_glass::BrokenGlass;
 use crate::machine::Machine;
 use crate::name::Name;
 use crate::people::more_people;
@@ -14,7 +14,7 @@ use crate::schedule::Scheduled;
 use crate::time::{LogTime, Millis, Stamp};
 use crate::traffic;
 
-/// A request that has so much left rings everybody; a third of its time, where that is less.
+/// A request that has so much left notifies everybody; a third of its time, where that is less.
 const EXPIRES_SOON: Millis = Millis::mins(5);
 /// A pause that has lasted so long may have been forgotten.
 const LONG_PAUSE: Millis = Millis::mins(60);
@@ -42,7 +42,7 @@ pub(super) fn all(machine: &Machine, promotions: Vec<&Promotion>) -> Vec<Notice>
     }
     found.extend(machine.rules().values().filter(|rule| rule.is_open()).map(of_rule));
     found.extend(machine.schedule().values().filter_map(of_scheduled));
-    found.extend(machine.broken_glass().values().map(of_glass));
+    found.extend(machine.unreviewed_break_glass().values().map(of_glass));
     for (name, region) in machine.regions() {
         let Link::Isolated { since } = region.link else { continue };
         if machine.quiet(name).is_some() {
@@ -185,7 +185,7 @@ fn of_promotion(now: Stamp, p: &Promotion) -> Vec<Notice> {
 
 /// Calls that are due and that nobody has taken yet, in the order of what happened.
 pub fn calls(machine: &Machine) -> Vec<Call> {
-    calls_about(machine, machine.untold_promotions())
+    calls_about(machine, machine.promotions_to_notify())
 }
 
 /// The same, of these promotions alone.
@@ -214,7 +214,7 @@ pub(crate) fn calls_about(machine: &Machine, promotions: Vec<&Promotion>) -> Vec
 
 /// Whether all calls about a promotion that has ended were taken: as long as the drivers stay the same,
 /// there is nothing more to tell.
-pub(crate) fn is_told(machine: &Machine, promotion: &Promotion) -> bool {
+pub(crate) fn is_delivered(machine: &Machine, promotion: &Promotion) -> bool {
     let Some(cluster) = machine.cluster() else { return false };
     of_promotion(machine.now(), promotion).iter().all(|notice| {
         let mut drivers = reached(machine, &cluster.config.notify, notice).into_iter();
@@ -231,17 +231,17 @@ pub(super) fn reached(machine: &Machine, notify: &Notify, notice: &Notice) -> Ve
     let lasting = machine.now().log.since(notice.at.log);
     let mut found: Vec<Name> = Vec::new();
     let mut nobody = true;
-    for (place, rung) in notify.ladder.iter().enumerate() {
+    for (place, level) in notify.ladder.iter().enumerate() {
         let due = match notice.reach {
             Reach::Everybody => true,
             Reach::First | Reach::Ladder if place == 0 => true,
             Reach::First => nobody,
-            Reach::Ladder => nobody || lasting >= rung.after,
+            Reach::Ladder => nobody || lasting >= level.after,
         };
         if !due {
             break;
         }
-        for driver in &rung.ring {
+        for driver in &level.ring {
             if !found.contains(driver) {
                 found.push(driver.clone());
             }

@@ -6,7 +6,7 @@ use super::silence::OnSilence;
 use super::{Call, Driver, EscalationLevel, Event, Notify, Way};
 use crate::command::{Approve, Command, NotificationResult, PauseScope, SetLink};
 use crate::config::CLUSTER_VERSION;
-use crate::machine::world::{World, warm};
+use crate::machine::tests::world::{World, warm};
 use crate::name::Name;
 use crate::people::Actor;
 use crate::promotion::{Kind, Outcome, PromotionId, State};
@@ -26,10 +26,10 @@ fn notify() -> Notify {
         bearer_file: None,
         may_refuse: false,
     };
-    let rung = |after, driver: &str| EscalationLevel { after, ring: vec![Name::new(driver)] };
+    let level = |after, driver: &str| EscalationLevel { after, ring: vec![Name::new(driver)] };
     Notify {
         drivers: ["pager", "phone"].map(|name| (Name::new(name), command())).into(),
-        ladder: vec![rung(Millis::ZERO, "pager"), rung(Millis::mins(5), "phone")],
+        ladder: vec![level(Millis::ZERO, "pager"), level(Millis::mins(5), "phone")],
     }
 }
 
@@ -66,8 +66,8 @@ fn due(world: &World) -> Vec<(Event, String)> {
 /// Answers everything that is due.
 fn answer(world: &mut World, failed: Option<&str>) {
     for call in calls(&world.machine) {
-        let rang = Command::NotificationResult(NotificationResult::new(call.key(), 1, failed));
-        world.propose(Actor::Controller, rang).answer.unwrap();
+        let result = Command::NotificationResult(NotificationResult::new(call.key(), 1, failed));
+        world.propose(Actor::Controller, result).answer.unwrap();
     }
 }
 
@@ -76,7 +76,7 @@ fn approve(world: &mut World, who: &str, promotion: PromotionId) -> crate::comma
     world.by(who, Command::Approve(Approve { promotion, reason, certificate: None }))
 }
 
-fn rings(world: &World) -> Vec<String> {
+fn notifications(world: &World) -> Vec<String> {
     let entries = world.machine.audit().values().filter(|entry| entry.action == "ring");
     entries.map(|entry| format!("{} {}", entry.subject, entry.detail)).collect()
 }
@@ -87,7 +87,7 @@ fn silent(max_loss_rows: u64) -> OnSilence {
 }
 
 #[test]
-fn the_first_is_rung_at_once_the_next_while_nobody_answers_and_nobody_twice() {
+fn the_first_is_notified_at_once_the_next_while_nobody_answers_and_nobody_twice() {
     let mut world = asked(None);
     let pager = |event| (event, "pager".to_owned());
     let phone = |event| (event, "phone".to_owned());
@@ -111,27 +111,27 @@ fn the_first_is_rung_at_once_the_next_while_nobody_answers_and_nobody_twice() {
     assert_eq!(ended, State::Ended(Outcome::Expired));
     let first: Vec<_> = due(&world).into_iter().take(2).collect();
     assert_eq!(first, [pager(Event::Ended), pager(Event::Asked)], "asked again: notified again");
-    let told = rings(&world);
+    let told = notifications(&world);
     assert!(told.contains(&"P-1 asked: phone (command) took it, 1 try".to_owned()), "{told:?}");
 }
 
 #[test]
-fn where_nobody_is_reached_the_next_is_rung_at_once_and_the_first_is_tried_again() {
+fn where_nobody_is_reached_the_next_is_notified_at_once_and_the_first_is_tried_again() {
     let mut world = asked(None);
     for _ in 0..3 {
         let call = calls(&world.machine).remove(0);
-        let rang = Command::NotificationResult(NotificationResult::new(
+        let result = Command::NotificationResult(NotificationResult::new(
             call.key(),
             1,
             Some("connection refused"),
         ));
-        world.propose(Actor::Controller, rang).answer.unwrap();
+        world.propose(Actor::Controller, result).answer.unwrap();
     }
     let both = [(Event::Asked, "pager".to_owned()), (Event::Asked, "phone".to_owned())];
     assert_eq!(due(&world), both);
     assert_eq!(world.machine.promotions()[&P1].rung, None);
     let failed: Vec<_> =
-        rings(&world).into_iter().filter(|line| line.starts_with("P-1 asked")).collect();
+        notifications(&world).into_iter().filter(|line| line.starts_with("P-1 asked")).collect();
     assert_eq!(failed, ["P-1 asked: pager (command) did not take it: connection refused"]);
     answer(&mut world, None);
     assert_eq!(due(&world), []);
@@ -139,7 +139,7 @@ fn where_nobody_is_reached_the_next_is_rung_at_once_and_the_first_is_tried_again
 }
 
 #[test]
-fn an_isolated_region_rings_at_once_and_everybody_after_half_an_hour() {
+fn an_isolated_region_notifies_at_once_and_everybody_after_half_an_hour() {
     let mut world = world(None);
     let link = Link::Isolated { since: world.now };
     let set = SetLink { region: "eu-west-1".into(), link };
@@ -251,23 +251,23 @@ fn silence_is_no_answer_for_nobody_at_too_large_a_loss_or_for_another_kind() {
 fn receipts_are_written_by_the_controller_alone_and_tries_by_people() {
     let mut world = asked(None);
     let call = calls(&world.machine).remove(0).key();
-    let rang = |call: &super::CallKey| {
+    let result = |call: &super::CallKey| {
         Command::NotificationResult(NotificationResult::new(call.clone(), 1, None))
     };
     for other in [Actor::Person("root".into()), Actor::Node(1), Actor::Worker("w".into())] {
-        let answer = world.propose(other, rang(&call)).answer;
+        let answer = world.propose(other, result(&call)).answer;
         assert!(matches!(answer, Err(Refusal::NotAllowed { .. })), "{answer:?}");
     }
     let mut test = call.clone();
     test.notice.event = Event::Test;
-    let answer = world.propose(Actor::Controller, rang(&test)).answer;
+    let answer = world.propose(Actor::Controller, result(&test)).answer;
     assert!(matches!(answer, Err(Refusal::NotAllowed { .. })), "{answer:?}");
-    let answer = world.propose(Actor::Person("guest".into()), rang(&test)).answer;
+    let answer = world.propose(Actor::Person("guest".into()), result(&test)).answer;
     assert!(matches!(answer, Err(Refusal::NotAllowed { .. })), "{answer:?}");
-    world.propose(Actor::Person("ana".into()), rang(&test)).answer.unwrap();
+    world.propose(Actor::Person("ana".into()), result(&test)).answer.unwrap();
     assert!(world.machine.receipts().is_empty(), "a try is no receipt");
     test.driver = Name::new("drum");
-    let answer = world.propose(Actor::Person("ana".into()), rang(&test)).answer;
+    let answer = world.propose(Actor::Person("ana".into()), result(&test)).answer;
     assert!(matches!(answer, Err(Refusal::Invalid { .. })), "{answer:?}");
     let long = NotificationResult::new(call.clone(), 1, Some(&"é".repeat(900)));
     world.propose(Actor::Controller, Command::NotificationResult(long.clone())).answer.unwrap();
@@ -282,7 +282,7 @@ proptest! {
     /// However calls fail and whenever they are taken: each is taken once, nothing is due that was taken,
     /// and while a request waits for longer than the ladder is high everybody on it is due or was notified.
     #[test]
-    fn everybody_on_the_ladder_is_rung_once(taken in prop::collection::vec(any::<bool>(), 60)) {
+    fn everybody_on_the_ladder_is_notified_once(taken in prop::collection::vec(any::<bool>(), 60)) {
         let mut world = asked(None);
         let mut done: BTreeSet<super::CallKey> = BTreeSet::new();
         let mut tries = taken.iter().cycle();
@@ -293,8 +293,8 @@ proptest! {
                 if failed.is_none() {
                     done.insert(call.key());
                 }
-                let rang = Command::NotificationResult(NotificationResult::new(call.key(), 1, failed));
-                world.propose(Actor::Controller, rang).answer.unwrap();
+                let result = Command::NotificationResult(NotificationResult::new(call.key(), 1, failed));
+                world.propose(Actor::Controller, result).answer.unwrap();
             }
             world.advance(Millis::secs(20));
         }

@@ -2,7 +2,7 @@
 
 use super::{Lead, calls};
 use crate::command::{Command, NotificationResult};
-use crate::machine::world::{World, warm};
+use crate::machine::tests::world::{World, warm};
 use crate::name::Name;
 use crate::notify::{Driver, Event, Way};
 use crate::people::Actor;
@@ -34,8 +34,8 @@ fn due(world: &World) -> Vec<(String, Lead)> {
 fn answer(world: &mut World, driver: &str, failed: Option<&str>) {
     let all: Vec<_> = calls(&world.machine).filter(|call| *call.driver == *driver).collect();
     for call in all {
-        let rang = Command::NotificationResult(NotificationResult::new(call.key(), 1, failed));
-        world.propose(Actor::Controller, rang).answer.unwrap();
+        let result = Command::NotificationResult(NotificationResult::new(call.key(), 1, failed));
+        world.propose(Actor::Controller, result).answer.unwrap();
     }
 }
 
@@ -128,11 +128,11 @@ fn asking() -> World {
 fn say(world: &mut World, failed: Option<&str>, refused: bool) {
     let call = calls(&world.machine).next().unwrap();
     assert_eq!((call.driver.as_str(), call.notice.key.event), ("balancer", Event::Moving));
-    let rang = Command::NotificationResult(NotificationResult {
+    let result = Command::NotificationResult(NotificationResult {
         refused,
         ..NotificationResult::new(call.key(), 1, failed)
     });
-    world.propose(Actor::Controller, rang).answer.unwrap();
+    world.propose(Actor::Controller, result).answer.unwrap();
 }
 
 #[test]

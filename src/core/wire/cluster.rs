@@ -119,7 +119,7 @@ impl Default for Versions {
 /// `GET /v1/cluster/node`: what one node says of itself, with or without a quorum.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-pub struct NodeStanding {
+pub struct NodeStatus {
     /// Its number.
     pub node: u64,
     /// Its region.
@@ -164,7 +164,7 @@ pub struct NodeSeen {
     /// Its region.
     pub region: RegionName,
     /// What it says of itself; none where it did not answer.
-    pub standing: Option<NodeStanding>,
+    pub standing: Option<NodeStatus>,
     /// Why it did not.
     pub cause: Option<String>,
     /// Whether its state at `compared` is that of the node asked; none where it cannot be told.

@@ -1,4 +1,4 @@
-//! Ringing people: what is sent to whoever rings them, and how that stands.
+//! Notifying people: what is sent to whoever notifies them, and how that stands.
 
 use super::ReadAt;
 use crate::audit::Signed;

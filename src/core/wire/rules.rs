@@ -27,7 +27,7 @@ pub enum RuleAsked {
     },
     /// Ask again for a restored cluster to grant: an earlier request was denied or withdrawn.
     Restore,
-    /// Change the configuration: people, policies, bounds, whom to ring.
+    /// Change the configuration: people, policies, bounds, whom to notify.
     Configuration {
         /// What turns `GET /v1/config` into what it shall be.
         edits: Vec<Edit>,

@@ -21,7 +21,7 @@ use serde_json::json;
 use super::book::Book;
 use super::model::{Instrument, Symbol, VenueId};
 use super::venue::{
-    Capabilities, Channel, Check, Cursor, DecodeError, TradePage, Venue, VenueEvent,
+    Capabilities, Channel, ChecksumResult, Cursor, DecodeError, TradePage, Venue, VenueEvent,
 };
 
 /// Book depths the venue offers.
@@ -147,9 +147,13 @@ impl Venue for Kraken {
         result
     }
 
-    fn check(&self, book: &Book, _: &Symbol, claimed: u32) -> Check {
+    fn check(&self, book: &Book, _: &Symbol, claimed: u32) -> ChecksumResult {
         let computed = checksum::book_checksum(book);
-        if computed == claimed { Check::Passed } else { Check::Failed { computed } }
+        if computed == claimed {
+            ChecksumResult::Passed
+        } else {
+            ChecksumResult::Failed { computed }
+        }
     }
 
     fn learn(&mut self, instrument: Instrument) {

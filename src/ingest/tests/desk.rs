@@ -1,7 +1,7 @@
 //! An intake without a socket: a test reads what it asks for and answers as the venue would.
 
 use crate::feed::{FeedEvent, FeedReport, Gap, SymbolReport};
-use crate::intake::{Act, EndReason, Fetch, FetchKind, Intake, Now};
+use crate::intake::{Action, EndReason, Fetch, FetchKind, Intake, Now};
 use crate::model::Symbol;
 use crate::sequence::ResumePoints;
 use crate::venue::Venue;
@@ -59,16 +59,16 @@ impl Desk {
         self.act(|intake, now, acts| intake.tick(now, acts));
     }
 
-    fn act(&mut self, what: impl FnOnce(&mut Intake, Now, &mut Vec<Act>)) {
+    fn act(&mut self, what: impl FnOnce(&mut Intake, Now, &mut Vec<Action>)) {
         let mut acts = Vec::new();
         what(&mut self.intake, self.now, &mut acts);
         for act in acts {
             match act {
-                Act::Send(text) => self.sent.push(text),
-                Act::Fetch(fetch) => self.fetches.push(fetch),
-                Act::Emit(event) => self.events.push(event),
-                Act::Reconnect(reason) => self.ended = self.ended.or(Some(reason)),
-                Act::Replace => self.replaced += 1,
+                Action::Send(text) => self.sent.push(text),
+                Action::Fetch(fetch) => self.fetches.push(fetch),
+                Action::Emit(event) => self.events.push(event),
+                Action::Reconnect(reason) => self.ended = self.ended.or(Some(reason)),
+                Action::Replace => self.replaced += 1,
             }
         }
     }

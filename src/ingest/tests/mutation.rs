@@ -7,7 +7,7 @@ use super::samples;
 use crate::book::Book;
 use crate::model::Instrument;
 use crate::test_util::symbol;
-use crate::venue::{BookMessage, Check, Venue, VenueEvent};
+use crate::venue::{BookMessage, ChecksumResult, Venue, VenueEvent};
 
 /// Each recorded update is left out in turn; the next frame's checksum has to notice.
 ///
@@ -41,7 +41,7 @@ fn a_dropped_update_is_noticed_by_the_next_checksum() {
 
         trials += 1;
         let claimed = next.checksum.expect("every frame carries one");
-        let failed = venue.check(&damaged, &symbol("BTC/USD"), claimed) != Check::Passed;
+        let failed = venue.check(&damaged, &symbol("BTC/USD"), claimed) != ChecksumResult::Passed;
         assert!(!failed || damaged != whole, "a false alarm: the book is as it should be");
         noticed += usize::from(failed);
         wrong += usize::from(damaged != whole);

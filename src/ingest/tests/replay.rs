@@ -14,7 +14,7 @@ use crate::kraken::checksum::{book_checksum, text_checksum};
 use crate::kraken::{Kraken, v1};
 use crate::model::{Instrument, Side};
 use crate::test_util::symbol;
-use crate::venue::{Check, Venue, VenueEvent};
+use crate::venue::{ChecksumResult, Venue, VenueEvent};
 
 #[derive(Deserialize)]
 pub struct Recording<'a> {
@@ -59,7 +59,9 @@ fn every_v2_checksum_agrees_at_the_declared_precision() {
             }
             checked += 1;
             let claimed = message.checksum.expect("every frame carries one");
-            passed += usize::from(venue.check(&book, &symbol("BTC/USD"), claimed) == Check::Passed);
+            passed += usize::from(
+                venue.check(&book, &symbol("BTC/USD"), claimed) == ChecksumResult::Passed,
+            );
         }
     }
     assert_eq!((passed, checked), (510, 510));
@@ -82,7 +84,7 @@ fn the_same_v2_frames_at_another_precision_do_not_agree() {
     let mut book = Book::new(10);
     book.restart(&message.bids, &message.asks);
     let check = venue.check(&book, &symbol("BTC/USD"), message.checksum.expect("a checksum"));
-    assert!(matches!(check, Check::Failed { .. }));
+    assert!(matches!(check, ChecksumResult::Failed { .. }));
 }
 
 /// Replays v1 frames; answers (agreeing, checked), by pair.

@@ -33,9 +33,9 @@ use crate::history::{History, VenueHistory};
 use crate::kraken::Kraken;
 use crate::kraken::checksum::book_checksum;
 use crate::model::{IdRange, Level, VenueId};
-use crate::neighbours::{News, Told};
+use crate::region_updates::{RegionUpdate, Update};
 use crate::rest::{RestClient, RestError};
-use crate::sequence::{Missing, Resume, Seen};
+use crate::sequence::{MissingIds, ResumePoint, TradeMark};
 use crate::session::{EVENTS_MAX, Feed};
 use crate::settings::VenueSettings;
 use crate::test_util::{self, symbol};
@@ -108,11 +108,11 @@ struct Venue {
 /// One connection, from the venue's side.
 struct Line(WebSocketStream<DuplexStream>);
 
-fn venue(resume: Option<Resume>) -> Venue {
+fn venue(resume: Option<ResumePoint>) -> Venue {
     follow(VenueId::Kraken, resume, true)
 }
 
-fn follow(id: VenueId, resume: Option<Resume>, connects: bool) -> Venue {
+fn follow(id: VenueId, resume: Option<ResumePoint>, connects: bool) -> Venue {
     let platform = Platform {
         clock: Arc::new(TokioClock::new(WallTime(NOON_MS))),
         random: Arc::new(NoJitter),
@@ -142,8 +142,8 @@ fn follow(id: VenueId, resume: Option<Resume>, connects: bool) -> Venue {
 async fn a_feed_without_a_connection_has_what_other_regions_bring() {
     let mut venue = follow(VenueId::Kraken, None, false);
     let trades = vec![test_util::trade(7)];
-    let told = Told { region: "us-west-2".into(), news: News::Trades(trades) };
-    venue.feed.neighbours.send(told).await.unwrap();
+    let told = RegionUpdate { region: "us-west-2".into(), update: Update::Trades(trades) };
+    venue.feed.updates.send(told).await.unwrap();
     let came = FeedEvent::Trade(test_util::trade(7), Via::Region("us-west-2".into()));
     assert_eq!(venue.news().await, came);
     tokio::time::sleep(Duration::from_secs(600)).await;
@@ -321,9 +321,12 @@ async fn a_lost_trade_is_named_fetched_and_only_then_the_watermark_passes() {
 
 #[tokio::test(start_paused = true)]
 async fn what_was_missed_while_away_is_fetched_on_return() {
-    let mut venue = venue(Some(Resume {
-        last: Seen { id: 20, at_us: NOON_MS * 1_000 + 20_000_000 },
-        missing: vec![Missing { ids: IdRange { first: 11, last: 13 }, since_us: NOON_MS * 1_000 }],
+    let mut venue = venue(Some(ResumePoint {
+        last: TradeMark { id: 20, at_us: NOON_MS * 1_000 + 20_000_000 },
+        missing: vec![MissingIds {
+            ids: IdRange { first: 11, last: 13 },
+            since_us: NOON_MS * 1_000,
+        }],
     }));
     venue.listing.answers.lock().expect("a lock").insert("/0/public/Trades", rest_page(1..=60));
     let mut line = venue.accept_live().await;
@@ -336,9 +339,12 @@ async fn what_was_missed_while_away_is_fetched_on_return() {
 
 #[tokio::test(start_paused = true)]
 async fn a_gap_left_by_an_earlier_run_is_still_a_gap() {
-    let mut venue = venue(Some(Resume {
-        last: Seen { id: 20, at_us: NOON_MS * 1_000 + 20_000_000 },
-        missing: vec![Missing { ids: IdRange { first: 11, last: 13 }, since_us: NOON_MS * 1_000 }],
+    let mut venue = venue(Some(ResumePoint {
+        last: TradeMark { id: 20, at_us: NOON_MS * 1_000 + 20_000_000 },
+        missing: vec![MissingIds {
+            ids: IdRange { first: 11, last: 13 },
+            since_us: NOON_MS * 1_000,
+        }],
     }));
     let mut line = venue.accept_live().await;
     line.send(book("snapshot", 1_010, true)).await;

@@ -329,7 +329,11 @@ impl Lab {
     }
 
     /// Environment for a process that is not started yet.
-    pub fn equip(&mut self, process: &str, env: impl IntoIterator<Item = (String, String)>) {
+    pub fn add_environment(
+        &mut self,
+        process: &str,
+        env: impl IntoIterator<Item = (String, String)>,
+    ) {
         if let Some(child) = self.plan.iter_mut().find(|child| child.name == process) {
             child.env.extend(env);
         }
@@ -477,7 +481,11 @@ impl Lab {
             [("kraken", "v2"), ("binance", "stream"), ("coinbase", "coinbase"), ("okx", "okx")];
         let all = all.into_iter().take(if options.all_venues { all.len() } else { 1 });
         let names: Vec<&str> = all.clone().map(|(name, _)| name).collect();
-        let from = format!(", venues: [{}]", names.join(", "));
+        // Kraken alone is what a worker takes by itself, also one of a program that knows no other.
+        let from = match &names[..] {
+            ["kraken"] => String::new(),
+            names => format!(", venues: [{}]", names.join(", ")),
+        };
         let pairs = PAIRS.iter().take(options.pairs.into());
         let symbols = pairs.map(|pair| pair.symbol).collect::<Vec<_>>().join(", ");
         let venues = match options.live {
@@ -571,8 +579,12 @@ impl Lab {
             let mut args: Vec<String> = ["lab", "venue", "--websocket"].map(str::to_owned).to_vec();
             args.extend([venue.websocket.to_string(), "--rest".into(), venue.rest.to_string()]);
             args.extend(["--control".into(), venue.control.to_string()]);
-            args.extend(["--busy".into(), options.busy.to_string()]);
-            args.extend(["--pairs".into(), options.pairs.to_string()]);
+            if options.busy != 1 {
+                args.extend(["--busy".into(), options.busy.to_string()]);
+            }
+            if options.pairs != 2 {
+                args.extend(["--pairs".into(), options.pairs.to_string()]);
+            }
             if let Some(frames) = &options.frames {
                 args.extend(["--frames".into(), frames.display().to_string()]);
             }

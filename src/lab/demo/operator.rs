@@ -35,7 +35,7 @@ pub struct Operator {
 }
 
 /// How a verb ended.
-pub struct Said {
+pub struct CommandOutput {
     /// Exit code of `docs/cli.md`.
     pub code: i32,
     /// What it printed on stdout.
@@ -189,7 +189,7 @@ impl Operator {
 
     /// Types a command.
     #[boxed]
-    pub async fn types(&self, words: &[&str]) -> Result<Said, DemoError> {
+    pub async fn types(&self, words: &[&str]) -> Result<CommandOutput, DemoError> {
         let file = |name: &str| self.identity.join(name);
         let child = tokio::process::Command::new(&self.program)
             .args(words)
@@ -206,7 +206,7 @@ impl Operator {
             Ok(output) => output.map_err(|e| DemoError::cannot(what(), e))?,
             Err(late) => return Err(DemoError::cannot(what(), late)),
         };
-        Ok(Said {
+        Ok(CommandOutput {
             code: output.status.code().unwrap_or(-1),
             out: String::from_utf8_lossy(&output.stdout).into_owned(),
             err: String::from_utf8_lossy(&output.stderr).into_owned(),

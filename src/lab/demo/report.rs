@@ -37,13 +37,13 @@ pub struct Report {
 }
 
 /// Prints stages as they end, or nothing until the end when JSON was asked for.
-pub struct Teller {
+pub struct StagePrinter {
     json: bool,
     number: u32,
     pub report: Report,
 }
 
-impl Teller {
+impl StagePrinter {
     pub fn new(json: bool, profile: String, rtt_ms: Vec<u128>) -> Self {
         Self { json, number: 0, report: Report { profile, rtt_ms, ..Report::default() } }
     }

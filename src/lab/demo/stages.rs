@@ -2,10 +2,10 @@
 
 use super::DemoError;
 use super::layout::{DemoOptions, Lab, REGIONS};
-use super::operator::{Operator, Said};
+use super::operator::{CommandOutput, Operator};
 use super::proof::{self, Cuts};
 use super::report::Invariant;
-use super::report::Teller;
+use super::report::StagePrinter;
 use super::tiers;
 use crate::protocol::{Direction, LinkAct};
 use cryptorun_core::diagnose::Class;
@@ -39,7 +39,7 @@ struct ServiceLevel {
 pub async fn run(lab: &Lab, options: &DemoOptions) -> Result<(), DemoError> {
     let rtt: Vec<u128> = options.links().0.iter().map(Duration::as_millis).collect();
     let profile = options.profile_word().to_owned();
-    let mut teller = Teller::new(options.json, profile.clone(), rtt.clone());
+    let mut teller = StagePrinter::new(options.json, profile.clone(), rtt.clone());
     let rtt: Vec<String> = rtt.iter().map(ToString::to_string).collect();
     teller.headline(&format!(
         "cryptorun demo · 3 regions, 3 control nodes, 3 workers, 1 venue · RTT {} ms · profile {profile}{} · \
@@ -77,14 +77,14 @@ pub async fn run(lab: &Lab, options: &DemoOptions) -> Result<(), DemoError> {
 pub async fn bring_up(
     lab: &Lab,
     options: &DemoOptions,
-    teller: &mut Teller,
+    teller: &mut StagePrinter,
 ) -> Result<People, DemoError> {
     let mut story = Story { lab, options, people: People::of(lab)?, teller };
     story.up().await?;
     Ok(story.people)
 }
 
-fn conclude(teller: &mut Teller, invariants: Vec<Invariant>) -> Result<(), DemoError> {
+fn conclude(teller: &mut StagePrinter, invariants: Vec<Invariant>) -> Result<(), DemoError> {
     let held = invariants.iter().filter(|i| i.holds).count();
     teller.headline("");
     for invariant in &invariants {
@@ -117,7 +117,7 @@ pub(super) struct Story<'a> {
     pub(super) lab: &'a Lab,
     pub(super) options: &'a DemoOptions,
     pub(super) people: People,
-    pub(super) teller: &'a mut Teller,
+    pub(super) teller: &'a mut StagePrinter,
 }
 
 /// The scope that the story moves about.
@@ -130,7 +130,7 @@ pub fn scope_of<'a>(status: &'a Status, id: &ScopeId) -> Option<&'a ScopeStatus>
 }
 
 /// Whether every scope has its holder, every sink is a replica with data, nothing is past a line.
-pub fn is_level(status: &Status) -> bool {
+pub fn is_in_sync(status: &Status) -> bool {
     let level = !status.scopes.is_empty()
         && status.scopes.iter().all(|scope| {
             scope.phase == Phase::Active
@@ -299,7 +299,7 @@ impl Story<'_> {
     async fn all_level(&self, stage: &'static str, within: Millis) -> Result<Status, DemoError> {
         self.until(stage, "every sink level", within, async |ana| {
             let status = ana.status().await?;
-            if is_level(&status) { Ok(Some(status)) } else { Err(sight(&status)) }
+            if is_in_sync(&status) { Ok(Some(status)) } else { Err(diagnostics(&status)) }
         })
         .await
     }
@@ -361,7 +361,7 @@ impl Story<'_> {
                         p.promotion.state == State::Waiting && p.promotion.scope == warm()
                     });
                 if found.is_none() {
-                    return Err(sight(&ana.status().await?));
+                    return Err(diagnostics(&ana.status().await?));
                 }
                 Ok(found)
             })
@@ -369,7 +369,7 @@ impl Story<'_> {
         let diagnosed = SystemClock.boot() - lost;
         let promotion = asked.promotion;
         let (id, to) = (promotion.id.to_string(), promotion.to.to_string());
-        let rung = self
+        let notified = self
             .until(STAGE, "a call to the pager", Millis::secs(15), async |ana| {
                 let all = ana.promotions().await?;
                 let asked = all.into_iter().find(|p| p.promotion.id == promotion.id);
@@ -377,7 +377,7 @@ impl Story<'_> {
                 taken.map(Some).ok_or("nobody was notified yet".to_owned())
             })
             .await?;
-        let rung = rung.at.wall.since(promotion.opened.wall);
+        let notified = notified.at.wall.since(promotion.opened.wall);
         let explained =
             self.people.ana.explain("warm", &to).await.map_err(|what| stage_error(STAGE, what))?;
         if explained.command.is_none() {
@@ -396,7 +396,7 @@ impl Story<'_> {
                 let status = ana.status().await?;
                 let moved = scope_of(&status, &warm())
                     .is_some_and(|s| s.holder.as_ref().is_some_and(|h| h.as_str() == to));
-                if moved { Ok(Some(SystemClock.boot())) } else { Err(sight(&status)) }
+                if moved { Ok(Some(SystemClock.boot())) } else { Err(diagnostics(&status)) }
             })
             .await?;
         let moved = active - second;
@@ -407,7 +407,7 @@ impl Story<'_> {
             STAGE,
             vec![
                 format!(
-                    "us-west-2 frozen … diagnosed after {} s · {id} opened by the controller · pager notified {rung} later · ben alone: 1 more person",
+                    "us-west-2 frozen … diagnosed after {} s · {id} opened by the controller · pager notified {notified} later · ben alone: 1 more person",
                     diagnosed.as_secs()
                 ),
                 format!(
@@ -418,7 +418,7 @@ impl Story<'_> {
             ],
             &[
                 ("diagnosed_ms", json!(diagnosed.as_millis())),
-                ("rung_after_ms", json!(rung.0)),
+                ("rung_after_ms", json!(notified.0)),
                 ("second_approval_to_holder_ms", json!(moved.as_millis())),
                 ("loss_rows", json!(done.promotion.loss.rows)),
             ],
@@ -484,7 +484,7 @@ impl Story<'_> {
                 });
                 match found {
                     Some(diagnosis) => Ok(Some(diagnosis.class.to_string())),
-                    None => Err(sight(&status)),
+                    None => Err(diagnostics(&status)),
                 }
             })
             .await?;
@@ -575,7 +575,7 @@ impl Story<'_> {
 }
 
 /// What was seen when something did not come: enough to tell why.
-pub fn sight(status: &Status) -> String {
+pub fn diagnostics(status: &Status) -> String {
     let scopes: Vec<String> = status
         .scopes
         .iter()
@@ -600,7 +600,7 @@ fn stage_error(stage: &'static str, what: String) -> DemoError {
     DemoError::Stage { stage, what }
 }
 
-fn expect_code(stage: &'static str, said: &Said, code: i32) -> Result<(), DemoError> {
+fn expect_code(stage: &'static str, said: &CommandOutput, code: i32) -> Result<(), DemoError> {
     if said.code == code {
         return Ok(());
     }

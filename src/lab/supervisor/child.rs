@@ -23,7 +23,7 @@ const PAUSE_MAX: Duration = Duration::from_secs(5);
 const SETTLED: Duration = Duration::from_secs(10);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Wanted {
+pub enum DesiredState {
     Up,
     Down,
     /// Down, and never to be wanted otherwise.
@@ -35,7 +35,7 @@ pub struct Child {
     log: PathBuf,
     writer: Arc<Mutex<LogFile>>,
     clock: Arc<dyn Clock>,
-    wanted: watch::Sender<Wanted>,
+    wanted: watch::Sender<DesiredState>,
     life: watch::Sender<Life>,
 }
 
@@ -62,15 +62,15 @@ impl Child {
             writer: Arc::new(Mutex::new(LogFile::new(log.clone(), log_bytes_max))),
             log,
             clock,
-            wanted: watch::Sender::new(Wanted::Up),
+            wanted: watch::Sender::new(DesiredState::Up),
             life: watch::Sender::new(Life::default()),
         }
     }
 
     /// `Gone` is final.
-    pub fn want(&self, wanted: Wanted) {
+    pub fn want(&self, wanted: DesiredState) {
         self.wanted.send_if_modified(|now| {
-            let changes = *now != wanted && *now != Wanted::Gone;
+            let changes = *now != wanted && *now != DesiredState::Gone;
             if changes {
                 *now = wanted;
             }
@@ -108,7 +108,7 @@ impl Child {
     }
 
     /// Waits for the process and starts it again, until it is wanted gone and is.
-    pub async fn tend(self: Arc<Self>, process: Process, launcher: Launcher) {
+    pub async fn supervise(self: Arc<Self>, process: Process, launcher: Launcher) {
         let mut process = Some(process);
         let mut pause = PAUSE_MIN;
         loop {
@@ -116,18 +116,22 @@ impl Child {
                 let ran = self.wait(running).await;
                 pause = if ran >= SETTLED { PAUSE_MIN } else { pause };
                 if !self.settings.restart {
-                    self.want(Wanted::Down);
+                    self.want(DesiredState::Down);
                 }
             }
             let mut wanted = self.wanted.subscribe();
             let asked = tokio::select! {
                 biased;
-                _ = wanted.wait_for(|wanted| *wanted != Wanted::Up) => true,
+                _ = wanted.wait_for(|wanted| *wanted != DesiredState::Up) => true,
                 () = tokio::time::sleep(pause) => false,
             };
             pause = if asked { PAUSE_MIN } else { (pause * 2).min(PAUSE_MAX) };
-            match wanted.wait_for(|wanted| *wanted != Wanted::Down).await.map(|wanted| *wanted) {
-                Ok(Wanted::Up) => {}
+            match wanted
+                .wait_for(|wanted| *wanted != DesiredState::Down)
+                .await
+                .map(|wanted| *wanted)
+            {
+                Ok(DesiredState::Up) => {}
                 _ => return,
             }
             match self.launch(&launcher).await {
@@ -138,7 +142,7 @@ impl Child {
                     self.life.send_modify(|life| life.last_end = Some(end));
                 }
             }
-            if process.is_some() && *wanted.borrow() == Wanted::Gone {
+            if process.is_some() && *wanted.borrow() == DesiredState::Gone {
                 let _ = self.signal(Signal::KILL); // Told to go while it was being started.
             }
         }
@@ -162,7 +166,7 @@ impl Child {
         let life = self.life.borrow();
         let end = life.last_end.as_deref().unwrap_or_default();
         self.note(end);
-        if *self.wanted.borrow() == Wanted::Up {
+        if *self.wanted.borrow() == DesiredState::Up {
             tracing::warn!(child = self.settings.name, end, "ended");
         }
         self.clock.boot() - life.started
@@ -228,8 +232,8 @@ impl Child {
         let state = match (life.pid, life.frozen, *self.wanted.borrow()) {
             (Some(_), false, _) => ProcessState::Running,
             (Some(_), true, _) => ProcessState::Frozen,
-            (None, _, Wanted::Up) => ProcessState::Restarting,
-            (None, _, Wanted::Down | Wanted::Gone) => ProcessState::Down,
+            (None, _, DesiredState::Up) => ProcessState::Restarting,
+            (None, _, DesiredState::Down | DesiredState::Gone) => ProcessState::Down,
         };
         let now = self.clock.boot();
         ProcessStatus {

@@ -23,7 +23,7 @@ mod tests;
 pub use launcher::{PARENT_VARIABLE, die_with_parent};
 
 use crate::protocol::{Addresses, KillSignal, ProcessStatus};
-use child::{Child, Wanted};
+use child::{Child, DesiredState};
 use cryptorun_platform::boxed;
 use cryptorun_platform::clock::Clock;
 use launcher::Launcher;
@@ -131,7 +131,7 @@ impl Supervisor {
         let started = child.launch(&self.0.launcher).await;
         match started {
             Ok(process) => {
-                tokio::spawn(child.tend(process, self.0.launcher.clone()));
+                tokio::spawn(child.supervise(process, self.0.launcher.clone()));
                 Ok(())
             }
             Err(source) => {
@@ -165,7 +165,7 @@ impl Supervisor {
     ) -> Result<Vec<ProcessStatus>, SupervisorError> {
         self.each(target, |child| {
             if keep_down {
-                child.want(Wanted::Down);
+                child.want(DesiredState::Down);
             }
             match signal {
                 KillSignal::Kill => child.signal(Signal::KILL),
@@ -186,7 +186,7 @@ impl Supervisor {
     /// Starts again what was kept down, at once.
     pub fn start_again(&self, target: &str) -> Result<Vec<ProcessStatus>, SupervisorError> {
         self.each(target, |child| {
-            child.want(Wanted::Up);
+            child.want(DesiredState::Up);
             Ok(())
         })
     }
@@ -199,7 +199,7 @@ impl Supervisor {
             children.closed = true;
             children.by_name.values().cloned().collect()
         };
-        children.iter().for_each(|child| child.want(Wanted::Gone));
+        children.iter().for_each(|child| child.want(DesiredState::Gone));
         let orders: BTreeSet<u32> =
             children.iter().map(|child| child.settings.stop_order).collect();
         for order in orders {
@@ -257,7 +257,7 @@ impl Drop for Inner {
     fn drop(&mut self) {
         let children = self.children.get_mut().unwrap_or_else(PoisonError::into_inner);
         for child in children.by_name.values() {
-            child.want(Wanted::Gone);
+            child.want(DesiredState::Gone);
             let _ = child.signal(Signal::KILL);
         }
     }

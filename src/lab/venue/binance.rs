@@ -133,7 +133,7 @@ async fn trades(State(shared): State<Arc<Shared>>, Query(params): Params) -> Res
     let named = params.get("symbol").and_then(|name| by_name(name));
     let Some(at) = shared.market.own(named) else { return invalid() };
     let limit = asked(&params, "limit").unwrap_or(500).clamp(1, LIMIT_MAX);
-    let (schedule, newest) = (shared.market.schedule(at), shared.market.told(at));
+    let (schedule, newest) = (shared.market.schedule(at), shared.market.last_published_id(at));
     let first = match (asked(&params, "fromId"), asked(&params, "startTime")) {
         (Some(id), _) => id.max(1),
         (None, Some(ms)) => schedule.last_at((ms * 1_000).saturating_sub(1)) + 1,

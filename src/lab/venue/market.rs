@@ -165,7 +165,7 @@ impl Market {
     }
 
     /// Highest trade id told to anybody.
-    pub fn told(&self, pair: usize) -> u64 {
+    pub fn last_published_id(&self, pair: usize) -> u64 {
         self.lock(pair).told
     }
 
@@ -209,7 +209,7 @@ impl Market {
 
     /// Trades that were told, older than that id, the newest first.
     pub fn older_than(&self, pair: usize, id: u64, limit: u64) -> Vec<Trade> {
-        let newest = self.told(pair).min(id.saturating_sub(1));
+        let newest = self.last_published_id(pair).min(id.saturating_sub(1));
         let first = (newest + 1).saturating_sub(limit).max(1);
         (first..=newest).rev().map(|id| self.schedules[pair].trade(id)).collect()
     }
@@ -242,8 +242,8 @@ impl Market {
     /// Tells trades as they come due, for ever.
     pub async fn run_trades(&self) {
         loop {
-            let next =
-                (0..self.pairs()).map(|pair| self.schedules[pair].at_us(self.told(pair) + 1));
+            let next = (0..self.pairs())
+                .map(|pair| self.schedules[pair].at_us(self.last_published_id(pair) + 1));
             let wait = next.min().unwrap_or_default().saturating_sub(self.now_us());
             if wait > 0 {
                 // A wall clock that jumps back a day must not silence the venue for a day.

@@ -122,7 +122,7 @@ async fn trades(State(shared): State<Arc<Shared>>, Query(params): Params) -> Res
     };
     let schedule = shared.market.schedule(index);
     // Never ahead of what the socket told: a trade is not history before it is news.
-    let newest = shared.market.told(index);
+    let newest = shared.market.last_published_id(index);
     let first = match params.get("since").map(|since| since_us(since)) {
         Some(None) => return refused("EGeneral:Invalid arguments:since"),
         Some(Some(since)) => schedule.last_at(since) + 1,

@@ -566,7 +566,7 @@ impl Session {
         for stream in request.params.iter().filter_map(|name| binance::stream(name, &self.market)) {
             match stream {
                 binance::Stream::Trades(pair) if subscribe => {
-                    self.trades.insert(pair, self.market.told(pair));
+                    self.trades.insert(pair, self.market.last_published_id(pair));
                 }
                 binance::Stream::Book(pair) if subscribe => {
                     let (_, step, watch) = self.market.watch_book(pair, ALL_LEVELS);
@@ -644,7 +644,7 @@ impl Session {
                     self.data(VenueChannel::Book, 0, text.into(), None).await?;
                 }
                 ("trades-all", "subscribe") => {
-                    self.trades.insert(pair, self.market.told(pair));
+                    self.trades.insert(pair, self.market.last_published_id(pair));
                 }
                 ("books", _) => drop(self.books.remove(&pair)),
                 _ => drop(self.trades.remove(&pair)),

@@ -18,7 +18,7 @@ mod tests;
 mod timer;
 
 use cryptorun_platform::boxed;
-use relay::Way;
+use relay::PathPair;
 
 use crate::protocol::{Direction, LinkAct, LinkStatus, LinksChanged, RouteStatus};
 use axum::extract::State;
@@ -108,7 +108,7 @@ pub async fn run_wan(settings: WanSettings, shutdown: CancellationToken) -> Resu
 /// A network that listens and does not carry yet.
 pub struct Wan {
     links: Links,
-    routes: Vec<(TcpListener, SocketAddr, Way)>,
+    routes: Vec<(TcpListener, SocketAddr, PathPair)>,
     control: Option<TcpListener>,
     hold_bytes: usize,
 }
@@ -133,7 +133,7 @@ impl Wan {
             let (Some(there), Some(back)) = (there, back) else {
                 return Err(WanError::NoPath { from, to });
             };
-            let way = Way { there: there.clone(), back: back.clone() };
+            let way = PathPair { there: there.clone(), back: back.clone() };
             let named = format!("{from}>{to} {purpose}");
             let listener = listen(named.clone(), address).await?;
             let bound = listener.local_addr();
@@ -180,7 +180,7 @@ async fn listen(purpose: String, address: SocketAddr) -> Result<TcpListener, Wan
 async fn serve_route(
     listener: TcpListener,
     target: SocketAddr,
-    way: Way,
+    way: PathPair,
     hold_bytes: usize,
     shutdown: CancellationToken,
 ) {
@@ -194,7 +194,7 @@ async fn serve_route(
         };
         match accepted {
             Ok((near, _)) => {
-                connections.spawn(relay::carry(
+                connections.spawn(relay::relay(
                     near,
                     target,
                     way.clone(),

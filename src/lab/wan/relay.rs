@@ -28,7 +28,7 @@ const READ_MIN: usize = 4 * 1024;
 
 /// The two directions of a link as a connection sees them.
 #[derive(Clone)]
-pub struct Way {
+pub struct PathPair {
     /// From the region that connects to the region that listens.
     pub there: Arc<Path>,
     pub back: Arc<Path>,
@@ -49,10 +49,10 @@ enum What {
 }
 
 /// Carries an accepted connection until both sides are done or `stop`.
-pub async fn carry(
+pub async fn relay(
     near: TcpStream,
     target: SocketAddr,
-    way: Way,
+    way: PathPair,
     hold_bytes: usize,
     stop: CancellationToken,
 ) {
@@ -71,7 +71,7 @@ pub async fn carry(
 async fn try_carry(
     near: TcpStream,
     target: SocketAddr,
-    way: Way,
+    way: PathPair,
     hold_bytes: usize,
     dead: CancellationToken,
 ) -> io::Result<()> {

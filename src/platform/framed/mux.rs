@@ -47,24 +47,24 @@ enum Queued {
 
 /// The connection is gone.
 #[derive(Debug)]
-pub struct Gone;
+pub struct ConnectionClosed;
 
 impl Writer {
     fn cost(frame: &Frame) -> u32 {
         u32::try_from(frame.body.len().clamp(1, WRITE_BYTES_MAX)).unwrap_or(1)
     }
 
-    pub async fn send(&self, frame: Frame) -> Result<(), Gone> {
+    pub async fn send(&self, frame: Frame) -> Result<(), ConnectionClosed> {
         let room = Arc::clone(&self.bytes).acquire_many_owned(Self::cost(&frame)).await;
-        let room = room.map_err(|_| Gone)?;
-        self.queue.send(Queued::Frame(frame, room)).await.map_err(|_| Gone)
+        let room = room.map_err(|_| ConnectionClosed)?;
+        self.queue.send(Queued::Frame(frame, room)).await.map_err(|_| ConnectionClosed)
     }
 
     /// Returns once everything queued so far was written.
-    pub async fn flushed(&self) -> Result<(), Gone> {
+    pub async fn flushed(&self) -> Result<(), ConnectionClosed> {
         let (done, written) = oneshot::channel();
-        self.queue.send(Queued::Flush(done)).await.map_err(|_| Gone)?;
-        written.await.map_err(|_| Gone)
+        self.queue.send(Queued::Flush(done)).await.map_err(|_| ConnectionClosed)?;
+        written.await.map_err(|_| ConnectionClosed)
     }
 
     /// For the reading task, which never waits. A full queue drops the frame.
@@ -228,7 +228,7 @@ impl Mux {
         }
         match timeout_at(deadline, self.writer.send(Frame::new(Type::Call, kind, id, body))).await {
             Ok(Ok(())) => {}
-            Ok(Err(Gone)) | Err(_) => return Err(CallError::Unreachable),
+            Ok(Err(ConnectionClosed)) | Err(_) => return Err(CallError::Unreachable),
         }
         match timeout_at(deadline, answer).await {
             Ok(Ok(Ok(body))) => Ok(body),
@@ -248,7 +248,7 @@ impl Mux {
         let duplex = duplex.ok_or(CallError::Unreachable)?;
         // The pumps may not overtake this: nothing of theirs exists before we return.
         let open = Frame::new(Type::Open, kind, id, Bytes::new());
-        self.writer.send(open).await.map_err(|Gone| CallError::Unreachable)?;
+        self.writer.send(open).await.map_err(|ConnectionClosed| CallError::Unreachable)?;
         Ok(duplex)
     }
 

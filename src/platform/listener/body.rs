@@ -1,7 +1,7 @@
 //! The body of a request, which is read to its end even where the answer did not need it.
 //!
 //! HTTP/1.1 has the next request behind this one's body. hyper closes a connection with a body that was
-//! left unread, after it has told the client to keep it: its next request would meet a closed door.
+//! left unread, after it has told the client to keep it: its next request would meet a closed connection.
 
 use std::pin::Pin;
 use std::task::{Context, Poll};
@@ -18,7 +18,7 @@ use tokio::sync::oneshot;
 const REST_BYTES_MAX: usize = 1 << 20;
 const REST_WITHIN: Duration = Duration::from_secs(1);
 
-/// What a request brings. Dropped before its end, it hands the rest to its [`Rest`].
+/// What a request brings. Dropped before its end, it hands the rest to its [`UnreadBody`].
 #[derive(Debug)]
 pub struct RequestBody {
     body: Option<Incoming>,
@@ -31,22 +31,22 @@ impl RequestBody {
         request.map(|body| Self { body: Some(body), unread: None })
     }
 
-    pub(super) fn with_rest(request: Request<Incoming>) -> (Request<Self>, Rest) {
+    pub(super) fn with_rest(request: Request<Incoming>) -> (Request<Self>, UnreadBody) {
         let awaits_leave = request.headers().contains_key(header::EXPECT);
         let (unread, rest) = oneshot::channel();
         let request = request.map(|body| Self { body: Some(body), unread: Some(unread) });
-        (request, Rest { rest, awaits_leave })
+        (request, UnreadBody { rest, awaits_leave })
     }
 }
 
 /// What an answer left of its request's body.
-pub(super) struct Rest {
+pub(super) struct UnreadBody {
     rest: oneshot::Receiver<Incoming>,
     /// The client sends its body once it is told to, and reading would tell it.
     awaits_leave: bool,
 }
 
-impl Rest {
+impl UnreadBody {
     /// Whether the connection can go on behind this request.
     pub(super) async fn read_to_end(mut self) -> bool {
         let Ok(rest) = self.rest.try_recv() else {
@@ -103,7 +103,7 @@ impl Drop for RequestBody {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::listener::{Answer, Limits, PlainListener, serve_http};
+    use crate::listener::{Handler, Limits, PlainListener, serve_http};
     use crate::testkit::PATIENCE;
     use axum::http::StatusCode;
     use axum::response::{IntoResponse as _, Response};
@@ -118,7 +118,7 @@ mod tests {
     #[derive(Clone, Default)]
     struct Refuses(Arc<Notify>);
 
-    impl Answer<SocketAddr> for Refuses {
+    impl Handler<SocketAddr> for Refuses {
         async fn answer(self, request: Request<RequestBody>, _: SocketAddr) -> Response {
             drop(request);
             self.0.notify_one();

@@ -32,7 +32,7 @@ use super::body::RequestBody;
 use super::{MtlsIo, PlainIo};
 
 /// How long the next request's head may take. hyper counts the quiet before it too, so this is
-/// twice what our client keeps an idle connection for: a request must not meet a closing door.
+/// twice what our client keeps an idle connection for: a request must not meet a closing connection.
 const HEAD_WITHIN: Duration = Duration::from_secs(120);
 const HEAD_BYTES_MAX: usize = 64 << 10;
 const HEADERS_MAX: usize = 64;
@@ -54,7 +54,7 @@ const PING_EVERY: Duration = Duration::from_secs(20);
 const PONG_WITHIN: Duration = Duration::from_secs(10);
 
 /// Answers requests that came over a connection from `A`.
-pub trait Answer<A>: Clone + Send + Sync + 'static {
+pub trait Handler<A>: Clone + Send + Sync + 'static {
     fn answer(
         self,
         request: Request<RequestBody>,
@@ -62,7 +62,7 @@ pub trait Answer<A>: Clone + Send + Sync + 'static {
     ) -> impl Future<Output = Response> + Send + 'static;
 }
 
-impl<A: Clone + Send + Sync + 'static> Answer<A> for Router {
+impl<A: Clone + Send + Sync + 'static> Handler<A> for Router {
     fn answer(
         self,
         mut request: Request<RequestBody>,
@@ -75,17 +75,17 @@ impl<A: Clone + Send + Sync + 'static> Answer<A> for Router {
 }
 
 /// What the two ends of a connection have agreed on.
-pub trait Spoken {
+pub trait HttpVersion {
     fn is_http2(&self) -> bool;
 }
 
-impl Spoken for MtlsIo {
+impl HttpVersion for MtlsIo {
     fn is_http2(&self) -> bool {
         self.protocol() == Some(b"h2")
     }
 }
 
-impl Spoken for PlainIo {
+impl HttpVersion for PlainIo {
     fn is_http2(&self) -> bool {
         false
     }
@@ -93,9 +93,9 @@ impl Spoken for PlainIo {
 
 /// Serves until `stop`, then finishes what is under way. A router's handlers may take `ConnectInfo` of
 /// the listener's address: [`crate::net::Peer`] on a mutual-TLS port.
-pub async fn serve_http<L>(listener: L, by: impl Answer<L::Addr>, stop: CancellationToken)
+pub async fn serve_http<L>(listener: L, by: impl Handler<L::Addr>, stop: CancellationToken)
 where
-    L: Listener<Io: Spoken>,
+    L: Listener<Io: HttpVersion>,
     L::Addr: Clone + Send + Sync + 'static,
 {
     serve_draining(listener, by, stop, DRAIN_WITHIN).await;
@@ -104,11 +104,11 @@ where
 /// The same with another time for what is under way when it stops.
 pub async fn serve_draining<L>(
     mut listener: L,
-    by: impl Answer<L::Addr>,
+    by: impl Handler<L::Addr>,
     stop: CancellationToken,
     drain_within: Duration,
 ) where
-    L: Listener<Io: Spoken>,
+    L: Listener<Io: HttpVersion>,
     L::Addr: Clone + Send + Sync + 'static,
 {
     let connections = TaskTracker::new();
@@ -149,7 +149,7 @@ pub async fn serve_draining<L>(
 async fn serve_http1<I, A>(
     io: I,
     from: A,
-    by: impl Answer<A>,
+    by: impl Handler<A>,
     stop: CancellationToken,
 ) -> hyper::Result<()>
 where
@@ -188,7 +188,7 @@ where
 async fn serve_http2<I, A>(
     io: I,
     from: A,
-    by: impl Answer<A>,
+    by: impl Handler<A>,
     stop: CancellationToken,
 ) -> hyper::Result<()>
 where

@@ -113,7 +113,7 @@ async fn a_certificate_that_is_no_good_is_refused_and_counted_by_its_reason() {
             (_, told) => panic!("{reason:?}: {told:?}"),
         }
     }
-    // And one that is good, to know that the door works.
+    // And one that is good, to know that the port works.
     let good = world.leaf(&n2);
     let mut listener = listener;
     let addr = listener.addr().to_string();
@@ -434,7 +434,7 @@ fn a_list_of_another_authority_is_not_dropped_by_a_revocation() {
     let own = std::fs::read_to_string(folder.join("crl.pem")).unwrap();
     std::fs::write(folder.join("crl.pem"), own + &other).unwrap();
     let cert = world.write("a", &world.leaf(&id(Class::Node, "a"))).join("cert.pem");
-    let refused = world.authority.take_back(&folder, &cert);
+    let refused = world.authority.add_to_crl(&folder, &cert);
     assert!(matches!(refused, Err(crate::pki::PkiError::OtherList { .. })), "{refused:?}");
 }
 
@@ -519,7 +519,7 @@ fn a_certificate_taken_back_stands_on_the_list_once_and_a_strangers_never() {
         world.dir.path().join(name).join("cert.pem")
     };
     let (first, second) = (issue("a", &world.authority), issue("b", &world.authority));
-    let back = |cert: &std::path::Path| world.authority.take_back(&folder, cert);
+    let back = |cert: &std::path::Path| world.authority.add_to_crl(&folder, cert);
     let counts = [&first, &first, &second].map(|cert| back(cert).unwrap());
     assert_eq!(counts, [1, 1, 2]);
     let stranger = issue("c", &Authority::new(DOMAIN, CLUSTER).unwrap());

@@ -9,20 +9,21 @@ use std::time::Duration;
 
 use tokio::sync::{Notify, watch};
 
-use super::error::{Doing, Failed};
+use super::error::{FileFailure, IoContext};
 use super::format::{MAX_KIND, Owner, file_name};
 use super::recover::{Recovered, Segment};
 use super::space::{RETRY, Space};
 use super::spare::Spares;
 use super::writer::{Writer, Written, record_bytes};
 use super::{
-    Done, Driver, Failure, MAX_QUEUED, MAX_RECORD, OpenError, Placed, Position, Settings, SyncDelay,
+    Driver, Failure, MAX_QUEUED, MAX_RECORD, OnDurable, OnDurableAt, OpenError, Position, Settings,
+    SyncDelay,
 };
 use crate::disk::{BLOCK, Disk};
 
 /// Lazy records beyond this are written without being asked for.
 const MAX_LAZY: usize = 1 << 20;
-/// Above this, [`Shared::room`] waits: two batches, so that the writer never runs dry.
+/// Above this, [`Shared::wait_for_capacity`] waits: two batches, so that the writer never runs dry.
 const ROOM: usize = 8 << 20;
 
 /// What handles and the writer have in common.
@@ -76,16 +77,16 @@ struct Queue {
 struct Item {
     /// None for a mere wait.
     record: Option<(u8, Vec<u8>)>,
-    then: Option<Then>,
+    then: Option<Completion>,
 }
 
 /// Whom to tell.
-pub enum Then {
-    Done(Done),
-    Placed(Placed),
+pub enum Completion {
+    Done(OnDurable),
+    Placed(OnDurableAt),
 }
 
-impl Then {
+impl Completion {
     fn call(self, result: io::Result<Position>) {
         match self {
             Self::Done(done) => done(result.map(drop)),
@@ -168,7 +169,7 @@ impl Drop for Gone {
         if !lock(&self.0.queue).stopped {
             let source = io::Error::other("its writer was ended");
             let path = self.0.disk.show(&self.0.dir);
-            self.0.fail(Failed { action: "go on with", path, source });
+            self.0.fail(FileFailure { action: "go on with", path, source });
         }
         self.0.state.send_modify(|state| state.gone = true);
     }
@@ -236,13 +237,13 @@ async fn pause(delay: Duration) {
     }
 }
 
-fn write(writer: &mut Writer, items: &[Item]) -> Result<Option<Written>, Failed> {
+fn write(writer: &mut Writer, items: &[Item]) -> Result<Option<Written>, FileFailure> {
     let records = items.iter().filter_map(|item| item.record.as_ref());
     writer.write(records.map(|(kind, body)| (*kind, body.as_slice())))
 }
 
 impl Shared {
-    pub fn append(&self, kind: u8, fill: impl FnOnce(&mut Vec<u8>), then: Option<Then>) {
+    pub fn append(&self, kind: u8, fill: impl FnOnce(&mut Vec<u8>), then: Option<Completion>) {
         assert!(kind <= MAX_KIND, "kind {kind} is reserved");
         let mut body = Vec::new();
         fill(&mut body);
@@ -254,8 +255,8 @@ impl Shared {
         self.push(Item { record: Some((kind, body)), then });
     }
 
-    pub fn flush(&self, done: Done) {
-        self.push(Item { record: None, then: Some(Then::Done(done)) });
+    pub fn flush(&self, done: OnDurable) {
+        self.push(Item { record: None, then: Some(Completion::Done(done)) });
     }
 
     fn push(&self, item: Item) {
@@ -277,13 +278,17 @@ impl Shared {
         drop(queue);
         if too_much {
             let source = io::Error::new(io::ErrorKind::TimedOut, "the queue is full");
-            self.fail(Failed { action: "keep up in", path: self.disk.show(&self.dir), source });
+            self.fail(FileFailure {
+                action: "keep up in",
+                path: self.disk.show(&self.dir),
+                source,
+            });
         } else if wanted {
             self.wake();
         }
     }
 
-    pub async fn room(&self) {
+    pub async fn wait_for_capacity(&self) {
         loop {
             let drained = self.drained.notified();
             if lock(&self.queue).has_room() {
@@ -398,7 +403,7 @@ impl Shared {
     }
 
     /// Tells everybody how their batch went, in order.
-    fn settle(&self, items: Vec<Item>, result: Result<Option<Written>, Failed>) {
+    fn settle(&self, items: Vec<Item>, result: Result<Option<Written>, FileFailure>) {
         let places = match result {
             Ok(Some(written)) => {
                 let mut view = self.view();
@@ -422,12 +427,12 @@ impl Shared {
         }
     }
 
-    fn fail(&self, failed: Failed) {
+    fn fail(&self, failed: FileFailure) {
         self.fail_with(failed, Vec::new());
     }
 
     /// Stops the log for good; `items` were being written.
-    fn fail_with(&self, failed: Failed, items: Vec<Item>) {
+    fn fail_with(&self, failed: FileFailure, items: Vec<Item>) {
         let failure = Failure::from(failed);
         let first = self.state.send_if_modified(|state| {
             let first = state.failure.is_none();

@@ -77,13 +77,13 @@ impl NoSpace {
 
 /// An error of the disk together with what was tried, on which file.
 #[derive(Debug)]
-pub(super) struct Failed {
+pub(super) struct FileFailure {
     pub action: &'static str,
     pub path: PathBuf,
     pub source: io::Error,
 }
 
-impl Failed {
+impl FileFailure {
     /// Whether what was tried may be tried again once there is room. Not a sync: after its error
     /// nothing is known about what was written before.
     pub fn can_wait(&self) -> bool {
@@ -95,24 +95,24 @@ impl Failed {
 pub(super) const SYNC: &str = "sync";
 
 /// `disk.remove(path).doing(disk, "remove", path)?`
-pub(super) trait Doing<T> {
-    fn doing(self, disk: &dyn Disk, action: &'static str, path: &Path) -> Result<T, Failed>;
+pub(super) trait IoContext<T> {
+    fn doing(self, disk: &dyn Disk, action: &'static str, path: &Path) -> Result<T, FileFailure>;
 }
 
-impl<T> Doing<T> for io::Result<T> {
-    fn doing(self, disk: &dyn Disk, action: &'static str, path: &Path) -> Result<T, Failed> {
-        self.map_err(|source| Failed { action, path: disk.show(path), source })
+impl<T> IoContext<T> for io::Result<T> {
+    fn doing(self, disk: &dyn Disk, action: &'static str, path: &Path) -> Result<T, FileFailure> {
+        self.map_err(|source| FileFailure { action, path: disk.show(path), source })
     }
 }
 
-impl From<Failed> for Failure {
-    fn from(Failed { action, path, source }: Failed) -> Self {
+impl From<FileFailure> for Failure {
+    fn from(FileFailure { action, path, source }: FileFailure) -> Self {
         Self { action, path, source: Arc::new(source) }
     }
 }
 
-impl From<Failed> for OpenError {
-    fn from(Failed { action, path, source }: Failed) -> Self {
+impl From<FileFailure> for OpenError {
+    fn from(FileFailure { action, path, source }: FileFailure) -> Self {
         match source.kind() {
             io::ErrorKind::PermissionDenied | io::ErrorKind::ReadOnlyFilesystem => {
                 Self::Denied { action, path, source }

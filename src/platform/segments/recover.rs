@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::error::{Doing, Failed};
+use super::error::{FileFailure, IoContext};
 use super::format::{
     self, AROUND, AROUND_BATCH, BEGIN_SIZE, END, FORMAT, HEADER, Header, MAX_KIND, Salt, all_zero,
     file_name, find_begin_above, segment_of,
@@ -26,7 +26,7 @@ pub struct Recovered {
     pub lock: Box<dyn DiskLock>,
     pub segments: BTreeMap<u64, Segment>,
     /// The last segment, open for writing; none in a new log.
-    pub last: Option<Last>,
+    pub last: Option<LastSegment>,
     /// The number of the next batch.
     pub next_batch: u64,
 }
@@ -43,7 +43,7 @@ pub struct Segment {
     pub has_records: bool,
 }
 
-pub struct Last {
+pub struct LastSegment {
     pub header: Header,
     pub file: Box<dyn DiskFile>,
     /// Where the next batch goes.
@@ -94,7 +94,7 @@ pub fn recover(
         if is_last {
             let sealed = found.last.as_ref().is_none_or(|last| last.len() == AROUND_BATCH);
             let file = scan.mend(&found)?;
-            last = Some(Last { header, file, next: found.next as u64, has_records, sealed });
+            last = Some(LastSegment { header, file, next: found.next as u64, has_records, sealed });
         }
     }
 
@@ -132,7 +132,7 @@ fn look_into(
         let mut bytes = vec![0; len];
         let read = file.read_at(&mut bytes, 0).doing(disk, "read", path)?;
         bytes.truncate(read);
-        Ok::<_, Failed>(bytes)
+        Ok::<_, FileFailure>(bytes)
     };
     let mut bytes = read(BEGINNING)?;
     let header = Scan { disk, path, bytes: &bytes, size, number }.header(owner, None)?;
@@ -350,7 +350,7 @@ impl<'a> Scan<'a> {
 
     /// Cuts a torn tail, and writes the last batch again: it may never have got past the page
     /// cache, and after a failed sync the kernel takes it for written.
-    fn mend(&self, found: &Found) -> Result<Box<dyn DiskFile>, Failed> {
+    fn mend(&self, found: &Found) -> Result<Box<dyn DiskFile>, FileFailure> {
         let (disk, path) = (self.disk, self.path);
         let mut file = disk.open(path, Open::Write).doing(disk, "open", path)?;
         let tail = &self.bytes[found.end..];

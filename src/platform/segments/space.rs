@@ -7,7 +7,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 
 use super::NoSpace;
-use super::error::Failed;
+use super::error::FileFailure;
 use crate::disk::Disk;
 
 /// Between two looks at a full disk.
@@ -31,7 +31,7 @@ impl Space {
     }
 
     /// Something failed for want of room.
-    pub fn short(&self, failed: &Failed) {
+    pub fn short(&self, failed: &FileFailure) {
         let path = self.disk.show(&self.dir);
         let now = NoSpace { path, needed: self.needed, free: self.disk.free(&self.dir).ok() };
         let first = self.state.send_replace(Some(now)).is_none();

@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, sync_channel};
 use std::thread::JoinHandle;
 
-use super::error::{Doing, Failed};
+use super::error::{FileFailure, IoContext};
 use super::space::{RETRY, Space};
 use crate::disk::{Disk, DiskFile, Open};
 
@@ -37,7 +37,7 @@ enum Source {
 }
 
 struct Ahead {
-    ready: Receiver<Result<Spare, Failed>>,
+    ready: Receiver<Result<Spare, FileFailure>>,
     stop: Arc<AtomicBool>,
     /// None once it was waited for.
     thread: Option<JoinHandle<()>>,
@@ -104,7 +104,7 @@ impl Spares {
     }
 
     /// A spare of at least `size` bytes.
-    pub fn take(&mut self, size: u64) -> Result<Spare, Failed> {
+    pub fn take(&mut self, size: u64) -> Result<Spare, FileFailure> {
         let ready = match &mut self.source {
             Source::Inline(ready) => ready.take(),
             Source::Thread(ahead) => match ahead.ready.recv() {
@@ -154,7 +154,7 @@ fn make(
     size: u64,
     stop: &AtomicBool,
     space: &Space,
-) -> Result<Spare, Failed> {
+) -> Result<Spare, FileFailure> {
     let made = try_make(disk, &path, size, stop);
     match made {
         Ok(file) => {
@@ -177,7 +177,7 @@ fn try_make(
     path: &Path,
     size: u64,
     stop: &AtomicBool,
-) -> Result<Box<dyn DiskFile>, Failed> {
+) -> Result<Box<dyn DiskFile>, FileFailure> {
     let mut file = disk.open(path, Open::Create).doing(disk, "make", path)?;
     zero(file.as_mut(), 0, size, stop).doing(disk, "allocate", path)?;
     Ok(file)

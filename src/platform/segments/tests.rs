@@ -177,7 +177,7 @@ async fn many_appends_share_one_sync_and_are_answered_in_order() {
     let told: Arc<Mutex<Vec<u32>>> = Arc::default();
     for id in 0..100 {
         let told = told.clone();
-        let done: Done = Box::new(move |result| {
+        let done: OnDurable = Box::new(move |result| {
             result.unwrap();
             told.lock().unwrap().push(id);
         });

@@ -3,12 +3,12 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use super::error::{Doing, Failed, SYNC};
+use super::error::{FileFailure, IoContext, SYNC};
 use super::format::{
     AROUND, AROUND_BATCH, BEGIN, BEGIN_SIZE, Begin, END, FORMAT, HEADER, Header, MARK, MAX_KIND,
     Owner, file_name, push_record, size_claimed,
 };
-use super::recover::{Last, Recovered, Segment};
+use super::recover::{LastSegment, Recovered, Segment};
 use super::spare::Spares;
 use super::{MAX_RECORD, Position, Restate, Settings};
 use crate::disk::{BLOCK, Disk, DiskFile, DiskLock, Open, SyncMode};
@@ -85,13 +85,13 @@ impl Writer {
         recovered: Recovered,
         settings: Settings,
         spares: Spares,
-    ) -> Result<(Self, Option<Segment>), Failed> {
+    ) -> Result<(Self, Option<Segment>), FileFailure> {
         let Recovered { disk, dir, lock, last, next_batch, .. } = recovered;
         let is_new = last.is_none();
         let mut spares = spares;
         let (active, sealed) = match last {
             Some(last) => {
-                let Last { header, file, next, has_records, sealed } = last;
+                let LastSegment { header, file, next, has_records, sealed } = last;
                 (Active { header, file, next, has_records }, sealed)
             }
             None => {
@@ -147,7 +147,7 @@ impl Writer {
     pub fn write<'a>(
         &mut self,
         records: impl Iterator<Item = (u8, &'a [u8])>,
-    ) -> Result<Option<Written>, Failed> {
+    ) -> Result<Option<Written>, FileFailure> {
         if let Some((size, places)) = self.waiting.take() {
             let written = self.put_batch(size, places)?;
             self.spares.found_space();
@@ -184,7 +184,7 @@ impl Writer {
         self.put_batch(size, places).map(Some)
     }
 
-    fn put_batch(&mut self, size: usize, places: Vec<Position>) -> Result<Written, Failed> {
+    fn put_batch(&mut self, size: usize, places: Vec<Position>) -> Result<Written, FileFailure> {
         let written = match self.put(size, places.clone()) {
             Err(failed) if failed.can_wait() => {
                 self.waiting = Some((size, places));
@@ -200,7 +200,7 @@ impl Writer {
     }
 
     /// Puts what was written on the medium.
-    pub fn sync(&mut self, written: &Written) -> Result<(), Failed> {
+    pub fn sync(&mut self, written: &Written) -> Result<(), FileFailure> {
         let path = self.path();
         self.active.file.sync_data().doing(self.disk.as_ref(), SYNC, &path)?;
         self.active.next = written.next;
@@ -209,7 +209,7 @@ impl Writer {
     }
 
     /// Proves the last batch by an empty one behind it, where there is room.
-    pub fn seal(&mut self) -> Result<(), Failed> {
+    pub fn seal(&mut self) -> Result<(), FileFailure> {
         if self.sealed || !self.fits(AROUND_BATCH) {
             return Ok(());
         }
@@ -222,7 +222,7 @@ impl Writer {
 
     /// Goes on past the page cache in a segment that was written through it: the next batch has to
     /// begin on a block, so an empty one that says it is padded leads there.
-    fn go_direct(&mut self) -> Result<(), Failed> {
+    fn go_direct(&mut self) -> Result<(), FileFailure> {
         let path = self.path();
         let direct =
             self.disk.open(&path, Open::Direct).doing(self.disk.as_ref(), "open", &path)?;
@@ -255,7 +255,7 @@ impl Writer {
         end <= self.active.header.size
     }
 
-    fn roll(&mut self, batch: usize) -> Result<(), Failed> {
+    fn roll(&mut self, batch: usize) -> Result<(), FileFailure> {
         let place = Place { disk: &self.disk, dir: &self.dir, owner: self.owner };
         let segment = self.active.header.segment + 1;
         self.active =
@@ -287,7 +287,7 @@ impl Writer {
         }
     }
 
-    fn put(&mut self, size: usize, places: Vec<Position>) -> Result<Written, Failed> {
+    fn put(&mut self, size: usize, places: Vec<Position>) -> Result<Written, FileFailure> {
         let path = self.path();
         let at = self.active.next;
         self.active.file.write_at(&self.buf, at).doing(self.disk.as_ref(), "write", &path)?;
@@ -325,7 +325,7 @@ impl Place<'_> {
         batch: usize,
         sync: SyncMode,
         spares: &mut Spares,
-    ) -> Result<Active, Failed> {
+    ) -> Result<Active, FileFailure> {
         let disk = self.disk.as_ref();
         let path = self.dir.join(file_name(segment));
         let start = start_of(sync);

@@ -44,7 +44,7 @@ pub(super) fn path(text: String) -> Result<PathBuf, String> {
     Err(format!("{reason}, as a service has another home than you: write the whole path"))
 }
 
-pub(super) fn truth(value: &Value) -> Result<bool, String> {
+pub(super) fn parse_bool(value: &Value) -> Result<bool, String> {
     let wrong = || "must be true or false".to_owned();
     match value {
         Value::Bool(truth) => Ok(*truth),
@@ -58,7 +58,7 @@ pub(super) fn truth(value: &Value) -> Result<bool, String> {
     }
 }
 
-pub(super) fn whole(value: &Value) -> Result<u64, String> {
+pub(super) fn parse_integer(value: &Value) -> Result<u64, String> {
     /// Above it a template's `2e+09` is no longer exact.
     const EXACT_MAX: f64 = 9_007_199_254_740_992.0;
     let wrong = || "must be a whole number".to_owned();

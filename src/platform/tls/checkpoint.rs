@@ -21,7 +21,7 @@ const CONTEXT: &[u8] = b"cryptorun, not TLS\n";
 
 /// Why a signature proves nothing.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum NotSigned {
+pub enum SignatureError {
     #[error("no authorities to check it by: {0}")]
     Authorities(String),
     #[error("its certificate cannot be read: {0}")]
@@ -60,13 +60,14 @@ impl TlsStore {
 ///
 /// # Errors
 /// Nobody did whom an authority in `ca` knows.
-pub fn signer(signed: &Signed, ca: &Path) -> Result<SpiffeId, NotSigned> {
+pub fn signer(signed: &Signed, ca: &Path) -> Result<SpiffeId, SignatureError> {
     let path = ca.display().to_string();
-    let roots = Blocks::read(ca).map_err(|error| NotSigned::Authorities(error_chain(&error)))?;
+    let roots =
+        Blocks::read(ca).map_err(|error| SignatureError::Authorities(error_chain(&error)))?;
     let roots = roots.certificates;
     let anchors: Vec<_> =
         roots.iter().filter_map(|root| anchor_from_trusted_cert(root).ok()).collect();
-    let unread = |why: String| NotSigned::Certificate(why);
+    let unread = |why: String| SignatureError::Certificate(why);
     let decoded = signed.certificates.iter().map(|text| STANDARD.decode(text));
     let chain: Vec<CertificateDer<'_>> = decoded
         .map(|cert| cert.map(CertificateDer::from))
@@ -84,12 +85,12 @@ pub fn signer(signed: &Signed, ca: &Path) -> Result<SpiffeId, NotSigned> {
         None,
         None,
     )
-    .map_err(|error| NotSigned::Stranger { path, why: error.to_string() })?;
+    .map_err(|error| SignatureError::Stranger { path, why: error.to_string() })?;
     let id = spiffe_of(leaf).map_err(|error| unread(error.text))?;
     if id.class != Class::Node {
-        return Err(NotSigned::NoNode(id.to_string()));
+        return Err(SignatureError::NoNode(id.to_string()));
     }
-    let signature = STANDARD.decode(&signed.signature).map_err(|_| NotSigned::Signature)?;
+    let signature = STANDARD.decode(&signed.signature).map_err(|_| SignatureError::Signature)?;
     let scheme = SignatureScheme::from(signed.scheme);
     let fits = algorithms()
         .mapping
@@ -99,7 +100,7 @@ pub fn signer(signed: &Signed, ca: &Path) -> Result<SpiffeId, NotSigned> {
         .any(|algorithm| {
             cert.verify_signature(*algorithm, &message(&signed.checkpoint), &signature).is_ok()
         });
-    if fits { Ok(id) } else { Err(NotSigned::Signature) }
+    if fits { Ok(id) } else { Err(SignatureError::Signature) }
 }
 
 fn algorithms() -> rustls::crypto::WebPkiSupportedAlgorithms {
@@ -137,14 +138,14 @@ mod tests {
         for change in changes {
             let mut other = signed.clone();
             change(&mut other.checkpoint);
-            assert_eq!(signer(&other, &ca), Err(NotSigned::Signature), "{other:?}");
+            assert_eq!(signer(&other, &ca), Err(SignatureError::Signature), "{other:?}");
         }
         others.store(Class::Node, "n1");
         let stranger = signer(&signed, &others.dir.path().join("n1").join("ca.pem"));
-        assert!(matches!(stranger, Err(NotSigned::Stranger { .. })), "{stranger:?}");
+        assert!(matches!(stranger, Err(SignatureError::Stranger { .. })), "{stranger:?}");
         let late = Checkpoint { at: WallTime(checkpoint().at.0 + 7_200_000), ..checkpoint() };
         let late = world.store(Class::Node, "n1").sign(late).unwrap();
-        assert!(matches!(signer(&late, &ca), Err(NotSigned::Stranger { .. })), "it had ended");
+        assert!(matches!(signer(&late, &ca), Err(SignatureError::Stranger { .. })), "it had ended");
     }
 
     #[test]
@@ -152,6 +153,6 @@ mod tests {
         let world = World::new();
         let signed = world.store(Class::Worker, "w1").sign(checkpoint()).unwrap();
         let found = signer(&signed, &world.dir.path().join("w1").join("ca.pem"));
-        assert!(matches!(found, Err(NotSigned::NoNode(_))), "{found:?}");
+        assert!(matches!(found, Err(SignatureError::NoNode(_))), "{found:?}");
     }
 }

@@ -243,12 +243,12 @@ impl ServerTls {
     }
 
     /// Whether files were reloaded while this peer shook hands: it was judged by the old ones.
-    pub(crate) fn is_overtaken(&self, accepted: &Accepted) -> bool {
+    pub(crate) fn predates_reload(&self, accepted: &Accepted) -> bool {
         !self.store.is_current(&accepted.judged_by)
     }
 
     /// Whether a connected peer would be let in today; a refusal is counted.
-    pub(crate) fn still_welcome(&self, peer: &Peer, chain: &[CertificateDer<'_>]) -> bool {
+    pub(crate) fn is_still_trusted(&self, peer: &Peer, chain: &[CertificateDer<'_>]) -> bool {
         let material = self.store.current.load();
         match material.recheck(chain, &self.expect, &self.store.refusals) {
             Ok(()) => true,

@@ -103,7 +103,7 @@ fn mismatch(error: &CertificateError) -> Option<&Mismatch> {
 
 /// A certificate that a port did not let in.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Login {
+pub struct DeniedLogin {
     pub reason: Reason,
     /// As the certificate says; of an unknown authority that is a claim.
     pub id: Option<SpiffeId>,
@@ -113,7 +113,7 @@ pub struct Login {
     pub detail: String,
 }
 
-impl Login {
+impl DeniedLogin {
     pub(super) fn refused(error: &rustls::Error, leaf: &CertificateDer<'_>) -> Self {
         let detail = match error {
             rustls::Error::InvalidCertificate(error) => {
@@ -126,7 +126,7 @@ impl Login {
     }
 }
 
-impl fmt::Display for Login {
+impl fmt::Display for DeniedLogin {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(
             f,
@@ -148,7 +148,7 @@ const LOGINS_WAITING: usize = 64;
 pub struct Refusals {
     counts: [AtomicU64; Reason::ALL.len()],
     log: Mutex<[LogState; Reason::ALL.len()]>,
-    logins: Mutex<Option<mpsc::Sender<Login>>>,
+    logins: Mutex<Option<mpsc::Sender<DeniedLogin>>>,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -163,16 +163,16 @@ impl Refusals {
     }
 
     /// Certificates that are not let in from now on; a later follower takes an earlier one's place.
-    pub fn logins(&self) -> mpsc::Receiver<Login> {
+    pub fn logins(&self) -> mpsc::Receiver<DeniedLogin> {
         let (sender, receiver) = mpsc::channel(LOGINS_WAITING);
         *self.logins.lock().unwrap_or_else(PoisonError::into_inner) = Some(sender);
         receiver
     }
 
-    pub(super) fn turn_away(&self, login: Login) {
+    pub(super) fn record_denial(&self, login: DeniedLogin) {
         let logins = self.logins.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(logins) = &*logins {
-            let _ = logins.try_send(login); // Who floods the door is counted, and logged now and then.
+            let _ = logins.try_send(login); // Who floods the port is counted, and logged now and then.
         }
     }
 

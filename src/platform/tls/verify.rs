@@ -19,7 +19,7 @@ use x509_parser::prelude::{FromDer, X509Certificate};
 use crate::identity::SpiffeId;
 
 use super::revocation::layers;
-use super::{Expect, Login, Mismatch, Reason, Refusals};
+use super::{DeniedLogin, Expect, Mismatch, Reason, Refusals};
 
 /// Who is at the other end of an established connection.
 pub fn peer_id(connection: &CommonState) -> Option<SpiffeId> {
@@ -130,7 +130,9 @@ impl ClientCertVerifier for ClientVerifier {
         let verified = verified.map_err(impostor_is_unknown).and_then(|verified| {
             check(end_entity, &self.expect, &self.trust_domain).map(|()| verified)
         });
-        verified.inspect_err(|error| self.refusals.turn_away(Login::refused(error, end_entity)))
+        verified.inspect_err(|error| {
+            self.refusals.record_denial(DeniedLogin::refused(error, end_entity))
+        })
     }
 
     fn verify_tls12_signature(

@@ -70,14 +70,14 @@ fn open_session(state: &SessionState) {
 fn who_left_the_people_table_reads_nothing_from_the_next_answer_on() {
     let (session, ana) = (session(), id(Class::Person, "ana"));
     let access = access(&session, None);
-    session.know_people(table(4, &[("ana", None), ("service:grafana", None)]));
+    session.set_people(table(4, &[("ana", None), ("service:grafana", None)]));
     assert_eq!(access.reads(&ana, Some(&warm())), Ok(()));
     assert_eq!(access.reads(&id(Class::Service, "grafana"), None), Ok(()));
     assert!(access.reads(&id(Class::Service, "ana"), None).is_err(), "not whom it is named like");
 
-    session.know_people(table(5, &[("ben", None)]));
+    session.set_people(table(5, &[("ben", None)]));
     assert!(access.reads(&ana, None).unwrap_err().to_string().contains("role reader"));
-    session.know_people(table(4, &[("ana", None)]));
+    session.set_people(table(4, &[("ana", None)]));
     assert!(access.reads(&ana, None).is_err(), "an older table changes nothing");
     for class in [Class::Worker, Class::Node] {
         assert_eq!(access.reads(&id(class, "1"), Some(&warm())), Ok(()), "{class:?}");
@@ -87,7 +87,7 @@ fn who_left_the_people_table_reads_nothing_from_the_next_answer_on() {
 #[test]
 fn a_role_for_one_tier_shows_no_other() {
     let session = session();
-    session.know_people(table(1, &[("ana", Some(Tier::Cold)), ("ben", Some(Tier::Warm))]));
+    session.set_people(table(1, &[("ana", Some(Tier::Cold)), ("ben", Some(Tier::Warm))]));
     let access = access(&session, None);
     assert!(access.reads(&id(Class::Person, "ana"), Some(&warm())).is_err());
     assert_eq!(access.reads(&id(Class::Person, "ben"), Some(&warm())), Ok(()));
@@ -120,7 +120,7 @@ async fn a_worker_that_starts_while_the_cluster_is_away_knows_who_may_read() {
     let (session, stop) = (session(), CancellationToken::new());
     let keeping = tokio::spawn(keep(platform, Arc::clone(&session), stop.clone()));
     tokio::task::yield_now().await;
-    session.know_people(table(4, &[("ana", None)]));
+    session.set_people(table(4, &[("ana", None)]));
     while kept(&disk).unwrap().is_none() {
         tokio::time::sleep(Duration::from_millis(1)).await;
     }
@@ -153,7 +153,7 @@ fn data_stays_where_the_cluster_or_worker_yaml_keeps_it() {
 fn a_residency_that_the_cluster_contradicts_is_told() {
     let session = session();
     let access = access(&session, Some(EAST));
-    session.know_people(table(1, &[]));
+    session.set_people(table(1, &[]));
     for (told, contradicts) in [(Some(EAST), false), (Some(EU), true), (None, true)] {
         let rev = session.directive(&warm()).map_or(1, |known| known.rev + 1);
         session.direct(vec![Directive { rev, ..directive(told) }]);

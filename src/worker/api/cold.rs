@@ -1,8 +1,8 @@
 //! Tables of history as this region has them; looking for their files, and taking in what people have.
 
 use super::{Api, Refusal, Rows, ScopeHandle, problem};
-use crate::cold::import::NotImported;
-use crate::cold::keeper::{Inventory, Keeper, Look};
+use crate::cold::import::BatchImportError;
+use crate::cold::replica::{Inventory, ScanOptions, TableReplica};
 use axum::Json;
 use axum::extract::{ConnectInfo, Query, State};
 use axum::response::{IntoResponse, Response};
@@ -51,9 +51,9 @@ pub(super) async fn lost(
     Query(q): Query<LostQuery>,
 ) -> Response {
     let answer = async {
-        let (handle, keeper) = written_here(&api, &peer, &q.scope)?;
+        let (handle, replica) = written_here(&api, &peer, &q.scope)?;
         let scope = handle.sink.scope();
-        let (table, file) = keeper.give_up(&q.file).await.map_err(|why| {
+        let (table, file) = replica.mark_lost(&q.file).await.map_err(|why| {
             problem(409, "not_lost", &format!("{} is not given up: {why}", q.file))
         })?;
         tracing::warn!(%scope, table, file = file.path(), rows = file.rows, by = %peer.id, "given up");
@@ -77,16 +77,18 @@ pub(super) async fn import(
     body: Bytes,
 ) -> Response {
     let answer = async {
-        let (handle, keeper) = written_here(&api, &peer, &q.scope)?;
+        let (handle, replica) = written_here(&api, &peer, &q.scope)?;
         let groups = batch::decode(&body).map_err(|why| {
             problem(400, "malformed", &format!("the body is no batch of trades: {why}"))
         })?;
-        let told = keeper.copier.import(&handle.sink, &api.session, groups, q.dry_run).await;
+        let told = replica.copier.import(&handle.sink, &api.session, groups, q.dry_run).await;
         let told = told.map_err(|why| match why {
-            NotImported::Busy => problem(503, "busy", &why.to_string()),
-            NotImported::NotWriter => problem(409, "not_the_writer", &why.to_string()),
-            NotImported::OtherTrade { .. } => problem(409, "other_trade", &why.to_string()),
-            NotImported::Store(_) | NotImported::File(_) => problem(500, "store", &why.to_string()),
+            BatchImportError::Busy => problem(503, "busy", &why.to_string()),
+            BatchImportError::NotWriter => problem(409, "not_the_writer", &why.to_string()),
+            BatchImportError::OtherTrade { .. } => problem(409, "other_trade", &why.to_string()),
+            BatchImportError::Store(_) | BatchImportError::File(_) => {
+                problem(500, "store", &why.to_string())
+            }
         })?;
         for ImportedRows { source, new, .. } in told.iter().filter(|it| !q.dry_run && it.new > 0) {
             tracing::info!(scope = %handle.sink.scope(), source, new, by = %peer.id, "imported");
@@ -101,22 +103,25 @@ fn written_here<'a>(
     api: &'a Api,
     peer: &Peer,
     scope: &str,
-) -> Result<(&'a ScopeHandle, &'a Keeper), Refusal> {
-    let (handle, keeper) = tables_of(api, scope)?;
+) -> Result<(&'a ScopeHandle, &'a TableReplica), Refusal> {
+    let (handle, replica) = tables_of(api, scope)?;
     let scope = handle.sink.scope();
     api.access.may(&peer.id, Role::Admin, Some(scope))?;
     if api.session.holds(scope).is_none() {
         let text = format!("{} does not write {scope}: ask the worker that does", api.region);
         return Err(problem(409, "not_the_writer", &text));
     }
-    Ok((handle, keeper))
+    Ok((handle, replica))
 }
 
 /// A scope's tables.
-fn tables_of<'a>(api: &'a Api, scope: &str) -> Result<(&'a ScopeHandle, &'a Keeper), Refusal> {
+fn tables_of<'a>(
+    api: &'a Api,
+    scope: &str,
+) -> Result<(&'a ScopeHandle, &'a TableReplica), Refusal> {
     let handle = api.kept(Some(scope), None)?;
     match &handle.rows {
-        Rows::Tables(keeper) => Ok((handle, keeper)),
+        Rows::Tables(replica) => Ok((handle, replica)),
         _ => {
             let text = format!("{} has no tables", handle.sink.scope());
             Err(problem(400, "no_tables", &text))
@@ -130,9 +135,9 @@ pub(super) async fn tables(
     ConnectInfo(peer): ConnectInfo<Peer>,
 ) -> Json<Vec<ColdTable>> {
     let kept = api.handles.iter().filter_map(|(scope, handle)| {
-        let Rows::Tables(keeper) = &handle.rows else { return None };
+        let Rows::Tables(replica) = &handle.rows else { return None };
         api.access.reads(&peer.id, Some(scope)).ok()?;
-        Some(shown(&api, scope, keeper, keeper.inventory()))
+        Some(shown(&api, scope, replica, replica.inventory()))
     });
     Json(kept.flatten().collect())
 }
@@ -162,29 +167,29 @@ async fn look(
     read: bool,
 ) -> Result<Response, Refusal> {
     let named = q.scope.unwrap_or_else(|| ScopeId::new(Tier::Cold, "global").to_string());
-    let (handle, keeper) = tables_of(&api, &named)?;
+    let (handle, replica) = tables_of(&api, &named)?;
     let scope = handle.sink.scope();
     api.access.may(&peer.id, Role::Operator, Some(scope))?;
     let at = q.at.as_deref().map(WallTime::parse).transpose();
     let at = at.map_err(|why| problem(400, "malformed_time", &why))?;
     let from = q.from.map(|day| (q.table.unwrap_or_default(), day));
-    let found = keeper.look(Look { read, until: at, from }).await;
+    let found = replica.scan(ScanOptions { read, until: at, from }).await;
     let found = found.map_err(|error| problem(500, "store", &error.to_string()))?;
-    Ok(Json(shown(&api, scope, keeper, found)).into_response())
+    Ok(Json(shown(&api, scope, replica, found)).into_response())
 }
 
 fn shown(
     api: &Api,
     scope: &ScopeId,
-    keeper: &Keeper,
+    replica: &TableReplica,
     found: BTreeMap<String, Inventory>,
 ) -> Vec<ColdTable> {
     let shown = |(table, seen): (String, Inventory)| ColdTable {
         scope: scope.clone(),
         region: api.region.clone(),
-        folder: keeper.copier.folder.table(&table),
-        copying: keeper.copier.progress.of(&table).files,
-        copying_bytes: keeper.copier.progress.of(&table).bytes,
+        folder: replica.copier.folder.table(&table),
+        copying: replica.copier.progress.of(&table).files,
+        copying_bytes: replica.copier.progress.of(&table).bytes,
         table,
         versions: seen.versions,
         head: seen.head,

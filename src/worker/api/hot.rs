@@ -2,7 +2,8 @@
 
 use super::{Api, ROWS, ROWS_MAX, Refusal, asked, problem, source};
 use crate::hot::{
-    self, Changes, Comparison, Heard, Offer, StreamView, Tally, Traffic, UNCERTAIN_US,
+    self, Changes, CompareProgress, Comparison, ReceivedTrade, SourcedQuote, StreamView, Traffic,
+    UNCERTAIN_US,
 };
 use crate::ingest::decimal::render;
 use crate::ingest::model::{Level, Source, Symbol, VenueId};
@@ -109,7 +110,7 @@ fn shown(api: &Api, view: StreamView) -> HotStream {
     }
 }
 
-fn row(Heard { trade, via, .. }: Heard) -> HotTrade {
+fn row(ReceivedTrade { trade, via, .. }: ReceivedTrade) -> HotTrade {
     hot::shown(&trade, &via)
 }
 
@@ -159,7 +160,8 @@ pub(super) async fn pairs(
 pub(super) async fn reconciliation(State(api): State<Api>) -> Json<HotReconciliation> {
     let run = api.hot.comparison();
     let comparison = |it: Comparison| {
-        let Tally { compared, received, sent, bytes, conflicts } = it.tally.borrow().clone();
+        let CompareProgress { compared, received, sent, bytes, conflicts } =
+            it.tally.borrow().clone();
         let (region, failed) = (it.region, it.failed);
         HotComparison { region, compared, received, sent, bytes, conflicts, failed }
     };
@@ -225,7 +227,7 @@ fn quote(api: &Api, source: &Source) -> HotQuote {
     shown_quote(api, source, api.hot.offer(source))
 }
 
-fn shown_quote(api: &Api, source: &Source, offer: Option<Offer>) -> HotQuote {
+fn shown_quote(api: &Api, source: &Source, offer: Option<SourcedQuote>) -> HotQuote {
     let why = match &offer {
         Some(offer) => offer.stale.map(|stale| stale.to_string()),
         None => Some("no verified book yet".to_owned()),
@@ -233,7 +235,7 @@ fn shown_quote(api: &Api, source: &Source, offer: Option<Offer>) -> HotQuote {
     let doubted = offer.as_ref().map_or(Millis::ZERO, |offer| offer.doubted.into());
     let delay = offer.as_ref().and_then(|offer| offer.delay).map(Into::into);
     let timing_uncertain = api.hot.clock_error_us().unsigned_abs() > UNCERTAIN_US;
-    let best = offer.map(|Offer { quote, via, .. }| {
+    let best = offer.map(|SourcedQuote { quote, via, .. }| {
         let price = |level: Level| render(level.price.into(), quote.price_scale);
         let quantity = |level: Level| render(level.qty.into(), quote.qty_scale);
         BestPrices {
@@ -294,7 +296,7 @@ async fn next(mut at: Following) -> Option<(Vec<Result<Event, Infallible>>, Foll
         at.api.hot.leaves(&at.source, &at.peer.id.region).ok()?;
         let (trades, next) = at.api.hot.arrived(&at.source, at.next);
         at.next = next;
-        let trade = |heard: Heard| {
+        let trade = |heard: ReceivedTrade| {
             let id = heard.trade.id.to_string();
             Event::default().event("trade").id(id).json_data(row(heard)).unwrap_or_default()
         };

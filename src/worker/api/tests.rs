@@ -1,7 +1,7 @@
 use super::warm::unknown_symbol;
 use super::*;
 use crate::access::tests::{directive, id, session, table};
-use crate::fenced_log::sink::tests::{Host, Kept};
+use crate::fenced_log::fence::tests::{Host, Kept};
 use crate::hot::COMPARE_EVERY;
 use crate::ingest::feed::{FeedEvent, Via};
 use crate::ingest::history::Histories;
@@ -39,14 +39,14 @@ async fn worker() -> (Api, tempfile::TempDir) {
     leaf.write(&authority, folder.path()).unwrap();
 
     let (Kept { sink, candles }, session) = (host.open().unwrap(), session());
-    session.know_people(table(1, &[("ana", None), ("ben", None)]));
+    session.set_people(table(1, &[("ana", None), ("ben", None)]));
     session.direct(vec![directive(None)]);
     let status = watch::Sender::new(Status::default()).subscribe();
     let regions =
         Regions::new(Arc::new(NoPeers), host.clock.clone(), BTreeMap::new(), Box::new(|_, _| {}));
     let access = Access::new(Arc::clone(&session), EAST.into(), BTreeMap::new());
     let heard = [1, 2, 4].map(|id| FeedEvent::Trade(trade(id), Via::Feed));
-    let hot = Hot::empty(crate::hot::Parts {
+    let hot = Hot::empty(crate::hot::HotParts {
         region: EAST.into(),
         platform: host.platform(),
         regions: Arc::clone(&regions),
@@ -58,7 +58,7 @@ async fn worker() -> (Api, tempfile::TempDir) {
         compare_every: COMPARE_EVERY,
         compared: tokio::sync::mpsc::unbounded_channel().0,
     });
-    hot.took(&heard);
+    hot.on_stored(&heard);
     let api = Api {
         region: EAST.into(),
         clock: host.clock.clone(),
@@ -103,7 +103,7 @@ async fn every_route_about_data_turns_away_whom_the_people_table_does_not_name()
     let cluster = table(2, &[]).cluster;
     let told =
         crate::session::state::KnownPeople { cluster, table: PeopleTable { version, people } };
-    api.session.know_people(told);
+    api.session.set_people(told);
     assert_eq!(ask(&api, id(Class::Person, "ana"), "/v1/journal").await.0, 403);
     assert_eq!(ask(&api, id(Class::Person, "eve"), "/metrics").await.0, 200, "as at the nodes");
 }

@@ -1,12 +1,12 @@
 //! Candles as this region has them.
 
 use super::{Api, ROWS, ROWS_MAX, Refusal, Rows, ScopeQuery, WAIT_MAX, asked, problem, source};
-use crate::fenced_log::sink::Sink;
+use crate::fenced_log::fence::Sink;
 use crate::ingest::decimal::render;
 use crate::ingest::model::{Source, Symbol};
 use crate::warm::batch::state_word;
 use crate::warm::candle::Candle;
-use crate::warm::candles::Found;
+use crate::warm::candles::CandlesAt;
 use crate::warm::store::Digest;
 use axum::Json;
 use axum::extract::rejection::QueryRejection;
@@ -62,7 +62,7 @@ pub(super) async fn candles(
         }
         let limit = q.limit.unwrap_or(ROWS).min(ROWS_MAX);
         let found = candles.latest(&source, from..to, limit).await;
-        let Found { mut rows, at: position, others } =
+        let CandlesAt { mut rows, at: position, others } =
             found.map_err(|e| problem(500, "store", &e.to_string()))?;
         if !others.is_empty() {
             return Err(unknown_symbol(&source.symbol, &others));

@@ -36,7 +36,7 @@ impl Folder {
     /// Whether readers find the checkpoint of a version, and it is what was written.
     pub fn has_checkpoint(&self, table: &str, number: u64) -> bool {
         let pointer = self.find(&pointer_name(table)).ok().flatten();
-        let Some((of, is)) = pointer.and_then(|pointer| checkpoint::pointed(&pointer)) else {
+        let Some((of, is)) = pointer.and_then(|pointer| checkpoint::parse_pointer(&pointer)) else {
             return false;
         };
         let name = checkpoint_name(table, number);

@@ -4,8 +4,8 @@
 //! which ones it has, by number and token: after a cut a number may come again, but never under its old token.
 
 use crate::cold::{in_tables, settled};
+use crate::fenced_log::fence::Sink;
 use crate::fenced_log::record::decode_header;
-use crate::fenced_log::sink::Sink;
 use crate::fenced_log::store::{Store as _, StoreError};
 use crate::ingest::ids::IdSet;
 use crate::ingest::model::Source;
@@ -31,12 +31,12 @@ pub struct Closed {
     pub rows: Vec<candles::Candle>,
     /// The records that said so.
     pub records: Records,
-    pub reach: Reach,
+    pub reach: ChainEnd,
 }
 
 /// How far records bring their chain.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Reach {
+pub struct ChainEnd {
     /// Whether nothing is missing between them and those that the table has.
     pub follows: bool,
     /// By the warm scope's watermark all minutes before this one have closed; since 1970.
@@ -99,7 +99,7 @@ impl ClosedCandles {
         let rows: Vec<_> = closed.values().map(row).collect();
         Ok((!rows.is_empty()).then(|| {
             let records = std::mem::take(&mut self.read);
-            let reach = Reach { follows: std::mem::replace(&mut self.follows, true), to };
+            let reach = ChainEnd { follows: std::mem::replace(&mut self.follows, true), to };
             Closed { rows, records, reach }
         }))
     }
@@ -154,8 +154,8 @@ fn row(candle: &Candle) -> candles::Candle {
 mod tests {
     use super::*;
     use crate::access::tests::session;
+    use crate::fenced_log::fence::tests::{Host, Kept, begin, epoch_of, token};
     use crate::fenced_log::record::Kind;
-    use crate::fenced_log::sink::tests::{Host, Kept, begin, epoch_of, token};
     use crate::warm::batch::tests::{batch, row};
     use cryptorun_core::position::Position;
 

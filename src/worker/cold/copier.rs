@@ -6,8 +6,8 @@
 use crate::cold::folder::Folder;
 use crate::cold::import::Imports;
 use crate::cold::incoming::Incoming;
-use crate::cold::lost::GivenUp;
-use crate::cold::progress::{Copying, Progress};
+use crate::cold::lost::PendingLosses;
+use crate::cold::progress::{CopyGuard, CopyProgress};
 use crate::cold::throttle::Throttle;
 use crate::cold::transfer::{
     ASKED_TOGETHER, FILES, FilesRequest, PART_BYTES, Part, READ_BYTES, WantedFile,
@@ -37,14 +37,14 @@ const WRITTEN_TOGETHER: usize = 8 << 20;
 
 /// A file that is not here.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Missing {
+pub struct MissingFile {
     pub table: String,
     pub file: DataFile,
     /// What each region said that was asked for it.
     pub said: Vec<String>,
 }
 
-impl Missing {
+impl MissingFile {
     pub fn new(table: &str, file: DataFile) -> Self {
         Self { table: table.to_owned(), file, said: Vec::new() }
     }
@@ -60,8 +60,8 @@ impl Missing {
 
 /// Files that nobody gave, one at least.
 #[derive(Debug, thiserror::Error)]
-#[error("{}", .0.first().map(Missing::why).unwrap_or_default())]
-pub struct NotBrought(pub Vec<Missing>);
+#[error("{}", .0.first().map(MissingFile::why).unwrap_or_default())]
+pub struct CopyError(pub Vec<MissingFile>);
 
 /// Why a file did not come.
 enum Failed {
@@ -119,8 +119,8 @@ pub struct Copier {
     /// Whose threads disks are waited for on.
     pub versions: Versions,
     pub regions: Arc<Regions>,
-    pub given_up: GivenUp,
-    pub progress: Progress,
+    pub given_up: PendingLosses,
+    pub progress: CopyProgress,
     pub imports: Imports,
     throttle: Throttle,
 }
@@ -133,10 +133,10 @@ impl Blobs for Copier {
             let (_, entries) = entries(record).map_err(|error| error.to_string())?;
             for entry in entries {
                 let of_entry = entry.version.files.into_iter();
-                files.extend(of_entry.map(|file| Missing::new(&entry.table, file)));
+                files.extend(of_entry.map(|file| MissingFile::new(&entry.table, file)));
             }
         }
-        self.bring(files, Some(from)).await.map_err(|error| error.to_string())
+        self.fetch_missing(files, Some(from)).await.map_err(|error| error.to_string())
     }
 }
 
@@ -161,11 +161,11 @@ impl Copier {
     ///
     /// # Errors
     /// Nobody gave some of them, or the disk does not take them.
-    pub async fn bring(
+    pub async fn fetch_missing(
         &self,
-        files: Vec<Missing>,
+        files: Vec<MissingFile>,
         first: Option<&RegionName>,
-    ) -> Result<(), NotBrought> {
+    ) -> Result<(), CopyError> {
         let others = self.regions.nearest(&self.scope).into_iter();
         let others = others.filter(|region| Some(region) != first);
         let regions: Vec<RegionName> = first.cloned().into_iter().chain(others).collect();
@@ -176,21 +176,21 @@ impl Copier {
             }
             missing = self.fetch(missing, &region).await;
         }
-        if missing.is_empty() { Ok(()) } else { Err(NotBrought(missing)) }
+        if missing.is_empty() { Ok(()) } else { Err(CopyError(missing)) }
     }
 
-    async fn not_here(&self, files: Vec<Missing>) -> Result<Vec<Missing>, NotBrought> {
+    async fn not_here(&self, files: Vec<MissingFile>) -> Result<Vec<MissingFile>, CopyError> {
         if files.is_empty() {
             return Ok(files);
         }
         let asked = files.clone();
         let here = self
             .in_folder(move |folder| folder.without(files, |it| folder.has(&it.table, &it.file)));
-        here.await.map_err(|error| NotBrought(failed(asked, &error.to_string())))
+        here.await.map_err(|error| CopyError(failed(asked, &error.to_string())))
     }
 
     /// Takes what a region has of these files; what is left did not come.
-    async fn fetch(&self, mut wanted: Vec<Missing>, from: &RegionName) -> Vec<Missing> {
+    async fn fetch(&self, mut wanted: Vec<MissingFile>, from: &RegionName) -> Vec<MissingFile> {
         let stream = self.regions.bulk(&self.scope, from, FILES).await;
         let Duplex { tx, mut rx } = match stream {
             Ok(duplex) => duplex,
@@ -205,7 +205,7 @@ impl Copier {
             Err(error) => return failed(wanted, &error.to_string()),
         };
         let mut copying = self.progress.begin();
-        for (Missing { table, file, .. }, has) in wanted.iter().zip(&arrived) {
+        for (MissingFile { table, file, .. }, has) in wanted.iter().zip(&arrived) {
             copying.asked(table, file.bytes.saturating_sub(*has));
         }
         let asked = wanted.iter().zip(&arrived).map(|(it, from)| WantedFile {
@@ -256,12 +256,13 @@ impl Copier {
     }
 
     /// Writes files that came whole; none is left unless the disk does not take them.
-    async fn write(&self, files: Vec<(Missing, Bytes)>) -> Vec<Missing> {
+    async fn write(&self, files: Vec<(MissingFile, Bytes)>) -> Vec<MissingFile> {
         if files.is_empty() {
             return Vec::new();
         }
-        let missing: Vec<Missing> = files.iter().map(|(missing, _)| missing.clone()).collect();
-        let files = files.into_iter().map(|(Missing { table, file, .. }, it)| (table, file, it));
+        let missing: Vec<MissingFile> = files.iter().map(|(missing, _)| missing.clone()).collect();
+        let files =
+            files.into_iter().map(|(MissingFile { table, file, .. }, it)| (table, file, it));
         let files: Vec<_> = files.collect();
         let written = self.in_folder(move |folder| folder.put_all(&files)).await;
         written.map_or_else(|error| failed(missing, &error.to_string()), |()| Vec::new())
@@ -271,17 +272,17 @@ impl Copier {
     /// the caller's to write.
     async fn take(
         &self,
-        Missing { table, file, .. }: &Missing,
+        MissingFile { table, file, .. }: &MissingFile,
         mut has: u64,
         rx: &mut mpsc::Receiver<Bytes>,
-        copying: &mut Copying<'_>,
+        copying: &mut CopyGuard<'_>,
     ) -> Result<Option<Bytes>, Failed> {
         let mut incoming: Option<Incoming> = None;
         loop {
             let Came { parts, then } = Came::next(rx).await?;
             let (is_last, size) = (then == Then::Over, parts.iter().map(Bytes::len).sum());
-            copying.came(table, size as u64);
-            self.throttle.came(size).await;
+            copying.record_bytes(table, size as u64);
+            self.throttle.consume(size).await;
             if let [whole] = &parts[..]
                 && has == 0
                 && is_last
@@ -368,7 +369,7 @@ impl Copier {
     ///
     /// # Errors
     /// It does not answer.
-    pub async fn look(
+    pub async fn probe(
         &self,
         table: &str,
         file: &DataFile,
@@ -408,7 +409,7 @@ impl Copier {
     }
 }
 
-fn failed(mut files: Vec<Missing>, why: &str) -> Vec<Missing> {
+fn failed(mut files: Vec<MissingFile>, why: &str) -> Vec<MissingFile> {
     files.iter_mut().for_each(|missing| missing.said.push(why.to_owned()));
     files
 }

@@ -5,7 +5,7 @@
 //!
 //! Blocking. A store that gives no answer is an error, and never means that a file is gone.
 
-use crate::cold::storage::{Disk, Parts, Storage, found, side_by_side, sync_folder};
+use crate::cold::storage::{ChunkReader, LocalStorage, Storage, found, side_by_side, sync_folder};
 use crate::cold::versions::Entry;
 use bytes::Bytes;
 use cryptorun_archive::file::FileError;
@@ -38,7 +38,7 @@ impl Folder {
     /// # Errors
     /// The folder cannot be made.
     pub fn open(root: PathBuf) -> io::Result<Self> {
-        Self::over(&root.clone(), Box::new(Disk(root)))
+        Self::over(&root.clone(), Box::new(LocalStorage(root)))
     }
 
     /// Tables in `storage`; what is half-made lies below `root` on this host's disk.
@@ -87,7 +87,7 @@ impl Folder {
 
     /// Those of some files that are missing or not what was written: each is read to its end.
     pub fn damaged(&self, table: &str, files: Vec<DataFile>) -> io::Result<Vec<DataFile>> {
-        self.without(files, |file| self.is_whole(table, file))
+        self.without(files, |file| self.verify_file(table, file))
     }
 
     /// Writes a file of the own making.
@@ -160,7 +160,7 @@ impl Folder {
     }
 
     /// Reads all of a file. One that is not what it was is moved out of readers' way.
-    pub fn is_whole(&self, table: &str, file: &DataFile) -> io::Result<bool> {
+    pub fn verify_file(&self, table: &str, file: &DataFile) -> io::Result<bool> {
         let name = name(table, file);
         self.judge(&name, file, hash(self.parts(&name)))
     }
@@ -246,8 +246,8 @@ impl Folder {
     }
 
     /// A file of any length as a stream.
-    pub(super) fn parts<'a>(&'a self, name: &'a str) -> Parts<'a> {
-        Parts::of(&*self.storage, name)
+    pub(super) fn parts<'a>(&'a self, name: &'a str) -> ChunkReader<'a> {
+        ChunkReader::of(&*self.storage, name)
     }
 
     /// A small file as a whole; none where there is none.
@@ -288,7 +288,7 @@ impl Folder {
             if self.storage.create(staged, &name)? {
                 return Ok(());
             }
-            if self.is_whole(table, file)? {
+            if self.verify_file(table, file)? {
                 return fs::remove_file(staged);
             }
         }
@@ -303,7 +303,7 @@ impl Folder {
         io::Error::new(io::ErrorKind::AlreadyExists, text)
     }
 
-    /// Opens a file that is what was written; none as [`Folder::is_whole`] says.
+    /// Opens a file that is what was written; none as [`Folder::verify_file`] says.
     fn open_whole(&self, table: &str, file: &DataFile) -> io::Result<Option<File>> {
         let name = name(table, file);
         let (read, opened) = match self.open_here(&name) {
@@ -454,7 +454,7 @@ mod tests {
             rest.add(&sent[4..]).unwrap();
             folder.take("trades", &good, rest).unwrap();
             assert_eq!((folder.arrived(&good), folder.has("trades", &good).unwrap()), (0, true));
-            assert!(folder.is_whole("trades", &good).unwrap());
+            assert!(folder.verify_file("trades", &good).unwrap());
             assert_eq!(folder.read("trades", &good.path(), 4, 2).unwrap(), b"tw");
             assert_eq!(folder.read("trades", &good.path(), 7, 2).unwrap(), b"");
 
@@ -480,7 +480,7 @@ mod tests {
             folder.storage.replace(&folder.stage.join("bent"), &bent).unwrap();
             folder.put_all(&["one", "two", "three", "one"].map(of)).unwrap();
             for text in ["one", "two", "three"] {
-                assert!(folder.is_whole("trades", &file(text.as_bytes())).unwrap(), "{text}");
+                assert!(folder.verify_file("trades", &file(text.as_bytes())).unwrap(), "{text}");
             }
         });
     }
@@ -501,7 +501,7 @@ mod tests {
             folder.put("trades", &short, b"three").unwrap();
             assert_eq!(folder.damaged("trades", all).unwrap(), [good.clone(), gone]);
             assert!(!folder.has("trades", &good).unwrap());
-            assert!(!folder.is_whole("trades", &good).unwrap(), "missing is not whole either");
+            assert!(!folder.verify_file("trades", &good).unwrap(), "missing is not whole either");
             let kept = fs::read(folder.stage.join(format!("{}.damaged", good.hash))).unwrap();
             assert_eq!(kept, b"one twx");
 

@@ -8,14 +8,14 @@
 use crate::cold::copier::Copier;
 use crate::cold::folder::Folder;
 use crate::cold::{TRADES, day, settled};
-use crate::fenced_log::sink::Sink;
+use crate::fenced_log::fence::Sink;
 use crate::fenced_log::store::StoreError;
 use crate::ingest::ids::IdSet;
 use crate::ingest::model::IdRange;
 use crate::session::state::SessionState;
 use bytes::Bytes;
 use cryptorun_archive::import::batch::{Group, by_time, is_timed};
-use cryptorun_archive::import::lookup::{Found, oldest};
+use cryptorun_archive::import::lookup::{StoredTrade, oldest};
 use cryptorun_archive::trades::Trade;
 use cryptorun_archive::version::DataFile;
 use cryptorun_core::position::Hash;
@@ -38,7 +38,7 @@ const SECOND_US: u64 = 1_000_000;
 
 /// Why a batch is not in the table. What of it was written is known when it comes again.
 #[derive(Debug, thiserror::Error)]
-pub enum NotImported {
+pub enum BatchImportError {
     #[error("other imports are under way")]
     Busy,
     #[error("somebody else writes now")]
@@ -78,10 +78,10 @@ struct Searched {
 }
 
 impl Imports {
-    pub(super) fn add(&self, import: Import) -> Result<(), NotImported> {
+    pub(super) fn add(&self, import: Import) -> Result<(), BatchImportError> {
         let mut waiting = lock(&self.waiting);
         if waiting.len() >= WAITING_MAX {
-            return Err(NotImported::Busy);
+            return Err(BatchImportError::Busy);
         }
         waiting.push_back(import);
         self.come.notify_one();
@@ -109,14 +109,14 @@ fn lock<T>(of: &Mutex<T>) -> MutexGuard<'_, T> {
 
 /// What a table lacks of a batch.
 #[derive(Default)]
-pub struct Lacking {
+pub struct MissingRows {
     pub trades: Vec<Trade>,
     /// The times of which it has all then, by source.
     pub covers: BTreeMap<String, IdSet>,
     pub told: Vec<ImportedRows>,
 }
 
-impl Lacking {
+impl MissingRows {
     /// Makes known what is new.
     pub fn of(
         groups: Vec<Group>,
@@ -177,7 +177,7 @@ impl Copier {
         session: &SessionState,
         groups: Vec<Group>,
         is_dry: bool,
-    ) -> Result<Vec<ImportedRows>, NotImported> {
+    ) -> Result<Vec<ImportedRows>, BatchImportError> {
         let token = session.holds(&self.scope).map(|held| held.token);
         let writes =
             || token.is_some() && session.holds(&self.scope).map(|held| held.token) == token;
@@ -195,21 +195,21 @@ impl Copier {
             }
         }
         if is_dry {
-            return Ok(Lacking::of(groups, &numbered_from, &mut known).told);
+            return Ok(MissingRows::of(groups, &numbered_from, &mut known).told);
         }
         let (answer, mut answered) = oneshot::channel();
         self.imports.add(Import { groups, numbered_from, answer })?;
         let told = loop {
             match timeout(LOOK_EVERY, &mut answered).await {
-                Ok(told) => break told.map_err(|_| NotImported::NotWriter)?,
+                Ok(told) => break told.map_err(|_| BatchImportError::NotWriter)?,
                 Err(_) if writes() => {}
-                Err(_) => return Err(NotImported::NotWriter),
+                Err(_) => return Err(BatchImportError::NotWriter),
             }
         };
         let (end, mut views) = (sink.view().end.seq, sink.watch());
         while settled(sink, session) < end {
             if !writes() {
-                return Err(NotImported::NotWriter);
+                return Err(BatchImportError::NotWriter);
             }
             let _ = timeout(LOOK_EVERY, views.changed()).await;
         }
@@ -217,7 +217,7 @@ impl Copier {
     }
 
     /// Refuses rows whose numbers stand for other trades in the table: it would take them for known.
-    async fn compare(&self, group: &Group, ids: &IdSet) -> Result<(), NotImported> {
+    async fn compare(&self, group: &Group, ids: &IdSet) -> Result<(), BatchImportError> {
         let mut known = group.trades.iter().filter(|trade| ids.contains(trade.id));
         let ends = [known.next(), known.next_back()];
         for trade in ends.into_iter().flatten() {
@@ -228,7 +228,7 @@ impl Copier {
             }
             if found.is_none_or(|found| !found.is(trade)) {
                 let (source_name, id) = (group.source(), trade.id);
-                return Err(NotImported::OtherTrade { source_name, id });
+                return Err(BatchImportError::OtherTrade { source_name, id });
             }
         }
         Ok(())
@@ -239,7 +239,7 @@ impl Copier {
         &self,
         group: &Group,
         first_id: u64,
-    ) -> Result<Option<u64>, NotImported> {
+    ) -> Result<Option<u64>, BatchImportError> {
         let source = group.source();
         let mut searched = lock(&self.imports.searched).get(&source).cloned().unwrap_or_default();
         if searched.first_id != first_id {
@@ -278,7 +278,7 @@ impl Copier {
         file: DataFile,
         group: &Group,
         ids: RangeInclusive<u64>,
-    ) -> io::Result<Option<Found>> {
+    ) -> io::Result<Option<StoredTrade>> {
         let (venue, symbol) = (group.venue.clone(), group.symbol.clone());
         let find = move |folder: &Folder| {
             let (path, max) = (file.path(), usize::try_from(file.bytes).unwrap_or(usize::MAX));

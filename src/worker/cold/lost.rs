@@ -2,7 +2,7 @@
 //! them out, so that the rest of the table can be read and written on.
 
 use crate::cold::copier::Copier;
-use crate::cold::keeper::Keeper;
+use crate::cold::replica::TableReplica;
 use crate::cold::transfer::Part;
 use crate::fenced_log::store::StoreError;
 use cryptorun_archive::version::DataFile;
@@ -18,7 +18,7 @@ const AGAIN: Duration = Duration::from_millis(200);
 
 /// Why a file is not given up.
 #[derive(Debug, thiserror::Error)]
-pub enum NotLost {
+pub enum MarkLostError {
     #[error("no table has a file {0} now")]
     Unknown(String),
     #[error("it is here")]
@@ -37,9 +37,9 @@ pub enum NotLost {
 
 /// What was given up and no version says yet, by table.
 #[derive(Default)]
-pub struct GivenUp(Mutex<BTreeMap<String, BTreeSet<DataFile>>>);
+pub struct PendingLosses(Mutex<BTreeMap<String, BTreeSet<DataFile>>>);
 
-impl GivenUp {
+impl PendingLosses {
     fn add(&self, table: &str, file: DataFile) {
         self.all().entry(table.to_owned()).or_default().insert(file);
     }
@@ -66,12 +66,12 @@ impl GivenUp {
     }
 }
 
-impl Keeper {
+impl TableReplica {
     /// Takes a person's word that a file, named by its path in its table, is gone for good.
     ///
     /// # Errors
     /// Somebody has it, or may have it.
-    pub async fn give_up(&self, path: &str) -> Result<(String, DataFile), NotLost> {
+    pub async fn mark_lost(&self, path: &str) -> Result<(String, DataFile), MarkLostError> {
         let copier = &self.copier;
         let of = path.to_owned();
         let found = copier.versions.ask(move |store| {
@@ -83,18 +83,18 @@ impl Keeper {
             }
             Ok(None)
         });
-        let (table, file) = found.await?.ok_or_else(|| NotLost::Unknown(path.to_owned()))?;
+        let (table, file) = found.await?.ok_or_else(|| MarkLostError::Unknown(path.to_owned()))?;
         let (of, wanted) = (table.clone(), file.clone());
         if copier.in_folder(move |folder| folder.has(&of, &wanted)).await? {
-            return Err(NotLost::Here);
+            return Err(MarkLostError::Here);
         }
         for region in self.members().await? {
             match self.hear_of(&table, &file, &region).await {
                 Ok(Part::Lacking | Part::Cleaned) => {}
-                Ok(Part::More(_) | Part::Last(_)) => return Err(NotLost::There(region)),
-                Ok(Part::Refused(why)) => return Err(NotLost::Refused { region, why }),
+                Ok(Part::More(_) | Part::Last(_)) => return Err(MarkLostError::There(region)),
+                Ok(Part::Refused(why)) => return Err(MarkLostError::Refused { region, why }),
                 // No word is no no.
-                Err(_) => return Err(NotLost::Unheard(region)),
+                Err(_) => return Err(MarkLostError::Unheard(region)),
             }
         }
         copier.given_up.add(&table, file.clone());
@@ -110,7 +110,7 @@ impl Keeper {
     ) -> Result<Part, CallError> {
         let until = Instant::now() + ANSWER_WITHIN;
         loop {
-            match self.copier.look(table, file, region).await {
+            match self.copier.probe(table, file, region).await {
                 Err(_) if Instant::now() < until => tokio::time::sleep(AGAIN).await,
                 said => return said,
             }

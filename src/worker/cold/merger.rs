@@ -9,7 +9,7 @@
 
 use crate::cold::copier::Copier;
 use crate::cold::folder::Folder;
-use crate::cold::versions::KeptFile;
+use crate::cold::versions::TableFile;
 use crate::cold::{TABLES, day};
 use crate::fenced_log::store::StoreError;
 use cryptorun_archive::file::FileError;
@@ -88,7 +88,7 @@ impl Merger {
 fn merge(
     folder: &Folder,
     table: &str,
-    mut files: Vec<KeptFile>,
+    mut files: Vec<TableFile>,
     now: WallTime,
     is_off: &dyn Fn() -> bool,
 ) -> Result<Vec<Merged>, FileError> {
@@ -112,14 +112,14 @@ fn merge(
 
 /// Files of one day that are to become one, with at most `room` bytes; none where readers have few already.
 /// `files` are in the order of their days, and of their rows' time.
-fn plan(files: &[KeptFile], now: WallTime, room: u64) -> Option<Vec<DataFile>> {
+fn plan(files: &[TableFile], now: WallTime, room: u64) -> Option<Vec<DataFile>> {
     let (today, quiet) = (day(now), now.0.saturating_sub(QUIET.as_millis() as u64));
     files.chunk_by(|a, b| a.file.date == b.file.date).find_map(|day| {
         let small = || day.iter().filter(|kept| kept.file.bytes < BYTES_MAX / 2);
         let is_over = day.iter().all(|kept| kept.file.date < today && kept.since.0 <= quiet);
-        let some = |files: Vec<&KeptFile>, from: usize| {
+        let some = |files: Vec<&TableFile>, from: usize| {
             let mut bytes = 0;
-            let fits = |kept: &&KeptFile| {
+            let fits = |kept: &&TableFile| {
                 bytes += kept.file.bytes;
                 bytes <= room
             };
@@ -141,16 +141,16 @@ mod tests {
     const NOON: u64 = 1_768_046_400_000; // 2026-01-10
     const MINUTE: u64 = 60_000;
 
-    fn file(date: &str, at: u64, bytes: u64, merged: bool) -> KeptFile {
+    fn file(date: &str, at: u64, bytes: u64, merged: bool) -> TableFile {
         let hash = Hash::of(format!("{date} {at}").as_bytes());
         let (first_us, last_us) = (at * 1_000, at * 1_000 + 9);
         let file = DataFile { date: date.to_owned(), hash, bytes, rows: 1, first_us, last_us };
-        KeptFile { file, since: WallTime(at), merged, until: None }
+        TableFile { file, since: WallTime(at), merged, until: None }
     }
 
     /// Days of commits every three minutes, merged as planned; the most files that any day had at once.
-    fn days(count: u64, bytes: u64) -> (Vec<KeptFile>, usize, u64) {
-        let (mut files, mut most, mut written) = (Vec::<KeptFile>::new(), 0, 0);
+    fn days(count: u64, bytes: u64) -> (Vec<TableFile>, usize, u64) {
+        let (mut files, mut most, mut written) = (Vec::<TableFile>::new(), 0, 0);
         let begin = NOON - 12 * 60 * MINUTE;
         for at in (begin..begin + count * 24 * 60 * MINUTE).step_by(3 * MINUTE as usize) {
             let date = day(WallTime(at));
@@ -159,7 +159,7 @@ mod tests {
                 let sum = replaced.iter().map(|file| file.bytes).sum();
                 files.retain(|kept| !replaced.contains(&kept.file));
                 let at = replaced[0].first_us / 1_000;
-                files.push(KeptFile {
+                files.push(TableFile {
                     since: WallTime(at),
                     ..file(&replaced[0].date, at, sum, true)
                 });
@@ -168,7 +168,7 @@ mod tests {
                 });
                 written += sum;
             }
-            let of_day = |day: &[KeptFile]| day.len();
+            let of_day = |day: &[TableFile]| day.len();
             most = most
                 .max(files.chunk_by(|a, b| a.file.date == b.file.date).map(of_day).max().unwrap());
         }

@@ -5,36 +5,36 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 /// Files that are asked for and not here yet, and what is left of them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct UnderWay {
+pub struct PendingFiles {
     pub files: u64,
     pub bytes: u64,
 }
 
 #[derive(Default)]
-pub struct Progress(Mutex<BTreeMap<String, UnderWay>>);
+pub struct CopyProgress(Mutex<BTreeMap<String, PendingFiles>>);
 
-impl Progress {
-    pub fn of(&self, table: &str) -> UnderWay {
+impl CopyProgress {
+    pub fn of(&self, table: &str) -> PendingFiles {
         self.all().get(table).copied().unwrap_or_default()
     }
 
     /// Counts files as on their way for as long as the answer lives.
-    pub fn begin(&self) -> Copying<'_> {
-        Copying { progress: self, left: BTreeMap::new() }
+    pub fn begin(&self) -> CopyGuard<'_> {
+        CopyGuard { progress: self, left: BTreeMap::new() }
     }
 
-    fn all(&self) -> MutexGuard<'_, BTreeMap<String, UnderWay>> {
+    fn all(&self) -> MutexGuard<'_, BTreeMap<String, PendingFiles>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 /// One copy's part in it.
-pub struct Copying<'a> {
-    progress: &'a Progress,
-    left: BTreeMap<String, UnderWay>,
+pub struct CopyGuard<'a> {
+    progress: &'a CopyProgress,
+    left: BTreeMap<String, PendingFiles>,
 }
 
-impl Copying<'_> {
+impl CopyGuard<'_> {
     pub fn asked(&mut self, table: &str, bytes: u64) {
         self.count(table, |it| {
             it.files += 1;
@@ -42,7 +42,7 @@ impl Copying<'_> {
         });
     }
 
-    pub fn came(&mut self, table: &str, bytes: u64) {
+    pub fn record_bytes(&mut self, table: &str, bytes: u64) {
         self.count(table, |it| it.bytes = it.bytes.saturating_sub(bytes));
     }
 
@@ -51,13 +51,13 @@ impl Copying<'_> {
         self.count(table, |it| it.files = it.files.saturating_sub(1));
     }
 
-    fn count(&mut self, table: &str, change: impl Fn(&mut UnderWay)) {
+    fn count(&mut self, table: &str, change: impl Fn(&mut PendingFiles)) {
         change(self.left.entry(table.to_owned()).or_default());
         change(self.progress.all().entry(table.to_owned()).or_default());
     }
 }
 
-impl Drop for Copying<'_> {
+impl Drop for CopyGuard<'_> {
     fn drop(&mut self) {
         let mut all = self.progress.all();
         for (table, left) in &self.left {
@@ -75,19 +75,19 @@ mod tests {
 
     #[test]
     fn a_copy_that_ends_early_leaves_nothing_on_its_way() {
-        let progress = Progress::default();
+        let progress = CopyProgress::default();
         let mut first = progress.begin();
         let mut second = progress.begin();
         for copying in [&mut first, &mut second] {
             copying.asked("trades", 100);
             copying.asked("trades", 50);
         }
-        first.came("trades", 100);
+        first.record_bytes("trades", 100);
         first.done("trades");
-        assert_eq!(progress.of("trades"), UnderWay { files: 3, bytes: 200 });
+        assert_eq!(progress.of("trades"), PendingFiles { files: 3, bytes: 200 });
         drop(second);
-        assert_eq!(progress.of("trades"), UnderWay { files: 1, bytes: 50 });
+        assert_eq!(progress.of("trades"), PendingFiles { files: 1, bytes: 50 });
         drop(first);
-        assert_eq!(progress.of("trades"), UnderWay::default());
+        assert_eq!(progress.of("trades"), PendingFiles::default());
     }
 }

@@ -20,7 +20,7 @@ pub const PART_BYTES: usize = 8 << 20;
 /// Files that are asked for side by side where each answer comes over a network.
 pub const AT_ONCE: usize = 8;
 
-pub struct Found {
+pub struct ObjectInfo {
     pub name: String,
     pub bytes: u64,
     /// When it was written.
@@ -41,7 +41,7 @@ pub trait Storage: Send + Sync {
     fn read(&self, name: &str, from: u64, max: usize) -> io::Result<Vec<u8>>;
 
     /// All files in a folder and those below it.
-    fn list(&self, folder: &str) -> io::Result<Vec<Found>>;
+    fn list(&self, folder: &str) -> io::Result<Vec<ObjectInfo>>;
 
     /// Moves a file from this host's disk to a name that nothing has. False, and it stays, where something has it.
     fn create(&self, staged: &Path, name: &str) -> io::Result<bool>;
@@ -62,9 +62,9 @@ pub trait Storage: Send + Sync {
 }
 
 /// A folder on this host. Past `platform::disk`, because others read here and a file's time has a meaning to them.
-pub struct Disk(pub PathBuf);
+pub struct LocalStorage(pub PathBuf);
 
-impl Storage for Disk {
+impl Storage for LocalStorage {
     fn address(&self, name: &str) -> String {
         self.0.join(name).display().to_string()
     }
@@ -86,7 +86,7 @@ impl Storage for Disk {
         Ok(bytes)
     }
 
-    fn list(&self, folder: &str) -> io::Result<Vec<Found>> {
+    fn list(&self, folder: &str) -> io::Result<Vec<ObjectInfo>> {
         let (mut files, mut folders) = (Vec::new(), vec![folder.to_owned()]);
         while let Some(folder) = folders.pop() {
             for entry in found(fs::read_dir(self.0.join(&folder)))?.into_iter().flatten() {
@@ -100,7 +100,7 @@ impl Storage for Disk {
                 } else {
                     let at = is.modified()?.duration_since(UNIX_EPOCH).unwrap_or_default();
                     let at = WallTime(u64::try_from(at.as_millis()).unwrap_or(u64::MAX));
-                    files.push(Found { name, bytes: is.len(), at });
+                    files.push(ObjectInfo { name, bytes: is.len(), at });
                 }
             }
         }
@@ -151,7 +151,7 @@ impl Storage for Disk {
     fn close(&self) {}
 }
 
-impl Disk {
+impl LocalStorage {
     /// Makes the folder that a file is to be in.
     fn make_folder(&self, path: &Path) -> io::Result<()> {
         let folder = path.parent().unwrap_or(&self.0);
@@ -196,7 +196,7 @@ pub fn sync_folder(path: &Path) -> io::Result<()> {
 }
 
 /// A file of any length as a stream: a part of it at a time is in memory.
-pub struct Parts<'a> {
+pub struct ChunkReader<'a> {
     storage: &'a dyn Storage,
     name: &'a str,
     next: u64,
@@ -204,13 +204,13 @@ pub struct Parts<'a> {
     is_last: bool,
 }
 
-impl<'a> Parts<'a> {
+impl<'a> ChunkReader<'a> {
     pub fn of(storage: &'a dyn Storage, name: &'a str) -> Self {
         Self { storage, name, next: 0, part: Cursor::default(), is_last: false }
     }
 }
 
-impl Read for Parts<'_> {
+impl Read for ChunkReader<'_> {
     fn read(&mut self, to: &mut [u8]) -> io::Result<usize> {
         if !self.is_last && self.part.position() == self.part.get_ref().len() as u64 {
             let part = self.storage.read(self.name, self.next, PART_BYTES)?;

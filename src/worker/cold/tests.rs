@@ -4,28 +4,28 @@ mod datasets;
 mod imports;
 mod steps;
 
-use super::copier::{Copier, Missing};
+use super::copier::{Copier, MissingFile};
 use super::folder::Folder;
-use super::keeper::{Keeper, Look};
-use super::lost::NotLost;
-use super::storage::Disk;
+use super::lost::MarkLostError;
+use super::replica::{ScanOptions, TableReplica};
+use super::storage::LocalStorage;
 use super::transfer::Part;
 use super::versions::{self, Entry, Versions};
 use super::writer::TableWriter;
 use super::*;
 use crate::access::Access;
 use crate::access::tests::{directive, session};
-use crate::events::{Queue, QueueSettings};
+use crate::events::{EventLog, EventLogSettings};
+use crate::fenced_log::fence::tests::{epoch_of, token};
+use crate::fenced_log::fence::{Sink, SinkLocation};
 use crate::fenced_log::record::{Header, Kind, Record};
-use crate::fenced_log::sink::tests::{epoch_of, token};
-use crate::fenced_log::sink::{Place, Sink};
 use crate::ingest::feed::{FeedEvent, Via};
 use crate::ingest::model::{Side, Source, Trade, VenueId};
 use crate::replication::follower::{Blobs, Follower, Step};
 use crate::replication::peers::Regions;
 use crate::replication::peers::tests::peer;
 use crate::replication::server::DataService;
-use crate::scope::tier::{Ready, Tier as _};
+use crate::scope::tier::{PendingWrite, Tier as _};
 use crate::session::state::SessionState;
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -114,9 +114,9 @@ struct Site {
     platform: Platform,
     sink: Sink,
     copier: Arc<Copier>,
-    keeper: Arc<Keeper>,
+    replica: Arc<TableReplica>,
     session: Arc<SessionState>,
-    queue: Queue,
+    queue: EventLog,
     other: Arc<Other>,
     /// That its folder still takes.
     steps: Arc<AtomicUsize>,
@@ -146,7 +146,7 @@ fn site(region: &'static str, other: &'static str) -> Site {
     let driver =
         || Driver::Task { spawn: Arc::new(TokioSpawn), sync_delay: Arc::new(|| Duration::ZERO) };
     let versions = Versions::open(&platform.spawn, None).unwrap();
-    let place = Place {
+    let place = SinkLocation {
         dir: Path::new("cold-global"),
         store: versions.store(),
         check: versions::check,
@@ -163,31 +163,31 @@ fn site(region: &'static str, other: &'static str) -> Site {
     let own_clock = clock.clone();
     regions.know(&cold(), &peer(other));
     let steps = Arc::new(AtomicUsize::new(usize::MAX));
-    let disk = Ending { disk: Disk(folder.path().to_owned()), left: steps.clone() };
+    let disk = Ending { disk: LocalStorage(folder.path().to_owned()), left: steps.clone() };
     let tables = Arc::new(Folder::over(folder.path(), Box::new(disk)).unwrap());
     let copier = Arc::new(Copier::new(cold(), tables, versions, regions));
-    let keeper = keeper(&sink, &copier, &known, &own_clock);
-    let usual = QueueSettings::new("queue", Owner([7; 16]));
-    let settings = QueueSettings { segment_bytes: 64 << 10, ..usual };
-    let queue = Queue::open(clock, platform.disk.clone(), settings, Arc::new(driver)).unwrap();
+    let replica = replica(&sink, &copier, &known, &own_clock);
+    let usual = EventLogSettings::new("queue", Owner([7; 16]));
+    let settings = EventLogSettings { segment_bytes: 64 << 10, ..usual };
+    let queue = EventLog::open(clock, platform.disk.clone(), settings, Arc::new(driver)).unwrap();
     let (clock, session, other) = (own_clock, known, way);
-    Site { folder, clock, platform, sink, copier, keeper, session, queue, other, steps }
+    Site { folder, clock, platform, sink, copier, replica, session, queue, other, steps }
 }
 
-fn keeper(
+fn replica(
     sink: &Sink,
     copier: &Arc<Copier>,
     session: &Arc<SessionState>,
     clock: &Arc<ManualClock>,
-) -> Arc<Keeper> {
+) -> Arc<TableReplica> {
     let every = Duration::from_secs(300);
-    Arc::new(Keeper::new(sink.clone(), copier.clone(), session.clone(), clock.clone(), every))
+    Arc::new(TableReplica::new(sink.clone(), copier.clone(), session.clone(), clock.clone(), every))
 }
 
 impl Site {
     /// As after a restart.
-    fn new_keeper(&self) -> Arc<Keeper> {
-        keeper(&self.sink, &self.copier, &self.session, &self.clock)
+    fn new_replica(&self) -> Arc<TableReplica> {
+        replica(&self.sink, &self.copier, &self.session, &self.clock)
     }
 
     /// What another region reaches.
@@ -227,11 +227,11 @@ impl Site {
         self.write(ready).await
     }
 
-    async fn write(&self, ready: Ready) -> u32 {
+    async fn write(&self, ready: PendingWrite) -> u32 {
         self.write_as(token(1), ready).await
     }
 
-    async fn write_as(&self, token: Token, ready: Ready) -> u32 {
+    async fn write_as(&self, token: Token, ready: PendingWrite) -> u32 {
         let begun = self.sink.view().last.is_some_and(|last| last.token == token);
         let (count, kind) = (ready.count, if begun { Kind::Data } else { Kind::EpochStart });
         let sealed_at = self.clock.wall();
@@ -287,8 +287,8 @@ impl Site {
     /// Versions that readers see, and the files that came and are missing.
     async fn look(&self, read: bool) -> (u64, u64, u64) {
         let found = self
-            .keeper
-            .look(Look { read, ..Look::default() })
+            .replica
+            .scan(ScanOptions { read, ..ScanOptions::default() })
             .await
             .unwrap()
             .remove(TRADES)
@@ -370,14 +370,14 @@ async fn a_version_is_seen_once_two_regions_have_it_and_lost_files_come_back() {
     assert_eq!(west.look(true).await, (2, 1, 0));
     files.iter().for_each(|file| std::fs::remove_file(file).unwrap());
     let from = Some((TRADES.to_owned(), "2025-12-18".to_owned()));
-    let part = west.keeper.look(Look { from, ..Look::default() }).await.unwrap();
+    let part = west.replica.scan(ScanOptions { from, ..ScanOptions::default() }).await.unwrap();
     assert_eq!(part[TRADES].fetched, 2, "from midnight on");
     assert_eq!(west.look(false).await, (2, 1, 0));
     for site in [&east, &west] {
         std::fs::remove_file(&site.files()[0]).unwrap();
     }
     assert_eq!(west.look(false).await, (2, 0, 1), "nobody has it");
-    assert_eq!(west.keeper.inventory()[TRADES].named.len(), 1);
+    assert_eq!(west.replica.inventory()[TRADES].named.len(), 1);
 }
 
 #[tokio::test]
@@ -387,8 +387,8 @@ async fn history_that_stays_in_its_region_is_on_no_wire() {
         east.hear(1..20).await;
         east.commit(&mut writer).await;
         let files = east.copier.versions.ask(|store| store.live_files(TRADES)).await.unwrap();
-        let files = files.into_iter().map(|kept| Missing::new(TRADES, kept.file)).collect();
-        assert_eq!(west.copier.bring(files, None).await.is_ok(), home.is_none());
+        let files = files.into_iter().map(|kept| MissingFile::new(TRADES, kept.file)).collect();
+        assert_eq!(west.copier.fetch_missing(files, None).await.is_ok(), home.is_none());
         let step = follower.step(&told(EAST), Some(&EAST.into())).await;
         assert_eq!(matches!(step, Step::Applied { .. }), home.is_none(), "{step:?}");
         let wire = west.other.wire.lock().unwrap();
@@ -413,20 +413,20 @@ async fn a_file_that_nobody_has_is_left_out_once_somebody_says_so() {
     };
     let path =
         of(&east).strip_prefix(east.folder.path().join(TRADES)).unwrap().display().to_string();
-    assert!(matches!(east.keeper.give_up("x").await, Err(NotLost::Unknown(_))));
-    assert!(matches!(east.keeper.give_up(&path).await, Err(NotLost::Here)));
+    assert!(matches!(east.replica.mark_lost("x").await, Err(MarkLostError::Unknown(_))));
+    assert!(matches!(east.replica.mark_lost(&path).await, Err(MarkLostError::Here)));
     std::fs::remove_file(of(&east)).unwrap();
-    assert!(matches!(east.keeper.give_up(&path).await, Err(NotLost::There(_))));
+    assert!(matches!(east.replica.mark_lost(&path).await, Err(MarkLostError::There(_))));
     std::fs::remove_file(of(&west)).unwrap();
     assert_eq!(east.look(false).await, (1, 0, 1));
     assert_eq!(west.look(false).await, (0, 0, 1), "no reader there has seen the version yet");
 
-    let (table, file) = east.keeper.give_up(&path).await.unwrap();
+    let (table, file) = east.replica.mark_lost(&path).await.unwrap();
     assert_eq!((table.as_str(), file.path()), (TRADES, path));
     // Looking at a time before the table changes nothing of what is known of it.
-    let before = Look { until: Some(WallTime(1)), ..Look::default() };
-    assert_eq!(east.keeper.look(before).await.unwrap()[TRADES].versions, 0);
-    let known = east.keeper.inventory()[TRADES].clone();
+    let before = ScanOptions { until: Some(WallTime(1)), ..ScanOptions::default() };
+    assert_eq!(east.replica.scan(before).await.unwrap()[TRADES].versions, 0);
+    let known = east.replica.inventory()[TRADES].clone();
     assert_eq!((known.versions, known.missing), (1, 1));
     let ready = writer.tidy(token(1)).await.unwrap();
     assert_eq!(east.write(ready).await, 1);
@@ -469,7 +469,7 @@ async fn merged_files_take_the_place_of_many_and_those_go_once_nobody_needs_them
     for site in sites {
         assert_eq!(site.ids().await, (100..100 + versions).collect::<Vec<_>>());
         assert_eq!(site.look(false).await, (versions + 1, 0, 0));
-        let found = site.keeper.inventory()[TRADES].clone();
+        let found = site.replica.inventory()[TRADES].clone();
         assert_eq!((found.files, found.rows), (1, versions));
         assert_eq!(site.files().len() as u64, versions + 1, "readers may go back");
         assert!(site.copier.folder.has_checkpoint(TRADES, versions));
@@ -497,23 +497,23 @@ async fn merged_files_take_the_place_of_many_and_those_go_once_nobody_needs_them
         for file in site.files() {
             std::fs::File::open(file).unwrap().set_modified(std::time::UNIX_EPOCH).unwrap();
         }
-        site.keeper.clean().await.unwrap();
+        site.replica.clean().await.unwrap();
     }
     assert_eq!((east.files().len(), west.files().len()), (replaced.len(), replaced.len()));
     east.clock.advance(KEEP);
     east.hear(300..301).await;
     east.commit(&mut writer).await;
     east.look(false).await;
-    east.keeper.clean().await.unwrap();
+    east.replica.clean().await.unwrap();
     assert_eq!(east.files().len(), replaced.len() + 1, "the other region lacks that version");
     level(&mut follower).await;
     west.look(false).await;
-    west.keeper.clean().await.unwrap();
+    west.replica.clean().await.unwrap();
     assert_eq!(west.files().len(), replaced.len() + 1, "its own clock says that it is too early");
     west.clock.set_wall(east.clock.wall());
     for site in sites {
         site.look(false).await;
-        site.keeper.clean().await.unwrap();
+        site.replica.clean().await.unwrap();
         assert_eq!(site.files().len(), 2);
         assert_eq!(site.look(true).await, (versions + 2, 0, 0));
         assert_eq!(site.ids().await.len() as u64, versions + 1);
@@ -521,13 +521,13 @@ async fn merged_files_take_the_place_of_many_and_those_go_once_nobody_needs_them
     let entries = east.copier.versions.ask(|store| store.versions(TRADES, 0, u64::MAX, 99)).await;
     let told = entries.unwrap().into_iter().filter(|entry| entry.version.settings.is_some());
     assert_eq!(told.count(), 1, "the table is described once");
-    let [a, b] = sites.map(|site| site.keeper.inventory()[TRADES].clone());
+    let [a, b] = sites.map(|site| site.replica.inventory()[TRADES].clone());
     assert_eq!(a, b);
     // As it stood before the merge: what was cleaned up is neither missing nor fetched.
     let before = WallTime(1_766_000_000_000 + (versions - 1) * 180_000);
     let then = west
-        .keeper
-        .look(Look { until: Some(before), ..Look::default() })
+        .replica
+        .scan(ScanOptions { until: Some(before), ..ScanOptions::default() })
         .await
         .unwrap()
         .remove(TRADES)
@@ -566,7 +566,7 @@ async fn a_merge_that_a_promotion_cuts_off_has_replaced_nothing() {
     east.files().iter().for_each(|file| {
         std::fs::File::open(file).unwrap().set_modified(std::time::UNIX_EPOCH).unwrap();
     });
-    east.keeper.clean().await.unwrap();
+    east.replica.clean().await.unwrap();
     assert_eq!((merged, east.files().len()), (33, 33));
 }
 
@@ -590,7 +590,7 @@ async fn an_old_table_is_whole_after_one_look_and_shows_what_may_still_be_read()
         let numbers = first..count.min(first + 40);
         let rows = numbers.clone().map(|number| entry(number, WallTime(begun.0 + number)).encode());
         let (rows, count) = (rows.flatten().collect(), numbers.count() as u32);
-        site.write(Ready { rows, count, ..Ready::default() }).await;
+        site.write(PendingWrite { rows, count, ..PendingWrite::default() }).await;
     }
     let log = || site.copier.folder.entries(TRADES).unwrap();
     assert_eq!(site.look(false).await, (count, 0, 0));
@@ -598,10 +598,10 @@ async fn an_old_table_is_whole_after_one_look_and_shows_what_may_still_be_read()
 
     site.clock.advance(KEEP + KEEP);
     let rows = entry(count, site.clock.wall()).encode();
-    site.write(Ready { rows, count: 1, ..Ready::default() }).await;
+    site.write(PendingWrite { rows, count: 1, ..PendingWrite::default() }).await;
     for read in [false, true] {
         assert_eq!(site.look(read).await, (count + 1, 0, 0));
-        site.keeper.clean().await.unwrap();
+        site.replica.clean().await.unwrap();
         assert!(log().into_keys().eq(checkpoints::KEPT_EVERY..=count));
     }
     std::fs::remove_file(site.copier.folder.entry(TRADES, count)).unwrap();

@@ -19,7 +19,7 @@ impl Throttle {
     }
 
     /// Waits until more may come. The sender stops meanwhile, because nobody reads.
-    pub async fn came(&self, bytes: usize) {
+    pub async fn consume(&self, bytes: usize) {
         let Some(rate) = self.rate else { return };
         let until = {
             let mut paid_at = self.paid_at.lock().unwrap_or_else(PoisonError::into_inner);
@@ -38,12 +38,12 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn all_that_is_copied_shares_one_rate_and_idle_time_is_not_saved_up() {
         let (throttle, begun) = (Throttle::new(Some(1_000)), Instant::now());
-        tokio::join!(throttle.came(500), throttle.came(1_500));
+        tokio::join!(throttle.consume(500), throttle.consume(1_500));
         assert_eq!(begun.elapsed().as_secs(), 2);
         tokio::time::sleep(Duration::from_secs(60)).await;
-        throttle.came(3_000).await;
+        throttle.consume(3_000).await;
         assert_eq!(begun.elapsed().as_secs(), 65);
-        Throttle::default().came(usize::MAX).await;
+        Throttle::default().consume(usize::MAX).await;
         assert_eq!(begun.elapsed().as_secs(), 65);
     }
 }

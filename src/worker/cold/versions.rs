@@ -6,10 +6,10 @@
 mod files;
 mod regions;
 
-pub use files::{KeptFile, Reach};
+pub use files::{RetainedRange, TableFile};
 
-use crate::fenced_log::record::{Header, RecordError, Take, take_header};
-use crate::fenced_log::sqlite::{Shared, SqliteStore, Table};
+use crate::fenced_log::record::{FieldReader, Header, RecordError, take_header};
+use crate::fenced_log::sqlite::{SharedStore, SqliteStore, Table};
 use crate::fenced_log::store::{Page, StoreError};
 use crate::ingest::ids::IdSet;
 use crate::ingest::model::IdRange;
@@ -60,7 +60,7 @@ impl Entry {
         out
     }
 
-    fn take(take: &mut Take<'_>) -> Result<Self, RecordError> {
+    fn take(take: &mut FieldReader<'_>) -> Result<Self, RecordError> {
         let len = usize::from(take.u8("table")?);
         let name = std::str::from_utf8(take.slice(len, "table")?).ok();
         let table =
@@ -82,7 +82,7 @@ pub fn is_table(name: &str) -> bool {
 
 /// The versions in a record, with its header.
 pub fn entries(record: &[u8]) -> Result<(Header, Vec<Entry>), RecordError> {
-    let mut take = Take { bytes: record, at: 0 };
+    let mut take = FieldReader { bytes: record, at: 0 };
     let header = take_header(&mut take)?;
     let entries: Result<Vec<Entry>, _> = (0..header.rows).map(|_| Entry::take(&mut take)).collect();
     let entries = entries?;
@@ -98,7 +98,7 @@ pub fn check(record: &[u8]) -> Result<(), RecordError> {
 pub struct VersionTable;
 
 pub type VersionStore = SqliteStore<VersionTable>;
-pub type Versions = Shared<VersionTable>;
+pub type Versions = SharedStore<VersionTable>;
 
 /// Versions by table and number, and the ids of their trades: what each record brought, and in row 0 all that
 /// cannot be taken back any more.
@@ -119,7 +119,7 @@ macro_rules! tables {
 
 impl Table for VersionTable {
     type Row = Entry;
-    type Watch = ();
+    type Observer = ();
 
     const SCHEMA: &'static str = concat!(tables!(""), regions!());
     const STAGE: &'static str = concat!(tables!("staged_"), files!("staged_"));
@@ -142,7 +142,7 @@ impl Table for VersionTable {
     }
 
     fn row(bytes: &[u8]) -> Result<Entry, RecordError> {
-        let mut take = Take { bytes, at: 0 };
+        let mut take = FieldReader { bytes, at: 0 };
         let entry = Entry::take(&mut take)?;
         take.end()?;
         Ok(entry)
@@ -429,7 +429,7 @@ pub(crate) mod tests {
     }
 
     /// Every file that a table had, since when and until when.
-    fn files(store: &VersionStore) -> Vec<KeptFile> {
+    fn files(store: &VersionStore) -> Vec<TableFile> {
         store.files("trades", WallTime(0)).unwrap()
     }
 

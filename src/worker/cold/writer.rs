@@ -9,21 +9,21 @@ mod datasets;
 mod imported;
 
 use crate::cold::closed::ClosedCandles;
-use crate::cold::copier::{Copier, Missing, NotBrought};
+use crate::cold::copier::{Copier, CopyError, MissingFile};
 use crate::cold::folder::Folder;
-use crate::cold::longer::LongerCandles;
 use crate::cold::merger::Merger;
 use crate::cold::quotes::NewQuotes;
+use crate::cold::rollup::Rollup;
 use crate::cold::versions::{Entry, Versions, entries};
 use crate::cold::{TABLES, TRADES, day, in_tables};
-use crate::events::{Consumer, QueueError, Queued};
+use crate::events::{Consumer, EventLogError, LoggedEvent};
 use crate::fenced_log::store::StoreError;
 use crate::ingest::feed::FeedEvent;
 use crate::ingest::ids::IdSet;
 use crate::ingest::model::{self, IdRange, Side, Source};
 use crate::replication::forks;
-use crate::scope::Parts;
-use crate::scope::tier::{Ready, Taken, Tier, TierError};
+use crate::scope::ScopeParts;
+use crate::scope::tier::{ForkMergeResult, PendingWrite, Tier, TierError};
 use async_trait::async_trait;
 use bytes::Bytes;
 use cryptorun_archive::file::FileError;
@@ -39,7 +39,7 @@ use cryptorun_core::wire::IdSpan;
 use cryptorun_platform::clock::Clock;
 use cryptorun_platform::segments::Position;
 use futures_util::future::BoxFuture;
-use imported::Asked;
+use imported::PendingImport;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::Arc;
@@ -55,7 +55,7 @@ const TRADES_MAX: usize = 500_000;
 #[derive(Debug, thiserror::Error)]
 pub enum WriterError {
     #[error(transparent)]
-    Queue(#[from] QueueError),
+    Queue(#[from] EventLogError),
     #[error(transparent)]
     Store(#[from] StoreError),
     #[error("a table's file: {0}")]
@@ -63,7 +63,7 @@ pub enum WriterError {
     #[error("a table's folder: {0}")]
     Folder(#[from] io::Error),
     #[error(transparent)]
-    Missing(#[from] NotBrought),
+    Missing(#[from] CopyError),
     #[error("the worker is stopping")]
     Stopped,
 }
@@ -81,7 +81,7 @@ pub struct TableWriter {
     clock: Arc<dyn Clock>,
     /// Where this region keeps them.
     closed: Option<ClosedCandles>,
-    longer: LongerCandles,
+    longer: Rollup,
     /// Where they are asked for.
     quotes: Option<NewQuotes>,
     merger: Merger,
@@ -90,7 +90,7 @@ pub struct TableWriter {
     /// While it writes.
     writing: Option<Writing>,
     /// Of the import that is being written.
-    asked: Option<Asked>,
+    asked: Option<PendingImport>,
     watermarks: BTreeMap<Source, u64>,
     newest_us: u64,
 }
@@ -149,7 +149,7 @@ impl TableWriter {
             copier,
             clock,
             closed,
-            longer: LongerCandles::default(),
+            longer: Rollup::default(),
             quotes: None,
             merger,
             keep,
@@ -164,8 +164,8 @@ impl TableWriter {
         &self.copier.versions
     }
 
-    fn read_in(&mut self, events: Vec<Queued>) {
-        for Queued { event, .. } in events {
+    fn read_in(&mut self, events: Vec<LoggedEvent>) {
+        for LoggedEvent { event, .. } in events {
             match event {
                 FeedEvent::Trade(trade, _) if self.sources.contains(&trade.source) => {
                     self.newest_us = self.newest_us.max(trade.at_us);
@@ -221,7 +221,7 @@ impl TableWriter {
         let keep_s = self.keep.as_secs().max(1);
         let created = settings.map_or(at, |settings| settings.created);
         let schema = schema.unwrap_or_default();
-        let grown = schema::grown(table, &schema);
+        let grown = schema::evolve(table, &schema);
         let settings = Some(TableSettings { created, keep_s })
             .filter(|told| settings != Some(*told) || grown.is_some());
         let schema = grown.unwrap_or(schema);
@@ -339,7 +339,7 @@ fn row(trade: &model::Trade) -> Trade {
 
 #[async_trait]
 impl Tier for TableWriter {
-    type Input = Vec<Queued>;
+    type Input = Vec<LoggedEvent>;
     /// The trades of each version that was cut off, where the table lacks some.
     type Forked = Vec<Vec<Trade>>;
 
@@ -360,14 +360,14 @@ impl Tier for TableWriter {
         self.consumer.rewind();
     }
 
-    async fn next(&mut self) -> Result<Vec<Queued>, TierError> {
+    async fn next(&mut self) -> Result<Vec<LoggedEvent>, TierError> {
         if self.is_full() {
             return std::future::pending().await; // The next version makes room.
         }
         Ok(self.consumer.next(READ_BYTES).await.map_err(WriterError::from)?)
     }
 
-    async fn take(&mut self, events: Vec<Queued>) -> Result<(), TierError> {
+    async fn take(&mut self, events: Vec<LoggedEvent>) -> Result<(), TierError> {
         self.read_in(events);
         Ok(())
     }
@@ -383,9 +383,9 @@ impl Tier for TableWriter {
         Ok(())
     }
 
-    async fn drain(&mut self, before: WallTime, token: Token) -> Result<Ready, TierError> {
+    async fn drain(&mut self, before: WallTime, token: Token) -> Result<PendingWrite, TierError> {
         let (watermark, upto) = (before.max(self.watermark()), self.consumer.position());
-        let mut ready = Ready { watermark, upto, ..Ready::default() };
+        let mut ready = PendingWrite { watermark, upto, ..PendingWrite::default() };
         let Some(writing) = &mut self.writing else { return Ok(ready) };
         let mut made = Vec::new();
         let new = std::mem::take(&mut writing.new);
@@ -401,26 +401,26 @@ impl Tier for TableWriter {
         Ok(ready)
     }
 
-    async fn tidy(&mut self, token: Token) -> Result<Ready, TierError> {
+    async fn tidy(&mut self, token: Token) -> Result<PendingWrite, TierError> {
         let made = match self.without_lost(token).await? {
             Some(entry) => Some(entry),
             None => self.merged(token).await?,
         };
         let rows = made.iter().flat_map(Entry::encode).collect();
-        Ok(Ready { rows, count: u32::from(made.is_some()), ..Ready::default() })
+        Ok(PendingWrite { rows, count: u32::from(made.is_some()), ..PendingWrite::default() })
     }
 
     fn brought(&self) -> Arc<Notify> {
         Arc::clone(&self.copier.imports.come)
     }
 
-    async fn take_brought(&mut self, token: Token) -> Result<Ready, TierError> {
+    async fn take_brought(&mut self, token: Token) -> Result<PendingWrite, TierError> {
         Ok(self.import_next(token).await?)
     }
 
     /// The event logs of all regions have those trades.
-    fn in_flight(&mut self, _: WallTime) -> Ready {
-        Ready::default()
+    fn in_flight(&mut self, _: WallTime) -> PendingWrite {
+        PendingWrite::default()
     }
 
     fn owes(&self) -> bool {
@@ -428,7 +428,7 @@ impl Tier for TableWriter {
     }
 
     fn written(&mut self, upto: Position) {
-        self.tell_written();
+        self.reply_to_import();
         self.consumer.acknowledge(upto);
     }
 
@@ -447,7 +447,7 @@ impl Tier for TableWriter {
 
     fn gather(
         &self,
-        parts: &Parts,
+        parts: &ScopeParts,
         others: Vec<RegionName>,
         looked_at: Hash,
     ) -> BoxFuture<'static, Result<Vec<Vec<Trade>>, String>> {
@@ -463,8 +463,8 @@ impl Tier for TableWriter {
                     let mut trades = Vec::new();
                     if lacking(&known, &version) > 0 {
                         let files = version.files.iter().cloned();
-                        let files = files.map(|file| Missing::new(&table, file)).collect();
-                        let brought = copier.bring(files, Some(&region)).await;
+                        let files = files.map(|file| MissingFile::new(&table, file)).collect();
+                        let brought = copier.fetch_missing(files, Some(&region)).await;
                         brought.map_err(|error| error.to_string())?;
                         for file in &version.files {
                             let read = copier.trades(&table, file).await;
@@ -478,9 +478,9 @@ impl Tier for TableWriter {
         })
     }
 
-    async fn take_in(&mut self, forked: &Vec<Vec<Trade>>) -> Result<Taken, TierError> {
-        let Some(writing) = &mut self.writing else { return Ok(Taken::default()) };
-        let mut taken = Taken::default();
+    async fn take_in(&mut self, forked: &Vec<Vec<Trade>>) -> Result<ForkMergeResult, TierError> {
+        let Some(writing) = &mut self.writing else { return Ok(ForkMergeResult::default()) };
+        let mut taken = ForkMergeResult::default();
         for trades in forked {
             let mut gained = 0;
             for trade in trades {
@@ -495,7 +495,7 @@ impl Tier for TableWriter {
     }
 
     /// The event log keeps what comes until somebody may write again.
-    async fn go_on_isolated(&mut self, parts: &Parts, stop: &CancellationToken) {
+    async fn go_on_isolated(&mut self, parts: &ScopeParts, stop: &CancellationToken) {
         stop.run_until_cancelled(parts.session.heard()).await;
     }
 }
@@ -521,8 +521,11 @@ fn lacking(known: &BTreeMap<String, IdSet>, version: &Version) -> u64 {
 }
 
 /// What taking versions that were cut off back in would give, and how many trades.
-pub fn compare(known: &BTreeMap<String, IdSet>, records: &[(RegionName, Bytes)]) -> Taken {
-    let mut taken = Taken::default();
+pub fn compare(
+    known: &BTreeMap<String, IdSet>,
+    records: &[(RegionName, Bytes)],
+) -> ForkMergeResult {
+    let mut taken = ForkMergeResult::default();
     for (_, entries) in records.iter().filter_map(|(_, record)| entries(record).ok()) {
         for entry in entries.into_iter().filter(is_trades) {
             taken.add(lacking(known, &entry.version));

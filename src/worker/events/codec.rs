@@ -9,7 +9,7 @@ use cryptorun_platform::segments::Position;
 use super::Small;
 use crate::ingest::feed::{BookGap, FeedEvent, Gap, Via};
 use crate::ingest::model::{IdRange, Side, Source, Symbol, Trade, VenueId};
-use crate::ingest::sequence::{Missing, Resume, Seen};
+use crate::ingest::sequence::{MissingIds, ResumePoint, TradeMark};
 
 pub const VERSION: u8 = 1;
 
@@ -159,12 +159,12 @@ pub fn read_small(body: &[u8]) -> Result<Small, CodecError> {
     let mut resume = BTreeMap::new();
     for _ in 0..from.u32()? {
         let source = from.source()?;
-        let last = Seen { id: from.u64()?, at_us: from.u64()? };
+        let last = TradeMark { id: from.u64()?, at_us: from.u64()? };
         let mut missing = Vec::new();
         for _ in 0..from.u32()? {
-            missing.push(Missing { ids: from.ids()?, since_us: from.u64()? });
+            missing.push(MissingIds { ids: from.ids()?, since_us: from.u64()? });
         }
-        resume.insert(source, Resume { last, missing });
+        resume.insert(source, ResumePoint { last, missing });
     }
     from.end()?;
     Ok(Small { acknowledged, resume })

@@ -1,18 +1,18 @@
 //! What is known of each segment of the event log: which trades came before it, and so how old it is.
 
 use crate::ingest::model::Source;
-use crate::ingest::sequence::{Resume, Seen};
+use crate::ingest::sequence::{ResumePoint, TradeMark};
 use cryptorun_core::time::WallTime;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// By segment, the newest trade of each source before it.
 #[derive(Debug, Default)]
-pub struct Starts(BTreeMap<u64, BTreeMap<Source, Seen>>);
+pub struct SegmentStarts(BTreeMap<u64, BTreeMap<Source, TradeMark>>);
 
-impl Starts {
+impl SegmentStarts {
     /// A segment begins, or began, behind these.
-    pub fn begin(&mut self, segment: u64, before: &BTreeMap<Source, Resume>) {
+    pub fn begin(&mut self, segment: u64, before: &BTreeMap<Source, ResumePoint>) {
         let newest = || before.iter().map(|(source, resume)| (source.clone(), resume.last));
         self.0.entry(segment).or_insert_with(|| newest().collect());
     }
@@ -20,7 +20,7 @@ impl Starts {
     /// The segment to begin with, for trades of a source from an id on. What a segment says of those before it
     /// can be a batch behind: it begins one earlier.
     pub fn holding(&self, source: &Source, id: u64) -> u64 {
-        let before = |starts: &BTreeMap<Source, Seen>| {
+        let before = |starts: &BTreeMap<Source, TradeMark>| {
             starts.get(source).is_none_or(|newest| newest.id < id)
         };
         let after = self.0.iter().rev().find(|(_, starts)| before(starts));
@@ -66,12 +66,15 @@ mod tests {
     }
 
     /// Each segment has ten trades, one a second.
-    fn ten() -> Starts {
-        let mut starts = Starts::default();
+    fn ten() -> SegmentStarts {
+        let mut starts = SegmentStarts::default();
         for segment in 1..=10 {
             let id = segment * 10 - 1;
-            let last = Seen { id, at_us: id * 1_000_000 };
-            starts.begin(segment, &[(source("BTC/USD"), Resume { last, missing: vec![] })].into());
+            let last = TradeMark { id, at_us: id * 1_000_000 };
+            starts.begin(
+                segment,
+                &[(source("BTC/USD"), ResumePoint { last, missing: vec![] })].into(),
+            );
         }
         starts
     }

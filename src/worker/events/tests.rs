@@ -13,27 +13,27 @@ use crate::ingest::test_util::{source, symbol, trade};
 
 const ALL: usize = 1 << 30;
 
-fn settings() -> QueueSettings {
+fn settings() -> EventLogSettings {
     // Some thirty trades a segment, and gone when nobody needs them.
-    let usual = QueueSettings::new("queue", Owner::new(1, 2));
-    QueueSettings { segment_bytes: 4096, keep: Duration::ZERO, ..usual }
+    let usual = EventLogSettings::new("queue", Owner::new(1, 2));
+    EventLogSettings { segment_bytes: 4096, keep: Duration::ZERO, ..usual }
 }
 
-fn open(disk: &SimDisk, settings: QueueSettings) -> Result<Queue, QueueError> {
+fn open(disk: &SimDisk, settings: EventLogSettings) -> Result<EventLog, EventLogError> {
     let driver: MakeDriver = Arc::new(|| Driver::Task {
         spawn: Arc::new(TokioSpawn),
         sync_delay: Arc::new(|| Duration::from_millis(1)),
     });
     let clock = Arc::new(ManualClock::new(WallTime(0)));
-    Queue::open(clock, Arc::new(disk.clone()), settings, driver)
+    EventLog::open(clock, Arc::new(disk.clone()), settings, driver)
 }
 
 fn trades(ids: impl IntoIterator<Item = u64>) -> Vec<FeedEvent> {
     ids.into_iter().map(|id| FeedEvent::Trade(trade(id), Via::Log)).collect()
 }
 
-fn ids(queued: &[Queued]) -> Vec<u64> {
-    let id = |queued: &Queued| match &queued.event {
+fn ids(queued: &[LoggedEvent]) -> Vec<u64> {
+    let id = |queued: &LoggedEvent| match &queued.event {
         FeedEvent::Trade(trade, _) => Some(trade.id),
         _ => None,
     };
@@ -58,13 +58,13 @@ async fn what_was_appended_is_read_in_order_until_it_is_acknowledged() {
 async fn it_is_known_behind_which_trade_nothing_is_deleted() {
     let queue = open(&SimDisk::new(), settings()).expect("a new queue");
     let mut consumer = queue.consumer("warm/global").expect("a name");
-    assert!(queue.whole_behind().expect("a read").is_empty());
+    assert!(queue.complete_after().expect("a read").is_empty());
     for first in (0..600).step_by(10) {
         queue.append(&trades(first..first + 10)).await.expect("stored");
         let queued = consumer.poll(ALL).expect("a read");
         consumer.acknowledge(queued.last().expect("events").next);
     }
-    let behind = queue.whole_behind().expect("a read")[&source()];
+    let behind = queue.complete_after().expect("a read")[&source()];
     let (events, _) = queue.read(Position::default()).expect("a read");
     let first = trades(behind + 1..behind + 2).remove(0);
     assert!(behind > 400 && events.contains(&first), "{behind}");
@@ -142,7 +142,7 @@ async fn acknowledged_segments_go_once_every_consumer_is_past_them() {
     disk.crash(Keep::Nothing);
     let queue = open(&disk.restarted(), settings()).expect("it recovers");
     let resume = &queue.resume(VenueId::Kraken)[&symbol("BTC/USD")];
-    assert_eq!(resume.last, Seen { id: 1_000, at_us: 1_000_000_000 });
+    assert_eq!(resume.last, TradeMark { id: 1_000, at_us: 1_000_000_000 });
 }
 
 #[tokio::test(start_paused = true)]
@@ -162,7 +162,7 @@ async fn whoever_holds_the_queue_is_known_by_name() {
 #[tokio::test(start_paused = true)]
 async fn a_scope_that_nobody_leads_does_not_stop_the_feed_of_the_others() {
     let disk = SimDisk::new();
-    let bounded = QueueSettings { bytes_max: 40_000, ..settings() };
+    let bounded = EventLogSettings { bytes_max: 40_000, ..settings() };
     let queue = open(&disk, bounded.clone()).expect("a new queue");
     let mut quick = queue.consumer("warm/global").expect("a name");
     let mut vacant = queue.consumer("warm/vacant").expect("a name");
@@ -202,15 +202,15 @@ async fn an_open_gap_survives_and_a_closed_one_does_not_come_back() {
 
     let queue = open(&disk.restarted(), settings()).expect("it recovers");
     let resume = queue.resume(VenueId::Kraken)[&symbol("BTC/USD")].clone();
-    let missing = Missing { ids: IdRange { first: 2, last: 4 }, since_us: 1_000_000 };
-    let last = Seen { id: 7, at_us: 7_000_000 };
-    assert_eq!(resume, Resume { last, missing: vec![missing] });
+    let missing = MissingIds { ids: IdRange { first: 2, last: 4 }, since_us: 1_000_000 };
+    let last = TradeMark { id: 7, at_us: 7_000_000 };
+    assert_eq!(resume, ResumePoint { last, missing: vec![missing] });
 }
 
 #[tokio::test(start_paused = true)]
 async fn at_the_bound_append_waits_and_nothing_is_shed() {
     let disk = SimDisk::new();
-    let bounded = QueueSettings { bytes_max: 40_000, ..settings() };
+    let bounded = EventLogSettings { bytes_max: 40_000, ..settings() };
     let queue = open(&disk, bounded).expect("a new queue");
     let mut consumer = queue.consumer("warm/global").expect("a name");
     let appended = Arc::new(AtomicU64::new(0));
@@ -225,7 +225,7 @@ async fn at_the_bound_append_waits_and_nothing_is_shed() {
     };
     let mut levels = vec![queue.status().level];
     let full = async {
-        while levels.last() != Some(&Level::Full) {
+        while levels.last() != Some(&FillLevel::Full) {
             tokio::time::sleep(Duration::from_millis(1)).await; // On the paused clock.
             if levels.last() != Some(&queue.status().level) {
                 levels.push(queue.status().level);
@@ -233,7 +233,7 @@ async fn at_the_bound_append_waits_and_nothing_is_shed() {
         }
     };
     full.await;
-    assert_eq!(levels, [Level::Ok, Level::Above70, Level::Above90, Level::Full]);
+    assert_eq!(levels, [FillLevel::Ok, FillLevel::Above70, FillLevel::Above90, FillLevel::Full]);
     let stuck_at = appended.load(Ordering::Relaxed);
     tokio::time::sleep(Duration::from_secs(60)).await;
     assert_eq!(appended.load(Ordering::Relaxed), stuck_at, "it waits");
@@ -247,7 +247,7 @@ async fn at_the_bound_append_waits_and_nothing_is_shed() {
     }
     assert_eq!(read, (0..1_000).collect::<Vec<_>>());
     feeding.await.expect("it went on by itself");
-    assert_eq!(queue.status().level, Level::Ok);
+    assert_eq!(queue.status().level, FillLevel::Ok);
 }
 
 #[tokio::test(start_paused = true)]
@@ -291,7 +291,7 @@ async fn any_other_error_of_the_disk_is_final() {
     let disk = SimDisk::new();
     let queue = open(&disk, settings()).expect("a new queue");
     disk.fail_after(0, Fault::Broken);
-    assert!(matches!(queue.append(&trades([1])).await, Err(QueueError::Failed(_))));
+    assert!(matches!(queue.append(&trades([1])).await, Err(EventLogError::Failed(_))));
     assert_eq!(queue.status().disk, DiskState::Failed);
 }
 
@@ -305,7 +305,7 @@ async fn proofs_count_and_are_not_read() {
     }
     assert_eq!(queue.status().syncs, 5);
     assert_eq!(consumer.poll(ALL).expect("a read"), []);
-    assert!(matches!(queue.consumer(""), Err(QueueError::Name)));
+    assert!(matches!(queue.consumer(""), Err(EventLogError::Name)));
 }
 
 #[tokio::test(start_paused = true)]
@@ -329,11 +329,11 @@ async fn a_feed_is_filled_in_until_it_ends() {
 /// Set for the child of the test below: the folder to fill until it is killed.
 const CHILD: &str = "CRYPTORUN_TEST_QUEUE_CHILD";
 
-fn open_for_real(dir: &std::path::Path) -> Queue {
+fn open_for_real(dir: &std::path::Path) -> EventLog {
     let disk = Arc::new(cryptorun_platform::disk::RealDisk::new(dir));
     let clock = Arc::new(cryptorun_platform::clock::SystemClock);
     let driver: MakeDriver = Arc::new(|| Driver::Thread);
-    Queue::open(clock, disk, settings(), driver).expect("a queue")
+    EventLog::open(clock, disk, settings(), driver).expect("a queue")
 }
 
 #[test]
@@ -510,7 +510,7 @@ proptest! {
 #[tokio::test(start_paused = true)]
 async fn what_everybody_has_stays_for_a_day_and_is_found_by_its_ids() {
     let disk = SimDisk::new();
-    let kept = QueueSettings { keep: KEEP, ..settings() };
+    let kept = EventLogSettings { keep: KEEP, ..settings() };
     let queue = open(&disk, kept.clone()).expect("a new queue");
     let mut consumer = queue.consumer("warm/global").expect("a name");
     for id in 0..500 {
@@ -545,7 +545,7 @@ async fn how_a_trade_came_is_kept_once_no_older_program_has_to_read_it() {
         (first..).zip(&ways).map(one).collect::<Vec<_>>()
     };
     queue.append(&events(0)).await.expect("stored");
-    queue.keep_via();
+    queue.enable_provenance();
     queue.append(&events(10)).await.expect("stored");
     let (stored, _) = queue.read(Position::default()).expect("a read");
     let unknown = |id| FeedEvent::Trade(trade(id), Via::Log);

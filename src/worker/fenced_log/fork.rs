@@ -8,7 +8,7 @@
 //!
 //! Next: `reconcile.rs` for taking one back in, which leaves it here.
 
-use crate::fenced_log::record::{self, Kind, RecordError, Take};
+use crate::fenced_log::record::{self, FieldReader, Kind, RecordError};
 use bytes::Bytes;
 use cryptorun_core::position::Position;
 use cryptorun_core::region::RegionName;
@@ -102,7 +102,7 @@ impl Forks {
         Ok(kept.summary.clone())
     }
 
-    /// Where the chain that was written apart ends, and whether whoever wrote it meant to go on.
+    /// Where the chain that was written in isolation ends, and whether whoever wrote it meant to go on.
     pub fn isolated(&self) -> (Position, bool) {
         let last = self.kept.get(&Token::NONE).and_then(|kept| kept.records.last());
         let header = last.and_then(|last| Some((last, record::decode_header(last).ok()?)));
@@ -213,7 +213,7 @@ pub(crate) fn read(bytes: &[u8]) -> Result<(Token, Vec<Bytes>), ForkError> {
         Some((MAGIC_1, _)) => bytes,
         _ => return Err(ForkError::Magic),
     };
-    let mut take = Take { bytes, at: MAGIC.len() };
+    let mut take = FieldReader { bytes, at: MAGIC.len() };
     let token = take.token()?;
     let mut records = Vec::new();
     while take.at < bytes.len() {
@@ -308,7 +308,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_written_apart_is_one_chain_however_often_a_region_was_cut_off() {
+    fn what_is_written_in_isolation_is_one_chain_however_often_a_region_was_cut_off() {
         let disk = SimDisk::new();
         let scope = ScopeId::new(Tier::Warm, "global");
         let region = RegionName::from("us-west-2");

@@ -8,7 +8,7 @@
 //! Runs of writes with one fate under one token are one range. Deliberately absent: forgetting
 //! while the process lives; [`RANGES_MAX`] bounds what a flapping writer can cost.
 
-use crate::fenced_log::record::{self, RecordError, Take};
+use crate::fenced_log::record::{self, FieldReader, RecordError};
 use cryptorun_core::time::WallTime;
 use cryptorun_core::token::Token;
 use cryptorun_core::wire::{Fate, JournalRange};
@@ -18,7 +18,7 @@ pub const RANGES_MAX: usize = 10_000;
 
 /// When something happened, by both clocks.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Moment {
+pub struct Timestamp {
     pub wall: WallTime,
     /// CLOCK_BOOTTIME in nanoseconds.
     pub boot_ns: u64,
@@ -26,13 +26,13 @@ pub struct Moment {
 
 /// One write or run of writes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Note {
+pub struct JournalEntry {
     pub token: Token,
     pub fate: Fate,
     pub from_seq: u64,
     pub to_seq: u64,
     pub rows: u64,
-    pub at: Moment,
+    pub at: Timestamp,
 }
 
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -41,8 +41,8 @@ pub struct Journal {
 }
 
 impl Journal {
-    pub fn note(&mut self, note: Note) {
-        let Note { token, fate, from_seq, to_seq, rows, at } = note;
+    pub fn note(&mut self, note: JournalEntry) {
+        let JournalEntry { token, fate, from_seq, to_seq, rows, at } = note;
         if let Some(last) = self.ranges.iter_mut().rev().find(|range| range.fate == fate)
             && last.token == token
             && (last.to_seq + 1 == from_seq || fate == Fate::Fenced)
@@ -81,7 +81,7 @@ impl Journal {
         }
     }
 
-    pub(crate) fn decode(take: &mut Take<'_>) -> Result<Self, RecordError> {
+    pub(crate) fn decode(take: &mut FieldReader<'_>) -> Result<Self, RecordError> {
         let mut ranges = Vec::new();
         for _ in 0..take.u32("journal")? {
             let (fate, token) = (take_fate(take)?, take.token()?);
@@ -107,7 +107,7 @@ impl Journal {
     }
 
     /// Whether a write of this record under this token was noted as taken.
-    pub fn has_taken(&self, token: Token, seq: u64) -> bool {
+    pub fn has_accepted(&self, token: Token, seq: u64) -> bool {
         self.ranges.iter().rev().any(|range| {
             range.token == token
                 && matches!(range.fate, Fate::Visible | Fate::Replicated)
@@ -138,7 +138,7 @@ impl Journal {
     }
 }
 
-impl Note {
+impl JournalEntry {
     pub fn encode(&self) -> Vec<u8> {
         let mut out = Vec::with_capacity(64);
         out.push(fate_code(self.fate));
@@ -149,18 +149,18 @@ impl Note {
     }
 
     pub fn decode(bytes: &[u8]) -> Result<Self, RecordError> {
-        let mut take = Take { bytes, at: 0 };
+        let mut take = FieldReader { bytes, at: 0 };
         let fate = take_fate(&mut take)?;
         let token = take.token()?;
         let mut number = || take.u64("note");
         let (from_seq, to_seq, rows) = (number()?, number()?, number()?);
-        let at = Moment { wall: WallTime(number()?), boot_ns: number()? };
+        let at = Timestamp { wall: WallTime(number()?), boot_ns: number()? };
         take.end()?;
         Ok(Self { token, fate, from_seq, to_seq, rows, at })
     }
 }
 
-fn take_fate(take: &mut Take<'_>) -> Result<Fate, RecordError> {
+fn take_fate(take: &mut FieldReader<'_>) -> Result<Fate, RecordError> {
     let value = take.u8("fate")?;
     [Fate::Visible, Fate::Replicated, Fate::Fenced, Fate::Forked]
         .into_iter()
@@ -181,10 +181,10 @@ fn fate_code(fate: Fate) -> u8 {
 mod tests {
     use super::*;
 
-    fn note(epoch: u64, fate: Fate, seq: u64) -> Note {
-        let at = Moment { wall: WallTime(seq * 10), boot_ns: seq };
+    fn note(epoch: u64, fate: Fate, seq: u64) -> JournalEntry {
+        let at = Timestamp { wall: WallTime(seq * 10), boot_ns: seq };
         let token = Token { incarnation: 0, epoch };
-        Note { token, fate, from_seq: seq, to_seq: seq, rows: 2, at }
+        JournalEntry { token, fate, from_seq: seq, to_seq: seq, rows: 2, at }
     }
 
     #[test]
@@ -201,15 +201,15 @@ mod tests {
             journal.visible(Token { incarnation: 0, epoch: 2 }),
             Some((WallTime(50), WallTime(60)))
         );
-        assert!(journal.has_taken(Token { incarnation: 0, epoch: 2 }, 6));
-        assert!(!journal.has_taken(Token { incarnation: 0, epoch: 1 }, 6));
+        assert!(journal.has_accepted(Token { incarnation: 0, epoch: 2 }, 6));
+        assert!(!journal.has_accepted(Token { incarnation: 0, epoch: 1 }, 6));
     }
 
     #[test]
     fn a_note_reads_back() {
         for fate in [Fate::Visible, Fate::Replicated, Fate::Fenced, Fate::Forked] {
             let made = note(3, fate, 9);
-            assert_eq!(Note::decode(&made.encode()), Ok(made));
+            assert_eq!(JournalEntry::decode(&made.encode()), Ok(made));
         }
     }
 }

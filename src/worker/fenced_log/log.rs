@@ -13,11 +13,11 @@
 //! Memory and the log's folder hold the end of the chain, as much as a cut may need; what is older is
 //! in the store alone. `start.rs` says where the log begins once its oldest segments are gone.
 //!
-//! Deliberately absent: leases, tokens' meaning, concurrency of writers; `sink.rs` has them.
+//! Deliberately absent: leases, tokens' meaning, concurrency of writers; `fence.rs` has them.
 
-use crate::fenced_log::journal::{Journal, Moment, Note};
-use crate::fenced_log::record::{self, Header, Kind, RecordError, Take};
-use crate::fenced_log::start::Start;
+use crate::fenced_log::journal::{Journal, JournalEntry, Timestamp};
+use crate::fenced_log::record::{self, FieldReader, Header, Kind, RecordError};
+use crate::fenced_log::start::LogStart;
 use bytes::Bytes;
 use cryptorun_core::position::{Hash, Position};
 use cryptorun_core::time::WallTime;
@@ -83,7 +83,7 @@ pub struct Entry {
     /// one; the one it was adopted from is its header's.
     pub shown: Token,
     /// Read before it was written here.
-    pub at: Moment,
+    pub at: Timestamp,
     /// Rows in the chain up to and with this record.
     pub rows: u64,
     /// Where it is on the disk: here, or not far behind.
@@ -148,7 +148,7 @@ struct Memory {
 }
 
 /// What the disk tells of the chain, in the order in which it happened.
-pub enum Past {
+pub enum ReplayedRecord {
     /// A record, its hash and its header.
     Record(Bytes, Hash, Header),
     /// The chain ends there again.
@@ -160,14 +160,14 @@ pub struct Draft {
     pub bytes: Bytes,
     pub origin: Origin,
     pub shown: Token,
-    pub at: Moment,
+    pub at: Timestamp,
 }
 
 impl RecordLog {
     /// Opens the log behind `open`, which hands each of its records to the visitor. `bytes_max` of
     /// its end stay in memory.
     pub fn open(
-        start: Start,
+        start: LogStart,
         bytes_max: usize,
         open: impl FnOnce(&mut dyn FnMut(segments::Record)) -> Result<Log, segments::OpenError>,
     ) -> Result<Self, LogError> {
@@ -195,17 +195,17 @@ impl RecordLog {
     }
 
     /// How the log may start from now on: with the oldest record in memory.
-    pub async fn next_start(&self) -> Result<Start, LogError> {
+    pub async fn next_start(&self) -> Result<LogStart, LogError> {
         let (replay, told) = oneshot::channel();
         let start = {
             let memory = self.memory();
-            let placed: segments::Placed = Box::new(move |placed| drop(replay.send(placed)));
+            let placed: segments::OnDurableAt = Box::new(move |placed| drop(replay.send(placed)));
             // Says nothing new: its place parts the notes that `start` has from those to come.
             self.log.append_placed(FENCE, |out| record::put_token(out, memory.fence), placed);
             memory.start()
         };
         let noted = told.await.unwrap_or_else(|_| Err(io::ErrorKind::Interrupted.into()))?;
-        Ok(Start { noted, ..start })
+        Ok(LogStart { noted, ..start })
     }
 
     /// How the log starts that goes on behind `base`, with none of the records before it.
@@ -214,27 +214,27 @@ impl RecordLog {
         base: Position,
         last: Header,
         rows: u64,
-    ) -> Result<Start, LogError> {
+    ) -> Result<LogStart, LogError> {
         let start = self.next_start().await?;
-        Ok(Start { from: start.noted, base, last: Some(last), rows, ..start })
+        Ok(LogStart { from: start.noted, base, last: Some(last), rows, ..start })
     }
 
     /// Goes on from a start that is on the disk.
-    pub fn go_on_from(&self, start: Start) {
+    pub fn resume_from(&self, start: LogStart) {
         let mut memory = self.memory();
         let journal = std::mem::take(&mut memory.journal);
         *memory = Memory { journal, ..Memory::new(start, memory.bytes_max) };
     }
 
     /// Deletes the segments that end before `start`, which is on the disk.
-    pub fn shorten(&self, start: &Start) -> io::Result<u64> {
+    pub fn shorten(&self, start: &LogStart) -> io::Result<u64> {
         self.log.remove_segments_below(start.from.segment)
     }
 
     /// Tells all that the disk has of the chain, for a store that lacks more than memory has. Blocks.
     pub fn replay<E: From<LogError>>(
         &self,
-        mut replay: impl FnMut(Past) -> Result<(), E>,
+        mut replay: impl FnMut(ReplayedRecord) -> Result<(), E>,
     ) -> Result<(), E> {
         let from = self.memory().from;
         read_all(&self.log, |number, record| {
@@ -245,20 +245,14 @@ impl RecordLog {
                     let (.., bytes) = take_entry(&record.body).map_err(damaged)?;
                     let header = record::decode_header(&bytes).map_err(damaged)?;
                     let hash = record::position_after(header.prev, &bytes).hash;
-                    replay(Past::Record(bytes, hash, header))
+                    replay(ReplayedRecord::Record(bytes, hash, header))
                 }
-                CUT => replay(Past::Cut(
-                    Take { bytes: &record.body, at: 0 }.u64("cut").map_err(damaged)?,
+                CUT => replay(ReplayedRecord::Cut(
+                    FieldReader { bytes: &record.body, at: 0 }.u64("cut").map_err(damaged)?,
                 )),
                 _ => Ok(()),
             }
         })
-    }
-
-    /// Checks that `bytes` may follow the chain's end, without writing.
-    pub fn check(&self, bytes: &Bytes) -> Result<(Header, Position), ChainError> {
-        let memory = self.memory();
-        follows(memory.end(), memory.last().as_ref(), bytes)
     }
 
     /// Writes records that follow each other and the chain's end. Synced on return and not yet
@@ -288,10 +282,10 @@ impl RecordLog {
     }
 
     /// Makes appended records the chain's end, and notes them.
-    pub fn publish(&self, entries: &[Entry], at: Moment) {
+    pub fn publish(&self, entries: &[Entry], at: Timestamp) {
         let mut memory = self.memory();
         for entry in entries {
-            let note = Note {
+            let note = JournalEntry {
                 token: entry.header.token,
                 fate: entry.origin.fate(),
                 from_seq: entry.position.seq,
@@ -327,7 +321,7 @@ impl RecordLog {
     }
 
     /// Notes what is no record of the chain: a write turned away, a fork.
-    pub fn note(&self, note: Note) {
+    pub fn note(&self, note: JournalEntry) {
         let mut memory = self.memory();
         self.log.append(NOTE, |out| out.extend(note.encode()), None);
         memory.journal.note(note);
@@ -394,8 +388,8 @@ impl RecordLog {
 }
 
 impl Memory {
-    fn new(start: Start, bytes_max: usize) -> Self {
-        let Start { from, noted, base, rows, last, fence, journal } = start;
+    fn new(start: LogStart, bytes_max: usize) -> Self {
+        let LogStart { from, noted, base, rows, last, fence, journal } = start;
         Self {
             bytes_max,
             from,
@@ -411,7 +405,7 @@ impl Memory {
 
     /// Replays a log in which a cut went deeper than `bytes_max`: programs did that once which had
     /// all of it in memory.
-    fn whole(log: &Log, start: Start, bytes_max: usize) -> Result<Self, LogError> {
+    fn whole(log: &Log, start: LogStart, bytes_max: usize) -> Result<Self, LogError> {
         let mut memory = Self::new(start, usize::MAX);
         read_all(log, |number, record| memory.replay(number, &record))?;
         memory.bytes_max = bytes_max;
@@ -420,8 +414,8 @@ impl Memory {
     }
 
     /// All that the disk need not say any more, once `noted` is known.
-    fn start(&self) -> Start {
-        Start {
+    fn start(&self) -> LogStart {
+        LogStart {
             from: self.entries.front().map_or(self.from, |first| first.behind),
             noted: self.noted,
             base: self.base,
@@ -472,7 +466,7 @@ impl Memory {
     fn replay(&mut self, number: u64, record: &segments::Record) -> Result<(), LogError> {
         let damaged = |source| LogError::Damaged { number, source };
         let body = &record.body;
-        let mut take = Take { bytes: body, at: 0 };
+        let mut take = FieldReader { bytes: body, at: 0 };
         match record.kind {
             RECORD | CUT if record.at < self.from => {}
             NOTE if record.at < self.noted => {}
@@ -492,7 +486,7 @@ impl Memory {
                 to => self.cut(to),
             },
             FENCE => self.fence = self.fence.max(take.token().map_err(damaged)?),
-            NOTE => self.journal.note(Note::decode(body).map_err(damaged)?),
+            NOTE => self.journal.note(JournalEntry::decode(body).map_err(damaged)?),
             value => return Err(damaged(RecordError::Unknown { field: "entry kind", value })),
         }
         Ok(())
@@ -502,10 +496,10 @@ impl Memory {
     fn note_again(&mut self) {
         for entry in &self.entries {
             let (token, seq) = (entry.header.token, entry.position.seq);
-            if !self.journal.has_taken(token, seq) {
+            if !self.journal.has_accepted(token, seq) {
                 let rows = u64::from(entry.header.rows);
                 let fate = entry.origin.fate();
-                self.journal.note(Note {
+                self.journal.note(JournalEntry {
                     token,
                     fate,
                     from_seq: seq,
@@ -582,13 +576,13 @@ fn put_entry(out: &mut Vec<u8>, entry: &Entry) {
     out.extend_from_slice(&entry.bytes);
 }
 
-fn take_entry(body: &Bytes) -> Result<(Origin, Token, Moment, Bytes), RecordError> {
-    let mut take = Take { bytes: body, at: 0 };
+fn take_entry(body: &Bytes) -> Result<(Origin, Token, Timestamp, Bytes), RecordError> {
+    let mut take = FieldReader { bytes: body, at: 0 };
     let code = take.u8("origin")?;
     let origin =
         Origin::from_code(code).ok_or(RecordError::Unknown { field: "origin", value: code })?;
     let shown = take.token()?;
-    let at = Moment { wall: WallTime(take.u64("stamp")?), boot_ns: take.u64("stamp")? };
+    let at = Timestamp { wall: WallTime(take.u64("stamp")?), boot_ns: take.u64("stamp")? };
     Ok((origin, shown, at, body.slice(take.at..)))
 }
 
@@ -607,12 +601,12 @@ mod tests {
         let sync_delay: segments::SyncDelay = Arc::new(|| Duration::ZERO);
         let driver = Driver::Task { spawn: Arc::new(TokioSpawn), sync_delay };
         let open = |visit: &mut dyn FnMut(_)| Log::open_with(disk, "log", settings, driver, visit);
-        RecordLog::open(Start::default(), bytes_max, open).unwrap()
+        RecordLog::open(LogStart::default(), bytes_max, open).unwrap()
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_cut_deeper_than_memory_by_a_program_that_had_all_of_it_is_replayed() {
-        let (disk, at) = (SimDisk::new(), Moment::default());
+        let (disk, at) = (SimDisk::new(), Timestamp::default());
         let log = open(&disk, usize::MAX);
         for seq in 1..=600 {
             let kind = if seq == 1 { Kind::EpochStart } else { Kind::Heartbeat };

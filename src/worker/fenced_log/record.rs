@@ -115,7 +115,7 @@ impl Record {
 
 /// The header alone, without looking at the rows.
 pub fn decode_header(bytes: &[u8]) -> Result<Header, RecordError> {
-    take_header(&mut Take { bytes, at: 0 })
+    take_header(&mut FieldReader { bytes, at: 0 })
 }
 
 /// Where the chain stands after these bytes are appended at `end`.
@@ -133,7 +133,7 @@ fn put_position(out: &mut Vec<u8>, position: Position) {
     out.extend(position.hash.0);
 }
 
-pub(crate) fn take_header(take: &mut Take<'_>) -> Result<Header, RecordError> {
+pub(crate) fn take_header(take: &mut FieldReader<'_>) -> Result<Header, RecordError> {
     match take.u8("layout")? {
         LAYOUT => {}
         value => return Err(RecordError::Unknown { field: "layout", value }),
@@ -155,12 +155,12 @@ pub(crate) fn take_header(take: &mut Take<'_>) -> Result<Header, RecordError> {
 }
 
 /// Reads fields off the front; every step checks what is left.
-pub(crate) struct Take<'a> {
+pub(crate) struct FieldReader<'a> {
     pub(crate) bytes: &'a [u8],
     pub(crate) at: usize,
 }
 
-impl<'a> Take<'a> {
+impl<'a> FieldReader<'a> {
     pub(crate) fn slice(
         &mut self,
         len: usize,

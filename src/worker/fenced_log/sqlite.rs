@@ -8,7 +8,7 @@
 //!  2. a record is applied only at `position + 1` and only on the hash it names as its predecessor; the same
 //!     number with another hash is a divergence and changes nothing.
 //!
-//! Blocking. Next: [`Shared`] for those who ask from the runtime.
+//! Blocking. Next: [`SharedStore`] for those who ask from the runtime.
 
 use crate::fenced_log::record::{RecordError, decode_header};
 use crate::fenced_log::store::{Applied, Page, Rows, Store, StoreError};
@@ -47,7 +47,7 @@ CREATE TABLE IF NOT EXISTS staged_position (seq INTEGER NOT NULL, hash BLOB NOT 
 pub trait Table: Send + 'static {
     type Row;
     /// Who is told of each change, under the store's lock.
-    type Watch: Watch<Self::Row>;
+    type Observer: RowObserver<Self::Row>;
 
     /// Its tables, made if they are missing.
     const SCHEMA: &'static str;
@@ -83,7 +83,7 @@ pub trait Table: Send + 'static {
 }
 
 /// Keeps something of the rows beside the store. Clones share it.
-pub trait Watch<Row>: Clone + Default + Send + Sync + 'static {
+pub trait RowObserver<Row>: Clone + Default + Send + Sync + 'static {
     /// A record's rows are in their place.
     fn applied(&self, rows: &[Row], at: Position);
 
@@ -92,7 +92,7 @@ pub trait Watch<Row>: Clone + Default + Send + Sync + 'static {
 }
 
 /// Nobody.
-impl<Row> Watch<Row> for () {
+impl<Row> RowObserver<Row> for () {
     fn applied(&self, _: &[Row], _: Position) {}
 
     fn replaced(&self) {}
@@ -102,7 +102,7 @@ pub struct SqliteStore<T: Table> {
     db: Connection,
     path: PathBuf,
     position: Position,
-    watch: T::Watch,
+    watch: T::Observer,
 }
 
 impl<T: Table> SqliteStore<T> {
@@ -130,7 +130,7 @@ impl<T: Table> SqliteStore<T> {
             position(&db)
         };
         let position = set_up().map_err(|source| at(path, source))?;
-        Ok(Self { db, path: path.to_owned(), position, watch: T::Watch::default() })
+        Ok(Self { db, path: path.to_owned(), position, watch: T::Observer::default() })
     }
 
     /// For questions about its tier's own tables.
@@ -138,7 +138,7 @@ impl<T: Table> SqliteStore<T> {
         &self.db
     }
 
-    pub(crate) fn watch(&self) -> &T::Watch {
+    pub(crate) fn watch(&self) -> &T::Observer {
         &self.watch
     }
 
@@ -470,20 +470,20 @@ pub fn prepare(folder: &Path, name: &str) -> io::Result<PathBuf> {
 }
 
 /// A store for everybody on the runtime who reads it. Its sink alone writes it.
-pub struct Shared<T: Table> {
+pub struct SharedStore<T: Table> {
     store: Arc<Mutex<SqliteStore<T>>>,
-    watch: T::Watch,
+    watch: T::Observer,
     spawn: Arc<dyn Spawn>,
 }
 
-impl<T: Table> Clone for Shared<T> {
+impl<T: Table> Clone for SharedStore<T> {
     fn clone(&self) -> Self {
         let (store, spawn) = (Arc::clone(&self.store), Arc::clone(&self.spawn));
         Self { store, watch: self.watch.clone(), spawn }
     }
 }
 
-impl<T: Table> Shared<T> {
+impl<T: Table> SharedStore<T> {
     /// That in SQLite's `file`; without one it is gone with the value.
     pub fn open(spawn: &Arc<dyn Spawn>, file: Option<&Path>) -> Result<Self, StoreError> {
         let store: SqliteStore<T> = match file {
@@ -495,7 +495,7 @@ impl<T: Table> Shared<T> {
     }
 
     /// Who is told of each change; to ask it waits for nobody who writes.
-    pub fn watch(&self) -> &T::Watch {
+    pub fn watch(&self) -> &T::Observer {
         &self.watch
     }
 

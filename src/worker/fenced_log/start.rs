@@ -5,7 +5,7 @@
 //! between leaves segments that are passed over.
 
 use crate::fenced_log::journal::Journal;
-use crate::fenced_log::record::{self, Header, Record, RecordError, Take};
+use crate::fenced_log::record::{self, FieldReader, Header, Record, RecordError};
 use cryptorun_core::position::Position;
 use cryptorun_core::token::Token;
 use cryptorun_platform::disk::{self, Disk};
@@ -17,7 +17,7 @@ const MAGIC: &[u8; 8] = b"crstart1";
 
 /// The default is a log that has all its segments.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Start {
+pub struct LogStart {
     /// Records and cuts before this place are done with.
     pub from: segments::Position,
     /// Notes before this place are in `journal`.
@@ -41,7 +41,7 @@ pub enum StartError {
     Record(#[from] RecordError),
 }
 
-impl Start {
+impl LogStart {
     /// What the file says; the default where there is none.
     pub fn read(disk: &dyn Disk, path: &Path) -> io::Result<Self> {
         if !disk.exists(path)? {
@@ -84,7 +84,7 @@ impl Start {
         if crc32c::crc32c(bytes) != u32::from_le_bytes(*crc) {
             return Err(StartError::Checksum);
         }
-        let mut take = Take { bytes, at: MAGIC.len() };
+        let mut take = FieldReader { bytes, at: MAGIC.len() };
         let mut place = || -> Result<_, RecordError> {
             Ok(segments::Position { segment: take.u64("place")?, offset: take.u64("place")? })
         };
@@ -103,7 +103,7 @@ impl Start {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::fenced_log::journal::{Moment, Note};
+    use crate::fenced_log::journal::{JournalEntry, Timestamp};
     use crate::fenced_log::record::Kind;
     use crate::warm::batch::tests::batch;
     use cryptorun_core::position::Hash;
@@ -114,12 +114,12 @@ mod tests {
     fn a_start_reads_back_and_is_refused_at_any_changed_or_missing_byte() {
         let token = Token { incarnation: 2, epoch: 7 };
         let mut journal = Journal::default();
-        let at = Moment { wall: WallTime(5), boot_ns: 6 };
+        let at = Timestamp { wall: WallTime(5), boot_ns: 6 };
         for fate in [Fate::Visible, Fate::Forked] {
-            journal.note(Note { token, fate, from_seq: 1, to_seq: 3, rows: 9, at });
+            journal.note(JournalEntry { token, fate, from_seq: 1, to_seq: 3, rows: 9, at });
         }
         let base = Position { seq: 41, hash: Hash::of(b"41") };
-        let start = Start {
+        let start = LogStart {
             from: segments::Position { segment: 3, offset: 4096 },
             noted: segments::Position { segment: 4, offset: 64 },
             base,
@@ -129,13 +129,13 @@ mod tests {
             journal,
         };
         let written = start.encode();
-        assert_eq!(Start::decode(&written), Ok(start));
-        assert_eq!(Start::decode(&Start::default().encode()), Ok(Start::default()));
+        assert_eq!(LogStart::decode(&written), Ok(start));
+        assert_eq!(LogStart::decode(&LogStart::default().encode()), Ok(LogStart::default()));
         for at in 0..written.len() {
             let mut changed = written.clone();
             changed[at] ^= 0x10;
-            assert!(Start::decode(&changed).is_err(), "byte {at} changed");
-            assert!(Start::decode(&written[..at]).is_err(), "cut at {at}");
+            assert!(LogStart::decode(&changed).is_err(), "byte {at} changed");
+            assert!(LogStart::decode(&written[..at]).is_err(), "cut at {at}");
         }
     }
 }

@@ -2,7 +2,7 @@
 //! is there first. Whichever leads stays ahead of one that is hardly better.
 
 use super::Hot;
-use super::quotes::Offer;
+use super::quotes::SourcedQuote;
 use crate::ingest::model::{Source, Symbol, VenueId};
 use std::collections::BTreeMap;
 use std::sync::PoisonError;
@@ -19,11 +19,11 @@ const CASCADE: [VenueId; 4] = [VenueId::Kraken, VenueId::Okx, VenueId::Binance, 
 pub const UNCERTAIN_US: u64 = 1_000_000;
 
 /// By pair, the venue that was to go by last.
-pub type Leads = BTreeMap<Symbol, VenueId>;
+pub type PreferredVenues = BTreeMap<Symbol, VenueId>;
 
 impl Hot {
     /// What each of some sources is bid and asked; of those of one symbol the one to go by comes first.
-    pub fn best_first(&self, sources: Vec<Source>) -> Vec<(Source, Option<Offer>)> {
+    pub fn best_first(&self, sources: Vec<Source>) -> Vec<(Source, Option<SourcedQuote>)> {
         let mut all: Vec<_> =
             sources.into_iter().map(|source| (self.offer(&source), source)).collect();
         let mut leads = self.leads.lock().unwrap_or_else(PoisonError::into_inner);

@@ -1,6 +1,6 @@
 //! How long trades are on their way: from the moment another region says that it has one until it is here.
 
-use crate::hot::recent::Recent;
+use crate::hot::recent::RecentTrades;
 use crate::ingest::model::{IdRange, Source};
 use cryptorun_platform::clock::BootTime;
 use std::collections::{BTreeMap, VecDeque};
@@ -12,16 +12,22 @@ const WITHIN: Duration = Duration::from_secs(60);
 const WAITING_MAX: usize = 10_000;
 
 #[derive(Default)]
-pub struct Lags {
+pub struct LagTracker {
     /// Said to be elsewhere then, and not here yet.
     waiting: VecDeque<(BootTime, Source, IdRange)>,
     /// What has come, by when, and how long that took: each longer than those after it.
     came: BTreeMap<Source, VecDeque<(BootTime, Duration)>>,
 }
 
-impl Lags {
+impl LagTracker {
     /// Another region has these now.
-    pub fn announced(&mut self, source: &Source, ids: IdRange, recent: &Recent, now: BootTime) {
+    pub fn announced(
+        &mut self,
+        source: &Source,
+        ids: IdRange,
+        recent: &RecentTrades,
+        now: BootTime,
+    ) {
         for missing in recent.missing(source, ids) {
             if self.waiting.len() < WAITING_MAX {
                 self.waiting.push_back((now, source.clone(), missing));
@@ -30,7 +36,7 @@ impl Lags {
     }
 
     /// Something has come.
-    pub fn look(&mut self, recent: &Recent, now: BootTime) {
+    pub fn update(&mut self, recent: &RecentTrades, now: BootTime) {
         let Self { waiting, came } = self;
         waiting.retain(|(since, source, ids)| {
             let is_here = recent.missing(source, *ids).is_empty();

@@ -1,14 +1,14 @@
 //! The conversation with one other region about one venue, the same at both ends.
 
 use super::Hot;
-use super::gains::{Ends, Steps};
+use super::gained_ids::{IdDeltas, LastIds};
 use super::message::{self, Message, State};
 use super::peer::Peer;
 use super::quotes;
-use super::recent::Recent;
+use super::recent::RecentTrades;
 use crate::ingest::ids::IdSet;
 use crate::ingest::model::{Source, VenueId};
-use crate::ingest::neighbours::News;
+use crate::ingest::region_updates::Update;
 use bytes::Bytes;
 use cryptorun_core::region::RegionName;
 use cryptorun_platform::clock::BootTime;
@@ -30,12 +30,12 @@ const AFTER_STEP_MS: u32 = 50;
 const TRADES_MAX: usize = 2_000;
 
 /// Until either end is gone.
-pub async fn speak(hot: &Hot, venue: VenueId, region: &RegionName, duplex: Duplex) {
+pub async fn run(hot: &Hot, venue: VenueId, region: &RegionName, duplex: Duplex) {
     let Duplex { tx, rx } = duplex;
     let peer = Mutex::new(Peer::default());
     tokio::select! {
         () = hear(hot, venue, region, rx, &peer) => {}
-        () = tell(hot, venue, region, &tx, &peer) => {}
+        () = send_updates(hot, venue, region, &tx, &peer) => {}
     }
 }
 
@@ -50,15 +50,15 @@ async fn hear(
         match message::decode(&bytes) {
             Ok(Message::State(state)) => {
                 let gone = lock(peer).begin(state, &hot.recent());
-                *lock(peer).past() = hot.passage(&gone);
+                *lock(peer).past() = hot.catch_up_cursor(&gone);
             }
             Ok(Message::Have(gained)) => {
                 let gained = lock(peer).gained(gained);
                 hot.announced(&gained);
             }
-            Ok(Message::Trades(trades)) => hot.told(venue, region, News::Trades(trades)).await,
+            Ok(Message::Trades(trades)) => hot.told(venue, region, Update::Trades(trades)).await,
             Ok(Message::Complete { source, at_us }) => {
-                hot.told(venue, region, News::Complete { source, at_us }).await;
+                hot.told(venue, region, Update::Complete { source, at_us }).await;
             }
             Ok(Message::Quotes(quotes)) => hot.take_quotes(region, quotes),
             Err(error) => {
@@ -69,7 +69,7 @@ async fn hear(
     }
 }
 
-async fn tell(
+async fn send_updates(
     hot: &Hot,
     venue: VenueId,
     region: &RegionName,
@@ -118,7 +118,7 @@ async fn tell(
                 None => push.into_iter().chain(announce).fold(LOOK_EVERY, Duration::min),
             }
         };
-        let is_deaf = lock(peer).is_deaf();
+        let is_deaf = lock(peer).has_no_feed();
         if is_deaf {
             let quotes = hot.quotes_for(venue, region);
             if quoted.1 != quotes || now - quoted.0 >= quotes::AGAIN {
@@ -144,7 +144,7 @@ async fn tell(
 #[derive(Default)]
 struct Announced {
     state: Option<State>,
-    ends: Ends,
+    ends: LastIds,
     /// The first offset that it was not told of.
     next: u64,
     at: BootTime,
@@ -167,13 +167,13 @@ impl Announced {
             return None;
         }
         self.next = end;
-        self.ends = Ends::of(&state);
+        self.ends = LastIds::of(&state);
         self.state = Some(state.clone());
         Some(state)
     }
 
     /// Ids gained since the last time, where it is time to say so.
-    fn news(&mut self, recent: &Recent, now: BootTime) -> Option<Steps> {
+    fn news(&mut self, recent: &RecentTrades, now: BootTime) -> Option<IdDeltas> {
         if self.next_due(recent).is_none_or(|due| due > now) {
             return None;
         }
@@ -193,7 +193,7 @@ impl Announced {
         (!news.is_empty()).then(|| self.ends.steps(news))
     }
 
-    fn next_due(&self, recent: &Recent) -> Option<BootTime> {
+    fn next_due(&self, recent: &RecentTrades) -> Option<BootTime> {
         (self.state.is_some() && self.next < recent.end()).then(|| self.at + ANNOUNCE_EVERY)
     }
 }

@@ -1,7 +1,7 @@
 //! What two regions say to each other about trades, one message at a time. Variants are only ever added at
 //! the end: their numbers are sent.
 
-use super::gains::Steps;
+use super::gained_ids::IdDeltas;
 use crate::ingest::model::{IdRange, Quote, Source, Trade, VenueId};
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
@@ -19,7 +19,7 @@ pub enum Message {
     /// Everything before it is forgotten.
     State(State),
     /// Ids gained since the last state.
-    Have(Steps),
+    Have(IdDeltas),
     /// Trades that the other should have announced by now.
     Trades(Vec<Trade>),
     /// Of a source everything at or below that time has been sent.
@@ -35,11 +35,11 @@ pub struct State {
     pub after_ms: u32,
     /// Whether it counts on this region before any other: what is at hand no longer comes from there alone.
     pub first: bool,
-    pub sources: Vec<Held>,
+    pub sources: Vec<SourceState>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Held {
+pub struct SourceState {
     pub source: Source,
     /// None where it has never had any: it wants what comes from now on.
     pub ids: Vec<IdRange>,

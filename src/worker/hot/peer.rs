@@ -1,9 +1,9 @@
 //! One other region: what it has, and which of our trades it is owed. Pure.
 
-use super::gains::{Ends, Steps};
+use super::catch_up::CatchUpCursor;
+use super::gained_ids::{IdDeltas, LastIds};
 use super::message::State;
-use super::past::Passage;
-use super::recent::Recent;
+use super::recent::RecentTrades;
 use crate::ingest::ids::IdSet;
 use crate::ingest::model::{IdRange, Source, Trade};
 use cryptorun_platform::clock::BootTime;
@@ -14,7 +14,7 @@ use std::time::Duration;
 pub struct Peer {
     /// In the order of its last state.
     sources: Vec<Source>,
-    ends: Ends,
+    ends: LastIds,
     has: BTreeMap<Source, IdSet>,
     push_after: Duration,
     /// The first offset that was not looked at.
@@ -22,7 +22,7 @@ pub struct Peer {
     /// Not announced when it was looked at: when to push, and the offset.
     owed: VecDeque<(BootTime, u64)>,
     /// What it lacks and is at hand no longer.
-    past: Option<Passage>,
+    past: Option<CatchUpCursor>,
     /// Up to where it was told that a source is complete.
     complete_us: BTreeMap<Source, u64>,
 }
@@ -30,7 +30,7 @@ pub struct Peer {
 impl Peer {
     /// It says what it has and wants, once more. Of each source the first trade that it lacks and that is at hand
     /// no longer, where it counts on this region for them.
-    pub fn begin(&mut self, state: State, recent: &Recent) -> Vec<(Source, u64)> {
+    pub fn begin(&mut self, state: State, recent: &RecentTrades) -> Vec<(Source, u64)> {
         let has = state.sources.iter().map(|held| {
             let mut ids = IdSet::new();
             held.ids.iter().for_each(|ids_held| ids.insert_range(*ids_held));
@@ -51,7 +51,7 @@ impl Peer {
             next: lacking.min().unwrap_or(recent.end()),
             has,
             push_after: Duration::from_millis(state.after_ms.into()),
-            ends: Ends::of(&state),
+            ends: LastIds::of(&state),
             sources: state.sources.into_iter().map(|held| held.source).collect(),
             ..Self::default()
         };
@@ -59,7 +59,7 @@ impl Peer {
     }
 
     /// Where it is on its way through the past.
-    pub fn past(&mut self) -> &mut Option<Passage> {
+    pub fn past(&mut self) -> &mut Option<CatchUpCursor> {
         &mut self.past
     }
 
@@ -71,7 +71,7 @@ impl Peer {
     }
 
     /// It has gained these: by their source now.
-    pub fn gained(&mut self, news: Steps) -> Vec<(Source, IdRange)> {
+    pub fn gained(&mut self, news: IdDeltas) -> Vec<(Source, IdRange)> {
         let mut all = Vec::new();
         for (at, gained) in self.ends.gains(news) {
             let Some(source) = self.sources.get(usize::from(at)) else { continue };
@@ -83,7 +83,7 @@ impl Peer {
     }
 
     /// Trades that it should have announced by now.
-    pub fn due(&mut self, recent: &Recent, now: BootTime) -> Vec<Trade> {
+    pub fn due(&mut self, recent: &RecentTrades, now: BootTime) -> Vec<Trade> {
         for offset in self.next.max(recent.first())..recent.end() {
             let Some(heard) = recent.get(offset) else { continue };
             if self.lacks(&heard.trade) {
@@ -105,14 +105,14 @@ impl Peer {
     }
 
     /// Whether it hears no venue, and counts on this region first.
-    pub fn is_deaf(&self) -> bool {
+    pub fn has_no_feed(&self) -> bool {
         self.push_after.is_zero() && !self.sources.is_empty()
     }
 
     /// Up to where it has been sent everything, where that is news: for a region without a feed of its own,
     /// which cannot tell.
-    pub fn complete(&mut self, recent: &Recent) -> Vec<(Source, u64)> {
-        if !self.is_deaf() || !self.owed.is_empty() {
+    pub fn complete(&mut self, recent: &RecentTrades) -> Vec<(Source, u64)> {
+        if !self.has_no_feed() || !self.owed.is_empty() {
             return Vec::new();
         }
         let mut news = Vec::new();

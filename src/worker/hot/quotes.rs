@@ -26,7 +26,7 @@ const FRESH: Duration = Duration::from_secs(60);
 const CLOCK_OFF_MAX: Duration = Duration::from_secs(10);
 /// What a source is bid and asked, and who says so.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Offer {
+pub struct SourcedQuote {
     pub quote: Quote,
     pub via: Via,
     /// Why it may not be what it is now.
@@ -60,7 +60,7 @@ impl fmt::Display for Stale {
 }
 
 /// By source, what another region said last, and when.
-pub type Told = BTreeMap<Source, (BootTime, RegionName, Quote)>;
+pub type PeerQuotes = BTreeMap<Source, (BootTime, RegionName, Quote)>;
 
 impl Hot {
     /// What a source is bid and asked now, and who says so.
@@ -78,7 +78,7 @@ impl Hot {
     }
 
     /// The same, or what it was when there was last something to trust.
-    pub fn offer(&self, source: &Source) -> Option<Offer> {
+    pub fn offer(&self, source: &Source) -> Option<SourcedQuote> {
         let (told, error_us) = (self.told_by_feed(source), self.clock_error_us());
         let doubted = told.as_ref().map_or(DOUBTED_WITHIN, |(_, told)| told.doubted);
         let delay = told.as_ref().and_then(|(delay_us, _)| *delay_us);
@@ -86,7 +86,7 @@ impl Hot {
         let Some((quote, via)) = self.quote(source) else {
             let quote = told?.1.last_quote?;
             let stale = Some(Stale::Unverified);
-            return Some(Offer { quote, via: Via::Feed, stale, doubted, delay });
+            return Some(SourcedQuote { quote, via: Via::Feed, stale, doubted, delay });
         };
         let now_us = self.parts.platform.clock.wall().0.saturating_mul(1_000);
         let age =
@@ -97,7 +97,7 @@ impl Hot {
         } else {
             (quote.at_us > 0 && age > FRESH).then_some(Stale::Unchanged(age))
         };
-        Some(Offer { quote, via, stale, doubted, delay })
+        Some(SourcedQuote { quote, via, stale, doubted, delay })
     }
 
     /// How long what the venue says takes, and what this region's feed says of a source.
@@ -127,7 +127,7 @@ impl Hot {
         Changes { trades: self.end.subscribe(), report }
     }
 
-    fn told_quotes(&self) -> MutexGuard<'_, Told> {
+    fn told_quotes(&self) -> MutexGuard<'_, PeerQuotes> {
         self.told_quotes.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -3,7 +3,7 @@
 use crate::ingest::feed::{FeedEvent, Via};
 use crate::ingest::ids::IdSet;
 use crate::ingest::model::{IdRange, Source, Trade};
-use crate::ingest::sequence::Resume;
+use crate::ingest::sequence::ResumePoint;
 use cryptorun_platform::clock::BootTime;
 use std::collections::{BTreeMap, VecDeque};
 
@@ -15,17 +15,17 @@ const TRADES_MAX: usize = 200_000;
 
 /// A trade, and how it came here.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Heard {
+pub struct ReceivedTrade {
     pub trade: Trade,
     pub via: Via,
     pub at: BootTime,
 }
 
 #[derive(Default)]
-pub struct Recent {
+pub struct RecentTrades {
     /// Offset of the oldest.
     first: u64,
-    trades: VecDeque<Heard>,
+    trades: VecDeque<ReceivedTrade>,
     streams: BTreeMap<Source, Stream>,
 }
 
@@ -39,10 +39,10 @@ struct Stream {
     watermark_us: u64,
 }
 
-impl Recent {
+impl RecentTrades {
     /// Knows which ids the event log ever had.
-    pub fn new(resume: BTreeMap<Source, Resume>) -> Self {
-        let stream = |(source, resume): (Source, Resume)| {
+    pub fn new(resume: BTreeMap<Source, ResumePoint>) -> Self {
+        let stream = |(source, resume): (Source, ResumePoint)| {
             let mut ids = IdSet::new();
             ids.insert_range(IdRange { first: 0, last: resume.last.id });
             resume.missing.iter().for_each(|missing| ids.remove_range(missing.ids));
@@ -62,7 +62,11 @@ impl Recent {
                     None => {
                         stream.ids.insert(trade.id);
                         stream.gone.remove(trade.id);
-                        self.push(Heard { trade: trade.clone(), via: via.clone(), at: now });
+                        self.push(ReceivedTrade {
+                            trade: trade.clone(),
+                            via: via.clone(),
+                            at: now,
+                        });
                     }
                 }
             }
@@ -76,7 +80,7 @@ impl Recent {
         }
     }
 
-    fn push(&mut self, heard: Heard) {
+    fn push(&mut self, heard: ReceivedTrade) {
         let offset = self.end();
         if let Some(stream) = self.streams.get_mut(&heard.trade.source) {
             stream.offsets.insert(heard.trade.id, offset);
@@ -120,7 +124,7 @@ impl Recent {
         self.first + self.trades.len() as u64
     }
 
-    pub fn get(&self, offset: u64) -> Option<&Heard> {
+    pub fn get(&self, offset: u64) -> Option<&ReceivedTrade> {
         let at = offset.checked_sub(self.first)?;
         self.trades.get(usize::try_from(at).ok()?)
     }
@@ -141,7 +145,7 @@ impl Recent {
     }
 
     /// Ids of a source behind one that are at hand no longer, if any.
-    pub fn gone_by(&self, source: &Source, after: u64) -> Option<IdSet> {
+    pub fn evicted_after(&self, source: &Source, after: u64) -> Option<IdSet> {
         let mut gone = self.streams.get(source)?.gone.clone();
         gone.remove_range(IdRange { first: 0, last: after });
         (!gone.is_empty()).then_some(gone)
@@ -166,7 +170,7 @@ impl Recent {
             }
             None => {
                 let latest = stream.offsets.values().rev().take(limit).filter_map(get);
-                let mut latest: Vec<Heard> = latest.collect();
+                let mut latest: Vec<ReceivedTrade> = latest.collect();
                 latest.reverse();
                 latest
             }

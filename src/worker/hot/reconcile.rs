@@ -3,29 +3,29 @@
 //!
 //! Live sharing goes by what each region believes that it has (`hot/link.rs`). This goes by what is on the disks.
 //!
-//! Next: `talk.rs` for the conversation, `digest.rs` for what is compared, `settle.rs` for trades that differ.
+//! Next: `session.rs` for the conversation, `digest.rs` for what is compared, `conflict.rs` for trades that differ.
 
+mod conflict;
 mod digest;
-mod settle;
-mod talk;
+mod session;
 #[cfg(test)]
 mod tests;
 
 use super::{Hot, LOOK_EVERY};
 use crate::ingest::model::{IdRange, Source, Trade};
-use cryptorun_core::compared::ComparedTrades;
 use cryptorun_core::region::RegionName;
 use cryptorun_core::time::WallTime;
+use cryptorun_core::trade_comparison::ComparedTrades;
 use cryptorun_platform::clock::BootTime;
 use cryptorun_platform::net::Duplex;
+use session::{CompareError, CompareSession};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
-use talk::{Failed, Talk};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-pub use talk::Tally;
+pub use session::CompareProgress;
 
 /// Between two comparisons with the same region, whichever of the two began.
 pub const EVERY: Duration = Duration::from_secs(4 * 60 * 60);
@@ -52,7 +52,7 @@ pub struct Run {
 #[derive(Clone)]
 pub struct Comparison {
     pub region: RegionName,
-    pub tally: watch::Receiver<Tally>,
+    pub tally: watch::Receiver<CompareProgress>,
     /// Why it did not come to its end.
     pub failed: Option<String>,
 }
@@ -66,7 +66,8 @@ impl Run {
     fn summary(&self) -> Option<ComparedTrades> {
         let mut all = ComparedTrades::default();
         for comparison in self.with.iter().filter(|it| it.failed.is_none()) {
-            let Tally { compared, received, sent, bytes, conflicts } = &*comparison.tally.borrow();
+            let CompareProgress { compared, received, sent, bytes, conflicts } =
+                &*comparison.tally.borrow();
             if !all.with.contains(&comparison.region) {
                 all.with.push(comparison.region.clone());
             }
@@ -96,7 +97,7 @@ impl Hot {
     }
 
     /// Compares with each region that nothing was compared with for long.
-    pub(super) async fn keep_compared(self: Arc<Self>, stop: CancellationToken) {
+    pub(super) async fn run_anti_entropy(self: Arc<Self>, stop: CancellationToken) {
         let (began, every) = (self.now(), self.parts.compare_every);
         let look_every = LOOK_EVERY.max(every / 1_000);
         while stop.run_until_cancelled(tokio::time::sleep(look_every)).await.is_some() {
@@ -118,8 +119,8 @@ impl Hot {
 
     /// The other end of a comparison that a region began.
     pub(super) async fn answer_comparison(&self, region: &RegionName, duplex: Duplex) {
-        let tally = watch::Sender::new(Tally::default());
-        match Talk::new(self, region, duplex, &tally).run(false).await {
+        let tally = watch::Sender::new(CompareProgress::default());
+        match CompareSession::new(self, region, duplex, &tally).run(false).await {
             Ok(()) => self.was_compared(region),
             Err(error) => {
                 tracing::warn!(%region, error = &error as &dyn std::error::Error, "trades not compared");
@@ -162,14 +163,14 @@ impl Hot {
 
     /// How many trades it brought.
     async fn compare(&self, region: &RegionName, number: u64) -> u64 {
-        let tally = watch::Sender::new(Tally::default());
+        let tally = watch::Sender::new(CompareProgress::default());
         let comparison =
             Comparison { region: region.clone(), tally: tally.subscribe(), failed: None };
         self.last_run().with.push(comparison);
         let compared = async {
             let stream = self.parts.regions.peers.stream(number, super::message::COMPARE).await;
-            let duplex = stream.map_err(|_| Failed::Gone)?;
-            Talk::new(self, region, duplex, &tally).run(true).await
+            let duplex = stream.map_err(|_| CompareError::Gone)?;
+            CompareSession::new(self, region, duplex, &tally).run(true).await
         };
         match compared.await {
             Ok(()) => self.was_compared(region),
@@ -190,7 +191,7 @@ impl Hot {
         region: &RegionName,
         settled: Duration,
     ) -> Option<Vec<(Source, IdRange)>> {
-        let deleted = self.with_log(|log| log.whole_behind()).await?;
+        let deleted = self.with_log(|log| log.complete_after()).await?;
         let then = BootTime(self.now().0.saturating_sub(settled.as_nanos() as u64));
         let recent = self.recent();
         let span = |source: &Source| {

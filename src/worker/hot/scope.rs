@@ -2,11 +2,11 @@
 //! every region has the trades anyway, and each record tells how far its writer had heard them.
 
 use crate::fenced_log::record::{RecordError, decode_header};
-use crate::fenced_log::sqlite::{Shared, Table};
+use crate::fenced_log::sqlite::{SharedStore, Table};
 use crate::fenced_log::store::Page;
 use crate::ingest::feed::FeedReport;
-use crate::scope::Parts;
-use crate::scope::tier::{Ready, Taken, Tier, TierError};
+use crate::scope::ScopeParts;
+use crate::scope::tier::{ForkMergeResult, PendingWrite, Tier, TierError};
 use async_trait::async_trait;
 use cryptorun_core::position::Hash;
 use cryptorun_core::region::RegionName;
@@ -23,7 +23,7 @@ use tokio_util::sync::CancellationToken;
 /// What is behind such a chain.
 pub struct NoRows;
 
-pub type Chain = Shared<NoRows>;
+pub type Chain = SharedStore<NoRows>;
 
 /// A record without rows is all that fits.
 pub fn check(record: &[u8]) -> Result<(), RecordError> {
@@ -35,7 +35,7 @@ pub fn check(record: &[u8]) -> Result<(), RecordError> {
 
 impl Table for NoRows {
     type Row = ();
-    type Watch = ();
+    type Observer = ();
 
     const SCHEMA: &'static str = "";
     const STAGE: &'static str = "";
@@ -106,12 +106,12 @@ impl Tier for ServedFeed {
         Ok(())
     }
 
-    async fn drain(&mut self, before: WallTime, _: Token) -> Result<Ready, TierError> {
-        Ok(Ready { watermark: before.max(self.heard_to()), ..Ready::default() })
+    async fn drain(&mut self, before: WallTime, _: Token) -> Result<PendingWrite, TierError> {
+        Ok(PendingWrite { watermark: before.max(self.heard_to()), ..PendingWrite::default() })
     }
 
-    fn in_flight(&mut self, _: WallTime) -> Ready {
-        Ready::default()
+    fn in_flight(&mut self, _: WallTime) -> PendingWrite {
+        PendingWrite::default()
     }
 
     fn owes(&self) -> bool {
@@ -133,18 +133,18 @@ impl Tier for ServedFeed {
 
     fn gather(
         &self,
-        _: &Parts,
+        _: &ScopeParts,
         _: Vec<RegionName>,
         _: Hash,
     ) -> BoxFuture<'static, Result<(), String>> {
         Box::pin(async { Ok(()) })
     }
 
-    async fn take_in(&mut self, (): &()) -> Result<Taken, TierError> {
-        Ok(Taken::default())
+    async fn take_in(&mut self, (): &()) -> Result<ForkMergeResult, TierError> {
+        Ok(ForkMergeResult::default())
     }
 
-    async fn go_on_isolated(&mut self, parts: &Parts, stop: &CancellationToken) {
+    async fn go_on_isolated(&mut self, parts: &ScopeParts, stop: &CancellationToken) {
         stop.run_until_cancelled(parts.session.heard()).await;
     }
 }

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::access::tests::{directive, session};
-use crate::events::{MakeDriver, QueueSettings};
+use crate::events::{EventLogSettings, MakeDriver};
 use crate::ingest::feed::{FeedReport, SymbolReport, Via};
 use crate::ingest::history::Histories;
 use crate::ingest::model::{Level, Quote, Side, Symbol, Trade, VenueId};
@@ -49,7 +49,7 @@ pub(super) fn parts(
     region: &str,
     home: Option<&str>,
     feeds: BTreeMap<VenueId, Feed>,
-) -> Parts {
+) -> HotParts {
     let session = session();
     session.direct(vec![directive(home)]);
     let platform = Platform {
@@ -61,7 +61,7 @@ pub(super) fn parts(
     // Conversations are joined by hand.
     let (nobody, locate) = (Arc::new(NoPeers), Box::new(|_, _| {}));
     let regions = Regions::new(nobody, clock.clone(), BTreeMap::new(), locate);
-    Parts {
+    HotParts {
         region: region.into(),
         platform,
         access: Access::new(session.clone(), region.into(), BTreeMap::new()),
@@ -85,11 +85,11 @@ fn site_with(
     clock: &Arc<TokioClock>,
     region: &str,
     home: Option<&str>,
-    log: Option<&Queue>,
+    log: Option<&EventLog>,
 ) -> Site {
     let feed = watch::Sender::new(Arc::new(FeedReport::default()));
-    let (neighbours, mut told) = mpsc::channel::<Told>(8);
-    let own = Feed { report: feed.subscribe(), neighbours };
+    let (updates, mut told) = mpsc::channel::<RegionUpdate>(8);
+    let own = Feed { report: feed.subscribe(), updates };
     let parts = parts(clock, region, home, BTreeMap::from([(VenueId::Kraken, own)]));
     let session = parts.session.clone();
     let hot = match log {
@@ -99,14 +99,14 @@ fn site_with(
     let (brought, complete_us) = (Arc::<Mutex<Vec<u64>>>::default(), Arc::<Mutex<u64>>::default());
     let (stored, ids, complete) = (hot.clone(), brought.clone(), complete_us.clone());
     tokio::spawn(async move {
-        while let Some(Told { region, news }) = told.recv().await {
-            match news {
-                News::Trades(trades) | News::Repaired(trades) => {
+        while let Some(RegionUpdate { region, update }) = told.recv().await {
+            match update {
+                Update::Trades(trades) | Update::Repaired(trades) => {
                     ids.lock().unwrap().extend(trades.iter().map(|trade| trade.id));
                     let via = |trade| FeedEvent::Trade(trade, Via::Region(region.clone()));
-                    stored.took(&trades.into_iter().map(via).collect::<Vec<_>>());
+                    stored.on_stored(&trades.into_iter().map(via).collect::<Vec<_>>());
                 }
-                News::Complete { at_us, .. } => *complete.lock().unwrap() = at_us,
+                Update::Complete { at_us, .. } => *complete.lock().unwrap() = at_us,
             }
         }
     });
@@ -120,7 +120,7 @@ impl Site {
     }
 
     fn hear(&self, id: u64) {
-        self.hot.took(&[FeedEvent::Trade(trade(id), Via::Feed)]);
+        self.hot.on_stored(&[FeedEvent::Trade(trade(id), Via::Feed)]);
     }
 
     fn view(&self) -> StreamView {
@@ -193,7 +193,7 @@ async fn a_region_whose_feed_is_down_gets_everything_at_once_and_is_told_how_far
         eu.hear(id);
         east.hear(id);
         let at_us = id * 10_000;
-        east.hot.took(&[FeedEvent::Watermark { source: source(), at_us }]);
+        east.hot.on_stored(&[FeedEvent::Watermark { source: source(), at_us }]);
         tokio::time::sleep(Duration::from_millis(10)).await;
         assert_eq!(west.view().last, Some(id), "the nearest does not wait");
     }
@@ -279,7 +279,7 @@ async fn the_feed_to_go_by_is_fresh_then_sound_and_then_the_first_of_the_cascade
     let sources = VenueId::ALL.map(|venue| Source { venue, ..source() });
     let senders = VenueId::ALL.map(|_| watch::Sender::new(Arc::new(FeedReport::default())));
     let feed = |(venue, sender): (VenueId, &watch::Sender<_>)| {
-        (venue, Feed { report: sender.subscribe(), neighbours: mpsc::channel(1).0 })
+        (venue, Feed { report: sender.subscribe(), updates: mpsc::channel(1).0 })
     };
     let feeds = VenueId::ALL.into_iter().zip(&senders).map(feed).collect();
     let hot = Hot::empty(parts(&clock, REGIONS[0], None, feeds));
@@ -349,12 +349,12 @@ async fn trades_that_may_not_leave_their_region_are_not_spoken_of() {
 }
 
 /// An event log of so many trades, of which few are at hand when it is opened again.
-async fn log_of(count: u64) -> Queue {
-    let usual = QueueSettings::new("queue", Owner([7; 16]));
-    let settings = QueueSettings { segment_bytes: 4096, ..usual };
+async fn log_of(count: u64) -> EventLog {
+    let usual = EventLogSettings::new("queue", Owner([7; 16]));
+    let settings = EventLogSettings { segment_bytes: 4096, ..usual };
     let clock = Arc::new(TokioClock::new(WallTime(1_700_000_000_000)));
     let driver: MakeDriver = Arc::new(|| Driver::Thread);
-    let queue = Queue::open(clock, Arc::new(SimDisk::new()), settings, driver).unwrap();
+    let queue = EventLog::open(clock, Arc::new(SimDisk::new()), settings, driver).unwrap();
     for id in 1..=count {
         queue.append(&[FeedEvent::Trade(trade(id), Via::Feed)]).await.unwrap();
     }
@@ -400,7 +400,7 @@ fn a_message_reads_back_and_a_broken_one_is_refused() {
     let state = State {
         after_ms: 110,
         first: true,
-        sources: vec![Held { source: source(), ids: ids.clone() }],
+        sources: vec![SourceState { source: source(), ids: ids.clone() }],
     };
     for message in [
         Message::State(state),

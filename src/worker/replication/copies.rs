@@ -1,7 +1,7 @@
 //! Copies of rows that other regions are reading. Each holds the state of one moment, so it ends soon after
 //! nobody asks for more.
 
-use crate::fenced_log::sink::{RowsCopy, Sink, SinkError};
+use crate::fenced_log::fence::{RowsCopy, Sink, SinkError};
 use crate::replication::protocol::RowsHead;
 use cryptorun_platform::clock::BootTime;
 use std::collections::BTreeMap;

@@ -1,8 +1,8 @@
 //! What was cut off in each region that keeps a scope, for whoever takes it back in.
 
+use crate::fenced_log::fence::Sink;
 use crate::fenced_log::fork;
 use crate::fenced_log::record::decode_header;
-use crate::fenced_log::sink::Sink;
 use crate::replication::peers::Regions;
 use crate::replication::protocol::{self, FORKS, ForksRequest};
 use bytes::Bytes;
@@ -19,14 +19,14 @@ const ANSWER_WITHIN: Duration = Duration::from_secs(5);
 
 /// What was cut off, from everywhere that answered.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Gathered {
+pub struct FetchedForks {
     pub forks: Forks,
     pub records: Vec<(RegionName, Bytes)>,
     /// Who did not, and why.
     pub unheard: BTreeMap<RegionName, String>,
 }
 
-impl Gathered {
+impl FetchedForks {
     /// The records, if they are of the forks that were looked at.
     ///
     /// # Errors
@@ -59,9 +59,9 @@ impl Gathered {
 }
 
 /// Asks every other region of `others` and looks here.
-pub async fn gather(sink: &Sink, regions: &Regions, others: &[RegionName]) -> Gathered {
+pub async fn gather(sink: &Sink, regions: &Regions, others: &[RegionName]) -> FetchedForks {
     let scope = sink.scope();
-    let mut gathered = Gathered::default();
+    let mut gathered = FetchedForks::default();
     gathered.take(scope, sink.region(), sink.cut_off().await);
     for region in others.iter().filter(|region| *region != sink.region()) {
         match ask(scope, regions, region).await {

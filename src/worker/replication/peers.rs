@@ -8,7 +8,7 @@
 
 use bytes::Bytes;
 use cryptorun_core::directive::{Directive, DirectivePeer};
-use cryptorun_core::path::{Path, Watch};
+use cryptorun_core::path::{Path, PathMonitor};
 use cryptorun_core::region::RegionName;
 use cryptorun_core::scope::{ScopeId, Tier};
 use cryptorun_core::session::worker_name;
@@ -32,14 +32,14 @@ pub struct Regions {
     /// Data address as seen from here, by region, or by region and worker: `us-west-2/w2`.
     overrides: BTreeMap<String, String>,
     locate: Locate,
-    book: Mutex<Book>,
+    book: Mutex<AddressBook>,
 }
 
 #[derive(Default)]
-struct Book {
+struct AddressBook {
     workers: BTreeMap<u64, Worker>,
     /// Who keeps a scope in a region.
-    keepers: BTreeMap<(ScopeId, RegionName), u64>,
+    by_scope: BTreeMap<(ScopeId, RegionName), u64>,
     /// When data of a region's primary last arrived.
     arrived: BTreeMap<RegionName, BootTime>,
     last_number: u64,
@@ -49,11 +49,11 @@ struct Worker {
     region: RegionName,
     /// As in its certificate.
     id: String,
-    watch: Watch,
+    watch: PathMonitor,
 }
 
-impl Book {
-    /// The number of a scope's keeper, given at first mention, and who keeps nothing any more.
+impl AddressBook {
+    /// The number of a scope's worker, given at first mention, and who keeps nothing any more.
     fn know(&mut self, scope: &ScopeId, peer: &DirectivePeer) -> (u64, Option<u64>) {
         let mut known = self.workers.iter();
         let known = known.find(|(_, it)| it.region == peer.region && it.id == peer.worker);
@@ -62,10 +62,10 @@ impl Book {
         self.workers.entry(number).or_insert_with(|| Worker {
             region: peer.region.clone(),
             id: peer.worker.clone(),
-            watch: Watch::default(),
+            watch: PathMonitor::default(),
         });
-        let before = self.keepers.insert((scope.clone(), peer.region.clone()), number);
-        let gone = before.filter(|before| !self.keepers.values().any(|it| it == before));
+        let before = self.by_scope.insert((scope.clone(), peer.region.clone()), number);
+        let gone = before.filter(|before| !self.by_scope.values().any(|it| it == before));
         if let Some(gone) = gone {
             self.workers.remove(&gone);
         }
@@ -124,7 +124,7 @@ impl Regions {
         body: Bytes,
         within: Duration,
     ) -> Result<Bytes, CallError> {
-        match self.keeper(scope, region) {
+        match self.worker_for(scope, region) {
             Some(number) => self.peers.call(number, kind, body, within).await,
             None => Err(CallError::Unreachable),
         }
@@ -140,24 +140,24 @@ impl Regions {
         region: &RegionName,
         kind: u8,
     ) -> Result<Duplex, CallError> {
-        let number = self.keeper(scope, region).ok_or(CallError::Unreachable)?;
+        let number = self.worker_for(scope, region).ok_or(CallError::Unreachable)?;
         self.peers.stream(number | BULK, kind).await
     }
 
-    fn keeper(&self, scope: &ScopeId, region: &RegionName) -> Option<u64> {
-        self.book().keepers.get(&(scope.clone(), region.clone())).copied()
+    fn worker_for(&self, scope: &ScopeId, region: &RegionName) -> Option<u64> {
+        self.book().by_scope.get(&(scope.clone(), region.clone())).copied()
     }
 
     /// Regions where somebody keeps a scope.
-    pub fn keeping(&self, scope: &ScopeId) -> Vec<RegionName> {
+    pub fn with_scope(&self, scope: &ScopeId) -> Vec<RegionName> {
         let book = self.book();
-        let all = book.keepers.keys().filter(|(of, _)| of == scope);
+        let all = book.by_scope.keys().filter(|(of, _)| of == scope);
         all.map(|(_, region)| region.clone()).collect()
     }
 
     /// The same, the one with the shortest round trip first, and last those that do not answer.
     pub fn nearest(&self, scope: &ScopeId) -> Vec<RegionName> {
-        let (ways, mut regions) = (self.ways(), self.keeping(scope));
+        let (ways, mut regions) = (self.paths(), self.with_scope(scope));
         regions.sort_by_key(|region| match ways.get(region) {
             Some(way) => (way.down_for(), way.usual_us),
             None => (Millis::ZERO, u64::MAX),
@@ -168,7 +168,7 @@ impl Regions {
     /// Workers that keep some scope of these, with their regions.
     pub fn workers(&self, of: impl Fn(&ScopeId) -> bool) -> BTreeSet<(RegionName, u64)> {
         let book = self.book();
-        let all = book.keepers.iter().filter(|((scope, _), _)| of(scope));
+        let all = book.by_scope.iter().filter(|((scope, _), _)| of(scope));
         all.map(|((_, region), number)| (region.clone(), *number)).collect()
     }
 
@@ -195,9 +195,9 @@ impl Regions {
     }
 
     /// This process stood still for so long: nobody looked, and nothing could arrive.
-    pub fn stood_still(&self, span: Duration) {
-        let Book { workers, arrived, .. } = &mut *self.book();
-        workers.values_mut().for_each(|known| known.watch.stood_still(span.into()));
+    pub fn record_stall(&self, span: Duration) {
+        let AddressBook { workers, arrived, .. } = &mut *self.book();
+        workers.values_mut().for_each(|known| known.watch.record_stall(span.into()));
         arrived.values_mut().for_each(|at| *at = *at + span);
     }
 
@@ -210,9 +210,9 @@ impl Regions {
 
     /// Whether who keeps a scope in a region answers, as far as is known.
     pub fn reaches(&self, scope: &ScopeId, region: &RegionName) -> bool {
-        let keeper = self.keeper(scope, region);
+        let worker = self.worker_for(scope, region);
         let book = self.book();
-        keeper.and_then(|number| book.workers.get(&number)).is_none_or(|it| it.watch.is_up())
+        worker.and_then(|number| book.workers.get(&number)).is_none_or(|it| it.watch.is_up())
     }
 
     pub fn arrived_ago(&self) -> BTreeMap<RegionName, Millis> {
@@ -222,7 +222,7 @@ impl Regions {
     }
 
     /// The way to each region, by whichever of its workers answers best.
-    pub fn ways(&self) -> BTreeMap<RegionName, Path> {
+    pub fn paths(&self) -> BTreeMap<RegionName, Path> {
         let now = self.clock.boot().millis();
         let mut ways: BTreeMap<RegionName, Path> = BTreeMap::new();
         for known in self.book().workers.values() {
@@ -233,7 +233,7 @@ impl Regions {
         ways
     }
 
-    fn book(&self) -> MutexGuard<'_, Book> {
+    fn book(&self) -> MutexGuard<'_, AddressBook> {
         self.book.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -277,10 +277,10 @@ pub(crate) mod tests {
         assert_eq!(regions.know(&alts, &peer("west", "w1")), first);
         let second = regions.know(&alts, &peer("west", "w2"));
         assert_ne!(first, second);
-        assert_eq!(regions.keeper(&alts, &"west".into()), Some(second));
-        assert_eq!(regions.keeper(&majors, &"west".into()), Some(first));
+        assert_eq!(regions.worker_for(&alts, &"west".into()), Some(second));
+        assert_eq!(regions.worker_for(&majors, &"west".into()), Some(first));
         let third = regions.know(&alts, &peer("south", "w1"));
-        assert_eq!(regions.keeping(&alts), ["south".into(), "west".into()]);
+        assert_eq!(regions.with_scope(&alts), ["south".into(), "west".into()]);
 
         regions.know(&majors, &peer("west", "w2"));
         assert!(!regions.is_known(first), "it keeps nothing any more");

@@ -6,7 +6,7 @@
 use crate::access::Access;
 use crate::cold::copier::Copier;
 use crate::cold::transfer::{FILES, FilesRequest, Part};
-use crate::fenced_log::sink::{Sink, SinkError, View};
+use crate::fenced_log::fence::{Sink, SinkError, SinkView};
 use crate::hot::Hot;
 use crate::replication::copies::Copies;
 use crate::replication::protocol::{
@@ -125,7 +125,7 @@ impl DataService {
         }
     }
 
-    fn head(&self, sink: &Sink, view: &View) -> SinkHead {
+    fn head(&self, sink: &Sink, view: &SinkView) -> SinkHead {
         SinkHead {
             region: sink.region().clone(),
             end: view.end,

@@ -7,7 +7,7 @@ use super::protocol::{self, FETCH, FetchRequest, WAIT_MS_MAX};
 use super::server::DataService;
 use crate::access::Access;
 use crate::access::tests::{directive, id, session};
-use crate::fenced_log::sink::tests::{Host, Kept, with_a_past};
+use crate::fenced_log::fence::tests::{Host, Kept, with_a_past};
 use async_trait::async_trait;
 use bytes::Bytes;
 use cryptorun_core::directive::Directive;

@@ -13,10 +13,10 @@
 //! Deliberately absent: what the rows are; `tier.rs` says what is asked for them.
 //! Next: `scope.rs` for how an epoch begins.
 
+use crate::fenced_log::fence::SinkError;
 use crate::fenced_log::record::{Header, Kind, Record};
-use crate::fenced_log::sink::SinkError;
-use crate::scope::tier::{Ready, Taken, Tier, TierError};
-use crate::scope::{Parts, Status};
+use crate::scope::tier::{ForkMergeResult, PendingWrite, Tier, TierError};
+use crate::scope::{ScopeParts, Status};
 use crate::session::client::ReleaseOutcome;
 use cryptorun_core::directive::{Directive, HandOver, Want};
 use cryptorun_core::position::Position;
@@ -40,7 +40,7 @@ const LOOK_EVERY: Duration = Duration::from_millis(200);
 
 /// Why an epoch ended.
 #[derive(Debug, PartialEq, Eq)]
-pub enum End {
+pub enum EpochEnd {
     /// The lease ran out, or was taken away.
     RunOut,
     /// Somebody else is meant to write, or nobody.
@@ -54,7 +54,7 @@ pub enum End {
 }
 
 pub struct PrimaryWriter<'a, T: Tier> {
-    parts: &'a Parts,
+    parts: &'a ScopeParts,
     tier: &'a mut T,
     token: Token,
     opened_at: WallTime,
@@ -75,17 +75,17 @@ struct Drained {
 }
 
 impl<'a, T: Tier> PrimaryWriter<'a, T> {
-    pub fn new(parts: &'a Parts, tier: &'a mut T, token: Token) -> Self {
+    pub fn new(parts: &'a ScopeParts, tier: &'a mut T, token: Token) -> Self {
         let opened_at = parts.platform.clock.wall();
         Self { parts, tier, token, opened_at, drained: None, given_up: None, gathering: None }
     }
 
-    pub async fn run(mut self, stop: &CancellationToken) -> End {
+    pub async fn run(mut self, stop: &CancellationToken) -> EpochEnd {
         let end = match self.go(stop).await {
             Ok(end) => end,
             Err(error) => ended_by(error),
         };
-        if matches!(end, End::RunOut | End::Fenced) {
+        if matches!(end, EpochEnd::RunOut | EpochEnd::Fenced) {
             self.keep_in_flight().await;
         }
         self.tier.end();
@@ -95,14 +95,14 @@ impl<'a, T: Tier> PrimaryWriter<'a, T> {
         end
     }
 
-    async fn go(&mut self, stop: &CancellationToken) -> Result<End, TierError> {
+    async fn go(&mut self, stop: &CancellationToken) -> Result<EpochEnd, TierError> {
         let (scope, token) = (self.parts.sink.scope().clone(), self.token);
         let mut directives = self.parts.session.watch_directives();
         let mut changes = self.parts.session.watch_changes();
         let due = self.next_due();
         self.parts.status.send_modify(|status| status.due = Some(due));
         if self.parts.sink.view().last.is_none_or(|last| last.token != token) {
-            self.write(Kind::EpochStart, Ready::default()).await?;
+            self.write(Kind::EpochStart, PendingWrite::default()).await?;
         } else if self.last_kind() == Some(Kind::Barrier) {
             // The directive decides below whether it goes on or is handed over.
             self.parts.status.send_modify(|status| status.due = None);
@@ -149,10 +149,10 @@ impl<'a, T: Tier> PrimaryWriter<'a, T> {
     }
 
     /// What the lease, the directive and the own clock say now.
-    async fn look(&mut self) -> Result<Option<End>, TierError> {
+    async fn look(&mut self) -> Result<Option<EpochEnd>, TierError> {
         let parts = self.parts;
         if parts.session.holds(parts.sink.scope()).is_none_or(|held| held.token != self.token) {
-            return Ok(Some(End::RunOut));
+            return Ok(Some(EpochEnd::RunOut));
         }
         let Some(directive) = parts.session.directive(parts.sink.scope()) else {
             return Ok(None);
@@ -160,7 +160,7 @@ impl<'a, T: Tier> PrimaryWriter<'a, T> {
         let newer = directive.epochs.last().is_some_and(|epoch| epoch.token > self.token);
         parts.set_rev(directive.rev);
         match self.wanted(&directive) {
-            _ if newer => return Ok(Some(End::Directed)),
+            _ if newer => return Ok(Some(EpochEnd::Directed)),
             Wanted::Write => {
                 self.resume_if_due(true).await?;
                 if let Some(order) = directive.reconcile {
@@ -174,7 +174,7 @@ impl<'a, T: Tier> PrimaryWriter<'a, T> {
                 self.resume_if_due(false).await?;
             }
             Wanted::HandOver(over) => return Ok(Some(hand_over(parts, &over).await)),
-            Wanted::Stop => return Ok(Some(End::Directed)),
+            Wanted::Stop => return Ok(Some(EpochEnd::Directed)),
         }
         Ok(None)
     }
@@ -221,7 +221,7 @@ impl<'a, T: Tier> PrimaryWriter<'a, T> {
         let end = match found {
             Err(why) => ReconcileEnd::Failed { why },
             Ok(forked) => {
-                let Taken { fates, gained: trades } = self.tier.take_in(&forked).await?;
+                let ForkMergeResult { fates, gained: trades } = self.tier.take_in(&forked).await?;
                 self.seal_batch().await?;
                 let at = self.parts.sink.view().end;
                 ReconcileEnd::Settled { fates, trades, at }
@@ -258,7 +258,7 @@ impl<'a, T: Tier> PrimaryWriter<'a, T> {
     }
 
     /// A record that no interval asks for.
-    async fn write_beside(&mut self, ready: Ready) -> Result<(), TierError> {
+    async fn write_beside(&mut self, ready: PendingWrite) -> Result<(), TierError> {
         if ready.count > 0 {
             self.write(Kind::Data, ready).await?;
         }
@@ -290,7 +290,7 @@ impl<'a, T: Tier> PrimaryWriter<'a, T> {
     async fn resume_if_due(&mut self, told: bool) -> Result<(), TierError> {
         let now = self.parts.platform.clock.boot();
         if self.drained.as_ref().is_some_and(|drained| told || now >= drained.resume_at) {
-            self.write(Kind::Reopen, Ready::default()).await?;
+            self.write(Kind::Reopen, PendingWrite::default()).await?;
             self.given_up = self.drained.take().and_then(|drained| drained.promotion);
             self.say(Role::Primary);
         }
@@ -298,14 +298,14 @@ impl<'a, T: Tier> PrimaryWriter<'a, T> {
     }
 
     /// A planned stop: everything sealed, given back, kept for our return.
-    async fn release(&mut self) -> Result<End, TierError> {
+    async fn release(&mut self) -> Result<EpochEnd, TierError> {
         if self.drained.is_none() {
             self.drain(None, KEEP_FOR).await?;
         }
         let parts = self.parts;
         let end = parts.sink.view().end;
         parts.client.release(parts.sink.scope(), self.token, end, Some(KEEP_FOR)).await;
-        Ok(End::Released)
+        Ok(EpochEnd::Released)
     }
 
     /// What was admitted under a lease that is over goes into a fork: counted, never visible. The
@@ -316,15 +316,15 @@ impl<'a, T: Tier> PrimaryWriter<'a, T> {
             return;
         }
         let make = self.record(Kind::Data, ready);
-        let kept = self.parts.sink.keep_late(self.token, make).await;
+        let kept = self.parts.sink.fork_late_write(self.token, make).await;
         if let Err(error) = kept {
             tracing::warn!(%error, "what was in flight is not kept");
         }
     }
 
-    async fn write(&mut self, kind: Kind, ready: Ready) -> Result<(), TierError> {
+    async fn write(&mut self, kind: Kind, ready: PendingWrite) -> Result<(), TierError> {
         let parts = self.parts;
-        let lives = parts.session.lives(parts.sink.scope(), self.token);
+        let lives = parts.session.lease_check(parts.sink.scope(), self.token);
         let (upto, count) = (ready.upto, u64::from(ready.count));
         parts.sink.write(self.token, self.record(kind, ready), lives).await?;
         if count > 0 {
@@ -341,11 +341,15 @@ impl<'a, T: Tier> PrimaryWriter<'a, T> {
         Ok(())
     }
 
-    fn record(&self, kind: Kind, ready: Ready) -> impl FnOnce(Position) -> Record + Send + use<T> {
+    fn record(
+        &self,
+        kind: Kind,
+        ready: PendingWrite,
+    ) -> impl FnOnce(Position) -> Record + Send + use<T> {
         let (token, opened_at) = (self.token, self.opened_at);
         let (sealed_at, watermark) =
             (self.parts.platform.clock.wall(), ready.watermark.max(self.watermark()));
-        let Ready { rows, count, .. } = ready;
+        let PendingWrite { rows, count, .. } = ready;
         move |prev| {
             let header = Header { token, prev, kind, opened_at, sealed_at, watermark, rows: count };
             Record { header, rows }
@@ -376,12 +380,12 @@ impl<'a, T: Tier> PrimaryWriter<'a, T> {
     }
 }
 
-async fn hand_over(parts: &Parts, over: &HandOver) -> End {
+async fn hand_over(parts: &ScopeParts, over: &HandOver) -> EpochEnd {
     match parts.hand_over(over).await {
-        Some(ReleaseOutcome::Committed | ReleaseOutcome::Unknown) => End::HandedOver,
+        Some(ReleaseOutcome::Committed | ReleaseOutcome::Unknown) => EpochEnd::HandedOver,
         // For a barrier that is not the end any more; or the lease is listed again by the next
         // renewal, if it lives, and a new epoch resumes.
-        None | Some(ReleaseOutcome::Refused(_)) => End::Directed,
+        None | Some(ReleaseOutcome::Refused(_)) => EpochEnd::Directed,
     }
 }
 
@@ -402,10 +406,10 @@ enum Wanted {
     Stop,
 }
 
-fn ended_by(error: TierError) -> End {
+fn ended_by(error: TierError) -> EpochEnd {
     match error {
-        TierError::Sink(SinkError::Late { .. }) => End::RunOut,
-        TierError::Sink(SinkError::Fenced { .. } | SinkError::Sealed { .. }) => End::Fenced,
-        other => End::Failed(other.to_string()),
+        TierError::Sink(SinkError::Late { .. }) => EpochEnd::RunOut,
+        TierError::Sink(SinkError::Fenced { .. } | SinkError::Sealed { .. }) => EpochEnd::Fenced,
+        other => EpochEnd::Failed(other.to_string()),
     }
 }

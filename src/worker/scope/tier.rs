@@ -1,8 +1,8 @@
 //! What a tier adds to a scope: the rows that are written while its lease is held here, and what it does with
 //! its input while it is not.
 
-use crate::fenced_log::sink::SinkError;
-use crate::scope::Parts;
+use crate::fenced_log::fence::SinkError;
+use crate::scope::ScopeParts;
 use async_trait::async_trait;
 use cryptorun_core::position::Hash;
 use cryptorun_core::reconcile::Fates;
@@ -27,7 +27,7 @@ pub enum TierError {
 
 /// What is ready to be written.
 #[derive(Default)]
-pub struct Ready {
+pub struct PendingWrite {
     /// As their tier encodes them, one behind the other.
     pub rows: Vec<u8>,
     pub count: u32,
@@ -39,13 +39,13 @@ pub struct Ready {
 
 /// What came of taking rows of forks in.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Taken {
+pub struct ForkMergeResult {
     pub fates: Fates,
     /// Events that were missing.
     pub gained: u64,
 }
 
-impl Taken {
+impl ForkMergeResult {
     /// A row whose events decide alone: so many of them were missing.
     pub fn add(&mut self, gained: u64) {
         self.gained += gained;
@@ -78,12 +78,12 @@ pub trait Tier: Send + 'static {
     async fn take_all(&mut self) -> Result<(), TierError>;
 
     /// What changed since the last time, to be written under `token`; `before` was the watermark then.
-    async fn drain(&mut self, before: WallTime, token: Token) -> Result<Ready, TierError>;
+    async fn drain(&mut self, before: WallTime, token: Token) -> Result<PendingWrite, TierError>;
 
     /// What is to be written as well, and brings nothing new. In a record of its own, and never at a barrier: other
     /// regions may take long to copy what it names.
-    async fn tidy(&mut self, _: Token) -> Result<Ready, TierError> {
-        Ok(Ready::default())
+    async fn tidy(&mut self, _: Token) -> Result<PendingWrite, TierError> {
+        Ok(PendingWrite::default())
     }
 
     /// Told of what people bring, which [`Tier::take_brought`] takes.
@@ -92,12 +92,12 @@ pub trait Tier: Send + 'static {
     }
 
     /// What is to be written of it, one part at a time and in a record of its own.
-    async fn take_brought(&mut self, _: Token) -> Result<Ready, TierError> {
-        Ok(Ready::default())
+    async fn take_brought(&mut self, _: Token) -> Result<PendingWrite, TierError> {
+        Ok(PendingWrite::default())
     }
 
     /// What a lease that is over leaves behind; nothing where the event log is enough.
-    fn in_flight(&mut self, before: WallTime) -> Ready;
+    fn in_flight(&mut self, before: WallTime) -> PendingWrite;
 
     /// Whether there is more than fitted into one record.
     fn owes(&self) -> bool;
@@ -117,14 +117,14 @@ pub trait Tier: Send + 'static {
     /// Fetches the forks of these regions and its own, if they are still those that were looked at.
     fn gather(
         &self,
-        parts: &Parts,
+        parts: &ScopeParts,
         others: Vec<RegionName>,
         looked_at: Hash,
     ) -> BoxFuture<'static, Result<Self::Forked, String>>;
 
     /// Takes in what the chain lacks of it: [`Tier::drain`] hands that out next.
-    async fn take_in(&mut self, forked: &Self::Forked) -> Result<Taken, TierError>;
+    async fn take_in(&mut self, forked: &Self::Forked) -> Result<ForkMergeResult, TierError>;
 
     /// Goes on for this region's readers, without any lease, until the cluster is heard again.
-    async fn go_on_isolated(&mut self, parts: &Parts, stop: &CancellationToken);
+    async fn go_on_isolated(&mut self, parts: &ScopeParts, stop: &CancellationToken);
 }

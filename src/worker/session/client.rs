@@ -16,7 +16,6 @@
 use crate::session::control::{Answer, Call, Caller, delete, post};
 use crate::session::state::{KnownPeople, SessionState};
 use cryptorun_core::command::{Outcome, Renewed};
-use cryptorun_core::compared::ComparedTrades;
 use cryptorun_core::config::ClusterId;
 use cryptorun_core::directive::Directive;
 use cryptorun_core::people::PeopleTable;
@@ -27,6 +26,7 @@ use cryptorun_core::scope::ScopeId;
 use cryptorun_core::session::{SessionKey, WorkerAddresses};
 use cryptorun_core::time::{Millis, Profile, Timing};
 use cryptorun_core::token::Token;
+use cryptorun_core::trade_comparison::ComparedTrades;
 use cryptorun_core::wire::{
     Accepted, HandoverRequest, OpenSessionRequest, ReleaseRequest, RenewAnswer, RenewRequest,
     SessionOpened,
@@ -216,7 +216,7 @@ impl SessionClient {
                     self.state.renewals().lost.fetch_add(1, Ordering::Relaxed);
                     return lost;
                 }
-                Ok(seq) if seq.is_multiple_of(HOME_EVERY) => self.caller.go_home(),
+                Ok(seq) if seq.is_multiple_of(HOME_EVERY) => self.caller.prefer_local_node(),
                 Ok(_) => {}
             }
             // From start to start: what the answer took would be missing when a leader is lost.
@@ -244,7 +244,7 @@ impl SessionClient {
             if let Some(why) = self.state.suspended() {
                 return Err(Lost::Suspended(why));
             }
-            if self.state.has_run_out() {
+            if self.state.has_expired() {
                 return Err(Lost::RunOut);
             }
             if under_way.len() < count {
@@ -317,7 +317,7 @@ impl SessionClient {
 
     fn know_people(&self, cluster: ClusterId, told: Option<PeopleTable>) {
         if let Some(table) = told {
-            self.state.know_people(KnownPeople { cluster, table });
+            self.state.set_people(KnownPeople { cluster, table });
         }
     }
 
@@ -341,7 +341,7 @@ impl SessionClient {
         token: Token,
         end: Position,
     ) -> ReleaseOutcome {
-        self.state.give_up(scope);
+        self.state.relinquish(scope);
         let request = HandoverRequest { promotion, token, end };
         self.give_back("handover", scope, token, &request).await
     }
@@ -355,7 +355,7 @@ impl SessionClient {
         end: Position,
         keep_for: Option<Millis>,
     ) -> ReleaseOutcome {
-        self.state.give_up(scope);
+        self.state.relinquish(scope);
         let keep_for_ms = keep_for.map(|span| span.0);
         let request = ReleaseRequest { scope: scope.clone(), token, end, keep_for_ms };
         self.give_back("release", scope, token, &request).await
@@ -398,7 +398,7 @@ impl SessionClient {
 
     /// Tells the cluster what came of comparing trades, for as long as it takes.
     #[boxed]
-    pub async fn tell_compared(
+    pub async fn report_comparison(
         self: Arc<Self>,
         mut compared: mpsc::UnboundedReceiver<ComparedTrades>,
     ) {

@@ -130,7 +130,7 @@ impl Caller {
     }
 
     /// Our own region's node is tried first again: after a while away from it.
-    pub fn go_home(&self) {
+    pub fn prefer_local_node(&self) {
         self.preferred.store(0, Ordering::Relaxed);
     }
 

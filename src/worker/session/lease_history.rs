@@ -54,7 +54,7 @@ impl LeaseHistory {
     }
 
     /// Whatever is held of a scope, or of all, is given up now.
-    pub fn lets_go(&mut self, now: BootNs, scope: Option<&ScopeId>) {
+    pub fn record_release(&mut self, now: BootNs, scope: Option<&ScopeId>) {
         let of = |belief: &&mut LeaseSpan| scope.is_none_or(|scope| belief.scope == *scope);
         for belief in self.0.iter_mut().filter(of).filter(|belief| now < belief.until_boot_ns) {
             (belief.until_boot_ns, belief.let_go) = (now, true);
@@ -101,8 +101,8 @@ mod tests {
     fn what_was_let_go_ends_then_and_is_not_taken_up_again() {
         let mut beliefs = LeaseHistory::default();
         beliefs.holds(10, &warm(), &held(1, 100));
-        beliefs.lets_go(40, Some(&warm()));
-        beliefs.lets_go(50, None);
+        beliefs.record_release(40, Some(&warm()));
+        beliefs.record_release(50, None);
         assert_eq!(spans(&beliefs), [(1, 10, 40, true)]);
         beliefs.holds(70, &warm(), &held(1, 170));
         assert_eq!(spans(&beliefs), [(1, 10, 40, true), (1, 70, 170, false)]);

@@ -16,7 +16,7 @@ use cryptorun_core::command::Renewed;
 use cryptorun_core::config::{ClusterId, Limits};
 use cryptorun_core::directive::{Directive, Want};
 use cryptorun_core::held_leases::{HeldLease, HeldLeases};
-use cryptorun_core::offset::{Filter, Offset};
+use cryptorun_core::offset::{Offset, OffsetFilter};
 use cryptorun_core::people::PeopleTable;
 use cryptorun_core::region::RegionName;
 use cryptorun_core::scope::ScopeId;
@@ -30,7 +30,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::sync::{Notify, watch};
 
-use crate::fenced_log::sink::LeaseCheck;
+use crate::fenced_log::fence::LeaseCheck;
 
 /// Causes of having no session that are told apart; nodes that answer in turns give a few.
 const CAUSES_MAX: usize = 16;
@@ -44,7 +44,7 @@ pub struct KnownPeople {
 
 pub struct SessionState {
     clock: Arc<dyn Clock>,
-    book: Mutex<Book>,
+    book: Mutex<LeaseTable>,
     directives: watch::Sender<Arc<BTreeMap<ScopeId, Directive>>>,
     people: watch::Sender<Option<Arc<KnownPeople>>>,
     /// Counts changes of what is held.
@@ -65,7 +65,7 @@ pub(crate) struct Renewals {
 }
 
 #[derive(Default)]
-struct Book {
+struct LeaseTable {
     /// Of the session that is open.
     leases: Option<HeldLeases>,
     /// Clocks cannot be trusted: nothing is held meanwhile.
@@ -73,7 +73,7 @@ struct Book {
     timing: Option<Timing>,
     limits: Option<Limits>,
     /// The clock of the nodes it renews with, against its own.
-    clock: Filter,
+    clock: OffsetFilter,
     answered_at: Option<BootTime>,
     /// Why there is no session now.
     trouble: Option<String>,
@@ -104,19 +104,19 @@ impl SessionState {
     }
 
     /// The question a write brings along: does the lease under this very token still live?
-    pub fn lives(self: &Arc<Self>, scope: &ScopeId, token: Token) -> LeaseCheck {
+    pub fn lease_check(self: &Arc<Self>, scope: &ScopeId, token: Token) -> LeaseCheck {
         let (standing, scope) = (Arc::clone(self), scope.clone());
         Arc::new(move || standing.holds(&scope).is_some_and(|held| held.token == token))
     }
 
     /// Never acts under the token it holds again, from before the message that says so is sent.
-    pub fn give_up(&self, scope: &ScopeId) {
+    pub fn relinquish(&self, scope: &ScopeId) {
         let mut book = self.book();
         if let Some(leases) = &mut book.leases {
-            leases.give_up(scope);
+            leases.relinquish(scope);
         }
         // Read behind it: nothing was held any more by then.
-        book.beliefs.lets_go(self.clock.boot().0, Some(scope));
+        book.beliefs.record_release(self.clock.boot().0, Some(scope));
         drop(book);
         self.changed();
     }
@@ -141,7 +141,7 @@ impl SessionState {
             if let Some(leases) = &mut book.leases {
                 leases.drop_all();
             }
-            book.beliefs.lets_go(self.clock.boot().0, None);
+            book.beliefs.record_release(self.clock.boot().0, None);
         }
         book.suspended = why;
         drop(book);
@@ -164,7 +164,7 @@ impl SessionState {
     }
 
     /// Whether some lease was held and its deadline has passed.
-    pub fn has_run_out(&self) -> bool {
+    pub fn has_expired(&self) -> bool {
         let (now, book) = (self.clock.boot().0, self.book());
         book.leases.as_ref().is_some_and(|k| k.all().any(|(_, held)| now >= held.deadline))
     }
@@ -191,7 +191,7 @@ impl SessionState {
         if let Some(leases) = &mut book.leases {
             leases.drop_all();
         }
-        book.beliefs.lets_go(self.clock.boot().0, None);
+        book.beliefs.record_release(self.clock.boot().0, None);
         drop(book);
         self.changed();
     }
@@ -209,7 +209,7 @@ impl SessionState {
         if counts {
             let now = self.clock.boot();
             book.answered_at = Some(now);
-            let Book { leases, beliefs, .. } = &mut *book;
+            let LeaseTable { leases, beliefs, .. } = &mut *book;
             for (scope, held) in leases.iter().flat_map(HeldLeases::all) {
                 beliefs.holds(now.0, scope, held);
             }
@@ -228,17 +228,13 @@ impl SessionState {
     }
 
     /// When this process believed that it might write.
-    pub fn beliefs(&self) -> Vec<LeaseSpan> {
+    pub fn lease_history(&self) -> Vec<LeaseSpan> {
         self.book().beliefs.all()
     }
 
     /// Our wall clock against the node we renew with; positive is ahead.
     pub fn clock_offset(&self) -> Offset {
         self.book().clock.best().unwrap_or_default().reversed()
-    }
-
-    pub fn limits(&self) -> Option<Limits> {
-        self.book().limits
     }
 
     pub fn timing(&self) -> Option<Timing> {
@@ -285,7 +281,7 @@ impl SessionState {
     }
 
     /// Takes over a people table; of one cluster, an older one is ignored.
-    pub fn know_people(&self, told: KnownPeople) {
+    pub fn set_people(&self, told: KnownPeople) {
         self.people.send_if_modified(|known| {
             let is_old = known.as_ref().is_some_and(|known| {
                 known.cluster == told.cluster && known.table.version >= told.table.version
@@ -337,14 +333,14 @@ impl SessionState {
     }
 
     /// Whether the whole cluster speaks that version: no older program will have to open what is stored.
-    pub fn speaks(&self, version: u32) -> bool {
+    pub fn has_cluster_version(&self, version: u32) -> bool {
         self.directives.borrow().values().any(|directive| directive.cluster_version >= version)
     }
 
     /// Returns once it does.
-    pub async fn until_speaks(&self, version: u32) {
+    pub async fn wait_for_cluster_version(&self, version: u32) {
         let mut directives = self.directives.subscribe();
-        while !self.speaks(version) {
+        while !self.has_cluster_version(version) {
             if directives.changed().await.is_err() {
                 std::future::pending::<()>().await;
             }
@@ -392,7 +388,7 @@ impl SessionState {
         self.changes.send_modify(|count| *count += 1);
     }
 
-    fn book(&self) -> MutexGuard<'_, Book> {
+    fn book(&self) -> MutexGuard<'_, LeaseTable> {
         self.book.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

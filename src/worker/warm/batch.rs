@@ -7,7 +7,7 @@
 //!  1. `decode(encode(b)) == b`, and no other bytes decode to `b`;
 //!  2. decoding never reads past the end and never trusts a count.
 
-use crate::fenced_log::record::{Header, Record, RecordError, Take, take_header};
+use crate::fenced_log::record::{FieldReader, Header, Record, RecordError, take_header};
 use crate::ingest::model::{IdRange, Source, Symbol, VenueId};
 use crate::warm::candle::{Candle, CandleState};
 
@@ -33,7 +33,7 @@ impl Batch {
     }
 
     pub fn decode(bytes: &[u8]) -> Result<Self, RecordError> {
-        let mut take = Take { bytes, at: 0 };
+        let mut take = FieldReader { bytes, at: 0 };
         let header = take_header(&mut take)?;
         let mut rows = Vec::new();
         for _ in 0..header.rows {
@@ -64,7 +64,7 @@ pub fn encode_row(row: &Candle) -> Vec<u8> {
 }
 
 pub fn decode_row(bytes: &[u8]) -> Result<Candle, RecordError> {
-    let mut take = Take { bytes, at: 0 };
+    let mut take = FieldReader { bytes, at: 0 };
     let row = take_row(&mut take)?;
     take.end()?;
     Ok(row)
@@ -115,7 +115,7 @@ pub fn state_word(state: CandleState) -> &'static str {
     }
 }
 
-fn take_row(take: &mut Take<'_>) -> Result<Candle, RecordError> {
+fn take_row(take: &mut FieldReader<'_>) -> Result<Candle, RecordError> {
     let code = take.u8("venue")?;
     let venue =
         VenueId::from_code(code).ok_or(RecordError::Unknown { field: "venue", value: code })?;

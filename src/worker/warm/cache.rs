@@ -4,7 +4,7 @@
 //! store, and under its lock; whoever fills this holds that lock too. So an answer from here is what the store
 //! says at the position that comes with it, and nothing older than a batch can come in after it.
 
-use crate::fenced_log::sqlite::Watch;
+use crate::fenced_log::sqlite::RowObserver;
 use crate::ingest::model::Source;
 use crate::warm::candle::Candle;
 use cryptorun_core::position::Position;
@@ -153,7 +153,7 @@ impl Cached {
     }
 }
 
-impl Watch<Candle> for Cache {
+impl RowObserver<Candle> for Cache {
     fn applied(&self, rows: &[Candle], at: Position) {
         let mut cached = self.cached();
         cached.at = at;

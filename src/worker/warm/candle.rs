@@ -24,9 +24,9 @@ use serde::{Deserialize, Serialize};
 use crate::ingest::decimal::rescale;
 use crate::ingest::ids::IdSet;
 use crate::ingest::model::{IdRange, Source, Trade};
-use crate::ingest::sequence::{Missing, Resume, Seen};
+use crate::ingest::sequence::{MissingIds, ResumePoint, TradeMark};
 
-pub use union::{Settled, of_trades, settle};
+pub use union::{UnionResult, of_trades, settle};
 
 mod union;
 
@@ -293,7 +293,7 @@ impl Aggregator {
     }
 
     /// A candle as it stands, if it is in memory.
-    pub fn standing(&self, source: &Source, open_us: u64) -> Option<Candle> {
+    pub fn current(&self, source: &Source, open_us: u64) -> Option<Candle> {
         let bucket = self.series.get(source)?.buckets.get(&open_us)?;
         let candle = &bucket.candle;
         let whole = IdRange { first: candle.first_trade_id, last: candle.last_trade_id };
@@ -331,16 +331,18 @@ impl Aggregator {
     }
 
     /// Where a feed has to go on so that these candles miss nothing and count nothing twice.
-    pub fn resume(&self, source: &Source) -> Option<Resume> {
+    pub fn resume(&self, source: &Source) -> Option<ResumePoint> {
         let series = self.series.get(source)?;
         let holder = |id: u64| series.buckets.values().find(|bucket| bucket.ids.contains(id));
         // A candle's begin is at or before each of its trades, which is all a listing needs.
         let time_of = |id: u64| holder(id).map_or(series.floor_us, |bucket| bucket.candle.open_us);
         let last = series.seen.last()?;
         let missing = self.missing(source).into_iter();
-        Some(Resume {
-            last: Seen { id: last, at_us: time_of(last) },
-            missing: missing.map(|ids| Missing { ids, since_us: time_of(ids.first - 1) }).collect(),
+        Some(ResumePoint {
+            last: TradeMark { id: last, at_us: time_of(last) },
+            missing: missing
+                .map(|ids| MissingIds { ids, since_us: time_of(ids.first - 1) })
+                .collect(),
         })
     }
 
@@ -356,10 +358,6 @@ impl Aggregator {
             (Some(first), Some(last)) => series.seen.missing_in(IdRange { first, last }),
             _ => Vec::new(),
         }
-    }
-
-    pub fn sources(&self) -> impl Iterator<Item = &Source> {
-        self.series.keys()
     }
 }
 

@@ -1,6 +1,6 @@
 //! The candles of one scope, for everybody on the runtime who reads them or computes further ones.
 
-use crate::fenced_log::sqlite::Shared;
+use crate::fenced_log::sqlite::SharedStore;
 use crate::fenced_log::store::{Store, StoreError};
 use crate::ingest::model::Source;
 use crate::warm::cache::{self, Cache};
@@ -17,13 +17,13 @@ use std::sync::{Arc, Mutex};
 /// A handle; clones share the candles. Their sink alone writes them.
 #[derive(Clone)]
 pub struct Candles {
-    shared: Shared<CandleTable>,
+    shared: SharedStore<CandleTable>,
     isolated: Arc<IsolatedRows>,
 }
 
 /// Candles of one source as they stand at a record of their chain.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Found {
+pub struct CandlesAt {
     pub rows: Vec<Candle>,
     pub at: Position,
     /// Where there are none of that source at all: the sources that there are.
@@ -33,7 +33,7 @@ pub struct Found {
 impl Candles {
     /// Those in SQLite's `file`; without one they are gone with the value.
     pub fn open(spawn: &Arc<dyn Spawn>, file: Option<&Path>) -> Result<Self, StoreError> {
-        Ok(Self { shared: Shared::open(spawn, file)?, isolated: Arc::default() })
+        Ok(Self { shared: SharedStore::open(spawn, file)?, isolated: Arc::default() })
     }
 
     /// For the sink that writes them.
@@ -58,9 +58,9 @@ impl Candles {
         source: &Source,
         times: Range<u64>,
         limit: usize,
-    ) -> Result<Found, StoreError> {
+    ) -> Result<CandlesAt, StoreError> {
         if let Some((rows, at)) = self.cache().latest(source, &times, limit) {
-            return Ok(Found { rows, at, others: Vec::new() });
+            return Ok(CandlesAt { rows, at, others: Vec::new() });
         }
         let of = source.clone();
         self.ask(move |store| {
@@ -69,12 +69,12 @@ impl Candles {
                 let newest = store.candles_latest(&of, 0, u64::MAX, cache::OF_ONE)?;
                 if newest.is_empty() {
                     let others = store.newest(1)?.into_iter().map(|candle| candle.source);
-                    return Ok(Found { at, others: others.collect(), ..Found::default() });
+                    return Ok(CandlesAt { at, others: others.collect(), ..CandlesAt::default() });
                 }
                 store.watch().fill(&of, &newest, at);
             }
             let rows = store.candles_latest(&of, times.start, times.end, limit)?;
-            Ok(Found { rows, at, others: Vec::new() })
+            Ok(CandlesAt { rows, at, others: Vec::new() })
         })
         .await
     }

@@ -4,15 +4,15 @@
 //! lets trade ids decide what is new: nothing is counted twice, whoever counted it first. Others
 //! only watch the events: once the chain they follow is past a trade's minute, it is safe elsewhere.
 
-use crate::events::{Consumer, QueueError, Queued};
+use crate::events::{Consumer, EventLogError, LoggedEvent};
 use crate::fenced_log::record::ROWS_MAX;
 use crate::fenced_log::store::StoreError;
 use crate::ingest::feed::FeedEvent;
 use crate::ingest::history::History;
 use crate::ingest::model::Source;
 use crate::replication::forks;
-use crate::scope::Parts;
-use crate::scope::tier::{Ready, Taken, Tier, TierError};
+use crate::scope::ScopeParts;
+use crate::scope::tier::{ForkMergeResult, PendingWrite, Tier, TierError};
 use crate::warm::batch::encode_rows;
 use crate::warm::candle::{
     Aggregator, ApplyError, Candle, CandleSettings, CandleState, Outcome, SeedError,
@@ -38,7 +38,7 @@ const READ_BYTES: usize = 256 << 10;
 #[derive(Debug, thiserror::Error)]
 pub enum FeederError {
     #[error(transparent)]
-    Queue(#[from] QueueError),
+    Queue(#[from] EventLogError),
     #[error("stored candles contradict each other: {0}")]
     Seed(#[from] SeedError),
     #[error(transparent)]
@@ -93,8 +93,8 @@ impl Feeder {
         &self.stored
     }
 
-    async fn read_in(&mut self, events: Vec<Queued>) -> Result<(), FeederError> {
-        for Queued { event, .. } in events {
+    async fn read_in(&mut self, events: Vec<LoggedEvent>) -> Result<(), FeederError> {
+        for LoggedEvent { event, .. } in events {
             match event {
                 FeedEvent::Trade(trade, _) if self.sources.contains(&trade.source) => {
                     self.newest_us = self.newest_us.max(trade.at_us);
@@ -126,10 +126,10 @@ impl Feeder {
         Ok(())
     }
 
-    async fn compare(&mut self, forked: &Prepared) -> Result<Taken, FeederError> {
-        let Some(candles) = &mut self.candles else { return Ok(Taken::default()) };
-        let standing = |(source, open_us): &(Source, u64)| candles.standing(source, *open_us);
-        let mut taken = Taken::default();
+    async fn compare(&mut self, forked: &Prepared) -> Result<ForkMergeResult, FeederError> {
+        let Some(candles) = &mut self.candles else { return Ok(ForkMergeResult::default()) };
+        let standing = |(source, open_us): &(Source, u64)| candles.current(source, *open_us);
+        let mut taken = ForkMergeResult::default();
         for Minute { leads, settled } in reconcile::compare(&self.stored, forked, standing).await? {
             taken.fates += settled.fates;
             taken.gained += settled.gained;
@@ -163,7 +163,7 @@ impl Feeder {
 
 #[async_trait]
 impl Tier for Feeder {
-    type Input = Vec<Queued>;
+    type Input = Vec<LoggedEvent>;
     type Forked = Prepared;
 
     async fn begin(&mut self) -> Result<(), TierError> {
@@ -182,11 +182,11 @@ impl Tier for Feeder {
         self.consumer.rewind();
     }
 
-    async fn next(&mut self) -> Result<Vec<Queued>, TierError> {
+    async fn next(&mut self) -> Result<Vec<LoggedEvent>, TierError> {
         Ok(self.consumer.next(READ_BYTES).await.map_err(FeederError::from)?)
     }
 
-    async fn take(&mut self, events: Vec<Queued>) -> Result<(), TierError> {
+    async fn take(&mut self, events: Vec<LoggedEvent>) -> Result<(), TierError> {
         Ok(self.read_in(events).await?)
     }
 
@@ -200,14 +200,14 @@ impl Tier for Feeder {
         }
     }
 
-    async fn drain(&mut self, before: WallTime, _: Token) -> Result<Ready, TierError> {
+    async fn drain(&mut self, before: WallTime, _: Token) -> Result<PendingWrite, TierError> {
         Ok(self.in_flight(before))
     }
 
-    fn in_flight(&mut self, before: WallTime) -> Ready {
+    fn in_flight(&mut self, before: WallTime) -> PendingWrite {
         let Drained { rows, watermark, upto } = self.drain_candles(before);
         let count = u32::try_from(rows.len()).unwrap_or(u32::MAX);
-        Ready { rows: encode_rows(&rows), count, watermark, upto }
+        PendingWrite { rows: encode_rows(&rows), count, watermark, upto }
     }
 
     fn owes(&self) -> bool {
@@ -233,7 +233,7 @@ impl Tier for Feeder {
 
     fn gather(
         &self,
-        parts: &Parts,
+        parts: &ScopeParts,
         others: Vec<RegionName>,
         looked_at: Hash,
     ) -> BoxFuture<'static, Result<Prepared, String>> {
@@ -246,11 +246,11 @@ impl Tier for Feeder {
         })
     }
 
-    async fn take_in(&mut self, forked: &Prepared) -> Result<Taken, TierError> {
+    async fn take_in(&mut self, forked: &Prepared) -> Result<ForkMergeResult, TierError> {
         Ok(self.compare(forked).await?)
     }
 
-    async fn go_on_isolated(&mut self, parts: &Parts, stop: &CancellationToken) {
-        isolated_writer::go_on(parts, self, stop).await;
+    async fn go_on_isolated(&mut self, parts: &ScopeParts, stop: &CancellationToken) {
+        isolated_writer::run(parts, self, stop).await;
     }
 }

@@ -12,7 +12,7 @@
 
 use crate::fenced_log::record::{Header, Kind, ROWS_MAX};
 use crate::ingest::model::Source;
-use crate::scope::Parts;
+use crate::scope::ScopeParts;
 use crate::scope::tier::{Tier, TierError};
 use crate::warm::batch::Batch;
 use crate::warm::candle::Candle;
@@ -34,20 +34,20 @@ const KEEP_EVERY: Duration = Duration::from_secs(60);
 /// A candle's name: whose, and the minute that it opens with.
 type Minutes = BTreeMap<(Source, u64), Candle>;
 
-/// What readers of this region get beyond the chain, while it goes on apart.
+/// What readers of this region get beyond the chain, while it goes on in isolation.
 #[derive(Default)]
-pub struct IsolatedRows(Mutex<Option<Told>>);
+pub struct IsolatedRows(Mutex<Option<Published>>);
 
 #[derive(Default)]
-struct Told {
+struct Published {
     minutes: Minutes,
     at: WallTime,
     watermark: WallTime,
 }
 
 impl IsolatedRows {
-    /// When something was last told, and up to where it is complete; none while nothing is written apart.
-    pub fn stands(&self) -> Option<(WallTime, WallTime)> {
+    /// When something was last told, and up to where it is complete; none while nothing is written in isolation.
+    pub fn freshness(&self) -> Option<(WallTime, WallTime)> {
         self.told().as_ref().map(|told| (told.at, told.watermark))
     }
 
@@ -76,7 +76,7 @@ impl IsolatedRows {
         (told.at, told.watermark) = (at, watermark);
     }
 
-    fn told(&self) -> MutexGuard<'_, Option<Told>> {
+    fn told(&self) -> MutexGuard<'_, Option<Published>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -86,7 +86,7 @@ fn key(candle: &Candle) -> (Source, u64) {
 }
 
 /// Writes until the cluster is heard again, or the worker stops.
-pub async fn go_on(parts: &Parts, feeder: &mut Feeder, stop: &CancellationToken) {
+pub async fn run(parts: &ScopeParts, feeder: &mut Feeder, stop: &CancellationToken) {
     let scope = parts.sink.scope();
     let (told, opened_at) = (feeder.stored().clone(), parts.platform.clock.wall());
     let mut writer = Writer { parts, told: told.clone(), owed: Minutes::new(), opened_at };
@@ -97,18 +97,18 @@ pub async fn go_on(parts: &Parts, feeder: &mut Feeder, stop: &CancellationToken)
         Some(Ok(())) if !parts.sink.is_isolated().await => return,
         Some(_) => {}
     }
-    tracing::warn!(%scope, "no cluster: writing apart, for readers of this region alone");
+    tracing::warn!(%scope, "no cluster: writing in isolation, for readers of this region alone");
     let ended = writer.run(feeder, stop).await;
     feeder.end();
     *told.isolated().told() = None;
     match ended {
-        Ok(()) => tracing::warn!(%scope, "no longer writing apart"),
-        Err(error) => tracing::error!(%scope, %error, "cannot write apart"),
+        Ok(()) => tracing::warn!(%scope, "no longer writing in isolation"),
+        Err(error) => tracing::error!(%scope, %error, "cannot write in isolation"),
     }
 }
 
 struct Writer<'a> {
-    parts: &'a Parts,
+    parts: &'a ScopeParts,
     /// For readers of this region.
     told: Candles,
     /// Changed since the fork's last record.
@@ -131,7 +131,7 @@ impl Writer<'_> {
         let mut kept_at = Instant::now();
         loop {
             feeder.take_all().await?;
-            let before = self.told.isolated().stands().map(|(_, watermark)| watermark);
+            let before = self.told.isolated().freshness().map(|(_, watermark)| watermark);
             let Drained { rows, watermark, .. } = feeder.drain_candles(before.unwrap_or_default());
             let now = self.parts.platform.clock.wall();
             self.told.isolated().publish(&rows, now, watermark);
@@ -159,7 +159,7 @@ impl Writer<'_> {
         }
         let rows: Vec<Candle> = owed.values().take(ROWS_MAX).cloned().collect();
         let (opened_at, sealed_at) = (self.opened_at, self.parts.platform.clock.wall());
-        let stands = self.told.isolated().stands();
+        let stands = self.told.isolated().freshness();
         let watermark = stands.map(|(_, watermark)| watermark).unwrap_or_default();
         let make = move |prev| {
             let count = u32::try_from(rows.len()).unwrap_or(u32::MAX);
@@ -171,7 +171,7 @@ impl Writer<'_> {
             Ok(()) => ROWS_MAX,
             Err(error) => {
                 let scope = self.parts.sink.scope();
-                tracing::warn!(%scope, %error, "what is written apart is not on the disk yet");
+                tracing::warn!(%scope, %error, "what is written in isolation is not on the disk yet");
                 0
             }
         };
@@ -186,18 +186,18 @@ mod tests {
     use crate::warm::batch::tests::row;
 
     #[test]
-    fn readers_here_get_the_chain_with_what_was_written_apart_over_it() {
-        let apart = IsolatedRows::default();
+    fn readers_here_get_the_chain_with_what_was_written_in_isolation_over_it() {
+        let isolated = IsolatedRows::default();
         let stored = || vec![row("BTC/USD", 1, 1), row("BTC/USD", 2, 2)];
         let source = stored()[0].source.clone();
         let closes = |limit, to_us| -> Vec<i64> {
-            let rows = apart.over(stored(), &source, (0, to_us), limit);
+            let rows = isolated.over(stored(), &source, (0, to_us), limit);
             rows.iter().map(|candle| candle.close).collect()
         };
-        assert_eq!((closes(9, u64::MAX), apart.stands()), (vec![1, 2], None));
+        assert_eq!((closes(9, u64::MAX), isolated.freshness()), (vec![1, 2], None));
         let news = [row("BTC/USD", 2, 5), row("BTC/USD", 3, 6), row("ETH/USD", 3, 9)];
-        apart.publish(&news, WallTime(7), WallTime(4));
-        assert_eq!(apart.stands(), Some((WallTime(7), WallTime(4))));
+        isolated.publish(&news, WallTime(7), WallTime(4));
+        assert_eq!(isolated.freshness(), Some((WallTime(7), WallTime(4))));
         assert_eq!(closes(9, u64::MAX), [1, 5, 6]);
         assert_eq!(closes(2, u64::MAX), [5, 6], "the latest");
         assert_eq!(closes(9, news[1].open_us), [1, 5]);

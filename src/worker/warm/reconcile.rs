@@ -7,9 +7,9 @@
 use crate::fenced_log::store::StoreError;
 use crate::ingest::history::History;
 use crate::ingest::model::Source;
-use crate::replication::forks::Gathered;
+use crate::replication::forks::FetchedForks;
 use crate::warm::batch::Batch;
-use crate::warm::candle::{Candle, Settled, of_trades, settle};
+use crate::warm::candle::{Candle, UnionResult, of_trades, settle};
 use crate::warm::candles::Candles;
 use bytes::Bytes;
 use cryptorun_core::position::Hash;
@@ -55,7 +55,7 @@ pub struct Prepared {
 /// # Errors
 /// The forks are not those that were looked at, or cannot be read now.
 pub async fn prepare(
-    gathered: Gathered,
+    gathered: FetchedForks,
     stored: &Candles,
     looked_at: Hash,
     history: &dyn History,
@@ -95,7 +95,7 @@ async fn whole(history: &dyn History, row: &Candle) -> Option<Candle> {
 /// Rows of one minute of one symbol with what leads there, and what comes of them.
 pub struct Minute {
     pub leads: Option<Candle>,
-    pub settled: Settled,
+    pub settled: UnionResult,
 }
 
 /// Settles rows against what is stored, or against `now` where that knows better.

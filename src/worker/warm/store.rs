@@ -168,7 +168,7 @@ impl SqliteStore<CandleTable> {
 
 impl Table for CandleTable {
     type Row = Candle;
-    type Watch = Cache;
+    type Observer = Cache;
 
     const SCHEMA: &'static str = concat!(
         table!("candle"),

@@ -5,7 +5,7 @@
 //! believed of it. Writing is [`crate::lines`]'.
 
 use crate::failure::Failure;
-use crate::lines::{Chain, cannot};
+use crate::lines::{Chain, file_error};
 use cryptorun_core::audit::AuditEntry;
 use cryptorun_core::position::Hash;
 use cryptorun_core::wire::Backup;
@@ -34,7 +34,7 @@ pub enum Line {
 }
 
 /// A whole backup.
-pub struct Whole {
+pub struct BackupFile {
     /// What it is of; without records and audit.
     pub header: Backup,
     /// Every entry.
@@ -46,13 +46,13 @@ pub struct Whole {
 }
 
 /// Reads a file and checks all of it.
-pub fn read(path: &Path) -> Result<Whole, Failure> {
-    let file = File::open(path).map_err(|e| cannot("read", path, &e))?;
+pub fn read(path: &Path) -> Result<BackupFile, Failure> {
+    let file = File::open(path).map_err(|e| file_error("read", path, &e))?;
     read_from(BufReader::new(file), path)
 }
 
 /// As [`read`], from bytes at hand; `path` is for messages.
-pub fn read_from(from: impl BufRead, path: &Path) -> Result<Whole, Failure> {
+pub fn read_from(from: impl BufRead, path: &Path) -> Result<BackupFile, Failure> {
     let damaged = |number: u64, why: &str| {
         Failure::usage_hint(
             format!("{} is no whole backup: line {number} {why}", path.display()),
@@ -63,7 +63,7 @@ pub fn read_from(from: impl BufRead, path: &Path) -> Result<Whole, Failure> {
     let mut chain = Chain::default();
     let mut ended = false;
     for line in from.lines() {
-        let text = line.map_err(|e| cannot("read", path, &e))?;
+        let text = line.map_err(|e| file_error("read", path, &e))?;
         let number = chain.lines + 1;
         if ended {
             return Err(damaged(number, "comes after its end"));
@@ -83,7 +83,7 @@ pub fn read_from(from: impl BufRead, path: &Path) -> Result<Whole, Failure> {
         }
     }
     match header {
-        Some(header) if ended => Ok(Whole { header, audit, records, hash: chain.hash }),
+        Some(header) if ended => Ok(BackupFile { header, audit, records, hash: chain.hash }),
         _ => Err(damaged(chain.lines + 1, "is missing")),
     }
 }

@@ -3,10 +3,10 @@
 use bytes::Bytes;
 use cryptorun_archive::file::SCALE;
 use cryptorun_archive::import::batch::{Group, encode};
-use cryptorun_archive::import::collect::{Collector, Course, Order, Unfit};
+use cryptorun_archive::import::collect::{CollectError, Collector, Order, OrderDetector};
 use cryptorun_archive::import::files::{Part, parts};
-use cryptorun_archive::import::rows::{Row, Rows, Understood};
-use cryptorun_archive::import::{Refused, Said};
+use cryptorun_archive::import::rows::{DetectedFormat, Row, Rows};
+use cryptorun_archive::import::{ImportError, ImportOptions};
 use cryptorun_archive::trades::Trade;
 use cryptorun_core::decimal::render;
 use cryptorun_core::time::WallTime;
@@ -23,7 +23,7 @@ pub struct FileReport {
     pub file: String,
     #[serde(skip)]
     pub source: Option<Source>,
-    pub understood: Option<Understood>,
+    pub understood: Option<DetectedFormat>,
     pub rows: u64,
     /// As the table has them.
     pub first: Option<Stored>,
@@ -73,19 +73,19 @@ impl FileReport {
         self.refusals.iter().all(|it| skips && it.line.is_some())
     }
 
-    fn refuse(&mut self, refused: Refused) {
+    fn refuse(&mut self, refused: ImportError) {
         self.refused += u64::from(refused.line.is_some());
         // What one option settles is said once.
         let is_said = self.refusals.iter().any(|it| it.hint.is_some() && it.hint == refused.hint);
         if self.refusals.len() < NAMED_MAX && !is_said {
-            let Refused { line, why, hint } = refused;
+            let ImportError { line, why, hint } = refused;
             self.refusals.push(Refusal { line, why, hint });
         }
     }
 }
 
 /// Reads all that is in a file.
-pub fn check(path: &Path, said: &Said, done: &AtomicU64) -> Vec<FileReport> {
+pub fn check(path: &Path, said: &ImportOptions, done: &AtomicU64) -> Vec<FileReport> {
     let report = |file: String| FileReport {
         file,
         source: None,
@@ -116,8 +116,8 @@ pub fn check(path: &Path, said: &Said, done: &AtomicU64) -> Vec<FileReport> {
 }
 
 /// Reads rows to their end, and says which way they go where they have no numbers.
-fn look(mut rows: Rows<'_>, report: &mut FileReport) -> Result<Option<Order>, Refused> {
-    let (mut course, mut last) = (Course::default(), None);
+fn look(mut rows: Rows<'_>, report: &mut FileReport) -> Result<Option<Order>, ImportError> {
+    let (mut course, mut last) = (OrderDetector::default(), None);
     let is_numbered = rows.is_numbered();
     let mut numbers = is_numbered.then(|| Collector::new(None));
     report.understood = Some(rows.understood());
@@ -152,7 +152,7 @@ fn look(mut rows: Rows<'_>, report: &mut FileReport) -> Result<Option<Order>, Re
 /// Reads a file again and hands out its batches, until nobody takes them any more.
 pub fn send(
     source: &Source,
-    said: &Said,
+    said: &ImportOptions,
     done: &AtomicU64,
     to: &dyn Fn(Bytes) -> bool,
 ) -> Result<(), String> {
@@ -176,8 +176,8 @@ pub fn send(
     read.map_err(|refused| format!("{}: {refused}", part.name))
 }
 
-fn unfit(why: Unfit) -> Refused {
-    Refused { line: None, why: why.to_string(), hint: None }
+fn unfit(why: CollectError) -> ImportError {
+    ImportError { line: None, why: why.to_string(), hint: None }
 }
 
 impl Stored {

@@ -8,7 +8,7 @@
 //! Questions run on a thread of their own: what is signed and encrypted for them holds up no lease.
 
 use super::{BucketSettings, Credentials};
-use crate::cold::storage::{Found, PART_BYTES, Storage, found};
+use crate::cold::storage::{ObjectInfo, PART_BYTES, Storage, found};
 use async_trait::async_trait;
 use cryptorun_core::time::WallTime;
 use cryptorun_platform::segments::Owner;
@@ -250,13 +250,13 @@ impl Storage for Bucket {
         }
     }
 
-    fn list(&self, folder: &str) -> io::Result<Vec<Found>> {
+    fn list(&self, folder: &str) -> io::Result<Vec<ObjectInfo>> {
         let (store, key) = self.object(folder)?;
         let list = async move { store.list(Some(&key)).try_collect::<Vec<ObjectMeta>>().await };
         let listed = self.ask(LIST_WITHIN, list)?.into_iter().filter_map(|object| {
             let name = object.location.as_ref().strip_prefix(&self.root)?.strip_prefix('/')?;
             let at = u64::try_from(object.last_modified.timestamp_millis()).unwrap_or_default();
-            Some(Found { name: name.to_owned(), bytes: object.size, at: WallTime(at) })
+            Some(ObjectInfo { name: name.to_owned(), bytes: object.size, at: WallTime(at) })
         });
         Ok(listed.collect())
     }

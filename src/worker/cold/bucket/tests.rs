@@ -101,7 +101,9 @@ fn files_of_many_parts_come_and_go_whole_and_nobody_else_writes_beside_them() {
             last_us: 2,
         };
         folder.put("trades", &file, &bytes).unwrap();
-        assert!(folder.has("trades", &file).unwrap() && folder.is_whole("trades", &file).unwrap());
+        assert!(
+            folder.has("trades", &file).unwrap() && folder.verify_file("trades", &file).unwrap()
+        );
         folder.put("trades", &file, &bytes).unwrap();
         let end = folder.read("trades", &file.path(), file.bytes - 2, 9).unwrap();
         assert_eq!(end, bytes[bytes.len() - 2..]);

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::cold::closed::ClosedCandles;
-use crate::fenced_log::sink::tests::{Host, Kept};
+use crate::fenced_log::fence::tests::{Host, Kept};
 use crate::fenced_log::store::Store as _;
 use crate::warm::batch::tests::{batch, row};
 use crate::warm::candle::{Candle, CandleState};
@@ -292,7 +292,7 @@ async fn candles_wait_for_a_lost_file_until_it_is_given_up_and_say_that_minutes_
             let path = files[0].file.path();
             std::fs::remove_file(site.folder.path().join(CANDLES).join(&path)).unwrap();
             assert_eq!(site.commit(&mut writer).await, 0, "they wait");
-            site.keeper.give_up(&path).await.unwrap();
+            site.replica.mark_lost(&path).await.unwrap();
             let ready = writer.tidy(token(1)).await.unwrap();
             assert_eq!(site.write(ready).await, 1);
         }
@@ -315,7 +315,7 @@ async fn a_table_of_another_program_keeps_its_columns_and_gets_those_that_it_lac
     let (token, previous) = (token(1), Hash::ZERO);
     let version = Version { number: 0, at, token, previous, settings, files, replaced, ids };
     let rows = Entry::with_schema(TRADES, version, &old).encode();
-    site.write(Ready { rows, count: 1, ..Ready::default() }).await;
+    site.write(PendingWrite { rows, count: 1, ..PendingWrite::default() }).await;
 
     let consumer = site.queue.consumer("cold/global").unwrap();
     let (copier, clock) = (site.copier.clone(), site.platform.clock.clone());

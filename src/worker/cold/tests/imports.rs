@@ -1,7 +1,7 @@
 //! Trades that people bring, while live ones are written.
 
 use super::*;
-use crate::cold::import::{Import, NotImported};
+use crate::cold::import::{BatchImportError, Import};
 use crate::cold::in_tables;
 use cryptorun_archive::import::batch::{Group, by_time, is_timed};
 use cryptorun_archive::trades::{Taker, Trade as Row};
@@ -113,10 +113,10 @@ async fn rows_with_and_without_numbers_never_tell_of_the_same_time() {
     // The same numbers of another venue, or of another column.
     let mut other = numbered(25..32);
     other.trades[6].price += 1;
-    assert!(matches!(dry(other).await, Err(NotImported::OtherTrade { id: 31, .. })));
+    assert!(matches!(dry(other).await, Err(BatchImportError::OtherTrade { id: 31, .. })));
     let mut other = numbered(25..32);
     other.trades.iter_mut().for_each(|row| row.at_us -= 400 * 24 * 60 * 60 * 1_000_000);
-    assert!(matches!(dry(other).await, Err(NotImported::OtherTrade { .. })));
+    assert!(matches!(dry(other).await, Err(BatchImportError::OtherTrade { .. })));
     assert!(
         east.ids().await.into_iter().filter(|id| is_timed(*id)).count() == 20,
         "dry runs write nothing"

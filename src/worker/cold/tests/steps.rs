@@ -2,13 +2,13 @@
 //! its files, and no file is sent twice.
 
 use super::*;
-use crate::cold::storage::{Disk, Found, Storage};
+use crate::cold::storage::{LocalStorage, ObjectInfo, Storage};
 use std::io;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 /// A folder that takes so many more changes.
 pub(super) struct Ending {
-    pub disk: Disk,
+    pub disk: LocalStorage,
     pub left: Arc<AtomicUsize>,
 }
 
@@ -37,7 +37,7 @@ impl Storage for Ending {
         self.disk.read(name, from, max)
     }
 
-    fn list(&self, folder: &str) -> io::Result<Vec<Found>> {
+    fn list(&self, folder: &str) -> io::Result<Vec<ObjectInfo>> {
         self.disk.list(folder)
     }
 
@@ -117,7 +117,7 @@ async fn work(
             }
         }
         for site in sites {
-            match site.keeper.look(Look::default()).await {
+            match site.replica.scan(ScanOptions::default()).await {
                 Ok(found) if found.values().all(|table| table.missing == 0) => {}
                 _ => return false,
             }
@@ -146,7 +146,7 @@ async fn whatever_step_a_disk_ends_at_readers_see_whole_versions_and_no_file_com
                 left.store(usize::MAX, Ordering::Relaxed);
                 for site in [&mut east, &mut west] {
                     is_whole(site);
-                    site.keeper = site.new_keeper();
+                    site.replica = site.new_replica();
                     site.clock.advance(Duration::from_secs(60));
                 }
                 writer.end();

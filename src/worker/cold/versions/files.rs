@@ -47,7 +47,7 @@ pub(super) use {files, files_by_end};
 
 /// A file as a table had or has it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct KeptFile {
+pub struct TableFile {
     pub file: DataFile,
     /// When it came.
     pub since: WallTime,
@@ -59,14 +59,14 @@ pub struct KeptFile {
 
 /// How far back a table can be read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Reach {
+pub struct RetainedRange {
     /// What was replaced by then is nobody's any more.
     pub since: WallTime,
     /// Where its log begins for readers: a version with a checkpoint, or the first of all.
     pub first: u64,
 }
 
-impl KeptFile {
+impl TableFile {
     /// Whether the version of that moment has it.
     pub fn is_in(&self, at: WallTime) -> bool {
         self.since <= at && self.until.is_none_or(|until| until > at)
@@ -121,7 +121,13 @@ pub(super) fn put(tx: &Transaction<'_>, before: &str, entry: &Entry) -> rusqlite
             "UPDATE {before}file SET until = ?4, lost = ?5
              WHERE name = ?1 AND date = ?2 AND hash = ?3 AND until = {NEVER}"
         );
-        tx.prepare_cached(&end)?.execute(params![table, date, hash.0, at, version.gives_up()])?;
+        tx.prepare_cached(&end)?.execute(params![
+            table,
+            date,
+            hash.0,
+            at,
+            version.drops_lost_files()
+        ])?;
     }
     for DataFile { date, hash, bytes, rows, first_us, last_us } in files {
         let put = format!(
@@ -164,7 +170,7 @@ pub(super) fn undo(tx: &Transaction<'_>, to: u64) -> rusqlite::Result<()> {
 
 impl SqliteStore<VersionTable> {
     /// The files that a table had at `at` or later, up to now. Lost ones no version has had.
-    pub fn files(&self, table: &str, at: WallTime) -> Result<Vec<KeptFile>, StoreError> {
+    pub fn files(&self, table: &str, at: WallTime) -> Result<Vec<TableFile>, StoreError> {
         self.query(
             "SELECT date, hash, bytes, rows, first_us, last_us, since, merged, until FROM file
              WHERE name = ?1 AND until > ?2 AND lost = 0 ORDER BY date, first_us, hash",
@@ -173,12 +179,12 @@ impl SqliteStore<VersionTable> {
     }
 
     /// The files that nothing has replaced.
-    pub fn live_files(&self, table: &str) -> Result<Vec<KeptFile>, StoreError> {
+    pub fn live_files(&self, table: &str) -> Result<Vec<TableFile>, StoreError> {
         self.files(table, WallTime(NEVER.cast_unsigned() - 1))
     }
 
     /// Those of one day.
-    pub fn live_files_of(&self, table: &str, date: &str) -> Result<Vec<KeptFile>, StoreError> {
+    pub fn live_files_of(&self, table: &str, date: &str) -> Result<Vec<TableFile>, StoreError> {
         self.query(
             "SELECT date, hash, bytes, rows, first_us, last_us, since, merged, until FROM file
              WHERE name = ?1 AND date = ?2 AND until = ?3 ORDER BY first_us, hash",
@@ -187,7 +193,7 @@ impl SqliteStore<VersionTable> {
     }
 
     /// The files of one day that were given up.
-    pub fn lost_files_of(&self, table: &str, date: &str) -> Result<Vec<KeptFile>, StoreError> {
+    pub fn lost_files_of(&self, table: &str, date: &str) -> Result<Vec<TableFile>, StoreError> {
         self.query(
             "SELECT date, hash, bytes, rows, first_us, last_us, since, merged, until FROM file
              WHERE name = ?1 AND date = ?2 AND lost = 1",
@@ -260,20 +266,20 @@ impl SqliteStore<VersionTable> {
         let since = since.map_err(|source| self.failed(source))?;
         let Some((since, last)) = since.zip(self.last(table)?) else { return Ok(None) };
         let told = self.last_at(table, last.version.number + 1, WallTime(since.cast_unsigned()))?;
-        Ok(told.and_then(|told| schema::said(&told.bytes)))
+        Ok(told.and_then(|told| schema::from_entry(&told.bytes)))
     }
 
     /// How far readers may go back from `now` in a table whose last version this is.
-    pub fn reach(&self, last: &Entry, now: WallTime) -> Result<Reach, StoreError> {
+    pub fn reach(&self, last: &Entry, now: WallTime) -> Result<RetainedRange, StoreError> {
         let Version { at, number, .. } = last.version;
         let keep_s = self.settings(&last.table, at)?.map_or(u64::MAX, |it| it.keep_s);
         let since = WallTime(now.0.saturating_sub(keep_s.saturating_mul(1_000)));
         let first = self.last_at(&last.table, number + 1, since)?;
         let first = first.map_or(0, |it| it.version.number);
-        Ok(Reach { since, first: first - first % KEPT_EVERY })
+        Ok(RetainedRange { since, first: first - first % KEPT_EVERY })
     }
 
-    fn query(&self, sql: &str, with: impl rusqlite::Params) -> Result<Vec<KeptFile>, StoreError> {
+    fn query(&self, sql: &str, with: impl rusqlite::Params) -> Result<Vec<TableFile>, StoreError> {
         let read = |row: &Row<'_>| {
             let number = |at: usize| row.get::<_, i64>(at).map(i64::cast_unsigned);
             let file = DataFile {
@@ -286,7 +292,7 @@ impl SqliteStore<VersionTable> {
             };
             let until = Some(row.get::<_, i64>(8)?).filter(|until| *until != NEVER);
             let until = until.map(|until| WallTime(until.cast_unsigned()));
-            Ok(KeptFile { file, since: WallTime(number(6)?), merged: row.get(7)?, until })
+            Ok(TableFile { file, since: WallTime(number(6)?), merged: row.get(7)?, until })
         };
         let found = self
             .connection()

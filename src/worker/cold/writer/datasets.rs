@@ -3,8 +3,8 @@
 use super::{TableWriter, WriterError, days};
 use crate::cold::closed::Closed;
 use crate::cold::folder::Folder;
-use crate::cold::longer::Summed;
 use crate::cold::quotes::{NewQuotes, RecentQuotes};
+use crate::cold::rollup::RollupOutput;
 use crate::cold::versions::Entry;
 use crate::cold::{CANDLES, INTERVALS, QUOTES};
 use cryptorun_archive::{candles, intervals, quotes};
@@ -64,7 +64,7 @@ impl TableWriter {
             }
             Err(error) => return Err(error),
         };
-        let Summed { minutes, longer, whole } = summed;
+        let RollupOutput { minutes, longer, whole } = summed;
         let ids = records.into_iter().chain(whole).collect();
         let write = move |folder: &Folder| {
             days(folder, CANDLES, minutes, |candle| candle.open_us, candles::write)

@@ -1,8 +1,8 @@
 //! A version of rows that people bring.
 
 use super::{TableWriter, WriterError};
-use crate::cold::import::{Import, Lacking};
-use crate::scope::tier::Ready;
+use crate::cold::import::{Import, MissingRows};
+use crate::scope::tier::PendingWrite;
 use cryptorun_archive::import::batch::Group;
 use cryptorun_archive::trades::Trade;
 use cryptorun_core::token::Token;
@@ -13,13 +13,13 @@ use tokio::sync::oneshot;
 const ON_THE_WAY_US: u64 = 24 * 60 * 60 * 1_000_000;
 
 /// Whom to tell of a version once it is written.
-pub(super) type Asked = (oneshot::Sender<Vec<ImportedRows>>, Vec<ImportedRows>);
+pub(super) type PendingImport = (oneshot::Sender<Vec<ImportedRows>>, Vec<ImportedRows>);
 
 impl TableWriter {
     /// What the table lacks of the next batch that waits.
-    pub(super) async fn import_next(&mut self, token: Token) -> Result<Ready, WriterError> {
-        let Some(writing) = &mut self.writing else { return Ok(Ready::default()) };
-        let Some(import) = self.copier.imports.next() else { return Ok(Ready::default()) };
+    pub(super) async fn import_next(&mut self, token: Token) -> Result<PendingWrite, WriterError> {
+        let Some(writing) = &mut self.writing else { return Ok(PendingWrite::default()) };
+        let Some(import) = self.copier.imports.next() else { return Ok(PendingWrite::default()) };
         let Import { groups, mut numbered_from, answer } = import;
         // Live trades that no version has yet have numbers as well.
         let recent = (self.clock.wall().0 * 1000).saturating_sub(ON_THE_WAY_US);
@@ -35,18 +35,18 @@ impl TableWriter {
             let from = numbered_from.entry(group.source()).or_insert(recent);
             *from = first.unwrap_or(u64::MAX).min(*from);
         }
-        let Lacking { trades, covers, told } =
-            Lacking::of(groups, &numbered_from, &mut writing.ids);
+        let MissingRows { trades, covers, told } =
+            MissingRows::of(groups, &numbered_from, &mut writing.ids);
         if trades.is_empty() {
             let _ = answer.send(told); // Who does not wait any more asks again.
-            return Ok(Ready::default());
+            return Ok(PendingWrite::default());
         }
         let made = self.trades(trades, covers, token).await?;
         self.asked = Some((answer, told));
-        Ok(Ready { rows: made.encode(), count: 1, ..Ready::default() })
+        Ok(PendingWrite { rows: made.encode(), count: 1, ..PendingWrite::default() })
     }
 
-    pub(super) fn tell_written(&mut self) {
+    pub(super) fn reply_to_import(&mut self) {
         if let Some((answer, told)) = self.asked.take() {
             let _ = answer.send(told);
         }

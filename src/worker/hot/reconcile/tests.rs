@@ -1,13 +1,13 @@
 //! Regions whose event logs differ, and reach each other.
 
 use super::*;
-use crate::events::{MakeDriver, Queue, QueueSettings};
-use crate::hot::Parts;
+use crate::events::{EventLog, EventLogSettings, MakeDriver};
+use crate::hot::HotParts;
 use crate::hot::tests::{parts, scope, source, trade};
 use crate::ingest::feed::{FeedEvent, Via};
 use crate::ingest::history::History;
 use crate::ingest::model::{Trade, VenueId};
-use crate::ingest::neighbours::{News, Told};
+use crate::ingest::region_updates::{RegionUpdate, Update};
 use crate::ingest::session::Feed;
 use crate::replication::peers::Regions;
 use crate::replication::peers::tests::peer;
@@ -58,7 +58,7 @@ impl History for Listed {
 
 struct Site {
     hot: Arc<Hot>,
-    log: Queue,
+    log: EventLog,
     told: mpsc::UnboundedReceiver<ComparedTrades>,
 }
 
@@ -76,14 +76,15 @@ async fn three(
             spawn: Arc::new(TokioSpawn),
             sync_delay: Arc::new(|| Duration::ZERO),
         });
-        let settings = QueueSettings::new("queue", Owner([7; 16]));
-        let log = Queue::open(clock.clone(), Arc::new(SimDisk::new()), settings, driver).unwrap();
+        let settings = EventLogSettings::new("queue", Owner([7; 16]));
+        let log =
+            EventLog::open(clock.clone(), Arc::new(SimDisk::new()), settings, driver).unwrap();
         let own = |trade| FeedEvent::Trade(trade, Via::Feed);
         let events: Vec<_> = (1..=count).filter_map(|id| has(here, id)).map(own).collect();
         log.append(&events).await.unwrap();
         log.append(&events[..10]).await.unwrap();
-        let (neighbours, mut news) = mpsc::channel::<Told>(8);
-        let feed = Feed { report: watch::Sender::default().subscribe(), neighbours };
+        let (updates, mut news) = mpsc::channel::<RegionUpdate>(8);
+        let feed = Feed { report: watch::Sender::default().subscribe(), updates };
         let peers = Arc::new(Wires { here, all: all.clone() });
         let regions = Regions::new(peers, clock.clone(), BTreeMap::new(), Box::new(|_, _| {}));
         for region in REGIONS {
@@ -92,16 +93,16 @@ async fn three(
         let (compared, told) = mpsc::unbounded_channel();
         let feeds = BTreeMap::from([(VenueId::Kraken, feed)]);
         let usual = parts(&clock, region, None, feeds);
-        let parts = Parts { regions, history: history.clone(), compared, ..usual };
+        let parts = HotParts { regions, history: history.clone(), compared, ..usual };
         let hot = Hot::open(parts, &log).unwrap();
         let (stored, to) = (hot.clone(), log.clone());
         tokio::spawn(async move {
-            while let Some(Told { region, news }) = news.recv().await {
-                let News::Repaired(trades) = news else { panic!("nothing else is told") };
+            while let Some(RegionUpdate { region, update }) = news.recv().await {
+                let Update::Repaired(trades) = update else { panic!("nothing else is told") };
                 let via = |trade| FeedEvent::Trade(trade, Via::Region(region.clone()));
                 let events: Vec<_> = trades.into_iter().map(via).collect();
                 to.append(&events).await.unwrap();
-                stored.took(&events);
+                stored.on_stored(&events);
             }
         });
         sites.push(Site { hot, log, told });
@@ -204,7 +205,7 @@ async fn regions_compare_by_themselves_and_one_that_is_gone_is_named() {
     let mut sites = three(100, vec![], |at, id| (at != 1 || id != 50).then(|| trade(id))).await;
     let stop = CancellationToken::new();
     for site in &sites {
-        tokio::spawn(site.hot.clone().keep_compared(stop.clone()));
+        tokio::spawn(site.hot.clone().run_anti_entropy(stop.clone()));
     }
     tokio::time::sleep(EVERY + EVERY / 4).await;
     assert_eq!(sites[0].told.try_recv().unwrap().sent, 1);

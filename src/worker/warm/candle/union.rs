@@ -13,7 +13,7 @@ use cryptorun_core::reconcile::Fates;
 
 /// What came of the rows of one interval.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Settled {
+pub struct UnionResult {
     /// What leads from now on, where that is another than before.
     pub becomes: Option<Candle>,
     /// One for each row that came.
@@ -36,7 +36,7 @@ pub fn of_trades(trades: &[Trade]) -> Option<Candle> {
 
 /// Takes rows of forks in, in an order that follows from themselves alone; `history` is what the venue says of
 /// the interval, where it was asked.
-pub fn settle(leads: Option<&Candle>, history: Option<Candle>, rows: Vec<Candle>) -> Settled {
+pub fn settle(leads: Option<&Candle>, history: Option<Candle>, rows: Vec<Candle>) -> UnionResult {
     let mut all: Vec<&Candle> = history.iter().chain(&rows).collect();
     all.sort_by_cached_key(|row| (std::cmp::Reverse(row.trades), encode_row(row)));
     let mut now = leads.cloned();
@@ -47,7 +47,7 @@ pub fn settle(leads: Option<&Candle>, history: Option<Candle>, rows: Vec<Candle>
             None => {}
         }
     }
-    let mut settled = Settled::default();
+    let mut settled = UnionResult::default();
     let fates = &mut settled.fates;
     for row in rows {
         match (now.as_ref().is_some_and(|now| now.holds(&row)), leads) {

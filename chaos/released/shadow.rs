@@ -1,0 +1,70 @@
+//! A module of the released `cryptorun-core`, put there by `compare`. Each entry is also applied by
+//! today's state machine, which the released one carries as its field `shadow`.
+
+use crate::command::Entry;
+use crate::machine::{Applied, Machine};
+use crate::record::{Record, RecordKey, RecordRef};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use std::fmt::Debug;
+
+/// Today's state machine; left out where tests compare two released ones.
+#[derive(Clone, Default, Eq)]
+pub struct Shadow(today::machine::Machine);
+
+impl PartialEq for Shadow {
+    fn eq(&self, _: &Self) -> bool {
+        true
+    }
+}
+
+impl Machine {
+    /// Panics where today's state machine answers otherwise, or writes other records.
+    pub fn apply(&mut self, index: u64, entry: &Entry) -> Applied {
+        let mut shadow = std::mem::take(&mut self.shadow.0);
+        self.copy_test_edits(&mut shadow);
+        let new = shadow.apply(index, &transcode(entry));
+        let old = self.apply_released(index, entry);
+        assert_same(entry, &old.answer, &new.answer);
+        assert_same(entry, &old.changed, &new.changed);
+        for (old, new) in old.changed.iter().zip(&new.changed) {
+            let old = self.record(old).map(RecordRef::to_record);
+            assert_same(entry, &old, &shadow.record(new).map(today::record::RecordRef::to_record));
+        }
+        self.shadow.0 = shadow;
+        old
+    }
+
+    /// Into both.
+    pub fn load(&mut self, record: Record) {
+        self.shadow.0.load(transcode(&record));
+        self.load_released(record);
+    }
+
+    /// Some tests change these records without an entry.
+    fn copy_test_edits(&self, shadow: &mut today::machine::Machine) {
+        let old = (self.cluster(), self.scopes(), self.promotions());
+        if bytes(&old) == bytes(&(shadow.cluster(), shadow.scopes(), shadow.promotions())) {
+            return;
+        }
+        for key in self.keys() {
+            if let RecordKey::Cluster | RecordKey::Scope(_) | RecordKey::Promotion(_) = key {
+                shadow.load(transcode(&self.record(&key).expect("is listed").to_record()));
+            }
+        }
+    }
+}
+
+fn assert_same(entry: &Entry, old: &(impl Serialize + Debug), new: &(impl Serialize + Debug)) {
+    assert!(bytes(old) == bytes(new), "after {entry:?}\nreleased: {old:?}\ntoday:    {new:?}");
+}
+
+fn transcode<T: DeserializeOwned>(released: &impl Serialize) -> T {
+    today::codec::get(&bytes(released)).expect("today's program reads what the released one wrote")
+}
+
+fn bytes(value: &impl Serialize) -> Vec<u8> {
+    let mut bytes = Vec::with_capacity(1024);
+    today::codec::put(&mut bytes, value).expect("encodes");
+    bytes
+}

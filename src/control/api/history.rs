@@ -1,0 +1,127 @@
+//! What this node's recorded history tells: simulations and the refusal ledger.
+
+use super::{Api, region_named, scope_named};
+use crate::caller::Caller;
+use crate::history::{History, day_of};
+use crate::problem::ApiError;
+use crate::refusals::refusals;
+use crate::{replay, simulate};
+use cryptorun_core::machine::Machine;
+use cryptorun_core::scope::Tier;
+use cryptorun_core::time::{Millis, WallTime};
+use cryptorun_core::wire::{Incident, Refusals, Simulation, SimulationRequest};
+use cryptorun_platform::disk::RealDisk;
+use std::collections::BTreeMap;
+use std::io;
+use std::path::Path;
+use std::sync::Arc;
+use tokio_util::sync::CancellationToken;
+
+/// Half a day of three regions.
+const INCIDENT_BYTES_MAX: usize = 64 << 20;
+
+impl Api {
+    /// `POST /v1/simulations`: what would have been decided, from what this node recorded.
+    pub async fn simulate(
+        &self,
+        _: &Caller,
+        request: &SimulationRequest,
+    ) -> Result<Simulation, ApiError> {
+        let window = self.read_machine(|machine, _| window(machine, request))?;
+        self.read_history(move |history| simulate::replay(history, &window)).await
+    }
+
+    /// `GET /v1/incident`: what this node recorded of a window, to be replayed elsewhere.
+    pub async fn incident(&self, (start, end): (WallTime, WallTime)) -> Result<Incident, ApiError> {
+        check_window(start, end)?;
+        let (mut days, mut bytes) = (BTreeMap::<String, Vec<String>>::new(), 0);
+        let days = self.read_history(move |history| {
+            replay::incident(history, (start, end), |line| {
+                // A line that was read can be written.
+                let text = serde_json::to_string(line).unwrap_or_default();
+                bytes += text.len();
+                if bytes <= INCIDENT_BYTES_MAX {
+                    days.entry(day_of(line.at)).or_default().push(text);
+                }
+            })?;
+            Ok((bytes <= INCIDENT_BYTES_MAX).then_some(days))
+        });
+        let days = days.await?.ok_or_else(|| {
+            let most = INCIDENT_BYTES_MAX >> 20;
+            ApiError::bad(format!("that is more than {most} MiB: take a shorter window"))
+        })?;
+        Ok(Incident { start, end, days })
+    }
+
+    /// `GET /v1/refusals`: why a scope that was not well did not move, from what this node recorded.
+    pub async fn refusals(
+        &self,
+        (tier, group): (Tier, &str),
+        (start, end): (Option<WallTime>, Option<WallTime>),
+    ) -> Result<Refusals, ApiError> {
+        const A_DAY: Millis = Millis::mins(24 * 60);
+        let scope = self.scope_id(tier, group)?;
+        let end = end.unwrap_or_else(|| self.parts().platform.clock.wall());
+        let start = start.unwrap_or(end - A_DAY);
+        check_window(start, end)?;
+        self.read_history(move |history| refusals(history, &scope, (start, end))).await
+    }
+
+    /// Reading and replaying a day takes seconds: off the threads that answer everybody else, and not a
+    /// moment longer than somebody waits for it.
+    async fn read_history<T: Send + 'static>(
+        &self,
+        read: impl FnOnce(&History) -> io::Result<T> + Send + 'static,
+    ) -> Result<T, ApiError> {
+        let left = CancellationToken::new();
+        let history = self.parts().history.until(left.clone());
+        let _waits = left.drop_guard();
+        match tokio::task::spawn_blocking(move || read(&history)).await {
+            Ok(found) => found.map_err(|e| ApiError::Internal {
+                why: format!("cannot read the recorded history: {e}"),
+            }),
+            Err(_) => Err(ApiError::Internal { why: "reading the history was stopped".to_owned() }),
+        }
+    }
+}
+
+/// What a request means to a machine.
+fn window(machine: &Machine, request: &SimulationRequest) -> Result<simulate::Window, ApiError> {
+    let scope = scope_named(machine, request.tier, &request.group)?;
+    let from = region_named(machine, &request.from)?;
+    let to = region_named(machine, &request.to)?;
+    check_window(request.start, request.end)?;
+    let policy = request.policy.clone();
+    if policy.as_ref().is_some_and(|policy| !policy.scopes.contains_key(&scope)) {
+        return Err(ApiError::bad(format!("the policy to compare with has no scope {scope}")));
+    }
+    let (start, end) = (request.start, request.end);
+    Ok(simulate::Window { scope, from, to, start, end, policy })
+}
+
+/// Replays an incident that a node gave out, without a cluster.
+///
+/// # Errors
+/// There is none in the folder, or the request does not fit it.
+pub fn simulate_elsewhere(
+    folder: &Path,
+    request: &SimulationRequest,
+) -> Result<Simulation, String> {
+    let history = History::of_others(Arc::new(RealDisk::new(folder.to_owned())));
+    let unread = |error: io::Error| format!("cannot read {}: {error}", folder.display());
+    let machine = replay::begin(&history, request.start).map_err(unread)?;
+    let machine = machine.ok_or_else(|| {
+        format!("{} has no incident that covers {}", folder.display(), request.start)
+    })?;
+    let window = window(&machine, request).map_err(|error| error.to_string())?;
+    simulate::replay(&history, &window).map_err(unread)
+}
+
+fn check_window(start: WallTime, end: WallTime) -> Result<(), ApiError> {
+    match start < end {
+        true => Ok(()),
+        false => Err(ApiError::bad(format!(
+            "the window ends at {end}, which is not after its start {start}"
+        ))),
+    }
+}

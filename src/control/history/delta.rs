@@ -1,0 +1,309 @@
+//! A line as it stands in a file: what was written before is told by what differs.
+//!
+//! What always holds:
+//!  1. a file can be read from its first line on, and its records from any whole ones;
+//!  2. a line that tells a difference from something that is not known is none: nobody guesses;
+//!  3. lines without differences, as older programs wrote them, are read as they are.
+
+use super::{Line, LineBody, OwnReport, Records, difference};
+use cryptorun_core::promotion::{Promotion, PromotionId};
+use cryptorun_core::region::RegionName;
+use cryptorun_core::report::RegionRecord;
+use cryptorun_core::scope::{Scope, ScopeId};
+use cryptorun_core::session::{Session, SessionKey};
+use cryptorun_core::time::WallTime;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+use std::collections::BTreeMap;
+
+/// A line with differences; one of the two.
+#[derive(Serialize, Deserialize)]
+struct Shorter {
+    at: WallTime,
+    /// What differs from this node's last report.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    report_changes: Option<Value>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    changes: Option<Box<Changes>>,
+}
+
+/// Records of which some were written before.
+#[derive(Serialize, Deserialize)]
+struct Changes {
+    /// The others.
+    new: Records,
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    regions: Differing<RegionName>,
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    sessions: Differing<SessionKey>,
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    scopes: Differing<ScopeId>,
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    promotions: Differing<PromotionId>,
+}
+
+/// What differs from each record as it was written last.
+type Differing<K> = BTreeMap<K, Value>;
+
+/// What the lines so far say, for whoever writes or reads the next one.
+#[derive(Default)]
+pub(super) struct DeltaBase {
+    own: Option<Value>,
+    regions: Each<RegionName>,
+    sessions: Each<SessionKey>,
+    scopes: Each<ScopeId>,
+    promotions: Each<PromotionId>,
+}
+
+impl DeltaBase {
+    /// The next line's bytes.
+    pub fn write(&mut self, line: &Line) -> serde_json::Result<Vec<u8>> {
+        let shorter = |report_changes, changes| Shorter { at: line.at, report_changes, changes };
+        match &line.what {
+            LineBody::Report(own) => {
+                let now = serde_json::to_value(own)?;
+                let before = self.own.replace(now.clone());
+                match before.filter(|before| before.get("region") == now.get("region")) {
+                    Some(before) => {
+                        let differs = difference::between(&before, &now);
+                        serde_json::to_vec(&shorter(Some(differs), None))
+                    }
+                    None => serde_json::to_vec(line),
+                }
+            }
+            LineBody::Late(_) => serde_json::to_vec(line),
+            LineBody::Records(records) if records.whole => {
+                self.begin(records);
+                serde_json::to_vec(line)
+            }
+            LineBody::Records(records) => {
+                let changes = self.shorten(records);
+                serde_json::to_vec(&shorter(None, Some(Box::new(changes))))
+            }
+        }
+    }
+
+    /// The line that such bytes stand for; none where they were cut off, or tell a difference from what is
+    /// not known.
+    pub fn read(&mut self, bytes: &[u8]) -> Option<Line> {
+        if !is_shorter(bytes) {
+            let line = serde_json::from_slice::<Line>(bytes).ok()?;
+            match &line.what {
+                LineBody::Report(own) => self.own = serde_json::to_value(own).ok(),
+                LineBody::Records(records) if records.whole => self.begin(records),
+                LineBody::Records(records) => self.learn(records),
+                LineBody::Late(_) => {}
+            }
+            return Some(line);
+        }
+        let Shorter { at, report_changes, changes } = serde_json::from_slice(bytes).ok()?;
+        let what = match (report_changes, changes) {
+            (Some(differs), _) => {
+                let own = self.own.as_mut()?;
+                difference::apply(own, differs);
+                LineBody::Report(Box::new(OwnReport::deserialize(&*own).ok()?))
+            }
+            (None, Some(changes)) => LineBody::Records(Box::new(self.lengthen(*changes)?)),
+            (None, None) => return None,
+        };
+        Some(Line { at, what })
+    }
+
+    fn begin(&mut self, records: &Records) {
+        let own = self.own.take();
+        *self = Self { own, ..Self::default() };
+        self.learn(records);
+    }
+
+    fn learn(&mut self, records: &Records) {
+        for key in &records.ended {
+            self.sessions.0.remove(key);
+        }
+        records.regions.iter().for_each(|it| self.regions.learn(&it.name, it));
+        records.sessions.iter().for_each(|it| self.sessions.learn(&it.key, it));
+        records.scopes.iter().for_each(|it| self.scopes.learn(&it.id, it));
+        // What has ended stays as it is, and there are many.
+        let open = records.promotions.iter().filter(|promotion| promotion.is_open());
+        open.for_each(|it| self.promotions.learn(&it.id, it));
+    }
+
+    fn shorten(&mut self, records: &Records) -> Changes {
+        let ended = records.ended.clone();
+        for key in &ended {
+            self.sessions.0.remove(key);
+        }
+        let (regions, regions_differ) = self.regions.shorten(&records.regions, |it| &it.name);
+        let (sessions, sessions_differ) = self.sessions.shorten(&records.sessions, |it| &it.key);
+        let (scopes, scopes_differ) = self.scopes.shorten(&records.scopes, |it| &it.id);
+        let (promotions, promotions_differ) =
+            self.promotions.shorten(&records.promotions, |it| &it.id);
+        let over = records.promotions.iter().filter(|promotion| !promotion.is_open());
+        over.for_each(|promotion| drop(self.promotions.0.remove(&promotion.id)));
+        let Records { index, clock, .. } = *records;
+        let cluster = records.cluster.clone();
+        Changes {
+            new: Records {
+                index,
+                whole: false,
+                clock,
+                cluster,
+                regions,
+                sessions,
+                ended,
+                scopes,
+                promotions,
+            },
+            regions: regions_differ,
+            sessions: sessions_differ,
+            scopes: scopes_differ,
+            promotions: promotions_differ,
+        }
+    }
+
+    fn lengthen(&mut self, changes: Changes) -> Option<Records> {
+        let Changes { new: mut records, regions, sessions, scopes, promotions } = changes;
+        self.learn(&records);
+        records.regions.extend(self.regions.lengthen::<RegionRecord>(regions)?);
+        records.sessions.extend(self.sessions.lengthen::<Session>(sessions)?);
+        records.scopes.extend(self.scopes.lengthen::<Scope>(scopes)?);
+        records.promotions.extend(self.promotions.lengthen::<Promotion>(promotions)?);
+        Some(records)
+    }
+}
+
+/// Records of one kind as they were written last.
+struct Each<K>(BTreeMap<K, Value>);
+
+impl<K> Default for Each<K> {
+    fn default() -> Self {
+        Self(BTreeMap::new())
+    }
+}
+
+impl<K: Ord + Clone> Each<K> {
+    fn learn<T: Serialize>(&mut self, key: &K, record: &T) {
+        match serde_json::to_value(record) {
+            Ok(value) => drop(self.0.insert(key.clone(), value)),
+            Err(_) => drop(self.0.remove(key)), // Then it is written whole the next time, too.
+        }
+    }
+
+    /// Parts records into new ones and what differs of the others.
+    fn shorten<T: Serialize + Clone>(
+        &mut self,
+        records: &[T],
+        key: fn(&T) -> &K,
+    ) -> (Vec<T>, Differing<K>) {
+        let (mut new, mut differing) = (Vec::new(), BTreeMap::new());
+        for record in records {
+            let key = key(record);
+            let before = self.0.remove(key);
+            self.learn(key, record);
+            match before.zip(self.0.get(key)) {
+                Some((before, now)) => {
+                    differing.insert(key.clone(), difference::between(&before, now));
+                }
+                None => new.push(record.clone()),
+            }
+        }
+        (new, differing)
+    }
+
+    fn lengthen<T: DeserializeOwned>(&mut self, differing: Differing<K>) -> Option<Vec<T>> {
+        let whole = |(key, differs)| {
+            let record = self.0.get_mut(&key)?;
+            difference::apply(record, differs);
+            T::deserialize(&*record).ok()
+        };
+        differing.into_iter().map(whole).collect()
+    }
+}
+
+/// Told by its first bytes.
+fn is_shorter(line: &[u8]) -> bool {
+    let rest = line.strip_prefix(b"{\"at\":").unwrap_or_default();
+    let digits = rest.iter().take_while(|byte| byte.is_ascii_digit()).count();
+    let words: [&[u8]; 2] = [super::REPORT_CHANGES, super::CHANGES];
+    words.iter().any(|word| rest[digits..].starts_with(word))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use cryptorun_core::report::RegionReport;
+    use cryptorun_core::time::LogTime;
+
+    fn report(at: u64) -> Line {
+        let report = RegionReport { wall: WallTime(at), ..RegionReport::default() };
+        let own = OwnReport { region: "us-east-1".into(), report, committed: Some(at) };
+        Line { at: WallTime(at), what: LineBody::Report(Box::new(own)) }
+    }
+
+    fn region(name: &str, at: u64) -> RegionRecord {
+        RegionRecord {
+            name: name.into(),
+            link: Default::default(),
+            report: RegionReport { wall: WallTime(at), ..RegionReport::default() },
+            reported_at: Some(LogTime(at)),
+            clock_wrong_at: None,
+            troubles: Default::default(),
+        }
+    }
+
+    fn records(at: u64, whole: bool, regions: &[&str]) -> Line {
+        let regions = regions.iter().map(|name| region(name, at)).collect();
+        let records = Records { index: at, whole, regions, ..Records::default() };
+        Line { at: WallTime(at), what: LineBody::Records(Box::new(records)) }
+    }
+
+    #[test]
+    fn what_was_written_before_is_told_by_what_differs_and_read_back_whole() {
+        let lines = [
+            report(1),
+            records(2, true, &["us-east-1", "us-west-2"]),
+            report(3),
+            records(4, false, &["us-west-2"]),
+            records(5, false, &["eu-west-1"]),
+            records(6, false, &["eu-west-1", "us-west-2"]),
+            report(7),
+        ];
+        let (mut writer, mut reader) = (DeltaBase::default(), DeltaBase::default());
+        for line in &lines {
+            let bytes = writer.write(line).unwrap();
+            let mut read = reader.read(&bytes).unwrap();
+            if let LineBody::Records(records) = &mut read.what {
+                records.regions.sort_by(|a, b| a.name.cmp(&b.name));
+            }
+            assert_eq!(read, *line);
+        }
+        let again = writer.write(&report(8)).unwrap();
+        assert_eq!(
+            String::from_utf8(again.clone()).unwrap(),
+            r#"{"at":8,"report_changes":{"committed":8,"report":{"wall":8}}}"#
+        );
+        assert_eq!(
+            DeltaBase::default().read(&again),
+            None,
+            "a difference from nothing that is known"
+        );
+        assert_eq!(reader.read(&again[..20]), None, "cut off");
+        let short = writer.write(&records(9, false, &["us-west-2"])).unwrap();
+        let long = serde_json::to_vec(&records(9, false, &["us-west-2"])).unwrap();
+        assert!(short.len() < long.len() * 2 / 3, "{}", String::from_utf8_lossy(&short));
+    }
+
+    #[test]
+    fn lines_of_an_older_program_and_of_this_one_follow_one_another() {
+        let mut reader = DeltaBase::default();
+        let older = |line: &Line| serde_json::to_vec(line).unwrap();
+        for line in [records(1, true, &["us-east-1"]), records(2, false, &["us-east-1"]), report(3)]
+        {
+            assert_eq!(reader.read(&older(&line)), Some(line));
+        }
+        let mut writer = DeltaBase::default();
+        for line in [report(4), report(5), records(6, false, &["us-east-1"])] {
+            assert_eq!(reader.read(&writer.write(&line).unwrap()), Some(line));
+        }
+    }
+}

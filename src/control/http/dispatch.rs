@@ -1,0 +1,156 @@
+//! Dispatch of the admin API. Two requests come all the time, a worker's renewal and a look at one
+//! scope, and take a fast path past the router.
+//!
+//! What always holds: both paths pass the same checks in the same order (rate, time, identity, role,
+//! path, query, body) and are answered and counted alike. A path that is written in an unusual way goes
+//! through the router.
+
+use super::answer::guarded;
+use super::extract::{QueryParams, Read, parsed, read_body};
+use super::reads::one_scope;
+use super::sessions::RenewQuery;
+use super::{HttpState, route};
+use crate::caller::Caller;
+use crate::problem::ApiError;
+use axum::Router;
+use axum::http::request::Parts;
+use axum::http::{Method, Request, Uri, header};
+use axum::response::{IntoResponse, Response};
+use cryptorun_core::session::SessionKey;
+use cryptorun_platform::listener::{Handler, RequestBody};
+use cryptorun_platform::net::Peer;
+use std::pin::pin;
+
+/// Answers whatever the admin API's port is asked.
+#[derive(Clone)]
+pub struct Dispatcher {
+    web: HttpState,
+    router: Router,
+}
+
+/// What takes the fast path.
+#[derive(Debug, PartialEq, Eq)]
+enum FastRoute<'a> {
+    Renew { session: &'a str },
+    Scope { tier: &'a str, group: &'a str },
+}
+
+impl<'a> FastRoute<'a> {
+    fn of(method: &Method, path: &'a str) -> Option<Self> {
+        let plain = |part: &&str| !part.is_empty() && !part.contains(['/', '%']);
+        if *method == Method::POST {
+            let session = path.strip_prefix("/v1/sessions/")?.strip_suffix("/renew")?;
+            return Some(session).filter(plain).map(|session| Self::Renew { session });
+        }
+        if *method == Method::GET {
+            let (tier, group) = path.strip_prefix("/v1/scopes/")?.split_once('/')?;
+            let (tier, group) = (Some(tier).filter(plain)?, Some(group).filter(plain)?);
+            return Some(Self::Scope { tier, group });
+        }
+        None
+    }
+}
+
+impl Dispatcher {
+    pub(super) fn new(web: HttpState, router: Router) -> Self {
+        Self { web, router }
+    }
+
+    /// The router alone.
+    pub fn into_router(self) -> Router {
+        self.router
+    }
+
+    async fn fast(&self, request: Request<RequestBody>, from: Peer) -> Response {
+        let (head, body) = request.into_parts();
+        let identity = from.id.clone();
+        let answer = async {
+            let answer = self.handle_fast(&head, body, from).await;
+            answer.unwrap_or_else(ApiError::into_response)
+        };
+        // In its place: handed on by value it would be in this future twice.
+        guarded(&self.web, &head.uri, Some(&identity), pin!(answer)).await
+    }
+
+    async fn handle_fast(
+        &self,
+        head: &Parts,
+        body: RequestBody,
+        from: Peer,
+    ) -> Result<Response, ApiError> {
+        match FastRoute::of(&head.method, head.uri.path()) {
+            Some(FastRoute::Renew { session }) => {
+                let route = const { route("post", "/v1/sessions/{id}/renew") };
+                let caller = self.web.admit(&from, route)?;
+                self.renew(&caller, session, &head.uri, body).await
+            }
+            Some(FastRoute::Scope { tier, group }) => {
+                let route = const { route("get", "/v1/scopes/{tier}/{group}") };
+                let caller = self.web.admit(&from, route)?;
+                let Read(read) = Read::of(&head.uri)?;
+                one_scope(&self.web, &caller, tier, group, read).await
+            }
+            None => Err(ApiError::not_found(head.uri.path().to_owned())),
+        }
+    }
+
+    async fn renew(
+        &self,
+        caller: &Caller,
+        session: &str,
+        uri: &Uri,
+        body: RequestBody,
+    ) -> Result<Response, ApiError> {
+        let body = read_body(body).await?;
+        let session: SessionKey = session.parse().map_err(ApiError::bad)?;
+        let QueryParams(known) = QueryParams::<RenewQuery>::of(uri)?;
+        let request = parsed(&body)?;
+        let answer = self.web.api.renew(caller, session, request, known.known()).await?;
+        let json = serde_json::to_vec(&answer);
+        let json = json.map_err(|error| ApiError::Internal { why: error.to_string() })?;
+        Ok(([(header::CONTENT_TYPE, "application/json")], json).into_response())
+    }
+}
+
+impl Handler<Peer> for Dispatcher {
+    fn answer(
+        self,
+        request: Request<RequestBody>,
+        from: Peer,
+    ) -> impl Future<Output = Response> + Send + 'static {
+        let fast = FastRoute::of(request.method(), request.uri().path()).is_some();
+        async move {
+            match fast {
+                true => self.fast(request, from).await,
+                false => self.router.answer(request, from).await,
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn what_is_written_otherwise_goes_through_the_router() {
+        let renew = FastRoute::Renew { session: "w.00" };
+        assert_eq!(FastRoute::of(&Method::POST, "/v1/sessions/w.00/renew"), Some(renew));
+        let scope = FastRoute::Scope { tier: "warm", group: "global" };
+        assert_eq!(FastRoute::of(&Method::GET, "/v1/scopes/warm/global"), Some(scope));
+        for (method, path) in [
+            (Method::GET, "/v1/sessions/w.00/renew"),
+            (Method::POST, "/v1/sessions/w.00/x/renew"),
+            (Method::POST, "/v1/sessions//renew"),
+            (Method::POST, "/v1/sessions/renew"),
+            (Method::POST, "/v1/sessions/w%2e00/renew"),
+            (Method::GET, "/v1/scopes/warm"),
+            (Method::GET, "/v1/scopes/warm/"),
+            (Method::GET, "/v1/scopes/warm/global/x"),
+            (Method::GET, "/v1/scopes/warm/glob%61l"),
+            (Method::HEAD, "/v1/scopes/warm/global"),
+        ] {
+            assert_eq!(FastRoute::of(&method, path), None, "{method} {path}");
+        }
+    }
+}

@@ -1,0 +1,56 @@
+//! What recorded history tells.
+
+use super::HttpState;
+use super::extract::{Authorized, Body, QueryParams, time};
+use super::json::Json;
+use super::reads::global;
+use crate::problem::ApiError;
+use axum::extract::State;
+use cryptorun_core::scope::Tier;
+use cryptorun_core::time::WallTime;
+use cryptorun_core::wire::{Incident, Refusals, Simulation, SimulationRequest};
+use serde::Deserialize;
+
+type Answer<T> = Result<Json<T>, ApiError>;
+
+pub(super) async fn simulate(
+    State(web): State<HttpState>,
+    Authorized(caller): Authorized,
+    Body(body): Body<SimulationRequest>,
+) -> Answer<Simulation> {
+    web.api.simulate(&caller, &body).await.map(Json)
+}
+
+#[derive(Deserialize)]
+pub(super) struct IncidentQuery {
+    since: String,
+    until: String,
+}
+
+pub(super) async fn incident(
+    State(web): State<HttpState>,
+    QueryParams(asked): QueryParams<IncidentQuery>,
+) -> Answer<Incident> {
+    let at = |text: &str| WallTime::parse(text).map_err(ApiError::bad);
+    let window = (at(&asked.since)?, at(&asked.until)?);
+    web.api.incident(window).await.map(Json)
+}
+
+#[derive(Deserialize)]
+pub(super) struct RefusalsQuery {
+    tier: Tier,
+    #[serde(default = "global")]
+    group: String,
+    since: Option<String>,
+    until: Option<String>,
+}
+
+pub(super) async fn refusals(
+    State(web): State<HttpState>,
+    QueryParams(asked): QueryParams<RefusalsQuery>,
+) -> Answer<Refusals> {
+    let since = time(asked.since.as_deref()).map_err(ApiError::bad)?;
+    let until = time(asked.until.as_deref()).map_err(ApiError::bad)?;
+    let scope = (asked.tier, asked.group.as_str());
+    web.api.refusals(scope, (since, until)).await.map(Json)
+}

@@ -1,0 +1,265 @@
+//! The metrics page's figures, taken from the machine at each rendering.
+//!
+//! Every node shows the same machine; what only the leader does (steps carried out) is counted from
+//! the records too, so that a change of leader loses no count.
+//!
+//! A counter that alerts watch is on the page at 0 before anything happened, with each label value
+//! that may come: Prometheus sees no growth in a series that appears at 1.
+
+use crate::api::Api;
+use crate::forward::RejectReason;
+use crate::views;
+use cryptorun_core::diagnose::{Diagnosis, health, offset};
+use cryptorun_core::machine::Machine;
+use cryptorun_core::notify;
+use cryptorun_core::path::Reach;
+use cryptorun_core::plan::Step;
+use cryptorun_core::promotion::{PromotionId, State, StepState};
+use cryptorun_core::scope::{Scope, ScopeId};
+use cryptorun_core::session::SessionKey;
+use cryptorun_core::time::{LogTime, Millis, WallTime};
+use cryptorun_platform::metrics::Metrics;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Mutex, PoisonError};
+
+/// Has the figures on the page from now on; counters count from now on as well.
+pub fn export(api: &Api, metrics: &Metrics) {
+    for reason in RejectReason::ALL {
+        metrics.forwards_refused_total.add([reason.as_str()], 0);
+    }
+    let counted =
+        Mutex::new(api.read_machine(|machine, _| Counted::since(machine.now().log, machine)));
+    let api = api.clone();
+    metrics.on_render(move |metrics| {
+        let wall = api.parts().platform.clock.wall();
+        let partition = api.partition();
+        let in_partition = f64::from(u8::from(partition.partition_mode));
+        metrics.partition_mode.set([partition.region.as_str()], in_partition);
+        let lost = api.log().quorum_lost_for();
+        api.read_machine(|machine, _| {
+            fill(machine, wall, metrics);
+            counted.lock().unwrap_or_else(PoisonError::into_inner).go_on(machine, metrics);
+            diagnoses(&views::diagnoses(machine, lost), metrics);
+        });
+    });
+}
+
+fn seconds(span: Millis) -> f64 {
+    std::time::Duration::from_millis(span.0).as_secs_f64()
+}
+
+fn fill(machine: &Machine, wall: WallTime, metrics: &Metrics) {
+    scopes(machine, wall, metrics);
+    regions(machine, metrics);
+    sinks(machine, metrics);
+    promotions(machine, metrics);
+    calls(machine, metrics);
+    reviews(machine, metrics);
+}
+
+fn reviews(machine: &Machine, metrics: &Metrics) {
+    for id in machine.scopes().keys() {
+        let open = machine.open_reviews().filter(|it| it.scope == *id);
+        let oldest = open.map(|review| machine.now().log.since(review.at.log)).max();
+        let labels = [id.tier.as_str(), id.group.as_str()];
+        metrics.review_age_seconds.set(labels, seconds(oldest.unwrap_or_default()));
+    }
+}
+
+fn calls(machine: &Machine, metrics: &Metrics) {
+    let drivers = machine.cluster().into_iter().flat_map(|c| c.config.notify.drivers.keys());
+    let mut failing: BTreeMap<&str, u32> = drivers.map(|name| (name.as_str(), 0)).collect();
+    let due = notify::due::calls(machine);
+    for call in due.iter().filter(|call| call.failed.is_some()) {
+        if let Some(count) = failing.get_mut(call.driver.as_str()) {
+            *count += 1;
+        }
+    }
+    for (driver, count) in failing {
+        metrics.calls_failing.set([driver], f64::from(count));
+    }
+}
+
+fn scopes(machine: &Machine, wall: WallTime, metrics: &Metrics) {
+    metrics.lease_remaining_seconds.clear();
+    metrics.no_progress_seconds.clear();
+    metrics.behind_seconds.clear();
+    metrics.replication_lag_seconds.clear();
+    // Scopes of one tier share a series: the worst of them counts.
+    let mut lags: BTreeMap<[&str; 3], Millis> = BTreeMap::new();
+    for scope in machine.scopes().values() {
+        let (tier, group) = (scope.id.tier.as_str(), scope.id.group.as_str());
+        let epoch = scope.epoch().map_or(0, |epoch| epoch.token.epoch);
+        // Exact below 2^53 epochs.
+        metrics.authority_epoch.set([tier, group], epoch as f64);
+        match views::lease_left(machine, scope) {
+            // Nobody holds what stays in a drained region while it is switched off, and that is well.
+            None if machine.quiet(&scope.assigned).is_some() => {}
+            left => {
+                let left = seconds(left.unwrap_or_default());
+                metrics.lease_remaining_seconds.set([tier, group], left);
+            }
+        }
+        if let Some(holder) = views::live_holder(machine, scope) {
+            let stalled = holder.stalled.get(&scope.id);
+            let stood = stalled.map_or(Millis::ZERO, |stall| machine.now().log.since(stall.since));
+            metrics.no_progress_seconds.set([tier, group], seconds(stood));
+        }
+        let sinks = views::sinks(machine, scope, wall);
+        for region in &scope.policy.members {
+            let Some(sink) = sinks.get(region) else { continue };
+            if let Some(age) = sink.age {
+                let labels = [tier, region.as_str(), scope.assigned.as_str()];
+                let worst = lags.entry(labels).or_default();
+                *worst = (*worst).max(age);
+            }
+            if let Some(behind) = &sink.behind {
+                metrics.behind_seconds.set([tier, group, region.as_str()], seconds(behind.span));
+            }
+        }
+    }
+    for (labels, age) in lags {
+        metrics.replication_lag_seconds.set(labels, seconds(age));
+    }
+}
+
+fn regions(machine: &Machine, metrics: &Metrics) {
+    metrics.cross_region_rtt_seconds.clear();
+    metrics.clock_offset_seconds.clear();
+    for (name, record) in machine.regions() {
+        let (permille, _) = health(machine, name);
+        metrics.region_health_score.set([name.as_str()], f64::from(permille) / 1000.0);
+        let drained = machine.quiet(name).is_some();
+        metrics.region_drained.set([name.as_str()], f64::from(u8::from(drained)));
+        if let Some(offset) = offset(machine, name) {
+            let off = seconds(Millis(offset.certain_ms()));
+            metrics.clock_offset_seconds.set([name.as_str()], off);
+        }
+        for (to, way) in &record.report.control {
+            if let Reach::Up { rtt_us } = way.reach {
+                let rtt = std::time::Duration::from_micros(rtt_us).as_secs_f64();
+                metrics.cross_region_rtt_seconds.set([name.as_str(), to.as_str()], rtt);
+            }
+        }
+    }
+}
+
+/// What `status` says first, for whoever is notified.
+fn diagnoses(found: &[Diagnosis], metrics: &Metrics) {
+    metrics.diagnoses.clear();
+    let mut counts: BTreeMap<[&str; 2], u32> = BTreeMap::new();
+    for diagnosis in found.iter().filter(|found| found.confirmed) {
+        let labels = [diagnosis.class.as_str(), diagnosis.severity.as_str()];
+        *counts.entry(labels).or_default() += 1;
+    }
+    for (labels, count) in counts {
+        metrics.diagnoses.set(labels, f64::from(count));
+    }
+}
+
+/// What the machine tells of, as this process saw it last. Counters grow by what is new, so that a
+/// record that is forgotten and a worker that counts from 0 again hide nothing.
+struct Counted {
+    at: LogTime,
+    steps: BTreeSet<StepEnd>,
+    fenced: BTreeMap<(SessionKey, ScopeId), u64>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct StepEnd {
+    promotion: PromotionId,
+    step: Step,
+    failed: bool,
+}
+
+impl Counted {
+    /// What ended before the last look was counted then.
+    fn since(last: LogTime, machine: &Machine) -> Self {
+        let at = machine.now().log;
+        let recent = machine.recent_promotions(at.since(last));
+        let steps = recent.into_iter().flat_map(|promotion| {
+            promotion.steps.iter().filter_map(|record| {
+                let failed = match record.state {
+                    StepState::Done { .. } | StepState::Skipped { .. } => false,
+                    StepState::Failed { .. } => true,
+                    StepState::Pending | StepState::Started => return None,
+                };
+                Some(StepEnd { promotion: promotion.id, step: record.step, failed })
+            })
+        });
+        let sessions = machine.sessions().values().filter(|session| !session.barred);
+        let fenced = sessions.flat_map(|session| {
+            let of_scope = session.report.fenced.iter();
+            of_scope.map(|(scope, count)| ((session.key.clone(), scope.clone()), *count))
+        });
+        Self { at, steps: steps.collect(), fenced: fenced.collect() }
+    }
+
+    fn go_on(&mut self, machine: &Machine, metrics: &Metrics) {
+        machine.scopes().values().for_each(|scope| begin(scope, metrics));
+        let now = Self::since(self.at, machine);
+        for end in now.steps.difference(&self.steps) {
+            let Some(promotion) = machine.promotions().get(&end.promotion) else { continue };
+            let tier = promotion.scope.tier.as_str();
+            let (from, to) = (promotion.from.as_str(), promotion.to.as_str());
+            if end.failed {
+                // The reason is the step, a closed set; the sentence is in the history.
+                metrics.replication_step_failures_total.inc([tier, from, to, end.step.as_str()]);
+            } else {
+                metrics.replication_plan_steps_total.inc([tier, from, to]);
+            }
+        }
+        for (key, count) in &now.fenced {
+            let more = count.saturating_sub(self.fenced.get(key).copied().unwrap_or(0));
+            let (session, scope) = key;
+            let Some(session) = machine.sessions().get(session) else { continue };
+            metrics.fenced_writes_total.add([scope.tier.as_str(), session.region.as_str()], more);
+        }
+        *self = now;
+    }
+}
+
+/// Counters of what may happen next to a scope: it can only move from where it is.
+fn begin(scope: &Scope, metrics: &Metrics) {
+    let (tier, from) = (scope.id.tier.as_str(), scope.assigned.as_str());
+    for region in &scope.policy.members {
+        metrics.fenced_writes_total.add([tier, region.as_str()], 0);
+        metrics.replication_plan_steps_total.add([tier, from, region.as_str()], 0);
+        for step in Step::ALL {
+            let labels = [tier, from, region.as_str(), step.as_str()];
+            metrics.replication_step_failures_total.add(labels, 0);
+        }
+    }
+}
+
+fn sinks(machine: &Machine, metrics: &Metrics) {
+    let mut quarantined: BTreeMap<&str, u64> = BTreeMap::new();
+    let mut corrupt = 0;
+    for session in machine.sessions().values().filter(|session| !session.barred) {
+        let region = session.region.as_str();
+        for feed in session.report.feeds.values() {
+            *quarantined.entry(region).or_default() += feed.quarantined;
+            corrupt += feed.bad_checksums;
+        }
+    }
+    for (region, total) in quarantined {
+        metrics.quarantine_total.record(["hot", region, "undecodable"], total);
+    }
+    metrics.data_consistency_errors_total.record(["corrupt"], corrupt);
+}
+
+fn promotions(machine: &Machine, metrics: &Metrics) {
+    let mut missing: BTreeMap<(&str, &str), u32> = machine
+        .scopes()
+        .keys()
+        .map(|scope| ((scope.tier.as_str(), scope.group.as_str()), 0))
+        .collect();
+    for promotion in machine.open_promotions().filter(|p| p.state == State::Waiting) {
+        let scope = (promotion.scope.tier.as_str(), promotion.scope.group.as_str());
+        let most = missing.entry(scope).or_default();
+        *most = (*most).max(promotion.people_missing());
+    }
+    for ((tier, group), people) in missing {
+        metrics.people_missing.set([tier, group], f64::from(people));
+    }
+}

@@ -1,0 +1,70 @@
+//! The metrics page of a node, and the alerts that are made of it.
+
+use super::story::Story;
+use super::world::{EAST, World};
+use crate::metrics;
+use cryptorun_core::promotion::{PromotionId, StepState};
+use cryptorun_platform::metrics::Metrics;
+
+const ALERTS: &str = include_str!("../../../config/prometheus/alerts.yaml");
+const ALERT_TESTS: &str = include_str!("../../../config/prometheus/alerts.test.yaml");
+
+/// Counted by the listeners, which this world has none of; each of its reasons is there from the start too.
+const OF_LISTENERS: &str = "cryptorun_tls_refused_total";
+
+#[tokio::test(start_paused = true)]
+async fn counters_that_alerts_watch_begin_at_zero_as_the_alerts_tests_do() {
+    let world = World::founded().await;
+    metrics::export(&world.api, &world.metrics);
+    let page = world.metrics.render();
+    let tested: Vec<(&str, &str)> = ALERT_TESTS
+        .lines()
+        .filter_map(|line| line.split_once("series: '")?.1.split_once("', values: '"))
+        .filter(|(series, _)| series.contains("_total"))
+        .collect();
+    let watched = ALERTS.split("increase(").skip(1).filter_map(|rest| rest.split_once('['));
+    for (counter, _) in watched {
+        let (series, values) = tested
+            .iter()
+            .find(|(series, _)| series.starts_with(counter))
+            .unwrap_or_else(|| panic!("{counter} is in no test of the alerts"));
+        assert!(values.starts_with("0x"), "{series} begins with {values}");
+        let series = series.replace(",instance=\"a\"", "").replace("{instance=\"a\"}", "");
+        if counter != OF_LISTENERS {
+            assert!(page.contains(&format!("\n{series} 0\n")), "no {series} 0 in\n{page}");
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn steps_are_counted_from_the_start_of_the_process() {
+    let mut story = Story::start().await;
+    metrics::export(&story.world.api, &story.world.metrics);
+    for _ in 0..10 {
+        story.second().await;
+    }
+    let begun = story.world.metrics.render();
+    story.silent = Some(EAST);
+    for _ in 0..75 {
+        story.second().await;
+    }
+    story.two_agree(PromotionId(1)).await;
+    for _ in 0..60 {
+        story.second().await;
+    }
+    let (machine, _) = story.world.log.machine();
+    let moved = &machine.promotions()[&PromotionId(1)];
+    let over =
+        |state: &StepState| matches!(state, StepState::Done { .. } | StepState::Skipped { .. });
+    let steps = moved.steps.iter().filter(|record| over(&record.state)).count();
+    assert!(steps > 5, "{:?}", moved.steps);
+    let name = "cryptorun_replication_plan_steps_total";
+    let counter = format!("{name}{{tier=\"warm\",from=\"{EAST}\",to=\"{}\"}}", moved.to);
+    assert!(begun.contains(&format!("{counter} 0\n")), "{begun}");
+    let page = story.world.metrics.render();
+    assert!(page.contains(&format!("{counter} {steps}\n")), "{page}");
+    assert_eq!(page, story.world.metrics.render(), "each is counted once");
+    let later = Metrics::new();
+    metrics::export(&story.world.api, &later);
+    assert!(!later.render().contains(&counter), "a new process begins anew");
+}

@@ -1,0 +1,26 @@
+//! Breaking the glass: one person alone moves a scope whose holder is gone, and answers for it afterwards.
+//!
+//! It stands in for the people who are missing and for nothing else: every condition of the promotion
+//! holds as it always does, and so does the fence. Everybody is notified about it. Until somebody else has
+//! looked at it, that person does not do it again; a promotion with enough people is never barred.
+//!
+//! Next: `machine/break_glass.rs`.
+
+use crate::people::OperatorId;
+use crate::promotion::PromotionId;
+use crate::time::Stamp;
+use serde::{Deserialize, Serialize};
+
+/// A promotion that one person moved alone and nobody else has looked at yet. Plain data.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct BrokenGlass {
+    /// Which.
+    pub promotion: PromotionId,
+    /// Who.
+    pub by: OperatorId,
+    /// Why.
+    pub reason: String,
+    /// When.
+    pub at: Stamp,
+}

@@ -1,0 +1,199 @@
+//! Approvals: who may give one, what it binds, and whether that still stands.
+
+use super::promotions::is_blank;
+use super::{ApplyContext, Machine};
+use crate::audit::sentence;
+use crate::command::{Answer, Approve, Outcome};
+use crate::decide::{self, Decision, MoveRequest, PredicateName};
+use crate::people::{OperatorId, Role};
+use crate::promotion::{self, BoundFacts, Promotion, PromotionId, State};
+use crate::refusal::Refusal;
+use crate::region::RegionName;
+use crate::scope::ScopeId;
+
+impl Machine {
+    pub(super) fn approve(&mut self, context: &mut ApplyContext, approve: &Approve) -> Answer {
+        let operator = context.person(Role::Approver)?;
+        let promotion = self.promotion(approve.promotion)?.clone();
+        self.still_waiting(context, &promotion)?;
+        self.allowed(&operator, Role::Approver, &promotion.scope, Some(&promotion.to))?;
+        if promotion.approvals.contains_key(&operator) {
+            return Err(Refusal::SamePerson { operator, promotion: promotion.id });
+        }
+        if promotion.reason.is_none()
+            && promotion.approvals.values().all(|a| is_blank(&a.reason))
+            && is_blank(&approve.reason)
+        {
+            return Err(Refusal::ReasonMissing { what: format!("approving {}", promotion.id) });
+        }
+        self.void_if_facts_changed(context, promotion.id)?;
+        let approval = promotion::Approval {
+            at: context.at,
+            reason: approve.reason.clone(),
+            certificate: approve.certificate.clone(),
+        };
+        self.change_promotion(context, promotion.id, |p| {
+            p.approvals.insert(operator, approval);
+        });
+        let agreed = self.promotion(promotion.id)?;
+        let people_missing = agreed.people_missing();
+        let detail = sentence::approval(agreed, approve.reason.as_deref());
+        self.note(context, "approve", &promotion.id.to_string(), &detail);
+        if people_missing == 0 {
+            // What was so when it was agreed to, beside what was when it was asked for.
+            let decision = decide::decide(self, &MoveRequest::of(&promotion))?;
+            self.note(
+                context,
+                "evidence",
+                &promotion.id.to_string(),
+                &sentence::evidence(&decision),
+            );
+            self.agree(context, promotion.id);
+        }
+        Ok(Outcome::Promotion { id: promotion.id, people_missing })
+    }
+
+    /// Whether people agree to what was asked for; where that has changed, the promotion ends here.
+    pub(super) fn void_if_facts_changed(
+        &mut self,
+        context: &mut ApplyContext,
+        id: PromotionId,
+    ) -> Result<(), Refusal> {
+        let refused = self.still_bound(self.promotion(id)?);
+        if let Err(Refusal::Void { differences, .. }) = &refused {
+            let differences = differences.clone();
+            self.end_promotion(context, id, promotion::Outcome::Void { differences });
+        }
+        refused
+    }
+
+    pub(super) fn agree(&mut self, context: &mut ApplyContext, id: PromotionId) {
+        let at = context.at;
+        self.change_promotion(context, id, |promotion| {
+            promotion.state = State::Running;
+            promotion.agreed = Some(at);
+        });
+        context.direct();
+    }
+
+    pub(super) fn still_waiting(
+        &self,
+        context: &ApplyContext,
+        promotion: &Promotion,
+    ) -> Result<(), Refusal> {
+        let over = |outcome: String| Refusal::Ended { promotion: promotion.id, outcome };
+        match &promotion.state {
+            State::Waiting => {}
+            State::Running => {
+                return Err(Refusal::TooLate {
+                    promotion: promotion.id,
+                    step: "its people".to_owned(),
+                    hint: "it runs already".to_owned(),
+                });
+            }
+            State::Ended(promotion::Outcome::Superseded { by }) if self.has_cluster_version(3) => {
+                return Err(over(format!("superseded by {by}")));
+            }
+            State::Ended(outcome) => return Err(over(outcome.as_str().to_owned())),
+        }
+        // A permission ends with whichever clock passes first.
+        let over_time =
+            context.now() >= promotion.expires_log || context.at.wall >= promotion.expires_wall;
+        if over_time {
+            return Err(over("expired".to_owned()));
+        }
+        Ok(())
+    }
+
+    pub(super) fn allowed(
+        &self,
+        operator: &OperatorId,
+        role: Role,
+        scope: &ScopeId,
+        region: Option<&RegionName>,
+    ) -> Result<(), Refusal> {
+        let person = self.cluster.as_ref().and_then(|c| c.config.people.get(operator));
+        if person.is_some_and(|person| person.has(role, Some(scope), region)) {
+            return Ok(());
+        }
+        Err(Refusal::NotAllowed { who: operator.to_string(), role })
+    }
+
+    /// For what concerns a scope and no move of it, such as its pause and its reviews: whoever may move it to
+    /// some of its regions only may not do that.
+    pub(super) fn allowed_in(
+        &self,
+        operator: &OperatorId,
+        role: Role,
+        scope: &ScopeId,
+    ) -> Result<(), Refusal> {
+        self.allowed(operator, role, scope, None)?;
+        // To older programs a role for one target was enough.
+        let members = self.scopes.get(scope).filter(|_| self.has_cluster_version(3));
+        let mut regions = members.iter().flat_map(|scope| &scope.policy.members);
+        regions.try_for_each(|region| self.allowed(operator, role, scope, Some(region)))
+    }
+
+    pub(super) fn bound(&self, decision: &Decision) -> BoundFacts {
+        let version = self.scopes.get(&decision.scope).map_or(0, |s| s.assignment_version);
+        BoundFacts {
+            assignment_version: version,
+            from: decision.from.clone(),
+            to: decision.to.clone(),
+            kind: decision.kind,
+            plan: decision.plan.hash(),
+            verdicts: decision
+                .predicates
+                .iter()
+                .filter(|p| p.hard)
+                // Who stands behind it is counted; who saw it matters for opening it.
+                .filter(|p| !matches!(p.name, PredicateName::People | PredicateName::Witnesses))
+                .map(|p| (p.name, p.verdict))
+                .collect(),
+            loss_ceiling: decision.loss.clone(),
+        }
+    }
+
+    /// What changed of what approvals bind; verdicts are judged as they are now, not remembered.
+    pub fn bound_differences(&self, promotion: &Promotion) -> Vec<promotion::Difference> {
+        match decide::decide(self, &MoveRequest::of(promotion)) {
+            Ok(decision) => promotion.bound.differences(&self.bound(&decision)),
+            Err(_) => Vec::new(),
+        }
+    }
+
+    /// Whether what people agreed to still stands. A changed fact voids; a hard predicate that does
+    /// not hold at the moment refuses, and the promotion goes on waiting.
+    pub(super) fn still_bound(&self, promotion: &Promotion) -> Result<(), Refusal> {
+        let decision = decide::decide(self, &MoveRequest::of(promotion))?;
+        let now = self.bound(&decision);
+        let mut facts = promotion.bound.clone();
+        facts.verdicts.clear();
+        let mut differences = facts.differences(&now);
+        differences.extend(self.revoked_approver(promotion));
+        if !differences.is_empty() {
+            return Err(Refusal::Void { promotion: promotion.id, differences });
+        }
+        // Once a token is reserved, the lease and the old primary are being dealt with.
+        let settled = |name: PredicateName| {
+            promotion.token.is_some()
+                && matches!(
+                    name,
+                    PredicateName::Lease
+                        | PredicateName::Primary
+                        | PredicateName::Age
+                        | PredicateName::Behind
+                        | PredicateName::Token
+                )
+        };
+        if decision.blocking().any(|p| !settled(p.name)) {
+            return Err(Refusal::Predicates {
+                kind: promotion.kind,
+                scope: promotion.scope.clone(),
+                to: promotion.to.clone(),
+                predicates: decision.predicates,
+            });
+        }
+        Ok(())
+    }
+}

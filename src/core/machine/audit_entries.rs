@@ -1,0 +1,139 @@
+//! What the machine writes into its audit, and whom it tells of there.
+
+use super::{ApplyContext, Machine};
+use crate::audit::{AuditEntry, marks};
+use crate::command::{Answer, Command, Outcome, TurnedAway};
+use crate::config::edit::exact;
+use crate::people::{Actor, Role};
+use crate::position::Hash;
+use crate::record::RecordKey;
+use crate::refusal::Refusal;
+use crate::time::Millis;
+
+/// The same refusal of the same actor within this span is audited once.
+const REFUSAL_QUIET: Millis = Millis::secs(60);
+
+impl Machine {
+    /// A span as people type it. Refusals stand in the audit, and older programs write it otherwise.
+    pub(super) fn typed(&self, span: Millis) -> String {
+        if self.has_cluster_version(3) { exact(span) } else { span.to_string() }
+    }
+
+    /// Writes an audit entry.
+    pub(super) fn note(
+        &mut self,
+        context: &mut ApplyContext,
+        action: &str,
+        subject: &str,
+        detail: &str,
+    ) {
+        let actor = context.actor.clone();
+        self.note_as(context, actor, action, subject, detail);
+    }
+
+    /// Writes an audit entry of what nobody did: it ran out.
+    pub(super) fn note_time(
+        &mut self,
+        context: &mut ApplyContext,
+        action: &str,
+        subject: &str,
+        detail: &str,
+    ) {
+        self.note_as(context, Actor::Time, action, subject, detail);
+    }
+
+    /// Writes an audit entry in the name of who is behind it.
+    pub(super) fn note_as(
+        &mut self,
+        context: &mut ApplyContext,
+        actor: Actor,
+        action: &str,
+        subject: &str,
+        detail: &str,
+    ) {
+        let kept = self.limits().audit_kept;
+        if marks::pass(&mut self.audit_marks, &self.audit_head, context.now(), kept) {
+            context.touch(RecordKey::AuditMarks);
+        }
+        let entry = self.audit_head.append(AuditEntry {
+            seq: 0,
+            index: context.index,
+            at: context.at,
+            actor,
+            via: context.via,
+            action: action.to_owned(),
+            subject: subject.to_owned(),
+            detail: detail.to_owned(),
+            hash: Hash::ZERO,
+        });
+        context.touch(RecordKey::AuditHead);
+        self.keep_audit(context, entry);
+    }
+
+    /// Keeps an entry of the chain, and lets the oldest go.
+    pub(super) fn keep_audit(&mut self, context: &mut ApplyContext, entry: AuditEntry) {
+        context.touch(RecordKey::Audit(entry.seq));
+        let given_up = self.audit_marks.first().map_or(0, |mark| mark.head.end.seq);
+        let oldest_kept = entry.seq.saturating_sub(crate::audit::KEPT).max(given_up) + 1;
+        self.audit.insert(entry.seq, entry);
+        while let Some((&oldest, _)) = self.audit.first_key_value() {
+            if oldest >= oldest_kept {
+                break;
+            }
+            self.audit.remove(&oldest);
+            context.touch(RecordKey::Audit(oldest));
+        }
+    }
+
+    /// Refusals of people and workers are audited, the same one once a minute.
+    pub(super) fn audit_refusal(
+        &mut self,
+        context: &mut ApplyContext,
+        command: &Command,
+        refusal: &Refusal,
+    ) {
+        let Some(subject) = command.subject() else { return };
+        let detail = format!("{}: {refusal}", refusal.kind());
+        self.note_refusal(context, context.actor.clone(), &subject, &detail);
+    }
+
+    /// Somebody whom a node denied access, before anything came to the log: told like a refusal.
+    pub(super) fn audit_access_denial(
+        &mut self,
+        context: &mut ApplyContext,
+        away: &TurnedAway,
+    ) -> Answer {
+        if !matches!(context.actor, Actor::Node(_)) {
+            return Err(Refusal::NotAllowed { who: context.actor.to_string(), role: Role::Admin });
+        }
+        let lengths = [
+            ("subject", away.subject.len(), TurnedAway::SUBJECT_MAX),
+            ("reason", away.why.len(), TurnedAway::WHY_MAX),
+        ];
+        if let Some((what, _, most)) = lengths.into_iter().find(|(_, is, most)| is > most) {
+            let why = format!("is longer than {most} bytes");
+            return Err(Refusal::Invalid { what: what.to_owned(), why });
+        }
+        self.note_refusal(context, away.who.clone(), &away.subject, &away.why);
+        Ok(Outcome::Done)
+    }
+
+    fn note_refusal(
+        &mut self,
+        context: &mut ApplyContext,
+        who: Actor,
+        subject: &str,
+        detail: &str,
+    ) {
+        let said = self.audit.values().rev().take(32).any(|entry| {
+            entry.action == "refused"
+                && entry.subject == subject
+                && entry.actor == who
+                && entry.detail == detail
+                && context.now().since(entry.at.log) < REFUSAL_QUIET
+        });
+        if !said {
+            self.note_as(context, who, "refused", subject, detail);
+        }
+    }
+}

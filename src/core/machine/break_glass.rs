@@ -1,0 +1,104 @@
+//! One person alone, and whoever looks at it afterwards.
+
+use super::{ApplyContext, Machine};
+use crate::break_glass::BrokenGlass;
+use crate::command::{Answer, Approve, BreakGlass, Outcome, ReviewGlass};
+use crate::people::{OperatorId, Role};
+use crate::promotion::{Kind, PromotionId, State};
+use crate::record::RecordKey;
+use crate::refusal::Refusal;
+use std::collections::BTreeMap;
+
+impl Machine {
+    /// Promotions that somebody moved alone and nobody else has looked at yet.
+    pub fn unreviewed_break_glass(&self) -> &BTreeMap<PromotionId, BrokenGlass> {
+        &self.glass
+    }
+
+    pub(super) fn break_glass(&mut self, context: &mut ApplyContext, word: &BreakGlass) -> Answer {
+        let by = context.person(Role::Approver)?;
+        let id = word.promotion;
+        let promotion = self.promotion(id)?;
+        let no = |why: String| {
+            Err(Refusal::Invalid { what: format!("breaking the glass for {id}"), why })
+        };
+        if promotion.kind == Kind::Switchover {
+            return no("a switchover can wait: its holder answers".to_owned());
+        }
+        if word.reason.trim().is_empty() {
+            return Err(Refusal::ReasonMissing { what: format!("breaking the glass for {id}") });
+        }
+        if let Some(open) = self.glass.values().find(|glass| glass.by == by) {
+            let (open, at) = (open.promotion, open.at.wall);
+            return no(format!(
+                "nobody has looked at {open} yet, which {by} moved alone at {at}: cryptorun replication review {open}"
+            ));
+        }
+        // As the one more who agrees, held to all that an approval is held to; and then nobody else needs to.
+        if !promotion.approvals.contains_key(&by) {
+            let reason = Some(word.reason.clone());
+            let approve = Approve { promotion: id, reason, certificate: word.certificate.clone() };
+            self.approve(context, &approve)?;
+        } else {
+            self.still_waiting(context, promotion)?;
+            self.void_if_facts_changed(context, id)?;
+        }
+        let promotion = self.promotion(id)?;
+        if promotion.state == State::Waiting {
+            self.go_alone(context, id, by, &word.reason);
+        }
+        Ok(Outcome::Promotion { id, people_missing: 0 })
+    }
+
+    fn go_alone(
+        &mut self,
+        context: &mut ApplyContext,
+        id: PromotionId,
+        by: OperatorId,
+        reason: &str,
+    ) {
+        let mut missing = 0;
+        self.change_promotion(context, id, |promotion| {
+            missing = promotion.people_missing();
+            promotion.people_needed -= missing;
+        });
+        self.note(
+            context,
+            "break_glass",
+            &id.to_string(),
+            &format!("without {missing} more: {reason}"),
+        );
+        let glass = BrokenGlass { promotion: id, by, reason: reason.to_owned(), at: context.at };
+        context.touch(RecordKey::Glass(id));
+        self.glass.insert(id, glass);
+        self.agree(context, id);
+    }
+
+    pub(super) fn review_break_glass(
+        &mut self,
+        context: &mut ApplyContext,
+        review: &ReviewGlass,
+    ) -> Answer {
+        let who = context.person(Role::Approver)?;
+        let id = review.promotion;
+        let invalid =
+            |why: &str| Refusal::Invalid { what: format!("reviewing {id}"), why: why.to_owned() };
+        let promotion = self.promotion(id)?;
+        self.allowed(&who, Role::Approver, &promotion.scope, Some(&promotion.to))?;
+        let glass = self
+            .glass
+            .get(&id)
+            .ok_or_else(|| invalid("nobody moved it alone, or it was reviewed"))?;
+        if glass.by == who {
+            return Err(invalid("whoever moved it alone does not review it"));
+        }
+        if review.reason.trim().is_empty() {
+            return Err(Refusal::ReasonMissing { what: format!("reviewing {id}") });
+        }
+        let detail = format!("moved alone by {}: {}", glass.by, review.reason);
+        self.glass.remove(&id);
+        context.touch(RecordKey::Glass(id));
+        self.note(context, "review", &id.to_string(), &detail);
+        Ok(Outcome::Done)
+    }
+}

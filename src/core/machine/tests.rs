@@ -1,0 +1,16 @@
+//! What the machine decides over time, in a world of three regions (`tests/world.rs`).
+
+mod break_glass;
+mod changes;
+mod configuration;
+mod coverage;
+mod day_two;
+mod diagnoses;
+mod drains;
+mod found_by_simulation;
+mod properties;
+mod rivals;
+mod schedule;
+mod scripts;
+mod several_workers;
+pub(crate) mod world;

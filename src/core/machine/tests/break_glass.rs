@@ -1,0 +1,71 @@
+//! One person is awake and breaks the glass: it moves, everybody learns of it, and somebody looks at it.
+
+use super::world::World;
+use crate::command::{Answer, BreakGlass, Command, Outcome, ReviewGlass};
+use crate::notify::Event;
+use crate::notify::due::notices;
+use crate::promotion::PromotionId;
+use crate::scope::Mode;
+use crate::time::Millis;
+
+const EAST: &str = "us-east-1";
+
+/// The holder's region is gone until the controller asks people.
+fn lost(world: &mut World) -> PromotionId {
+    let (now, before) = (world.now, world.machine.promotions().len());
+    let holder = world.holder().unwrap();
+    world.lost.insert(holder, now);
+    for _ in 0..400 {
+        world.advance(Millis::secs(1));
+        if world.machine.promotions().len() > before {
+            return *world.machine.promotions().last_key_value().unwrap().0;
+        }
+    }
+    panic!("nobody asks");
+}
+
+fn alone(world: &mut World, who: &str, promotion: PromotionId, reason: &str) -> Answer {
+    let reason = reason.to_owned();
+    world.by(who, Command::BreakGlass(BreakGlass { promotion, reason, certificate: None }))
+}
+
+fn review(world: &mut World, who: &str, promotion: PromotionId) -> Answer {
+    let reason = "the region was gone".to_owned();
+    world.by(who, Command::ReviewGlass(ReviewGlass { promotion, reason }))
+}
+
+#[test]
+fn one_person_moves_what_is_lost_and_answers_for_it() {
+    let mut world = World::current(Mode::Approve);
+    let id = lost(&mut world);
+    assert!(alone(&mut world, "guest", id, "me").is_err());
+    assert!(alone(&mut world, "ana", id, " ").unwrap_err().to_string().contains("reason"));
+    let went = alone(&mut world, "ana", id, "nobody answers");
+    assert_eq!(went, Ok(Outcome::Promotion { id, people_missing: 0 }));
+    world.advance(Millis::secs(30));
+    assert_ne!(world.holder(), Some(EAST.into()));
+    let told = notices(&world.machine).into_iter().find(|notice| notice.key.event == Event::Alone);
+    assert!(told.unwrap().summary.contains("by ana alone: nobody answers"));
+
+    // The same person does not do it again before somebody else has looked.
+    world.lost.clear();
+    world.workers.get_mut(EAST).unwrap().restart();
+    world.advance(Millis::mins(12));
+    let second = lost(&mut world);
+    let barred = alone(&mut world, "ana", second, "again").unwrap_err().to_string();
+    assert!(barred.contains("cryptorun replication review P-1"), "{barred}");
+    assert!(review(&mut world, "ana", id).is_err(), "nobody reviews themselves");
+    review(&mut world, "ben", id).unwrap();
+    assert!(world.machine.unreviewed_break_glass().is_empty());
+    alone(&mut world, "ana", second, "again").unwrap();
+    assert!(world.machine.promotions()[&second].agreed.is_some());
+    assert!(review(&mut world, "ben", id).unwrap_err().to_string().contains("was reviewed"));
+}
+
+#[test]
+fn what_can_wait_is_not_moved_alone() {
+    let mut world = World::current(Mode::Approve);
+    let id = world.switchover("us-west-2");
+    let refused = alone(&mut world, "ana", id, "now").unwrap_err().to_string();
+    assert!(refused.contains("a switchover can wait"), "{refused}");
+}

@@ -1,0 +1,191 @@
+//! The configuration is changed by people together, and by nobody alone.
+
+use super::world::{World, warm};
+use crate::command::{Answer, Outcome};
+use crate::config::ClusterConfig;
+use crate::config::edit::Edit;
+use crate::notify::{Driver, Way};
+use crate::people::{Grant, Person, Role};
+use crate::promotion::{Outcome as End, PromotionId, State};
+use crate::refusal::Refusal;
+use crate::rules::{self, Change, RuleId};
+use crate::scope::{Mode, ScopeId};
+use crate::time::Millis;
+
+fn config(world: &World) -> ClusterConfig {
+    world.machine.cluster().unwrap().config.clone()
+}
+
+/// What turns the configuration into one that was changed by hand.
+fn edits(world: &World, change: impl FnOnce(&mut ClusterConfig)) -> Vec<Edit> {
+    let (was, mut becomes) = (config(world), config(world));
+    change(&mut becomes);
+    was.edits_to(&becomes).unwrap()
+}
+
+fn ask(world: &mut World, who: &str, edits: Vec<Edit>) -> Answer {
+    world.ask_for(who, Change::Configuration { edits })
+}
+
+fn approver() -> Person {
+    Person { grants: vec![Grant { role: Role::Approver, tier: None, region: None }] }
+}
+
+/// What changed that a promotion had bound when it became void.
+fn void_for(world: &World, id: PromotionId) -> Vec<String> {
+    match &world.machine.promotions()[&id].state {
+        State::Ended(End::Void { differences }) => {
+            differences.iter().map(|difference| difference.field.clone()).collect()
+        }
+        other => panic!("{id} is {other:?}"),
+    }
+}
+
+#[test]
+fn somebody_joins_when_two_people_agree_and_what_waits_goes_on_waiting() {
+    let mut world = World::current(Mode::Approve);
+    let waits = world.switchover("us-west-2");
+    let newcomer =
+        edits(&world, |config| drop(config.people.insert("newcomer".into(), approver())));
+    assert!(matches!(ask(&mut world, "ana", newcomer.clone()), Err(Refusal::NotAllowed { .. })));
+    let asked = ask(&mut world, "root", newcomer);
+    assert_eq!(asked, Ok(Outcome::Rule { id: RuleId(1), people_missing: 1 }));
+    assert!(matches!(world.approve("newcomer", waits), Err(Refusal::NotAllowed { .. })));
+    let before = config(&world).version;
+    world.agree("ben", 1).unwrap();
+    assert_eq!(config(&world).version, before + 1);
+    let last = world.machine.audit().values().rev().find(|entry| entry.action == "configure");
+    assert_eq!(last.unwrap().detail, "people.newcomer: – → approver (R-1)");
+    // She may say yes to what was asked for before she came.
+    world.approve("newcomer", waits).unwrap();
+    world.advance(Millis::secs(20));
+    assert_eq!(world.holder(), Some("us-west-2".into()));
+}
+
+#[test]
+fn whoever_leaves_takes_their_name_along() {
+    let mut world = World::current(Mode::Approve);
+    let waits = world.switchover("us-west-2");
+    let gone = edits(&world, |config| drop(config.people.remove(&"ana".into())));
+    ask(&mut world, "root", gone).unwrap();
+    world.agree("ben", 1).unwrap();
+    assert_eq!(void_for(&world, waits), ["people.ana"]);
+    assert!(matches!(world.approve("eve", waits), Err(Refusal::Ended { .. })));
+}
+
+#[test]
+fn other_rules_are_another_plan() {
+    let mut world = World::current(Mode::Approve);
+    let waits = world.switchover("us-west-2");
+    let strict = edits(&world, |config| {
+        let policy = config.scopes.get_mut(&warm()).unwrap();
+        (policy.people, policy.mode) = (3, Mode::Observe);
+    });
+    ask(&mut world, "root", strict).unwrap();
+    world.agree("ben", 1).unwrap();
+    let scope = &world.machine.scopes()[&warm()];
+    assert_eq!((scope.mode, scope.policy.people), (Mode::Observe, 3));
+    assert_eq!(void_for(&world, waits), ["plan"]);
+    assert!(matches!(world.approve("ben", waits), Err(Refusal::Ended { .. })));
+    // From now on three change the rules, too.
+    let back = edits(&world, |config| config.scopes.get_mut(&warm()).unwrap().people = 2);
+    let asked = ask(&mut world, "root", back);
+    assert_eq!(asked, Ok(Outcome::Rule { id: RuleId(2), people_missing: 2 }));
+}
+
+#[test]
+fn an_edit_of_what_has_changed_since_is_void() {
+    let mut world = World::current(Mode::Approve);
+    let longer =
+        |span| move |config: &mut ClusterConfig| config.limits.detection = Millis::secs(span);
+    let (first, second) = (edits(&world, longer(30)), edits(&world, longer(90)));
+    ask(&mut world, "root", first.clone()).unwrap();
+    let waits = ask(&mut world, "root", second.clone());
+    assert_eq!(waits, Err(Refusal::RuleWaits { rule: RuleId(1) }));
+    world.agree("ben", 1).unwrap();
+    let late = ask(&mut world, "root", second).unwrap_err().to_string();
+    assert!(late.contains("limits is not what it was"), "{late}");
+    // Taking it back is the same the other way round.
+    let back = first.into_iter().map(Edit::inverse).collect();
+    ask(&mut world, "root", back).unwrap();
+    world.agree("ben", 2).unwrap();
+    assert_eq!(config(&world).limits.detection, Millis::secs(60));
+}
+
+#[test]
+fn nobody_is_locked_out_and_no_data_leaves_by_an_edit() {
+    let mut world = World::current(Mode::Approve);
+    let mut refused = |change: fn(&mut ClusterConfig)| {
+        let edits = edits(&world, change);
+        ask(&mut world, "root", edits).unwrap_err().to_string()
+    };
+    let no_admin = refused(|config| drop(config.people.remove(&"root".into())));
+    assert!(no_admin.contains("nobody would be admin"), "{no_admin}");
+    let one_left = refused(|config| {
+        for who in ["ana", "ben", "eve"] {
+            config.people.remove(&who.into());
+        }
+    });
+    assert!(one_left.contains("1 may approve for warm/global, which needs 2"), "{one_left}");
+    assert!(refused(|_| {}).contains("nothing would change"));
+    let eu = ScopeId::new(crate::scope::Tier::Warm, "eu");
+    let (was, mut moved) = (config(&world), config(&world));
+    moved.scopes.get_mut(&eu).unwrap().members.push("us-east-1".into());
+    assert!(was.edits_to(&moved).is_err());
+}
+
+#[test]
+fn somebody_who_left_does_not_change_the_rules() {
+    let mut world = World::current(Mode::Approve);
+    let second = edits(&world, |config| drop(config.people.insert("max".into(), approver())));
+    ask(&mut world, "root", second).unwrap();
+    world.agree("ben", 1).unwrap();
+    let change = Change::Drain { region: "us-west-2".into(), span: Millis::mins(5) };
+    world.ask_for("max", change).unwrap();
+    let gone = edits(&world, |config| drop(config.people.remove(&"max".into())));
+    ask(&mut world, "root", gone).unwrap();
+    world.agree("ana", 3).unwrap();
+    let late = world.agree("ben", 2).unwrap_err().to_string();
+    assert!(late.contains("people.max may not any more"), "{late}");
+    let state = &world.machine.rules()[&RuleId(2)].state;
+    assert!(matches!(state, rules::State::Ended(rules::Outcome::Void { .. })), "{state:?}");
+}
+
+#[test]
+fn the_audit_holds_no_address_that_lets_somebody_in() {
+    let mut world = World::current(Mode::Approve);
+    let way = Way::Webhook { url: "https://hooks.example/s3cret".to_owned() };
+    let driver = Driver { way, bearer_file: None, may_refuse: false };
+    let edits = edits(&world, |config| drop(config.traffic.insert("balancer".into(), driver)));
+    ask(&mut world, "root", edits).unwrap();
+    world.agree("ben", 1).unwrap();
+    let told: Vec<&str> = world.machine.audit().values().map(|entry| &*entry.detail).collect();
+    let shown = "traffic.balancer: – → webhook https://hooks.example/***R-1";
+    assert_eq!(told.iter().filter(|detail| detail.contains(shown)).count(), 3, "{told:#?}");
+    assert!(!told.iter().any(|detail| detail.contains("s3cret")), "{told:#?}");
+}
+
+#[test]
+fn a_scope_is_added_while_the_cluster_lives_and_stays() {
+    let mut world = World::current(Mode::Approve);
+    let cold = ScopeId::new(crate::scope::Tier::Cold, "global");
+    let new = |config: &mut ClusterConfig| {
+        let policy = config.scopes.values().next().unwrap().clone();
+        config.scopes.insert(ScopeId::new(crate::scope::Tier::Cold, "global"), policy);
+    };
+    let edits = edits(&world, new);
+    let mut lost = edits.clone();
+    if let Edit::NewScope { policy, .. } = &mut lost[0] {
+        policy.members.push("mars-1".into());
+    }
+    let strange = ask(&mut world, "root", lost).unwrap_err().to_string();
+    assert!(strange.contains("mars-1, which is no region"), "{strange}");
+    ask(&mut world, "root", edits.clone()).unwrap();
+    assert!(!world.machine.scopes().contains_key(&cold), "one person is not enough");
+    world.agree("ben", 1).unwrap();
+    let scope = &world.machine.scopes()[&cold];
+    assert_eq!(scope.policy, config(&world).scopes[&cold]);
+    let back: Vec<Edit> = edits.into_iter().map(Edit::inverse).collect();
+    let stays = ask(&mut world, "root", back).unwrap_err().to_string();
+    assert!(stays.contains("a scope is not taken away"), "{stays}");
+}

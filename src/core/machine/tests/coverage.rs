@@ -1,0 +1,65 @@
+//! Ready means able: whose feed lacks a symbol of the scope is not asked for by choice.
+
+use super::world::{World, warm};
+use crate::decide::{Change, Choice, Decision, MoveRequest, PredicateName, Verdict, decide};
+use crate::promotion::Kind;
+use crate::report::{COVERS, WorkerReport};
+use crate::scope::Mode;
+use crate::time::Millis;
+
+const EAST: &str = "us-east-1";
+const WEST: &str = "us-west-2";
+
+fn lacks_ether(report: &mut WorkerReport) {
+    for scope in report.scopes.values_mut() {
+        scope.checks.insert(format!("{COVERS}ETH/USD"), Verdict::Inconclusive);
+    }
+}
+
+fn asked(world: &World, kind: Kind) -> Decision {
+    let by = Some("ana".into()).into();
+    let ask = MoveRequest { kind, scope: warm(), to: WEST.into(), by, promotion: None };
+    decide(&world.machine, &ask).unwrap()
+}
+
+fn checks(decision: &Decision) -> &str {
+    let found = decision.predicates.iter().find(|it| it.name == PredicateName::Checks);
+    &found.unwrap().value
+}
+
+#[test]
+fn a_switchover_waits_until_every_symbol_goes_on_in_the_target() {
+    let mut world = World::current(Mode::Approve);
+    world.worker_says.insert(WEST.into(), lacks_ether);
+    world.advance(Millis::secs(5));
+    let refused = asked(&world, Kind::Switchover);
+    assert_eq!(refused.choice, Choice::Refuse);
+    assert!(checks(&refused).ends_with("no feed of ETH/USD"), "{}", checks(&refused));
+    let turned = refused.changes.iter().find(|it| matches!(it, Change::ChecksPass { .. }));
+    assert_eq!(turned.unwrap().to_string(), "a feed of ETH/USD in us-west-2");
+
+    // Nothing stops with the move that has not stopped before.
+    world.worker_says.insert(EAST.into(), lacks_ether);
+    world.advance(Millis::secs(5));
+    assert_ne!(asked(&world, Kind::Switchover).choice, Choice::Refuse);
+}
+
+#[test]
+fn where_the_holder_is_lost_most_symbols_are_better_than_none() {
+    let mut world = World::current(Mode::Approve);
+    world.worker_says.insert(WEST.into(), lacks_ether);
+    let now = world.now;
+    world.lost.insert(EAST.into(), now);
+    world.advance(Millis::secs(90));
+    let decision = asked(&world, Kind::Failover);
+    assert_ne!(decision.choice, Choice::Refuse, "{:?}", decision.blocking().collect::<Vec<_>>());
+    assert!(checks(&decision).ends_with("no feed of ETH/USD"), "it is told all the same");
+}
+
+#[test]
+fn before_the_upgrade_is_finished_a_symbol_refuses_nothing() {
+    let mut world = World::running(Mode::Approve);
+    world.worker_says.insert(WEST.into(), lacks_ether);
+    world.advance(Millis::secs(5));
+    assert_ne!(asked(&world, Kind::Switchover).choice, Choice::Refuse);
+}

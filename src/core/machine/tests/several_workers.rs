@@ -1,0 +1,76 @@
+//! Several workers in one region.
+
+use crate::directive::{self, Want};
+use crate::machine::tests::world::{World, warm};
+use crate::scope::Mode;
+use crate::session::SessionKey;
+use crate::time::Millis;
+
+const EAST: &str = "us-east-1";
+const WEST: &str = "us-west-2";
+
+fn holder(world: &World) -> Option<SessionKey> {
+    Some(world.machine.live_lease(&warm())?.holder.clone())
+}
+
+fn ends(world: &World) -> Vec<u64> {
+    world.workers.values().map(|worker| worker.end.seq).collect()
+}
+
+#[test]
+fn the_worker_that_joined_last_goes_on_with_the_scopes_that_it_keeps() {
+    let mut world = World::current(Mode::Approve);
+    let first = holder(&world).unwrap();
+    world.join(EAST, "second");
+    world.advance(Millis::secs(25));
+    assert_eq!(holder(&world), Some(first.clone()), "it has not heard its venues for long enough");
+    world.advance(Millis::secs(20));
+    let second = holder(&world).unwrap();
+    assert_eq!(&*second.worker, "w-second");
+    assert!(world.machine.promotions().is_empty(), "nobody was asked");
+    let scope = &world.machine.scopes()[&warm()];
+    assert_eq!((scope.assigned.as_str(), scope.history.len()), (EAST, 2));
+    // It goes on where the other ended, which keeps a copy: it may follow again when that one is gone.
+    world.advance(Millis::mins(1));
+    let ends = ends(&world);
+    assert!(ends.iter().all(|end| end.abs_diff(ends[0]) <= 1), "{ends:?}");
+    assert_eq!(holder(&world), Some(second), "they do not take turns");
+    world.workers.get_mut("second").unwrap().up = false;
+    world.advance(Millis::secs(30));
+    assert_eq!(holder(&world), Some(first));
+}
+
+#[test]
+fn a_region_speaks_by_whichever_worker_keeps_the_scope() {
+    for region in [EAST, WEST] {
+        let mut world = World::current(Mode::Approve);
+        let holder_before = holder(&world);
+        world.join(region, "others");
+        world.worker_says.insert("others".into(), |report| report.scopes.clear());
+        world.advance(Millis::mins(2));
+        assert_eq!(holder(&world), holder_before);
+        let worker = &world.machine.sink_of(&region.into(), &warm()).unwrap().0.key;
+        assert_eq!(worker.worker.to_string(), format!("w-{region}"));
+        let told = directive::for_session(&world.machine, &holder_before.unwrap());
+        let told = told.into_iter().find(|directive| directive.scope == warm()).unwrap();
+        assert!(matches!(told.want, Want::Primary { .. }), "{told:?}");
+        assert!(told.peers.iter().all(|peer| !peer.worker.contains("others")), "{told:?}");
+    }
+}
+
+#[test]
+fn a_scope_moves_between_regions_whoever_keeps_it_there() {
+    let mut world = World::current(Mode::Approve);
+    world.join(WEST, "second");
+    world.join(EAST, "third");
+    world.advance(Millis::mins(1));
+    let promotion = world.switchover(WEST);
+    world.approve("ben", promotion).unwrap();
+    world.advance(Millis::secs(30));
+    assert_eq!(&*holder(&world).unwrap().worker, "w-second");
+    let scope = &world.machine.scopes()[&warm()];
+    assert_eq!(scope.assigned.as_str(), WEST);
+    world.advance(Millis::secs(30));
+    let ends = ends(&world);
+    assert!(ends.iter().all(|end| end.abs_diff(ends[0]) <= 1), "{ends:?}");
+}

@@ -1,0 +1,71 @@
+//! What workers say of comparing their trades: told in the audit, and left to people where two regions contradict each
+//! other.
+
+use super::{ApplyContext, Machine};
+use crate::command::{Answer, CompareTrades, Outcome};
+use crate::refusal::Refusal;
+use crate::scope::{ScopeId, Tier};
+use crate::trade_comparison::ComparedTrades;
+
+impl Machine {
+    pub(super) fn compare_trades(
+        &mut self,
+        context: &mut ApplyContext,
+        compared: &CompareTrades,
+    ) -> Answer {
+        self.worker_itself(context, &compared.session)?;
+        let found = &compared.found;
+        if !found.fits() {
+            let (most, bytes) = (ComparedTrades::NAMED_MAX, ComparedTrades::NAME_BYTES_MAX);
+            let why = format!("has more than {most} entries, or one longer than {bytes} bytes");
+            return Err(Refusal::Invalid { what: "the list of conflicts".to_owned(), why });
+        }
+        let Some(region) = self.region_of(&compared.session) else {
+            return Err(Refusal::NoSession { session: compared.session.to_string() });
+        };
+        let scope = ScopeId::new(Tier::Hot, region.as_str());
+        self.note(context, "reconcile", &scope.to_string(), &found.to_string());
+        if found.conflicts > 0 && self.scopes.contains_key(&scope) {
+            self.create_review(context, &scope, found.to_string());
+        }
+        Ok(Outcome::Done)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::command::Command;
+    use crate::machine::tests::world::{World, warm};
+    use crate::people::Actor;
+    use crate::scope::Mode;
+
+    #[test]
+    fn a_worker_tells_for_itself_what_it_compared() {
+        let mut world = World::current(Mode::Approve);
+        let key = world.machine.sink_of(&"us-east-1".into(), &warm()).unwrap().0.key.clone();
+        let say = |world: &mut World, who: &str, found: ComparedTrades| {
+            let command = Command::CompareTrades(CompareTrades { session: key.clone(), found });
+            world.propose(Actor::Worker(who.into()), command).answer
+        };
+        let found = ComparedTrades {
+            with: vec!["us-west-2".into()],
+            compared: 900,
+            received: 2,
+            sent: 1,
+            bytes: 250,
+            ..ComparedTrades::default()
+        };
+        let worker = key.worker.to_string();
+        say(&mut world, &worker, found.clone()).unwrap();
+        let last = world.machine.audit().values().last().unwrap();
+        assert_eq!((&*last.action, &*last.subject), ("reconcile", "hot/us-east-1"));
+        assert_eq!(
+            &*last.detail,
+            "900 trades compared with us-west-2: 2 were missing here, 1 there; 250 bytes"
+        );
+        assert!(say(&mut world, "another", found.clone()).is_err());
+        let long = vec!["x".repeat(ComparedTrades::NAME_BYTES_MAX + 1)];
+        assert!(say(&mut world, &worker, ComparedTrades { named: long, ..found }).is_err());
+    }
+}

@@ -1,0 +1,62 @@
+//! A connection that takes the place of another before that one ends. Both hear the same for a while, so that
+//! readers notice nothing: no book is without a price, and no trade falls between the two.
+
+use std::time::Duration;
+
+use tokio::time::{sleep, timeout};
+
+use super::feed::FeedEvent;
+use super::intake::{Action, FetchKind, Intake};
+use super::model::Trade;
+use super::socket::{Address, CloseReason, Connector, Socket};
+
+/// Hundreds of books by REST take half a minute.
+const READY_WITHIN: Duration = Duration::from_secs(120);
+
+/// Longer than anything that the venue sent by the first connection is under way.
+const OVERLAP: Duration = Duration::from_secs(5);
+
+pub struct NextConnection {
+    pub socket: Socket,
+    pub intake: Intake,
+    /// What it heard meanwhile.
+    pub trades: Vec<Trade>,
+}
+
+impl NextConnection {
+    /// Connects, and listens until it has had all that the other has for long enough.
+    pub async fn prepare(
+        reach: Connector,
+        to: Address,
+        intake: Intake,
+    ) -> Result<Self, CloseReason> {
+        sleep(reach.attempt()).await;
+        let socket = Socket::connect(&reach, &to).await?;
+        let listening = Self { socket, intake, trades: Vec::new() }.listen(&reach);
+        timeout(READY_WITHIN, listening).await.unwrap_or(Err(CloseReason::Unready))
+    }
+
+    async fn listen(mut self, reach: &Connector) -> Result<Self, CloseReason> {
+        let (mut acts, mut whole_since) = (Vec::new(), None);
+        self.intake.connected(reach.now(), &mut acts);
+        loop {
+            for act in acts.drain(..) {
+                match act {
+                    Action::Emit(FeedEvent::Trade(trade, _)) => self.trades.push(trade),
+                    Action::Send(text) => self.socket.send(text).await?,
+                    // What trades are missing the other knows.
+                    Action::Fetch(fetch) if fetch.kind == FetchKind::Trades => {}
+                    Action::Fetch(fetch) => self.socket.ask(fetch),
+                    Action::Reconnect(reason) => return Err(reason.into()),
+                    Action::Emit(_) | Action::Replace => {}
+                }
+            }
+            let now = reach.now().boot;
+            whole_since = self.intake.is_fully_subscribed().then(|| whole_since.unwrap_or(now));
+            if whole_since.is_some_and(|since| now - since >= OVERLAP) {
+                return Ok(self);
+            }
+            self.socket.next().await?.dispatch(&mut self.intake, reach.now(), &mut acts);
+        }
+    }
+}

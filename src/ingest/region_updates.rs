@@ -1,0 +1,78 @@
+//! What other regions tell a feed: trades that it lacks, and, while it hears nothing itself, how far they
+//! are complete.
+
+use super::model::{Source, Symbol, Trade};
+use cryptorun_core::region::RegionName;
+use std::collections::BTreeSet;
+use tokio::sync::mpsc;
+
+/// Messages that wait for the feed. While it stores nothing, others wait.
+pub const UPDATES_MAX: usize = 64;
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct RegionUpdate {
+    pub region: RegionName,
+    pub update: Update,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Update {
+    Trades(Vec<Trade>),
+    /// The event log was found to lack these, or to have them wrong, whatever the feed has seen.
+    Repaired(Vec<Trade>),
+    /// All trades at or below that time have been told.
+    Complete {
+        source: Source,
+        at_us: u64,
+    },
+}
+
+impl Update {
+    /// What of it is about these pairs.
+    fn about(&self, symbols: &BTreeSet<Symbol>) -> Option<Self> {
+        let own = |trades: &[Trade]| {
+            let own = trades.iter().filter(|trade| symbols.contains(&trade.source.symbol));
+            let own: Vec<Trade> = own.cloned().collect();
+            (!own.is_empty()).then_some(own)
+        };
+        match self {
+            Self::Trades(trades) => own(trades).map(Self::Trades),
+            Self::Repaired(trades) => own(trades).map(Self::Repaired),
+            Self::Complete { source, .. } => symbols.contains(&source.symbol).then(|| self.clone()),
+        }
+    }
+}
+
+/// Connections that share a venue's pairs, and where each hears what is about its own.
+pub struct UpdateRouter(Vec<(BTreeSet<Symbol>, mpsc::Sender<RegionUpdate>)>);
+
+impl UpdateRouter {
+    pub fn new(all: impl Iterator<Item = (Vec<Symbol>, mpsc::Sender<RegionUpdate>)>) -> Self {
+        Self(all.map(|(symbols, follower)| (symbols.into_iter().collect(), follower)).collect())
+    }
+
+    pub async fn send(&self, RegionUpdate { region, update }: &RegionUpdate) {
+        for (symbols, follower) in &self.0 {
+            if let Some(update) = update.about(symbols) {
+                drop(follower.send(RegionUpdate { region: region.clone(), update }).await);
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::test_util::{symbol, trade};
+
+    #[tokio::test]
+    async fn each_connection_is_told_of_its_own_pairs() {
+        let ((own, mut heard), (others, mut unheard)) = (mpsc::channel(2), mpsc::channel(2));
+        let all = [(vec![symbol("BTC/USD")], own), (vec![symbol("ETH/USD")], others)];
+        let region = RegionName::from("us-west-2");
+        let told = RegionUpdate { region, update: Update::Trades(vec![trade(7)]) };
+        UpdateRouter::new(all.into_iter()).send(&told).await;
+        assert_eq!(heard.recv().await, Some(told));
+        assert!(unheard.try_recv().is_err());
+    }
+}

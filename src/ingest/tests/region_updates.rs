@@ -1,0 +1,47 @@
+//! What other regions tell a feed, connected or not.
+
+use crate::feed::{FeedEvent, Gap, Via};
+use crate::intake::{Action, Intake, Now};
+use crate::kraken::Kraken;
+use crate::model::IdRange;
+use crate::region_updates::{RegionUpdate, Update};
+use crate::sequence::ResumePoints;
+use crate::test_util::{source, symbol, trade};
+use cryptorun_core::time::WallTime;
+use cryptorun_platform::clock::BootTime;
+
+#[test]
+fn a_feed_that_is_down_goes_on_with_what_others_have() {
+    let mut intake =
+        Intake::new(Box::new(Kraken::new(10)), &[symbol("BTC/USD")], 10, &ResumePoints::new());
+    let now = Now { boot: BootTime(1), wall: WallTime(100_000) };
+    let mut tell = |update| {
+        let mut acts = Vec::new();
+        intake.on_region_update(
+            now,
+            RegionUpdate { region: "us-west-2".into(), update },
+            &mut acts,
+        );
+        let events = acts.into_iter().map(|act| match act {
+            Action::Emit(event) => event,
+            other => panic!("nobody is connected: {other:?}"),
+        });
+        events.collect::<Vec<_>>()
+    };
+    let told = |id| FeedEvent::Trade(trade(id), Via::Region("us-west-2".into()));
+    assert_eq!(tell(Update::Trades(vec![trade(5), trade(6), trade(5)])), [told(5), told(6)]);
+    let complete = |at_us| Update::Complete { source: source(), at_us };
+    let watermark = FeedEvent::Watermark { source: source(), at_us: 6_500_000 };
+    assert_eq!(tell(complete(6_500_000)), [watermark]);
+    assert_eq!(tell(complete(200_000_000)), [], "a time that nobody can know yet");
+    // One is missing there as well: it holds up what depends on it, until somebody has it.
+    let gap = Gap::Trades(IdRange { first: 7, last: 7 });
+    let opened = FeedEvent::GapOpened { source: source(), gap };
+    assert_eq!(tell(Update::Trades(vec![trade(8)])), [opened, told(8)]);
+    assert_eq!(tell(complete(9_000_000)), []);
+    let closed = FeedEvent::GapClosed { source: source(), gap };
+    assert_eq!(tell(Update::Trades(vec![trade(7)])), [told(7), closed]);
+    // Somebody looked at the disk: what the feed has seen is stored once more.
+    assert_eq!(tell(Update::Trades(vec![trade(6)])), []);
+    assert_eq!(tell(Update::Repaired(vec![trade(6)])), [told(6)]);
+}

@@ -1,0 +1,386 @@
+//! Shows versions to readers once they may see them, and keeps every file of the table here.
+//!
+//! A version may be seen when a second region has it, with its files: of three sealed sinks any two then have
+//! one that knows it, so nothing that readers saw is taken back by a promotion. Where a scope has one region
+//! there is nobody to wait for.
+//!
+//! Every file is looked for at the start, at intervals, and when somebody asks. One that is missing or cut short
+//! comes from another region; what nobody has is named, and stays named until it is there. Files that merging
+//! replaced are looked for as long as readers may go back to them, and counted no more.
+//!
+//! Next: `replica/publish.rs` for what readers see of it, `replica/cleaner.rs` for what is deleted and when.
+
+mod cleaner;
+mod publish;
+
+use crate::cold::copier::{Copier, CopyError, MissingFile};
+use crate::cold::folder::Folder;
+use crate::cold::storage::AT_ONCE;
+use crate::cold::versions::{Entry, RetainedRange, TableFile};
+use crate::fenced_log::fence::Sink;
+use crate::fenced_log::store::StoreError;
+use crate::session::state::SessionState;
+use cryptorun_archive::file::FileError;
+use cryptorun_archive::version::DataFile;
+use cryptorun_core::position::Hash;
+use cryptorun_core::time::WallTime;
+use cryptorun_platform::clock::Clock;
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
+
+/// Versions looked at in one go.
+const PAGE: usize = 256;
+/// Before what nobody gave is asked for again: at the start nobody is known yet.
+const AGAIN: Duration = Duration::from_secs(30);
+/// Bytes of missing files that are asked for at once: a look that is to end soon does not wait for a year of them.
+const TOGETHER: u64 = 64 << 20;
+/// A part takes so long, and to the end of a day: well within the time of an answer.
+const PART: Duration = Duration::from_secs(20);
+/// Files that are named one by one; the others are counted.
+const NAMED_MAX: usize = 20;
+
+#[derive(Debug, thiserror::Error)]
+pub enum ReplicaError {
+    #[error(transparent)]
+    Store(#[from] StoreError),
+    #[error("a table's folder: {0}")]
+    Folder(#[from] io::Error),
+    #[error("a table's checkpoint: {0}")]
+    Checkpoint(#[from] FileError),
+    #[error(transparent)]
+    Missing(#[from] CopyError),
+}
+
+/// How tables are looked at. Plain data.
+#[derive(Clone, Debug, Default)]
+pub struct ScanOptions {
+    /// Each file to its end.
+    pub read: bool,
+    /// Without versions after that moment.
+    pub until: Option<WallTime>,
+    /// For a while alone, from a table and a day on; both empty at first.
+    pub from: Option<(String, String)>,
+}
+
+/// What there is of a table, as it was last looked at.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Inventory {
+    /// Shown to readers.
+    pub versions: u64,
+    pub head: Hash,
+    pub at: WallTime,
+    pub files: u64,
+    pub rows: u64,
+    pub bytes: u64,
+    /// Files of an earlier version that merged ones have replaced for good since.
+    pub cleaned: u64,
+    /// The day to go on with, where only a part was looked at.
+    pub next: Option<String>,
+    /// Files that came back when it was looked at.
+    pub fetched: u64,
+    /// Not here, and nobody gave them.
+    pub missing: u64,
+    pub named: Vec<String>,
+    /// The first version that does not follow from the one before it.
+    pub breaks_at: Option<u64>,
+    /// How many versions were followed, and the head behind them.
+    followed: Option<(u64, Hash)>,
+}
+
+impl Inventory {
+    fn add(&mut self, file: &DataFile) {
+        self.files += 1;
+        self.rows += file.rows;
+        self.bytes += file.bytes;
+    }
+
+    fn lacks(&mut self, file: String) {
+        self.missing += 1;
+        if self.named.len() < NAMED_MAX {
+            self.named.push(file);
+        }
+    }
+}
+
+pub struct TableReplica {
+    sink: Sink,
+    pub copier: Arc<Copier>,
+    session: Arc<SessionState>,
+    clock: Arc<dyn Clock>,
+    /// Between two looks at all files.
+    every: Duration,
+    seen: Mutex<BTreeMap<String, Inventory>>,
+    /// One at a time shows versions, and one looks for files: new versions do not wait for a long look.
+    showing: tokio::sync::Mutex<()>,
+    looking: tokio::sync::Mutex<()>,
+}
+
+impl TableReplica {
+    pub fn new(
+        sink: Sink,
+        copier: Arc<Copier>,
+        session: Arc<SessionState>,
+        clock: Arc<dyn Clock>,
+        every: Duration,
+    ) -> Self {
+        let (showing, looking) = Default::default();
+        Self { sink, copier, session, clock, every, seen: Mutex::default(), showing, looking }
+    }
+
+    pub async fn run(self: Arc<Self>, stop: CancellationToken) {
+        let mut changes = self.sink.watch();
+        let mut next = Instant::now();
+        loop {
+            changes.borrow_and_update();
+            let done = tokio::select! {
+                () = tokio::time::sleep_until(next) => {
+                    let found = self.scan(ScanOptions::default()).await;
+                    let lacks = self.inventory().values().any(|table| table.missing > 0);
+                    next = Instant::now() + if lacks { self.every.min(AGAIN) } else { self.every };
+                    match found {
+                        Ok(_) if !lacks => self.clean().await,
+                        found => found.map(drop),
+                    }
+                }
+                _ = changes.changed() => self.show().await.map(|has_gaps| {
+                    if has_gaps {
+                        next = Instant::now();
+                    }
+                }),
+                () = stop.cancelled() => return,
+            };
+            if let Err(error) = done {
+                tracing::warn!(scope = %self.sink.scope(), %error, "tables are not all shown");
+            }
+        }
+    }
+
+    /// What there was when it was last looked at, by table.
+    pub fn inventory(&self) -> BTreeMap<String, Inventory> {
+        self.seen().clone()
+    }
+
+    /// Looks for every file, and brings what is missing.
+    pub async fn scan(
+        &self,
+        look: ScanOptions,
+    ) -> Result<BTreeMap<String, Inventory>, ReplicaError> {
+        let ScanOptions { read, until, .. } = look;
+        // A version whose files are not there is not shown, nor are later ones.
+        let held_up = match self.show().await {
+            Err(ReplicaError::Missing(CopyError(files))) => files,
+            shown => shown.map(|_| Vec::new())?,
+        };
+        let _one = self.looking.lock().await;
+        let (shown, mut found, begun) = (self.inventory(), BTreeMap::new(), Instant::now());
+        for table in self.copier.versions.ask(|store| store.tables()).await? {
+            let (first, day) = look.from.clone().unwrap_or_default();
+            if table < first {
+                continue;
+            }
+            let day = if table == first { day } else { String::new() };
+            let seen = shown.get(&table).cloned().unwrap_or_default();
+            let (of, at) = (table.clone(), until.unwrap_or(WallTime(u64::MAX)));
+            let stands = self.copier.versions.ask(move |store| {
+                let (now, last) = (store.last_at(&of, seen.versions, at)?, store.last(&of)?);
+                let Some((now, last)) = now.zip(last) else { return Ok(None) };
+                let reach = store.reach(&last, last.version.at)?;
+                let files = store.files(&of, now.version.at.min(reach.since))?;
+                Ok(Some((now, reach, files)))
+            });
+            // Named once, however many parts are looked at.
+            let is_first = day.is_empty();
+            let held_up = held_up.iter().filter(|it| is_first && it.table == table);
+            let held_up = held_up.map(|it| it.file.path());
+            let Some((last, reach, files)) = stands.await? else {
+                let mut none = Inventory::default();
+                held_up.for_each(|file| none.lacks(file));
+                if until.is_none() {
+                    self.keep_found(&table, &none);
+                }
+                found.insert(table, none);
+                continue;
+            };
+            let mut now = Inventory {
+                versions: last.version.number + 1,
+                head: last.head(),
+                at: last.version.at,
+                ..Inventory::default()
+            };
+            (now.followed, now.breaks_at) = match read {
+                true => (Some((0, Hash::ZERO)), None),
+                false => (seen.followed.filter(|(next, _)| *next >= reach.first), seen.breaks_at),
+            };
+            if is_first {
+                self.look_at_log(&table, reach, read, &mut now).await?;
+                if read {
+                    self.renew_checkpoints(&table, reach.first, now.versions).await?;
+                }
+            }
+            let ends = look.from.as_ref().map(|_| begun + PART);
+            self.look_at_files(&table, reach, files, &look, (day, ends), &mut now).await?;
+            for file in held_up {
+                if !now.named.contains(&file) {
+                    now.lacks(file);
+                }
+            }
+            if now.missing > 0 {
+                let (scope, missing) = (self.sink.scope(), now.missing);
+                tracing::error!(%scope, table, missing, files = ?now.named, "files that nobody has");
+            }
+            let is_part = now.next.is_some();
+            if until.is_none() && is_first && !is_part {
+                self.keep_found(&table, &now);
+            }
+            found.insert(table, now);
+            if is_part {
+                break;
+            }
+        }
+        Ok(found)
+    }
+
+    /// Keeps what came of looking for all files. How many versions are shown says who shows them.
+    fn keep_found(&self, table: &str, now: &Inventory) {
+        let mut seen = self.seen();
+        let seen = seen.entry(table.to_owned()).or_default();
+        (seen.fetched, seen.missing) = (now.fetched, now.missing);
+        (seen.breaks_at, seen.followed) = (now.breaks_at, now.followed);
+        seen.named.clone_from(&now.named);
+    }
+
+    /// Follows the chain of entries, of those that nobody has followed yet or of all, and shows again what readers
+    /// lack of it.
+    async fn look_at_log(
+        &self,
+        table: &str,
+        reach: RetainedRange,
+        read: bool,
+        now: &mut Inventory,
+    ) -> Result<(), ReplicaError> {
+        let (mut next, mut head) = match now.followed {
+            Some((next, head)) => (next, Some(head)),
+            None => (reach.first, None),
+        };
+        while next < now.versions {
+            let page = self.page(table, next, u64::MAX).await?;
+            let page: Vec<Entry> =
+                page.into_iter().take_while(|it| it.version.number < now.versions).collect();
+            if page.is_empty() {
+                break;
+            }
+            for entry in &page {
+                if head.is_some_and(|head| head != entry.version.previous) {
+                    now.breaks_at.get_or_insert(entry.version.number);
+                }
+                (next, head) = (entry.version.number + 1, Some(entry.head()));
+            }
+            if read {
+                let mut shown = page;
+                shown.retain(|it| it.version.number >= reach.first);
+                self.copier.in_folder(move |folder| folder.show_again(&shown)).await?;
+            }
+        }
+        now.followed = head.map(|head| (next, head));
+
+        let (of, to) = (table.to_owned(), now.versions);
+        let lengths = self.copier.versions.ask(move |store| store.lengths(&of, reach.first, to));
+        let (lengths, of) = (lengths.await?, table.to_owned());
+        let there = self.copier.in_folder(move |folder| folder.entries(&of)).await?;
+        for (number, len) in lengths {
+            if there.get(&number) == Some(&len) {
+                continue;
+            }
+            if let Some(entry) = self.version(table, number).await? {
+                self.copier.in_folder(move |folder| folder.show_again(&[entry])).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Looks for all files that readers may ask for, or for those alone that an earlier version is made of.
+    async fn look_at_files(
+        &self,
+        table: &str,
+        RetainedRange { since, .. }: RetainedRange,
+        files: Vec<TableFile>,
+        &ScanOptions { read, until, .. }: &ScanOptions,
+        (from, ends): (String, Option<Instant>),
+        now: &mut Inventory,
+    ) -> Result<(), ReplicaError> {
+        let mut needed = Vec::new();
+        for kept in files {
+            let is_in = kept.is_in(now.at);
+            let is_over = kept.until.is_some_and(|until| until <= since);
+            match (is_in, is_over) {
+                (true, true) => now.cleaned += 1,
+                (true, false) => now.add(&kept.file),
+                (false, _) => {}
+            }
+            if kept.file.date >= from
+                && !is_over
+                && (is_in || until.is_none() && kept.since <= now.at)
+            {
+                needed.push(kept.file);
+            }
+        }
+        let (mut day, mut missing) = (None, Vec::new());
+        // Read side by side, or looked for by the hundred.
+        for page in needed.chunks(if read { AT_ONCE } else { PAGE }) {
+            let next = page.first().map(|file| file.date.clone());
+            if day.is_some() && day != next && ends.is_some_and(|ends| Instant::now() >= ends) {
+                now.next = next;
+                break;
+            }
+            day = next;
+            let (of, page) = (table.to_owned(), page.to_vec());
+            let lacks = move |folder: &Folder| match read {
+                true => folder.damaged(&of, page),
+                false => folder.missing(&of, page),
+            };
+            missing.extend(self.copier.in_folder(lacks).await?);
+            if missing.len() >= PAGE
+                || missing.iter().map(|file| file.bytes).sum::<u64>() >= TOGETHER
+            {
+                self.bring(table, std::mem::take(&mut missing), now).await;
+            }
+        }
+        self.bring(table, missing, now).await;
+        Ok(())
+    }
+
+    /// Brings files that are missing here, and counts what came of it.
+    async fn bring(&self, table: &str, files: Vec<DataFile>, now: &mut Inventory) {
+        let files: Vec<MissingFile> =
+            files.into_iter().map(|it| MissingFile::new(table, it)).collect();
+        now.fetched += files.len() as u64;
+        let Err(CopyError(missing)) = self.copier.fetch_missing(files, None).await else { return };
+        now.fetched -= missing.len() as u64;
+        for missing in missing {
+            tracing::warn!(scope = %self.sink.scope(), why = missing.why(), "a file is missing");
+            now.lacks(missing.file.path());
+        }
+    }
+
+    async fn page(&self, table: &str, from: u64, upto: u64) -> Result<Vec<Entry>, ReplicaError> {
+        let table = table.to_owned();
+        Ok(self.copier.versions.ask(move |store| store.versions(&table, from, upto, PAGE)).await?)
+    }
+
+    async fn version(&self, table: &str, number: u64) -> Result<Option<Entry>, ReplicaError> {
+        let table = table.to_owned();
+        let found = self
+            .copier
+            .versions
+            .ask(move |store| Ok(store.versions(&table, number, u64::MAX, 1)?.pop()));
+        Ok(found.await?.filter(|entry| entry.version.number == number))
+    }
+
+    fn seen(&self) -> MutexGuard<'_, BTreeMap<String, Inventory>> {
+        self.seen.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}

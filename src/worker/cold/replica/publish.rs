@@ -1,0 +1,186 @@
+//! What readers see of a table: its versions in their order, and checkpoints, so that opening a table takes as
+//! long after years as on its first day.
+
+use super::{Inventory, ReplicaError, TOGETHER, TableReplica};
+use crate::cold::checkpoints;
+use crate::cold::copier::{CopyError, MissingFile};
+use crate::cold::folder::Folder;
+use crate::cold::settled;
+use crate::cold::versions::Entry;
+use cryptorun_archive::checkpoint;
+use cryptorun_archive::version::DataFile;
+use cryptorun_core::time::WallTime;
+
+impl TableReplica {
+    /// Shows what may be seen now and is not yet; takes away what left the chain. Whether versions in between
+    /// are still to be shown, which [`TableReplica::scan`] does.
+    pub(super) async fn show(&self) -> Result<bool, ReplicaError> {
+        let _one = self.showing.lock().await;
+        let (upto, mut has_gaps) = (settled(&self.sink, &self.session), false);
+        for table in self.copier.versions.ask(|store| store.tables()).await? {
+            let of = table.clone();
+            let ends = self.copier.versions.ask(move |store| {
+                Ok((store.last(&of)?, store.last_of(&of, upto)?.map(|last| last.version.number)))
+            });
+            let (last, settled) = ends.await?;
+            let count = last.map_or(0, |last| last.version.number + 1);
+            let (known, of) = (self.seen().get(&table).map(|seen| seen.versions), table.clone());
+            let mut shown = match known {
+                Some(shown) => shown,
+                None => self.copier.in_folder(move |folder| folder.shown(&of, count)).await?,
+            };
+            while shown > count {
+                let (of, number) = (table.clone(), shown - 1);
+                self.copier.in_folder(move |folder| folder.hide(&of, number)).await?;
+                tracing::warn!(scope = %self.sink.scope(), table, number, "a version left the chain");
+                shown = number;
+                self.seen().entry(table.clone()).or_default().followed = None;
+            }
+            let done = match settled.filter(|last| *last >= shown) {
+                Some(last) => self.show_new(&table, &mut shown, last, upto).await,
+                None => Ok(false),
+            };
+            if known != Some(shown) {
+                self.count(&table, shown).await?;
+            }
+            has_gaps |= done?;
+            if let Some(number) = checkpoints::last(shown) {
+                let of = table.clone();
+                let has = move |folder: &Folder| Ok(folder.has_checkpoint(&of, number));
+                if !self.copier.in_folder(has).await? {
+                    self.write_checkpoint(&table, number, true).await?;
+                }
+            }
+        }
+        Ok(has_gaps)
+    }
+
+    async fn show_new(
+        &self,
+        table: &str,
+        shown: &mut u64,
+        last: u64,
+        upto: u64,
+    ) -> Result<bool, ReplicaError> {
+        let mut has_gaps = false;
+        // Far behind: readers get the newest versions first, for which a checkpoint is enough.
+        let begins = checkpoints::last(last + 1).filter(|it| *it >= *shown + checkpoints::EVERY);
+        if let Some(number) = begins
+            && let Some(entry) = self.version(table, number).await?
+        {
+            let files = self.files_of(&entry).await?.into_iter();
+            let files = files.map(|(file, _)| MissingFile::new(table, file)).collect();
+            self.copier.fetch_missing(files, None).await?;
+            self.write_checkpoint(table, number, true).await?;
+            self.copier.in_folder(move |folder| folder.show(&entry)).await?;
+            (*shown, has_gaps) = (number + 1, true);
+        }
+        loop {
+            let page = self.page(table, *shown, upto).await?;
+            if page.is_empty() {
+                return Ok(has_gaps);
+            }
+            let (mut ready, mut files, mut bytes) = (Vec::new(), Vec::new(), 0);
+            for entry in page {
+                let (entry, needed) = self
+                    .copier
+                    .versions
+                    .ask(move |store| store.needed(&entry).map(|files| (entry, files)))
+                    .await?;
+                bytes += needed.iter().map(|file| file.bytes).sum::<u64>();
+                files.extend(needed.into_iter().map(|file| MissingFile::new(table, file)));
+                ready.push(entry);
+                if bytes >= TOGETHER {
+                    let ready = std::mem::take(&mut ready);
+                    self.show_whole(shown, ready, std::mem::take(&mut files)).await?;
+                    bytes = 0;
+                }
+            }
+            self.show_whole(shown, ready, files).await?;
+        }
+    }
+
+    /// Brings what versions name that are next, and shows them up to the first one that lacks something.
+    async fn show_whole(
+        &self,
+        shown: &mut u64,
+        entries: Vec<Entry>,
+        files: Vec<MissingFile>,
+    ) -> Result<(), ReplicaError> {
+        let missing = self.copier.fetch_missing(files, None).await.err();
+        let lacks = |entry: &Entry| {
+            let lacking = missing.iter().flat_map(|CopyError(missing)| missing);
+            lacking.into_iter().any(|it| entry.version.files.contains(&it.file))
+        };
+        for entry in entries.into_iter().take_while(|entry| !lacks(entry)) {
+            let number = entry.version.number;
+            self.copier.in_folder(move |folder| folder.show(&entry)).await?;
+            *shown = number + 1;
+        }
+        missing.map_or(Ok(()), |missing| Err(missing.into()))
+    }
+
+    /// Counts what a table has now that so many versions are shown.
+    async fn count(&self, table: &str, shown: u64) -> Result<(), ReplicaError> {
+        let mut now = Inventory { versions: shown, ..Inventory::default() };
+        if let Some(number) = shown.checked_sub(1)
+            && let Some(last) = self.version(table, number).await?
+        {
+            (now.head, now.at) = (last.head(), last.version.at);
+            self.files_of(&last).await?.iter().for_each(|(file, _)| now.add(file));
+        }
+        let mut seen = self.seen();
+        let seen = seen.entry(table.to_owned()).or_default();
+        let Inventory { versions, head, at, files, rows, bytes, .. } = now;
+        (seen.versions, seen.head, seen.at) = (versions, head, at);
+        (seen.files, seen.rows, seen.bytes) = (files, rows, bytes);
+        Ok(())
+    }
+
+    /// What a version is made of, each file with the time that it came.
+    async fn files_of(&self, entry: &Entry) -> Result<Vec<(DataFile, WallTime)>, ReplicaError> {
+        let (table, at) = (entry.table.clone(), entry.version.at);
+        let files = self.copier.versions.ask(move |store| store.files(&table, at)).await?;
+        let files = files.into_iter().filter(|kept| kept.is_in(at));
+        Ok(files.map(|kept| (kept.file, kept.since)).collect())
+    }
+
+    /// Makes every checkpoint again that is not as it should be.
+    pub(super) async fn renew_checkpoints(
+        &self,
+        table: &str,
+        first: u64,
+        count: u64,
+    ) -> Result<(), ReplicaError> {
+        for number in checkpoints::wanted(first, count) {
+            self.write_checkpoint(table, number, checkpoints::last(count) == Some(number)).await?;
+        }
+        Ok(())
+    }
+
+    /// Writes the checkpoint of a version, and leads readers to it where it is the last one.
+    pub(super) async fn write_checkpoint(
+        &self,
+        table: &str,
+        number: u64,
+        is_last: bool,
+    ) -> Result<(), ReplicaError> {
+        let Some(entry) = self.version(table, number).await? else { return Ok(()) };
+        let (files, at, of) = (self.files_of(&entry).await?, entry.version.at, table.to_owned());
+        let told = self
+            .copier
+            .versions
+            .ask(move |store| Ok(store.settings(&of, at)?.zip(store.schema(&of, at)?)));
+        let Some((settings, schema)) = told.await? else { return Ok(()) };
+        let bytes = checkpoint::write(table, settings, &schema, &files)?;
+        let (of, count) = (table.to_owned(), files.len());
+        let write = move |folder: &Folder| {
+            folder.put_checkpoint(&of, number, &bytes)?;
+            match is_last {
+                true => folder.point_to(&of, number, &checkpoint::pointer(number, &bytes, count)),
+                false => Ok(()),
+            }
+        };
+        Ok(self.copier.in_folder(write).await?)
+    }
+}

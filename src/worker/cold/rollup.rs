@@ -1,0 +1,315 @@
+//! Candles of longer intervals, summed from those of one minute.
+//!
+//! They are made of the minutes that the table `candles` has, and of those that are about to go into it. So both
+//! tables agree whoever wrote them, and whatever was cut off in between.
+//!
+//! A longer candle comes once its time is over for its pair: its last minute has closed, or a later one has, or the
+//! warm scope's watermark says that no trade of it is to come. Where a minute changes, it comes again.
+//!
+//! What always holds:
+//!  1. a longer candle is in the record that brings the minutes behind it: a cut takes both or none;
+//!  2. its revision grows with each minute that is new or changed, so it needs no look at what was there before;
+//!  3. files are read of those days alone in which something ended or changed.
+
+use crate::cold::closed::ChainEnd;
+use crate::cold::copier::{Copier, MissingFile};
+use crate::cold::writer::WriterError;
+use crate::cold::{CANDLES, day};
+use crate::ingest::ids::IdSet;
+use crate::ingest::model::IdRange;
+use cryptorun_archive::candles::{self, Candle};
+use cryptorun_archive::intervals::Interval;
+use cryptorun_archive::version::DataFile;
+use cryptorun_core::time::WallTime;
+use std::cmp::Ordering;
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::File;
+use std::ops::Range;
+use std::sync::Arc;
+
+const MINUTE_US: u64 = 60_000_000;
+/// In minutes, as all times here: since 1970.
+const DAY: u64 = 24 * 60;
+
+/// By pair, the minutes of which the table has all candles that there are.
+pub type CompleteMinutes = BTreeMap<String, IdSet>;
+
+#[derive(Default)]
+pub struct Rollup {
+    whole: CompleteMinutes,
+}
+
+/// What is to be written.
+#[derive(Default)]
+pub struct RollupOutput {
+    /// Under revisions above those that the table has.
+    pub minutes: Vec<Candle>,
+    pub longer: Vec<(Interval, Candle)>,
+    /// What the table is whole of with them and was not before.
+    pub whole: CompleteMinutes,
+}
+
+impl Rollup {
+    /// Goes on behind what the table has.
+    pub fn begin(&mut self, whole: CompleteMinutes) {
+        self.whole = whole;
+    }
+
+    /// Takes new minutes in.
+    ///
+    /// # Errors
+    /// A file that it takes cannot be read. Then it must begin again.
+    pub async fn take(
+        &mut self,
+        minutes: Vec<Candle>,
+        reach: ChainEnd,
+        copier: &Copier,
+    ) -> Result<RollupOutput, WriterError> {
+        let (days, whole) = self.plan(minutes, reach);
+        let mut summed = RollupOutput { whole, ..RollupOutput::default() };
+        for (number, mut work) in days {
+            let date = day(WallTime(number * DAY * MINUTE_US / 1_000));
+            let (from_us, to_us) = (work.read.start * MINUTE_US, work.read.end * MINUTE_US);
+            let files = copier.versions.ask(move |store| {
+                Ok((store.live_files_of(CANDLES, &date)?, store.lost_files_of(CANDLES, &date)?))
+            });
+            let (files, lost) = files.await?;
+            lost.iter().for_each(|kept| work.lack(&kept.file));
+            let files = files.into_iter().map(|kept| kept.file);
+            let files = files.filter(|file| file.first_us < to_us && file.last_us >= from_us);
+            let files: Vec<_> = files.collect();
+            let needed = files.iter().map(|file| MissingFile::new(CANDLES, file.clone()));
+            copier.fetch_missing(needed.collect(), None).await?;
+            let folder = Arc::clone(&copier.folder);
+            let sum = move || work.sum(folder.open_all(CANDLES, &files)?);
+            let done = copier.versions.run(sum).await.ok_or(WriterError::Stopped)?;
+            let done = done?;
+            summed.minutes.extend(done.minutes);
+            summed.longer.extend(done.longer);
+        }
+        summed.longer.sort_by(|(a, one), (b, other)| {
+            a.as_str().cmp(b.as_str()).then_with(|| in_order(one, other))
+        });
+        Ok(summed)
+    }
+
+    /// What to do for each day, and what the table is whole of afterwards.
+    fn plan(
+        &mut self,
+        minutes: Vec<Candle>,
+        reach: ChainEnd,
+    ) -> (BTreeMap<u64, Work>, CompleteMinutes) {
+        let (mut days, mut gained) = (BTreeMap::<u64, Work>::new(), CompleteMinutes::new());
+        // Pairs without new minutes may have candles whose time is over.
+        let mut new: BTreeMap<String, BTreeSet<u64>> =
+            self.whole.keys().map(|pair| (pair.clone(), BTreeSet::new())).collect();
+        for candle in minutes {
+            let minute = candle.open_us / MINUTE_US;
+            new.entry(pair(&candle)).or_default().insert(minute);
+            days.entry(minute / DAY).or_default().new.push(candle);
+        }
+        for (pair, minutes) in new {
+            let whole = self.whole.entry(pair.clone()).or_default();
+            let before = whole.last();
+            let Some(last) = before.max(minutes.last().copied()) else { continue };
+            let over = reach.to.max(last + 1);
+            // What was over before is there. Of the others, only the candle of the last minute can have trades.
+            let open = before.map(|last| (last, last + 1));
+            let changed = minutes.iter().map(|minute| (*minute, 0));
+            let candles = changed.chain(open).flat_map(|(minute, behind)| {
+                let of = |interval: Interval| (interval, minute - minute % interval.minutes());
+                Interval::ALL.map(of).into_iter().filter(move |(interval, first)| {
+                    (behind + 1..=over).contains(&(first + interval.minutes()))
+                })
+            });
+            let due: BTreeSet<(Interval, u64)> = candles.collect();
+            let ends = due.iter().map(|(interval, first)| first + interval.minutes() - 1).max();
+            if let Some(more) = gain(before, &minutes, ends.unwrap_or(0).max(last), reach) {
+                whole.insert_range(more);
+                gained.entry(pair.clone()).or_default().insert_range(more);
+            }
+            for (interval, first) in due {
+                let end = first + interval.minutes();
+                let is_whole = whole.contains_all(IdRange { first, last: end - 1 });
+                let work = days.entry(first / DAY).or_default();
+                work.read(first..end);
+                work.due.entry(pair.clone()).or_default().insert((interval, first), is_whole);
+            }
+            // What the table has of them already must stay below.
+            for minute in minutes.into_iter().filter(|minute| Some(*minute) <= before) {
+                days.entry(minute / DAY).or_default().read(minute..minute + 1);
+            }
+        }
+        (days, gained)
+    }
+}
+
+/// Minutes of a pair, up to `last`, of which the table is whole from now on.
+fn gain(
+    before: Option<u64>,
+    new: &BTreeSet<u64>,
+    last: u64,
+    ChainEnd { follows, to }: ChainEnd,
+) -> Option<IdRange> {
+    let behind = before.map_or(0, |before| before + 1);
+    let new = new.range(behind..).next().copied();
+    let gained = match (before.filter(|_| follows), new) {
+        (Some(before), _) => IdRange { first: before, last },
+        (None, Some(new)) => IdRange { first: new, last },
+        // Nobody knows what there was in between: what comes next must not join what was before.
+        (None, None) => {
+            let closed = to.checked_sub(1).filter(|closed| *closed > behind)?;
+            IdRange { first: closed, last: closed }
+        }
+    };
+    (gained.last >= behind).then_some(gained)
+}
+
+/// Of one day.
+#[derive(Default)]
+struct Work {
+    new: Vec<Candle>,
+    /// What to sum, by pair.
+    due: BTreeMap<String, Due>,
+    /// What the table has of these minutes counts as well.
+    read: Range<u64>,
+}
+
+/// Longer candles by their first minute, and whether the table has all of it.
+type Due = BTreeMap<(Interval, u64), bool>;
+
+impl Work {
+    fn read(&mut self, more: Range<u64>) {
+        self.read = match self.read.is_empty() {
+            true => more,
+            false => self.read.start.min(more.start)..self.read.end.max(more.end),
+        };
+    }
+
+    /// Minutes that were in a lost file are in no sum.
+    fn lack(&mut self, lost: &DataFile) {
+        let (first, last) = (lost.first_us / MINUTE_US, lost.last_us / MINUTE_US);
+        for ((interval, begin), is_whole) in self.due.values_mut().flatten() {
+            *is_whole &= last < *begin || begin + interval.minutes() <= first;
+        }
+    }
+
+    /// The new minutes, and the candles that were due.
+    fn sum(self, files: Vec<File>) -> Result<RollupOutput, WriterError> {
+        let Self { mut new, due, read } = self;
+        new.sort_by(in_order);
+        let (mut new, mut sums) = (new.into_iter().peekable(), Sums { due, ..Sums::default() });
+        candles::scan(files, |stored| {
+            if read.contains(&(stored.open_us / MINUTE_US)) {
+                while let Some(earlier) = new.next_if(|new| in_order(new, &stored).is_lt()) {
+                    sums.write(earlier);
+                }
+                sums.see(stored);
+            }
+        })?;
+        new.for_each(|candle| sums.write(candle));
+        Ok(sums.end())
+    }
+}
+
+/// Sums minutes that come in the table's order.
+#[derive(Default)]
+struct Sums {
+    due: BTreeMap<String, Due>,
+    /// The last minute, which another revision may still take the place of.
+    last: Option<Candle>,
+    /// What its pair has to have, and what that comes to so far.
+    wanted: Due,
+    sums: BTreeMap<(Interval, u64), Candle>,
+    done: RollupOutput,
+}
+
+impl Sums {
+    /// One that the table does not have yet. After a cut of the warm chain it may have another one under the same
+    /// revision, and readers must take this one.
+    fn write(&mut self, mut candle: Candle) {
+        if let Some(last) = self.last.as_ref().filter(|last| in_order(last, &candle).is_eq())
+            && (Candle { revision: candle.revision, ..last.clone() }) != candle
+        {
+            candle.revision = candle.revision.max(last.revision + 1);
+        }
+        self.done.minutes.push(candle.clone());
+        self.see(candle);
+    }
+
+    fn see(&mut self, candle: Candle) {
+        match &mut self.last {
+            Some(last) if in_order(last, &candle).is_eq() => {
+                if candle.revision >= last.revision {
+                    *last = candle;
+                }
+            }
+            last => {
+                let before = last.replace(candle);
+                self.add(before);
+            }
+        }
+    }
+
+    /// Nothing else comes of that minute.
+    fn add(&mut self, minute: Option<Candle>) {
+        let Some(minute) = minute else {
+            return self.turn();
+        };
+        let at = minute.open_us / MINUTE_US;
+        for interval in Interval::ALL {
+            let first = at - at % interval.minutes();
+            let Some(is_whole) = self.wanted.get(&(interval, first)) else { continue };
+            match self.sums.get_mut(&(interval, first)) {
+                Some(sum) => add(sum, &minute),
+                None => {
+                    let (open_us, revision) = (first * MINUTE_US, minute.revision + 1);
+                    let complete = minute.complete && *is_whole;
+                    let sum = Candle { open_us, revision, complete, ..minute.clone() };
+                    self.sums.insert((interval, first), sum);
+                }
+            }
+        }
+        let is_next = |last: &Candle| last.venue != minute.venue || last.symbol != minute.symbol;
+        if self.last.as_ref().is_none_or(is_next) {
+            self.turn();
+        }
+    }
+
+    /// To the next pair.
+    fn turn(&mut self) {
+        let sums = std::mem::take(&mut self.sums).into_iter();
+        self.done.longer.extend(sums.map(|((interval, _), candle)| (interval, candle)));
+        let due = self.last.as_ref().and_then(|last| self.due.remove(&pair(last)));
+        self.wanted = due.unwrap_or_default();
+    }
+
+    fn end(mut self) -> RollupOutput {
+        let last = self.last.take();
+        self.add(last);
+        self.done
+    }
+}
+
+/// The next minute of a longer candle.
+fn add(sum: &mut Candle, minute: &Candle) {
+    sum.high = sum.high.max(minute.high);
+    sum.low = sum.low.min(minute.low);
+    sum.close = minute.close;
+    // No market comes near what a column holds.
+    sum.volume = sum.volume.saturating_add(minute.volume);
+    sum.quote_volume = sum.quote_volume.saturating_add(minute.quote_volume);
+    sum.trades += minute.trades;
+    sum.complete &= minute.complete;
+    sum.revision += minute.revision + 1;
+}
+
+/// As the table is sorted, whatever the revision.
+fn in_order(a: &Candle, b: &Candle) -> Ordering {
+    (&a.venue, &a.symbol, a.open_us).cmp(&(&b.venue, &b.symbol, b.open_us))
+}
+
+/// As [`crate::ingest::model::Source`] is written.
+fn pair(candle: &Candle) -> String {
+    format!("{}:{}", candle.venue, candle.symbol)
+}

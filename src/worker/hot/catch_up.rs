@@ -1,0 +1,111 @@
+//! Trades that are at hand no longer: read from the event log, for readers and for a region that was away.
+
+use super::Hot;
+use super::recent::ReceivedTrade;
+use crate::events::{EventLog, EventLogError};
+use crate::ingest::feed::{FeedEvent, Via};
+use crate::ingest::ids::IdSet;
+use crate::ingest::model::{IdRange, Source, Trade};
+use cryptorun_platform::segments::Position;
+use std::collections::BTreeMap;
+
+/// Read for one question, at most: trades that came late stand further on.
+const ASKED_MAX: usize = 100_000;
+
+/// A way through the event log for a region that lacks much.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct CatchUpCursor {
+    at: Position,
+    /// What came later is at hand.
+    until: Position,
+}
+
+impl Hot {
+    /// From the oldest of these trades on.
+    pub(super) fn catch_up_cursor(&self, lacking: &[(Source, u64)]) -> Option<CatchUpCursor> {
+        let log = self.log.as_ref()?;
+        let at = lacking.iter().map(|(source, id)| log.holding(source, *id)).min()?;
+        Some(CatchUpCursor { at, until: log.status().end })
+    }
+
+    /// The next trades on the way, and the rest of it; None where they cannot be read.
+    pub(super) async fn pass(
+        &self,
+        through: CatchUpCursor,
+    ) -> Option<(Vec<Trade>, Option<CatchUpCursor>)> {
+        let (events, next) = self.with_log(move |log| log.read(through.at)).await?;
+        let trade = |event| match event {
+            FeedEvent::Trade(trade, _) => Some(trade),
+            _ => None,
+        };
+        let rest = next > through.at && next < through.until;
+        let rest = rest.then_some(CatchUpCursor { at: next, ..through });
+        Some((events.into_iter().filter_map(trade).collect(), rest))
+    }
+
+    /// Trades of a source behind an id that are not at hand, in the order of their ids.
+    pub(super) async fn past(
+        &self,
+        source: &Source,
+        after: u64,
+        limit: usize,
+    ) -> Vec<ReceivedTrade> {
+        let ids = self.recent().evicted_after(source, after).filter(|_| limit > 0);
+        let Some(ids) = ids else { return Vec::new() };
+        let (source, now) = (source.clone(), self.now());
+        let found = self.with_log(move |log| find(log, &source, &ids, limit)).await;
+        let heard = |(trade, via)| ReceivedTrade { trade, via, at: now };
+        found.unwrap_or_default().into_iter().map(heard).collect()
+    }
+
+    pub(super) async fn with_log<T: Send + 'static>(
+        &self,
+        read: impl FnOnce(&EventLog) -> Result<T, EventLogError> + Send + 'static,
+    ) -> Option<T> {
+        let log = self.log.clone()?;
+        let (done, found) = tokio::sync::oneshot::channel();
+        let work = Box::new(move || drop(done.send(read(&log))));
+        self.parts.platform.spawn.blocking(work).await;
+        match found.await.ok()? {
+            Ok(found) => Some(found),
+            Err(error) => {
+                tracing::warn!(error = &error as &dyn std::error::Error, "trades not read");
+                None
+            }
+        }
+    }
+}
+
+/// The first of these trades.
+fn find(
+    log: &EventLog,
+    source: &Source,
+    ids: &IdSet,
+    limit: usize,
+) -> Result<Vec<(Trade, Via)>, EventLogError> {
+    let Some(first) = ids.first() else { return Ok(Vec::new()) };
+    let (mut at, mut found, mut read) = (log.holding(source, first), BTreeMap::new(), 0);
+    while read < ASKED_MAX {
+        let (events, next) = log.read(at)?;
+        if next == at {
+            break;
+        }
+        (at, read) = (next, read + events.len());
+        for event in events {
+            if let FeedEvent::Trade(trade, via) = event
+                && trade.source == *source
+                && ids.contains(trade.id)
+            {
+                found.insert(trade.id, (trade, via));
+            }
+        }
+        if let Some(last) = found.keys().nth(limit - 1) {
+            let page = IdRange { first, last: *last };
+            let absent: u64 = ids.missing_in(page).iter().map(IdRange::count).sum();
+            if page.count() - absent == limit as u64 {
+                break;
+            }
+        }
+    }
+    Ok(found.into_values().take(limit).collect())
+}
