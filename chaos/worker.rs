@@ -371,6 +371,7 @@ fn feed_report(source: &Source, now: BootTime, last: Option<BootTime>) -> FeedRe
     FeedReport {
         venue: Some(source.venue),
         phase: if lives { Phase::Live } else { Phase::Disconnected },
+        live: lives,
         last_data: last,
         symbols: BTreeMap::from([(source.symbol.clone(), symbol)]),
         ..FeedReport::default()

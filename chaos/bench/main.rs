@@ -10,6 +10,7 @@ mod failover;
 mod feed;
 mod growth;
 mod leases;
+mod links;
 mod load;
 mod machine;
 mod ours;
@@ -47,6 +48,8 @@ enum Verb {
     Feed(feed::Options),
     /// Files of history between two regions, beside rsync, and across an ocean.
     Copying(copying::Options),
+    /// Measure how punctual the lab's simulated links are.
+    Links,
 }
 
 /// Why a figure could not be taken.
@@ -88,6 +91,7 @@ fn main() -> ExitCode {
             Verb::Events(options) => events::run(options).await,
             Verb::Feed(options) => feed::run(options).await,
             Verb::Copying(options) => copying::run(options).await,
+            Verb::Links => links::run().await,
         }
     });
     match measured {

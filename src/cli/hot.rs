@@ -1,5 +1,6 @@
 //! `cryptorun hot`: live trades, as each region has them.
 
+mod feeds;
 mod gaps;
 mod pairs;
 mod quotes;
@@ -17,6 +18,8 @@ pub enum Verb {
     Tail(tail::Tail),
     /// Show what each symbol is bid and asked now
     Quotes(quotes::Quotes),
+    /// Show the state of each venue's connections, and pairs that are set aside
+    Feeds(feeds::Feeds),
     /// List what venues trade now, to choose what to follow
     Pairs(pairs::Pairs),
     /// Show how far each region's trades are complete; exits 1 where some are missing
@@ -29,6 +32,7 @@ pub async fn run(verb: Verb, context: &mut Context) -> Ended {
     match verb {
         Verb::Tail(args) => tail::run(args, context).await,
         Verb::Quotes(args) => quotes::run(args, context).await,
+        Verb::Feeds(args) => feeds::run(args, context).await,
         Verb::Pairs(args) => pairs::run(args, context).await,
         Verb::Gaps(args) => gaps::run(args, context).await,
         Verb::Reconcile(args) => reconcile::run(args, context).await,

@@ -11,7 +11,7 @@ use clap::Args;
 use cryptorun_core::path::Reach;
 use cryptorun_core::scope::Tier;
 use cryptorun_core::time::Millis;
-use cryptorun_core::wire::{ColdTable, HotStream, Level, RegionStatus, Status, WarmCache};
+use cryptorun_core::wire::{ColdTable, HotStream, IdSpan, Level, RegionStatus, Status, WarmCache};
 use serde::Serialize;
 use std::cmp::Reverse;
 use std::fmt;
@@ -236,7 +236,11 @@ fn slowest(seen: &Observations) -> Found<Millis> {
 /// The feed that lacks the largest part of its trades.
 fn gaps(seen: &Observations) -> Found<Share> {
     let share = |it: &HotStream| {
-        let missing = it.missing.iter().map(|ids| (ids.last - ids.first).saturating_add(1)).sum();
+        let count = |spans: &[IdSpan]| -> u64 {
+            spans.iter().map(|ids| (ids.last - ids.first).saturating_add(1)).sum()
+        };
+        // Lost trades have an alert of their own; no action could bring this level back.
+        let missing = count(&it.missing).saturating_sub(count(&it.lost));
         (
             Share::of(missing, it.trades.saturating_add(missing)),
             format!("{} in {}", it.symbol, it.region),

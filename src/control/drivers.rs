@@ -16,8 +16,9 @@ use cryptorun_core::notify::{Driver, Way};
 use cryptorun_core::traffic::Lead;
 use cryptorun_core::wire::NoticeSent;
 use cryptorun_platform::clock::Clock;
-use cryptorun_platform::dial::{Dial, Endpoint, TcpDial};
+use cryptorun_platform::dial::Endpoint;
 use cryptorun_platform::settings::secret;
+use cryptorun_platform::web::{Web, WebClient};
 use std::path::{Component, Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -68,7 +69,7 @@ pub trait NotificationSender: Send + Sync + 'static {
 
 /// The real one.
 pub struct Drivers {
-    dial: Arc<dyn Dial>,
+    web: Arc<dyn Web>,
     clock: Arc<dyn Clock>,
     programs: Vec<PathBuf>,
 }
@@ -80,8 +81,7 @@ impl Drivers {
     /// # Errors
     /// The TLS library has no usable cipher.
     pub fn new(clock: Arc<dyn Clock>, programs: Vec<PathBuf>) -> std::io::Result<Self> {
-        let dial = TcpDial::new().map_err(std::io::Error::other)?;
-        Ok(Self { dial: Arc::new(dial), clock, programs })
+        Ok(Self { web: Arc::new(WebClient::new()?), clock, programs })
     }
 
     async fn alert(
@@ -96,7 +96,7 @@ impl Drivers {
         }
         let body = serde_json::to_string(alerts).map_err(|error| error.to_string())?;
         let url = format!("{}/api/v2/alerts", place(url)?);
-        post::post(&*self.dial, &url, key, bearer, body).await
+        post::post(&*self.web, &url, key, bearer, body).await
     }
 
     fn may_run(&self, argv: &[String]) -> Result<(), String> {
@@ -122,7 +122,7 @@ impl NotificationSender for Drivers {
             match &driver.way {
                 Way::Webhook { url } => {
                     let body = body(serde_json::to_string(notice))?;
-                    post::post(&*self.dial, &place(url)?, &key, bearer.as_deref(), body).await
+                    post::post(&*self.web, &place(url)?, &key, bearer.as_deref(), body).await
                 }
                 Way::Alertmanager { url } => {
                     let alerts = alertmanager::news(notice, self.clock.wall());

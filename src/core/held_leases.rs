@@ -51,6 +51,8 @@ pub struct HeldLeases {
     seq: u64,
     outstanding: Option<Outstanding>,
     held: BTreeMap<ScopeId, HeldLease>,
+    /// The deadline of the leases that the last answer extended.
+    session_deadline: BootNs,
     /// Tokens given up: a late answer must not revive them.
     given_up: BTreeSet<(ScopeId, Token)>,
 }
@@ -65,6 +67,7 @@ impl HeldLeases {
             seq: opened.seq,
             outstanding: None,
             held: BTreeMap::new(),
+            session_deadline: 0,
             given_up: BTreeSet::new(),
         }
     }
@@ -103,7 +106,15 @@ impl HeldLeases {
             }
         }
         // A lease that is not listed ends at its previous deadline.
+        self.held.retain(|_, held| held.deadline > sent.first_sent);
+        self.session_deadline = deadline;
         true
+    }
+
+    /// Returns whether leases have expired because the cluster stopped answering. A lease that an answer
+    /// did not extend expires alone and leaves the session's other leases as they are.
+    pub fn has_session_expired(&self, now: BootNs) -> bool {
+        now >= self.session_deadline && !self.held.is_empty()
     }
 
     /// Whether a write may be made visible now, and under which token. Read at the check; the token

@@ -62,7 +62,7 @@ pub struct ScopeReport {
     pub sealed_at: WallTime,
     /// Everything at or below it has been taken in.
     pub watermark: WallTime,
-    /// Newest input it knows of; ahead of `watermark` means work undone.
+    /// Ahead of `watermark` by as much as the holder's next batch is overdue.
     pub input: WallTime,
     /// Answer to a seal: the sink refuses below `token`.
     pub sealed: Option<Sealed>,

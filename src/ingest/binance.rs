@@ -13,18 +13,21 @@ use serde_json::value::RawValue;
 
 use super::decimal::SCALE_MAX;
 use super::fields::{Fields, read, scale_of_step};
-use super::model::{Instrument, Level, Side, Symbol, Trade, VenueId};
+use super::model::{Instrument, Level, PairStatus, Side, Symbol, Trade, VenueId};
+use super::rest::RestLimits;
 use super::venue::{
-    BookMessage, Capabilities, Channel, Cursor, DecodeError, TradePage, UpdateRange, Venue,
-    VenueEvent,
+    BookMessage, Capabilities, Channel, Cursor, DecodeError, LATEST_TRADES, TradePage, UpdateRange,
+    Venue, VenueEvent,
 };
 
 /// The most trades in one answer.
 const PAGE: usize = 1_000;
 
-#[derive(Debug)]
+/// Snapshot depths that the venue offers.
+pub const DEPTHS: [u16; 4] = [100, 500, 1_000, 5_000];
+
+#[derive(Debug, Default)]
 pub struct Binance {
-    depth: u16,
     /// By the venue's name: `BTCUSD`.
     pairs: BTreeMap<String, Instrument>,
     requests: u64,
@@ -113,10 +116,6 @@ struct Filter {
 }
 
 impl Binance {
-    pub fn new(depth: u16) -> Self {
-        Self { depth, pairs: BTreeMap::new(), requests: 0, asked: BTreeMap::new() }
-    }
-
     fn request(&mut self, method: &str, channel: Channel, symbols: &[Symbol]) -> Vec<String> {
         let kind = match channel {
             Channel::Trade => "aggTrade",
@@ -152,7 +151,6 @@ impl Binance {
                 out.push(VenueEvent::Refused { channel: None, symbol: None, reason });
             }
             (_, Some((channel, symbols)), None) => {
-                out.push(VenueEvent::Status { online: true });
                 out.extend(
                     symbols
                         .into_iter()
@@ -181,6 +179,19 @@ fn levels(instrument: &Instrument, data: &[(&str, &str)]) -> Result<Vec<Level>, 
     data.iter().map(|(price, qty)| fields.level(price, qty)).collect()
 }
 
+/// Returns the weight that the venue charges for a request.
+fn weight(path: &str) -> u32 {
+    let limit = path.rsplit_once("limit=").and_then(|(_, limit)| limit.parse::<u32>().ok());
+    match (path.starts_with("/api/v3/depth"), limit) {
+        (true, Some(..=100)) => 1,
+        (true, Some(..=500)) => 5,
+        (true, Some(..=1_000)) => 10,
+        (true, _) => 50,
+        (false, _) if path.starts_with("/api/v3/exchangeInfo") => 10,
+        (false, _) => 1,
+    }
+}
+
 impl Venue for Binance {
     fn capabilities(&self) -> Capabilities {
         Capabilities {
@@ -193,15 +204,22 @@ impl Venue for Binance {
             cuts_books: false,
             // Each ping is answered.
             silence_max: Duration::from_secs(15),
+            quiet_max: Duration::from_secs(15),
             // 300 attempts in 5 min per address.
             connect_every: Duration::from_secs(2),
             connect_burst: 10,
-            rest_every: Duration::from_secs(1),
+            // A weight of 1 200 a minute is allowed; this is at most 300 + 600.
+            rest: RestLimits {
+                per_weight: Duration::from_millis(100),
+                burst: 300,
+                weight,
+                ..RestLimits::per_pair(Duration::from_secs(1))
+            },
         }
     }
 
     fn anew(&self) -> Box<dyn Venue> {
-        Box::new(Self::new(self.depth))
+        Box::<Self>::default()
     }
 
     fn hello(&mut self) -> Vec<String> {
@@ -272,11 +290,14 @@ impl Venue for Binance {
         Some(format!("/api/v3/aggTrades?symbol={}&{from}&limit={PAGE}", name(symbol)))
     }
 
+    fn latest_trades_path(&self, symbol: &Symbol) -> String {
+        format!("/api/v3/aggTrades?symbol={}&limit={LATEST_TRADES}", name(symbol))
+    }
+
     fn decode_trades(&self, symbol: &Symbol, body: &[u8]) -> Result<TradePage, DecodeError> {
         let pair = self.pair(Channel::Trade, &name(symbol))?;
-        let rows: Vec<TradeData<'_>> = read(Channel::Trade, body)?;
-        let trades = rows.iter().map(|row| trade(pair, row)).collect::<Result<Vec<_>, _>>()?;
-        Ok(TradePage::of(trades, PAGE))
+        let rows: Vec<&RawValue> = read(Channel::Trade, body)?;
+        Ok(TradePage::read(&rows, PAGE, |row| trade(pair, &read(Channel::Trade, row)?)))
     }
 
     fn pairs_path(&self) -> &'static str {
@@ -292,14 +313,19 @@ impl Venue for Binance {
                 symbol: Symbol::exact(&format!("{}/{}", pair.base_asset, pair.quote_asset)).ok()?,
                 price_scale: Some(pair.quote_precision).filter(|scale| *scale <= SCALE_MAX)?,
                 qty_scale: scale_of_step(lot.step_size.as_deref()?)?,
-                online: pair.status == "TRADING",
+                status: match pair.status.as_str() {
+                    "TRADING" => PairStatus::Trading,
+                    "AUCTION_MATCH" | "CANCEL_ONLY" => PairStatus::Restricted,
+                    // Delisted pairs stay in the list as `BREAK`, like those on a break.
+                    _ => PairStatus::Suspended,
+                },
             })
         };
         Ok(listing.symbols.into_iter().filter_map(instrument).collect())
     }
 
-    fn book_path(&self, symbol: &Symbol) -> Option<String> {
-        Some(format!("/api/v3/depth?symbol={}&limit={}", name(symbol), self.depth))
+    fn book_path(&self, symbol: &Symbol, levels: usize) -> Option<String> {
+        Some(format!("/api/v3/depth?symbol={}&limit={levels}", name(symbol)))
     }
 
     fn decode_book(&self, symbol: &Symbol, body: &[u8]) -> Result<BookMessage, DecodeError> {

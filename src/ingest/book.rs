@@ -1,102 +1,80 @@
-//! One order book: levels by price on either side, no deeper than what was subscribed.
+//! One order book: levels by price on either side.
 //!
-//! Some venues tell of every level there is. Of those the best are kept, and nothing is known beyond the worst
-//! of them; once too few are left the book has to begin anew.
+//! Kraken maintains a window of fixed depth. The other venues send every level, and all are kept. If
+//! their snapshot was truncated, nothing is known beyond its worst level, and the book needs a new
+//! snapshot when the price moves there.
 //!
-//! A book belongs to one subscription. After a proven gap it is thrown away and begun again from
-//! a snapshot; a snapshot is never merged into levels from before it.
+//! A snapshot replaces the book; it is never merged with older levels.
 
 use std::collections::BTreeMap;
 
 use super::model::Level;
 
+/// Levels kept per side. Coinbase's deepest book has about 40 000.
+const LEVELS_MAX: usize = 200_000;
+/// A truncated side is refilled at this size, while its best levels are still exact.
+const REFILL_AT: usize = 25;
+
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Book {
-    depth: usize,
+    /// The depth at which the venue cuts the book, if it does.
+    window: Option<usize>,
     /// price → quantity, never zero.
     asks: BTreeMap<i64, i64>,
     bids: BTreeMap<i64, i64>,
-    /// Where the venue cuts nothing.
-    known_to: Option<Ends>,
-}
-
-/// The worst prices of which everything is known; without one, of all.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-struct Ends {
-    bid: Option<i64>,
-    ask: Option<i64>,
+    /// The worst prices up to which each side is known, if it was truncated.
+    bid_end: Option<i64>,
+    ask_end: Option<i64>,
 }
 
 impl Book {
-    /// The venue cuts it at that depth.
+    /// Creates a book that the venue cuts at `depth` levels per side.
     pub fn new(depth: usize) -> Self {
-        Self { depth, asks: BTreeMap::new(), bids: BTreeMap::new(), known_to: None }
+        Self { window: Some(depth), ..Self::of_all_levels() }
     }
 
-    /// The venue tells of every level, and at least so many are kept.
-    pub fn of_all_levels(depth: usize) -> Self {
-        Self { known_to: Some(Ends::default()), ..Self::new(depth) }
+    /// Creates a book that keeps every level it receives.
+    pub fn of_all_levels() -> Self {
+        let (asks, bids) = (BTreeMap::new(), BTreeMap::new());
+        Self { window: None, asks, bids, bid_end: None, ask_end: None }
     }
 
-    /// Replaces what was there.
+    /// Replaces the book with a complete snapshot.
     pub fn restart(&mut self, bids: &[Level], asks: &[Level]) {
-        self.asks.clear();
-        self.bids.clear();
-        if self.known_to.is_some() {
-            self.known_to = Some(Ends::default());
-            set_levels(&mut self.bids, bids);
-            set_levels(&mut self.asks, asks);
-            // A listing of so many may go on behind them.
-            self.let_go(self.depth);
-        } else {
-            self.apply(bids, asks);
+        *self = Self { window: self.window, ..Self::of_all_levels() };
+        self.apply(bids, asks);
+    }
+
+    /// Records that the last snapshot was limited to `levels` per side.
+    pub fn truncated_at(&mut self, levels: usize) {
+        if self.bids.len() >= levels {
+            self.bid_end = self.bids.keys().next().copied();
+        }
+        if self.asks.len() >= levels {
+            self.ask_end = self.asks.keys().next_back().copied();
         }
     }
 
     /// Applies one message. The same level may occur twice in it, and the later one counts; levels
     /// that leave the window are cut after the whole message, because no venue deletes them.
     pub fn apply(&mut self, bids: &[Level], asks: &[Level]) {
-        if let Some(Ends { bid, ask }) = self.known_to {
-            let known = |level: &&Level| bid.is_none_or(|worst| level.price >= worst);
-            set_levels(&mut self.bids, bids.iter().filter(known));
-            let known = |level: &&Level| ask.is_none_or(|worst| level.price <= worst);
-            set_levels(&mut self.asks, asks.iter().filter(known));
-            self.let_go(self.depth * 2);
-            return;
-        }
-        set_levels(&mut self.bids, bids);
-        set_levels(&mut self.asks, asks);
-        while self.bids.len() > self.depth {
+        let (bid_end, ask_end) = (self.bid_end, self.ask_end);
+        set_levels(&mut self.bids, bids.iter().filter(|it| bid_end.is_none_or(|e| it.price >= e)));
+        set_levels(&mut self.asks, asks.iter().filter(|it| ask_end.is_none_or(|e| it.price <= e)));
+        let depth = self.window.unwrap_or(LEVELS_MAX);
+        while self.bids.len() > depth {
             self.bids.pop_first();
         }
-        while self.asks.len() > self.depth {
+        while self.asks.len() > depth {
             self.asks.pop_last();
         }
+        self.truncated_at(LEVELS_MAX);
     }
 
-    /// Keeps the best levels of a side that has at least so many.
-    fn let_go(&mut self, from: usize) {
-        let Some(ends) = &mut self.known_to else { return };
-        if self.bids.len() >= from {
-            while self.bids.len() > self.depth {
-                self.bids.pop_first();
-            }
-            ends.bid = self.bids.first_key_value().map(|(price, _)| *price);
-        }
-        if self.asks.len() >= from {
-            while self.asks.len() > self.depth {
-                self.asks.pop_last();
-            }
-            ends.ask = self.asks.last_key_value().map(|(price, _)| *price);
-        }
-    }
-
-    /// So many levels have gone that the next ones may be among those that are not known.
+    /// Returns whether the price has moved close to the end of what is known.
     pub fn runs_short(&self) -> bool {
-        let few = self.depth / 4;
-        self.known_to.is_some_and(|Ends { bid, ask }| {
-            (bid.is_some() && self.bids.len() <= few) || (ask.is_some() && self.asks.len() <= few)
-        })
+        (self.bid_end.is_some() && self.bids.len() <= REFILL_AT)
+            || (self.ask_end.is_some() && self.asks.len() <= REFILL_AT)
     }
 
     /// Lowest price first.
@@ -165,30 +143,41 @@ mod tests {
         assert_eq!((book.best_bid(), book.best_ask()), (Some(level(9, 5)), None));
     }
 
-    /// The kept part is always what a book of all levels shows, until it says that it runs short.
     #[test]
-    fn of_all_levels_the_best_are_kept_and_are_right() {
+    fn a_truncated_book_is_exact_as_far_as_it_goes_and_asks_for_a_refill() {
         let random = SeededRandom::new(7);
         let draw = |below| i64::try_from(random.below(below)).expect("a small number");
-        let (mut kept, mut all) = (Book::of_all_levels(8), Book::new(usize::MAX));
-        let mut restarts = 0;
-        for _ in 0..20_000 {
-            let change = level(draw(60), draw(3).min(1) * draw(9));
+        let (mut kept, mut all) = (Book::of_all_levels(), Book::of_all_levels());
+        let dense: Vec<Level> = (0..200).map(|price| level(price, 1)).collect();
+        all.restart(&dense, &dense);
+        let mut refills = 0;
+        for step in 0..20_000 {
+            if step == 0 || kept.runs_short() {
+                let bids: Vec<_> = all.bids().take(40).collect();
+                kept.restart(&bids, &all.asks().take(40).collect::<Vec<_>>());
+                kept.truncated_at(40);
+                refills += 1;
+            }
+            let change = level(draw(200), draw(2) * (1 + draw(9)));
             let (bids, asks) =
                 if draw(2) == 0 { (vec![change], vec![]) } else { (vec![], vec![change]) };
             all.apply(&bids, &asks);
             kept.apply(&bids, &asks);
-            if kept.runs_short() {
-                let (bids, asks): (Vec<_>, Vec<_>) = (all.bids().collect(), all.asks().collect());
-                kept.restart(&bids, &asks);
-                restarts += 1;
-            }
             assert!(all.bids().zip(kept.bids()).all(|(all, kept)| all == kept));
             assert!(all.asks().zip(kept.asks()).all(|(all, kept)| all == kept));
             assert_eq!((all.best_bid(), all.best_ask()), (kept.best_bid(), kept.best_ask()));
-            assert!(kept.level_count().0 < 16 && kept.level_count().1 < 16);
         }
-        assert!(restarts > 0, "it never ran short");
+        assert!(refills > 1, "it never ran short");
+    }
+
+    #[test]
+    fn a_complete_book_keeps_every_level_however_far_the_price_moves() {
+        let mut book = Book::of_all_levels();
+        let bids: Vec<Level> = (1..=40_000).map(|price| level(price, 1)).collect();
+        book.restart(&bids, &[level(50_000, 1)]);
+        let swept: Vec<Level> = (11..=40_000).map(|price| level(price, 0)).collect();
+        book.apply(&swept, &[]);
+        assert_eq!((book.best_bid(), book.runs_short()), (Some(level(10, 1)), false));
     }
 
     #[test]

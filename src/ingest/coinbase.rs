@@ -12,9 +12,11 @@ use serde_json::json;
 use serde_json::value::RawValue;
 
 use super::fields::{Fields, dashed, from_dashed, read, scale_of_step};
-use super::model::{Instrument, Side, Symbol, Trade, VenueId};
+use super::model::{Instrument, PairStatus, Side, Symbol, Trade, VenueId};
+use super::rest::RestLimits;
 use super::venue::{
-    BookMessage, Capabilities, Channel, Cursor, DecodeError, TradePage, Venue, VenueEvent,
+    BookMessage, Capabilities, Channel, Cursor, DecodeError, LATEST_TRADES, TradePage, Venue,
+    VenueEvent,
 };
 use super::venue_time::rfc3339_us;
 
@@ -101,6 +103,8 @@ struct PairData {
     quote_increment: String,
     base_increment: String,
     status: String,
+    #[serde(default)]
+    trading_disabled: bool,
 }
 
 fn request(kind: &str, channel: &str, symbols: &[Symbol]) -> String {
@@ -222,7 +226,6 @@ impl Coinbase {
 
 /// All that the connection is subscribed to now.
 fn subscribed(envelope: &Envelope<'_>, out: &mut Vec<VenueEvent>) -> Result<(), DecodeError> {
-    out.push(VenueEvent::Status { online: true });
     for event in events::<Subscriptions>(Channel::Instrument, envelope)? {
         for channel in [Channel::Trade, Channel::Book] {
             let products = channel_name(channel).and_then(|name| event.subscriptions.get(name));
@@ -240,16 +243,18 @@ impl Venue for Coinbase {
         Capabilities {
             venue: VenueId::Coinbase,
             channels: Channel::ALL,
-            // One lost frame begins all books of its connection anew.
-            pairs_max: 50,
+            // The venue refuses a 31st book: "too many L2 streams requested in a single session".
+            pairs_max: 30,
             lives_for: None,
             lists_pairs: false,
             cuts_books: false,
             // A heartbeat comes each second.
             silence_max: Duration::from_secs(5),
+            quiet_max: Duration::from_secs(10),
+            // A new connection sends three messages, and an address may send eight a second.
             connect_every: Duration::from_secs(1),
-            connect_burst: 5,
-            rest_every: Duration::from_millis(200),
+            connect_burst: 1,
+            rest: RestLimits::per_pair(Duration::from_millis(200)),
         }
     }
 
@@ -308,10 +313,12 @@ impl Venue for Coinbase {
     fn decode_trades(&self, symbol: &Symbol, body: &[u8]) -> Result<TradePage, DecodeError> {
         let channel = Channel::Trade;
         let instrument = self.pair(channel, &dashed(symbol))?;
-        let rows: Vec<TradeData<'_>> = read(channel, body)?;
-        let trades = rows.iter().map(|row| trade(instrument, row));
-        let trades = trades.collect::<Result<Vec<_>, _>>()?;
-        Ok(TradePage::of(trades, PAGE))
+        let rows: Vec<&RawValue> = read(channel, body)?;
+        Ok(TradePage::read(&rows, PAGE, |row| trade(instrument, &read(channel, row)?)))
+    }
+
+    fn latest_trades_path(&self, symbol: &Symbol) -> String {
+        format!("/products/{}/trades?limit={LATEST_TRADES}", dashed(symbol))
     }
 
     fn pairs_path(&self) -> &'static str {
@@ -327,7 +334,11 @@ impl Venue for Coinbase {
                 symbol: Symbol::exact(&symbol).ok()?,
                 price_scale: scale_of_step(&pair.quote_increment)?,
                 qty_scale: scale_of_step(&pair.base_increment)?,
-                online: pair.status == "online",
+                status: match (pair.status.as_str(), pair.trading_disabled) {
+                    ("online", false) => PairStatus::Trading,
+                    ("delisted", _) => PairStatus::Delisted,
+                    _ => PairStatus::Suspended,
+                },
             })
         };
         Ok(listing.into_iter().filter_map(instrument).collect())

@@ -3,7 +3,7 @@
 use super::feed::{FeedEvent, FeedReport};
 use super::history::VenueHistory;
 use super::intake::Intake;
-use super::pace::ConnectBudget;
+use super::pace::Budget;
 use super::region_updates::{RegionUpdate, UPDATES_MAX, UpdateRouter};
 use super::rest::RestClient;
 use super::sequence::ResumePoints;
@@ -14,6 +14,7 @@ use super::venue::Channel;
 use cryptorun_platform::Platform;
 use cryptorun_platform::boxed;
 use cryptorun_platform::dial::{Dial, UrlError};
+use cryptorun_platform::web::Web;
 use futures_util::future::{join, join_all, select_all};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -46,16 +47,16 @@ impl Connections {
     pub fn open(
         platform: Platform,
         dial: Arc<dyn Dial>,
+        web: Arc<dyn Web>,
         settings: &VenueSettings,
         resume: &ResumePoints,
         events: mpsc::Sender<FeedEvent>,
     ) -> Result<(Self, Feed), UrlError> {
         let abilities = settings.adapter().capabilities();
         let (clock, share) = (platform.clock, settings.clients.max(1));
-        let rest_every = abilities.rest_every * share;
-        let rest = RestClient::new(clock.clone(), dial.clone(), &settings.rest_url, rest_every)?;
-        let budget =
-            ConnectBudget::new(abilities.connect_every * share, abilities.connect_burst / share);
+        let limits = abilities.rest.shared_by(share);
+        let rest = RestClient::new(clock.clone(), web, &settings.rest_url, limits)?;
+        let budget = Budget::new(abilities.connect_every * share, abilities.connect_burst / share);
         let (rest, budget) = (Arc::new(rest), Arc::new(Mutex::new(budget)));
         let reach = Connector { clock, dial, rest: Arc::clone(&rest), budget };
         let (mut sessions, mut feeds) = (Vec::new(), Vec::new());

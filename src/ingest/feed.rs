@@ -83,22 +83,77 @@ pub enum BookGap {
     Missing,
 }
 
+impl BookGap {
+    pub fn description(self) -> &'static str {
+        match self {
+            Self::Checksum => "the book keeps failing the venue's checksum",
+            Self::Unreadable => "the venue's book messages cannot be read",
+            Self::NoSnapshot => "the venue sends no snapshot of the book",
+            Self::Crossed => "the venue's best bid stays above its best ask",
+            Self::Missing => "changes of the book keep getting lost",
+        }
+    }
+}
+
 /// How one symbol stands. A reader may trust `Live` alone.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum SymbolState {
-    /// Never had data on this connection.
+    /// Its book or its last trade has not been confirmed on this connection yet.
     #[default]
     Waiting,
+    /// Subscribed and verified, however rarely it trades.
     Live,
     Gap {
         since: BootTime,
     },
-    /// No data for longer than its venue is ever silent, or no connection.
+    /// There is no connection.
     Stale {
         since: BootTime,
     },
-    /// The venue does not offer it.
+    /// The venue does not stream its trades; see [`SymbolReport::set_aside`].
     Refused,
+}
+
+/// Why a pair, or its book, is not streamed now. It is retried with backoff.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct SetAside {
+    pub cause: SetAsideCause,
+    /// The venue's own text, or ours.
+    pub reason: String,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum SetAsideCause {
+    /// The venue has not traded the pair since this process started. Venues list different pairs, so
+    /// this is not a fault.
+    Unlisted,
+    Delisted,
+    Suspended,
+    /// The venue refused or ignored the subscription.
+    Refused,
+    /// The book fails verification or is not sent. Trades are unaffected.
+    Book,
+}
+
+impl SetAsideCause {
+    pub const ALL: [Self; 5] =
+        [Self::Unlisted, Self::Delisted, Self::Suspended, Self::Refused, Self::Book];
+
+    /// Returns the label value used in metrics and JSON.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Unlisted => "unlisted",
+            Self::Delisted => "delisted",
+            Self::Suspended => "suspended",
+            Self::Refused => "refused",
+            Self::Book => "book",
+        }
+    }
+
+    /// Returns whether the venue itself does not trade the pair, so that no region can receive it.
+    pub fn is_venue_wide(self) -> bool {
+        matches!(self, Self::Unlisted | Self::Delisted | Self::Suspended)
+    }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -117,15 +172,21 @@ pub enum Phase {
 pub struct FeedReport {
     pub venue: Option<VenueId>,
     pub phase: Phase,
-    /// Whether the venue says its engine is in normal operation.
-    pub venue_online: bool,
+    /// Whether a connection for trades works. Quiet and set-aside pairs do not change this.
+    pub live: bool,
+    /// The venue's word for its state while it is not in normal operation.
+    pub maintenance: Option<String>,
+    /// Why the last connection ended.
+    pub last_error: Option<String>,
+    /// The end of the last REST pause that the venue asked for.
+    pub rest_paused_until: BootTime,
     pub connections: u64,
     pub frames: u64,
     pub data_frames: u64,
     pub quarantined: u64,
     pub unknown: u64,
     pub refused: u64,
-    /// When the market last spoke, over any connection: a trade or a book, not what a venue answers.
+    /// When a stream was last shown to work: by market data, or by REST confirming that there was none.
     pub last_data: Option<BootTime>,
     /// What it says usually comes so long after, by the venue's clock and ours.
     pub delay_us: Option<i64>,
@@ -152,14 +213,18 @@ pub struct SymbolReport {
     /// The last one that was not, and for how long of the last five minutes there was none.
     pub last_quote: Option<Quote>,
     pub doubted: Duration,
-    /// Why the venue turned it down.
-    pub refusal: Option<String>,
+    pub set_aside: Option<SetAside>,
 }
 
 impl SymbolReport {
     /// Its trades, and the book of another connection.
     fn with_book(&self, book: Self) -> Self {
-        let state = if self.state == SymbolState::Live { book.state } else { self.state };
+        let state = match (self.state, book.state) {
+            // The two connections refresh the listing at different times.
+            (SymbolState::Live, SymbolState::Refused) => SymbolState::Waiting,
+            (SymbolState::Live, book) => book,
+            (trades, _) => trades,
+        };
         Self {
             state,
             gaps: self.gaps + book.gaps,
@@ -170,7 +235,7 @@ impl SymbolReport {
             quote: book.quote,
             last_quote: book.last_quote,
             doubted: book.doubted,
-            refusal: self.refusal.clone().or(book.refusal),
+            set_aside: self.set_aside.clone().or(book.set_aside),
             ..self.clone()
         }
     }
@@ -181,10 +246,13 @@ impl FeedReport {
     pub fn joined(mut reports: impl Iterator<Item = Arc<Self>>) -> Self {
         let mut all = reports.next().map_or_else(Self::default, Arc::unwrap_or_clone);
         for other in reports {
-            if all.phase == Phase::Live && !other.is_refused() {
+            if all.phase == Phase::Live {
                 all.phase = other.phase;
             }
-            all.venue_online &= other.venue_online;
+            all.live |= other.live;
+            all.maintenance = all.maintenance.or_else(|| other.maintenance.clone());
+            all.last_error = all.last_error.or_else(|| other.last_error.clone());
+            all.rest_paused_until = all.rest_paused_until.max(other.rest_paused_until);
             all.delay_us = other.delay_us.or(all.delay_us);
             all.add(&other);
             for (symbol, report) in &other.symbols {
@@ -196,11 +264,6 @@ impl FeedReport {
             }
         }
         all
-    }
-
-    /// Whether the venue has none of its pairs.
-    fn is_refused(&self) -> bool {
-        !self.symbols.is_empty() && self.symbols.values().all(|it| it.state == SymbolState::Refused)
     }
 
     /// What another connection has counted, as well.
@@ -219,10 +282,8 @@ impl FeedReport {
         let symbols = || self.symbols.values();
         let sum = |field: fn(&SymbolReport) -> u64| symbols().map(field).sum::<u64>();
         let gaps_open = symbols().map(|symbol| symbol.gaps_open).sum();
-        let wanted = || symbols().filter(|symbol| symbol.state != SymbolState::Refused);
-        let all_live = wanted().all(|symbol| symbol.state == SymbolState::Live);
         FeedState {
-            live: self.phase == Phase::Live && all_live && wanted().next().is_some(),
+            live: self.live,
             frames: self.frames,
             trades: sum(|symbol| symbol.trades),
             gaps: sum(|symbol| symbol.gaps),

@@ -5,6 +5,9 @@ use super::model::{Instrument, Level, Side, Source, Symbol, Trade, VenueId};
 use super::venue::{Channel, DecodeError};
 use serde::Deserialize;
 
+/// More decimals than this, beyond those declared, are damage: no venue's tick is that fine.
+const UNDECLARED_SCALE_MAX: u8 = 12;
+
 pub struct Fields<'a> {
     pub channel: Channel,
     pub instrument: &'a Instrument,
@@ -26,16 +29,21 @@ impl Fields<'_> {
         })
     }
 
-    fn numbers(&self, price: &str, qty: &str) -> Result<Level, DecodeError> {
-        Ok(Level {
-            price: self.number("price", price, self.instrument.price_scale)?,
-            qty: self.number("qty", qty, self.instrument.qty_scale)?,
+    /// Reads a trade's number at the declared scale, or at the smallest one that holds it: the trade
+    /// may predate a coarser tick size, or follow a finer one that is not known here yet.
+    fn exact(&self, what: &'static str, text: &str, scale: u8) -> Result<(i64, u8), DecodeError> {
+        self.number(what, text, scale).map(|number| (number, scale)).or_else(|error| {
+            let fits = |scale| Some((parse_fixed(text, scale).ok()?, scale));
+            (scale..=UNDECLARED_SCALE_MAX).find_map(fits).ok_or(error)
         })
     }
 
     /// A price level; without a quantity it is gone.
     pub fn level(&self, price: &str, qty: &str) -> Result<Level, DecodeError> {
-        let level = self.numbers(price, qty)?;
+        let level = Level {
+            price: self.number("price", price, self.instrument.price_scale)?,
+            qty: self.number("qty", qty, self.instrument.qty_scale)?,
+        };
         match level.price < 0 || level.qty < 0 {
             true => Err(self.malformed("level")),
             false => Ok(level),
@@ -51,15 +59,14 @@ impl Fields<'_> {
         taker: Option<Side>,
         at_us: Option<u64>,
     ) -> Result<Trade, DecodeError> {
-        let Level { price, qty } = self.numbers(price, qty)?;
+        let (price, price_scale) = self.exact("price", price, self.instrument.price_scale)?;
+        let (qty, qty_scale) = self.exact("qty", qty, self.instrument.qty_scale)?;
         let taker = taker.ok_or_else(|| self.malformed("side"))?;
         let at_us = at_us.filter(|at| *at > 0).ok_or_else(|| self.malformed("timestamp"))?;
         if price <= 0 || qty <= 0 {
             return Err(self.malformed(if price <= 0 { "price" } else { "qty" }));
         }
-        let Instrument { symbol, price_scale, qty_scale, .. } = self.instrument;
-        let source = Source { venue, symbol: symbol.clone() };
-        let (price_scale, qty_scale) = (*price_scale, *qty_scale);
+        let source = Source { venue, symbol: self.instrument.symbol.clone() };
         Ok(Trade { source, id, price, qty, price_scale, qty_scale, taker, at_us })
     }
 }

@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use async_trait::async_trait;
 use futures_util::future::join_all;
 
-use super::model::{Source, Symbol, Trade, VenueId};
+use super::model::{PairStatus, Source, Symbol, Trade, VenueId};
 use super::rest::RestClient;
 use super::venue::{Cursor, Venue};
 
@@ -72,7 +72,7 @@ impl VenueHistory {
             }
             adapter.venue.instrument_path(symbol)
         };
-        let body = self.rest.get(&path).await.map_err(|error| error.to_string())?;
+        let body = self.rest.listing(&path).await.map_err(|error| error.to_string())?.body;
         let mut adapter = self.adapter();
         let instruments = adapter.venue.decode_instruments(symbol, &body);
         for instrument in instruments.map_err(|error| error.to_string())? {
@@ -85,9 +85,10 @@ impl VenueHistory {
 
     async fn listed(&self) -> Result<BTreeSet<Symbol>, String> {
         let path = self.adapter().venue.pairs_path();
-        let body = self.rest.get(path).await.map_err(|error| error.to_string())?;
+        let body = self.rest.listing(path).await.map_err(|error| error.to_string())?.body;
         let pairs = self.adapter().venue.decode_pairs(&body).map_err(|error| error.to_string())?;
-        Ok(pairs.into_iter().filter(|pair| pair.online).map(|pair| pair.symbol).collect())
+        let trading = pairs.into_iter().filter(|pair| pair.status == PairStatus::Trading);
+        Ok(trading.map(|pair| pair.symbol).collect())
     }
 
     fn adapter(&self) -> MutexGuard<'_, Adapter> {
@@ -110,9 +111,13 @@ impl History for VenueHistory {
         for _ in 0..PAGES_MAX {
             let path = self.adapter().venue.trades_path(symbol, from);
             let path = path.ok_or_else(|| format!("{source} is not listed by time"))?;
-            let body = self.rest.get(&path).await.map_err(|error| error.to_string())?;
+            let response = self.rest.get(symbol.as_str(), &path).await;
+            let body = response.map_err(|error| error.to_string())?.body;
             let page = self.adapter().venue.decode_trades(symbol, &body);
             let page = page.map_err(|error| error.to_string())?;
+            if page.unreadable > 0 {
+                return Err(format!("the venue's history of {source} has unreadable rows there"));
+            }
             let over = page.trades.iter().any(|trade| trade.at_us >= to_us);
             let last = trades.last().map(|trade| trade.id);
             let new = page.trades.into_iter().filter(|trade| last.is_none_or(|id| trade.id > id));

@@ -9,7 +9,8 @@
 //! What always holds:
 //!  1. a trade id of a source leaves here at most once, and a missing one is named as a gap;
 //!  2. a book that failed its checksum shows no price until a new snapshot has passed;
-//!  3. nothing a venue sends can stop the process.
+//!  3. nothing a venue sends can stop the process;
+//!  4. a fault of one pair never ends its connection: the pair is set aside and retried.
 //!
 //! Deliberately absent: leases and tokens. Ingestion never waits for the control plane.
 

@@ -95,7 +95,24 @@ pub struct Instrument {
     pub symbol: Symbol,
     pub price_scale: u8,
     pub qty_scale: u8,
-    pub online: bool,
+    pub status: PairStatus,
+}
+
+/// A pair's status in the venue's listing.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum PairStatus {
+    Trading,
+    /// Only some order types are accepted; market data is still published.
+    Restricted,
+    Suspended,
+    Delisted,
+}
+
+impl PairStatus {
+    /// Returns whether the venue publishes market data for the pair.
+    pub fn has_data(self) -> bool {
+        matches!(self, Self::Trading | Self::Restricted)
+    }
 }
 
 /// The side that took liquidity.

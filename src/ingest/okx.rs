@@ -1,4 +1,4 @@
-//! OKX v5, the American entity, whose pairs are paid in dollars.
+//! OKX v5, the US entity. Its dollar books are named `BTC-USDC`.
 //!
 //! The stream of books has trades too, several at once as one; single ones come by an address of their own. So there
 //! are two connections: of each this adapter speaks one part. Trades are numbered by one for each pair and are listed
@@ -14,10 +14,11 @@ use serde_json::value::RawValue;
 use super::book::Book;
 use super::decimal::render;
 use super::fields::{Fields, dashed, from_dashed, read, scale_of_step};
-use super::model::{Instrument, Level, Side, Symbol, Trade, VenueId};
+use super::model::{Instrument, Level, PairStatus, Side, Symbol, Trade, VenueId};
+use super::rest::RestLimits;
 use super::venue::{
-    BookMessage, Capabilities, Channel, ChecksumResult, Cursor, DecodeError, TradePage,
-    UpdateRange, Venue, VenueEvent,
+    BookMessage, Capabilities, Channel, ChecksumResult, Cursor, DecodeError, LATEST_TRADES,
+    TradePage, UpdateRange, Venue, VenueEvent,
 };
 
 /// The most trades in one answer.
@@ -206,6 +207,11 @@ fn channel_of(name: &str) -> Option<Channel> {
     [Channel::Trade, Channel::Book].into_iter().find(|channel| name_of(*channel) == Some(name))
 }
 
+/// Returns the word after `key` in an error text.
+fn named<'a>(text: &'a str, key: &str) -> Option<&'a str> {
+    text.split_once(key)?.1.split([',', ' ']).next()
+}
+
 /// CRC32 over the best levels, a bid and an ask in turn, written as short as they can be.
 fn checksum(book: &Book, instrument: &Instrument) -> u32 {
     let text = |value: i64, scale| {
@@ -243,10 +249,12 @@ impl Venue for Okx {
             cuts_books: false,
             // Each ping is answered.
             silence_max: Duration::from_secs(15),
+            // A check takes two of the 480 requests an hour that a connection may send.
+            quiet_max: Duration::from_secs(30),
             // Three a second are allowed for each address.
             connect_every: Duration::from_secs(1),
-            connect_burst: 3,
-            rest_every: Duration::from_millis(200),
+            connect_burst: 2,
+            rest: RestLimits::per_pair(Duration::from_millis(200)),
         }
     }
 
@@ -289,14 +297,17 @@ impl Venue for Okx {
                 return result;
             }
             (Some("subscribe"), Some(channel), symbol) => {
-                out.push(VenueEvent::Status { online: true });
                 out.push(VenueEvent::Subscribed { channel, symbol });
             }
             (Some("unsubscribe"), Some(channel), symbol) => {
                 out.push(VenueEvent::Unsubscribed { channel, symbol });
             }
             (Some("error"), channel, symbol) => {
-                let reason = envelope.msg.unwrap_or_default().chars().take(200).collect();
+                // Errors have no `arg`; the text says "… channel:books,instId:ODD-USD doesn't exist".
+                let text = envelope.msg.unwrap_or_default();
+                let channel = channel.or_else(|| channel_of(named(&text, "channel:")?));
+                let symbol = symbol.or_else(|| from_dashed(named(&text, "instId:")?));
+                let reason = text.chars().take(200).collect();
                 out.push(VenueEvent::Refused { channel, symbol, reason });
             }
             (Some("notice"), ..) if envelope.code == Some(ENDING) => out.push(VenueEvent::Ending),
@@ -329,10 +340,13 @@ impl Venue for Okx {
 
     fn decode_trades(&self, symbol: &Symbol, body: &[u8]) -> Result<TradePage, DecodeError> {
         let channel = Channel::Trade;
-        let rows: Vec<TradeData<'_>> = answered(channel, body)?;
+        let rows: Vec<&RawValue> = answered(channel, body)?;
         let instrument = self.pair(channel, symbol)?;
-        let trades = rows.iter().map(|row| trade(instrument, row));
-        Ok(TradePage::of(trades.collect::<Result<_, _>>()?, PAGE))
+        Ok(TradePage::read(&rows, PAGE, |row| trade(instrument, &read(channel, row)?)))
+    }
+
+    fn latest_trades_path(&self, symbol: &Symbol) -> String {
+        format!("/api/v5/market/trades?instId={}&limit={LATEST_TRADES}", dashed(symbol))
     }
 
     fn pairs_path(&self) -> &'static str {
@@ -346,7 +360,11 @@ impl Venue for Okx {
                 symbol: Symbol::exact(&format!("{}/{}", pair.base_ccy, pair.quote_ccy)).ok()?,
                 price_scale: scale_of_step(pair.tick_sz)?,
                 qty_scale: scale_of_step(pair.lot_sz)?,
-                online: pair.state == "live",
+                status: match pair.state {
+                    "live" => PairStatus::Trading,
+                    "post_only" => PairStatus::Restricted,
+                    _ => PairStatus::Suspended,
+                },
             })
         };
         Ok(pairs.into_iter().filter_map(instrument).collect())

@@ -15,29 +15,38 @@ pub fn backoff(failures: u32, random: &dyn Random) -> Duration {
     if failures == 0 {
         return Duration::ZERO;
     }
-    let doublings = (failures - 1).min(16);
-    let cap = BACKOFF_FIRST.saturating_mul(1 << doublings).min(BACKOFF_MAX);
+    let cap = doubled(BACKOFF_FIRST, failures - 1, BACKOFF_MAX);
     let nanos = u64::try_from(cap.as_nanos()).unwrap_or(u64::MAX);
     Duration::from_nanos(random.below(nanos))
 }
 
-/// One attempt per `every`, after `burst` at once: venues ban addresses that knock too often.
+/// Returns `first` doubled for each earlier failure, up to `max`.
+pub fn doubled(first: Duration, failures: u32, max: Duration) -> Duration {
+    first.saturating_mul(2u32.saturating_pow(failures)).min(max)
+}
+
+/// A token bucket: one unit per `every`, after `burst` at once. Venues ban addresses that exceed it.
 #[derive(Debug)]
-pub struct ConnectBudget {
+pub struct Budget {
     every: Duration,
     burst: u32,
     /// The moment from which all of the burst would be there again.
     full_at: BootTime,
 }
 
-impl ConnectBudget {
+impl Budget {
     pub fn new(every: Duration, burst: u32) -> Self {
         Self { every, burst: burst.max(1), full_at: BootTime::default() }
     }
 
     /// Takes an attempt, and says how long to wait before making it.
     pub fn take(&mut self, now: BootTime) -> Duration {
-        self.full_at = self.full_at.max(now) + self.every;
+        self.take_many(now, 1)
+    }
+
+    /// Takes `cost` units at once.
+    pub fn take_many(&mut self, now: BootTime, cost: u32) -> Duration {
+        self.full_at = self.full_at.max(now) + self.every * cost;
         (self.full_at - now).saturating_sub(self.every * self.burst)
     }
 }
@@ -79,7 +88,7 @@ mod tests {
 
     #[test]
     fn ten_attempts_at_once_and_then_one_each_five_seconds() {
-        let mut budget = ConnectBudget::new(Duration::from_secs(5), 10);
+        let mut budget = Budget::new(Duration::from_secs(5), 10);
         let now = BootTime::default() + Duration::from_secs(100);
         let waits: Vec<u64> = (0..12).map(|_| budget.take(now).as_secs()).collect();
         assert_eq!(waits, [0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 5, 10]);

@@ -1,154 +1,201 @@
-//! A venue's REST endpoint, asked no faster than it allows.
+//! A venue's REST API, called no faster than the venue allows.
 //!
-//! Venues count what is asked about one pair apart from the rest, so 300 pairs that missed something
-//! are repaired beside each other and not in one line.
-//!
-//! Requests are rare (a gap, an unknown pair), so each has a connection of its own and no pool can
-//! hold a dead one.
+//! Requests about different pairs wait in separate queues, so 300 pairs are repaired side by side.
+//! When the venue reports a rate limit, no request is sent until the time it names has passed.
 
 use std::io;
-use std::sync::Arc;
-use std::sync::Mutex;
-use std::sync::PoisonError;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
-use cryptorun_platform::clock::Clock;
-use cryptorun_platform::dial::{Dial, Endpoint, UrlError, driving};
-use http_body_util::{BodyExt, Empty, Limited};
-use hyper::Request;
-use hyper::header::{ACCEPT, HOST, USER_AGENT};
-use hyper_util::rt::TokioIo;
+use cryptorun_core::time::WallTime;
+use cryptorun_platform::clock::{BootTime, Clock};
+use cryptorun_platform::dial::{Endpoint, UrlError};
+use cryptorun_platform::web::{Web, retry_after, server_time};
+use hyper::header::{ACCEPT, HeaderMap};
+use hyper::{Request, StatusCode};
 
-use super::pace::RequestQueues;
+use super::pace::{Budget, RequestQueues};
 
 /// A thousand trades are about 100 kB; a list of every pair is 1 MB.
 const BODY_MAX: usize = 8 << 20;
 
-/// Between any two requests, whatever they are about.
-const APART: Duration = Duration::from_millis(100);
-
 /// From dialling to the last byte.
 const REQUEST_MAX: Duration = Duration::from_secs(10);
 
+/// Connections to one venue share a list of pairs that is at most this old.
+const LISTING_MAX_AGE: Duration = Duration::from_secs(10);
+
+/// The pause when a venue reports a rate limit without `Retry-After`.
+const DEFAULT_PAUSE: Duration = Duration::from_secs(30);
+/// Binance's longest ban.
+const PAUSE_MAX: Duration = Duration::from_secs(3 * 24 * 3_600);
+
+/// A venue's REST limits for one IP address, with a margin.
+#[derive(Debug, Clone, Copy)]
+pub struct RestLimits {
+    /// Time between two requests about the same pair.
+    pub per_pair: Duration,
+    /// Time per unit of weight, over all requests.
+    pub per_weight: Duration,
+    /// Weight that may be spent at once.
+    pub burst: u32,
+    /// Returns the weight of a request by its path.
+    pub weight: fn(&str) -> u32,
+    /// Returns whether a body with status 200 reports a rate limit.
+    pub is_throttled: fn(&[u8]) -> bool,
+}
+
+impl RestLimits {
+    /// Eight requests a second, all of equal weight: Coinbase and OKX allow ten.
+    pub const fn per_pair(per_pair: Duration) -> Self {
+        let per_weight = Duration::from_millis(125);
+        Self { per_pair, per_weight, burst: 1, weight: |_| 1, is_throttled: |_| false }
+    }
+
+    /// Returns the share of one of `clients` programs behind the same address.
+    pub fn shared_by(self, clients: u32) -> Self {
+        let (per_pair, per_weight) = (self.per_pair * clients, self.per_weight * clients);
+        Self { per_pair, per_weight, burst: self.burst / clients, ..self }
+    }
+}
+
+#[derive(Debug, Clone)]
+pub struct RestResponse {
+    pub body: Bytes,
+    /// The venue's clock when it answered; ours before the request if the venue did not say.
+    pub at: WallTime,
+}
+
 #[derive(Debug, thiserror::Error)]
 pub enum RestError {
-    #[error("cannot reach {to}")]
-    Unreachable { to: String, source: io::Error },
+    #[error("request to {to} failed: {cause}")]
+    Failed { to: String, cause: io::Error },
     #[error("no answer from {to} within {} s", REQUEST_MAX.as_secs())]
     TimedOut { to: String },
-    #[error("the exchange with {to} broke off")]
-    Broken { to: String, source: Box<dyn std::error::Error + Send + Sync> },
     #[error("{to} answered {status}")]
     Status { to: String, status: u16 },
+    #[error("{to} reported a rate limit; requests resume in {} s", left.as_secs())]
+    RateLimited { to: String, left: Duration },
 }
 
 pub struct RestClient {
-    dial: Arc<dyn Dial>,
+    web: Arc<dyn Web>,
     clock: Arc<dyn Clock>,
     endpoint: Endpoint,
-    every: Duration,
-    lines: Mutex<RequestQueues>,
+    /// The query of the configured URL, sent with every request.
+    query: Option<String>,
+    limits: RestLimits,
+    pacing: Mutex<Pacing>,
+    /// The last list of pairs: its path, when it arrived, and the response.
+    listing: tokio::sync::Mutex<Option<(String, BootTime, RestResponse)>>,
+}
+
+struct Pacing {
+    pairs: RequestQueues,
+    weight: Budget,
+    paused_until: BootTime,
 }
 
 impl RestClient {
     pub fn new(
         clock: Arc<dyn Clock>,
-        dial: Arc<dyn Dial>,
+        web: Arc<dyn Web>,
         url: &str,
-        every: Duration,
+        limits: RestLimits,
     ) -> Result<Self, UrlError> {
-        let endpoint = Endpoint::of(url)?;
-        Ok(Self { dial, clock, endpoint, every, lines: Mutex::default() })
+        let pacing = Pacing {
+            pairs: RequestQueues::default(),
+            weight: Budget::new(limits.per_weight, limits.burst),
+            paused_until: BootTime::default(),
+        };
+        Ok(Self {
+            web,
+            clock,
+            endpoint: Endpoint::of(url)?,
+            query: url.split_once('?').map(|(_, query)| query.to_owned()),
+            limits,
+            pacing: Mutex::new(pacing),
+            listing: tokio::sync::Mutex::default(),
+        })
     }
 
-    /// Waits for its turn among all that is about no pair.
-    pub async fn get(&self, path: &str) -> Result<Bytes, RestError> {
-        self.get_about("", path).await
+    /// Requests a list of pairs, unless another caller has just done so.
+    pub async fn listing(&self, path: &str) -> Result<RestResponse, RestError> {
+        let mut cached = self.listing.lock().await;
+        if let Some((known, at, response)) = &*cached
+            && known == path
+            && self.clock.boot() - *at < LISTING_MAX_AGE
+        {
+            return Ok(response.clone());
+        }
+        let response = self.get("", path).await?;
+        *cached = Some((path.to_owned(), self.clock.boot(), response.clone()));
+        Ok(response)
     }
 
-    /// Waits for its turn among what is about this pair.
-    pub async fn get_about(&self, pair: &str, path: &str) -> Result<Bytes, RestError> {
-        tokio::time::sleep(self.turn(&format!("pair {pair}"), self.every)).await;
-        tokio::time::sleep(self.turn("all", APART.min(self.every))).await;
-        match tokio::time::timeout(REQUEST_MAX, self.exchange(path)).await {
-            Ok(answer) => answer,
-            Err(_) => Err(RestError::TimedOut { to: self.endpoint.authority() }),
+    /// Sends a request about `pair` when its turn comes. Fails at once during a rate-limit pause.
+    pub async fn get(&self, pair: &str, path: &str) -> Result<RestResponse, RestError> {
+        self.check_pause()?;
+        let wait = self.pacing().pairs.take(self.clock.boot(), pair, self.limits.per_pair);
+        tokio::time::sleep(wait).await;
+        let wait = self.pacing().weight.take_many(self.clock.boot(), (self.limits.weight)(path));
+        tokio::time::sleep(wait).await;
+        self.check_pause()?;
+        let response = tokio::time::timeout(REQUEST_MAX, self.exchange(path)).await;
+        response.unwrap_or_else(|_| Err(RestError::TimedOut { to: self.endpoint.authority() }))
+    }
+
+    /// Returns when the last rate-limit pause ends or ended.
+    pub fn paused_until(&self) -> BootTime {
+        self.pacing().paused_until
+    }
+
+    fn check_pause(&self) -> Result<(), RestError> {
+        match self.paused_until() - self.clock.boot() {
+            Duration::ZERO => Ok(()),
+            left => Err(RestError::RateLimited { to: self.endpoint.authority(), left }),
         }
     }
 
-    fn turn(&self, line: &str, every: Duration) -> Duration {
-        let mut lines = self.lines.lock().unwrap_or_else(PoisonError::into_inner);
-        lines.take(self.clock.boot(), line, every)
+    async fn exchange(&self, path: &str) -> Result<RestResponse, RestError> {
+        let to = self.endpoint.authority();
+        let mut url = format!("{}{path}", self.endpoint.origin());
+        if let Some(query) = &self.query {
+            url = format!("{url}{}{query}", if path.contains('?') { '&' } else { '?' });
+        }
+        let sent_at = self.clock.wall();
+        let send = async {
+            let request = Request::get(url).header(ACCEPT, "application/json").body(Bytes::new());
+            self.web.send(request.map_err(io::Error::other)?, BODY_MAX).await
+        };
+        let (head, body) = match send.await {
+            Ok(response) => response.into_parts(),
+            Err(cause) => return Err(RestError::Failed { to, cause }),
+        };
+        let asked = requested_pause(head.status, &head.headers, sent_at);
+        if let Some(left) = asked.or((self.limits.is_throttled)(&body).then_some(DEFAULT_PAUSE)) {
+            let (status, pause_s) = (head.status.as_u16(), left.as_secs());
+            tracing::warn!(to, status, pause_s, "pausing REST requests at the venue's request");
+            let mut pacing = self.pacing();
+            pacing.paused_until = pacing.paused_until.max(self.clock.boot() + left);
+            return Err(RestError::RateLimited { to, left });
+        }
+        if !head.status.is_success() {
+            return Err(RestError::Status { to, status: head.status.as_u16() });
+        }
+        Ok(RestResponse { body, at: server_time(&head.headers).unwrap_or(sent_at) })
     }
 
-    async fn exchange(&self, path: &str) -> Result<Bytes, RestError> {
-        let to = || self.endpoint.authority();
-        let broken = |source: Box<dyn std::error::Error + Send + Sync>| RestError::Broken {
-            to: to(),
-            source,
-        };
-        let wire = self.dial.dial(&self.endpoint).await;
-        let wire = wire.map_err(|source| RestError::Unreachable { to: to(), source })?;
-        let (mut sender, connection) =
-            hyper::client::conn::http1::handshake::<_, Empty<Bytes>>(TokioIo::new(wire))
-                .await
-                .map_err(|error| broken(error.into()))?;
-        let request = Request::get(path)
-            .header(HOST, to())
-            .header(ACCEPT, "application/json")
-            .header(USER_AGENT, concat!("cryptorun/", env!("CARGO_PKG_VERSION")))
-            .body(Empty::new())
-            .map_err(|error| broken(error.into()))?;
-        let answer = async {
-            let response =
-                sender.send_request(request).await.map_err(|error| broken(error.into()))?;
-            let status = response.status();
-            if !status.is_success() {
-                return Err(RestError::Status { to: to(), status: status.as_u16() });
-            }
-            let body = Limited::new(response.into_body(), BODY_MAX).collect().await;
-            Ok(body.map_err(broken)?.to_bytes())
-        };
-        driving(connection, answer).await
+    fn pacing(&self) -> MutexGuard<'_, Pacing> {
+        self.pacing.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use async_trait::async_trait;
-    use cryptorun_core::time::WallTime;
-    use cryptorun_platform::clock::{BootTime, TokioClock};
-    use cryptorun_platform::dial::Wire;
-    use futures_util::future::join_all;
-
-    /// Notes when somebody asks, and is not there.
-    struct Asked(Arc<TokioClock>, Mutex<Vec<BootTime>>);
-
-    #[async_trait]
-    impl Dial for Asked {
-        async fn dial(&self, _: &Endpoint) -> io::Result<Box<dyn Wire>> {
-            self.1.lock().unwrap().push(self.0.boot());
-            Err(io::ErrorKind::ConnectionRefused.into())
-        }
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn three_hundred_pairs_are_asked_about_in_half_a_minute_and_each_once_a_second() {
-        let clock = Arc::new(TokioClock::new(WallTime(0)));
-        let dial = Arc::new(Asked(clock.clone(), Mutex::default()));
-        let every = Duration::from_secs(1);
-        let rest = RestClient::new(clock.clone(), dial.clone(), "http://venue", every).unwrap();
-        let begun = clock.boot();
-        let pairs: Vec<String> = (0..300).map(|pair| format!("P{pair}/USD")).collect();
-        join_all(pairs.iter().map(|pair| rest.get_about(pair, "/"))).await;
-        let all = clock.boot() - begun;
-        join_all((0..3).map(|_| rest.get_about("P7/USD", "/"))).await;
-        let thrice = clock.boot() - begun - all;
-        assert!((29..=32).contains(&all.as_secs()), "{all:?}");
-        assert!(thrice >= 2 * every, "{thrice:?}");
-        let asked = dial.1.lock().unwrap();
-        assert!(asked.windows(2).all(|pair| pair[1] - pair[0] >= APART / 2));
-    }
+/// Returns how long a response asks the client to stay away: 429, Binance's 418 for a banned
+/// address, or any error with `Retry-After`.
+pub fn requested_pause(status: StatusCode, headers: &HeaderMap, now: WallTime) -> Option<Duration> {
+    let is_limit = matches!(status, StatusCode::TOO_MANY_REQUESTS | StatusCode::IM_A_TEAPOT);
+    let named = retry_after(headers, now).filter(|_| !status.is_success());
+    named.or(is_limit.then_some(DEFAULT_PAUSE)).map(|pause| pause.min(PAUSE_MAX))
 }

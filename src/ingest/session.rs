@@ -12,6 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cryptorun_platform::random::Random;
+use cryptorun_platform::tls::error_chain;
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, OptionFuture};
 use tokio::sync::mpsc::error::TrySendError;
@@ -20,7 +21,7 @@ use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
 use super::feed::{FeedEvent, FeedReport};
-use super::intake::{Action, EndReason, Intake};
+use super::intake::{Action, Intake};
 use super::next_connection::NextConnection;
 use super::pace::backoff;
 use super::region_updates::{RegionUpdate, UPDATES_MAX};
@@ -34,10 +35,6 @@ pub const READ_EVERY: Duration = Duration::from_millis(50);
 
 /// A connection that lived this long was a good one: the next is made at once.
 const LIVED: Duration = Duration::from_secs(60);
-
-/// Who was refused every pair so often in a row has none there, and asks again after this long.
-const REFUSED_OFTEN: u32 = 20;
-const LISTED_AFTER: Duration = Duration::from_secs(300);
 
 /// How a feed is, and where it hears what other regions have.
 #[derive(Clone)]
@@ -88,13 +85,11 @@ impl Session {
             }
             let begun = clock.boot();
             let end = self.connection(&to, &stop).await;
-            self.intake.disconnected(self.reach.now());
+            self.intake.disconnected(self.reach.now(), error_chain(&end));
             self.publish();
             at_least = match &end {
                 CloseReason::Stopped => return,
-                CloseReason::Broken(EndReason::AllRefused) if failures >= REFUSED_OFTEN => {
-                    LISTED_AFTER
-                }
+                CloseReason::Refused { retry_after, .. } => retry_after.unwrap_or_default(),
                 _ => Duration::ZERO,
             };
             let lived = clock.boot() - begun;
@@ -170,7 +165,8 @@ impl Session {
                     Action::Fetch(fetch) => socket.ask(fetch),
                     Action::Reconnect(reason) => ended = Some(reason.into()),
                     Action::Replace => {
-                        let (reach, intake) = (self.reach.clone(), self.intake.successor());
+                        let (reach, intake) =
+                            (self.reach.clone(), self.intake.successor(self.reach.now()));
                         let prepare = || NextConnection::prepare(reach, to.clone(), intake).boxed();
                         successor.get_or_insert_with(prepare);
                     }
@@ -252,7 +248,8 @@ impl Session {
     }
 
     fn publish(&self) {
-        let report = self.intake.report(self.reach.now());
+        let mut report = self.intake.report(self.reach.now());
+        report.rest_paused_until = self.reach.rest.paused_until();
         self.report.send_replace(Arc::new(report));
     }
 }

@@ -13,7 +13,8 @@ pub struct VenueSettings {
     pub ws_url: String,
     pub rest_url: String,
     pub symbols: Vec<Symbol>,
-    /// Levels that are kept of a book, on each side.
+    /// Levels per side of Kraken's window and of Binance's deep snapshots. The other venues send
+    /// their whole book.
     pub depth: u16,
     /// Without a connection the feed has what other regions bring.
     pub connects: bool,
@@ -27,12 +28,12 @@ impl VenueSettings {
         let (ws_url, rest_url, depth) = match venue {
             VenueId::Kraken => ("wss://ws.kraken.com/v2", "https://api.kraken.com", 10),
             VenueId::Binance => {
-                ("wss://stream.binance.us:9443/stream", "https://api.binance.us", 100)
+                ("wss://stream.binance.us:9443/stream", "https://api.binance.us", 1_000)
             }
             VenueId::Coinbase => {
                 ("wss://advanced-trade-ws.coinbase.com", "https://api.exchange.coinbase.com", 100)
             }
-            VenueId::Okx => ("wss://wsus.okx.com:8443/ws/v5", "https://us.okx.com", 100),
+            VenueId::Okx => ("wss://wsus.okx.com/ws/v5", "https://us.okx.com", 100),
         };
         let (ws_url, rest_url) = (ws_url.to_owned(), rest_url.to_owned());
         Self { venue, ws_url, rest_url, symbols: Vec::new(), depth, connects: true, clients: 1 }
@@ -42,7 +43,7 @@ impl VenueSettings {
     pub fn adapter(&self) -> Box<dyn Venue> {
         match self.venue {
             VenueId::Kraken => Box::new(Kraken::new(self.depth)),
-            VenueId::Binance => Box::new(Binance::new(self.depth)),
+            VenueId::Binance => Box::<Binance>::default(),
             VenueId::Coinbase => Box::<Coinbase>::default(),
             VenueId::Okx => Box::new(Okx::new(Channel::Trade)),
         }
@@ -96,7 +97,7 @@ mod tests {
             settings.lines().iter().map(|line| line.symbols.len()).collect()
         };
         assert_eq!(sizes(VenueId::Kraken), [120]);
-        assert_eq!(sizes(VenueId::Coinbase), [50, 50, 20]);
+        assert_eq!(sizes(VenueId::Coinbase), [30, 30, 30, 30]);
         assert_eq!(sizes(VenueId::Okx), [120, 29, 29, 29, 29, 4], "trades, and books");
     }
 }

@@ -3,12 +3,12 @@
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use bytes::Bytes;
 use cryptorun_platform::clock::Clock;
-use cryptorun_platform::dial::{Dial, Endpoint, UrlError, Wire};
+use cryptorun_platform::dial::{Dial, Endpoint, USER_AGENT, UrlError, Wire};
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, SinkExt, StreamExt};
+use hyper::header::{self, HeaderValue};
 use tokio::time::{Interval, MissedTickBehavior, interval, timeout};
 use tokio_tungstenite::WebSocketStream;
 use tokio_tungstenite::tungstenite::client::IntoClientRequest;
@@ -16,11 +16,11 @@ use tokio_tungstenite::tungstenite::protocol::WebSocketConfig;
 use tokio_tungstenite::tungstenite::{Error, Message};
 
 use super::intake::{Action, EndReason, Fetch, FetchKind, Intake, Now};
-use super::pace::ConnectBudget;
-use super::rest::RestClient;
+use super::pace::Budget;
+use super::rest::{RestClient, RestError, RestResponse, requested_pause};
 
-/// The list of every pair is the largest message, about 1 MB.
-const MESSAGE_MAX: usize = 16 << 20;
+/// Coinbase's snapshot of BTC-USD is the largest message, about 5 MB.
+const MESSAGE_MAX: usize = 64 << 20;
 
 /// Room for what a busy venue sends between two reads. All of it is zeroed for each.
 const READ_BYTES: usize = 8 << 10;
@@ -47,6 +47,8 @@ pub enum CloseReason {
     Blocked,
     #[error("the connection failed")]
     Failed(#[from] Box<Error>),
+    #[error("the venue refused the connection with HTTP status {status}")]
+    Refused { status: u16, retry_after: Option<Duration> },
     #[error("cannot connect")]
     Unreachable(#[source] std::io::Error),
     #[error("cannot connect within {} s", CONNECT_MAX.as_secs())]
@@ -61,7 +63,7 @@ pub struct Connector {
     pub clock: Arc<dyn Clock>,
     pub dial: Arc<dyn Dial>,
     pub rest: Arc<RestClient>,
-    pub budget: Arc<Mutex<ConnectBudget>>,
+    pub budget: Arc<Mutex<Budget>>,
 }
 
 impl Connector {
@@ -93,14 +95,14 @@ pub struct Socket {
     stream: WebSocketStream<Box<dyn Wire>>,
     ticks: Interval,
     rest: Arc<RestClient>,
-    answers: FuturesUnordered<BoxFuture<'static, (Fetch, Option<Bytes>)>>,
+    answers: FuturesUnordered<BoxFuture<'static, (Fetch, Option<RestResponse>)>>,
 }
 
 /// What there is to tell the intake.
 pub enum SocketEvent {
     /// Time has passed.
     Tick,
-    Answer(Fetch, Option<Bytes>),
+    Answer(Fetch, Option<RestResponse>),
     Message(Message),
 }
 
@@ -108,7 +110,7 @@ impl SocketEvent {
     pub fn dispatch(self, intake: &mut Intake, now: Now, acts: &mut Vec<Action>) {
         match self {
             Self::Tick => intake.tick(now, acts),
-            Self::Answer(fetch, body) => intake.fetched(now, &fetch, body.as_deref(), acts),
+            Self::Answer(fetch, response) => intake.fetched(now, &fetch, response.as_ref(), acts),
             Self::Message(Message::Text(text)) => intake.frame(now, text.as_bytes(), acts),
             Self::Message(Message::Binary(bytes)) => intake.frame(now, &bytes, acts),
             Self::Message(_) => intake.heard(now),
@@ -120,15 +122,23 @@ impl Socket {
     pub async fn connect(reach: &Connector, to: &Address) -> Result<Self, CloseReason> {
         let connected = async {
             let wire = reach.dial.dial(&to.endpoint).await.map_err(CloseReason::Unreachable)?;
-            let request = to.url.as_str().into_client_request().map_err(Box::new)?;
+            let mut request = to.url.as_str().into_client_request().map_err(Box::new)?;
+            request.headers_mut().insert(header::USER_AGENT, HeaderValue::from_static(USER_AGENT));
             let config = WebSocketConfig::default()
                 .read_buffer_size(READ_BYTES)
                 .max_message_size(Some(MESSAGE_MAX))
                 .max_frame_size(Some(MESSAGE_MAX));
             let config = Some(config);
             let connected = tokio_tungstenite::client_async_with_config(request, wire, config);
-            let (stream, _response) = connected.await.map_err(Box::new)?;
-            Ok(stream)
+            match connected.await {
+                Ok((stream, _response)) => Ok(stream),
+                Err(Error::Http(response)) => {
+                    let (status, now) = (response.status(), reach.clock.wall());
+                    let retry_after = requested_pause(status, response.headers(), now);
+                    Err(CloseReason::Refused { status: status.as_u16(), retry_after })
+                }
+                Err(error) => Err(Box::new(error).into()),
+            }
         };
         let stream = timeout(CONNECT_MAX, connected).await.unwrap_or(Err(CloseReason::TimedOut))?;
         let mut ticks = interval(TICK);
@@ -164,17 +174,18 @@ impl Socket {
     pub fn ask(&self, fetch: Fetch) {
         let rest = Arc::clone(&self.rest);
         let answer = async move {
-            let answer = match fetch.kind {
-                FetchKind::Trades | FetchKind::Book => {
-                    rest.get_about(fetch.symbol.as_str(), &fetch.path).await
-                }
-                FetchKind::Instrument => rest.get(&fetch.path).await,
+            let response = match fetch.kind {
+                FetchKind::Instrument => rest.listing(&fetch.path).await,
+                _ => rest.get(fetch.symbol.as_str(), &fetch.path).await,
             };
-            let body = answer.inspect_err(|error| {
-                let error = error as &dyn std::error::Error;
-                tracing::warn!(symbol = fetch.symbol.as_str(), error, "rest request failed");
-            });
-            (fetch, body.ok())
+            match &response {
+                // The client has logged the pause once.
+                Ok(_) | Err(RestError::RateLimited { .. }) => {}
+                Err(error) => {
+                    tracing::warn!(symbol = fetch.symbol.as_str(), %error, "REST request failed");
+                }
+            }
+            (fetch, response.ok())
         };
         self.answers.push(answer.boxed());
     }

@@ -1,24 +1,28 @@
-//! One symbol of one venue: its trades in order, its book, and the repair of both.
+//! One pair of one venue: its trades in order, its book, and its subscriptions.
 //!
-//! Pure: what is to be done comes out as [`Action`]s, time goes in as an argument.
+//! Pure: time is an argument, and work to be done is returned as [`Action`]s.
 
 mod book_repair;
+mod confirmation;
 mod gap_repair;
+mod subscription;
 
-pub use book_repair::{BookVerdict, DOUBTED_WITHIN, Snapshots};
+pub use book_repair::{DOUBTED_WITHIN, SnapshotSource};
+pub use confirmation::Confirmed;
+pub use subscription::Request;
 
 use crate::book::Book;
-use crate::feed::{FeedEvent, SymbolReport, SymbolState, Via};
+use crate::feed::{FeedEvent, SetAside, SetAsideCause, SymbolReport, SymbolState, Via};
 use crate::intake::Action;
-use crate::model::{Instrument, Quote, Source, Trade};
-use crate::sequence::{MissingIds, ResumePoint, TradeSequence, Verdict};
-use crate::venue::{BookMessage, Channel};
-use book_repair::BookState;
+use crate::model::{Instrument, PairStatus, Source, Trade};
+use crate::sequence::{ResumePoint, TradeSequence, Verdict};
+use crate::venue::Channel;
+use book_repair::VerifiedBook;
+use confirmation::Confirmation;
 use cryptorun_core::region::RegionName;
 use cryptorun_platform::clock::BootTime;
-use gap_repair::{OpenGap, Repair};
-use std::collections::VecDeque;
-use std::time::Duration;
+use gap_repair::{OpenGap, PageRequest};
+use subscription::Subscription;
 
 /// Watermarks closer together than this would only fill the queue.
 const WATERMARK_STEP_US: u64 = 500_000;
@@ -26,32 +30,22 @@ const WATERMARK_STEP_US: u64 = 500_000;
 #[derive(Debug)]
 pub struct Stream {
     pub source: Source,
-    /// The precision was learnt on this connection.
-    pub known: bool,
-    price_scale: u8,
-    qty_scale: u8,
+    /// The pair as last listed. Kept across connections, so reconnecting does not depend on REST.
+    instrument: Option<Instrument>,
+    /// The venue's latest list lacks the pair.
+    absent: bool,
+    /// The venue has traded the pair at some time since this process started.
+    was_traded: bool,
+    /// `None` for a channel that this connection does not carry.
+    trade_subscription: Option<Subscription>,
+    book_subscription: Option<Subscription>,
     sequence: TradeSequence,
-    /// Trades of this connection have joined the sequence: nothing was missed unnoticed.
+    /// The sequence is known to reach the start of the subscription: nothing was missed unnoticed.
     joined: bool,
+    confirmation: Confirmation,
     gaps: Vec<OpenGap>,
-    repair: Repair,
-    /// What comes by this connection.
-    channels: &'static [Channel],
-    book: Book,
-    snapshots: Snapshots,
-    book_state: BookState,
-    book_at_us: u64,
-    /// The last change of the book, where the venue numbers them.
-    change: Option<u64>,
-    /// The next change may overlap with the snapshot.
-    joins: bool,
-    early: VecDeque<BookMessage>,
-    last_quote: Option<Quote>,
-    /// Since when there is no book to trust, and when that was so before.
-    doubted_since: Option<BootTime>,
-    doubts: VecDeque<(BootTime, BootTime)>,
-    crossed_since: Option<BootTime>,
-    last_data: Option<BootTime>,
+    page_request: Option<PageRequest>,
+    book: VerifiedBook,
     cut_since: Option<BootTime>,
     report: SymbolReport,
 }
@@ -59,135 +53,127 @@ pub struct Stream {
 impl Stream {
     pub fn new(
         source: Source,
-        channels: &'static [Channel],
+        channels: &[Channel],
         book: Book,
-        snapshots: Snapshots,
+        snapshots: SnapshotSource,
         resume: Option<&ResumePoint>,
     ) -> Self {
         let missing = resume.map(|resume| resume.missing.as_slice()).unwrap_or_default();
-        let gap = |missing: &MissingIds| OpenGap {
-            ids: missing.ids,
-            since_us: missing.since_us,
-            opened: None,
-        };
+        let subscription = |channel| channels.contains(&channel).then(Subscription::default);
         Self {
             source,
-            known: false,
-            price_scale: 0,
-            qty_scale: 0,
+            instrument: None,
+            absent: false,
+            was_traded: false,
+            trade_subscription: subscription(Channel::Trade),
+            book_subscription: subscription(Channel::Book),
             sequence: TradeSequence::resume(resume),
             joined: false,
-            gaps: missing.iter().map(gap).collect(),
-            repair: Repair::Idle,
-            channels,
-            book,
-            snapshots,
-            book_state: BookState::Unasked,
-            book_at_us: 0,
-            change: None,
-            joins: false,
-            early: VecDeque::new(),
-            last_quote: None,
-            doubted_since: None,
-            doubts: VecDeque::new(),
-            crossed_since: None,
-            last_data: None,
+            confirmation: Confirmation::default(),
+            gaps: missing.iter().map(|it| OpenGap::new(it.ids, it.since_us, None)).collect(),
+            page_request: None,
+            book: VerifiedBook::new(book, snapshots),
             cut_since: None,
             report: SymbolReport::default(),
         }
     }
 
-    /// A new connection: what was known of the book and the channels no longer holds.
     pub fn connected(&mut self, now: BootTime) {
-        self.known = false;
-        self.report.refusal = None;
-        self.doubted_since = self.doubted_since.or(Some(now));
+        self.book.reset(now);
         self.gaps.iter_mut().for_each(|gap| gap.opened = gap.opened.or(Some(now)));
-    }
-
-    pub fn learn(&mut self, instrument: &Instrument) {
-        self.known = true;
-        (self.price_scale, self.qty_scale) = (instrument.price_scale, instrument.qty_scale);
     }
 
     pub fn disconnected(&mut self, now: BootTime) {
         self.joined = false;
-        self.book_state = BookState::Unasked;
-        self.doubted_since = self.doubted_since.or(Some(now));
-        self.early.clear();
-        self.crossed_since = None;
         self.cut_since = self.cut_since.or(Some(now));
-        // Whatever was asked for went with the connection's other work.
-        self.repair = Repair::Idle;
+        self.book.reset(now);
+        self.subscriptions().for_each(Subscription::disconnected);
+        // REST requests are dropped with their connection.
+        (self.page_request, self.confirmation) = (None, Confirmation::default());
     }
 
-    /// Goes on where another connection left off, which heard the same for a while.
-    pub fn take_over(&mut self, now: BootTime, before: Self) {
-        (self.sequence, self.gaps) = (before.sequence, before.gaps);
-        self.joined |= before.joined;
-        self.last_quote = self.last_quote.or(before.last_quote);
-        self.last_data = self.last_data.max(before.last_data);
-        // What its own beginning took, nobody saw.
-        self.doubts = before.doubts;
-        match (self.doubted_since, before.doubted_since) {
-            (Some(own), before) => self.doubted_since = before.or(Some(own)),
-            (None, before) => self.doubts.extend(before.map(|since| (since, now))),
+    /// Takes the pair's entry in the venue's list; `None` if the list lacks it.
+    pub fn listed(&mut self, now: BootTime, listed: Option<Instrument>) {
+        let (was_traded_now, scales) = (self.is_traded(), self.scales());
+        self.absent = listed.is_none();
+        self.instrument = listed.or(self.instrument.take());
+        if self.is_traded() && !was_traded_now {
+            // The venue may have dropped the subscriptions while the pair was halted.
+            (self.was_traded, self.joined) = (true, false);
+            self.confirmation = Confirmation::default();
+            self.book.discard(now);
+            self.resubscribe();
+        } else if self.is_traded() && scales != self.scales() {
+            tracing::info!(source = %self.source, "tick size changed; reloading the book");
+            self.book.discard(now);
+            self.book_subscription.iter_mut().for_each(Subscription::renew);
         }
+    }
+
+    pub fn instrument(&self) -> Option<&Instrument> {
+        self.instrument.as_ref()
+    }
+
+    /// Returns whether a list of the venue has said anything about the pair.
+    pub fn is_listing_known(&self) -> bool {
+        self.absent || self.instrument.is_some()
+    }
+
+    /// Returns whether the venue publishes data for the pair now.
+    pub fn is_traded(&self) -> bool {
+        !self.absent && self.instrument.as_ref().is_some_and(|it| it.status.has_data())
+    }
+
+    /// Returns whether the venue has stopped trading the pair since this process started.
+    pub fn is_halted(&self) -> bool {
+        self.was_traded && !self.is_traded()
+    }
+
+    fn scales(&self) -> (u8, u8) {
+        self.instrument.as_ref().map_or((0, 0), |it| (it.price_scale, it.qty_scale))
+    }
+
+    /// Continues where another connection stopped, after both have received the same data for a while.
+    pub fn take_over(&mut self, now: BootTime, before: Self) {
+        (self.sequence, self.gaps, self.page_request) = (before.sequence, before.gaps, None);
+        self.joined |= before.joined;
+        self.was_traded |= before.was_traded;
+        self.book.take_over(now, before.book);
         let own = std::mem::replace(&mut self.report, before.report);
-        self.report.refusal = own.refusal;
         self.report.checksums_passed += own.checksums_passed;
         self.report.checksums_failed += own.checksums_failed;
         self.report.resyncs += own.resyncs;
     }
 
-    /// A trade that another connection may have brought as well.
+    /// Takes a trade that the previous connection may have delivered as well.
     pub fn take_from_connection(&mut self, now: BootTime, trade: Trade, out: &mut Vec<Action>) {
         if !self.sequence.has_seen(trade.id) {
             self.take_trade(now, trade, out);
         }
     }
 
-    pub fn refuse(&mut self, reason: String) {
-        self.report.refusal = Some(reason);
-    }
-
-    pub fn is_refused(&self) -> bool {
-        self.report.refusal.is_some()
-    }
-
+    /// Takes a trade from the venue's stream.
     pub fn take_trade(&mut self, now: BootTime, trade: Trade, out: &mut Vec<Action>) {
-        self.touch(now);
-        self.joined = true;
-        match self.sequence.observe(&trade) {
-            Verdict::Duplicate => {
-                self.report.duplicates += 1;
-                return;
-            }
-            Verdict::Next => {}
+        (self.joined, self.cut_since) = (true, None);
+        self.confirmation.streamed(trade.id);
+        match self.observe(now, &trade, out) {
+            Verdict::Duplicate => self.report.duplicates += 1,
+            Verdict::Next | Verdict::AfterGap { .. } => self.send(trade, Via::Feed, out),
             Verdict::Fills => {
                 self.send(trade, Via::Feed, out);
                 self.close_filled(out);
-                return;
             }
-            Verdict::AfterGap { missing, since_us } => self.open_gap(now, missing, since_us, out),
         }
-        self.send(trade, Via::Feed, out);
     }
 
-    /// A trade that another region had. It says nothing about this connection.
-    pub fn take_from_region(
-        &mut self,
-        now: BootTime,
-        trade: Trade,
-        region: &RegionName,
-        out: &mut Vec<Action>,
-    ) {
+    /// Takes a trade that did not come from this connection, unless it has been seen.
+    pub fn backfill(&mut self, now: BootTime, trade: Trade, via: Via, out: &mut Vec<Action>) {
         if !self.sequence.has_seen(trade.id) {
-            self.take_repaired(now, trade, region, out);
+            self.store_again(now, trade, via, out);
         }
     }
 
-    /// The same of one that may have been seen, and is to be stored all the same.
+    /// Takes a trade that another region found missing or wrong in the event log, seen or not.
     pub fn take_repaired(
         &mut self,
         now: BootTime,
@@ -195,19 +181,22 @@ impl Stream {
         region: &RegionName,
         out: &mut Vec<Action>,
     ) {
-        if let Verdict::AfterGap { missing, since_us } = self.sequence.observe(&trade) {
-            self.open_gap(now, missing, since_us, out);
-        }
+        self.store_again(now, trade, Via::Region(region.clone()), out);
+    }
+
+    fn store_again(&mut self, now: BootTime, trade: Trade, via: Via, out: &mut Vec<Action>) {
+        self.observe(now, &trade, out);
         self.report.backfilled += 1;
-        self.send(trade, Via::Region(region.clone()), out);
+        self.send(trade, via, out);
         self.close_filled(out);
     }
 
-    /// Another region has told all that there was up to then: it counts while nothing is heard here.
-    pub fn complete_from_region(&mut self, now: BootTime, at_us: u64, out: &mut Vec<Action>) {
-        if !self.joined && !self.holds_watermark(now) {
-            self.complete_to(at_us, out);
+    fn observe(&mut self, now: BootTime, trade: &Trade, out: &mut Vec<Action>) -> Verdict {
+        let verdict = self.sequence.observe(trade);
+        if let Verdict::AfterGap { missing, since_us } = verdict {
+            self.open_gap(now, missing, since_us, out);
         }
+        verdict
     }
 
     fn send(&mut self, trade: Trade, via: Via, out: &mut Vec<Action>) {
@@ -215,68 +204,104 @@ impl Stream {
         out.push(Action::Emit(FeedEvent::Trade(trade, via)));
     }
 
-    /// Says how far this source is complete, by the venue's own clock.
-    pub fn advance(&mut self, now: BootTime, venue_us: u64, out: &mut Vec<Action>) {
-        if self.joined && !self.holds_watermark(now) {
-            self.complete_to(venue_us, out);
+    /// Another region has sent every trade up to `at_us`. It counts while this connection is not joined.
+    pub fn complete_from_region(&mut self, now: BootTime, at_us: u64, out: &mut Vec<Action>) {
+        if !self.joined {
+            self.complete_to(now, at_us, out);
         }
     }
 
-    fn complete_to(&mut self, venue_us: u64, out: &mut Vec<Action>) {
-        if venue_us >= self.report.watermark_us.saturating_add(WATERMARK_STEP_US) {
-            self.report.watermark_us = venue_us;
-            let source = self.source.clone();
-            out.push(Action::Emit(FeedEvent::Watermark { source, at_us: venue_us }));
+    /// Moves the watermark: to `stream_us`, the venue's time on this connection, or for a halted pair
+    /// to `listed_us`, when the venue last listed it as halted.
+    pub fn advance(
+        &mut self,
+        now: BootTime,
+        stream_us: u64,
+        listed_us: u64,
+        out: &mut Vec<Action>,
+    ) {
+        if self.trade_subscription.is_none() || !self.is_listing_known() {
+            return;
+        }
+        if self.is_traded() {
+            if self.joined {
+                self.complete_to(now, stream_us, out);
+            }
+        } else if !self.may_lack_last_trades() {
+            let at_us = if self.is_halted() { listed_us } else { listed_us.max(stream_us) };
+            self.complete_to(now, at_us, out);
         }
     }
 
-    pub fn report(&self, now: BootTime, silence_max: Duration) -> SymbolReport {
+    fn complete_to(&mut self, now: BootTime, at_us: u64, out: &mut Vec<Action>) {
+        let moves = at_us >= self.report.watermark_us.saturating_add(WATERMARK_STEP_US);
+        if moves && !self.holds_watermark(now) {
+            self.report.watermark_us = at_us;
+            if self.joined {
+                self.confirmation.postpone(now);
+            }
+            out.push(Action::Emit(FeedEvent::Watermark { source: self.source.clone(), at_us }));
+        }
+    }
+
+    pub fn report(&self, now: BootTime) -> SymbolReport {
+        let set_aside = self.set_aside();
         SymbolReport {
-            state: self.state(now, silence_max),
+            state: self.state(set_aside.as_ref()),
             last_trade: self.sequence.last(),
-            gaps_open: self.gaps.len() as u32
-                + u32::from(matches!(self.book_state, BookState::Invalid { .. })),
+            gaps_open: self.gaps.len() as u32 + u32::from(self.book.broken_since().is_some()),
             ids_missing: self.sequence.missing().count(),
             ids_lost: self.sequence.given_up(),
-            quote: self.quote(),
-            last_quote: self.last_quote,
-            doubted: self.unverified_for(now),
+            quote: self.book.quote(self.scales()).filter(|_| self.is_traded()),
+            last_quote: self.book.last_quote,
+            doubted: self.book.unverified_for(now),
+            set_aside,
             ..self.report.clone()
         }
     }
 
-    fn state(&self, now: BootTime, silence_max: Duration) -> SymbolState {
-        if self.is_refused() {
+    /// Returns why the pair or its book is not streamed, if so.
+    pub fn set_aside(&self) -> Option<SetAside> {
+        if self.is_listing_known() && !self.is_traded() {
+            let (cause, reason) = match self.instrument.as_ref().filter(|_| !self.absent) {
+                None => (SetAsideCause::Delisted, "the venue lists no such pair"),
+                Some(Instrument { status: PairStatus::Delisted, .. }) => {
+                    (SetAsideCause::Delisted, "the venue has delisted the pair")
+                }
+                Some(_) => (SetAsideCause::Suspended, "the venue has suspended the pair"),
+            };
+            let cause = if self.was_traded { cause } else { SetAsideCause::Unlisted };
+            return Some(SetAside { cause, reason: reason.to_owned() });
+        }
+        let of = |subscription: &Option<Subscription>, cause| {
+            Some(SetAside { cause, reason: subscription.as_ref()?.trouble.clone()? })
+        };
+        of(&self.trade_subscription, SetAsideCause::Refused)
+            .or_else(|| of(&self.book_subscription, SetAsideCause::Book))
+    }
+
+    fn state(&self, set_aside: Option<&SetAside>) -> SymbolState {
+        if set_aside.is_some_and(|it| it.cause != SetAsideCause::Book) {
             return SymbolState::Refused;
         }
         if let Some(since) = self.cut_since {
             return SymbolState::Stale { since };
         }
-        let book_gap = match self.book_state {
-            BookState::Invalid { since, .. } => Some(since),
-            BookState::Unasked | BookState::Waiting { .. } | BookState::Valid => None,
-        };
-        if let Some(since) = self.gaps.iter().filter_map(|gap| gap.opened).chain(book_gap).min() {
+        let gaps = self.gaps.iter().filter_map(|gap| gap.opened);
+        if let Some(since) = gaps.chain(self.book.broken_since()).min() {
             return SymbolState::Gap { since };
         }
-        match self.last_data {
-            Some(at) if now - at > silence_max => SymbolState::Stale { since: at + silence_max },
-            Some(_) if self.is_whole() => SymbolState::Live,
-            _ => SymbolState::Waiting,
-        }
+        let has_trades = self.joined || self.trade_subscription.is_none();
+        if has_trades && self.has_its_book() { SymbolState::Live } else { SymbolState::Waiting }
     }
 
-    fn is_whole(&self) -> bool {
-        (self.joined || !self.channels.contains(&Channel::Trade)) && self.has_its_book()
+    fn has_its_book(&self) -> bool {
+        self.book.is_valid() || self.book_subscription.is_none()
     }
 
-    /// A trade may take its time in a quiet market; nothing else is to come.
+    /// Returns whether this connection delivers all that it will of the pair.
     pub fn is_fully_subscribed(&self) -> bool {
-        self.is_refused() || self.has_its_book()
-    }
-
-    fn touch(&mut self, now: BootTime) {
-        self.last_data = Some(now);
-        self.cut_since = None;
+        let has_trades = self.trade_subscription.as_ref().is_none_or(Subscription::is_active);
+        self.set_aside().is_some() || (has_trades && self.has_its_book())
     }
 }

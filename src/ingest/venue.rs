@@ -11,9 +11,15 @@
 use std::fmt;
 use std::time::Duration;
 
+use serde_json::value::RawValue;
+
 use super::book::Book;
 use super::decimal::DecimalError;
 use super::model::{Instrument, Level, Symbol, Trade, VenueId};
+use super::rest::RestLimits;
+
+/// Trades requested to confirm a quiet pair: as many as a venue's own snapshot has.
+pub const LATEST_TRADES: usize = 50;
 
 pub trait Venue: Send + Sync + 'static {
     fn capabilities(&self) -> Capabilities;
@@ -45,6 +51,9 @@ pub trait Venue: Send + Sync + 'static {
     /// The REST path that lists trades from there on. None where the venue cannot be asked that way.
     fn trades_path(&self, symbol: &Symbol, from: Cursor) -> Option<String>;
 
+    /// Returns the REST path that lists a pair's last [`LATEST_TRADES`] trades.
+    fn latest_trades_path(&self, symbol: &Symbol) -> String;
+
     fn decode_trades(&self, symbol: &Symbol, body: &[u8]) -> Result<TradePage, DecodeError>;
 
     /// The REST path that lists every pair.
@@ -66,8 +75,9 @@ pub trait Venue: Send + Sync + 'static {
         self.decode_pairs(body)
     }
 
-    /// The REST path of a book's snapshot. None where it comes with the stream.
-    fn book_path(&self, _symbol: &Symbol) -> Option<String> {
+    /// Returns the REST path of a snapshot with that many levels per side, or `None` if snapshots
+    /// come with the stream.
+    fn book_path(&self, _symbol: &Symbol, _levels: usize) -> Option<String> {
         None
     }
 
@@ -78,7 +88,7 @@ pub trait Venue: Send + Sync + 'static {
 }
 
 /// How a venue does it, and what it asks of us.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy)]
 pub struct Capabilities {
     pub venue: VenueId,
     /// What comes by one connection.
@@ -93,12 +103,13 @@ pub struct Capabilities {
     pub cuts_books: bool,
     /// Without any message for this long the connection is taken for dead, open socket or not.
     pub silence_max: Duration,
+    /// After this long without market data, a snapshot is requested to check that the stream works.
+    pub quiet_max: Duration,
     /// One connection attempt per this long …
     pub connect_every: Duration,
     /// … after this many at once.
     pub connect_burst: u32,
-    /// One REST request per this long.
-    pub rest_every: Duration,
+    pub rest: RestLimits,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -132,9 +143,9 @@ impl fmt::Display for Channel {
 /// What one frame said.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum VenueEvent {
-    /// Whether the venue's engine is in normal operation.
+    /// The venue's own word for its state, such as `maintenance`; `None` in normal operation.
     Status {
-        online: bool,
+        halted: Option<String>,
     },
     Heartbeat,
     /// The venue's clock, from an answer to our ping or request.
@@ -156,6 +167,8 @@ pub enum VenueEvent {
         reason: String,
     },
     Instrument(Instrument),
+    /// The preceding `Instrument` events were the venue's whole list of pairs.
+    ListingComplete,
     /// Ascending by id. A snapshot is the venue's last trades at the time of subscribing.
     Trades {
         snapshot: bool,
@@ -205,15 +218,35 @@ pub struct TradePage {
     pub trades: Vec<Trade>,
     /// Where the next page starts; `None` at the end of what the venue lists so far.
     pub next: Option<Cursor>,
+    /// Rows that could not be read and were left out.
+    pub unreadable: usize,
 }
 
 impl TradePage {
-    /// Of a venue that lists by number. A full page may be followed by another.
-    pub fn of(mut trades: Vec<Trade>, full: usize) -> Self {
+    /// Reads each row separately, so that one bad row does not cost the others. A page of `full` rows
+    /// may be followed by another, which starts after the highest id.
+    pub fn read<'a>(
+        rows: &[&'a RawValue],
+        full: usize,
+        trade: impl Fn(&'a [u8]) -> Result<Trade, DecodeError>,
+    ) -> Self {
+        let mut trades = Vec::with_capacity(rows.len());
+        let mut first_error = None;
+        for row in rows {
+            match trade(row.get().as_bytes()) {
+                Ok(trade) => trades.push(trade),
+                Err(error) => first_error = first_error.or(Some(error)),
+            }
+        }
+        let unreadable = rows.len() - trades.len();
+        if let Some(error) = &first_error {
+            let error = error as &dyn std::error::Error;
+            tracing::warn!(rows = unreadable, error, "skipping unreadable rows of a trade listing");
+        }
         trades.sort_by_key(|trade| trade.id);
         let behind = |last: &Trade| Cursor { at_us: last.at_us, id: last.id.checked_add(1) };
-        let next = trades.last().filter(|_| trades.len() >= full).map(behind);
-        Self { trades, next }
+        let next = trades.last().filter(|_| rows.len() >= full).map(behind);
+        Self { trades, next, unreadable }
     }
 }
 

@@ -1,17 +1,19 @@
-//! How a byte stream to somebody outside is made: TCP, and TLS over it for the public endpoints.
+//! Opens byte streams to services outside the cluster: TCP, through a proxy if one is configured,
+//! with TLS 1.2 or 1.3 for `wss` and `https` URLs.
 //!
-//! A venue, or what notifies people, is not one of our processes: it has no client certificate to check
-//! and its own name to prove, against the public roots. Tests hand in a pipe instead.
+//! Servers are verified against the system's CAs and Mozilla's. Tests inject a pipe instead.
 
 mod paced;
+mod proxy;
 
 use std::io;
-use std::net::SocketAddr;
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
 use hyper::Uri;
+use hyper_util::client::proxy::matcher::Matcher;
 use rustls::pki_types::ServerName;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
@@ -19,6 +21,9 @@ use tokio_rustls::TlsConnector;
 
 use self::paced::Paced;
 use crate::addresses::{HEAD_START, first_to_answer};
+
+/// Sent to venues and webhooks.
+pub const USER_AGENT: &str = concat!("cryptorun/", env!("CARGO_PKG_VERSION"));
 
 /// A two-way byte stream.
 pub trait Wire: AsyncRead + AsyncWrite + Send + Unpin {}
@@ -60,6 +65,16 @@ impl Endpoint {
         Ok(Self { host, port: uri.port_u16().unwrap_or(port), tls })
     }
 
+    /// Returns the URL of the server's root, without a trailing slash.
+    pub fn origin(&self) -> String {
+        format!("{}://{}", if self.tls { "https" } else { "http" }, self.authority())
+    }
+
+    /// Returns whether the server is on this host. Such a server is never reached through a proxy.
+    pub fn is_loopback(&self) -> bool {
+        self.host == "localhost" || self.host.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback())
+    }
+
     /// For the `Host` header.
     pub fn authority(&self) -> String {
         let host =
@@ -71,22 +86,35 @@ impl Endpoint {
     }
 }
 
-/// The network.
+/// Returns the TLS settings for outside services. `SSL_CERT_FILE` and `SSL_CERT_DIR` select the
+/// system's CAs.
+pub(crate) fn public_tls() -> io::Result<rustls::ClientConfig> {
+    let mut roots = rustls::RootCertStore { roots: webpki_roots::TLS_SERVER_ROOTS.to_vec() };
+    let system = rustls_native_certs::load_native_certs();
+    for error in &system.errors {
+        tracing::warn!(%error, "cannot load a system CA");
+    }
+    roots.add_parsable_certificates(system.certs);
+    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let config = rustls::ClientConfig::builder_with_provider(provider)
+        .with_safe_default_protocol_versions()
+        .map_err(io::Error::other)?;
+    Ok(config.with_root_certificates(roots).with_no_client_auth())
+}
+
+/// The real network.
 pub struct TcpDial {
     tls: TlsConnector,
+    proxies: Matcher,
     /// How often its streams are looked at, if they do not wake whoever waits.
     every: Option<Duration>,
 }
 
 impl TcpDial {
-    pub fn new() -> Result<Self, rustls::Error> {
-        let roots = rustls::RootCertStore { roots: webpki_roots::TLS_SERVER_ROOTS.to_vec() };
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
-        let config = rustls::ClientConfig::builder_with_provider(provider)
-            .with_safe_default_protocol_versions()?
-            .with_root_certificates(roots)
-            .with_no_client_auth();
-        Ok(Self { tls: TlsConnector::from(Arc::new(config)), every: None })
+    /// Reads the system's CAs and the proxy variables of the environment.
+    pub fn new() -> io::Result<Self> {
+        let tls = TlsConnector::from(Arc::new(public_tls()?));
+        Ok(Self { tls, proxies: Matcher::from_env(), every: None })
     }
 
     /// Its streams are looked at this often: cheaper where much comes in small pieces.
@@ -94,8 +122,7 @@ impl TcpDial {
         Self { every: Some(every), ..self }
     }
 
-    async fn reach(&self, to: &Endpoint, address: SocketAddr) -> io::Result<Box<dyn Wire>> {
-        let stream = TcpStream::connect(address).await?;
+    async fn open(&self, to: &Endpoint, stream: TcpStream) -> io::Result<Box<dyn Wire>> {
         stream.set_nodelay(true)?;
         match self.every {
             Some(every) => self.secure(to, Paced::new(stream, every)?).await,
@@ -120,23 +147,16 @@ impl TcpDial {
 #[async_trait]
 impl Dial for TcpDial {
     async fn dial(&self, to: &Endpoint) -> io::Result<Box<dyn Wire>> {
+        if let Some(stream) = proxy::tunnel(&self.proxies, to).await? {
+            return self.open(to, stream).await;
+        }
         let addresses = tokio::net::lookup_host((to.host.as_str(), to.port)).await?;
-        let reached = first_to_answer(addresses, HEAD_START, |address| self.reach(to, address));
+        let reach =
+            |address| async move { self.open(to, TcpStream::connect(address).await?).await };
+        let reached = first_to_answer(addresses, HEAD_START, reach);
         reached.await.map_err(|mut failed| {
             failed.pop().unwrap_or_else(|| io::Error::new(io::ErrorKind::NotFound, "no addresses"))
         })
-    }
-}
-
-/// Drives a connection beside one request and its answer, and ends it with them.
-pub async fn driving<T>(connection: impl Future, answer: impl Future<Output = T>) -> T {
-    tokio::pin!(answer, connection);
-    let mut open = true;
-    loop {
-        tokio::select! {
-            answer = &mut answer => return answer,
-            _ = &mut connection, if open => open = false,
-        }
     }
 }
 

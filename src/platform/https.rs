@@ -149,9 +149,10 @@ struct Idle {
 
 /// What became of one try on one connection.
 enum Tried {
-    Answered(hyper::Response<Incoming>),
+    /// The response, and the connection unless it has already ended.
+    Answered(hyper::Response<Incoming>, Option<Idle>),
     /// Nothing left the process; here is the request again.
-    Unsent(Outgoing, hyper::Error),
+    Unsent(Outgoing, Cause),
     Failed(HttpError),
 }
 
@@ -197,7 +198,8 @@ impl HttpsClient {
             .get(CONTENT_TYPE)
             .is_some_and(|kind| kind.as_bytes().starts_with(b"text/event-stream"));
         if answer.status() == StatusCode::OK && is_events {
-            return Ok(Events::new(endpoint, answer.into_body(), connection.sender, idle));
+            let sender = connection.map(|connection| connection.sender);
+            return Ok(Events::new(endpoint, answer.into_body(), sender, idle));
         }
         let response = read_whole(endpoint, answer, deadline).await?;
         self.keep(endpoint, connection);
@@ -209,7 +211,7 @@ impl HttpsClient {
         endpoint: &str,
         request: Request,
         deadline: Deadline,
-    ) -> Result<(hyper::Response<Incoming>, Idle), HttpError> {
+    ) -> Result<(hyper::Response<Incoming>, Option<Idle>), HttpError> {
         let mut outgoing = outgoing(endpoint, request)?;
         while let Some(mut kept) = self.kept(endpoint) {
             // It may have been closed since: then nothing was sent and another will do.
@@ -218,23 +220,16 @@ impl HttpsClient {
                 Ok(Err(_)) => continue,
                 Err(_) => return Err(not_sent(endpoint, Cause::Timeout(deadline.of))),
             }
-            match exchange(endpoint, &mut kept.sender, outgoing, deadline).await {
-                Tried::Answered(answer) => return Ok((answer, kept)),
+            match exchange(endpoint, kept, outgoing, deadline).await {
+                Tried::Answered(answer, connection) => return Ok((answer, connection)),
                 Tried::Unsent(again, _) => outgoing = again,
                 Tried::Failed(error) => return Err(error),
             }
         }
-        let mut fresh = self.connect(endpoint, deadline).await?;
-        match exchange(endpoint, &mut fresh.sender, outgoing, deadline).await {
-            Tried::Answered(answer) => Ok((answer, fresh)),
-            Tried::Unsent(_, error) => {
-                // The connection ended before it took the request, and knows why better.
-                let why = match timeout_at(deadline.at, fresh.ended).await {
-                    Ok(Ok(Some(end))) => end,
-                    _ => error,
-                };
-                Err(not_sent(endpoint, cause_of(why)))
-            }
+        let fresh = self.connect(endpoint, deadline).await?;
+        match exchange(endpoint, fresh, outgoing, deadline).await {
+            Tried::Answered(answer, connection) => Ok((answer, connection)),
+            Tried::Unsent(_, cause) => Err(not_sent(endpoint, cause)),
             Tried::Failed(error) => Err(error),
         }
     }
@@ -276,7 +271,8 @@ impl HttpsClient {
         newest
     }
 
-    fn keep(&self, endpoint: &str, mut connection: Idle) {
+    fn keep(&self, endpoint: &str, connection: Option<Idle>) {
+        let Some(mut connection) = connection else { return };
         let mut idle = self.idle();
         if idle.values().map(Vec::len).sum::<usize>() >= IDLE_MAX || connection.sender.is_closed() {
             return;
@@ -328,24 +324,48 @@ fn outgoing(endpoint: &str, request: Request) -> Result<Outgoing, HttpError> {
     Ok(made)
 }
 
+/// Sends one request and waits for the head of its response.
+///
+/// hyper can queue a request just after the connection has drained its queue and ended. That request
+/// is only returned when the sender is dropped, so the end of the connection is watched as well.
 async fn exchange(
     endpoint: &str,
-    sender: &mut Sender,
+    mut connection: Idle,
     request: Outgoing,
     deadline: Deadline,
 ) -> Tried {
-    let mut failed = match timeout_at(deadline.at, sender.try_send_request(request)).await {
-        Ok(Ok(answer)) => return Tried::Answered(answer),
-        Ok(Err(failed)) => failed,
+    let mut response = std::pin::pin!(connection.sender.try_send_request(request));
+    let outcome = async {
+        tokio::select! {
+            biased;
+            response = &mut response => match response {
+                Ok(answer) => Ok((answer, Some(connection))),
+                // An unsent request only reports "canceled"; the connection has the real cause.
+                Err(failed) if failed.message().is_some() => {
+                    drop(connection.sender);
+                    Err((failed, connection.ended.await.ok().flatten()))
+                }
+                Err(failed) => Err((failed, None)),
+            },
+            end = &mut connection.ended => {
+                drop(connection);
+                let response = response.await;
+                response.map(|answer| (answer, None)).map_err(|failed| (failed, end.ok().flatten()))
+            }
+        }
+    };
+    let (mut failed, end) = match timeout_at(deadline.at, outcome).await {
+        Ok(Ok((answer, connection))) => return Tried::Answered(answer, connection),
+        Ok(Err(failure)) => failure,
         Err(_) => return Tried::Failed(no_answer(endpoint, Cause::Timeout(deadline.of))),
     };
     let unsent = failed.take_message();
-    let error = failed.into_error();
+    let error = end.filter(|_| unsent.is_some()).unwrap_or_else(|| failed.into_error());
     match (unsent, cause_of(error)) {
+        (Some(request), cause) => Tried::Unsent(request, cause),
         // The server ends a handshake with such an alert before it reads any request.
-        (_, cause @ Cause::Refused(_)) => Tried::Failed(not_sent(endpoint, cause)),
-        (Some(request), Cause::Http(error)) => Tried::Unsent(request, error),
-        (_, cause) => Tried::Failed(no_answer(endpoint, cause)),
+        (None, cause @ Cause::Refused(_)) => Tried::Failed(not_sent(endpoint, cause)),
+        (None, cause) => Tried::Failed(no_answer(endpoint, cause)),
     }
 }
 

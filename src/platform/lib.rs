@@ -25,6 +25,7 @@ pub mod shutdown;
 pub mod spawn;
 pub mod telemetry;
 pub mod tls;
+pub mod web;
 
 #[cfg(test)]
 mod testkit;

@@ -62,6 +62,14 @@ families! {
     Gauge replication_lag_seconds = "cryptorun_replication_lag_seconds" ["tier", "region", "source"];
     /// Part of a tier's data that a region should have and lacks: of its trades, of its files.
     Gauge missing_ratio = "cryptorun_missing_ratio" ["tier", "region"];
+    /// 1 while a venue reports maintenance to a region's worker.
+    Gauge venue_maintenance = "cryptorun_venue_maintenance" ["region", "venue"];
+    /// Time left of a pause of REST requests that a venue asked for.
+    Gauge venue_rest_paused_seconds = "cryptorun_venue_rest_paused_seconds" ["region", "venue"];
+    /// Pairs that a venue does not stream now: unlisted, delisted, suspended, refused, or book.
+    Gauge pairs_set_aside = "cryptorun_pairs_set_aside" ["region", "venue", "cause"];
+    /// Missing trades that the venue's history could not supply.
+    Counter trades_lost_total = "cryptorun_trades_lost_total" ["region", "venue"];
     /// Questions of readers, answered from memory or not.
     Counter cache_reads_total = "cryptorun_cache_reads_total" ["tier", "region", "outcome"];
     /// Bytes of events that a region's log took in.

@@ -319,22 +319,30 @@ impl Reader {
         self.items(key).into_iter().map(|(path, value)| self.inside(path, value)).collect()
     }
 
-    /// A mapping whose keys are names the writer chose, in the order of the file.
+    /// Returns the sections of a mapping whose keys the user chose, in the order of the file.
     pub fn entries(&self, key: &str) -> Vec<(String, Reader)> {
         let map = self.map(key);
-        let Some(Value::Mapping(entries)) = &map.value else { return Vec::new() };
-        entries
-            .iter()
-            .filter_map(|(name, value)| {
-                let Some(name) = name.as_str() else {
-                    map.note(map.path.clone(), shown(name), "a key must be text", "");
-                    return None;
-                };
-                let path = map.join(name);
-                map.ask(&path, true);
-                Some((name.to_owned(), map.inside(path, value.clone())))
-            })
-            .collect()
+        let section = |(name, value): (&str, &Value)| {
+            let path = map.join(name);
+            map.ask(&path, true);
+            (name.to_owned(), map.inside(path, value.clone()))
+        };
+        map.named_values().map(section).collect()
+    }
+
+    /// Returns the keys of this mapping, in the order of the file.
+    pub fn keys(&self) -> Vec<&str> {
+        self.named_values().map(|(name, _)| name).collect()
+    }
+
+    fn named_values(&self) -> impl Iterator<Item = (&str, &Value)> {
+        let entries = self.value.as_ref().and_then(Value::as_mapping).into_iter().flatten();
+        entries.filter_map(|(name, value)| {
+            if !name.is_string() {
+                self.note(self.path.clone(), shown(name), "a key must be text", "");
+            }
+            Some((name.as_str()?, value))
+        })
     }
 
     /// All that stands here, for what is known by its whole shape.

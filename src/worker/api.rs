@@ -6,6 +6,7 @@
 //! that asks for more than there is gets 409 with what there is, never older data in silence.
 
 mod cold;
+mod feeds;
 mod hot;
 mod metrics;
 mod warm;
@@ -146,6 +147,7 @@ fn for_readers() -> Router<Api> {
         .route("/v1/hot/trades", get(hot::trades))
         .route("/v1/hot/quotes", get(hot::quotes))
         .route("/v1/hot/traffic", get(hot::traffic))
+        .route("/v1/hot/feeds", get(feeds::feeds))
         .route("/v1/hot/pairs", get(hot::pairs))
         .route("/v1/hot/stream", get(hot::stream))
         .route("/v1/hot/streams", get(hot::streams))

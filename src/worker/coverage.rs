@@ -3,10 +3,13 @@
 //! A scope's symbols are those that its `worker.yaml` names here, and those that somebody wrote into its
 //! chain within the last day. One of them is not covered where the venue refuses it, where this worker is
 //! not configured for it, or where nothing of it has arrived for longer than a reader is made to wait.
+//! Venues list different pairs, so a pair that one venue does not trade counts only if no other venue
+//! has its symbol, or if that venue trades none of the scope's symbols.
 //! The cluster moves a scope to a region by choice only where nothing stops with the move.
 
-use crate::ingest::feed::{FeedReport, SymbolState};
+use crate::ingest::feed::{FeedReport, SymbolReport, SymbolState};
 use crate::ingest::model::{Source, VenueId};
+use crate::symbol_map::SymbolMap;
 use crate::warm::candles::Candles;
 use cryptorun_core::decide::Verdict;
 use cryptorun_core::report::COVERS;
@@ -28,6 +31,7 @@ const NAMED_MAX: usize = 8;
 /// Of one scope.
 pub struct Coverage {
     configured: BTreeSet<Source>,
+    symbol_map: Arc<SymbolMap>,
     seen: Mutex<Seen>,
 }
 
@@ -41,8 +45,8 @@ struct Seen {
 }
 
 impl Coverage {
-    pub fn new(configured: BTreeSet<Source>) -> Self {
-        Self { configured, seen: Mutex::default() }
+    pub fn new(configured: BTreeSet<Source>, symbol_map: Arc<SymbolMap>) -> Self {
+        Self { configured, symbol_map, seen: Mutex::default() }
     }
 
     /// Learns in the background what the chain holds, where that is due: a renewal waits for no disk.
@@ -85,9 +89,23 @@ impl Coverage {
         let all: BTreeSet<Source> = self.configured.union(&seen.written).cloned().collect();
         let Seen { silent, .. } = &mut *seen;
         silent.retain(|source, _| all.contains(source));
+        let is_traded = |source: &&Source| {
+            let aside = report(source, feeds).and_then(|it| it.set_aside.as_ref());
+            !aside.is_some_and(|aside| aside.cause.is_venue_wide())
+        };
+        let traded = || self.configured.iter().filter(is_traded);
+        let symbols: BTreeSet<_> = traded().map(|it| self.symbol_map.configured(it)).collect();
+        let venues: BTreeSet<VenueId> = traded().map(|source| source.venue).collect();
+        let is_served_elsewhere = |source: &Source| {
+            !is_traded(&source)
+                && symbols.contains(self.symbol_map.configured(source))
+                && venues.contains(&source.venue)
+        };
         all.into_iter()
+            .filter(|source| !is_served_elsewhere(source))
             .filter(|source| {
-                match state(source, feeds).filter(|_| self.configured.contains(source)) {
+                let report = report(source, feeds).filter(|_| self.configured.contains(source));
+                match report.map(|report| report.state) {
                     None | Some(SymbolState::Refused) => true,
                     Some(SymbolState::Live | SymbolState::Gap { .. }) => {
                         silent.remove(source);
@@ -107,15 +125,15 @@ impl Coverage {
 }
 
 /// None where this worker did not ask the venue for it.
-fn state(source: &Source, feeds: &[Arc<FeedReport>]) -> Option<SymbolState> {
+fn report<'a>(source: &Source, feeds: &'a [Arc<FeedReport>]) -> Option<&'a SymbolReport> {
     let feed = feeds.iter().find(|feed| feed.venue == Some(source.venue))?;
-    feed.symbols.get(&source.symbol).map(|symbol| symbol.state)
+    feed.symbols.get(&source.symbol)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::ingest::feed::SymbolReport;
+    use crate::ingest::feed::{SetAside, SetAsideCause};
 
     const SECOND: Duration = Duration::from_secs(1);
 
@@ -138,7 +156,7 @@ mod tests {
 
     #[test]
     fn a_symbol_that_is_refused_or_written_elsewhere_alone_is_not_covered() {
-        let coverage = Coverage::new([source("BTC/USD"), source("XYZ/USD")].into());
+        let coverage = Coverage::new([source("BTC/USD"), source("XYZ/USD")].into(), Arc::default());
         coverage.seen().written = [source("BTC/USD"), source("ETH/USD")].into();
         let feeds = feed(&[("BTC/USD", SymbolState::Live), ("XYZ/USD", SymbolState::Refused)]);
         let now = BootTime(1);
@@ -147,8 +165,38 @@ mod tests {
     }
 
     #[test]
+    fn a_pair_that_one_venue_does_not_trade_counts_only_if_it_leaves_a_symbol_or_a_venue_empty() {
+        let missing = |kraken: [bool; 2], okx: [bool; 2]| {
+            let feed = |venue, traded: [bool; 2]| {
+                let report = |traded| match traded {
+                    true => SymbolReport { state: SymbolState::Live, ..SymbolReport::default() },
+                    false => SymbolReport {
+                        state: SymbolState::Refused,
+                        set_aside: Some(SetAside {
+                            cause: SetAsideCause::Unlisted,
+                            reason: String::new(),
+                        }),
+                        ..SymbolReport::default()
+                    },
+                };
+                let names = ["BTC/USD", "ODD/USD"].map(|name| source(name).symbol);
+                let symbols = names.into_iter().zip(traded.map(report)).collect();
+                Arc::new(FeedReport { venue: Some(venue), symbols, ..FeedReport::default() })
+            };
+            let both = |name| [source(name), Source { venue: VenueId::Okx, ..source(name) }];
+            let configured = ["BTC/USD", "ODD/USD"].into_iter().flat_map(both).collect();
+            let feeds = [feed(VenueId::Kraken, kraken), feed(VenueId::Okx, okx)];
+            uncovered(&Coverage::new(configured, Arc::default()), &feeds, BootTime(1))
+        };
+        assert!(missing([true, true], [true, false]).is_empty());
+        assert_eq!(missing([true, false], [true, false]), ["covers ODD/USD", "covers okx:ODD/USD"]);
+        let no_okx = ["covers okx:BTC/USD", "covers okx:ODD/USD"];
+        assert_eq!(missing([true, true], [false, false]), no_okx);
+    }
+
+    #[test]
     fn a_symbol_may_be_silent_for_ninety_seconds() {
-        let coverage = Coverage::new([source("BTC/USD")].into());
+        let coverage = Coverage::new([source("BTC/USD")].into(), Arc::default());
         let (waiting, live) =
             (feed(&[("BTC/USD", SymbolState::Waiting)]), feed(&[("BTC/USD", SymbolState::Live)]));
         let at = |secs: u32| BootTime(1) + SECOND * secs;
@@ -162,7 +210,7 @@ mod tests {
     #[test]
     fn of_many_symbols_a_report_names_a_few_and_counts_the_rest() {
         let all: Vec<String> = (10..40).map(|n| format!("A{n}/USD")).collect();
-        let coverage = Coverage::new(all.iter().map(|name| source(name)).collect());
+        let coverage = Coverage::new(all.iter().map(|name| source(name)).collect(), Arc::default());
         let told = uncovered(&coverage, &[], BootTime(1));
         assert_eq!(told.len(), NAMED_MAX + 1);
         assert_eq!(told[0], "covers 22 more");

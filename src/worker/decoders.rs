@@ -7,7 +7,7 @@ use crate::fenced_log::log;
 use crate::fenced_log::record::decode_header;
 use crate::ingest::decimal::parse_fixed;
 use crate::ingest::kraken::v1::BookFrame;
-use crate::ingest::model::{Instrument, Symbol, VenueId};
+use crate::ingest::model::{Instrument, PairStatus, Symbol, VenueId};
 use crate::ingest::settings::VenueSettings;
 use crate::ingest::venue::VenueEvent;
 use crate::replication::protocol;
@@ -93,7 +93,7 @@ fn kraken(bytes: &[u8]) {
 
 fn btc() -> Instrument {
     let symbol = Symbol::exact("BTC/USD").unwrap_or_else(|error| panic!("{error}"));
-    Instrument { symbol, price_scale: 8, qty_scale: 8, online: true }
+    Instrument { symbol, price_scale: 8, qty_scale: 8, status: PairStatus::Trading }
 }
 
 /// Frames of one session, a line each.

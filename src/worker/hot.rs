@@ -37,13 +37,14 @@ pub use reconcile::{CompareProgress, Comparison, EVERY as COMPARE_EVERY, Run};
 use crate::access::{Access, Denied};
 use crate::events::{EventLog, EventLogError};
 use crate::ingest::decimal::render;
-use crate::ingest::feed::{FeedEvent, Phase, Via};
+use crate::ingest::feed::{FeedEvent, FeedReport, Phase, Via};
 use crate::ingest::history::History;
 use crate::ingest::model::{IdRange, Source, Symbol, Trade, VenueId};
 use crate::ingest::region_updates::{RegionUpdate, Update};
 use crate::ingest::session::Feed;
 use crate::replication::peers::Regions;
 use crate::session::state::SessionState;
+use crate::symbol_map::SymbolMap;
 use cryptorun_core::directive::Want;
 use cryptorun_core::region::RegionName;
 use cryptorun_core::scope::{ScopeId, Tier};
@@ -79,6 +80,8 @@ const LASTED: Duration = Duration::from_secs(10);
 /// What a region shares of its trades, and with whom.
 pub struct Hot {
     parts: HotParts,
+    /// The sources of all scopes.
+    sources: BTreeSet<Source>,
     /// What is at hand no longer.
     log: Option<EventLog>,
     recent: Mutex<RecentTrades>,
@@ -102,6 +105,7 @@ pub struct HotParts {
     pub scopes: BTreeMap<ScopeId, BTreeSet<Source>>,
     /// By venue.
     pub feeds: BTreeMap<VenueId, Feed>,
+    pub symbol_map: Arc<SymbolMap>,
     /// What venues themselves say.
     pub history: Arc<dyn History>,
     /// Between two comparisons of what is on the disks.
@@ -119,6 +123,8 @@ pub struct StreamView {
     pub watermark_us: u64,
     /// Ids below the last that have not.
     pub missing: Vec<IdRange>,
+    /// Those of the missing ids that the venue itself cannot supply.
+    pub lost: Vec<IdRange>,
     /// Trades at hand, of which `trades` are some.
     pub count: usize,
     pub trades: Vec<ReceivedTrade>,
@@ -155,6 +161,7 @@ impl Hot {
     fn new(parts: HotParts, log: Option<EventLog>, recent: RecentTrades) -> Arc<Self> {
         let end = watch::Sender::new(recent.end());
         Arc::new(Self {
+            sources: parts.scopes.values().flatten().cloned().collect(),
             parts,
             log,
             recent: Mutex::new(recent),
@@ -204,7 +211,7 @@ impl Hot {
 
     /// Trades of a source behind an id, or else the latest, and what is missing among all that there were.
     pub fn read(&self, source: &Source, after: Option<u64>, limit: usize) -> Option<StreamView> {
-        self.sources().get(source).and_then(|source| self.recent().read(source, after, limit))
+        self.sources.get(source).map(|source| self.recent().read(source, after, limit))
     }
 
     /// The same behind an id, as far back as the event log goes.
@@ -250,7 +257,7 @@ impl Hot {
     /// Every source, without its trades.
     pub fn streams(&self) -> Vec<StreamView> {
         let recent = self.recent();
-        self.sources().into_iter().filter_map(|source| recent.read(source, None, 0)).collect()
+        self.sources.iter().map(|source| recent.read(source, None, 0)).collect()
     }
 
     /// Whether a source's trades may be shown in that region: where a scope is that is made of them, they are
@@ -271,7 +278,7 @@ impl Hot {
 
     /// The same of one that may be followed no longer: then nobody is told of it.
     fn shares(&self, source: &Source, to: &RegionName) -> bool {
-        self.sources().contains(source) && self.leaves(source, to.as_str()).is_ok()
+        self.sources.contains(source) && self.leaves(source, to.as_str()).is_ok()
     }
 
     /// Workers of other regions that may follow what is followed here.
@@ -382,7 +389,10 @@ impl Hot {
         });
         let turns = u32::try_from(nearer.count()).unwrap_or(u32::MAX);
         let feed = self.parts.feeds.get(&venue);
-        let is_live = feed.is_some_and(|feed| feed.report.borrow().phase == Phase::Live);
+        let is_live = feed.is_some_and(|feed| {
+            let report = feed.report.borrow();
+            report.live && report.phase == Phase::Live
+        });
         let hears = is_live && !stands_in(region);
         let first = if hears { word } else { Duration::ZERO };
         (first + word.saturating_mul(turns), turns == 0)
@@ -418,13 +428,19 @@ impl Hot {
 
     /// Those of a venue that the region may know of.
     fn sources_for(&self, venue: VenueId, region: &RegionName) -> impl Iterator<Item = &Source> {
-        let sources = self.sources().into_iter();
+        let sources = self.sources.iter();
         let leaves = |source: &Source| self.leaves(source, region.as_str()).is_ok();
         sources.filter(move |source| source.venue == venue && leaves(source))
     }
 
-    fn sources(&self) -> BTreeSet<&Source> {
-        self.parts.scopes.values().flatten().collect()
+    /// Returns the source that serves a symbol at a venue, by the user's mapping.
+    pub fn resolve(&self, asked: Source) -> Source {
+        if self.sources.contains(&asked) { asked } else { self.parts.symbol_map.resolve(asked) }
+    }
+
+    /// Returns the state of each venue's feed.
+    pub fn feeds(&self) -> impl Iterator<Item = (VenueId, Arc<FeedReport>)> {
+        self.parts.feeds.iter().map(|(venue, feed)| (*venue, feed.report.borrow().clone()))
     }
 
     fn recent(&self) -> MutexGuard<'_, RecentTrades> {

@@ -37,6 +37,7 @@ pub mod run;
 pub mod scope;
 pub mod session;
 pub mod settings;
+pub mod symbol_map;
 pub mod warm;
 
 pub use cryptorun_ingest as ingest;

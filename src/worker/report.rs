@@ -111,8 +111,10 @@ fn of(sink: &Sink, status: &watch::Receiver<Status>, now: BootTime) -> ScopeRepo
     let (view, status) = (sink.view(), status.borrow().clone());
     let visible = sink.visible(status.token);
     let watermark = view.last.map(|last| last.watermark).unwrap_or_default();
-    // A batch that is not written when it is due is work undone, whoever should tell hangs himself.
-    let late = status.due.map_or(0, |due| Millis::from(now - due).0);
+    // The state machine reads `input > watermark` as a stall, so only an overdue batch may cause it. The
+    // watermark itself stands still whenever one source is quiet or down.
+    let due = status.due.filter(|(token, _)| *token >= view.highest);
+    let late = due.map_or(0, |(_, due)| Millis::from(now - due).0);
     let sound = if view.degraded.is_none() { Verdict::Yes } else { Verdict::No };
     ScopeReport {
         role: status.role,
@@ -123,7 +125,7 @@ fn of(sink: &Sink, status: &watch::Receiver<Status>, now: BootTime) -> ScopeRepo
         rows: view.rows,
         sealed_at: view.last.map(|last| last.sealed_at).unwrap_or_default(),
         watermark,
-        input: status.input.max(WallTime(watermark.0.saturating_add(late))),
+        input: WallTime(watermark.0.saturating_add(late)),
         sealed: view.sealed,
         barrier: status.barrier,
         forks: view.forks,

@@ -54,6 +54,7 @@ use cryptorun_platform::metrics::Metrics;
 use cryptorun_platform::segments::{Driver, Owner};
 use cryptorun_platform::shutdown::Shutdown;
 use cryptorun_platform::tls::{Expect, Protocol, TlsError, TlsStore};
+use cryptorun_platform::web::WebClient;
 use futures_util::future::BoxFuture;
 use std::collections::BTreeMap;
 use std::io;
@@ -289,7 +290,7 @@ impl Worker {
         let covered = |(id, (_, kept)): (&ScopeId, &(Sink, TierStore))| {
             let TierStore::Candles(candles) = kept else { return None };
             let sources = settings.scopes.get(id)?.sources.clone();
-            let coverage = Arc::new(Coverage::new(sources));
+            let coverage = Arc::new(Coverage::new(sources, Arc::clone(&settings.symbol_map)));
             Some((id.clone(), (coverage, candles.clone())))
         };
         let replica = |(id, (sink, kept)): (&ScopeId, &(Sink, TierStore))| {
@@ -405,6 +406,7 @@ impl Worker {
             access: Arc::clone(&access),
             scopes: settings.scopes.iter().map(sources).collect(),
             feeds: feeds.iter().map(|feed| (feed.settings.venue, feed.feed.clone())).collect(),
+            symbol_map: Arc::clone(&settings.symbol_map),
             history,
             compare_every: settings.compare_every,
             compared: compared_tx,
@@ -608,10 +610,11 @@ impl VenueFeed {
     ) -> Result<Vec<Self>, StartError> {
         let dial = TcpDial::new().map_err(|error| StartError::Venue(error.to_string()))?;
         let dial = Arc::new(dial.every(READ_EVERY));
+        let web = Arc::new(WebClient::new().map_err(|error| StartError::Venue(error.to_string()))?);
         let open = |settings: &VenueSettings| {
             let last = queue.resume(settings.venue);
             let (platform, dial, events) = (platform.clone(), dial.clone(), events.clone());
-            let opened = Connections::open(platform, dial, settings, &last, events);
+            let opened = Connections::open(platform, dial, web.clone(), settings, &last, events);
             let (connections, feed) =
                 opened.map_err(|error| StartError::Venue(with_cause(&error)))?;
             Ok(Self { settings: settings.clone(), connections, feed, is_kept: !last.is_empty() })

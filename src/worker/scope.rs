@@ -25,7 +25,6 @@ use cryptorun_core::position::Position;
 use cryptorun_core::reconcile::ReconcileResult;
 use cryptorun_core::region::RegionName;
 use cryptorun_core::scope::{PartitionWrites, Role};
-use cryptorun_core::time::WallTime;
 use cryptorun_core::token::Token;
 use cryptorun_platform::Platform;
 use cryptorun_platform::boxed;
@@ -51,9 +50,8 @@ pub struct Status {
     /// Written or followed under.
     pub token: Token,
     pub barrier: Option<Position>,
-    pub input: WallTime,
-    /// When a holder that works has written its next batch; none where none is due.
-    pub due: Option<BootTime>,
+    /// The time by which the holder of a token must have written its next batch.
+    pub due: Option<(Token, BootTime)>,
     /// Behind the source that last answered, in records.
     pub records_behind: u64,
     /// What came of the last order to take forks back in.
@@ -452,6 +450,7 @@ async fn wait(news: impl Future<Output = ()>) {
 mod tests {
     use super::*;
     use cryptorun_core::scope::{ScopeId, Tier};
+    use cryptorun_core::time::WallTime;
     use cryptorun_platform::clock::ManualClock;
     use futures_util::FutureExt;
 

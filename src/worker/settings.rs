@@ -7,9 +7,11 @@ use crate::cold::bucket::{BucketSettings, Credentials, HAS_S3};
 use crate::events;
 use crate::fanout::Fanout;
 use crate::hot::COMPARE_EVERY;
+use crate::ingest::binance;
 use crate::ingest::kraken::DEPTHS;
 use crate::ingest::model::{Source, Symbol, VenueId};
 use crate::ingest::settings::VenueSettings;
+use crate::symbol_map::SymbolMap;
 use cryptorun_core::region::RegionName;
 use cryptorun_core::scope::{ScopeId, Tier};
 use cryptorun_fanout::{HAS_KAFKA, HAS_NATS, KafkaSettings, NatsSettings, Target};
@@ -20,6 +22,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
+use std::sync::Arc;
 use std::time::Duration;
 
 /// Three cuts fit the warm tier's target of a minute.
@@ -59,6 +62,7 @@ pub struct WorkerSettings {
     pub peers: BTreeMap<String, PeerAddresses>,
     /// Those that some scope is made of.
     pub venues: Vec<VenueSettings>,
+    pub symbol_map: Arc<SymbolMap>,
     pub scopes: BTreeMap<ScopeId, ScopeSettings>,
     /// Between two batches of the warm tier.
     pub seal_every: Duration,
@@ -178,7 +182,8 @@ fn check(r: &Reader, base: &Path) -> Option<WorkerSettings> {
         })
         .collect();
 
-    let scopes = scopes(r);
+    let mut symbol_map = SymbolMap::read(&r.map("venues"));
+    let scopes = scopes(r, &mut symbol_map);
     let venues = venues(r, &scopes);
     let seal_every = r
         .duration("seal_every")
@@ -234,6 +239,7 @@ fn check(r: &Reader, base: &Path) -> Option<WorkerSettings> {
         control,
         peers,
         venues,
+        symbol_map: Arc::new(symbol_map),
         scopes,
         seal_every,
         commit_every,
@@ -367,7 +373,7 @@ impl FromStr for Reached {
     }
 }
 
-fn scopes(r: &Reader) -> BTreeMap<ScopeId, ScopeSettings> {
+fn scopes(r: &Reader, symbol_map: &mut SymbolMap) -> BTreeMap<ScopeId, ScopeSettings> {
     let mut scopes = BTreeMap::new();
     for (name, scope) in r.entries("scopes") {
         let symbols: Vec<Symbol> = scope.parsed_list("symbols");
@@ -393,7 +399,7 @@ fn scopes(r: &Reader) -> BTreeMap<ScopeId, ScopeSettings> {
         let of = |venue: VenueId| {
             symbols.iter().map(move |symbol| Source { venue, symbol: symbol.clone() })
         };
-        let sources = venues.into_iter().flat_map(of).collect();
+        let sources = venues.into_iter().flat_map(of).map(|it| symbol_map.follow(it)).collect();
         match id {
             Ok(id) => {
                 scopes.insert(id, ScopeSettings { sources, residency, quotes });
@@ -422,8 +428,12 @@ fn venues(r: &Reader, scopes: &BTreeMap<ScopeId, ScopeSettings>) -> Vec<VenueSet
         settings.rest_url = url("rest", &settings.rest_url);
         settings.connects = asked.bool("enabled").example("true").default(true);
         settings.clients = clients(&asked);
-        if venue == VenueId::Kraken {
-            settings.depth = depth(&asked, settings.depth);
+        match venue {
+            VenueId::Kraken => settings.depth = depth(&asked, "Kraken", &DEPTHS, settings.depth),
+            VenueId::Binance => {
+                settings.depth = depth(&asked, "Binance", &binance::DEPTHS, settings.depth);
+            }
+            VenueId::Coinbase | VenueId::Okx => {}
         }
         let own = sources.iter().filter(|source| source.venue == venue);
         settings.symbols = own.map(|source| source.symbol.clone()).collect();
@@ -444,12 +454,12 @@ fn clients(venue: &Reader) -> u32 {
     clients.default(1)
 }
 
-fn depth(kraken: &Reader, default: u16) -> u16 {
-    let depth = kraken.integer("depth").example("10").map(|asked| {
-        let known = DEPTHS.into_iter().find(|depth| u64::from(*depth) == asked);
+fn depth(venue: &Reader, name: &'static str, offered: &'static [u16], default: u16) -> u16 {
+    let depth = venue.integer("depth").example(&default.to_string()).map(move |asked| {
+        let known = offered.iter().copied().find(|depth| u64::from(*depth) == asked);
         known.ok_or_else(|| {
-            let depths: Vec<String> = DEPTHS.iter().map(ToString::to_string).collect();
-            format!("must be a depth that Kraken has: {}", depths.join(", "))
+            let depths: Vec<String> = offered.iter().map(ToString::to_string).collect();
+            format!("must be a depth that {name} has: {}", depths.join(", "))
         })
     });
     depth.default(default)
@@ -505,6 +515,24 @@ seal_every: 500ms
         assert_eq!(with("keep: 7d").unwrap().keep, KEEP_MIN);
         assert!(with("keep: 6d").unwrap_err().to_string().contains("7d at least"));
         assert_eq!(with("keep: 20s, commit_every: 1s").unwrap().keep, Duration::from_secs(20));
+    }
+
+    #[test]
+    fn a_mapped_pair_is_followed_under_the_venues_own_name() {
+        let file = |map: &str| {
+            let head = GOOD.split("venues:").next().unwrap();
+            let scope = "warm/global: {symbols: [BTC/USD, USDT/USD], venues: [kraken, okx]}";
+            format!("{head}venues:\n  okx: {{map: {map}}}\nscopes:\n  {scope}\n")
+        };
+        let read =
+            read_worker_text("worker.yaml", &file("{usd: usdc, USDT/USD: USDT/USD}")).unwrap();
+        let sources = &read.scopes.values().next().unwrap().sources;
+        let names: Vec<String> = sources.iter().map(ToString::to_string).collect();
+        assert_eq!(names, ["kraken:BTC/USD", "kraken:USDT/USD", "okx:BTC/USDC", "okx:USDT/USD"]);
+        let configured = sources.iter().map(|it| read.symbol_map.configured(it).as_str());
+        assert_eq!(configured.collect::<Vec<_>>(), ["BTC/USD", "USDT/USD", "BTC/USD", "USDT/USD"]);
+        let mixed = read_worker_text("worker.yaml", &file("{USD: BTC/USDC}")).unwrap_err();
+        assert!(mixed.to_string().contains("a currency to a currency"), "{mixed}");
     }
 
     #[test]

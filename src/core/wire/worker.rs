@@ -199,6 +199,9 @@ pub struct HotStream {
     pub trades: u64,
     /// Ids below the last that have not arrived.
     pub missing: Vec<IdSpan>,
+    /// Those of the missing ids that the venue itself cannot supply.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub lost: Vec<IdSpan>,
     /// Trades, oldest first.
     pub rows: Vec<HotTrade>,
 }

@@ -9,6 +9,8 @@ use rdkafka::producer::DefaultProducerContext;
 use std::time::{Duration, Instant};
 
 const PARTITIONS: u64 = 3;
+/// Only detects a hang.
+const PATIENCE: Duration = Duration::from_secs(60);
 
 /// Of as many pairs as there are partitions.
 fn trades(ids: std::ops::Range<u64>) -> Vec<Message> {
@@ -22,16 +24,17 @@ fn trades(ids: std::ops::Range<u64>) -> Vec<Message> {
 }
 
 /// All that the topic has: by pair in its order.
-fn stored(brokers: &str, count: usize) -> Vec<(String, u64)> {
+fn stored(brokers: &str) -> Vec<(String, u64)> {
     let mut config = ClientConfig::new();
     config.set("bootstrap.servers", brokers).set("group.id", "reader");
     let consumer: BaseConsumer = config.set("auto.offset.reset", "earliest").create().unwrap();
     consumer.subscribe(&["trades"]).unwrap();
+    let end = |partition| consumer.fetch_watermarks("trades", partition, PATIENCE).unwrap().1;
+    let count: i64 = (0..i32::try_from(PARTITIONS).unwrap()).map(end).sum();
     let (mut all, mut heard) = (Vec::new(), Instant::now());
-    // One more than there should be is waited for in vain.
-    while all.len() < count || heard.elapsed() < Duration::from_secs(1) {
+    while all.len() < usize::try_from(count).unwrap() {
         let Some(message) = consumer.poll(Duration::from_millis(100)) else {
-            assert!(heard.elapsed() < Duration::from_secs(60), "{} of {count}", all.len());
+            assert!(heard.elapsed() < PATIENCE, "{} of {count}", all.len());
             continue;
         };
         heard = Instant::now();
@@ -61,7 +64,7 @@ async fn each_message_is_stored_once_and_in_order_though_the_worker_begins_anew(
     broker.publish(&trades(2_000..2_500)).await.unwrap();
     broker.publish(&trades(2_500..4_000)).await.unwrap();
     broker.publish(&trades(4_000..5_000)).await.unwrap();
-    let all = tokio::task::spawn_blocking(move || stored(&brokers, 5_000)).await.unwrap();
+    let all = tokio::task::spawn_blocking(move || stored(&brokers)).await.unwrap();
     for pair in 0..PARTITIONS {
         let key = format!("kraken.P{pair}-USD");
         let own = all.iter().filter(|(of, _)| *of == key).map(|(_, id)| *id);

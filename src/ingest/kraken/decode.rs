@@ -16,7 +16,7 @@ use crate::model::{Instrument, Level, Side, Symbol, Trade, VenueId};
 use crate::venue::{BookMessage, Channel, DecodeError, VenueEvent};
 use crate::venue_time::rfc3339_us;
 
-use super::{Kraken, channel_of_request};
+use super::{Kraken, channel_of_request, pair_status};
 
 /// Every v2 message is one of two: data of a channel, or the answer to a method.
 #[derive(Deserialize)]
@@ -151,7 +151,7 @@ impl Kraken {
         envelope: &Envelope<'_>,
         out: &mut Vec<VenueEvent>,
     ) -> Result<(), DecodeError> {
-        let (_, data): (_, InstrumentData<'_>) = data_of(Channel::Instrument, envelope)?;
+        let (snapshot, data): (_, InstrumentData<'_>) = data_of(Channel::Instrument, envelope)?;
         for pair in data.pairs {
             let (Some(price_scale), Some(qty_scale)) = (pair.price_precision, pair.qty_precision)
             else {
@@ -161,11 +161,12 @@ impl Kraken {
             if price_scale > SCALE_MAX || qty_scale > SCALE_MAX {
                 continue;
             }
-            let online = pair.status.as_deref().is_none_or(|status| status == "online");
-            let instrument = Instrument { symbol, price_scale, qty_scale, online };
+            let status = pair_status(pair.status.as_deref());
+            let instrument = Instrument { symbol, price_scale, qty_scale, status };
             self.instruments.insert(instrument.symbol.clone(), instrument.clone());
             out.push(VenueEvent::Instrument(instrument));
         }
+        out.extend(snapshot.then_some(VenueEvent::ListingComplete));
         Ok(())
     }
 
@@ -245,16 +246,16 @@ fn answer(
         return Ok(());
     }
     if envelope.success == Some(false) || envelope.error.is_some() {
-        out.push(VenueEvent::Refused {
-            channel: envelope.req_id.and_then(channel_of_request),
-            symbol: envelope.symbol.as_deref().and_then(|text| text.parse().ok()),
-            reason: envelope
-                .error
-                .as_deref()
-                .unwrap_or("no reason given")
-                .chars()
-                .take(200)
-                .collect(),
+        let channel = envelope.req_id.and_then(channel_of_request);
+        let symbol = envelope.symbol.as_deref().and_then(|text| text.parse().ok());
+        let reason = envelope.error.as_deref().unwrap_or("no reason given");
+        out.push(match (method, reason, channel) {
+            // Either way the subscription is in the state that was asked for.
+            ("unsubscribe", ..) => VenueEvent::Ignored,
+            (_, "Already subscribed", Some(channel)) => VenueEvent::Subscribed { channel, symbol },
+            _ => {
+                VenueEvent::Refused { channel, symbol, reason: reason.chars().take(200).collect() }
+            }
         });
         return Ok(());
     }
@@ -291,7 +292,10 @@ fn status(envelope: &Envelope<'_>, out: &mut Vec<VenueEvent>) -> Result<(), Deco
     let raw = envelope.data.map(RawValue::get).unwrap_or("[]");
     let data: Vec<StatusData<'_>> =
         serde_json::from_str(raw).map_err(|source| DecodeError::NotJson { source })?;
-    out.extend(data.iter().map(|item| VenueEvent::Status { online: item.system == "online" }));
+    out.extend(data.iter().map(|item| {
+        let halted = (item.system != "online").then(|| item.system.chars().take(40).collect());
+        VenueEvent::Status { halted }
+    }));
     Ok(())
 }
 

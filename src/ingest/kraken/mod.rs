@@ -19,7 +19,8 @@ use std::time::Duration;
 use serde_json::json;
 
 use super::book::Book;
-use super::model::{Instrument, Symbol, VenueId};
+use super::model::{Instrument, PairStatus, Symbol, VenueId};
+use super::rest::RestLimits;
 use super::venue::{
     Capabilities, Channel, ChecksumResult, Cursor, DecodeError, TradePage, Venue, VenueEvent,
 };
@@ -74,6 +75,16 @@ impl Kraken {
     }
 }
 
+fn pair_status(status: Option<&str>) -> PairStatus {
+    match status {
+        None | Some("online") => PairStatus::Trading,
+        Some("delisted") => PairStatus::Delisted,
+        Some("maintenance" | "work_in_progress") => PairStatus::Suspended,
+        // `cancel_only`, `post_only`, `limit_only` and `reduce_only`.
+        Some(_) => PairStatus::Restricted,
+    }
+}
+
 const REQUEST_KINDS: u64 = 4;
 
 fn channel_code(channel: Channel) -> u64 {
@@ -104,10 +115,15 @@ impl Venue for Kraken {
             cuts_books: true,
             // Something comes each second: a heartbeat where there is nothing else.
             silence_max: Duration::from_secs(10),
+            quiet_max: Duration::from_secs(10),
             // 150 attempts in 10 min per address end in a ban that REST shares; this is 120 + 10.
             connect_every: Duration::from_secs(5),
             connect_burst: 10,
-            rest_every: Duration::from_secs(1),
+            // `Trades` is limited per address and pair.
+            rest: RestLimits {
+                is_throttled: rest::is_throttled,
+                ..RestLimits::per_pair(Duration::from_secs(1))
+            },
         }
     }
 
@@ -162,6 +178,10 @@ impl Venue for Kraken {
 
     fn trades_path(&self, symbol: &Symbol, from: Cursor) -> Option<String> {
         Some(rest::trades_path(symbol, from.at_us))
+    }
+
+    fn latest_trades_path(&self, symbol: &Symbol) -> String {
+        rest::latest_trades_path(symbol)
     }
 
     fn decode_trades(&self, symbol: &Symbol, body: &[u8]) -> Result<TradePage, DecodeError> {

@@ -10,20 +10,38 @@ use serde::de::IgnoredAny;
 use serde_json::value::RawValue;
 
 use crate::decimal::SCALE_MAX;
-use crate::fields::Fields;
+use crate::fields::{Fields, read};
 use crate::model::{Instrument, Side, Symbol, Trade, VenueId};
-use crate::venue::{Channel, Cursor, DecodeError, TradePage};
+use crate::venue::{Channel, Cursor, DecodeError, LATEST_TRADES, TradePage};
 use crate::venue_time::unix_seconds_us;
 
 /// The most the venue gives in one answer.
-const PAGE: u32 = 1000;
+const PAGE: usize = 1000;
 
 pub(super) fn trades_path(symbol: &Symbol, since_us: u64) -> String {
     // The venue's cursor counts nanoseconds and excludes its own moment; ours were cut to
     // microseconds, so start one earlier and let ids sort out what was seen.
     let since_ns = since_us.saturating_sub(1).saturating_mul(1_000);
+    trades_query(symbol, &format!("since={since_ns}&count={PAGE}"))
+}
+
+pub(super) fn latest_trades_path(symbol: &Symbol) -> String {
+    trades_query(symbol, &format!("count={LATEST_TRADES}"))
+}
+
+fn trades_query(symbol: &Symbol, range: &str) -> String {
     let class = if is_tokenized(symbol) { "&asset_class=tokenized_asset" } else { "" };
-    format!("/0/public/Trades?pair={}&since={since_ns}&count={PAGE}{class}", rest_name(symbol))
+    format!("/0/public/Trades?pair={}&{range}{class}", rest_name(symbol))
+}
+
+/// Kraken reports its rate limit with status 200.
+pub(super) fn is_throttled(body: &[u8]) -> bool {
+    let Err(DecodeError::Answered { reason }) = result_of(Channel::Trade, body) else {
+        return false;
+    };
+    ["EGeneral:Too many requests", "EAPI:Rate limit exceeded", "EService:Throttled"]
+        .iter()
+        .any(|limit| reason.starts_with(limit))
 }
 
 pub(super) fn instrument_path(symbol: &Symbol) -> String {
@@ -82,10 +100,10 @@ struct PairRow<'a> {
 impl PairRow<'_> {
     /// None where its precision is beyond what numbers here have.
     fn instrument(&self, symbol: Symbol) -> Option<Instrument> {
-        let online = self.status.as_deref().is_none_or(|status| status == "online");
+        let status = super::pair_status(self.status.as_deref());
         let (price_scale, qty_scale) = (self.pair_decimals, self.lot_decimals);
         let fits = price_scale <= SCALE_MAX && qty_scale <= SCALE_MAX;
-        fits.then_some(Instrument { symbol, price_scale, qty_scale, online })
+        fits.then_some(Instrument { symbol, price_scale, qty_scale, status })
     }
 }
 
@@ -100,10 +118,8 @@ pub(super) fn decode_trades(
 
     let result = result_of(channel, body)?;
     let rows = result.iter().find(|(key, _)| *key != "last").ok_or_else(|| field("trades"))?.1;
-    let rows: Vec<Row<'_>> = serde_json::from_str(rows.get()).map_err(shape)?;
-    let mut trades =
-        rows.iter().map(|row| trade(instrument, row)).collect::<Result<Vec<_>, _>>()?;
-    trades.sort_by_key(|trade| trade.id);
+    let rows: Vec<&RawValue> = serde_json::from_str(rows.get()).map_err(shape)?;
+    let page = TradePage::read(&rows, PAGE, |row| trade(instrument, &read(channel, row)?));
 
     let cursor = match result.get("last") {
         // Written as a string today and as a number in some answers.
@@ -111,8 +127,8 @@ pub(super) fn decode_trades(
         None => 0,
     };
     // A full page may be followed by another; a short one is the end of what is listed so far.
-    let full = trades.len() >= PAGE as usize;
-    Ok(TradePage { trades, next: full.then_some(Cursor { at_us: cursor, id: None }) })
+    let next = (rows.len() >= PAGE).then_some(Cursor { at_us: cursor, id: None });
+    Ok(TradePage { next, ..page })
 }
 
 fn trade(instrument: &Instrument, row: &Row<'_>) -> Result<Trade, DecodeError> {
@@ -181,7 +197,7 @@ mod tests {
             symbol: "BTC/USD".parse().expect("a pair"),
             price_scale: 1,
             qty_scale: 8,
-            online: true,
+            status: crate::model::PairStatus::Trading,
         }
     }
 

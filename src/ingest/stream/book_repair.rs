@@ -1,133 +1,207 @@
-//! The order book: begun from a snapshot, checked with every change, and begun anew where it is broken.
+//! A pair's order book: started from a snapshot, verified with every change, and reloaded when it
+//! breaks. A book that keeps breaking is set aside; the pair's trades continue.
 
 use super::Stream;
+use crate::book::Book;
 use crate::feed::{BookGap, FeedEvent, Gap};
-use crate::intake::Action;
+use crate::intake::{Action, Fetch, FetchKind};
 use crate::model::Quote;
+use crate::pace::doubled;
 use crate::venue::{BookMessage, Channel, ChecksumResult, Venue};
 use cryptorun_platform::clock::BootTime;
+use std::collections::VecDeque;
 use std::time::Duration;
 
-/// Changes that came before the snapshot they go on from. A busy book has ten a second.
+/// Changes kept for a REST snapshot that is under way. A busy book has ten a second.
 const EARLY_MAX: usize = 1_000;
 
 /// A bid above an ask is seen for an instant between two messages; for longer it is damage.
 const CROSSED_MAX: Duration = Duration::from_secs(1);
 
+/// The stream has to send a requested snapshot within this time.
+const SNAPSHOT_MAX: Duration = Duration::from_secs(10);
+
+/// The wait after a failed REST snapshot; doubled each time, up to the maximum.
+const FETCH_RETRY: Duration = Duration::from_secs(1);
+const FETCH_RETRY_MAX: Duration = Duration::from_secs(30);
+
+/// The first REST snapshot has this many levels. It is the cheapest, and all that a thin book has.
+const SHALLOW_LEVELS: usize = 100;
+
+/// A book that breaks more often within [`STABLE_AFTER`] is set aside.
+const BREAKS_MAX: usize = 6;
+const STABLE_AFTER: Duration = Duration::from_secs(60);
+
 /// How far back it counts whether a book was in doubt.
 pub const DOUBTED_WITHIN: Duration = Duration::from_secs(300);
 
-/// How a book begins.
-#[derive(Debug, Clone, Copy)]
-pub struct Snapshots {
-    /// Changes come by the stream, and what they go on from by REST.
-    pub by_rest: bool,
-    /// One that was asked for has to come within this, or the connection is begun anew.
-    pub within: Duration,
+/// Where a book's snapshots come from.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum SnapshotSource {
+    /// The stream sends one for each subscription.
+    Stream,
+    /// REST, with up to `deep_levels` per side once a shallow snapshot has run short.
+    Rest { deep_levels: usize },
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum BookState {
-    /// Not asked for on this connection.
-    Unasked,
-    /// Asked for; the snapshot is due.
-    Waiting {
-        since: BootTime,
-    },
+enum State {
+    /// Waiting for the first snapshot of a connection.
+    Starting,
+    /// Out of date through no fault, as after a change of tick size.
+    Discarded,
     Valid,
-    Invalid {
+    Broken {
         since: BootTime,
         why: BookGap,
     },
 }
 
-/// What a book message, or a look at the clock, asks for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum BookVerdict {
-    Fine,
-    /// Newly broken: begin again from a snapshot.
-    Broken,
-    /// The snapshot that was asked for does not come.
-    Stuck,
+enum Snapshot {
+    NotNeeded,
+    /// To be fetched by REST.
+    Due {
+        at: BootTime,
+    },
+    Requested {
+        since: BootTime,
+    },
 }
 
-impl Stream {
-    pub fn book_asked(&mut self, now: BootTime) {
-        self.book_state = BookState::Waiting { since: now };
+#[derive(Debug)]
+pub(super) struct VerifiedBook {
+    levels: Book,
+    source: SnapshotSource,
+    /// Levels per side to request by REST.
+    rest_levels: usize,
+    state: State,
+    snapshot: Snapshot,
+    fetch_failures: u32,
+    /// When it broke within the last [`STABLE_AFTER`].
+    breaks: VecDeque<BootTime>,
+    at_us: u64,
+    /// The last change, where the venue numbers them.
+    change: Option<u64>,
+    /// The next change may overlap with the snapshot.
+    joins: bool,
+    early: VecDeque<BookMessage>,
+    pub(super) last_quote: Option<Quote>,
+    /// Since when there is no book to trust, and when that was so before.
+    doubted_since: Option<BootTime>,
+    doubts: VecDeque<(BootTime, BootTime)>,
+    crossed_since: Option<BootTime>,
+}
+
+impl VerifiedBook {
+    pub(super) fn new(levels: Book, source: SnapshotSource) -> Self {
+        Self {
+            levels,
+            source,
+            rest_levels: SHALLOW_LEVELS,
+            state: State::Starting,
+            snapshot: Snapshot::NotNeeded,
+            fetch_failures: 0,
+            breaks: VecDeque::new(),
+            at_us: 0,
+            change: None,
+            joins: false,
+            early: VecDeque::new(),
+            last_quote: None,
+            doubted_since: None,
+            doubts: VecDeque::new(),
+            crossed_since: None,
+        }
     }
 
-    pub fn take_book(
-        &mut self,
-        now: BootTime,
-        message: BookMessage,
-        venue: &dyn Venue,
-        out: &mut Vec<Action>,
-    ) -> BookVerdict {
-        self.touch(now);
-        if message.snapshot {
-            self.book.restart(&message.bids, &message.asks);
-            (self.change, self.joins) = (message.place.map(|place| place.last), true);
-            while let Some(change) = self.early.pop_front() {
-                if !self.apply(&change) {
-                    self.early.push_front(change);
-                    return self.break_book(now, BookGap::Missing, out);
-                }
-            }
-        } else {
-            match self.book_state {
-                BookState::Valid => {
-                    if !self.apply(&message) {
-                        self.keep_early(message);
-                        return self.break_book(now, BookGap::Missing, out);
-                    }
-                }
-                _ if self.snapshots.by_rest => {
-                    self.keep_early(message);
-                    return BookVerdict::Fine;
-                }
-                BookState::Waiting { .. } => {
-                    return self.break_book(now, BookGap::NoSnapshot, out);
-                }
-                // Of the book that was given up, still under way.
-                BookState::Unasked | BookState::Invalid { .. } => return BookVerdict::Fine,
-            }
+    /// Forgets what was learnt on a connection.
+    pub(super) fn reset(&mut self, now: BootTime) {
+        self.invalidate(now, State::Starting);
+        self.snapshot = Snapshot::NotNeeded;
+        self.early.clear();
+    }
+
+    /// Shows no price until the next snapshot. A gap that is open stays open until then.
+    pub(super) fn discard(&mut self, now: BootTime) {
+        if self.state == State::Valid {
+            self.invalidate(now, State::Discarded);
         }
-        match message.checksum.map(|sum| venue.check(&self.book, &message.symbol, sum)) {
-            Some(ChecksumResult::Failed { .. }) => {
-                self.report.checksums_failed += 1;
-                return self.break_book(now, BookGap::Checksum, out);
-            }
-            Some(ChecksumResult::Passed) => self.report.checksums_passed += 1,
-            None => {}
+        self.snapshot = Snapshot::NotNeeded;
+        self.early.clear();
+    }
+
+    fn invalidate(&mut self, now: BootTime, state: State) {
+        (self.state, self.crossed_since) = (state, None);
+        self.doubted_since = self.doubted_since.or(Some(now));
+    }
+
+    pub(super) fn subscribing(&mut self, now: BootTime) {
+        if self.source == SnapshotSource::Stream {
+            self.snapshot = Snapshot::Requested { since: now };
         }
-        self.book_at_us = message.at_us.unwrap_or(0).max(self.book_at_us);
-        self.crossed_since = self.book.is_crossed().then(|| self.crossed_since.unwrap_or(now));
-        if message.snapshot {
-            if let BookState::Invalid { why, .. } = self.book_state {
-                let (source, gap) = (self.source.clone(), Gap::Book(why));
-                out.push(Action::Emit(FeedEvent::GapClosed { source, gap }));
-            }
-            self.book_state = BookState::Valid;
-            if let Some(since) = self.doubted_since.take() {
-                self.doubts.push_back((since, now));
-            }
-            while self.doubts.pop_front_if(|(_, to)| now - *to > DOUBTED_WITHIN).is_some() {}
+    }
+
+    /// Changes arrive from now on, so a REST snapshot can be joined to them.
+    pub(super) fn subscribed(&mut self, now: BootTime) {
+        if self.source != SnapshotSource::Stream {
+            self.snapshot = Snapshot::Due { at: now };
         }
-        self.last_quote = self.quote().or(self.last_quote);
-        BookVerdict::Fine
+    }
+
+    pub(super) fn take_over(&mut self, now: BootTime, before: Self) {
+        self.last_quote = self.last_quote.or(before.last_quote);
+        // Readers did not see this book start.
+        self.doubts = before.doubts;
+        match (self.doubted_since, before.doubted_since) {
+            (Some(own), before) => self.doubted_since = before.or(Some(own)),
+            (None, before) => self.doubts.extend(before.map(|since| (since, now))),
+        }
+    }
+
+    pub(super) fn is_valid(&self) -> bool {
+        self.state == State::Valid
+    }
+
+    pub(super) fn broken_since(&self) -> Option<BootTime> {
+        match self.state {
+            State::Broken { since, .. } => Some(since),
+            State::Starting | State::Discarded | State::Valid => None,
+        }
+    }
+
+    pub(super) fn quote(&self, (price_scale, qty_scale): (u8, u8)) -> Option<Quote> {
+        let trusted = self.is_valid() && !self.levels.is_crossed();
+        let (bid, ask) = (self.levels.best_bid()?, self.levels.best_ask()?);
+        trusted.then_some(Quote { bid, ask, price_scale, qty_scale, at_us: self.at_us })
     }
 
     pub(super) fn unverified_for(&self, now: BootTime) -> Duration {
         let current = self.doubted_since.map(|since| (since, now));
         let spans = self.doubts.iter().copied().chain(current);
         let within = |(from, to): (BootTime, BootTime)| {
-            // Not what lies further back.
             (now - from).min(DOUBTED_WITHIN).saturating_sub(now - to)
         };
         spans.map(within).sum()
     }
 
-    /// Changes the book, unless the change is in it already; false where others are missing before it.
+    /// Loads a snapshot and the changes that followed it. Returns false if some of them are missing.
+    fn restart(&mut self, snapshot: &BookMessage) -> bool {
+        self.levels.restart(&snapshot.bids, &snapshot.asks);
+        if self.source != SnapshotSource::Stream {
+            self.levels.truncated_at(self.rest_levels);
+        }
+        (self.change, self.joins) = (snapshot.place.map(|place| place.last), true);
+        (self.snapshot, self.fetch_failures) = (Snapshot::NotNeeded, 0);
+        while let Some(change) = self.early.pop_front() {
+            if !self.apply(&change) {
+                self.early.push_front(change);
+                return false;
+            }
+        }
+        true
+    }
+
+    /// Applies a change unless the book has it already. Returns false if earlier ones are missing.
     fn apply(&mut self, change: &BookMessage) -> bool {
         if let (Some(at), Some(place)) = (self.change, change.place) {
             let is_next = place.after == at || (self.joins && place.after < at && place.last > at);
@@ -136,77 +210,213 @@ impl Stream {
             }
             (self.change, self.joins) = (Some(place.last), false);
         }
-        self.book.apply(&change.bids, &change.asks);
+        self.levels.apply(&change.bids, &change.asks);
         true
     }
 
-    /// For the snapshot that is under way.
-    fn keep_early(&mut self, change: BookMessage) {
-        if self.snapshots.by_rest {
+    fn keep_for_snapshot(&mut self, change: &BookMessage) {
+        if self.source != SnapshotSource::Stream {
             if self.early.len() == EARLY_MAX {
                 self.early.pop_front();
             }
-            self.early.push_back(change);
+            self.early.push_back(change.clone());
         }
     }
+}
 
-    /// Whether the venue has changed the book since the last change that came.
-    pub fn lacks_change(&self, snapshot: &BookMessage) -> bool {
-        let last = snapshot.place.map(|place| place.last);
-        matches!((last, self.change), (Some(last), Some(known)) if last > known)
-    }
-
-    /// Shows no price from now on. Counts and tells once, however often it is found broken.
-    pub fn break_book(
+impl Stream {
+    pub fn take_book(
         &mut self,
         now: BootTime,
-        why: BookGap,
+        message: &BookMessage,
+        venue: &dyn Venue,
         out: &mut Vec<Action>,
-    ) -> BookVerdict {
-        self.crossed_since = None;
-        self.doubted_since = self.doubted_since.or(Some(now));
-        self.report.resyncs += 1;
-        if let BookState::Invalid { why, .. } = self.book_state {
-            // The new snapshot was wrong too; it is still the same gap.
-            self.book_state = BookState::Invalid { since: now, why };
-            return BookVerdict::Broken;
+    ) {
+        let is_subscribed = self.is_subscribed(Channel::Book);
+        if !is_subscribed && self.requested_since(Channel::Book).is_none() {
+            return; // Still under way when the book was set aside.
         }
-        self.book_state = BookState::Invalid { since: now, why };
-        self.report.gaps += 1;
-        let (source, gap) = (self.source.clone(), Gap::Book(why));
-        out.push(Action::Emit(FeedEvent::GapOpened { source, gap }));
-        BookVerdict::Broken
+        let book = &mut self.book;
+        if message.snapshot {
+            if !book.restart(message) {
+                return self.break_book(now, BookGap::Missing, out);
+            }
+        } else if book.is_valid() {
+            let follows = book.apply(message);
+            if !follows || book.snapshot != Snapshot::NotNeeded {
+                book.keep_for_snapshot(message);
+            }
+            if !follows {
+                return self.break_book(now, BookGap::Missing, out);
+            }
+        } else if book.state == State::Starting
+            && book.source == SnapshotSource::Stream
+            && is_subscribed
+        {
+            return self.break_book(now, BookGap::NoSnapshot, out);
+        } else {
+            return book.keep_for_snapshot(message);
+        }
+        match message.checksum.map(|sum| venue.check(&self.book.levels, &message.symbol, sum)) {
+            Some(ChecksumResult::Failed { .. }) => {
+                self.report.checksums_failed += 1;
+                return self.break_book(now, BookGap::Checksum, out);
+            }
+            Some(ChecksumResult::Passed) => self.report.checksums_passed += 1,
+            None => {}
+        }
+        if message.snapshot {
+            self.snapshot_verified(now, out);
+        }
+        let (scales, book) = (self.scales(), &mut self.book);
+        book.at_us = message.at_us.unwrap_or(0).max(book.at_us);
+        book.crossed_since = book.levels.is_crossed().then(|| book.crossed_since.unwrap_or(now));
+        book.last_quote = book.quote(scales).or(book.last_quote);
     }
 
-    pub fn check_book(&mut self, now: BootTime, out: &mut Vec<Action>) -> BookVerdict {
-        let within = self.snapshots.within;
-        match (self.book_state, self.crossed_since) {
-            (BookState::Invalid { since, .. }, _) if now - since > within => BookVerdict::Stuck,
-            (BookState::Waiting { since }, _) if now - since > within => {
-                self.break_book(now, BookGap::NoSnapshot, out)
-            }
-            (BookState::Valid, _) if self.book.runs_short() => {
-                self.break_book(now, BookGap::NoSnapshot, out)
-            }
-            (BookState::Valid, Some(since)) if now - since > CROSSED_MAX => {
-                self.break_book(now, BookGap::Crossed, out)
-            }
-            _ => BookVerdict::Fine,
+    fn snapshot_verified(&mut self, now: BootTime, out: &mut Vec<Action>) {
+        let book = &mut self.book;
+        if let State::Broken { why, .. } = std::mem::replace(&mut book.state, State::Valid) {
+            let (source, gap) = (self.source.clone(), Gap::Book(why));
+            out.push(Action::Emit(FeedEvent::GapClosed { source, gap }));
         }
+        book.doubts.extend(book.doubted_since.take().map(|since| (since, now)));
+        while book.doubts.pop_front_if(|(_, to)| now - *to > DOUBTED_WITHIN).is_some() {}
+        // Its failures count until it has been stable for a while.
+        self.book_subscription.iter_mut().for_each(|subscription| subscription.trouble = None);
+    }
+
+    /// Takes a REST snapshot, or `None` if the request failed. Returns whether the snapshot has a change
+    /// that the stream has not delivered to a valid book.
+    pub fn take_fetched_book(
+        &mut self,
+        now: BootTime,
+        snapshot: Option<BookMessage>,
+        venue: &dyn Venue,
+        out: &mut Vec<Action>,
+    ) -> bool {
+        let book = &mut self.book;
+        if !matches!(book.snapshot, Snapshot::Requested { .. }) {
+            return false;
+        }
+        let Some(snapshot) = snapshot else {
+            let at = now + doubled(FETCH_RETRY, book.fetch_failures, FETCH_RETRY_MAX);
+            book.snapshot = Snapshot::Due { at };
+            book.fetch_failures = book.fetch_failures.saturating_add(1);
+            return false;
+        };
+        let last = snapshot.place.map(|place| place.last);
+        let is_ahead = book.is_valid() && last > book.change;
+        // One that is older than the changes kept here cannot be joined, and the book is better.
+        let oldest = book.early.front().and_then(|it| it.place).map(|it| it.after).or(book.change);
+        if book.is_valid() && last < oldest {
+            book.snapshot = Snapshot::Due { at: now + FETCH_RETRY };
+            return false;
+        }
+        self.take_book(now, &snapshot, venue, out);
+        is_ahead
+    }
+
+    /// Shows no price from now on, and requests a new snapshot or sets the book aside.
+    pub fn break_book(&mut self, now: BootTime, why: BookGap, out: &mut Vec<Action>) {
+        self.report.resyncs += 1;
+        // If the new snapshot was wrong too, it is still the same gap.
+        if self.book.broken_since().is_none() {
+            self.book.invalidate(now, State::Broken { since: now, why });
+            self.report.gaps += 1;
+            let (source, gap) = (self.source.clone(), Gap::Book(why));
+            out.push(Action::Emit(FeedEvent::GapOpened { source, gap }));
+        }
+        let Some(subscription) = &mut self.book_subscription else { return };
+        let book = &mut self.book;
+        book.breaks.retain(|at| now - *at < STABLE_AFTER);
+        book.breaks.push_back(now);
+        if book.breaks.len() <= BREAKS_MAX && subscription.failures == 0 {
+            return self.refresh_book(now);
+        }
+        let reason = why.description();
+        tracing::warn!(source = %self.source, reason, "book set aside");
+        subscription.set_aside(now, reason.to_owned(), true);
+        book.discard(now);
+    }
+
+    /// Requests a new snapshot. A valid book keeps serving until it arrives.
+    pub fn refresh_book(&mut self, now: BootTime) {
+        match (self.book.source, self.book.snapshot, &mut self.book_subscription) {
+            (SnapshotSource::Stream, _, Some(subscription)) => {
+                self.book.snapshot = Snapshot::NotNeeded;
+                subscription.renew();
+            }
+            (SnapshotSource::Rest { .. }, Snapshot::NotNeeded, _) => {
+                self.book.snapshot = Snapshot::Due { at: now };
+            }
+            _ => {}
+        }
+    }
+
+    /// Returns whether the book is valid and no snapshot is on its way.
+    pub fn has_settled_book(&self) -> bool {
+        let is_active = self.book_subscription.as_ref().is_some_and(|it| it.is_active());
+        is_active
+            && self.is_traded()
+            && self.book.is_valid()
+            && self.book.snapshot == Snapshot::NotNeeded
     }
 
     pub fn has_valid_book(&self) -> bool {
-        self.book_state == BookState::Valid
+        self.book.is_valid()
     }
 
-    pub(super) fn quote(&self) -> Option<Quote> {
-        let trusted = self.book_state == BookState::Valid && !self.book.is_crossed();
-        let (bid, ask) = (self.book.best_bid()?, self.book.best_ask()?);
-        let (price_scale, qty_scale, at_us) = (self.price_scale, self.qty_scale, self.book_at_us);
-        trusted.then_some(Quote { bid, ask, price_scale, qty_scale, at_us })
+    /// Returns since when the stream owes a snapshot, if it is overdue and the pair is otherwise sound.
+    pub fn snapshot_overdue_since(&self, now: BootTime) -> Option<BootTime> {
+        let is_sound = self.book_subscription.as_ref().is_some_and(|it| it.failures == 0);
+        self.overdue_snapshot(now).filter(|_| is_sound)
     }
 
-    pub(super) fn has_its_book(&self) -> bool {
-        self.has_valid_book() || !self.channels.contains(&Channel::Book)
+    fn overdue_snapshot(&self, now: BootTime) -> Option<BootTime> {
+        let Snapshot::Requested { since } = self.book.snapshot else { return None };
+        let is_owed = self.book.source == SnapshotSource::Stream && self.is_traded();
+        (is_owed && now - since >= SNAPSHOT_MAX).then_some(since)
+    }
+
+    /// Acts on what time has brought: an overdue snapshot, a crossed book, a due refill.
+    pub fn check_book(&mut self, now: BootTime, venue: &dyn Venue, out: &mut Vec<Action>) {
+        if !self.is_traded() {
+            return;
+        }
+        if self.is_subscribed(Channel::Book) && self.overdue_snapshot(now).is_some() {
+            // Each attempt takes too long for the count of breaks to notice.
+            if let (Some(_), Some(subscription)) =
+                (self.book.broken_since(), &mut self.book_subscription)
+            {
+                subscription.failures = subscription.failures.max(1);
+            }
+            self.break_book(now, BookGap::NoSnapshot, out);
+        } else if self.book.crossed_since.is_some_and(|since| now - since > CROSSED_MAX) {
+            self.break_book(now, BookGap::Crossed, out);
+        } else if self.has_settled_book() {
+            self.maintain_book(now);
+        }
+        if matches!(self.book.snapshot, Snapshot::Due { at } if now >= at) {
+            self.book.snapshot = Snapshot::Requested { since: now };
+            let symbol = self.source.symbol.clone();
+            let path = venue.book_path(&symbol, self.book.rest_levels);
+            out.extend(
+                path.map(|path| Action::Fetch(Fetch { symbol, kind: FetchKind::Book, path })),
+            );
+        }
+    }
+
+    fn maintain_book(&mut self, now: BootTime) {
+        let is_stable = self.book.doubts.back().is_none_or(|(_, to)| now - *to > STABLE_AFTER);
+        if let Some(subscription) = self.book_subscription.as_mut().filter(|_| is_stable) {
+            subscription.works();
+        }
+        if self.book.levels.runs_short() {
+            if let SnapshotSource::Rest { deep_levels } = self.book.source {
+                self.book.rest_levels = deep_levels;
+            }
+            self.refresh_book(now);
+        }
     }
 }

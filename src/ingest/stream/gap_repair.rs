@@ -4,6 +4,7 @@ use super::Stream;
 use crate::feed::{FeedEvent, Gap, Via};
 use crate::intake::{Action, Fetch, FetchKind};
 use crate::model::IdRange;
+use crate::pace::doubled;
 use crate::venue::{Cursor, TradePage, Venue};
 use cryptorun_platform::clock::BootTime;
 use std::time::Duration;
@@ -20,20 +21,36 @@ const REPAIR_WAIT: Duration = Duration::from_secs(1);
 const REPAIR_WAIT_MAX: Duration = Duration::from_secs(30);
 
 /// Trades known to be missing. Never merged with another, so that each is opened and closed once.
+///
+/// Each gap has its own backoff: one that cannot be repaired does not block the others.
 #[derive(Debug)]
 pub(super) struct OpenGap {
-    pub(super) ids: IdRange,
+    ids: IdRange,
     /// Time of the trade before it: where a REST listing has to start.
-    pub(super) since_us: u64,
+    since_us: u64,
     /// None for one that an earlier run left, until this one is connected.
     pub(super) opened: Option<BootTime>,
+    retry_at: BootTime,
+    absences: u32,
+    failures: u32,
 }
 
+impl OpenGap {
+    pub(super) fn new(ids: IdRange, since_us: u64, opened: Option<BootTime>) -> Self {
+        Self { ids, since_us, opened, retry_at: BootTime::default(), absences: 0, failures: 0 }
+    }
+
+    fn failed(&mut self, now: BootTime) {
+        self.retry_at = now + doubled(REPAIR_WAIT, self.failures, REPAIR_WAIT_MAX);
+        self.failures = self.failures.saturating_add(1);
+    }
+}
+
+/// The REST request that is under way for a gap.
 #[derive(Debug, Clone, Copy)]
-pub(super) enum Repair {
-    Idle,
-    Asked { from: Cursor, absences: u32, failures: u32 },
-    Waiting { until: BootTime, absences: u32, failures: u32 },
+pub(super) struct PageRequest {
+    gap: IdRange,
+    from: Cursor,
 }
 
 impl Stream {
@@ -44,44 +61,41 @@ impl Stream {
         since_us: u64,
         out: &mut Vec<Action>,
     ) {
-        self.gaps.push(OpenGap { ids, since_us, opened: Some(now) });
+        self.gaps.push(OpenGap::new(ids, since_us, Some(now)));
         self.report.gaps += 1;
         let (source, gap) = (self.source.clone(), Gap::Trades(ids));
         out.push(Action::Emit(FeedEvent::GapOpened { source, gap }));
     }
 
-    /// Asks REST for the oldest missing trades, one question at a time.
+    /// Requests the gap that has been due for longest, one request at a time.
     pub fn repair(&mut self, now: BootTime, venue: &dyn Venue, out: &mut Vec<Action>) {
-        let Some(gap) = self.gaps.first() else { return };
-        let (absences, failures) = match self.repair {
-            Repair::Idle => (0, 0),
-            Repair::Waiting { until, absences, failures } if now >= until => (absences, failures),
-            Repair::Asked { .. } | Repair::Waiting { .. } => return,
-        };
-        let from = Cursor { at_us: gap.since_us, id: Some(gap.ids.first) };
-        self.ask(now, from, absences, failures, venue, out);
-    }
-
-    fn ask(
-        &mut self,
-        now: BootTime,
-        from: Cursor,
-        absences: u32,
-        failures: u32,
-        venue: &dyn Venue,
-        out: &mut Vec<Action>,
-    ) {
-        self.repair = Repair::Asked { from, absences, failures };
-        let symbol = self.source.symbol.clone();
-        match venue.trades_path(&symbol, from) {
-            Some(path) => out.push(Action::Fetch(Fetch { symbol, kind: FetchKind::Trades, path })),
-            None => self.ask_later(now, absences, failures),
+        if self.page_request.is_some() || self.instrument.is_none() {
+            return;
+        }
+        let due = self.gaps.iter().filter(|gap| now >= gap.retry_at);
+        if let Some(gap) = due.min_by_key(|gap| gap.retry_at) {
+            let from = Cursor { at_us: gap.since_us, id: Some(gap.ids.first) };
+            self.request_page(now, PageRequest { gap: gap.ids, from }, venue, out);
         }
     }
 
-    /// A page of the venue's own listing. Only what is missing is taken from it: a trade ahead of
-    /// the stream is not ours to announce. The listing may trail the stream, so that missing ids are
-    /// absent from it only once it tells a trade beyond them.
+    fn request_page(
+        &mut self,
+        now: BootTime,
+        request: PageRequest,
+        venue: &dyn Venue,
+        out: &mut Vec<Action>,
+    ) {
+        self.page_request = Some(request);
+        let symbol = self.source.symbol.clone();
+        match venue.trades_path(&symbol, request.from) {
+            Some(path) => out.push(Action::Fetch(Fetch { symbol, kind: FetchKind::Trades, path })),
+            None => self.page_failed(now),
+        }
+    }
+
+    /// Takes the missing trades from a page of the venue's history. The history may trail the stream, so
+    /// ids count as absent only once the page reaches beyond them.
     pub fn take_page(
         &mut self,
         now: BootTime,
@@ -89,8 +103,7 @@ impl Stream {
         venue: &dyn Venue,
         out: &mut Vec<Action>,
     ) {
-        let Repair::Asked { from, mut absences, failures } = self.repair else { return };
-        let asked_about = self.gaps.first().map(|gap| gap.ids);
+        let Some(request) = self.page_request.take() else { return };
         let reached = page.trades.last().map(|trade| trade.id);
         for trade in page.trades {
             if self.sequence.missing().contains(trade.id) {
@@ -100,41 +113,31 @@ impl Stream {
             }
         }
         self.close_filled(out);
-        let Some(gap) = self.gaps.first() else {
-            self.repair = Repair::Idle;
-            return;
-        };
-        if asked_about != Some(gap.ids) {
-            absences = 0; // Those were about another gap.
-        }
+        let Some(index) = self.gaps.iter().position(|gap| gap.ids == request.gap) else { return };
+        let gap = &mut self.gaps[index];
         if reached.is_none_or(|id| id <= gap.ids.last) {
-            match page.next.filter(|next| *next > from) {
-                Some(next) => self.ask(now, next, absences, 0, venue, out),
-                None => self.ask_later(now, absences, failures),
+            match page.next.filter(|next| *next > request.from) {
+                Some(from) => self.request_page(now, PageRequest { from, ..request }, venue, out),
+                None => gap.failed(now),
             }
-        } else if absences + 1 < ABSENT_ANSWERS {
-            let until = now + wait_after(absences);
-            self.repair = Repair::Waiting { until, absences: absences + 1, failures: 0 };
+        } else if gap.absences + 1 < ABSENT_ANSWERS {
+            gap.retry_at = now + doubled(REPAIR_WAIT, gap.absences, REPAIR_WAIT_MAX);
+            (gap.absences, gap.failures) = (gap.absences + 1, 0);
         } else {
-            self.give_up(out);
-            self.repair = Repair::Idle;
+            self.give_up(index, out);
         }
     }
 
-    /// No usable answer: asked again for as long as it takes, ever more slowly.
+    /// There was no usable response: the gap is retried for as long as it takes, ever more slowly.
     pub fn page_failed(&mut self, now: BootTime) {
-        if let Repair::Asked { absences, failures, .. } = self.repair {
-            self.ask_later(now, absences, failures);
+        let requested = self.page_request.take().map(|request| request.gap);
+        if let Some(gap) = self.gaps.iter_mut().find(|gap| Some(gap.ids) == requested) {
+            gap.failed(now);
         }
     }
 
-    fn ask_later(&mut self, now: BootTime, absences: u32, failures: u32) {
-        let until = now + wait_after(failures);
-        self.repair = Repair::Waiting { until, absences, failures: failures.saturating_add(1) };
-    }
-
-    fn give_up(&mut self, out: &mut Vec<Action>) {
-        let gap = self.gaps.remove(0);
+    fn give_up(&mut self, index: usize, out: &mut Vec<Action>) {
+        let gap = self.gaps.remove(index);
         for ids in self.sequence.give_up(gap.ids) {
             out.push(Action::Emit(FeedEvent::GapLost { source: self.source.clone(), ids }));
         }
@@ -143,8 +146,7 @@ impl Stream {
     }
 
     pub(super) fn close_filled(&mut self, out: &mut Vec<Action>) {
-        let missing = self.sequence.missing();
-        let (source, before) = (&self.source, self.gaps.len());
+        let (missing, source) = (self.sequence.missing(), &self.source);
         self.gaps.retain(|gap| {
             let open = missing.missing_in(gap.ids) != [gap.ids];
             if !open {
@@ -153,16 +155,9 @@ impl Stream {
             }
             open
         });
-        if self.gaps.len() < before && self.gaps.is_empty() {
-            self.repair = Repair::Idle;
-        }
     }
 
     pub(super) fn holds_watermark(&self, now: BootTime) -> bool {
         self.gaps.iter().filter_map(|gap| gap.opened).any(|at| now - at < GAP_HOLDS_WATERMARK)
     }
-}
-
-fn wait_after(times: u32) -> Duration {
-    REPAIR_WAIT.saturating_mul(2u32.saturating_pow(times)).min(REPAIR_WAIT_MAX)
 }

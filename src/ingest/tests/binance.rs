@@ -46,7 +46,7 @@ fn name(symbol: &Symbol) -> String {
 impl Recorded {
     /// Subscribed, with all books asked for.
     fn desk(&self) -> Desk {
-        let mut desk = Desk::open(Box::new(Binance::new(1_000)), &self.symbols, 1_000, THEN_MS);
+        let mut desk = Desk::open(Box::<Binance>::default(), &self.symbols, 1_000, THEN_MS);
         assert_eq!(desk.fetches.len(), 1, "one list tells of all pairs");
         desk.answer(FetchKind::Instrument, |_| self.pairs.clone());
         for request in std::mem::take(&mut desk.sent) {
@@ -149,9 +149,11 @@ fn each_change_that_is_left_out_is_missed_at_the_next() {
         for (_, frame) in rest.filter(|(_, frame)| is_change(frame)) {
             desk.frame(frame);
         }
+        desk.pass(Duration::from_millis(250));
         let gaps = desk.gaps();
         assert!(gaps.iter().all(|gap| *gap == Gap::Book(BookGap::Missing)) && gaps.len() < 2);
-        assert_eq!(desk.fetches.len(), gaps.len(), "the book begins anew");
+        let snapshots = desk.fetches.iter().filter(|fetch| fetch.kind == FetchKind::Book);
+        assert_eq!(snapshots.count(), gaps.len(), "the book is reloaded");
         missed += gaps.len();
     }
     assert_eq!((changes, missed), (336, 336 - 4 - us.symbols.len()));
@@ -163,13 +165,13 @@ fn trades_are_listed_by_number_and_by_time() {
         return;
     };
     let answers: Vec<Value> = serde_json::from_str(&text).expect("answers");
-    let mut venue = Binance::new(100);
+    let mut venue = Binance::default();
     let btc = symbol("BTC/USDT");
     venue.learn(crate::model::Instrument {
         symbol: btc.clone(),
         price_scale: 8,
         qty_scale: 8,
-        online: true,
+        status: crate::model::PairStatus::Trading,
     });
     let page = venue.decode_trades(&btc, answers[0]["body"].to_string().as_bytes());
     let page = page.expect("a page");
@@ -189,7 +191,7 @@ const PAIRS: &str = r#"{"symbols":[{"symbol":"BTCUSD","status":"TRADING","baseAs
 fn live() -> (Desk, Symbol) {
     let btc = symbol("BTC/USD");
     let pairs = [btc.clone(), symbol("XYZ/USD")];
-    let mut desk = Desk::open(Box::new(Binance::new(100)), &pairs, 100, THEN_MS);
+    let mut desk = Desk::open(Box::<Binance>::default(), &pairs, 100, THEN_MS);
     desk.answer(FetchKind::Instrument, |_| PAIRS.into());
     let sent = std::mem::take(&mut desk.sent);
     assert!(sent[0].contains("btcusd@aggTrade") && sent[1].contains("btcusd@depth@100ms"));
@@ -215,7 +217,7 @@ fn a_pair_that_the_venue_does_not_list_is_refused_and_the_others_go_on() {
     desk.frame(&trade(5));
     assert_eq!(desk.of(&btc).state, SymbolState::Live);
     assert_eq!(
-        desk.of(&symbol("XYZ/USD")).refusal.as_deref(),
+        desk.of(&symbol("XYZ/USD")).set_aside.map(|aside| aside.reason).as_deref(),
         Some("the venue lists no such pair")
     );
     let FeedEvent::Trade(trade, Via::Feed) = &desk.events[0] else { panic!("{:?}", desk.events) };
@@ -225,7 +227,7 @@ fn a_pair_that_the_venue_does_not_list_is_refused_and_the_others_go_on() {
 /// Its pings are answered, and what the venue changes does not come.
 #[test]
 fn a_stream_that_stalls_behind_its_answers_is_given_up_and_a_quiet_market_is_not() {
-    for (last, ends) in [(7, None), (9, Some(EndReason::Silence))] {
+    for (last, ends) in [(7, None), (9, Some(EndReason::Stalled))] {
         let (mut desk, _) = live();
         for _ in 0..100 {
             desk.pass(Duration::from_millis(250));
@@ -244,7 +246,7 @@ fn a_stream_that_stalls_behind_its_answers_is_given_up_and_a_quiet_market_is_not
 #[test]
 fn a_connection_is_replaced_before_the_venue_ends_it_after_a_day() {
     let hours = |hours: u64| Duration::from_secs(hours * 3_600);
-    let mut desk = Desk::open(Box::new(Binance::new(100)), &[symbol("BTC/USD")], 100, THEN_MS);
+    let mut desk = Desk::open(Box::<Binance>::default(), &[symbol("BTC/USD")], 100, THEN_MS);
     desk.pass(hours(22));
     assert_eq!(desk.replaced, 0);
     desk.pass(hours(1));

@@ -3,6 +3,7 @@
 use crate::feed::{FeedEvent, FeedReport, Gap, SymbolReport};
 use crate::intake::{Action, EndReason, Fetch, FetchKind, Intake, Now};
 use crate::model::Symbol;
+use crate::rest::RestResponse;
 use crate::sequence::ResumePoints;
 use crate::venue::Venue;
 use cryptorun_core::time::WallTime;
@@ -48,9 +49,18 @@ impl Desk {
         let (now, later): (Vec<_>, Vec<_>) = asked.into_iter().partition(|it| it.kind == kind);
         self.fetches = later;
         for fetch in now {
-            let body = body(&fetch);
-            self.act(|intake, at, acts| intake.fetched(at, &fetch, Some(body.as_bytes()), acts));
+            // An empty body stands for a request that failed.
+            let response = Some(RestResponse { body: body(&fetch).into(), at: self.now.wall });
+            let response = response.filter(|response| !response.body.is_empty());
+            self.act(|intake, at, acts| intake.fetched(at, &fetch, response.as_ref(), acts));
         }
+    }
+
+    /// Ends the connection and opens another.
+    pub fn reconnect(&mut self) {
+        self.intake.disconnected(self.now, "ended by the test".to_owned());
+        (self.sent, self.fetches, self.ended) = (Vec::new(), Vec::new(), None);
+        self.act(|intake, now, acts| intake.connected(now, acts));
     }
 
     pub fn pass(&mut self, span: Duration) {

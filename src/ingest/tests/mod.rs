@@ -2,10 +2,12 @@
 
 mod binance;
 mod coinbase;
+mod containment;
 mod desk;
 mod mutation;
 mod okx;
 mod region_updates;
 mod replay;
+mod rest;
 mod samples;
 mod session;

@@ -74,6 +74,7 @@ fn each_known_kind_is_recognised() {
             "Book",
             "Trades",
             "Instrument",
+            "ListingComplete",
             "Time",
             "Subscribed",
             "Refused",
@@ -92,7 +93,7 @@ fn each_known_kind_is_recognised() {
 fn a_frame_with_one_bad_number_yields_nothing() {
     let mut venue = kraken();
     for (frame, names) in [
-        (FRAMES[1].replace("0.00005100", "0.000051001"), "trade BTC/USD: qty"),
+        (FRAMES[1].replace("0.00005100", "-0.00005100"), "qty"),
         (FRAMES[1].replace("27000.5", "\"27000.5\""), "trade BTC/USD: price"),
         (FRAMES[1].replace("sell", "short"), "side"),
         (FRAMES[1].replace("2023-09-25T", "1970-01-01 "), "timestamp"),
@@ -130,7 +131,7 @@ proptest! {
             }
         }
         let mut venue = kraken();
-        venue.learn(Instrument { symbol: symbol("ETH/USD"), price_scale: 2, qty_scale: 8, online: true });
+        venue.learn(Instrument { symbol: symbol("ETH/USD"), price_scale: 2, qty_scale: 8, status: crate::model::PairStatus::Trading });
         let mut out = Vec::new();
         if venue.decode(&frame, &mut out).is_err() {
             prop_assert!(out.is_empty());

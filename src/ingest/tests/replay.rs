@@ -31,7 +31,7 @@ pub fn kraken() -> Kraken {
         symbol: symbol("BTC/USD"),
         price_scale: 1,
         qty_scale: 8,
-        online: true,
+        status: crate::model::PairStatus::Trading,
     });
     venue
 }
@@ -76,7 +76,7 @@ fn the_same_v2_frames_at_another_precision_do_not_agree() {
         symbol: symbol("BTC/USD"),
         price_scale: 2,
         qty_scale: 8,
-        online: true,
+        status: crate::model::PairStatus::Trading,
     });
     let VenueEvent::Book(message) = events(&mut venue, recording.init.get()).remove(0) else {
         panic!("a book frame");
@@ -215,7 +215,7 @@ fn frames_become_the_records_another_project_expects() {
         symbol: symbol("AAPLx/USD"),
         price_scale: 2,
         qty_scale: 8,
-        online: true,
+        status: crate::model::PairStatus::Trading,
     });
     for pair in pairs {
         for event in events(&mut venue, pair.frame.get()) {

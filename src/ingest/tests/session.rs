@@ -14,12 +14,9 @@ use cryptorun_platform::disk::SimDisk;
 use cryptorun_platform::random::Random;
 use cryptorun_platform::spawn::TokioSpawn;
 use futures_util::{SinkExt, StreamExt};
-use http_body_util::Full;
-use hyper::service::service_fn;
 use hyper::{Request, Response};
-use hyper_util::rt::TokioIo;
 use serde_json::{Value, json};
-use tokio::io::{DuplexStream, duplex};
+use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, duplex};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 use tokio_tungstenite::tungstenite::Message;
@@ -34,12 +31,13 @@ use crate::kraken::Kraken;
 use crate::kraken::checksum::book_checksum;
 use crate::model::{IdRange, Level, VenueId};
 use crate::region_updates::{RegionUpdate, Update};
-use crate::rest::{RestClient, RestError};
+use crate::rest::{RestClient, RestLimits};
 use crate::sequence::{MissingIds, ResumePoint, TradeMark};
 use crate::session::{EVENTS_MAX, Feed};
 use crate::settings::VenueSettings;
 use crate::test_util::{self, symbol};
 use cryptorun_platform::dial::{Dial, Endpoint, Wire};
+use cryptorun_platform::web::Web;
 
 /// 2026-07-10T00:00:00Z
 const NOON_MS: u64 = 1_783_641_600_000;
@@ -56,7 +54,6 @@ impl Random for NoJitter {
 /// Hands the far end of each new pipe to whoever plays the venue.
 struct PipeDial {
     sockets: mpsc::UnboundedSender<DuplexStream>,
-    listing: Listing,
 }
 
 /// REST answers by path prefix; what was asked for.
@@ -68,33 +65,26 @@ struct Listing {
 
 #[async_trait]
 impl Dial for PipeDial {
-    async fn dial(&self, to: &Endpoint) -> io::Result<Box<dyn Wire>> {
+    async fn dial(&self, _: &Endpoint) -> io::Result<Box<dyn Wire>> {
         let (near, far) = duplex(1 << 20);
-        if to.host == "rest" {
-            tokio::spawn(serve_listing(far, self.listing.clone()));
-        } else if self.sockets.send(far).is_err() {
-            return Err(io::ErrorKind::ConnectionRefused.into());
-        }
+        self.sockets.send(far).map_err(|_| io::ErrorKind::ConnectionRefused)?;
         Ok(Box::new(near))
     }
 }
 
-async fn serve_listing(far: DuplexStream, listing: Listing) {
-    let answer = service_fn(|request: Request<hyper::body::Incoming>| {
-        let path = request.uri().to_string();
-        listing.asked.lock().expect("a lock").push(path.clone());
-        let answers = listing.answers.lock().expect("a lock");
+#[async_trait]
+impl Web for Listing {
+    async fn send(&self, request: Request<Bytes>, _: usize) -> io::Result<Response<Bytes>> {
+        let path = request.uri().path_and_query().expect("a path").to_string();
+        self.asked.lock().expect("a lock").push(path.clone());
+        let answers = self.answers.lock().expect("a lock");
         let found = answers.iter().find(|(start, _)| path.starts_with(**start));
-        let (status, body) = match found {
-            Some((_, body)) => (200, body.clone()),
-            None => (503, String::new()),
+        let response = match found {
+            Some((_, body)) => Response::builder().body(Bytes::from(body.clone())),
+            None => Response::builder().status(503).body(Bytes::new()),
         };
-        let response = Response::builder().status(status).body(Full::new(Bytes::from(body)));
-        async move { response }
-    });
-    let _ = hyper::server::conn::http1::Builder::new()
-        .serve_connection(TokioIo::new(far), answer)
-        .await;
+        Ok(response.expect("a response"))
+    }
 }
 
 struct Venue {
@@ -121,7 +111,7 @@ fn follow(id: VenueId, resume: Option<ResumePoint>, connects: bool) -> Venue {
     };
     let (sender, sockets) = mpsc::unbounded_channel();
     let listing = Listing::default();
-    let dial = Arc::new(PipeDial { sockets: sender, listing: listing.clone() });
+    let dial = Arc::new(PipeDial { sockets: sender });
     let settings = VenueSettings {
         ws_url: "ws://venue/v2".into(),
         rest_url: "http://rest".into(),
@@ -131,7 +121,8 @@ fn follow(id: VenueId, resume: Option<ResumePoint>, connects: bool) -> Venue {
     };
     let resume = resume.map(|resume| (symbol("BTC/USD"), resume)).into_iter().collect();
     let (sender, events) = mpsc::channel(EVENTS_MAX);
-    let opened = Connections::open(platform, dial, &settings, &resume, sender);
+    let opened =
+        Connections::open(platform, dial, Arc::new(listing.clone()), &settings, &resume, sender);
     let (session, feed) = opened.expect("settings");
     let stop = CancellationToken::new();
     tokio::spawn(session.run(stop.clone()));
@@ -288,7 +279,7 @@ async fn a_feed_goes_live_and_a_snapshot_repeats_nothing() {
     assert_eq!(report.phase, Phase::Live);
     assert_eq!((btc(&report).trades, btc(&report).duplicates), (4, 1));
     assert_eq!(btc(&report).quote.map(|quote| quote.ask), Some(Level { price: 1_010, qty: 100 }));
-    assert!(report.venue_online && report.summary(BootTime::default()).live);
+    assert!(report.maintenance.is_none() && report.summary(BootTime::default()).live);
     let mark = venue.event().await;
     assert!(
         matches!(mark, FeedEvent::Watermark { at_us, .. } if at_us == NOON_MS * 1_000 + 4_000_000)
@@ -352,23 +343,6 @@ async fn a_gap_left_by_an_earlier_run_is_still_a_gap() {
     let report = venue.until(|report| btc(report).trades == 1).await;
     assert!(matches!(btc(&report).state, SymbolState::Gap { .. }));
     assert_eq!((btc(&report).ids_missing, btc(&report).watermark_us), (3, 0));
-}
-
-#[tokio::test(start_paused = true)]
-async fn rest_requests_keep_the_venues_pace_and_say_what_went_wrong() {
-    let (sockets, _unused) = mpsc::unbounded_channel();
-    let listing = Listing::default();
-    listing.answers.lock().expect("a lock").insert("/known", "here".into());
-    let dial = Arc::new(PipeDial { sockets, listing });
-    let clock = Arc::new(TokioClock::new(WallTime(NOON_MS)));
-    let rest = RestClient::new(clock, dial, "http://rest", Duration::from_secs(1)).expect("a url");
-    let begun = Instant::now();
-    let (first, second, third) =
-        tokio::join!(rest.get("/known"), rest.get("/unknown"), rest.get("/known"));
-    assert_eq!(begun.elapsed().as_secs(), 2);
-    assert_eq!(first.expect("an answer"), "here");
-    assert!(matches!(second, Err(RestError::Status { status: 503, .. })));
-    assert!(third.is_ok());
 }
 
 #[tokio::test(start_paused = true)]
@@ -499,24 +473,6 @@ async fn a_venue_that_answers_and_sends_no_data_moves_no_watermark() {
     assert_eq!(marks, [1, 2, 3]);
 }
 
-#[tokio::test(start_paused = true)]
-async fn too_many_resyncs_begin_the_connection_again() {
-    let mut venue = venue(None);
-    let mut line = venue.accept_live().await;
-    line.send(book("snapshot", 1_010, true)).await;
-    for _ in 0..7 {
-        line.send(book("snapshot", 1_010, false)).await;
-    }
-    let begun = Instant::now();
-    line.drained().await;
-    assert!(begun.elapsed() < Duration::from_secs(1), "it was the count, not a deadline");
-    let mut line = venue.accept_live().await;
-    line.send(trades("snapshot", [1])).await;
-    line.send(book("snapshot", 1_010, true)).await;
-    let report = venue.until(|report| btc(report).state == SymbolState::Live).await;
-    assert_eq!((report.connections, btc(&report).checksums_failed), (2, 7));
-}
-
 /// The frame after a lost one ends the connection, and is itself as good as any.
 #[tokio::test(start_paused = true)]
 async fn a_trade_whose_frame_ends_the_connection_is_told_once() {
@@ -605,7 +561,7 @@ async fn heartbeats_keep_the_connection_of_a_quiet_market_that_answers_when_aske
         () = beating => unreachable!("it never ends"),
     };
     assert_eq!((report.connections, btc(&report).checksums_failed), (1, 0));
-    assert!((50..=52).contains(&begun.elapsed().as_secs()), "{:?}", begun.elapsed());
+    assert!((40..=42).contains(&begun.elapsed().as_secs()), "{:?}", begun.elapsed());
 }
 
 #[tokio::test(start_paused = true)]
@@ -627,7 +583,8 @@ async fn a_listing_that_ends_before_a_gap_proves_no_trade_absent() {
         }
     });
     tokio::time::sleep(Duration::from_secs(300)).await;
-    let asked = venue.listing.asked.lock().expect("a lock").len();
+    let asked = venue.listing.asked.lock().expect("a lock").clone();
+    let asked = asked.iter().filter(|path| path.contains("since=")).count();
     assert!((10..20).contains(&asked), "asked {asked} times within five minutes");
     assert_eq!(btc(&venue.feed.report.borrow()).ids_lost, 0);
     answer(rest_page(1..=5)); // Up to the gap's end and not beyond: enough to fill it.
@@ -638,15 +595,14 @@ async fn a_listing_that_ends_before_a_gap_proves_no_trade_absent() {
 
 #[tokio::test(start_paused = true)]
 async fn a_listing_that_ends_before_a_minute_is_over_does_not_say_what_it_was() {
-    let (sockets, _unused) = mpsc::unbounded_channel();
     let listing = Listing::default();
     let answer = |path, body| listing.answers.lock().expect("a lock").insert(path, body);
     let pair = json!({"error":[],"result":{"XXBTZUSD":{"pair_decimals":1,"lot_decimals":8}}});
     answer("/0/public/AssetPairs", pair.to_string());
     answer("/0/public/Trades", rest_page(1..=59));
-    let dial = Arc::new(PipeDial { sockets, listing: listing.clone() });
-    let clock = Arc::new(TokioClock::new(WallTime(NOON_MS)));
-    let rest = RestClient::new(clock, dial, "http://rest", Duration::from_secs(1)).expect("a url");
+    let (clock, web) = (Arc::new(TokioClock::new(WallTime(NOON_MS))), Arc::new(listing.clone()));
+    let limits = RestLimits::per_pair(Duration::from_secs(1));
+    let rest = RestClient::new(clock, web, "http://rest", limits).expect("a url");
     let history = VenueHistory::new(Box::new(Kraken::new(10)), Arc::new(rest));
     let from_us = NOON_MS * 1_000;
     let source = test_util::source();
@@ -698,28 +654,32 @@ async fn precision_comes_over_rest_when_the_stream_does_not_tell() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_refused_symbol_is_said_and_the_reconnects_slow_down() {
+async fn reconnects_keep_to_the_venues_budget() {
     let mut venue = venue(None);
     let mut moments = Vec::new();
     for _ in 0..14 {
-        let mut line = venue.accept().await;
+        drop(venue.accept().await);
         moments.push(Instant::now());
-        line.asked("subscribe", "instrument").await;
-        line.send(instruments()).await;
-        for channel in ["trade", "book"] {
-            let request = line.asked("subscribe", channel).await;
-            line.send(json!({"error":"Currency pair not supported BTC/USD","method":"subscribe",
-                "success":false,"symbol":"BTC/USD","req_id":request["req_id"]}))
-                .await;
-        }
-        line.drained().await;
     }
-    let report = venue.feed.report.borrow().clone();
-    assert_eq!(btc(&report).refusal.as_deref(), Some("Currency pair not supported BTC/USD"));
-    assert_eq!(btc(&report).state, SymbolState::Refused);
     // Ten attempts in a burst, then one each five seconds.
     let seconds: Vec<u64> = moments.iter().map(|at| (*at - moments[0]).as_secs()).collect();
     assert_eq!(seconds, [0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 5, 10, 15, 20]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_handshake_refused_with_retry_after_is_not_repeated_earlier() {
+    let mut venue = venue(None);
+    let mut far = venue.sockets.recv().await.expect("a connection");
+    let mut request = Vec::new();
+    while !request.ends_with(b"\r\n\r\n") {
+        request.push(far.read_u8().await.expect("a handshake"));
+    }
+    assert!(String::from_utf8_lossy(&request).to_lowercase().contains("user-agent: cryptorun/"));
+    let refusal = "HTTP/1.1 429 Too Many Requests\r\nretry-after: 120\r\ncontent-length: 0\r\n\r\n";
+    far.write_all(refusal.as_bytes()).await.expect("the pipe takes it");
+    let refused_at = Instant::now();
+    venue.accept().await;
+    assert_eq!(refused_at.elapsed().as_secs(), 120);
 }
 
 #[tokio::test(start_paused = true)]

@@ -38,7 +38,7 @@ fn shell(name: &str, script: &str) -> ChildSettings {
         addresses: Addresses::new(),
         restart: true,
         stop_order: 1,
-        grace: Duration::from_millis(500),
+        grace: PATIENCE,
     }
 }
 
@@ -101,7 +101,8 @@ async fn a_killed_child_is_started_again_unless_it_is_kept_down() {
 async fn shutdown_takes_frozen_and_stubborn_children_and_what_they_started() {
     let world = world();
     let stubborn = "trap '' TERM; sleep 1000 & echo child $!; while :; do sleep 1; done";
-    world.supervisor.start(shell("stubborn", stubborn)).await.unwrap();
+    let grace = Duration::from_millis(100); // It never stops by itself.
+    world.supervisor.start(ChildSettings { grace, ..shell("stubborn", stubborn) }).await.unwrap();
     world.supervisor.start(shell("frozen", FOREVER)).await.unwrap();
     let log = world.one("stubborn").log;
     let grandchild = async {

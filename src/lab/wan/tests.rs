@@ -87,15 +87,8 @@ async fn expect_silence(stream: &mut TcpStream) {
     assert!(timeout(SILENCE, stream.read(&mut buffer)).await.is_err(), "something arrived");
 }
 
-/// How long this thread, which runs all of a test, was ready and had no core. Nothing where the kernel does not count.
-fn waited_for_a_core() -> Duration {
-    let counted = std::fs::read_to_string("/proc/thread-self/schedstat").unwrap_or_default();
-    let waited = counted.split_whitespace().nth(1).and_then(|nanos| nanos.parse().ok());
-    Duration::from_nanos(waited.unwrap_or_default())
-}
-
 #[tokio::test]
-async fn a_round_trip_takes_what_it_is_told_to() {
+async fn a_round_trip_is_never_shorter_than_configured() {
     let network = network(None).await;
     let clock = SystemClock;
     let before = clock.boot();
@@ -108,22 +101,13 @@ async fn a_round_trip_takes_what_it_is_told_to() {
     expect(&mut near, "x").await;
     assert!(clock.boot() - before >= RTT * 2, "a connection costs a round trip of its own");
 
-    let (mut times, mut own) = (Vec::new(), Vec::new());
-    for _ in 0..41 {
-        let (before, stood) = (clock.boot(), waited_for_a_core());
+    // How late a round trip may be is measured by `cryptorun-bench links`.
+    for _ in 0..10 {
+        let before = clock.boot();
         near.write_all(b"x").await.unwrap();
         expect(&mut near, "x").await;
-        let took = clock.boot() - before;
-        times.push(took);
-        own.push(took.saturating_sub(waited_for_a_core() - stood));
+        assert!(clock.boot() - before >= RTT);
     }
-    times.sort();
-    own.sort();
-    // Never early. How late is judged by the best tenth, without what the machine's other work took. The
-    // runtime's own timer alone would be 1 to 2 ms late each way.
-    assert!(times[0] >= RTT, "{times:?}");
-    assert!(own[4] < RTT + Duration::from_millis(2), "{own:?} of {times:?}");
-    eprintln!("round trip 10 ms: median {:?}, worst {:?}", times[20], times[40]);
     network.stop().await;
 }
 

@@ -31,14 +31,14 @@ pub struct Events {
     parser: Parser,
     idle: Duration,
     /// Dropping it would let the connection close while we still read.
-    _connection: SendRequest<Full<Bytes>>,
+    _connection: Option<SendRequest<Full<Bytes>>>,
 }
 
 impl Events {
     pub(super) fn new(
         endpoint: &str,
         body: Incoming,
-        connection: SendRequest<Full<Bytes>>,
+        connection: Option<SendRequest<Full<Bytes>>>,
         idle: Duration,
     ) -> Self {
         Self {

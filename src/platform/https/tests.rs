@@ -18,7 +18,7 @@ use crate::listener::{Limits, MtlsIo, MtlsListener, PlainListener, serve_drainin
 use crate::net::Peer;
 use crate::testkit::{CLUSTER, PATIENCE, World, until};
 
-/// For what is meant to run out.
+/// How long a stopping server waits for requests that never end.
 const BRIEF: Duration = Duration::from_millis(200);
 
 async fn listen(store: &Arc<TlsStore>, addr: SocketAddr) -> MtlsListener {
@@ -163,11 +163,20 @@ async fn a_request_that_left_without_an_answer_is_never_called_unsent() {
     let (answer, ()) = tokio::join!(ana.send(&endpoint, Request::get("/"), PATIENCE), half);
     assert!(matches!(answer, Err(HttpError::NoAnswer { .. })), "{answer:?}");
 
-    // Never answered.
-    let served = Served::start(&store, any_port()).await;
-    let answer = ana.send(&served.endpoint, Request::get("/never"), BRIEF).await.unwrap_err();
+    // Never answered: the clock jumps to the deadline once the server has the request.
+    let listener = listen(&store, any_port()).await;
+    let endpoint = listener.addr().to_string();
+    let silent = one_request(listener, |io| async move {
+        tokio::time::pause();
+        tokio::time::sleep(PATIENCE * 2).await;
+        tokio::time::resume();
+        drop(io);
+    });
+    let (answer, ()) = tokio::join!(ana.send(&endpoint, Request::get("/"), PATIENCE), silent);
+    let answer = answer.unwrap_err();
     assert!(matches!(answer, HttpError::NoAnswer { cause: Cause::Timeout(_), .. }), "{answer}");
 
+    let served = Served::start(&store, any_port()).await;
     // Larger than we read.
     let answer = ana.send(&served.endpoint, Request::get("/huge"), PATIENCE).await.unwrap_err();
     assert!(matches!(answer, HttpError::NoAnswer { cause: Cause::TooLarge, .. }), "{answer}");
@@ -225,11 +234,12 @@ async fn events_arrive_resume_and_do_not_wait_for_ever() {
     assert_eq!(events.next().await.unwrap().unwrap().name, "message");
     assert!(events.next().await.is_none(), "the server ended it");
 
-    let events = ana.events(&served.endpoint, "/events", Some("7"), BRIEF).await.unwrap();
-    let got: Vec<_> = events.into_stream().collect().await;
-    assert_eq!(got[0].as_ref().unwrap().id, "71");
-    assert_eq!(got.len(), 3);
-    let end = got[2].as_ref().unwrap_err();
+    let mut events = ana.events(&served.endpoint, "/events", Some("7"), PATIENCE).await.unwrap();
+    assert_eq!(events.next().await.unwrap().unwrap().id, "71");
+    events.next().await.unwrap().unwrap();
+    tokio::time::pause();
+    let end = events.next().await.unwrap().unwrap_err();
+    tokio::time::resume();
     assert!(matches!(end, HttpError::NoAnswer { cause: Cause::Timeout(_), .. }), "{end}");
 
     match ana.events(&served.endpoint, "/whoami", None, PATIENCE).await {

@@ -17,7 +17,11 @@ use crate::tls::{DialError, Expect, Protocol, Reason, TlsError, TlsFiles, TlsSto
 const ANY_PORT: &str = "127.0.0.1:0";
 
 async fn listen(store: &Arc<TlsStore>, expect: Expect) -> MtlsListener {
-    let limits = Limits { handshake: Duration::from_millis(500), ..Limits::default() };
+    listen_within(store, expect, PATIENCE).await
+}
+
+async fn listen_within(store: &Arc<TlsStore>, expect: Expect, handshake: Duration) -> MtlsListener {
+    let limits = Limits { handshake, ..Limits::default() };
     let tls = store.server(expect, Protocol::Framed);
     MtlsListener::bind(ANY_PORT.parse().unwrap(), tls, limits).await.unwrap()
 }
@@ -143,13 +147,13 @@ fn tls12_hello() -> Vec<u8> {
 async fn an_old_tls_a_silent_client_and_plain_text_are_refused_and_counted() {
     let world = World::new();
     let store = world.store(Class::Node, "n1");
-    let listener = listen(&store, Expect::nodes(CLUSTER)).await;
-    let cases: [(Reason, Vec<u8>); 3] = [
-        (Reason::TlsVersion, tls12_hello()),
-        (Reason::Timeout, Vec::new()),
-        (Reason::Other, b"GET / HTTP/1.1\r\n\r\n".to_vec()),
+    let cases = [
+        (Reason::TlsVersion, tls12_hello(), PATIENCE),
+        (Reason::Timeout, Vec::new(), Duration::from_millis(100)),
+        (Reason::Other, b"GET / HTTP/1.1\r\n\r\n".to_vec(), PATIENCE),
     ];
-    for (reason, said) in cases {
+    for (reason, said, handshake) in cases {
+        let listener = listen_within(&store, Expect::nodes(CLUSTER), handshake).await;
         let mut tcp = TcpStream::connect(listener.addr()).await.unwrap();
         tcp.write_all(&said).await.unwrap();
         let mut answer = Vec::new();

@@ -6,7 +6,7 @@ use crate::hot::{
     UNCERTAIN_US,
 };
 use crate::ingest::decimal::render;
-use crate::ingest::model::{Level, Source, Symbol, VenueId};
+use crate::ingest::model::{IdRange, Level, Source, Symbol, VenueId};
 use axum::Json;
 use axum::extract::rejection::QueryRejection;
 use axum::extract::{ConnectInfo, Query, State};
@@ -43,8 +43,10 @@ pub(super) async fn trades(
 ) -> Response {
     let answer = async {
         let q = asked(query)?;
-        let (source, limit) =
-            (source(q.venue.as_deref(), &q.symbol)?, q.limit.unwrap_or(ROWS).min(ROWS_MAX));
+        let (source, limit) = (
+            api.hot.resolve(source(q.venue.as_deref(), &q.symbol)?),
+            q.limit.unwrap_or(ROWS).min(ROWS_MAX),
+        );
         let mut view = known(&api, &peer, source, limit)?;
         if let Some(after) = q.after {
             let past = api.hot.read_past(&view.source, after, limit).await;
@@ -101,13 +103,14 @@ fn shown(api: &Api, view: StreamView) -> HotStream {
         staleness: api.age(watermark),
         lag: api.hot.lag(&view.source).into(),
         trades: view.count as u64,
-        missing: view
-            .missing
-            .iter()
-            .map(|ids| IdSpan { first: ids.first, last: ids.last })
-            .collect(),
+        missing: spans(&view.missing),
+        lost: spans(&view.lost),
         rows: view.trades.into_iter().map(row).collect(),
     }
+}
+
+fn spans(ranges: &[IdRange]) -> Vec<IdSpan> {
+    ranges.iter().map(|ids| IdSpan { first: ids.first, last: ids.last }).collect()
 }
 
 fn row(ReceivedTrade { trade, via, .. }: ReceivedTrade) -> HotTrade {
@@ -202,7 +205,8 @@ pub(super) async fn quotes(
                 let mut sources = sources(&api, &peer);
                 sources.retain(|source| {
                     let venue = q.venue.is_none() || source.venue == asked.venue;
-                    venue && source.symbol == asked.symbol
+                    let there = Source { venue: source.venue, symbol: asked.symbol.clone() };
+                    venue && *source == api.hot.resolve(there)
                 });
                 if sources.is_empty() {
                     sources.push(known(&api, &peer, asked, 0)?.source);
@@ -229,8 +233,8 @@ fn quote(api: &Api, source: &Source) -> HotQuote {
 
 fn shown_quote(api: &Api, source: &Source, offer: Option<SourcedQuote>) -> HotQuote {
     let why = match &offer {
-        Some(offer) => offer.stale.map(|stale| stale.to_string()),
-        None => Some("no verified book yet".to_owned()),
+        Some(offer) => offer.stale.as_ref().map(ToString::to_string),
+        None => Some(api.hot.unavailable(source).unwrap_or("no verified book yet".to_owned())),
     };
     let doubted = offer.as_ref().map_or(Millis::ZERO, |offer| offer.doubted.into());
     let delay = offer.as_ref().and_then(|offer| offer.delay).map(Into::into);
@@ -272,7 +276,7 @@ pub(super) async fn stream(
 ) -> Response {
     let begin = || {
         let q = asked(query)?;
-        let source = source(q.venue.as_deref(), &q.symbol)?;
+        let source = api.hot.resolve(source(q.venue.as_deref(), &q.symbol)?);
         let source = known(&api, &peer, source, 0)?.source;
         // A browser that lost its connection says what it had.
         let last = headers.get("last-event-id").and_then(|id| id.to_str().ok()?.parse().ok());

@@ -1,9 +1,11 @@
 //! What the metrics page says of a worker's data.
 
 use super::{Api, Rows};
+use crate::ingest::feed::SetAsideCause;
 use crate::ingest::model::IdRange;
 use cryptorun_core::scope::{ScopeId, Tier};
 use cryptorun_core::time::Millis;
+use cryptorun_platform::metrics::Metrics;
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -14,7 +16,10 @@ pub fn export(api: &Api) {
     let metrics = api.metrics.clone();
     metrics.on_render(move |page| {
         let own = known.region.as_str();
+        // The source of a series changes with the primary; the old series must not linger.
+        page.replication_lag_seconds.clear();
         let (mut lags, mut lacks) = (BTreeMap::new(), BTreeMap::new());
+        let mut ages: BTreeMap<(&str, String), Millis> = BTreeMap::new();
         let mut lacking = |tier: Tier, missing: u64, all: u64| {
             let part = ratio(missing, all).max(lacks.get(&tier).copied().unwrap_or(0.0));
             lacks.insert(tier, part);
@@ -23,8 +28,8 @@ pub fn export(api: &Api) {
             let (tier, group) = (scope.tier.as_str(), scope.group.as_str());
             let (facts, view) = (known.facts(handle), handle.sink.view());
             if scope.tier != Tier::Hot {
-                let source = known.primary_region(scope);
-                page.replication_lag_seconds.set([tier, own, &source], seconds(facts.staleness));
+                let worst = ages.entry((tier, known.primary_region(scope))).or_default();
+                *worst = facts.staleness.max(*worst);
             }
             page.fenced_writes_total.record([tier, own], view.fenced);
             let misdated = handle.status.borrow().misdated;
@@ -56,13 +61,19 @@ pub fn export(api: &Api) {
                 Rows::None => {}
             }
         }
+        for ((tier, source), age) in ages {
+            page.replication_lag_seconds.set([tier, own, &source], seconds(age));
+        }
+        feeds(&known, page);
         for view in known.hot.streams() {
             let venue = view.source.venue.as_str();
             let lag = known.hot.lag(&view.source);
             lags.entry(venue)
                 .and_modify(|longest: &mut Duration| *longest = lag.max(*longest))
                 .or_insert(lag);
-            let missing = view.missing.iter().map(IdRange::count).sum();
+            // Lost trades are counted separately: nothing can bring them, so this ratio would never recover.
+            let count = |ranges: &[IdRange]| ranges.iter().map(IdRange::count).sum::<u64>();
+            let missing = count(&view.missing).saturating_sub(count(&view.lost));
             lacking(Tier::Hot, missing, missing + view.count as u64);
         }
         for (venue, lag) in lags {
@@ -87,6 +98,24 @@ pub fn export(api: &Api) {
         let cut_off = if known.session.is_cut_off() { 1.0 } else { 0.0 };
         page.partition_mode.set([own], cut_off);
     });
+}
+
+fn feeds(api: &Api, page: &Metrics) {
+    let region = api.region.as_str();
+    for (venue, report) in api.hot.feeds() {
+        let labels = [region, venue.as_str()];
+        page.venue_maintenance.set(labels, f64::from(u8::from(report.maintenance.is_some())));
+        let paused = report.rest_paused_until - api.clock.boot();
+        page.venue_rest_paused_seconds.set(labels, paused.as_secs_f64());
+        let pairs = || report.symbols.values();
+        page.trades_lost_total.record(labels, pairs().map(|pair| pair.ids_lost).sum());
+        for cause in SetAsideCause::ALL {
+            let causes = pairs().filter_map(|pair| pair.set_aside.as_ref());
+            let count = u32::try_from(causes.filter(|it| it.cause == cause).count());
+            let labels = [region, venue.as_str(), cause.as_str()];
+            page.pairs_set_aside.set(labels, f64::from(count.unwrap_or(u32::MAX)));
+        }
+    }
 }
 
 #[expect(clippy::cast_precision_loss, reason = "milliseconds of any real age fit a double")]

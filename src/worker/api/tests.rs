@@ -47,6 +47,7 @@ async fn worker() -> (Api, tempfile::TempDir) {
     let access = Access::new(Arc::clone(&session), EAST.into(), BTreeMap::new());
     let heard = [1, 2, 4].map(|id| FeedEvent::Trade(trade(id), Via::Feed));
     let hot = Hot::empty(crate::hot::HotParts {
+        symbol_map: Arc::default(),
         region: EAST.into(),
         platform: host.platform(),
         regions: Arc::clone(&regions),

@@ -46,7 +46,7 @@ pub(super) async fn candles(
         let q = asked(query)?;
         let handle = api.handle(&peer, q.scope.as_deref(), q.group.as_deref())?;
         let candles = handle.candles()?;
-        let source = source(q.venue.as_deref(), &q.symbol)?;
+        let source = api.hot.resolve(source(q.venue.as_deref(), &q.symbol)?);
         let at = |text: &Option<String>, default: u64| match text {
             None => Ok(default),
             Some(text) => WallTime::parse(text)

@@ -441,10 +441,6 @@ impl Tier for TableWriter {
     }
 
     /// What is not in a version yet is no work undone: it waits for the next one.
-    fn newest(&self) -> WallTime {
-        self.watermark()
-    }
-
     fn gather(
         &self,
         parts: &ScopeParts,

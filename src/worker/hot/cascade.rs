@@ -30,22 +30,27 @@ impl Hot {
         all.sort_by_cached_key(|(offer, source)| {
             let doubted = offer.as_ref().map_or(Duration::MAX, |offer| offer.doubted);
             let delay = offer.as_ref().and_then(|offer| offer.delay).unwrap_or_default();
-            let led = leads.get(&source.symbol) == Some(&source.venue);
+            let symbol = self.parts.symbol_map.configured(source);
+            let led = leads.get(symbol) == Some(&source.venue);
             let delay = if led { delay.saturating_sub(DELAY_STEP / 2) } else { delay };
             (
-                source.symbol.clone(),
+                symbol.clone(),
                 offer.is_none(),
                 offer.as_ref().is_none_or(|offer| offer.stale.is_some()),
+                offer.as_ref().is_none_or(|offer| offer.rests),
                 doubted.as_millis() / DOUBT_STEP.as_millis(),
                 delay.as_millis() / DELAY_STEP.as_millis(),
                 !led,
                 CASCADE.iter().position(|venue| *venue == source.venue),
             )
         });
-        for of_symbol in all.chunk_by(|(_, a), (_, b)| a.symbol == b.symbol) {
+        let symbol = |source| self.parts.symbol_map.configured(source);
+        for of_symbol in all.chunk_by(|(_, a), (_, b)| {
+            self.parts.symbol_map.configured(a) == self.parts.symbol_map.configured(b)
+        }) {
             // One alone was asked for by name.
             if let [(_, first), _, ..] = of_symbol {
-                leads.insert(first.symbol.clone(), first.venue);
+                leads.insert(symbol(first).clone(), first.venue);
             }
         }
         all.into_iter().map(|(offer, source)| (source, offer)).collect()

@@ -20,7 +20,7 @@ pub const AGAIN: Duration = Duration::from_secs(1);
 /// What was not said for so long is gone.
 const GONE_AFTER: Duration = Duration::from_secs(5);
 
-/// Older than this a price is no price.
+/// A book that has rested for longer is still current, but ranks behind books that move.
 const FRESH: Duration = Duration::from_secs(60);
 /// With a clock that is further off no price is.
 const CLOCK_OFF_MAX: Duration = Duration::from_secs(10);
@@ -31,18 +31,20 @@ pub struct SourcedQuote {
     pub via: Via,
     /// Why it may not be what it is now.
     pub stale: Option<Stale>,
+    /// The book has not changed for a minute.
+    pub rests: bool,
     /// For how long of the last five minutes there was no book to trust here.
     pub doubted: Duration,
     /// What the venue says takes so long to come here, where this region hears it.
     pub delay: Option<Duration>,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Stale {
     /// The last that was verified; there is no book to trust now.
     Unverified,
-    /// The venue has changed nothing since.
-    Unchanged(Duration),
+    /// The same, for a known reason: the venue is in maintenance, or the pair is set aside.
+    Unavailable(String),
     /// Nobody can tell how old anything is.
     Clock(Duration),
 }
@@ -51,7 +53,7 @@ impl fmt::Display for Stale {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Unverified => f.write_str("no verified book now; these were the last prices"),
-            Self::Unchanged(span) => write!(f, "the book has not changed for {} s", span.as_secs()),
+            Self::Unavailable(reason) => write!(f, "{reason}; these were the last prices"),
             Self::Clock(off) => {
                 write!(f, "this region's clock is {} s off: see its worker", off.as_secs())
             }
@@ -85,19 +87,33 @@ impl Hot {
         let delay = delay.map(|delay_us| micros(delay_us.saturating_sub(error_us)));
         let Some((quote, via)) = self.quote(source) else {
             let quote = told?.1.last_quote?;
-            let stale = Some(Stale::Unverified);
-            return Some(SourcedQuote { quote, via: Via::Feed, stale, doubted, delay });
+            let stale =
+                Some(self.unavailable(source).map_or(Stale::Unverified, Stale::Unavailable));
+            return Some(SourcedQuote {
+                quote,
+                via: Via::Feed,
+                stale,
+                rests: true,
+                doubted,
+                delay,
+            });
         };
         let now_us = self.parts.platform.clock.wall().0.saturating_mul(1_000);
         let age =
             micros((now_us.cast_signed() - quote.at_us.cast_signed()).saturating_sub(error_us));
         let off = Duration::from_micros(error_us.unsigned_abs());
-        let stale = if off > CLOCK_OFF_MAX {
-            Some(Stale::Clock(off))
-        } else {
-            (quote.at_us > 0 && age > FRESH).then_some(Stale::Unchanged(age))
-        };
-        Some(SourcedQuote { quote, via, stale, doubted, delay })
+        let stale = (off > CLOCK_OFF_MAX).then_some(Stale::Clock(off));
+        let rests = quote.at_us > 0 && age > FRESH;
+        Some(SourcedQuote { quote, via, stale, rests, doubted, delay })
+    }
+
+    /// Returns why the venue supplies no book of a source now, if that is known.
+    pub fn unavailable(&self, source: &Source) -> Option<String> {
+        let feed = self.parts.feeds.get(&source.venue)?.report.borrow();
+        if let Some(status) = &feed.maintenance {
+            return Some(format!("{} is in maintenance (status {status})", source.venue));
+        }
+        Some(feed.symbols.get(&source.symbol)?.set_aside.as_ref()?.reason.clone())
     }
 
     /// How long what the venue says takes, and what this region's feed says of a source.
@@ -114,7 +130,7 @@ impl Hot {
     }
 
     pub(super) fn take_quotes(&self, region: &RegionName, quotes: Vec<(Source, Quote)>) {
-        let (now, sources) = (self.now(), self.sources());
+        let (now, sources) = (self.now(), &self.sources);
         let followed = quotes.into_iter().filter(|(source, _)| sources.contains(source));
         let told = followed.map(|(source, quote)| (source, (now, region.clone(), quote)));
         self.told_quotes().extend(told);

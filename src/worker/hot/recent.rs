@@ -34,6 +34,8 @@ struct Stream {
     ids: IdSet,
     /// Those that are at hand no longer.
     gone: IdSet,
+    /// Ids that the venue itself cannot supply.
+    lost: IdSet,
     /// Where the trades at hand are, by id.
     offsets: BTreeMap<u64, u64>,
     watermark_us: u64,
@@ -62,6 +64,7 @@ impl RecentTrades {
                     None => {
                         stream.ids.insert(trade.id);
                         stream.gone.remove(trade.id);
+                        stream.lost.remove(trade.id);
                         self.push(ReceivedTrade {
                             trade: trade.clone(),
                             via: via.clone(),
@@ -74,9 +77,10 @@ impl RecentTrades {
                 let stream = self.streams.entry(source.clone()).or_default();
                 stream.watermark_us = stream.watermark_us.max(*at_us);
             }
-            FeedEvent::GapOpened { .. }
-            | FeedEvent::GapClosed { .. }
-            | FeedEvent::GapLost { .. } => {}
+            FeedEvent::GapLost { source, ids } => {
+                self.streams.entry(source.clone()).or_default().lost.insert_range(*ids);
+            }
+            FeedEvent::GapOpened { .. } | FeedEvent::GapClosed { .. } => {}
         }
     }
 
@@ -97,9 +101,15 @@ impl RecentTrades {
         }
     }
 
-    /// Those among some ids of a source that are not here.
+    /// Returns those of `ids` that are still to come. Ids from before this region's first trade of the
+    /// source are not: regions start at different trades.
     pub fn missing(&self, source: &Source, ids: IdRange) -> Vec<IdRange> {
-        self.streams.get(source).map_or_else(Vec::new, |stream| stream.ids.missing_in(ids))
+        let Some(stream) = self.streams.get(source) else { return Vec::new() };
+        let first = stream.ids.first().unwrap_or(0).max(ids.first);
+        if first > ids.last {
+            return Vec::new();
+        }
+        stream.ids.missing_in(IdRange { first, ..ids })
     }
 
     /// Where a trade at hand is.
@@ -161,8 +171,9 @@ impl RecentTrades {
         self.streams.get(source).map_or(0, |stream| stream.watermark_us)
     }
 
-    pub fn read(&self, source: &Source, after: Option<u64>, limit: usize) -> Option<StreamView> {
-        let stream = self.streams.get(source)?;
+    pub fn read(&self, source: &Source, after: Option<u64>, limit: usize) -> StreamView {
+        let never_traded = Stream::default();
+        let stream = self.streams.get(source).unwrap_or(&never_traded);
         let get = |offset: &u64| self.get(*offset).cloned();
         let trades = match after.and_then(|after| after.checked_add(1)) {
             Some(from) => {
@@ -181,6 +192,7 @@ impl RecentTrades {
         };
         let (source, watermark_us) = (source.clone(), stream.watermark_us);
         let (last, count) = (stream.ids.last(), stream.offsets.len());
-        Some(StreamView { source, last, watermark_us, missing, count, trades })
+        let lost = stream.lost.ranges().collect();
+        StreamView { source, last, watermark_us, missing, lost, count, trades }
     }
 }

@@ -199,7 +199,7 @@ impl Hot {
             let last = recent.last_before(source, then)?;
             (first <= last).then(|| (source.clone(), IdRange { first, last }))
         };
-        let sources = self.sources().into_iter();
+        let sources = self.sources.iter();
         let known = sources.filter(|source| self.leaves(source, region.as_str()).is_ok());
         Some(known.filter_map(span).collect())
     }

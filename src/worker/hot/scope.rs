@@ -126,11 +126,6 @@ impl Tier for ServedFeed {
         false
     }
 
-    /// Nothing waits to be written.
-    fn newest(&self) -> WallTime {
-        WallTime::default()
-    }
-
     fn gather(
         &self,
         _: &ScopeParts,

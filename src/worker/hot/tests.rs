@@ -62,6 +62,7 @@ pub(super) fn parts(
     let (nobody, locate) = (Arc::new(NoPeers), Box::new(|_, _| {}));
     let regions = Regions::new(nobody, clock.clone(), BTreeMap::new(), locate);
     HotParts {
+        symbol_map: Arc::default(),
         region: region.into(),
         platform,
         access: Access::new(session.clone(), region.into(), BTreeMap::new()),
@@ -116,7 +117,7 @@ fn site_with(
 impl Site {
     fn hears(&self, alive: bool) {
         let phase = if alive { Phase::Live } else { Phase::Disconnected };
-        self.feed.send_replace(Arc::new(FeedReport { phase, ..FeedReport::default() }));
+        self.feed.send_replace(Arc::new(FeedReport { phase, live: true, ..FeedReport::default() }));
     }
 
     fn hear(&self, id: u64) {
@@ -306,8 +307,8 @@ async fn the_feed_to_go_by_is_fresh_then_sound_and_then_the_first_of_the_cascade
     kraken.send_replace(report(1, 40, true)); // In doubt for 40 s of the last five minutes.
     okx.send_replace(report(61, 0, true)); // Unchanged for a minute.
     coinbase.send_replace(report(1, 0, false)); // In doubt now.
-    let all = [("binance", false), ("kraken", false), ("okx", true), ("coinbase", true)];
-    assert_eq!(best(), all);
+    let all = [("binance", false), ("kraken", false), ("okx", false), ("coinbase", true)];
+    assert_eq!(best(), all, "a resting book ranks lower and is not stale");
 
     // As sound as each other, and not as fast.
     let comes_after = |feed: &watch::Sender<_>, off_ms: i64, ms: i64| {
@@ -341,7 +342,7 @@ async fn trades_that_may_not_leave_their_region_are_not_spoken_of() {
     }
     tokio::time::sleep(Duration::from_secs(5)).await;
     for site in [&east, &west] {
-        assert!(site.hot.read(&source(), None, 1).is_none(), "{}", site.hot.parts.region);
+        assert!(site.view().last.is_none(), "{}", site.hot.parts.region);
         assert!(site.brought.lock().unwrap().is_empty());
     }
     assert!(eu.hot.leaves(&source(), "eu-west-1").is_ok());

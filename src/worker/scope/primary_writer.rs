@@ -89,7 +89,10 @@ impl<'a, T: Tier> PrimaryWriter<'a, T> {
             self.keep_in_flight().await;
         }
         self.tier.end();
-        self.parts.status.send_modify(|status| status.due = None);
+        // After a failure the batch stays due, so that a writer that keeps failing is seen as stalled.
+        if !matches!(end, EpochEnd::Failed(_)) {
+            self.parts.status.send_modify(|status| status.due = None);
+        }
         let scope = self.parts.sink.scope();
         tracing::warn!(%scope, token = %self.token, ?end, "writing ended");
         end
@@ -100,7 +103,9 @@ impl<'a, T: Tier> PrimaryWriter<'a, T> {
         let mut directives = self.parts.session.watch_directives();
         let mut changes = self.parts.session.watch_changes();
         let due = self.next_due();
-        self.parts.status.send_modify(|status| status.due = Some(due));
+        self.parts.status.send_modify(|status| {
+            status.due = status.due.filter(|(of, _)| *of == token).or(Some(due));
+        });
         if self.parts.sink.view().last.is_none_or(|last| last.token != token) {
             self.write(Kind::EpochStart, PendingWrite::default()).await?;
         } else if self.last_kind() == Some(Kind::Barrier) {
@@ -334,7 +339,6 @@ impl<'a, T: Tier> PrimaryWriter<'a, T> {
         self.opened_at = parts.platform.clock.wall();
         let due = (kind != Kind::Barrier).then(|| self.next_due());
         parts.status.send_modify(|status| {
-            status.input = self.tier.newest();
             status.due = due;
             status.misdated += if misdated { count } else { 0 };
         });
@@ -365,16 +369,16 @@ impl<'a, T: Tier> PrimaryWriter<'a, T> {
     }
 
     /// Twice the time between two batches from now: whoever has not written by then hangs.
-    fn next_due(&self) -> BootTime {
-        self.parts.platform.clock.boot() + self.parts.seal_every * 2
+    fn next_due(&self) -> (Token, BootTime) {
+        (self.token, self.parts.platform.clock.boot() + self.parts.seal_every * 2)
     }
 
     /// Changes what reports say, and asks for one at once.
     fn say(&self, role: Role) {
         let barrier = self.drained.as_ref().map(|drained| drained.barrier);
-        let (token, input) = (self.token, self.tier.newest());
+        let token = self.token;
         self.parts.status.send_modify(|status| {
-            *status = Status { role, token, barrier, input, ..status.clone() };
+            *status = Status { role, token, barrier, ..status.clone() };
         });
         self.parts.session.renew_now();
     }

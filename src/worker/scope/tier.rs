@@ -111,9 +111,6 @@ pub trait Tier: Send + 'static {
     /// Whether more may be taken in while another region writes.
     fn has_room(&self) -> bool;
 
-    /// When the newest input happened.
-    fn newest(&self) -> WallTime;
-
     /// Fetches the forks of these regions and its own, if they are still those that were looked at.
     fn gather(
         &self,

@@ -4,7 +4,7 @@
 //! for all its retries, wherever they go; only an answer for the outstanding (cluster, session,
 //! number) counts. An attempt that is not answered in time stays under way beside the next: while a
 //! leader is replaced, requests wait in the nodes, and whichever is committed first extends the
-//! leases. When a deadline passes, or the clock turns out not to keep time, everything stops
+//! leases. A lease that the cluster stops extending ends alone. When the cluster stops answering, or the clock turns out not to keep time, everything stops
 //! at once, the old session is ended and a new one opened (as soon as the clock is right): the old one's leases are then free without waiting for them to run out.
 //!
 //! What always holds:

@@ -163,10 +163,10 @@ impl SessionState {
         }
     }
 
-    /// Whether some lease was held and its deadline has passed.
+    /// Returns whether leases have expired because the cluster stopped answering.
     pub fn has_expired(&self) -> bool {
         let (now, book) = (self.clock.boot().0, self.book());
-        book.leases.as_ref().is_some_and(|k| k.all().any(|(_, held)| now >= held.deadline))
+        book.leases.as_ref().is_some_and(|leases| leases.has_session_expired(now))
     }
 
     /// A session was opened; nothing is held yet.

@@ -227,10 +227,6 @@ impl Tier for Feeder {
         self.consumer.has_room()
     }
 
-    fn newest(&self) -> WallTime {
-        WallTime(self.newest_us / 1000)
-    }
-
     fn gather(
         &self,
         parts: &ScopeParts,

@@ -1,0 +1,63 @@
+//! Measures how much later than configured the lab's simulated links deliver.
+
+use crate::BenchError;
+use cryptorun_lab::wan::{HOLD_BYTES, PathSettings, RouteSettings, Wan, WanSettings};
+use cryptorun_platform::clock::SystemClock;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::{TcpListener, TcpStream};
+use tokio_util::sync::CancellationToken;
+
+const RTT: Duration = Duration::from_millis(10);
+const SAMPLES: usize = 201;
+/// Allowed excess of the best tenth. tokio's own timer would be 1 to 2 ms late in each direction.
+const LATE_MAX: Duration = Duration::from_millis(2);
+
+/// Returns whether the link is as punctual as the lab's measurements assume.
+pub async fn run() -> Result<bool, BenchError> {
+    let mut times = round_trips().await.map_err(|error| BenchError::cannot("the link", error))?;
+    times.sort();
+    let (best_tenth, median, worst) = (times[SAMPLES / 10], times[SAMPLES / 2], times[SAMPLES - 1]);
+    println!("configured {RTT:?}: best tenth {best_tenth:?}, median {median:?}, worst {worst:?}");
+    Ok(best_tenth < RTT + LATE_MAX)
+}
+
+async fn round_trips() -> Result<Vec<Duration>, Box<dyn std::error::Error>> {
+    let any = SocketAddr::from(([127, 0, 0, 1], 0));
+    let echo = TcpListener::bind(any).await?;
+    let route = RouteSettings {
+        from: "east".into(),
+        to: "west".into(),
+        purpose: "api".into(),
+        listen: any,
+        target: echo.local_addr()?,
+    };
+    let wan = Wan::bind(WanSettings {
+        paths: PathSettings::both("east", "west", RTT, None).into(),
+        routes: vec![route],
+        control: None,
+        hold_bytes: HOLD_BYTES,
+        clock: Arc::new(SystemClock),
+    })
+    .await?;
+    let entry = wan.links().status()[0].routes[0].listen;
+    let stop = CancellationToken::new();
+    let _stop = stop.clone().drop_guard();
+    tokio::spawn(wan.run(stop));
+    let mut near = TcpStream::connect(entry).await?;
+    let (mut far, _) = echo.accept().await?;
+    near.set_nodelay(true)?;
+    far.set_nodelay(true)?;
+    let mut times = Vec::new();
+    for _ in 0..SAMPLES {
+        let start = Instant::now();
+        near.write_u8(0).await?;
+        let byte = far.read_u8().await?;
+        far.write_u8(byte).await?;
+        near.read_u8().await?;
+        times.push(start.elapsed());
+    }
+    Ok(times)
+}

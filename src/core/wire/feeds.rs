@@ -1,0 +1,67 @@
+//! `GET /v1/hot/feeds`: the state of a worker's connections to venues.
+
+use crate::region::RegionName;
+use crate::time::Millis;
+use serde::{Deserialize, Serialize};
+use std::fmt;
+
+/// One venue as one worker receives it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct HotFeed {
+    /// The region that answers.
+    pub region: RegionName,
+    /// The venue.
+    pub venue: String,
+    /// Whether trades arrive.
+    pub state: HotFeedState,
+    /// The cause, if they do not.
+    pub why: Option<String>,
+    /// Connections opened since the worker started.
+    pub connections: u64,
+    /// Time left of a pause of REST requests that the venue asked for.
+    pub rest_paused: Millis,
+    /// Pairs configured for the venue.
+    pub pairs: u64,
+    /// Book checksums that matched.
+    pub checksums_passed: u64,
+    /// Book checksums that did not match.
+    pub checksums_failed: u64,
+    /// Pairs that are not streamed now.
+    pub set_aside: Vec<SetAsidePair>,
+}
+
+/// The state of a venue's feed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum HotFeedState {
+    /// A connection works.
+    Live,
+    /// The venue reports maintenance.
+    Maintenance,
+    /// No connection works.
+    Down,
+    /// No connection has been attempted: the venue is disabled here, or the worker is starting.
+    NotConnected,
+}
+
+impl fmt::Display for HotFeedState {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.pad(match self {
+            Self::Live => "live",
+            Self::Maintenance => "maintenance",
+            Self::Down => "down",
+            Self::NotConnected => "not connected",
+        })
+    }
+}
+
+/// A pair that is set aside and retried.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SetAsidePair {
+    /// The venue's name for the pair.
+    pub symbol: String,
+    /// `unlisted`, `delisted`, `suspended`, `refused` or `book`.
+    pub cause: String,
+    /// The cause in words.
+    pub reason: String,
+}

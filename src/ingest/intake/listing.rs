@@ -1,0 +1,134 @@
+//! Tracks the venue's list of pairs: their precision, and whether they are traded.
+//!
+//! Kraken streams the list and its changes. The other venues are polled, because a suspended pair
+//! just goes silent there.
+
+use super::{Action, Fetch, FetchKind, Intake, Now};
+use crate::model::{Instrument, Symbol};
+use crate::stream::Stream;
+use cryptorun_platform::clock::BootTime;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+/// A list that the stream has not sent within this time is requested by REST.
+const STREAM_WAIT: Duration = Duration::from_secs(3);
+const POLL_EVERY: Duration = Duration::from_secs(60);
+/// While a pair is halted: its watermark moves only when the list confirms the halt.
+const POLL_HALTED_EVERY: Duration = Duration::from_secs(15);
+/// After a failed request, or a number that the known precision cannot hold.
+const RETRY_AFTER: Duration = Duration::from_secs(3);
+
+#[derive(Debug, Default)]
+pub(super) struct Listing {
+    /// The stream has sent the list on this connection and keeps it current.
+    streamed: bool,
+    /// Pairs that the stream has listed on this connection.
+    seen: BTreeSet<Symbol>,
+    next_poll: BootTime,
+    pending: usize,
+    /// The venue's time of the last list by REST.
+    polled_us: u64,
+}
+
+impl Listing {
+    pub(super) fn connected(&mut self, now: BootTime, is_streamed: bool) {
+        let next_poll = if is_streamed { now + STREAM_WAIT } else { now };
+        *self = Self { next_poll, polled_us: self.polled_us, ..Self::default() };
+    }
+
+    pub(super) fn refresh_soon(&mut self, now: BootTime) {
+        self.next_poll = self.next_poll.min(now + RETRY_AFTER);
+    }
+
+    /// Returns the venue time at which the list is known to have been current.
+    pub(super) fn current_at(&self, stream_us: u64) -> u64 {
+        if self.streamed { stream_us } else { self.polled_us }
+    }
+}
+
+impl Intake {
+    pub(super) fn learn(&mut self, now: Now, instrument: Instrument) {
+        if self.streams.contains_key(&instrument.symbol) {
+            self.venue.learn(instrument.clone());
+            self.set_listed(now, &instrument.symbol.clone(), Some(instrument));
+        }
+    }
+
+    fn set_listed(&mut self, now: Now, symbol: &Symbol, listed: Option<Instrument>) {
+        let Some(stream) = self.streams.get_mut(symbol) else { return };
+        let before = (stream.is_listing_known(), stream.is_traded());
+        stream.listed(now.boot, listed);
+        match (before, stream.set_aside().filter(|_| !stream.is_traded())) {
+            ((false, _) | (_, true), Some(aside)) => {
+                tracing::warn!(source = %stream.source, reason = aside.reason, "pair set aside");
+            }
+            ((true, false), None) => {
+                tracing::info!(source = %stream.source, "pair is traded again")
+            }
+            _ => {}
+        }
+    }
+
+    pub(super) fn instrument_streamed(&mut self, now: Now, instrument: Instrument) {
+        self.counts.data_frames += 1;
+        if self.streams.contains_key(&instrument.symbol) {
+            self.listing.seen.insert(instrument.symbol.clone());
+        }
+        self.learn(now, instrument);
+    }
+
+    pub(super) fn listing_streamed(&mut self, now: Now) {
+        let seen = std::mem::take(&mut self.listing.seen);
+        self.listing.streamed = true;
+        self.mark_absent(now, |_, symbol| !seen.contains(symbol));
+    }
+
+    fn mark_absent(&mut self, now: Now, is_absent: impl Fn(&Self, &Symbol) -> bool) {
+        let symbols = self.streams.keys().filter(|symbol| is_absent(self, symbol));
+        for symbol in symbols.cloned().collect::<Vec<_>>() {
+            self.set_listed(now, &symbol, None);
+        }
+    }
+
+    /// Requests the list by REST if that is due.
+    pub(super) fn refresh_listing(&mut self, now: Now, out: &mut Vec<Action>) {
+        let Listing { streamed, pending, next_poll, .. } = self.listing;
+        if streamed || pending > 0 || now.boot < next_poll {
+            return;
+        }
+        // Kraken's REST describes one pair per request, so it only fills in unknown pairs.
+        let is_wanted = |stream: &Stream| !self.abilities.lists_pairs || !stream.is_listing_known();
+        let wanted = self.streams.iter().filter(|(_, stream)| is_wanted(stream));
+        let paths: BTreeMap<String, &Symbol> =
+            wanted.map(|(symbol, _)| (self.venue.instrument_path(symbol), symbol)).collect();
+        self.listing.pending = paths.len();
+        self.listing.next_poll = now.boot + POLL_EVERY;
+        for (path, symbol) in paths {
+            let (symbol, kind) = (symbol.clone(), FetchKind::Instrument);
+            out.push(Action::Fetch(Fetch { symbol, kind, path }));
+        }
+    }
+
+    pub(super) fn listing_fetched(
+        &mut self,
+        now: Now,
+        fetch: &Fetch,
+        listed: Option<Vec<Instrument>>,
+        at_us: u64,
+    ) {
+        self.listing.pending = self.listing.pending.saturating_sub(1);
+        // An empty list is a fault of the venue, not the end of all its pairs.
+        let Some(listed) = listed.filter(|listed| !listed.is_empty()) else {
+            return self.listing.refresh_soon(now.boot);
+        };
+        let symbols: BTreeSet<Symbol> = listed.iter().map(|it| it.symbol.clone()).collect();
+        listed.into_iter().for_each(|instrument| self.learn(now, instrument));
+        self.mark_absent(now, |intake, symbol| {
+            !symbols.contains(symbol) && intake.venue.instrument_path(symbol) == fetch.path
+        });
+        self.listing.polled_us = self.listing.polled_us.max(at_us);
+        if self.streams.values().any(Stream::is_halted) {
+            self.listing.next_poll = self.listing.next_poll.min(now.boot + POLL_HALTED_EVERY);
+        }
+    }
+}

@@ -1,0 +1,177 @@
+//! Tells a quiet market from a connection that has stopped delivering it.
+//!
+//! Heartbeats only show that the socket is open. When market data stops, the venue is asked for a new
+//! snapshot and for its latest trades; a stream that lacks either is stalled.
+
+use super::{Action, EndReason, Intake, Now};
+use crate::feed::Phase;
+use crate::stream::{Confirmed, Stream};
+use crate::venue::Channel;
+use cryptorun_platform::clock::BootTime;
+use std::time::Duration;
+
+/// What REST shows has to come by the stream within this time.
+const BEHIND_MAX: Duration = Duration::from_secs(2);
+
+/// A venue that answers and sends no data may be stalled, so its clock counts only this long after
+/// data. Shorter than the lateness of candles: none closes on trades that were held back.
+const TIME_COUNTS_FOR: Duration = Duration::from_secs(2);
+
+/// Stalls in a row after which the venue counts as down, although new connections are accepted.
+const STALLS_DOWN: u32 = 2;
+/// A stall is forgotten after this long, because a quiet market may not deliver the data that clears it.
+const STALL_COUNTS_FOR: Duration = Duration::from_secs(60);
+
+/// Quiet pairs are confirmed in rounds: one pair per round, and one more for each so many pairs.
+const CONFIRM_EVERY: Duration = Duration::from_secs(1);
+const PAIRS_PER_CONFIRMATION: usize = 30;
+
+#[derive(Debug, Default)]
+pub(super) struct Liveness {
+    /// When this connection began or last brought anything at all.
+    pub(super) heard: BootTime,
+    /// When this connection last brought market data.
+    data_at: Option<BootTime>,
+    /// When a snapshot was last requested as a check.
+    probed: BootTime,
+    next_confirmation: BootTime,
+    /// Since when REST shows data that the stream has not delivered.
+    behind_since: Option<BootTime>,
+    /// Stalls since the last market data, over all connections, and when the last one was found.
+    stalls: u32,
+    stalled_at: BootTime,
+}
+
+impl Liveness {
+    pub(super) fn connected(&mut self, now: BootTime) {
+        let Self { stalls, stalled_at, .. } = *self;
+        *self = Self { heard: now, probed: now, stalls, stalled_at, ..Self::default() };
+    }
+
+    pub(super) fn fell_behind(&mut self, now: BootTime) {
+        self.behind_since = self.behind_since.or(Some(now));
+    }
+
+    /// Returns whether the stream is assumed to deliver what the venue publishes.
+    pub(super) fn is_trusted(&self, now: BootTime) -> bool {
+        self.recent_stalls(now) == 0
+    }
+
+    fn recent_stalls(&self, now: BootTime) -> u32 {
+        if now - self.stalled_at < STALL_COUNTS_FOR { self.stalls } else { 0 }
+    }
+
+    fn has_data_since(&self, since: BootTime) -> bool {
+        self.data_at.is_some_and(|at| at >= since)
+    }
+
+    fn stalled(&mut self, now: BootTime, weight: u32) -> EndReason {
+        (self.stalls, self.stalled_at) = (self.recent_stalls(now).saturating_add(weight), now);
+        EndReason::Stalled
+    }
+}
+
+impl Intake {
+    /// Returns whether this connection delivers the trades that the venue publishes for its pairs.
+    pub(super) fn is_live(&self, now: Now) -> bool {
+        let mut traded = self.streams.values().filter(|stream| stream.is_traded()).peekable();
+        let delivers = traded.peek().is_none() || traded.any(|it| it.is_subscribed(Channel::Trade));
+        self.phase == Phase::Live
+            && self.abilities.channels.contains(&Channel::Trade)
+            && self.counts.maintenance.is_none()
+            && self.liveness.recent_stalls(now.boot) < STALLS_DOWN
+            && delivers
+    }
+
+    pub(super) fn market_data(&mut self, now: Now) {
+        self.counts.data_frames += 1;
+        self.counts.last_data = Some(now.boot);
+        self.liveness.data_at = Some(now.boot);
+        (self.liveness.stalls, self.liveness.behind_since) = (0, None);
+    }
+
+    /// Returns whether a heartbeat's time shows that no earlier trade is outstanding.
+    pub(super) fn vouches_for_time(&self, now: Now) -> bool {
+        let has_data = self.liveness.data_at.is_some_and(|at| now.boot - at <= TIME_COUNTS_FOR);
+        has_data || self.counts.maintenance.is_some()
+    }
+
+    pub(super) fn set_maintenance(&mut self, halted: Option<String>) {
+        let venue = self.abilities.venue.as_str();
+        match (&self.counts.maintenance, &halted) {
+            (before, Some(status)) if before.as_ref() != Some(status) => {
+                tracing::warn!(venue, status, "the venue is in maintenance");
+            }
+            (Some(_), None) => {
+                tracing::info!(venue, "the venue's maintenance has ended");
+                self.streams.values_mut().for_each(Stream::resubscribe);
+            }
+            _ => {}
+        }
+        self.counts.maintenance = halted;
+    }
+
+    /// Returns a reason to end the connection if it is dead or stalled; probes it if it is quiet.
+    pub(super) fn check_liveness(&mut self, now: Now) -> Option<EndReason> {
+        let (now, liveness) = (now.boot, &mut self.liveness);
+        if self.phase != Phase::Live {
+            return None;
+        }
+        if now - liveness.heard > self.abilities.silence_max {
+            return Some(EndReason::Silence);
+        }
+        if self.counts.maintenance.is_some() {
+            return None;
+        }
+        if liveness.behind_since.is_some_and(|since| now - since > BEHIND_MAX) {
+            return Some(liveness.stalled(now, 1));
+        }
+        let mut overdue = self.streams.values().filter_map(|it| it.snapshot_overdue_since(now));
+        if overdue.any(|since| !liveness.has_data_since(since)) {
+            return Some(liveness.stalled(now, STALLS_DOWN));
+        }
+        let quiet_since = liveness.data_at.unwrap_or_default().max(liveness.probed);
+        if now - quiet_since > self.abilities.quiet_max {
+            liveness.probed = now;
+            if let Some(stream) = self.streams.values_mut().find(|it| it.has_settled_book()) {
+                stream.refresh_book(now);
+            }
+        }
+        None
+    }
+
+    /// Asks REST for the latest trades of pairs whose watermark stands still. New subscriptions go at
+    /// once; the others take turns.
+    pub(super) fn confirm_quiet_pairs(&mut self, now: Now, out: &mut Vec<Action>) {
+        if self.phase != Phase::Live || self.counts.maintenance.is_some() {
+            return;
+        }
+        let mut turns = 0;
+        if now.boot >= self.liveness.next_confirmation {
+            self.liveness.next_confirmation = now.boot + CONFIRM_EVERY;
+            turns = 1 + self.streams.len() / PAIRS_PER_CONFIRMATION;
+        }
+        let streams = self.streams.values_mut();
+        let mut due: Vec<_> = streams
+            .filter_map(|stream| Some((stream.confirmation_due(now.boot)?, stream)))
+            .collect();
+        due.sort_by(|(a, _), (b, _)| a.cmp(b));
+        for (_, stream) in due {
+            if !stream.is_unconfirmed() {
+                let Some(left) = turns.checked_sub(1) else { continue };
+                turns = left;
+            }
+            stream.confirm(self.venue.as_ref(), out);
+        }
+    }
+
+    pub(super) fn confirmed(&mut self, now: Now, confirmed: Confirmed) {
+        match confirmed {
+            Confirmed::Behind => self.liveness.fell_behind(now.boot),
+            Confirmed::CaughtUp if self.liveness.is_trusted(now.boot) => {
+                self.counts.last_data = Some(now.boot);
+            }
+            Confirmed::CaughtUp | Confirmed::Inconclusive => {}
+        }
+    }
+}

@@ -1,0 +1,101 @@
+//! Pacing and rate limits of the REST client, on tokio's paused clock.
+
+use crate::model::VenueId;
+use crate::rest::{RestClient, RestError};
+use crate::settings::VenueSettings;
+use async_trait::async_trait;
+use bytes::Bytes;
+use cryptorun_core::time::WallTime;
+use cryptorun_platform::clock::TokioClock;
+use cryptorun_platform::web::Web;
+use futures_util::future::join_all;
+use hyper::{Request, Response};
+use std::collections::VecDeque;
+use std::io;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+use tokio::time::{Instant, sleep};
+
+/// Records each request, and gives the scripted responses before it answers 200.
+#[derive(Default)]
+struct Server {
+    requests: Mutex<Vec<(Instant, String)>>,
+    script: Mutex<VecDeque<Response<Bytes>>>,
+}
+
+#[async_trait]
+impl Web for Server {
+    async fn send(&self, request: Request<Bytes>, _: usize) -> io::Result<Response<Bytes>> {
+        self.requests.lock().unwrap().push((Instant::now(), request.uri().to_string()));
+        Ok(self.script.lock().unwrap().pop_front().unwrap_or_default())
+    }
+}
+
+fn client(venue: VenueId, script: Vec<Response<Bytes>>) -> (RestClient, Arc<Server>) {
+    let server = Arc::new(Server { script: Mutex::new(script.into()), ..Server::default() });
+    let limits = VenueSettings::of(venue).adapter().capabilities().rest;
+    let clock = Arc::new(TokioClock::new(WallTime(0)));
+    (RestClient::new(clock, server.clone(), "http://venue?key=k", limits).unwrap(), server)
+}
+
+fn response(status: u16, retry_after: Option<u64>, body: &'static str) -> Response<Bytes> {
+    let mut response = Response::builder().status(status);
+    if let Some(seconds) = retry_after {
+        response = response.header("retry-after", seconds);
+    }
+    response.body(body.into()).unwrap()
+}
+
+#[tokio::test(start_paused = true)]
+async fn pairs_are_requested_side_by_side_and_each_once_a_second() {
+    let (rest, server) = client(VenueId::Kraken, Vec::new());
+    let begun = Instant::now();
+    let pairs: Vec<String> = (0..300).map(|pair| format!("P{pair}/USD")).collect();
+    join_all(pairs.iter().map(|pair| rest.get(pair, "/trades?a=1"))).await;
+    assert_eq!(begun.elapsed().as_secs(), 37, "eight a second");
+    let begun = Instant::now();
+    join_all((0..3).map(|_| rest.get("P7/USD", "/"))).await;
+    assert_eq!(begun.elapsed().as_secs(), 2);
+    assert_eq!(server.requests.lock().unwrap()[0].1, "http://venue/trades?a=1&key=k");
+}
+
+#[tokio::test(start_paused = true)]
+async fn deep_binance_snapshots_stay_within_the_weight_of_a_minute() {
+    let (rest, server) = client(VenueId::Binance, Vec::new());
+    let pairs: Vec<String> = (0..300).map(|pair| format!("P{pair}/USD")).collect();
+    join_all(pairs.iter().map(|pair| rest.get(pair, "/api/v3/depth?symbol=A&limit=1000"))).await;
+    let requests = server.requests.lock().unwrap();
+    let in_a_minute =
+        requests.iter().filter(|(at, _)| *at - requests[0].0 < Duration::from_secs(60));
+    assert!(in_a_minute.count() * 10 <= 1_200);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_rate_limit_pauses_every_request_including_those_already_waiting() {
+    let throttled = r#"{"error":["EGeneral:Too many requests"]}"#;
+    for (venue, limit, pause_s) in [
+        (VenueId::Okx, response(429, Some(120), ""), 120),
+        (VenueId::Okx, response(418, Some(7_200), ""), 7_200),
+        (VenueId::Coinbase, response(429, None, ""), 30),
+        (VenueId::Coinbase, response(503, Some(45), ""), 45),
+        (VenueId::Kraken, response(200, None, throttled), 30),
+    ] {
+        let (rest, server) = client(venue, vec![limit]);
+        let begun = Instant::now();
+        let waiting = join_all(["A", "B", "C"].map(|pair| rest.get(pair, "/"))).await;
+        assert!(waiting.iter().all(|it| matches!(it, Err(RestError::RateLimited { .. }))));
+        while rest.get("D", "/").await.is_err() {
+            sleep(Duration::from_secs(1)).await;
+        }
+        assert_eq!(begun.elapsed().as_secs(), pause_s);
+        assert_eq!(server.requests.lock().unwrap().len(), 2, "nothing was sent in between");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_ordinary_error_pauses_nothing_and_connections_share_one_list_of_pairs() {
+    let (rest, server) = client(VenueId::Okx, vec![response(500, None, "")]);
+    assert!(matches!(rest.listing("/pairs").await, Err(RestError::Status { status: 500, .. })));
+    assert!(join_all((0..5).map(|_| rest.listing("/pairs"))).await.iter().all(Result::is_ok));
+    assert_eq!(server.requests.lock().unwrap().len(), 2);
+}

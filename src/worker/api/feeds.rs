@@ -1,0 +1,53 @@
+//! `GET /v1/hot/feeds`: the state of each venue's connections and pairs.
+
+use super::Api;
+use crate::ingest::feed::{FeedReport, SymbolReport};
+use crate::ingest::model::{Source, Symbol, VenueId};
+use axum::Json;
+use axum::extract::{ConnectInfo, State};
+use cryptorun_core::wire::{HotFeed, HotFeedState, SetAsidePair};
+use cryptorun_platform::net::Peer;
+use std::sync::Arc;
+
+pub(super) async fn feeds(
+    State(api): State<Api>,
+    ConnectInfo(peer): ConnectInfo<Peer>,
+) -> Json<Vec<HotFeed>> {
+    let feed = |(venue, report): (VenueId, Arc<FeedReport>)| {
+        let may_see = |(symbol, _): &(&Symbol, &SymbolReport)| {
+            let source = Source { venue, symbol: (*symbol).clone() };
+            api.hot.leaves(&source, &peer.id.region).is_ok()
+        };
+        let pairs = || report.symbols.iter().filter(may_see);
+        let set_aside = pairs().filter_map(|(symbol, pair)| {
+            let aside = pair.set_aside.as_ref()?;
+            let (cause, reason) = (aside.cause.as_str().to_owned(), aside.reason.clone());
+            Some(SetAsidePair { symbol: symbol.to_string(), cause, reason })
+        });
+        let (state, why) = state(&report);
+        HotFeed {
+            region: api.region.clone(),
+            venue: venue.to_string(),
+            state,
+            why,
+            connections: report.connections,
+            rest_paused: (report.rest_paused_until - api.clock.boot()).into(),
+            pairs: pairs().count() as u64,
+            checksums_passed: pairs().map(|(_, pair)| pair.checksums_passed).sum(),
+            checksums_failed: pairs().map(|(_, pair)| pair.checksums_failed).sum(),
+            set_aside: set_aside.collect(),
+        }
+    };
+    Json(api.hot.feeds().map(feed).collect())
+}
+
+fn state(report: &FeedReport) -> (HotFeedState, Option<String>) {
+    match (&report.maintenance, &report.last_error) {
+        _ if report.live => (HotFeedState::Live, None),
+        (Some(status), _) => {
+            (HotFeedState::Maintenance, Some(format!("the venue reports {status}")))
+        }
+        (None, None) if report.connections == 0 => (HotFeedState::NotConnected, None),
+        (None, error) => (HotFeedState::Down, error.clone()),
+    }
+}
