@@ -3,10 +3,10 @@
 use crate::demo::{self, BASE_PORT, DemoOptions, RegionLinks};
 use crate::http::CallError;
 use crate::protocol::{
-    Direction, KillSignal, LabAnswer, LabRequest, LabStatus, LinkAct, ProcessStatus, VenueChannel,
-    VenueFault,
+    Direction, Exchange, KillSignal, LabAnswer, LabRequest, LabStatus, LinkAct, PairFault,
+    ProcessStatus, VenueChannel, VenueFault,
 };
-use crate::venue::{PAIRS_MAX, Rates, VenueSettings, run_venue};
+use crate::venue::{MarketShape, PAIRS_MAX, VenueSettings, run_venue};
 use clap::{Args, Subcommand, ValueEnum};
 use cryptorun_platform::boxed;
 use cryptorun_platform::clock::SystemClock;
@@ -150,7 +150,7 @@ pub struct VenueArgs {
     /// So many times as many trades as usual
     #[arg(long, default_value_t = 1, value_name = "TIMES")]
     pub busy: u32,
-    /// How many pairs are traded: BTC/USD, ETH/USD, and quieter ones that are made up
+    /// Number of pairs: BTC/USD, ETH/USD, and made-up quiet ones from C002/USD
     #[arg(long, default_value_t = 2, value_parser = clap::value_parser!(u8).range(1..=PAIRS_MAX as i64))]
     pub pairs: u8,
     /// Recorded book frames
@@ -171,6 +171,27 @@ pub struct VenueArgs {
     /// Close every connection
     #[arg(long)]
     pub disconnect: bool,
+    /// Stop trading at a venue for maintenance
+    #[arg(long, value_enum, value_name = "VENUE")]
+    pub maintenance: Option<Exchange>,
+    /// Stop all trades at a venue while its books keep moving
+    #[arg(long, value_enum, value_name = "VENUE")]
+    pub quiet: Option<Exchange>,
+    /// Answer a venue's REST requests with 429
+    #[arg(long, value_enum, value_name = "VENUE")]
+    pub rate_limit: Option<Exchange>,
+    /// Break one pair at one venue
+    #[arg(long, value_enum, value_name = "FAULT", requires_all = ["symbol", "at"])]
+    pub pair_fault: Option<PairFault>,
+    /// Pair for --pair-fault
+    #[arg(long, value_name = "BASE/QUOTE", requires = "pair_fault")]
+    pub symbol: Option<String>,
+    /// Venue for --pair-fault
+    #[arg(long, value_enum, value_name = "VENUE", requires = "pair_fault")]
+    pub at: Option<Exchange>,
+    /// Duration of --maintenance, --quiet, --rate-limit or --pair-fault
+    #[arg(long, default_value_t = 120, value_name = "SECONDS")]
+    pub seconds: u32,
 }
 
 /// A direction to cut.
@@ -246,9 +267,7 @@ impl LabArgs {
             return 2;
         };
         let Some(request) = self.verb.request() else {
-            eprintln!(
-                "error: say what the venue shall do: --drop-book, --drop-trades, --corrupt, --stall or --disconnect"
-            );
+            eprintln!("error: no fault given; `cryptorun lab venue --help` lists them");
             return 2;
         };
         match crate::control::ask(lab, &request).await {
@@ -281,17 +300,13 @@ async fn run_the_venue(
             return 8;
         }
     };
-    let rates = VenueSettings::rates(args.pairs.into()).into_iter().map(|rates| Rates {
-        trades_per_second: rates.trades_per_second.saturating_mul(args.busy.max(1)),
-        ..rates
-    });
     let settings = VenueSettings {
         name: "kraken".to_owned(),
         websocket,
         rest,
         control,
         seed: args.seed,
-        rates: rates.collect(),
+        shape: MarketShape::Realistic { pairs: args.pairs.into(), busy: args.busy },
         frames: args.frames.clone(),
         clock: Arc::new(SystemClock),
     };
@@ -351,7 +366,14 @@ impl VenueArgs {
         if let Some(ms) = self.stall {
             return Some(VenueFault::Stall { ms, client });
         }
-        self.disconnect.then_some(VenueFault::Disconnect { client })
+        let ms = u64::from(self.seconds) * 1_000;
+        if let (Some(kind), Some(symbol), Some(venue)) = (self.pair_fault, &self.symbol, self.at) {
+            return Some(VenueFault::Pair { venue, symbol: symbol.to_uppercase(), kind, ms });
+        }
+        None.or(self.maintenance.map(|venue| VenueFault::Maintenance { venue, ms }))
+            .or(self.quiet.map(|venue| VenueFault::Quiet { venue, ms }))
+            .or(self.rate_limit.map(|venue| VenueFault::RateLimit { venue, ms, ban: false }))
+            .or(self.disconnect.then_some(VenueFault::Disconnect { client }))
     }
 }
 

@@ -2,6 +2,7 @@
 //!
 //! These shapes are what `cryptorun lab …` prints with `-o json`; fields are added, never renamed.
 
+use clap::ValueEnum;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -11,22 +12,123 @@ use std::net::SocketAddr;
 #[serde(tag = "fault", rename_all = "snake_case", deny_unknown_fields)]
 pub enum VenueFault {
     /// Each matching connection loses its next `frames` data frames of `channel`.
-    Drop { channel: VenueChannel, frames: u32, client: Option<String> },
+    Drop {
+        channel: VenueChannel,
+        frames: u32,
+        client: Option<String>,
+    },
     /// So many come twice.
-    Double { channel: VenueChannel, frames: u32, client: Option<String> },
+    Double {
+        channel: VenueChannel,
+        frames: u32,
+        client: Option<String>,
+    },
     /// So many come after the one that should follow them.
-    Swap { channel: VenueChannel, frames: u32, client: Option<String> },
+    Swap {
+        channel: VenueChannel,
+        frames: u32,
+        client: Option<String>,
+    },
     /// So many end in the middle.
-    Cut { channel: VenueChannel, frames: u32, client: Option<String> },
+    Cut {
+        channel: VenueChannel,
+        frames: u32,
+        client: Option<String>,
+    },
     /// The next `frames` book frames of each matching connection carry a wrong checksum.
-    CorruptChecksum { frames: u32, client: Option<String> },
+    CorruptChecksum {
+        frames: u32,
+        client: Option<String>,
+    },
     /// Sockets stay open and requests are acknowledged, but nothing else is sent for this long.
     /// What would have been sent is lost. Connections made meanwhile are silent too.
-    Stall { ms: u64, client: Option<String> },
+    Stall {
+        ms: u64,
+        client: Option<String>,
+    },
     /// Matching connections are closed without a closing handshake.
-    Disconnect { client: Option<String> },
+    Disconnect {
+        client: Option<String>,
+    },
     /// They are closed after this long, and are told now where their venue says so before.
-    Retire { ms: u64, client: Option<String> },
+    Retire {
+        ms: u64,
+        client: Option<String>,
+    },
+    /// Trading stops. Kraken says so on its open connections; the others close them and answer 503.
+    Maintenance {
+        venue: Exchange,
+        ms: u64,
+    },
+    /// No pair is traded, while books keep moving.
+    Quiet {
+        venue: Exchange,
+        ms: u64,
+    },
+    /// REST answers 429 with `Retry-After`, or Binance's 418 if `ban` is set.
+    RateLimit {
+        venue: Exchange,
+        ms: u64,
+        ban: bool,
+    },
+    Pair {
+        venue: Exchange,
+        symbol: String,
+        kind: PairFault,
+        ms: u64,
+    },
+}
+
+/// A simulated venue.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ValueEnum)]
+#[serde(rename_all = "snake_case")]
+pub enum Exchange {
+    Kraken,
+    Binance,
+    Coinbase,
+    Okx,
+}
+
+impl Exchange {
+    pub const ALL: [Self; 4] = [Self::Kraken, Self::Binance, Self::Coinbase, Self::Okx];
+
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Kraken => "kraken",
+            Self::Binance => "binance",
+            Self::Coinbase => "coinbase",
+            Self::Okx => "okx",
+        }
+    }
+}
+
+/// A fault of one pair at one venue.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ValueEnum)]
+#[serde(rename_all = "snake_case")]
+pub enum PairFault {
+    /// List the pair as suspended and stop trading it
+    Suspend,
+    /// List the pair as delisted and stop trading it
+    Delist,
+    /// Refuse new subscriptions while the pair stays listed
+    Refuse,
+    /// Send book frames that fail verification
+    BadBook,
+    /// Make the tick ten times as large, then restore it
+    TickSize,
+    /// Omit the next trade from streams, and list it with an unreadable quantity
+    BadRow,
+}
+
+/// A trade in a venue's own list.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ListedTrade {
+    pub id: u64,
+    pub at_us: u64,
+    pub price: String,
+    pub quantity: String,
+    /// A fault has hidden it from clients.
+    pub unreadable: bool,
 }
 
 impl VenueFault {
@@ -42,6 +144,10 @@ impl VenueFault {
             | Self::Stall { client, .. }
             | Self::Disconnect { client }
             | Self::Retire { client, .. } => client.as_deref(),
+            Self::Maintenance { .. }
+            | Self::Quiet { .. }
+            | Self::RateLimit { .. }
+            | Self::Pair { .. } => None,
         }
     }
 }
@@ -61,9 +167,13 @@ pub struct VenueStatus {
     pub uptime_ms: u64,
     pub connections: usize,
     pub connections_total: u64,
+    /// Kraken's pairs.
     pub pairs: BTreeMap<String, VenuePair>,
     pub sent: VenueSent,
     pub faults: VenueFaultCounts,
+    /// How often clients exceeded each of the venues' limits.
+    #[serde(default)]
+    pub limits_exceeded: BTreeMap<String, u64>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

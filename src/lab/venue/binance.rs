@@ -1,10 +1,15 @@
-//! The same market in Binance's words: combined streams, and the REST answers that a client needs beside them.
+//! Binance.US: combined streams, and the REST routes that a client needs beside them.
 
-use super::Shared;
 use super::book::{Level, Window};
-use super::market::Market;
+use super::limits::Limit;
+use super::market::{ALL_LEVELS, Row, Snapshot};
 use super::pair::{PAIRS, Pair, fixed};
+use super::profile::Standing;
+use super::rest::{BAD_QTY, Cost, Params, number};
 use super::schedule::Trade;
+use super::session::{End, Session};
+use super::shared::Shared;
+use crate::protocol::Exchange::Binance;
 use axum::Router;
 use axum::extract::{Query, State};
 use axum::http::StatusCode;
@@ -12,54 +17,138 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use serde::Deserialize;
 use serde_json::{Value, json};
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
-const LIMIT_MAX: u64 = 1_000;
+pub const CONNECTIONS: Limit = Limit::new("binance connections", 300, 300);
+const MESSAGES: Limit = Limit::new("binance messages", 5, 1);
+const WEIGHT: Limit = Limit::new("binance request weight", 1_200, 60);
+const TRADES_MAX: u64 = 1_000;
+const DEPTH_MAX: u64 = 5_000;
 
 #[derive(Deserialize)]
-pub struct Request {
-    pub method: String,
+struct Request {
+    method: String,
     #[serde(default)]
-    pub params: Vec<String>,
-    pub id: u64,
+    params: Vec<String>,
+    id: u64,
 }
 
-/// What a stream is of.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Stream {
-    Trades(usize),
-    Book(usize),
-}
-
-/// None for one that this venue does not have; the real one then sends nothing.
-pub fn stream(name: &str, market: &Market) -> Option<Stream> {
-    let (pair, kind) = name.split_once('@')?;
-    let pair = market.own(by_name(&pair.to_uppercase()))?;
-    match kind {
-        "aggTrade" => Some(Stream::Trades(pair)),
-        "depth@100ms" => Some(Stream::Book(pair)),
-        _ => None,
+impl Session {
+    pub(super) async fn binance_request(&mut self, text: &str) -> Result<(), End> {
+        self.count_for_connection(MESSAGES)?;
+        let Ok(request) = serde_json::from_str::<Request>(text) else {
+            let refusal = json!({ "code": 3, "msg": "Invalid JSON: expected value" });
+            return self.answer(refusal.to_string()).await;
+        };
+        let answer = |result: Value| json!({ "result": result, "id": request.id }).to_string();
+        let subscribe = match request.method.as_str() {
+            "SUBSCRIBE" => true,
+            "UNSUBSCRIBE" => false,
+            _ => return self.answer(answer(json!([]))).await,
+        };
+        for (name, kind) in request.params.iter().filter_map(|stream| stream.split_once('@')) {
+            let Some(index) = by_name(&name.to_uppercase()) else { continue };
+            // Any name is acknowledged; a stream that the venue does not serve stays silent.
+            match (kind, subscribe && self.market.subscribable(Some(index)).is_some()) {
+                ("aggTrade", true) => {
+                    self.trades.insert(index, self.market.last_published_id(index));
+                }
+                ("aggTrade", false) => drop(self.trades.remove(&index)),
+                ("depth@100ms", true) => drop(self.watch_book(index, ALL_LEVELS)),
+                ("depth@100ms", false) => drop(self.books.remove(&index)),
+                _ => {}
+            }
+        }
+        self.answer(answer(Value::Null)).await
     }
 }
 
-pub fn answer(id: u64, result: Value) -> String {
-    json!({ "result": result, "id": id }).to_string()
-}
-
-pub fn trade(pair: &Pair, trade: &Trade, now_us: u64) -> String {
+pub fn trade(pair: &Pair, trade: &Trade) -> String {
     let mut data = listed(pair, trade);
     data["e"] = "aggTrade".into();
-    data["E"] = (now_us / 1_000).into();
+    data["E"] = (trade.at_us / 1_000).into();
     data["s"] = name(pair).into();
     combined(pair, "aggTrade", data)
 }
 
-/// Changes behind `before`, up to `last`.
-pub fn book(pair: &Pair, changes: &Window, before: u64, last: u64, now_us: u64) -> String {
-    let data = json!({ "e": "depthUpdate", "E": now_us / 1_000, "s": name(pair), "U": before + 1,
+/// Returns a frame with the changes after `before`, up to `last`.
+pub fn book(pair: &Pair, changes: &Window, before: u64, last: u64, at_us: u64) -> String {
+    let data = json!({ "e": "depthUpdate", "E": at_us / 1_000, "s": name(pair), "U": before + 1,
         "u": last, "b": levels(pair, &changes.bids), "a": levels(pair, &changes.asks) });
     combined(pair, "depth@100ms", data)
+}
+
+pub fn routes() -> Router<Arc<Shared>> {
+    Router::new()
+        .route("/api/v3/exchangeInfo", get(pairs))
+        .route("/api/v3/depth", get(depth))
+        .route("/api/v3/aggTrades", get(trades))
+}
+
+pub fn cost(path: &str, params: &Params) -> Cost<'static> {
+    let weight = match (path, number(params, "limit").unwrap_or(100)) {
+        ("/api/v3/exchangeInfo", _) | ("/api/v3/depth", 501..=1_000) => 10,
+        ("/api/v3/depth", 101..=500) => 5,
+        ("/api/v3/depth", 1_001..) => 50,
+        _ => 1,
+    };
+    (WEIGHT, "", weight)
+}
+
+async fn pairs(State(shared): State<Arc<Shared>>) -> Response {
+    let pair = |(pair, standing): (Pair, Standing)| {
+        // A delisted pair stays in the list as `BREAK`.
+        let status = match standing {
+            Standing::Trading => "TRADING",
+            Standing::Suspended => "HALT",
+            Standing::Delisted | Standing::Absent => "BREAK",
+        };
+        json!({ "symbol": name(&pair), "status": status, "baseAsset": pair.base,
+            "baseAssetPrecision": 8, "quoteAsset": pair.quote, "quotePrecision": 8, "filters": [
+                { "filterType": "PRICE_FILTER", "tickSize": padded(1, pair.price_decimals) },
+                { "filterType": "LOT_SIZE", "stepSize": padded(1, pair.qty_decimals) }] })
+    };
+    let pairs: Vec<Value> = shared.market(Binance).listing().into_iter().map(pair).collect();
+    axum::Json(json!({ "timezone": "UTC", "symbols": pairs })).into_response()
+}
+
+async fn depth(State(shared): State<Arc<Shared>>, Query(params): Query<Params>) -> Response {
+    let Some(index) = named_pair(&shared, &params) else { return invalid() };
+    let limit = number(&params, "limit").unwrap_or(100).clamp(1, DEPTH_MAX) as usize;
+    let Snapshot { pair, window, step, .. } = shared.market(Binance).snapshot(index, limit);
+    axum::Json(json!({ "lastUpdateId": step, "bids": levels(&pair, &window.bids),
+        "asks": levels(&pair, &window.asks) }))
+    .into_response()
+}
+
+async fn trades(State(shared): State<Arc<Shared>>, Query(params): Query<Params>) -> Response {
+    let Some(index) = named_pair(&shared, &params) else { return invalid() };
+    let market = shared.market(Binance);
+    let limit = number(&params, "limit").unwrap_or(500).clamp(1, TRADES_MAX);
+    let first_at =
+        |ms: u64| market.last_id_at(index, ms.saturating_mul(1_000).saturating_sub(1)) + 1;
+    let rows =
+        match number(&params, "fromId").or_else(|| number(&params, "startTime").map(first_at)) {
+            Some(first) => market.rows(index, first..=first.max(1).saturating_add(limit - 1)),
+            None => market.rows_before(index, u64::MAX, limit),
+        };
+    let row = |Row { trade, is_bad }: Row| {
+        let mut row = listed(&PAIRS[index], &trade);
+        if is_bad {
+            row["q"] = BAD_QTY.into();
+        }
+        row
+    };
+    axum::Json(rows.into_iter().map(row).collect::<Vec<_>>()).into_response()
+}
+
+fn named_pair(shared: &Shared, params: &Params) -> Option<usize> {
+    shared.market(Binance).listed(by_name(params.get("symbol")?))
+}
+
+fn invalid() -> Response {
+    let body = json!({ "code": -1121, "msg": "Invalid symbol." });
+    (StatusCode::BAD_REQUEST, axum::Json(body)).into_response()
 }
 
 fn combined(pair: &Pair, kind: &str, data: Value) -> String {
@@ -72,79 +161,23 @@ fn name(pair: &Pair) -> String {
 }
 
 fn by_name(text: &str) -> Option<usize> {
-    PAIRS.iter().position(|pair| name(pair) == text)
+    PAIRS.iter().position(|pair| text.strip_prefix(pair.base) == Some(pair.quote))
 }
 
 /// Numbers have eight decimals, whatever the pair's precision is.
-fn number(value: i64, decimals: u8) -> String {
+fn padded(value: i64, decimals: u8) -> String {
     fixed(value * 10i64.pow(u32::from(8 - decimals)), 8)
 }
 
 fn levels(pair: &Pair, levels: &[Level]) -> Vec<[String; 2]> {
     let level = |(price, qty): &Level| {
-        [number(*price, pair.price_decimals), number(*qty, pair.qty_decimals)]
+        [padded(*price, pair.price_decimals), padded(*qty, pair.qty_decimals)]
     };
     levels.iter().map(level).collect()
 }
 
 fn listed(pair: &Pair, trade: &Trade) -> Value {
-    json!({ "a": trade.id, "p": number(trade.price, pair.price_decimals),
-        "q": number(trade.qty, pair.qty_decimals), "f": trade.id, "l": trade.id,
+    json!({ "a": trade.id, "p": padded(trade.price, trade.price_decimals),
+        "q": padded(trade.qty, pair.qty_decimals), "f": trade.id, "l": trade.id,
         "T": trade.at_us / 1_000, "m": !trade.buy, "M": true })
-}
-
-pub fn rest(shared: Arc<Shared>) -> Router {
-    Router::new()
-        .route("/api/v3/exchangeInfo", get(pairs))
-        .route("/api/v3/depth", get(depth))
-        .route("/api/v3/aggTrades", get(trades))
-        .with_state(shared)
-}
-
-async fn pairs() -> Response {
-    let pair = |pair: &Pair| {
-        json!({ "symbol": name(pair), "status": "TRADING", "baseAsset": pair.base,
-            "baseAssetPrecision": 8, "quoteAsset": pair.quote, "quotePrecision": 8, "filters": [
-                { "filterType": "PRICE_FILTER", "tickSize": number(1, pair.price_decimals) },
-                { "filterType": "LOT_SIZE", "stepSize": number(1, pair.qty_decimals) }] })
-    };
-    let pairs: Vec<Value> = PAIRS.iter().map(pair).collect();
-    axum::Json(json!({ "timezone": "UTC", "symbols": pairs })).into_response()
-}
-
-type Params = Query<BTreeMap<String, String>>;
-
-fn asked(params: &BTreeMap<String, String>, key: &str) -> Option<u64> {
-    params.get(key)?.parse().ok()
-}
-
-async fn depth(State(shared): State<Arc<Shared>>, Query(params): Params) -> Response {
-    let named = params.get("symbol").and_then(|name| by_name(name));
-    let Some(at) = shared.market.own(named) else { return invalid() };
-    let limit = asked(&params, "limit").unwrap_or(100).clamp(1, LIMIT_MAX);
-    let (window, step) = shared.market.window_at(at, limit as usize);
-    let pair = &PAIRS[at];
-    axum::Json(json!({ "lastUpdateId": step, "bids": levels(pair, &window.bids),
-        "asks": levels(pair, &window.asks) }))
-    .into_response()
-}
-
-async fn trades(State(shared): State<Arc<Shared>>, Query(params): Params) -> Response {
-    let named = params.get("symbol").and_then(|name| by_name(name));
-    let Some(at) = shared.market.own(named) else { return invalid() };
-    let limit = asked(&params, "limit").unwrap_or(500).clamp(1, LIMIT_MAX);
-    let (schedule, newest) = (shared.market.schedule(at), shared.market.last_published_id(at));
-    let first = match (asked(&params, "fromId"), asked(&params, "startTime")) {
-        (Some(id), _) => id.max(1),
-        (None, Some(ms)) => schedule.last_at((ms * 1_000).saturating_sub(1)) + 1,
-        (None, None) => (newest + 1).saturating_sub(limit).max(1),
-    };
-    let ids = first..=newest.min(first.saturating_add(limit - 1));
-    let rows: Vec<Value> = ids.map(|id| listed(&PAIRS[at], &schedule.trade(id))).collect();
-    axum::Json(rows).into_response()
-}
-
-fn invalid() -> Response {
-    let body = json!({ "code": -1121, "msg": "Invalid symbol." });
-    (StatusCode::BAD_REQUEST, axum::Json(body)).into_response()
 }

@@ -21,6 +21,8 @@ pub enum Side {
 pub struct Book {
     bids: BTreeMap<i64, i64>,
     asks: BTreeMap<i64, i64>,
+    /// Every level that was set since the last [`Book::take_changes`], in order.
+    journal: Window,
 }
 
 /// The best levels of both sides, best first. Also used for a list of changes, quantity 0 deleting.
@@ -40,15 +42,23 @@ impl Book {
 
     /// Quantity 0 deletes.
     pub fn set(&mut self, side: Side, (price, qty): Level) {
-        let levels = match side {
-            Side::Bid => &mut self.bids,
-            Side::Ask => &mut self.asks,
+        let (levels, journal) = match side {
+            Side::Bid => (&mut self.bids, &mut self.journal.bids),
+            Side::Ask => (&mut self.asks, &mut self.journal.asks),
         };
+        journal.push((price, qty));
         if qty == 0 {
             levels.remove(&price);
         } else {
             levels.insert(price, qty);
         }
+    }
+
+    /// Returns the changes at all levels since the last call, each level once.
+    pub fn take_changes(&mut self) -> Window {
+        let last = |levels: Vec<Level>| BTreeMap::from_iter(levels).into_iter().collect();
+        let Window { bids, asks } = std::mem::take(&mut self.journal);
+        Window { bids: last(bids), asks: last(asks) }
     }
 
     pub fn apply(&mut self, changes: &Window) {
@@ -58,11 +68,10 @@ impl Book {
 
     /// Forgets all but the best `depth` levels of each side.
     pub fn cut(&mut self, depth: usize) {
-        while self.bids.len() > depth {
-            self.bids.pop_first();
-        }
-        while self.asks.len() > depth {
-            self.asks.pop_last();
+        for side in [Side::Bid, Side::Ask] {
+            while let Some(price) = self.worst(side).filter(|_| self.len(side) > depth) {
+                self.set(side, (price, 0));
+            }
         }
     }
 

@@ -4,29 +4,24 @@
 //! least one of the ten best levels, so that each step is a frame at every depth.
 
 use super::book::{Book, Side};
-use super::schedule::{Walk, mix};
-
-/// Levels kept a side: enough for the deepest window Kraken offers, 1000.
-const LEVELS: usize = 1_100;
-/// Where a side is cut back; the room between spares a refill at each step.
-const LEVELS_MAX: usize = 1_200;
+use super::schedule::mix;
 
 #[derive(Debug)]
 pub struct Generator {
-    walk: Walk,
     seed: u64,
     drawn: u64,
+    /// Levels kept on each side.
+    levels: usize,
 }
 
 impl Generator {
     /// Draws from `seed` start anew at each start of the venue: a book has no history to keep.
-    pub fn new(seed: u64, walk: Walk) -> Self {
-        Self { walk, seed, drawn: 0 }
+    pub fn new(seed: u64, levels: usize) -> Self {
+        Self { seed, drawn: 0, levels }
     }
 
-    /// Moves `book` to the instant `ms`; an empty book is filled.
-    pub fn step(&mut self, book: &mut Book, ms: u64) {
-        let mid = self.walk.mid(ms);
+    /// Moves `book` to the price `mid`; an empty book is filled.
+    pub fn step(&mut self, book: &mut Book, mid: i64) {
         while let Some(price) = book.best(Side::Ask).filter(|price| *price <= mid) {
             book.set(Side::Ask, (price, 0));
         }
@@ -41,6 +36,7 @@ impl Generator {
         for _ in 0..changes {
             self.change(book);
         }
+        self.change_deep_level(book);
     }
 
     /// Puts a level next to the mid price when it has moved away from the best one.
@@ -58,8 +54,8 @@ impl Generator {
     }
 
     fn fill(&mut self, book: &mut Book, side: Side, mid: i64) {
-        while book.len(side) < LEVELS {
-            let gap = 1 + (self.draw() % 5) as i64;
+        while book.len(side) < self.levels {
+            let gap = 1 + (self.draw() % 2) as i64;
             let edge = book.worst(side).unwrap_or(mid);
             let price = match side {
                 Side::Bid => edge - gap,
@@ -68,10 +64,21 @@ impl Generator {
             let qty = self.qty();
             book.set(side, (price, qty));
         }
-        if book.len(side) > LEVELS_MAX {
-            while let Some(price) = book.worst(side).filter(|_| book.len(side) > LEVELS) {
-                book.set(side, (price, 0));
-            }
+        // The room before it is cut back spares a refill at each step.
+        if book.len(side) > self.levels + self.levels / 10 {
+            book.cut(self.levels);
+        }
+    }
+
+    /// Changes a level anywhere in the book, as market makers do all the time.
+    fn change_deep_level(&mut self, book: &mut Book) {
+        let draw = self.draw();
+        let side = if draw & 1 == 0 { Side::Bid } else { Side::Ask };
+        let (Some(best), Some(worst)) = (book.best(side), book.worst(side)) else { return };
+        let price = best.min(worst) + ((draw >> 8) % (best.abs_diff(worst) + 1)) as i64;
+        if book.get(side, price).is_some() {
+            let qty = self.qty();
+            book.set(side, (price, qty));
         }
     }
 
@@ -115,20 +122,23 @@ impl Generator {
 #[cfg(test)]
 mod tests {
     use super::super::book::{checksum, difference};
+    use super::super::schedule::Walk;
     use super::*;
 
     #[test]
     fn a_follower_at_any_depth_stays_level_and_the_book_never_crosses() {
-        let mut generator = Generator::new(11, Walk::new(11, 600_000));
-        let mut book = Book::default();
-        generator.step(&mut book, 1_800_000_000_000);
+        let (mut generator, walk) = (Generator::new(11, 1_100), Walk::new(11, 600_000));
+        let (mut book, mut whole) = (Book::default(), Book::default());
+        generator.step(&mut book, walk.mid(1_800_000_000_000));
         for depth in [10, 25, 100, 1_000] {
             let mut follower = Book::default();
             follower.apply(&book.window(depth));
             let mut quiet = 0;
             for step in 0..3_000 {
                 let before = book.window(depth);
-                generator.step(&mut book, 1_800_000_000_000 + depth as u64 * 100_000 + step * 20);
+                let ms = 1_800_000_000_000 + depth as u64 * 100_000 + step * 20;
+                generator.step(&mut book, walk.mid(ms));
+                whole.apply(&book.take_changes());
                 let after = book.window(depth);
                 let told = difference(&before, &after, &book);
                 quiet += usize::from(told == Default::default());
@@ -139,6 +149,7 @@ mod tests {
                 assert!(book.best(Side::Bid) < book.best(Side::Ask));
                 assert_eq!(after.bids.len(), depth);
             }
+            assert_eq!(whole.window(usize::MAX), book.window(usize::MAX));
             // Changes may cancel out within a step; nearly all are visible.
             assert!(quiet < 30, "{quiet} of 3000 steps changed nothing at depth {depth}");
         }

@@ -1,361 +1,273 @@
-//! The market of one venue: books that step, trades that come due, and everyone who is told.
+//! The market of one venue: books that move, trades that come due, and the events that sessions send.
 //!
-//! What always holds: a snapshot and the number it was taken at are read under the lock under which
-//! frames are published, so a subscriber that drops frames up to that number has neither a hole nor
-//! a frame twice; all subscribers are told the same trades under the same ids; and no message says
-//! a time before every trade up to that time has been told, so a reader may close its books by it.
+//! Invariants:
+//!  1. A snapshot and its step number are read under the lock under which frames are published, so a
+//!     subscriber that drops frames up to that number has neither a hole nor a frame twice.
+//!  2. All subscribers receive the same trades under the same ids.
+//!  3. No event carries a time before every trade up to that time has been published.
 
-use super::book::{Book, Window, checksum, difference};
-use super::frames;
-use super::generator::Generator;
-use super::pair::{PAIRS, Pair};
-use super::schedule::{Schedule, Trade, Walk, mix};
-use super::tape::{DEPTHS, Played, Tape};
-use crate::protocol::{VenueFault, VenuePair};
+mod faults;
+mod listing;
+
+pub use listing::{ALL_LEVELS, BookFrame};
+
+use super::book::Window;
+use super::pair::Pair;
+use super::profile::{MarketShape, Standing};
+use super::schedule::Trade;
+use super::tape::{DEPTHS, Tape};
+use crate::protocol::{Exchange, VenueFault, VenuePair};
 use cryptorun_platform::clock::Clock;
-use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use listing::{BookSource, ListedPair};
+use std::ops::RangeInclusive;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 use tokio::sync::broadcast;
-use tokio_tungstenite::tungstenite::Utf8Bytes;
 
-/// Frames a reader may lag behind before it is closed: some 30 s of both pairs at full depth.
-const LAG_FRAMES_MAX: usize = 4_096;
-/// Trades in one frame at most.
+/// Events that a reader may lag behind before it is closed: about 30 s of a hundred pairs.
+const LAG_EVENTS_MAX: usize = 4_096;
 const TRADES_PER_FRAME: usize = 100;
-/// After standing still (a stopped process) this many trades are told late; older ones are only
+/// After standing still (a stopped process) this many trades are published late; older ones are only
 /// in the REST history, as at an exchange whose gateway hung while its engine went on.
 const LATE_TRADES_MAX: u64 = 2_000;
-/// One frame in this many names a level twice, the later one counting, as Kraken's sometimes do.
-const TWICE_ONE_IN: u64 = 64;
+/// The longest sleep: faults end by the clock, and the wall clock may jump.
+const ADVANCE_EVERY_US: u64 = 100_000;
 /// Trades in a snapshot.
 pub const SNAPSHOT_TRADES: u64 = 50;
 
-/// What reaches every session.
 #[derive(Clone)]
 pub enum Event {
     Book(Arc<BookFrame>),
     Trades(Arc<TradeFrame>),
+    /// A pair's standing or precision has changed.
+    Listing(Pair, Standing),
+    /// Maintenance has begun or ended.
+    Maintenance(bool),
     Fault(Arc<VenueFault>),
 }
 
-pub struct BookFrame {
-    pub pair: usize,
-    pub depth: usize,
-    pub step: u64,
-    pub checksum: u32,
-    pub changes: Window,
-    /// In Kraken's words.
-    pub text: Utf8Bytes,
+pub struct TradeFrame {
+    pub index: usize,
+    pub trades: Vec<Trade>,
 }
 
-pub struct TradeFrame {
-    pub pair: usize,
-    pub last: u64,
-    pub trades: Vec<Trade>,
-    /// In Kraken's words.
-    pub text: Utf8Bytes,
+pub struct Snapshot {
+    /// With its current precision.
+    pub pair: Pair,
+    pub window: Window,
+    pub step: u64,
+    pub at_us: u64,
+}
+
+/// A row of a REST page.
+pub struct Row {
+    pub trade: Trade,
+    /// Its quantity is to be written unreadably.
+    pub is_bad: bool,
 }
 
 pub struct Market {
     clock: Arc<dyn Clock>,
-    pairs: Vec<Mutex<PairMarket>>,
-    schedules: Vec<Schedule>,
-    watchers: Vec<[AtomicUsize; DEPTHS.len()]>,
+    delay_us: u64,
+    state: Mutex<State>,
     events: broadcast::Sender<Event>,
 }
 
-struct PairMarket {
-    pair: &'static Pair,
-    book: Book,
-    source: Source,
-    step: u64,
-    /// Highest trade id told to anybody.
-    told: u64,
-    seed: u64,
-}
-
-enum Source {
-    Generated(Generator),
-    Recorded(Tape),
-}
-
-/// Keeps frames of one depth being made while it lives.
-pub struct Watch {
-    market: Arc<Market>,
-    pair: usize,
-    depth: usize,
-}
-
-impl Drop for Watch {
-    fn drop(&mut self) {
-        self.market.watchers[self.pair][self.depth].fetch_sub(1, Ordering::Relaxed);
-    }
+struct State {
+    pairs: Vec<ListedPair>,
+    maintenance_until_us: Option<u64>,
 }
 
 impl Market {
     pub fn new(
-        clock: Arc<dyn Clock>,
+        exchange: Exchange,
+        shape: MarketShape,
         seed: u64,
-        trades_per_second: &[u32],
         tapes: Vec<Option<Tape>>,
+        clock: Arc<dyn Clock>,
     ) -> Self {
-        let mut tapes = tapes;
-        tapes.resize_with(trades_per_second.len(), || None);
-        let now_us = clock.wall().0 * 1_000;
-        let mut pairs = Vec::new();
-        let mut schedules = Vec::new();
-        for (index, (pair, tape)) in PAIRS.iter().zip(tapes).enumerate() {
-            let seed = mix(seed, 0, index as u64);
-            let anchor = tape.as_ref().map_or(pair.anchor, Tape::mid);
-            let walk = Walk::new(seed, anchor);
-            let schedule = Schedule::new(seed, trades_per_second[index], walk.clone());
-            let mut book = Book::default();
-            let source = match tape {
-                Some(mut tape) => {
-                    let _ = tape.step(&mut book);
-                    Source::Recorded(tape)
-                }
-                None => {
-                    let mut generator = Generator::new(seed, walk);
-                    generator.step(&mut book, now_us / 1_000);
-                    Source::Generated(generator)
-                }
-            };
-            let told = schedule.last_at(now_us);
-            pairs.push(Mutex::new(PairMarket { pair, book, source, step: 0, told, seed }));
-            schedules.push(schedule);
-        }
-        let watchers = pairs.iter().map(|_| Default::default()).collect();
-        let events = broadcast::Sender::new(LAG_FRAMES_MAX);
-        Self { clock, pairs, schedules, watchers, events }
+        let delay_us = shape.delay(exchange).as_micros() as u64;
+        let now_us = clock.wall().0 * 1_000 - delay_us;
+        let tapes = tapes.into_iter().chain(std::iter::repeat_with(|| None));
+        let listed = |(index, tape)| ListedPair::new((exchange, index), shape, seed, tape, now_us);
+        let pairs = (0..shape.pairs()).zip(tapes).map(listed).collect();
+        let state = Mutex::new(State { pairs, maintenance_until_us: None });
+        Self { clock, delay_us, state, events: broadcast::Sender::new(LAG_EVENTS_MAX) }
     }
 
     pub fn listen(&self) -> broadcast::Receiver<Event> {
         self.events.subscribe()
     }
 
-    /// Gives every session a fault to act out, in order with the frames around it.
-    pub fn fault(&self, fault: VenueFault) {
-        let _ = self.events.send(Event::Fault(Arc::new(fault)));
-    }
-
-    /// How many of [`PAIRS`] are traded here.
-    pub fn pairs(&self) -> usize {
-        self.pairs.len()
-    }
-
-    /// A pair that was found by a name, if it is traded here.
-    pub fn own(&self, found: Option<usize>) -> Option<usize> {
-        found.filter(|pair| *pair < self.pairs())
-    }
-
-    pub fn schedule(&self, pair: usize) -> &Schedule {
-        &self.schedules[pair]
-    }
-
-    pub fn window(&self, pair: usize, depth: usize) -> Window {
-        self.window_at(pair, depth).0
-    }
-
-    /// The same, with the step that it was taken at.
-    pub fn window_at(&self, pair: usize, depth: usize) -> (Window, u64) {
-        let market = self.lock(pair);
-        (market.book.window(depth), market.step)
-    }
-
-    /// Highest trade id told to anybody.
-    pub fn last_published_id(&self, pair: usize) -> u64 {
-        self.lock(pair).told
-    }
-
+    /// Returns the time of the events that the venue publishes now.
     pub fn now_us(&self) -> u64 {
-        self.clock.wall().0 * 1_000
+        self.clock.wall().0 * 1_000 - self.delay_us
     }
 
-    pub fn status(&self, pair: usize) -> VenuePair {
-        let market = self.lock(pair);
-        let book = match market.source {
-            Source::Generated(_) => "generated",
-            Source::Recorded(_) => "recorded",
+    pub fn is_in_maintenance(&self) -> bool {
+        self.lock().maintenance_until_us.is_some()
+    }
+
+    /// Returns the venue's list of pairs.
+    pub fn listing(&self) -> Vec<(Pair, Standing)> {
+        let state = self.lock();
+        let listed = state.pairs.iter().filter(|it| it.standing != Standing::Absent);
+        listed.map(|it| (it.pair, it.standing)).collect()
+    }
+
+    /// Returns a pair that was found by its name, if this venue lists it.
+    pub fn listed(&self, found: Option<usize>) -> Option<usize> {
+        let state = self.lock();
+        found.filter(|index| {
+            state.pairs.get(*index).is_some_and(|it| it.standing != Standing::Absent)
+        })
+    }
+
+    /// Returns a pair that was found by its name, if this venue accepts subscriptions to it.
+    pub fn subscribable(&self, found: Option<usize>) -> Option<usize> {
+        let (state, now_us) = (self.lock(), self.now_us());
+        let is_open = |it: &ListedPair| {
+            it.standing == Standing::Trading && now_us >= it.faults.refused_until_us
         };
-        VenuePair { last_trade_id: market.told, book_steps: market.step, book: book.into() }
+        found.filter(|index| state.pairs.get(*index).is_some_and(is_open))
     }
 
-    /// Depths served for a pair: a recording holds no more levels than it recorded.
-    pub fn serves_depth(&self, pair: usize, depth: usize) -> bool {
-        let deepest = match &self.lock(pair).source {
-            Source::Generated(_) => DEPTHS[DEPTHS.len() - 1],
-            Source::Recorded(tape) => tape.depth,
+    /// Returns whether a pair's book frames are to fail verification.
+    pub fn has_bad_book(&self, index: usize) -> bool {
+        self.now_us() < self.lock().pairs[index].faults.bad_book_until_us
+    }
+
+    pub fn status(&self) -> Vec<(Pair, VenuePair)> {
+        self.lock().pairs.iter().map(|it| (it.pair, it.status())).collect()
+    }
+
+    /// Returns whether Kraken offers this depth: a recording holds no more levels than it recorded.
+    pub fn serves_depth(&self, index: usize, depth: usize) -> bool {
+        let is_held = match &self.lock().pairs[index].source {
+            BookSource::Generated(_) => true,
+            BookSource::Recorded(tape) => depth <= tape.depth,
         };
-        DEPTHS.contains(&depth) && depth <= deepest
+        DEPTHS.contains(&depth) && is_held
     }
 
-    /// The snapshot, the step it was taken at, and what keeps its updates coming.
-    pub fn watch_book(self: &Arc<Self>, pair: usize, depth: usize) -> (Window, u64, Watch) {
-        let index = DEPTHS.iter().position(|known| *known == depth).unwrap_or_default();
-        let market = self.lock(pair);
-        self.watchers[pair][index].fetch_add(1, Ordering::Relaxed);
-        let window = market.book.window(depth);
-        (window, market.step, Watch { market: self.clone(), pair, depth: index })
+    pub fn snapshot(&self, index: usize, depth: usize) -> Snapshot {
+        self.watch_book(index, depth).0
     }
 
-    /// The last fifty trades and the id of the newest of them.
-    pub fn recent_trades(&self, pair: usize) -> (Vec<Trade>, u64) {
-        let told = self.lock(pair).told;
-        let first = told.saturating_sub(SNAPSHOT_TRADES - 1).max(1);
-        ((first..=told).map(|id| self.schedules[pair].trade(id)).collect(), told)
+    /// Returns a snapshot, and a token that keeps frames of that depth coming while it is held.
+    pub fn watch_book(&self, index: usize, depth: usize) -> (Snapshot, Arc<()>) {
+        let mut state = self.lock();
+        let at_us = self.advance_locked(&mut state);
+        let listed = &mut state.pairs[index];
+        let token = listed.watched.get(&depth).and_then(Weak::upgrade).unwrap_or_default();
+        listed.watched.insert(depth, Arc::downgrade(&token));
+        let window = listed.book.window(depth);
+        (Snapshot { pair: listed.pair, window, step: listed.step, at_us }, token)
     }
 
-    /// Trades that were told, older than that id, the newest first.
-    pub fn older_than(&self, pair: usize, id: u64, limit: u64) -> Vec<Trade> {
-        let newest = self.last_published_id(pair).min(id.saturating_sub(1));
-        let first = (newest + 1).saturating_sub(limit).max(1);
-        (first..=newest).rev().map(|id| self.schedules[pair].trade(id)).collect()
+    /// Returns the highest trade id that was published.
+    pub fn last_published_id(&self, index: usize) -> u64 {
+        let mut state = self.lock();
+        self.advance_locked(&mut state);
+        state.pairs[index].published
     }
 
-    /// Steps a pair's book for ever at about `per_second`, or as its recording did.
-    pub async fn run_book(&self, pair: usize, per_second: u32) {
-        let mean_ns = 1_000_000_000 / u64::from(per_second.clamp(1, 2_000));
-        let mut due = tokio::time::Instant::now();
+    /// Returns the highest trade id whose time is not after `us`.
+    pub fn last_id_at(&self, index: usize, us: u64) -> u64 {
+        self.lock().pairs[index].schedule.last_at(us.min(self.now_us()))
+    }
+
+    /// Returns the published trades among `ids`, the oldest first.
+    pub fn rows(&self, index: usize, ids: RangeInclusive<u64>) -> Vec<Row> {
+        let newest = self.last_published_id(index).min(*ids.end());
+        let listed = &self.lock().pairs[index];
+        let is_bad = |id| listed.faults.bad_rows.contains(&id);
+        let row = |id| Row { trade: listed.schedule.trade(id), is_bad: is_bad(id) };
+        (*ids.start().max(&1)..=newest).map(row).collect()
+    }
+
+    /// Returns the last `limit` published trades below `id`, the oldest first.
+    pub fn rows_before(&self, index: usize, id: u64, limit: u64) -> Vec<Row> {
+        let newest = self.last_published_id(index).min(id.saturating_sub(1));
+        self.rows(index, (newest + 1).saturating_sub(limit)..=newest)
+    }
+
+    /// Returns the trades of a stream's snapshot, and the id up to which it reaches.
+    pub fn recent_trades(&self, index: usize) -> (Vec<Trade>, u64) {
+        let rows = self.rows_before(index, u64::MAX, SNAPSHOT_TRADES);
+        let last = rows.last().map_or(0, |row| row.trade.id);
+        (rows.into_iter().filter(|row| !row.is_bad).map(|row| row.trade).collect(), last)
+    }
+
+    /// Publishes events as they come due, for ever.
+    pub async fn run(&self) {
         loop {
-            let pause_ns = {
-                let market = self.lock(pair);
-                match &market.source {
-                    Source::Recorded(tape) => tape.pause_ns(),
-                    // Between half and one and a half of the mean: venues do not tick.
-                    Source::Generated(_) => {
-                        mean_ns / 2 + mix(market.seed, 8, market.step) % mean_ns.max(1)
-                    }
-                }
+            let now_us = self.advance();
+            let next_us = {
+                let state = self.lock();
+                let moves = |it: &ListedPair| self.moves_book(&state, it);
+                let steps = state.pairs.iter().filter(|it| moves(it)).map(|it| it.next_step_us);
+                steps.chain(state.pairs.iter().map(|it| it.next_trade_us)).min()
             };
-            due += Duration::from_nanos(pause_ns);
-            let now = tokio::time::Instant::now();
-            if now > due + Duration::from_secs(1) {
-                due = now; // Stood still: go on from here rather than hurry after the past.
-            }
-            tokio::time::sleep_until(due).await;
-            self.step_book(pair);
+            let wait_us = next_us.unwrap_or(u64::MAX).saturating_sub(now_us);
+            tokio::time::sleep(Duration::from_micros(wait_us.min(ADVANCE_EVERY_US))).await;
         }
     }
 
-    /// Tells trades as they come due, for ever.
-    pub async fn run_trades(&self) {
-        loop {
-            let next = (0..self.pairs())
-                .map(|pair| self.schedules[pair].at_us(self.last_published_id(pair) + 1));
-            let wait = next.min().unwrap_or_default().saturating_sub(self.now_us());
-            if wait > 0 {
-                // A wall clock that jumps back a day must not silence the venue for a day.
-                tokio::time::sleep(Duration::from_micros(wait.min(1_000_000))).await;
-                continue;
-            }
-            self.send_trades();
-        }
+    /// Publishes everything that is due. Returns the time up to which nothing is left to publish.
+    pub fn advance(&self) -> u64 {
+        self.advance_locked(&mut self.lock())
     }
 
-    /// Moves the book one step and tells every depth that somebody watches.
-    pub fn step_book(&self, pair: usize) {
-        let at_us = self.now_us();
-        let watched: Vec<usize> = DEPTHS
-            .iter()
-            .zip(&self.watchers[pair])
-            .filter(|(_, watchers)| watchers.load(Ordering::Relaxed) > 0)
-            .map(|(depth, _)| *depth)
-            .collect();
-        let mut guard = self.lock(pair);
-        let market = &mut *guard;
-        let before: Vec<Window> = watched.iter().map(|depth| market.book.window(*depth)).collect();
-        let verbatim = market.advance(at_us / 1_000);
-        market.step += 1;
-        for (depth, before) in watched.into_iter().zip(before) {
-            let after = market.book.window(depth);
-            let changes = match &verbatim {
-                Some((recorded, changes)) if *recorded == depth => changes.clone(),
-                _ => difference(&before, &after, &market.book),
-            };
-            if changes == Window::default() {
-                continue;
-            }
-            let changes = market.sometimes_twice(changes, &before);
-            let crc = checksum(&after);
-            let text = frames::book(market.pair, "update", &changes, crc, at_us).into();
-            let step = market.step;
-            let frame = BookFrame { pair, depth, step, checksum: crc, changes, text };
-            let _ = self.events.send(Event::Book(Arc::new(frame)));
-        }
-    }
-
-    /// Tells every trade that is due, those of all pairs in order of time, and returns the instant
-    /// up to which nothing is left to tell: what says the time afterwards may say that one.
-    pub fn send_trades(&self) -> u64 {
-        let mut markets: Vec<_> = (0..self.pairs()).map(|pair| self.lock(pair)).collect();
+    fn advance_locked(&self, state: &mut State) -> u64 {
         let now_us = self.now_us();
-        let mut due = Vec::new();
-        for (pair, market) in markets.iter_mut().enumerate() {
-            let schedule = &self.schedules[pair];
-            let last = schedule.last_at(now_us).max(market.told);
-            if last > market.told + LATE_TRADES_MAX {
-                tracing::warn!(
-                    pair = market.pair.symbol,
-                    missed = last - market.told,
-                    "stood still"
-                );
-                market.told = last - LATE_TRADES_MAX;
-            }
-            due.extend((market.told + 1..=last).map(|id| (pair, schedule.trade(id))));
-            market.told = last;
-        }
-        due.sort_by_key(|(pair, trade)| (trade.at_us, *pair));
-        for run in due.chunk_by(|a, b| a.0 == b.0) {
-            for part in run.chunks(TRADES_PER_FRAME) {
-                let pair = part[0].0;
-                let trades: Vec<Trade> = part.iter().map(|(_, trade)| *trade).collect();
-                let last = trades[trades.len() - 1].id;
-                let text = frames::trades(&PAIRS[pair], "update", &trades).into();
-                let frame = TradeFrame { pair, last, trades, text };
-                let _ = self.events.send(Event::Trades(Arc::new(frame)));
+        self.end_faults(state, now_us);
+        self.publish_trades(state, now_us);
+        for index in 0..state.pairs.len() {
+            // The clock counts milliseconds, and a fast book has several steps in each.
+            while state.pairs[index].next_step_us <= now_us
+                && self.moves_book(state, &state.pairs[index])
+            {
+                self.publish_book(state.pairs[index].step_book(now_us));
             }
         }
         now_us
     }
 
-    fn lock(&self, pair: usize) -> MutexGuard<'_, PairMarket> {
-        self.pairs[pair].lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
-impl PairMarket {
-    /// Changes the book; for a recording also its depth and its changes as they were recorded.
-    fn advance(&mut self, ms: u64) -> Option<(usize, Window)> {
-        match &mut self.source {
-            Source::Generated(generator) => {
-                generator.step(&mut self.book, ms);
-                None
-            }
-            Source::Recorded(tape) => match tape.step(&mut self.book) {
-                Played::Changes(changes) => Some((tape.depth, changes)),
-                Played::Replaced => None,
-            },
-        }
+    /// Books stand still while the venue has no connection, which saves the work.
+    fn moves_book(&self, state: &State, listed: &ListedPair) -> bool {
+        listed.standing == Standing::Trading
+            && state.maintenance_until_us.is_none()
+            && self.events.receiver_count() > 0
     }
 
-    fn sometimes_twice(&self, mut changes: Window, before: &Window) -> Window {
-        let generated = matches!(self.source, Source::Generated(_));
-        if !generated || !mix(self.seed, 7, self.step).is_multiple_of(TWICE_ONE_IN) {
-            return changes;
+    /// Publishes the due trades of all pairs in order of time.
+    fn publish_trades(&self, state: &mut State, now_us: u64) {
+        let mut due = Vec::new();
+        let pairs = state.pairs.iter_mut().enumerate();
+        for (index, listed) in pairs.filter(|(_, it)| it.next_trade_us <= now_us) {
+            let last = listed.schedule.last_at(now_us);
+            let first = (listed.published + 1).max(last.saturating_sub(LATE_TRADES_MAX - 1));
+            let ids = (first..=last).filter(|id| !listed.faults.bad_rows.contains(id));
+            due.extend(ids.map(|id| (index, listed.schedule.trade(id))));
+            (listed.published, listed.next_trade_us) = (last, listed.schedule.at_us(last + 1));
         }
-        // The level first as it was, then as it is.
-        let known = |levels: &[(i64, i64)], price: i64| {
-            levels.iter().find(|(known, _)| *known == price).copied()
-        };
-        if let Some(old) = changes.bids.first().and_then(|(price, _)| known(&before.bids, *price)) {
-            changes.bids.insert(0, old);
-        } else if let Some(old) =
-            changes.asks.first().and_then(|(price, _)| known(&before.asks, *price))
-        {
-            changes.asks.insert(0, old);
+        due.sort_by_key(|(index, trade)| (trade.at_us, *index));
+        for part in due.chunk_by(|a, b| a.0 == b.0).flat_map(|run| run.chunks(TRADES_PER_FRAME)) {
+            let trades = part.iter().map(|(_, trade)| *trade).collect();
+            self.publish(Event::Trades(Arc::new(TradeFrame { index: part[0].0, trades })));
         }
-        changes
+    }
+
+    fn publish_book(&self, frames: Vec<BookFrame>) {
+        frames.into_iter().for_each(|frame| self.publish(Event::Book(Arc::new(frame))));
+    }
+
+    fn publish(&self, event: Event) {
+        let _ = self.events.send(event); // There may be no session.
+    }
+
+    fn lock(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -1,40 +1,85 @@
-//! The same market in OKX's words: books by one address, single trades by another.
+//! OKX: books at one address, single trades at another, and its REST routes.
 
-use super::Shared;
 use super::book::{Level, Window};
+use super::limits::Limit;
+use super::market::{Row, Snapshot};
 use super::pair::{PAIRS, Pair, by_dashed, fixed};
+use super::profile::Standing;
+use super::rest::{BAD_QTY, Cost, Params, number};
 use super::schedule::Trade;
+use super::session::{End, Session};
+use super::shared::Shared;
+use crate::protocol::Exchange::Okx;
+use crate::protocol::VenueChannel;
 use axum::Router;
 use axum::extract::{Query, State};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use serde::Deserialize;
 use serde_json::{Value, json};
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
-const LIMIT_MAX: u64 = 100;
+pub const CONNECTIONS: Limit = Limit::new("okx connections", 3, 1);
+const REQUESTS: Limit = Limit::new("okx subscription requests", 480, 3_600);
+const BOOK_LEVELS: usize = 400;
+const TRADES_MAX: u64 = 100;
 
 #[derive(Deserialize)]
-pub struct Request {
-    pub id: Option<String>,
-    pub op: String,
-    pub args: Vec<Argument>,
+struct Request {
+    id: Option<String>,
+    op: String,
+    args: Vec<Argument>,
 }
 
 #[derive(Deserialize)]
-pub struct Argument {
-    pub channel: String,
+struct Argument {
+    channel: String,
     #[serde(rename = "instId")]
-    pub product: String,
+    product: String,
 }
 
-pub fn answer(event: &str, id: Option<&str>, argument: &Argument) -> String {
-    let arg = json!({ "channel": argument.channel, "instId": argument.product });
-    json!({ "id": id, "event": event, "arg": arg, "connId": "a4d3ae55" }).to_string()
+impl Session {
+    pub(super) async fn okx_request(&mut self, text: &str) -> Result<(), End> {
+        if text == "ping" {
+            return self.answer("pong".to_owned()).await;
+        }
+        self.count_for_connection(REQUESTS)?;
+        let Ok(Request { id, op, args }) = serde_json::from_str(text) else {
+            return self.answer(refusal(None, "60012", "Invalid request")).await;
+        };
+        for Argument { channel, product } in args {
+            let index = match op.as_str() {
+                "subscribe" => self.market.subscribable(by_dashed(&product)),
+                _ => self.market.listed(by_dashed(&product)),
+            };
+            let Some(index) = index else {
+                let text =
+                    format!("Wrong URL or channel:{channel},instId:{product} doesn't exist.");
+                self.answer(refusal(id.as_deref(), "60018", &text)).await?;
+                continue;
+            };
+            let arg = json!({ "channel": channel, "instId": product });
+            let answer = json!({ "id": id, "event": op, "arg": arg, "connId": "a4d3ae55" });
+            self.answer(answer.to_string()).await?;
+            match (channel.as_str(), op.as_str()) {
+                ("books", "subscribe") => {
+                    let Snapshot { pair, window, step, at_us } =
+                        self.watch_book(index, BOOK_LEVELS);
+                    self.data(VenueChannel::Book, 0, book(&pair, &window, None, step, at_us))
+                        .await?;
+                }
+                ("trades-all", "subscribe") => {
+                    self.trades.insert(index, self.market.last_published_id(index));
+                }
+                ("books", _) => drop(self.books.remove(&index)),
+                _ => drop(self.trades.remove(&index)),
+            }
+        }
+        Ok(())
+    }
 }
 
-pub fn refusal(id: Option<&str>, code: &str, message: &str) -> String {
+fn refusal(id: Option<&str>, code: &str, message: &str) -> String {
     json!({ "id": id, "event": "error", "code": code, "msg": message, "connId": "a4d3ae55" })
         .to_string()
 }
@@ -70,40 +115,55 @@ pub fn trades(pair: &Pair, trades: &[Trade]) -> String {
 
 fn listed(pair: &Pair, trade: &Trade) -> Value {
     json!({ "instId": pair.dashed(), "tradeId": trade.id.to_string(),
-        "px": fixed(trade.price, pair.price_decimals), "sz": fixed(trade.qty, pair.qty_decimals),
+        "px": fixed(trade.price, trade.price_decimals), "sz": fixed(trade.qty, pair.qty_decimals),
         "side": if trade.buy { "buy" } else { "sell" }, "ts": (trade.at_us / 1_000).to_string() })
 }
 
-pub fn rest(shared: Arc<Shared>) -> Router {
+pub fn routes() -> Router<Arc<Shared>> {
     Router::new()
         .route("/api/v5/public/instruments", get(instruments))
+        .route("/api/v5/market/trades", get(trade_page))
         .route("/api/v5/market/history-trades", get(trade_page))
-        .with_state(shared)
 }
 
-async fn instruments() -> Response {
-    let pair = |pair: &Pair| {
-        json!({ "instType": "SPOT", "instId": pair.dashed(), "baseCcy": pair.base,
+/// Each route has a limit of its own.
+pub fn cost(path: &str) -> Cost<'_> {
+    let weight = if path == "/api/v5/market/trades" { 100 } else { 20 };
+    (Limit::new("okx requests", weight, 2), path, 1)
+}
+
+/// A delisted pair disappears from the list.
+async fn instruments(State(shared): State<Arc<Shared>>) -> Response {
+    let pair = |(pair, standing): (Pair, Standing)| {
+        let state = match standing {
+            Standing::Trading => "live",
+            Standing::Suspended => "suspend",
+            Standing::Delisted | Standing::Absent => return None,
+        };
+        Some(json!({ "instType": "SPOT", "instId": pair.dashed(), "baseCcy": pair.base,
             "quoteCcy": pair.quote, "tickSz": fixed(1, pair.price_decimals),
-            "lotSz": fixed(1, pair.qty_decimals), "state": "live" })
+            "lotSz": fixed(1, pair.qty_decimals), "state": state }))
     };
-    answered(PAIRS.iter().map(pair).collect())
+    answered(shared.market(Okx).listing().into_iter().filter_map(pair).collect())
 }
 
-/// Older than `after`, the newest first.
-async fn trade_page(
-    State(shared): State<Arc<Shared>>,
-    Query(params): Query<BTreeMap<String, String>>,
-) -> Response {
-    let named = params.get("instId").and_then(|name| by_dashed(name));
-    let Some(at) = shared.market.own(named) else {
+/// Lists trades older than `after`, the newest first.
+async fn trade_page(State(shared): State<Arc<Shared>>, Query(params): Query<Params>) -> Response {
+    let market = shared.market(Okx);
+    let Some(index) = market.listed(params.get("instId").and_then(|name| by_dashed(name))) else {
         let refusal = json!({ "code": "51001", "msg": "Instrument ID does not exist", "data": [] });
         return axum::Json(refusal).into_response();
     };
-    let number = |key: &str| params.get(key).and_then(|text| text.parse::<u64>().ok());
-    let limit = number("limit").unwrap_or(LIMIT_MAX).clamp(1, LIMIT_MAX);
-    let trades = shared.market.older_than(at, number("after").unwrap_or(u64::MAX), limit);
-    answered(trades.iter().map(|trade| listed(&PAIRS[at], trade)).collect())
+    let limit = number(&params, "limit").unwrap_or(TRADES_MAX).clamp(1, TRADES_MAX);
+    let rows = market.rows_before(index, number(&params, "after").unwrap_or(u64::MAX), limit);
+    let row = |Row { trade, is_bad }: Row| {
+        let mut row = listed(&PAIRS[index], &trade);
+        if is_bad {
+            row["sz"] = BAD_QTY.into();
+        }
+        row
+    };
+    answered(rows.into_iter().rev().map(row).collect())
 }
 
 fn answered(data: Vec<Value>) -> Response {

@@ -7,7 +7,7 @@
 use std::sync::LazyLock;
 
 /// One tradable pair.
-#[derive(Debug)]
+#[derive(Clone, Copy, Debug)]
 pub struct Pair {
     /// WebSocket v2 name.
     pub symbol: &'static str,
@@ -97,7 +97,8 @@ impl Pair {
 
 /// Position in [`PAIRS`] of such a name.
 pub fn by_dashed(name: &str) -> Option<usize> {
-    PAIRS.iter().position(|pair| pair.dashed() == name)
+    let names = name.split_once('-')?;
+    PAIRS.iter().position(|pair| (pair.base, pair.quote) == names)
 }
 
 /// Position in [`PAIRS`] of a WebSocket v2 symbol.

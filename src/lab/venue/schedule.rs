@@ -11,6 +11,10 @@
 //!  3. the mid price at an instant is the same for the book and for the trades.
 //!
 //! Another seed or another rate is another history: a venue must be restarted with both unchanged.
+//! Pauses and tick changes are ordered as faults, and a restart forgets them.
+
+use std::ops::Range;
+use std::time::Duration;
 
 /// 2025-01-01T00:00:00Z. Before it, nothing was ever traded.
 pub const EPOCH_US: u64 = 1_735_689_600_000_000;
@@ -23,8 +27,10 @@ const SWEEP_ONE_IN: u64 = 8;
 pub struct Trade {
     pub id: u64,
     pub at_us: u64,
-    /// In ticks.
+    /// In units of the last of `price_decimals`.
     pub price: i64,
+    /// The pair's precision when the trade happened.
+    pub price_decimals: u8,
     /// In units of the last quantity decimal.
     pub qty: i64,
     /// The taker's side.
@@ -32,30 +38,55 @@ pub struct Trade {
     pub market: bool,
 }
 
-/// The trades of one pair.
+/// The trades of one pair at one venue.
 #[derive(Clone, Debug)]
 pub struct Schedule {
     seed: u64,
-    block_us: u64,
+    /// `None` if the pair was never traded.
+    block_us: Option<u64>,
     walk: Walk,
+    price_decimals: u8,
+    /// Times without trading, in order and disjoint. Each one postpones all later trades.
+    pauses: Vec<Range<u64>>,
+    /// Times at which prices have one decimal less.
+    coarse: Vec<Range<u64>>,
 }
 
 impl Schedule {
-    /// `per_second` is kept within what a block of microseconds can carry.
-    pub fn new(seed: u64, per_second: u32, walk: Walk) -> Self {
-        let per_second = u64::from(per_second.clamp(1, 10_000));
-        Self { seed, block_us: BLOCK * 1_000_000 / per_second, walk }
+    /// Trades happen at most once in 100 µs.
+    pub fn new(seed: u64, every: Option<Duration>, walk: Walk, price_decimals: u8) -> Self {
+        let block_us = every.map(|every| BLOCK * (every.as_micros() as u64).max(100));
+        Self { seed, block_us, walk, price_decimals, pauses: Vec::new(), coarse: Vec::new() }
     }
 
-    /// When trade `id` happens. Ids start at 1.
-    pub fn at_us(&self, id: u64) -> u64 {
-        let (block, place) = split(id);
-        let start = EPOCH_US + block * self.block_us;
-        if self.is_sweep(block) {
-            return start + mix(self.seed, 2, block) % (self.block_us - BLOCK) + place;
+    /// Stops trading during `span`, which must not begin before an earlier pause.
+    pub fn pause(&mut self, span: Range<u64>) {
+        match self.pauses.last_mut().filter(|last| span.start <= last.end) {
+            Some(last) => last.end = last.end.max(span.end),
+            None => self.pauses.push(span),
         }
-        let quarter = self.block_us / BLOCK;
-        start + place * quarter + mix(self.seed, 3, id) % quarter
+    }
+
+    /// Makes the tick ten times as large during `span`.
+    pub fn coarsen(&mut self, span: Range<u64>) {
+        self.coarse.push(span);
+    }
+
+    /// Returns the mid price at an instant, and the number of its decimals.
+    pub fn mid(&self, us: u64) -> (i64, u8) {
+        let mid = self.walk.mid(us / 1_000);
+        match self.coarse.iter().any(|span| span.contains(&us)) {
+            true => (mid / 10, self.price_decimals - 1),
+            false => (mid, self.price_decimals),
+        }
+    }
+
+    /// Returns when trade `id` happens, or `u64::MAX` if never. Ids start at 1.
+    pub fn at_us(&self, id: u64) -> u64 {
+        let Some(block_us) = self.block_us else { return u64::MAX };
+        self.pauses.iter().fold(self.unpaused_at_us(block_us, id), |at, pause| {
+            if at >= pause.start { at.saturating_add(pause.end - pause.start) } else { at }
+        })
     }
 
     pub fn trade(&self, id: u64) -> Trade {
@@ -65,7 +96,7 @@ impl Schedule {
         let leader = if sweep { mix(self.seed, 4, block) } else { mix(self.seed, 5, id) };
         let buy = leader & 1 == 1;
         let reach = if sweep { place as i64 } else { 0 };
-        let mid = self.walk.mid(at_us / 1_000);
+        let (mid, price_decimals) = self.mid(at_us);
         let draw = mix(self.seed, 6, id);
         // Many small trades and few large ones: the number of digits is drawn, then the digits.
         let size = 1i64 << (12 + draw % 16);
@@ -73,18 +104,34 @@ impl Schedule {
             id,
             at_us,
             price: if buy { mid + 1 + reach } else { mid - reach },
+            price_decimals,
             qty: size + ((draw >> 8) as i64 & (size - 1)),
             buy,
             market: sweep || leader & 6 == 0,
         }
     }
 
-    /// The highest id whose instant is not after `us`; 0 when there is none.
+    /// Returns the highest id whose instant is not after `us`; 0 when there is none.
     pub fn last_at(&self, us: u64) -> u64 {
-        let Some(since) = us.checked_sub(EPOCH_US) else { return 0 };
-        let block = since / self.block_us;
-        let first = block * BLOCK + 1;
-        (first..first + BLOCK).take_while(|id| self.at_us(*id) <= us).last().unwrap_or(first - 1)
+        let begun = self.pauses.iter().filter(|pause| pause.start <= us);
+        let paused: u64 = begun.map(|it| it.end.min(us.saturating_add(1)) - it.start).sum();
+        let us = us - paused;
+        let (Some(since), Some(block_us)) = (us.checked_sub(EPOCH_US), self.block_us) else {
+            return 0;
+        };
+        let first = since / block_us * BLOCK + 1;
+        let ids = (first..first + BLOCK).take_while(|id| self.unpaused_at_us(block_us, *id) <= us);
+        ids.last().unwrap_or(first - 1)
+    }
+
+    fn unpaused_at_us(&self, block_us: u64, id: u64) -> u64 {
+        let (block, place) = split(id);
+        let start = EPOCH_US + block * block_us;
+        if self.is_sweep(block) {
+            return start + mix(self.seed, 2, block) % (block_us - BLOCK) + place;
+        }
+        let quarter = block_us / BLOCK;
+        start + place * quarter + mix(self.seed, 3, id) % quarter
     }
 
     fn is_sweep(&self, block: u64) -> bool {
@@ -152,7 +199,24 @@ mod tests {
     use super::*;
 
     fn schedule(rate: u32) -> Schedule {
-        Schedule::new(7, rate, Walk::new(7, 600_000))
+        Schedule::new(7, Some(Duration::from_secs(1) / rate), Walk::new(7, 600_000), 1)
+    }
+
+    #[test]
+    fn a_pause_postpones_later_trades_and_skips_no_id() {
+        let (plain, mut paused) = (schedule(5), schedule(5));
+        let first = plain.last_at(EPOCH_US + 1_000_000_000);
+        // The first begins exactly on a trade.
+        let pauses = [0..3_000_000, 5_000_000..9_000_000]
+            .map(|it| plain.at_us(first + 10) + it.start..plain.at_us(first + 10) + it.end);
+        pauses.iter().for_each(|pause| paused.pause(pause.clone()));
+        for id in first..first + 100 {
+            let at = paused.at_us(id);
+            assert!(pauses.iter().all(|pause| !pause.contains(&at)), "id {id}");
+            assert_eq!((paused.last_at(at - 1), paused.last_at(at)), (id - 1, id));
+        }
+        assert_eq!(paused.trade(first + 9), plain.trade(first + 9));
+        assert_eq!(paused.at_us(first + 99), plain.at_us(first + 99) + 7_000_000);
     }
 
     #[test]

@@ -51,7 +51,7 @@ impl Tape {
         let frame = &self.frames[self.next];
         self.next = (self.next + 1) % self.frames.len();
         if frame.snapshot {
-            *book = Book::default();
+            book.cut(0);
             book.apply(&frame.levels);
             return Played::Replaced;
         }
@@ -175,6 +175,7 @@ impl Reader {
         }
         self.book.apply(&levels);
         self.book.cut(self.depth);
+        self.book.take_changes();
         let found = checksum(&self.book.window(10));
         if let Some(sent) = book.checksum.filter(|sent| *sent != found) {
             return Err(format!("checksum {sent} is sent, {found} is found: a frame is missing"));

@@ -1,9 +1,12 @@
 //! The worker's own session against this venue: what each proves, both must agree on.
 
-use super::tests::{Running, start, start_calm};
-use crate::protocol::{VenueChannel, VenueFault};
+use super::{ANY, Running, WITHIN, busy, start, start_with};
+use crate::http;
+use crate::protocol::{Exchange, ListedTrade, PairFault, VenueChannel, VenueFault};
+use crate::venue::{MarketShape, PAIRS, Standing};
 use cryptorun_platform::Platform;
 use cryptorun_platform::dial::TcpDial;
+use cryptorun_platform::web::WebClient;
 use cryptorun_worker::ingest::connections::Connections;
 use cryptorun_worker::ingest::feed::{BookGap, FeedEvent, FeedReport, Gap, SymbolState};
 use cryptorun_worker::ingest::model::{Symbol, VenueId};
@@ -13,11 +16,15 @@ use cryptorun_worker::ingest::settings::VenueSettings;
 use futures_util::future::join_all;
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
-const PATIENCE: Duration = Duration::from_secs(120);
+const VENUES: [(Exchange, VenueId, &str); 4] = [
+    (Exchange::Kraken, VenueId::Kraken, "v2"),
+    (Exchange::Binance, VenueId::Binance, "stream"),
+    (Exchange::Coinbase, VenueId::Coinbase, "coinbase"),
+    (Exchange::Okx, VenueId::Okx, "okx"),
+];
 
 struct Worker {
     feed: Feed,
@@ -30,21 +37,26 @@ struct Worker {
 }
 
 fn follow(venue: &Running) -> Worker {
-    follow_as(venue, VenueId::Kraken, "v2")
+    follow_as(venue, Exchange::Kraken, "us-east-1", 2)
 }
 
-fn follow_as(venue: &Running, speaks: VenueId, path: &str) -> Worker {
-    let disk = tempfile::tempdir().unwrap();
+async fn start_calm() -> Running {
+    start_with((ANY, ANY), busy(20), None).await
+}
+
+fn follow_as(venue: &Running, exchange: Exchange, client: &str, pairs: usize) -> Worker {
+    let (disk, (_, speaks, path)) = (tempfile::tempdir().unwrap(), VENUES[exchange as usize]);
     let settings = VenueSettings {
-        symbols: ["BTC/USD", "ETH/USD"].map(|symbol| symbol.parse().unwrap()).into(),
-        ws_url: format!("ws://{}/{path}?client=us-east-1", venue.websocket),
-        rest_url: format!("http://{}", venue.rest),
+        symbols: PAIRS[..pairs].iter().map(|pair| pair.symbol.parse().unwrap()).collect(),
+        ws_url: format!("ws://{}/{path}?client={client}", venue.websocket),
+        rest_url: format!("http://{}?client={client}", venue.rest),
         ..VenueSettings::of(speaks)
     };
     let (sender, events) = mpsc::channel(EVENTS_MAX);
     let (session, feed) = Connections::open(
         Platform::real(disk.path().into()),
         Arc::new(TcpDial::new().unwrap()),
+        Arc::new(WebClient::new().unwrap()),
         &settings,
         &ResumePoints::new(),
         sender,
@@ -77,7 +89,7 @@ impl Worker {
                 }
             }
         };
-        let taken = tokio::time::timeout(PATIENCE, taking).await;
+        let taken = tokio::time::timeout(WITHIN, taking).await;
         taken.unwrap_or_else(|_| panic!("gaps {:?}, {:#?}", self.gaps, self.feed.report.borrow()));
     }
 
@@ -137,35 +149,32 @@ async fn the_worker_proves_every_frame_and_repairs_what_is_taken_from_it() {
 #[tokio::test]
 async fn every_venue_is_whole_after_whatever_was_done_to_its_frames() {
     let venue = start_calm().await;
-    let all = [
-        (VenueId::Kraken, "v2"),
-        (VenueId::Binance, "stream"),
-        (VenueId::Coinbase, "coinbase"),
-        (VenueId::Okx, "okx"),
-    ];
-    join_all(all.map(|(speaks, path)| after_each_fault(&venue, speaks, path))).await;
+    join_all(Exchange::ALL.map(|exchange| after_each_fault(&venue, exchange))).await;
     let faults = venue.status().await.faults;
     let dropped = faults.trade_frames_dropped.min(faults.book_frames_dropped);
     assert!(dropped >= 4 && faults.frames_bent >= 4 * 3 * 2, "{faults:?}");
     venue.stop().await;
 }
 
-async fn after_each_fault(venue: &Running, speaks: VenueId, path: &str) {
+async fn after_each_fault(venue: &Running, exchange: Exchange) {
+    let speaks = exchange.name();
     for channel in [VenueChannel::Trade, VenueChannel::Book] {
-        let (frames, client) = (2, Some(format!("us-east-1/{speaks}")));
-        for fault in [
-            VenueFault::Drop { channel, frames, client: client.clone() },
-            VenueFault::Double { channel, frames, client: client.clone() },
-            VenueFault::Swap { channel, frames, client: client.clone() },
-            VenueFault::Cut { channel, frames, client },
-        ] {
+        // Each worker has a name of its own, and so the whole of each rate limit.
+        let (frames, client) = (2, |number| Some(format!("{channel:?}-{number}/{speaks}")));
+        let faults = [
+            VenueFault::Drop { channel, frames, client: client(0) },
+            VenueFault::Double { channel, frames, client: client(1) },
+            VenueFault::Swap { channel, frames, client: client(2) },
+            VenueFault::Cut { channel, frames, client: client(3) },
+        ];
+        for (number, fault) in faults.into_iter().enumerate() {
             // A new one connects at once, however often the last one had to.
-            let mut worker = follow_as(venue, speaks, path);
+            let mut worker = follow_as(venue, exchange, &format!("{channel:?}-{number}"), 2);
             worker.until(|worker| worker.ids.len() > 60 && worker.is_whole()).await;
             assert!(worker.gaps.is_empty(), "{speaks}: {:?}", worker.gaps);
             assert!(venue.fault(fault.clone()).await.connections > 0);
             // Counted from what the venue has sent: a busy machine's worker may be far behind it.
-            let later = venue.status().await.pairs["BTC/USD"].last_trade_id + 50;
+            let later = last_listed_id(venue, exchange).await + 50;
             worker.until(|worker| worker.ids.last() > Some(&later) && worker.is_whole()).await;
             let lost = worker.gaps.iter().any(|gap| matches!(gap, FeedEvent::GapLost { .. }));
             assert!(!lost, "{fault:?}: {:?}", worker.gaps);
@@ -177,7 +186,7 @@ async fn after_each_fault(venue: &Running, speaks: VenueId, path: &str) {
 #[tokio::test]
 async fn a_connection_that_the_venue_will_end_is_replaced_before_and_no_reader_notices() {
     let venue = start_calm().await;
-    let mut worker = follow_as(&venue, VenueId::Okx, "okx");
+    let mut worker = follow_as(&venue, Exchange::Okx, "us-east-1", 2);
     let is_priced = |report: &FeedReport| report.symbols.values().all(|it| it.quote.is_some());
     worker.until(|worker| worker.ids.len() > 20 && is_priced(&worker.report())).await;
     let before = worker.report().connections;
@@ -216,7 +225,7 @@ async fn a_worker_goes_on_over_a_venue_that_is_killed_and_started_again() {
     worker.until(|worker| worker.ids.len() > 80).await;
     let addresses = (venue.websocket, venue.rest);
     venue.stop().await;
-    let again = super::tests::start_at(addresses).await;
+    let again = start_with(addresses, busy(400), None).await;
     let before = worker.ids.last().copied();
     worker
         .until(|worker| {
@@ -226,4 +235,58 @@ async fn a_worker_goes_on_over_a_venue_that_is_killed_and_started_again() {
         .await;
     worker.stop.cancel();
     again.stop().await;
+}
+
+async fn last_listed_id(venue: &Running, exchange: Exchange) -> u64 {
+    let now = std::time::UNIX_EPOCH.elapsed().unwrap().as_micros();
+    let (name, from_us, to_us) = (exchange.name(), now - 5_000_000, u64::MAX);
+    let path = format!("/trades?venue={name}&symbol=BTC/USD&from_us={from_us}&to_us={to_us}");
+    let listed: Vec<ListedTrade> = http::get(venue.control, &path, WITHIN).await.unwrap();
+    listed.last().unwrap().id
+}
+
+#[tokio::test]
+async fn realistic_market_is_followed_without_a_gap_and_every_traded_pair_has_a_quote() {
+    let shape = MarketShape::Realistic { pairs: 32, busy: 1 };
+    let venue = start_with((ANY, ANY), shape, None).await;
+    let follow = async |exchange| {
+        let mut worker = follow_as(&venue, exchange, "us-east-1", shape.pairs());
+        let is_settled = |worker: &Worker| {
+            let report = worker.report();
+            PAIRS[..shape.pairs()].iter().enumerate().all(|(index, pair)| {
+                let is_traded = shape.standing(exchange, index) == Standing::Trading;
+                report.symbols.get(&pair.symbol.parse::<Symbol>().unwrap()).is_some_and(|it| {
+                    (it.quote.is_some(), it.set_aside.is_none()) == (is_traded, is_traded)
+                })
+            })
+        };
+        worker.until(|worker| is_settled(worker) && worker.report().live).await;
+        assert!(worker.gaps.is_empty(), "{exchange:?}: {:?}", worker.gaps);
+        assert_eq!(worker.report().refused, 0, "{exchange:?}");
+        worker.stop.cancel();
+    };
+    join_all(Exchange::ALL.map(follow)).await;
+    venue.stop().await;
+}
+
+#[tokio::test]
+async fn tick_change_and_unreadable_row_cost_only_that_row() {
+    let venue = start_calm().await;
+    let follow = async |exchange| {
+        let mut worker = follow_as(&venue, exchange, "us-east-1", 2);
+        worker.until(|worker| worker.ids.len() > 60 && worker.is_whole()).await;
+        let fault =
+            |kind| VenueFault::Pair { venue: exchange, symbol: "BTC/USD".into(), kind, ms: 1_000 };
+        venue.fault(fault(PairFault::TickSize)).await;
+        let later = last_listed_id(&venue, exchange).await + 150;
+        worker.until(|worker| worker.ids.last() > Some(&later) && worker.is_whole()).await;
+        venue.fault(fault(PairFault::BadRow)).await;
+        let is_lost = |gap: &FeedEvent| matches!(gap, FeedEvent::GapLost { .. });
+        worker.until(|worker| worker.gaps.iter().any(is_lost)).await;
+        let span = worker.ids.last().unwrap() - worker.ids.first().unwrap() + 1;
+        assert_eq!(worker.ids.len() as u64, span - 1, "{exchange:?}");
+        worker.stop.cancel();
+    };
+    join_all(Exchange::ALL.map(follow)).await;
+    venue.stop().await;
 }

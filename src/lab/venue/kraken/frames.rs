@@ -1,16 +1,30 @@
 //! Kraken WebSocket v2 messages as text, in the field order the venue uses.
 
-use super::book::{Window, push_levels};
-use super::pair::{PAIRS, Pair, push_fixed};
-use super::schedule::Trade;
-use super::stamp::rfc3339;
+use crate::venue::book::{Window, push_levels};
+use crate::venue::pair::{Pair, push_fixed};
+use crate::venue::profile::Standing;
+use crate::venue::schedule::Trade;
+use crate::venue::stamp::rfc3339;
 use serde_json::{Map, Value, json};
 
 pub const HEARTBEAT: &str = r#"{"channel":"heartbeat"}"#;
 
-pub fn banner(connection: u64) -> String {
+pub fn system(is_in_maintenance: bool) -> &'static str {
+    if is_in_maintenance { "maintenance" } else { "online" }
+}
+
+pub fn pair_status(standing: Standing) -> &'static str {
+    match standing {
+        Standing::Trading => "online",
+        Standing::Suspended => "maintenance",
+        Standing::Delisted | Standing::Absent => "delisted",
+    }
+}
+
+pub fn status(connection: u64, is_in_maintenance: bool) -> String {
+    let system = system(is_in_maintenance);
     format!(
-        r#"{{"channel":"status","type":"update","data":[{{"version":"2.0.10","system":"online","api_version":"v2","connection_id":{connection}}}]}}"#
+        r#"{{"channel":"status","type":"update","data":[{{"version":"2.0.10","system":"{system}","api_version":"v2","connection_id":{connection}}}]}}"#
     )
 }
 
@@ -24,20 +38,11 @@ pub fn book(pair: &Pair, kind: &str, window: &Window, checksum: u32, at_us: u64)
     push_levels(&mut out, pair, &window.bids);
     out.push_str(r#","asks":"#);
     push_levels(&mut out, pair, &window.asks);
-    out.push_str(&checksum_field(checksum));
+    out.push_str(&format!(r#","checksum":{checksum}"#));
     out.push_str(r#","timestamp":""#);
     out.push_str(&rfc3339(at_us));
     out.push_str("\"}]}");
     out
-}
-
-fn checksum_field(checksum: u32) -> String {
-    format!(r#","checksum":{checksum}"#)
-}
-
-/// The same frame with a checksum that no book has.
-pub fn with_wrong_checksum(frame: &str, checksum: u32) -> String {
-    frame.replacen(&checksum_field(checksum), &checksum_field(checksum ^ 1), 1)
 }
 
 pub fn trades(pair: &Pair, kind: &str, trades: &[Trade]) -> String {
@@ -56,7 +61,7 @@ pub fn trades(pair: &Pair, kind: &str, trades: &[Trade]) -> String {
         } else {
             r#"","side":"sell","price":"#
         });
-        push_fixed(&mut out, trade.price, pair.price_decimals);
+        push_fixed(&mut out, trade.price, trade.price_decimals);
         out.push_str(r#","qty":"#);
         push_fixed(&mut out, trade.qty, pair.qty_decimals);
         out.push_str(if trade.market {
@@ -74,7 +79,7 @@ pub fn trades(pair: &Pair, kind: &str, trades: &[Trade]) -> String {
     out
 }
 
-pub fn instruments() -> String {
+pub fn instruments(kind: &str, listing: &[(Pair, Standing)]) -> String {
     let unit = |decimals: u8| {
         let mut text = String::new();
         push_fixed(&mut text, 1, decimals);
@@ -87,12 +92,13 @@ pub fn instruments() -> String {
             r#"{{"id":"{name}","status":"enabled","precision":{precision},"precision_display":{display},"borrowable":true,"collateral_value":1.00,"margin_rate":0.020000}}"#
         ));
     }
-    for pair in PAIRS.iter() {
+    for (pair, standing) in listing {
         pairs.push(format!(
-            r#"{{"symbol":"{}","base":"{}","quote":"{}","status":"online","qty_precision":{},"qty_increment":{},"price_precision":{},"cost_precision":5,"marginable":false,"has_index":true,"cost_min":0.5,"tick_size":{},"price_increment":{},"qty_min":{}}}"#,
+            r#"{{"symbol":"{}","base":"{}","quote":"{}","status":"{}","qty_precision":{},"qty_increment":{},"price_precision":{},"cost_precision":5,"marginable":false,"has_index":true,"cost_min":0.5,"tick_size":{},"price_increment":{},"qty_min":{}}}"#,
             pair.symbol,
             pair.base,
             pair.quote,
+            pair_status(*standing),
             pair.qty_decimals,
             unit(pair.qty_decimals),
             pair.price_decimals,
@@ -102,7 +108,7 @@ pub fn instruments() -> String {
         ));
     }
     format!(
-        r#"{{"channel":"instrument","type":"snapshot","data":{{"assets":[{}],"pairs":[{}]}}}}"#,
+        r#"{{"channel":"instrument","type":"{kind}","data":{{"assets":[{}],"pairs":[{}]}}}}"#,
         assets.join(","),
         pairs.join(",")
     )

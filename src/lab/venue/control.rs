@@ -1,0 +1,65 @@
+//! The control listener, which is no venue's: counts, faults, and the list of all trades.
+
+use super::Shared;
+use super::pair::{PAIRS, by_symbol, fixed};
+use crate::protocol::{Exchange, ListedTrade, VenueFault, VenueFaultAnswer, VenueStatus};
+use axum::extract::{Query, State};
+use axum::http::StatusCode;
+use axum::routing::{get, post};
+use axum::{Json, Router};
+use serde::Deserialize;
+use std::sync::Arc;
+
+const TRADES_MAX: u64 = 50_000;
+
+type Refusal = (StatusCode, String);
+
+/// `GET /status`, `POST /fault` with a [`VenueFault`], and `GET /trades`.
+pub fn router(shared: Arc<Shared>) -> Router {
+    Router::new()
+        .route("/status", get(status))
+        .route("/fault", post(fault))
+        .route("/trades", get(trades))
+        .with_state(shared)
+}
+
+async fn status(State(shared): State<Arc<Shared>>) -> Json<VenueStatus> {
+    Json(shared.status())
+}
+
+async fn fault(
+    State(shared): State<Arc<Shared>>,
+    Json(fault): Json<VenueFault>,
+) -> Result<Json<VenueFaultAnswer>, Refusal> {
+    shared.fault(fault).map(Json).map_err(|reason| (StatusCode::BAD_REQUEST, reason))
+}
+
+#[derive(Deserialize)]
+struct TradeQuery {
+    venue: Exchange,
+    symbol: String,
+    from_us: u64,
+    to_us: u64,
+}
+
+/// Lists the published trades of a pair from `from_us` to before `to_us`.
+async fn trades(
+    State(shared): State<Arc<Shared>>,
+    Query(query): Query<TradeQuery>,
+) -> Result<Json<Vec<ListedTrade>>, Refusal> {
+    let market = shared.market(query.venue);
+    let Some(index) = market.listed(by_symbol(&query.symbol)) else { return Ok(Json(Vec::new())) };
+    let last_before = |us: u64| market.last_id_at(index, us.saturating_sub(1));
+    let (first, last) = (last_before(query.from_us) + 1, last_before(query.to_us));
+    if last.saturating_sub(first) >= TRADES_MAX {
+        return Err((StatusCode::BAD_REQUEST, format!("more than {TRADES_MAX} trades")));
+    }
+    let rows = market.rows(index, first..=last).into_iter().map(|row| ListedTrade {
+        id: row.trade.id,
+        at_us: row.trade.at_us,
+        price: fixed(row.trade.price, row.trade.price_decimals),
+        quantity: fixed(row.trade.qty, PAIRS[index].qty_decimals),
+        unreadable: row.is_bad,
+    });
+    Ok(Json(rows.collect()))
+}

@@ -1,0 +1,189 @@
+//! Kraken's WebSocket v2 requests.
+
+pub mod frames;
+pub mod rest;
+
+use super::book::checksum;
+use super::limits::Limit;
+use super::market::Snapshot;
+use super::pair::{PAIRS, by_symbol};
+use super::session::{End, Session};
+use crate::protocol::VenueChannel;
+use frames::Envelope;
+use serde::Deserialize;
+use serde_json::json;
+
+pub const CONNECTIONS: Limit = Limit::new("kraken connections", 150, 600);
+const SYMBOLS_MAX: usize = 64;
+
+#[derive(Deserialize)]
+struct Request {
+    method: String,
+    #[serde(default)]
+    params: Params,
+    req_id: Option<u64>,
+}
+
+#[derive(Deserialize, Default)]
+struct Params {
+    channel: Option<String>,
+    #[serde(default)]
+    symbol: Vec<String>,
+    depth: Option<usize>,
+    snapshot: Option<bool>,
+}
+
+impl Session {
+    pub(super) async fn kraken_request(&mut self, text: &str) -> Result<(), End> {
+        let in_us = self.market.now_us();
+        let out_us = self.catch_up().await?;
+        let Ok(request) = serde_json::from_str::<Request>(text) else {
+            return self.malformed(out_us).await;
+        };
+        let envelope = Envelope { req_id: request.req_id, in_us, out_us };
+        let subscribe = match request.method.as_str() {
+            "ping" => return self.answer(envelope.pong()).await,
+            "subscribe" => true,
+            "unsubscribe" => false,
+            other => {
+                let refusal = envelope.refused(other, None, "Event(s) not found");
+                return self.answer(refusal).await;
+            }
+        };
+        let params = request.params;
+        match params.channel.as_deref() {
+            Some("instrument") => {
+                self.instrument(subscribe, params.snapshot != Some(false), envelope).await
+            }
+            Some(channel @ ("book" | "trade")) => {
+                if params.symbol.is_empty() || params.symbol.len() > SYMBOLS_MAX {
+                    let error = if params.symbol.is_empty() {
+                        "Symbol(s) not found"
+                    } else {
+                        "Too many symbols"
+                    };
+                    let refusal = envelope.refused(&request.method, None, error);
+                    return self.answer(refusal).await;
+                }
+                for symbol in &params.symbol {
+                    let pair = match subscribe {
+                        true => self.market.subscribable(by_symbol(symbol)),
+                        false => self.market.listed(by_symbol(symbol)),
+                    };
+                    match (pair, subscribe) {
+                        (None, _) => {
+                            let error = format!("Currency pair not supported {symbol}");
+                            let refusal = envelope.refused(&request.method, Some(symbol), &error);
+                            self.answer(refusal).await?;
+                        }
+                        (Some(pair), true) => {
+                            self.subscribe(channel, pair, &params, &envelope).await?;
+                        }
+                        (Some(pair), false) => self.unsubscribe(channel, pair, &envelope).await?,
+                    }
+                }
+                Ok(())
+            }
+            other => {
+                let error = format!("Channel not supported {}", other.unwrap_or_default());
+                let refusal = envelope.refused(&request.method, None, error.trim_end());
+                self.answer(refusal).await
+            }
+        }
+    }
+
+    async fn malformed(&mut self, at_us: u64) -> Result<(), End> {
+        let envelope = Envelope { req_id: None, in_us: at_us, out_us: at_us };
+        self.answer(envelope.refused("error", None, "Malformed request")).await
+    }
+
+    async fn subscribe(
+        &mut self,
+        channel: &str,
+        pair: usize,
+        params: &Params,
+        envelope: &Envelope,
+    ) -> Result<(), End> {
+        let symbol = PAIRS[pair].symbol;
+        let book = channel == "book";
+        let taken =
+            if book { self.books.contains_key(&pair) } else { self.trades.contains_key(&pair) };
+        let depth = params.depth.unwrap_or(10);
+        let error = match (taken, book && !self.market.serves_depth(pair, depth)) {
+            (true, _) => Some("Already subscribed"),
+            (false, true) => Some("Subscription depth not supported"),
+            (false, false) => None,
+        };
+        if let Some(error) = error {
+            return self.answer(envelope.refused("subscribe", Some(symbol), error)).await;
+        }
+        if book {
+            let wanted = params.snapshot != Some(false);
+            let result =
+                json!({"channel": "book", "depth": depth, "snapshot": wanted, "symbol": symbol});
+            self.answer(envelope.accepted("subscribe", result)).await?;
+            let Snapshot { pair: listed, window, at_us, .. } = self.watch_book(pair, depth);
+            if wanted {
+                let sum = checksum(&window) ^ u32::from(self.market.has_bad_book(pair));
+                let snapshot = frames::book(&listed, "snapshot", &window, sum, at_us);
+                self.data(VenueChannel::Book, 0, snapshot).await?;
+            }
+        } else {
+            let wanted = params.snapshot.unwrap_or(false); // The documented default, unlike the book.
+            let result = json!({"channel": "trade", "snapshot": wanted, "symbol": symbol});
+            self.answer(envelope.accepted("subscribe", result)).await?;
+            let (trades, last) = self.market.recent_trades(pair);
+            self.trades.insert(pair, last);
+            if wanted {
+                let snapshot = frames::trades(&PAIRS[pair], "snapshot", &trades);
+                self.data(VenueChannel::Trade, trades.len() as u64, snapshot).await?;
+            }
+        }
+        Ok(())
+    }
+
+    async fn unsubscribe(
+        &mut self,
+        channel: &str,
+        pair: usize,
+        envelope: &Envelope,
+    ) -> Result<(), End> {
+        let symbol = PAIRS[pair].symbol;
+        let result = if channel == "book" {
+            let removed = self.books.remove(&pair);
+            removed.map(|book| json!({"channel": "book", "depth": book.depth, "symbol": symbol}))
+        } else {
+            let removed = self.trades.remove(&pair);
+            removed.map(|_| json!({"channel": "trade", "symbol": symbol}))
+        };
+        let answer = match result {
+            Some(result) => envelope.accepted("unsubscribe", result),
+            None => envelope.refused("unsubscribe", Some(symbol), "Subscription Not Found"),
+        };
+        self.answer(answer).await
+    }
+
+    async fn instrument(
+        &mut self,
+        subscribe: bool,
+        snapshot: bool,
+        envelope: Envelope,
+    ) -> Result<(), End> {
+        let method = if subscribe { "subscribe" } else { "unsubscribe" };
+        if self.has_side_channel == subscribe {
+            let error = if subscribe { "Already subscribed" } else { "Subscription Not Found" };
+            return self.answer(envelope.refused(method, None, error)).await;
+        }
+        self.has_side_channel = subscribe;
+        let result = if subscribe {
+            json!({"channel": "instrument", "snapshot": snapshot})
+        } else {
+            json!({"channel": "instrument"})
+        };
+        self.answer(envelope.accepted(method, result)).await?;
+        if subscribe && snapshot {
+            self.answer(frames::instruments("snapshot", &self.market.listing())).await?;
+        }
+        Ok(())
+    }
+}

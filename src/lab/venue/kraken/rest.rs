@@ -1,0 +1,218 @@
+//! Kraken's public REST API.
+
+use super::frames::{pair_status, system};
+use crate::protocol::Exchange::Kraken;
+use crate::venue::book::Level;
+use crate::venue::limits::Limit;
+use crate::venue::market::{Market, Row, Snapshot};
+use crate::venue::pair::{PAIRS, Pair, REST_PRICE_DECIMALS, by_rest_name, fixed, push_fixed};
+use crate::venue::rest::{BAD_QTY, Cost, Params};
+use crate::venue::shared::Shared;
+use crate::venue::stamp::{rfc1123, rfc3339};
+use axum::Router;
+use axum::extract::{Query, State};
+use axum::http::header::CONTENT_TYPE;
+use axum::response::{IntoResponse, Response};
+use axum::routing::get;
+use std::sync::Arc;
+
+const TRADES_MAX: u64 = 1_000;
+const DEPTH_MAX: usize = 500;
+const UNKNOWN_PAIR: &str = "EQuery:Unknown asset pair";
+
+pub fn routes() -> Router<Arc<Shared>> {
+    Router::new()
+        .route("/0/public/Time", get(time))
+        .route("/0/public/SystemStatus", get(system_status))
+        .route("/0/public/AssetPairs", get(asset_pairs))
+        .route("/0/public/Depth", get(depth))
+        .route("/0/public/Trades", get(trades))
+}
+
+/// Kraken documents one request a second as safe; `Trades` is counted for each pair.
+pub fn cost<'a>(path: &str, params: &'a Params) -> Cost<'a> {
+    let pair = params.get("pair").filter(|_| path.ends_with("/Trades"));
+    (Limit::new("kraken requests", 12, 10), pair.map_or("", String::as_str), 1)
+}
+
+async fn time(State(shared): State<Arc<Shared>>) -> Response {
+    let now = shared.market(Kraken).now_us();
+    answer(format!(r#"{{"unixtime":{},"rfc1123":"{}"}}"#, now / 1_000_000, rfc1123(now)))
+}
+
+async fn system_status(State(shared): State<Arc<Shared>>) -> Response {
+    let now = rfc3339(shared.market(Kraken).now_us());
+    let status = system(shared.market(Kraken).is_in_maintenance());
+    answer(format!(r#"{{"status":"{status}","timestamp":"{now}"}}"#))
+}
+
+async fn asset_pairs(State(shared): State<Arc<Shared>>, Query(params): Query<Params>) -> Response {
+    let mut wanted = shared.market(Kraken).listing();
+    if let Some(names) = params.get("pair") {
+        let listed = |name| {
+            let symbol = PAIRS[by_rest_name(name)?].symbol;
+            wanted.iter().find(|(pair, _)| pair.symbol == symbol).copied()
+        };
+        let Some(named) = names.split(',').map(listed).collect() else {
+            return refused(UNKNOWN_PAIR);
+        };
+        wanted = named;
+    }
+    let entries: Vec<String> = wanted
+        .into_iter()
+        .map(|(pair, standing)| {
+            format!(
+                r#""{}":{{"altname":"{}","wsname":"{}","aclass_base":"currency","base":"{}","aclass_quote":"currency","quote":"{}","lot":"unit","cost_decimals":5,"pair_decimals":{},"lot_decimals":{},"lot_multiplier":1,"ordermin":"{}","costmin":"0.5","tick_size":"{}","status":"{}"}}"#,
+                pair.rest_key,
+                pair.altname,
+                pair.wsname,
+                pair.rest_base,
+                pair.rest_quote,
+                pair.price_decimals,
+                pair.qty_decimals,
+                pair.qty_min,
+                fixed(1, pair.price_decimals),
+                pair_status(standing),
+            )
+        })
+        .collect();
+    answer(format!("{{{}}}", entries.join(",")))
+}
+
+async fn depth(State(shared): State<Arc<Shared>>, Query(params): Query<Params>) -> Response {
+    let index = match pair_of(&params, shared.market(Kraken)) {
+        Ok(index) => index,
+        Err(refusal) => return refused(&refusal),
+    };
+    let count = match number_of(&params, "count", 100) {
+        Ok(count) => (count as usize).clamp(1, DEPTH_MAX),
+        Err(refusal) => return refused(&refusal),
+    };
+    let Snapshot { pair, window, at_us, .. } = shared.market(Kraken).snapshot(index, count);
+    let (pair, second) = (&pair, at_us / 1_000_000);
+    answer(format!(
+        r#"{{"{}":{{"asks":{},"bids":{}}}}}"#,
+        pair.rest_key,
+        levels(pair, &window.asks, second),
+        levels(pair, &window.bids, second)
+    ))
+}
+
+async fn trades(State(shared): State<Arc<Shared>>, Query(params): Query<Params>) -> Response {
+    let index = match pair_of(&params, shared.market(Kraken)) {
+        Ok(index) => index,
+        Err(refusal) => return refused(&refusal),
+    };
+    let count = match number_of(&params, "count", TRADES_MAX) {
+        Ok(count) => count.clamp(1, TRADES_MAX),
+        Err(refusal) => return refused(&refusal),
+    };
+    let market = shared.market(Kraken);
+    let rows = match params.get("since").map(|since| since_us(since)) {
+        Some(None) => return refused("EGeneral:Invalid arguments:since"),
+        Some(Some(since)) => {
+            let first = market.last_id_at(index, since) + 1;
+            market.rows(index, first..=first + count - 1)
+        }
+        None => market.rows_before(index, u64::MAX, count),
+    };
+    answer(trade_page(&PAIRS[index], &rows, params.get("since")))
+}
+
+/// The cursor is the time of the last trade in nanoseconds. Trades after a cursor are those later than
+/// it, so a page never repeats a row of the one before.
+fn trade_page(pair: &Pair, listed: &[Row], since: Option<&String>) -> String {
+    let mut rows = String::with_capacity(96 * listed.len());
+    let mut cursor = since.cloned().unwrap_or_else(|| "0".into());
+    for Row { trade, is_bad } in listed {
+        if !rows.is_empty() {
+            rows.push(',');
+        }
+        rows.push_str("[\"");
+        push_rest_price(&mut rows, trade.price, trade.price_decimals);
+        rows.push_str("\",\"");
+        match is_bad {
+            true => rows.push_str(BAD_QTY),
+            false => push_fixed(&mut rows, trade.qty, pair.qty_decimals),
+        }
+        let id = trade.id;
+        let (side, kind) =
+            (if trade.buy { 'b' } else { 's' }, if trade.market { 'm' } else { 'l' });
+        let (second, micro) = (trade.at_us / 1_000_000, trade.at_us % 1_000_000);
+        rows.push_str(&format!(r#"",{second}.{micro:06}0,"{side}","{kind}","",{id}]"#));
+        cursor = format!("{}000", trade.at_us);
+    }
+    format!(r#"{{"{}":[{rows}],"last":"{cursor}"}}"#, pair.rest_key)
+}
+
+/// `since` in microseconds: Kraken takes nanoseconds, and seconds with or without a fraction.
+fn since_us(text: &str) -> Option<u64> {
+    const LONGEST_SECONDS: usize = 11;
+    let (whole, fraction) = text.split_once('.').unwrap_or((text, ""));
+    let number: u64 = whole.parse().ok()?;
+    if whole.len() > LONGEST_SECONDS {
+        return Some(number / 1_000);
+    }
+    let digits: String = fraction.chars().chain("000000".chars()).take(6).collect();
+    number.checked_mul(1_000_000)?.checked_add(digits.parse().ok()?)
+}
+
+fn levels(pair: &Pair, levels: &[Level], second: u64) -> String {
+    let mut out = String::from("[");
+    for (price, qty) in levels {
+        if out.len() > 1 {
+            out.push(',');
+        }
+        out.push_str("[\"");
+        push_rest_price(&mut out, *price, pair.price_decimals);
+        out.push_str("\",\"");
+        push_fixed(&mut out, *qty, pair.qty_decimals);
+        out.push_str(&format!("\",{second}]"));
+    }
+    out.push(']');
+    out
+}
+
+fn push_rest_price(out: &mut String, price: i64, decimals: u8) {
+    let more = u32::from(REST_PRICE_DECIMALS.saturating_sub(decimals));
+    push_fixed(out, price * 10i64.pow(more), REST_PRICE_DECIMALS.max(decimals));
+}
+
+fn pair_of(params: &Params, market: &Market) -> Result<usize, String> {
+    let name = params.get("pair").ok_or("EGeneral:Invalid arguments")?;
+    market.listed(by_rest_name(name)).ok_or_else(|| UNKNOWN_PAIR.to_owned())
+}
+
+fn number_of(params: &Params, key: &str, default: u64) -> Result<u64, String> {
+    match params.get(key) {
+        None => Ok(default),
+        Some(text) => text.parse().map_err(|_| format!("EGeneral:Invalid arguments:{key}")),
+    }
+}
+
+/// Kraken answers 200 to everything and puts what is wrong into `error`.
+pub fn refused(error: &str) -> Response {
+    json(format!(r#"{{"error":["{error}"]}}"#))
+}
+
+fn answer(result: String) -> Response {
+    json(format!(r#"{{"error":[],"result":{result}}}"#))
+}
+
+fn json(body: String) -> Response {
+    ([(CONTENT_TYPE, "application/json; charset=utf-8")], body).into_response()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn since_is_nanoseconds_or_seconds() {
+        assert_eq!(since_us("1688671969993150842"), Some(1_688_671_969_993_150));
+        assert_eq!(since_us("1688671969"), Some(1_688_671_969_000_000));
+        assert_eq!(since_us("1688671969.9931"), Some(1_688_671_969_993_100));
+        assert_eq!(since_us("0"), Some(0));
+        assert_eq!(since_us("soon"), None);
+    }
+}

@@ -1,0 +1,150 @@
+//! The venues' documented rate limits, enforced for each client that has a name.
+//!
+//! On loopback all clients share one address, so `?client=NAME` stands for the IP address. A client
+//! without a name is exempt: scenarios use one to read the venues' lists.
+
+use crate::protocol::Exchange;
+use cryptorun_platform::clock::{BootTime, Clock};
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+/// Requests that were under way when a client was told to wait may arrive this much later.
+const IN_FLIGHT_MAX: Duration = Duration::from_secs(2);
+/// Binance's shortest ban for a client that ignores a 429.
+const BAN: Duration = Duration::from_secs(120);
+/// Windows that are remembered before the expired ones are dropped.
+const WINDOWS_MAX: usize = 10_000;
+
+/// At most `weight` within any `window`.
+#[derive(Clone, Copy, Debug)]
+pub struct Limit {
+    pub name: &'static str,
+    pub weight: u32,
+    pub window: Duration,
+}
+
+impl Limit {
+    pub const fn new(name: &'static str, weight: u32, window_secs: u64) -> Self {
+        Self { name, weight, window: Duration::from_secs(window_secs) }
+    }
+}
+
+/// A REST request was rejected.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Throttled {
+    pub retry_after: Duration,
+    /// The client is banned, not only asked to wait.
+    pub is_ban: bool,
+}
+
+pub struct Limits {
+    clock: Arc<dyn Clock>,
+    state: Mutex<Usage>,
+}
+
+#[derive(Default)]
+struct Usage {
+    /// By limit, client and subject: when each weight that was spent leaves the window.
+    windows: BTreeMap<(&'static str, String), VecDeque<(BootTime, u32)>>,
+    /// An ordered rate limit: until when, and whether it is a ban.
+    ordered: BTreeMap<Exchange, (BootTime, bool)>,
+    /// Clients that were told to wait: since when, until when, and whether they are banned.
+    told: BTreeMap<(Exchange, String), (BootTime, BootTime, bool)>,
+    exceeded: BTreeMap<&'static str, u64>,
+}
+
+impl Limits {
+    pub fn new(clock: Arc<dyn Clock>) -> Self {
+        Self { clock, state: Mutex::default() }
+    }
+
+    /// Spends `weight` of a limit that is counted per `key`, or returns how long the client has to wait.
+    pub fn spend(&self, limit: Limit, key: &str, weight: u32) -> Result<(), Duration> {
+        let (now, mut usage) = (self.clock.boot(), self.lock());
+        if usage.windows.len() >= WINDOWS_MAX {
+            usage.windows.retain(|_, spent| spent.back().is_some_and(|(until, _)| *until > now));
+        }
+        let spent = usage.windows.entry((limit.name, key.to_owned())).or_default();
+        while spent.pop_front_if(|(until, _)| *until <= now).is_some() {}
+        if spent.iter().map(|(_, weight)| weight).sum::<u32>() + weight <= limit.weight {
+            spent.push_back((now + limit.window, weight));
+            return Ok(());
+        }
+        let wait = spent.front().map_or(limit.window, |(until, _)| *until - now);
+        drop(usage);
+        self.count_exceeded(limit.name);
+        Err(wait)
+    }
+
+    /// Admits a REST request that costs `weight` of a limit that is counted per client and `subject`.
+    pub fn admit_request(
+        &self,
+        exchange: Exchange,
+        client: &str,
+        (limit, subject, weight): (Limit, &str, u32),
+    ) -> Result<(), Throttled> {
+        let (now, key) = (self.clock.boot(), (exchange, client.to_owned()));
+        let told = self.lock().told.get(&key).copied().filter(|(_, until, _)| now < *until);
+        let ordered = self.lock().ordered.get(&exchange).copied().filter(|(until, _)| now < *until);
+        let (since, until, is_ban) = match (told, ordered) {
+            (Some((since, until, _)), _) if now - since > IN_FLIGHT_MAX => {
+                self.count_exceeded("requests before Retry-After");
+                (since, until.max(now + BAN), true)
+            }
+            (Some(told), _) => told,
+            (None, Some((until, is_ban))) => (now, until, is_ban),
+            (None, None) => match self.spend(limit, &format!("{client} {subject}"), weight) {
+                Ok(()) => return Ok(()),
+                Err(wait) => (now, now + wait, false),
+            },
+        };
+        // Kraken names no time to wait for.
+        if exchange != Exchange::Kraken {
+            self.lock().told.insert(key, (since, until, is_ban));
+        }
+        Err(Throttled { retry_after: until - now, is_ban })
+    }
+
+    /// Rejects all REST requests to a venue for `span`, as if another program had used up the limit.
+    pub fn throttle(&self, exchange: Exchange, span: Duration, is_ban: bool) {
+        self.lock().ordered.insert(exchange, (self.clock.boot() + span, is_ban));
+    }
+
+    pub fn count_exceeded(&self, limit: &'static str) {
+        tracing::warn!(limit, "a client exceeded a limit");
+        *self.lock().exceeded.entry(limit).or_default() += 1;
+    }
+
+    /// Returns how often clients exceeded each limit.
+    pub fn exceeded(&self) -> BTreeMap<String, u64> {
+        self.lock().exceeded.iter().map(|(name, count)| ((*name).to_owned(), *count)).collect()
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Usage> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use cryptorun_core::time::WallTime;
+    use cryptorun_platform::clock::TokioClock;
+
+    #[tokio::test(start_paused = true)]
+    async fn client_that_ignores_retry_after_is_banned_and_others_are_not_affected() {
+        let limits = Limits::new(Arc::new(TokioClock::new(WallTime(0))));
+        let cost = (Limit::new("weight", 10, 60), "", 5);
+        let request = |client| limits.admit_request(Exchange::Binance, client, cost);
+        assert_eq!((request("a"), request("a")), (Ok(()), Ok(())));
+        let retry_after = Duration::from_secs(60);
+        assert_eq!(request("a"), Err(Throttled { retry_after, is_ban: false }));
+        assert_eq!(request("b"), Ok(()));
+        tokio::time::advance(Duration::from_secs(10)).await;
+        assert_eq!(request("a"), Err(Throttled { retry_after: BAN, is_ban: true }));
+        tokio::time::advance(BAN).await;
+        assert_eq!(request("a"), Ok(()));
+        assert_eq!(limits.exceeded().into_values().collect::<Vec<_>>(), [1, 1]);
+    }
+}

@@ -1,0 +1,99 @@
+//! Faults that change a venue's market for all its clients, and their end.
+
+use super::listing::{BookSource, ListedPair};
+use super::{Event, Market, State};
+use crate::protocol::{PairFault, VenueFault};
+use crate::venue::pair::by_symbol;
+use crate::venue::profile::Standing;
+use std::sync::Arc;
+
+impl Market {
+    /// Passes a fault to every session, in order with the frames around it.
+    pub fn relay_fault(&self, fault: VenueFault) {
+        self.publish(Event::Fault(Arc::new(fault)));
+    }
+
+    /// Stops all trading for `ms`. Books keep moving.
+    pub fn pause_trades(&self, ms: u64) {
+        let mut state = self.lock();
+        let now_us = self.advance_locked(&mut state);
+        state.pairs.iter_mut().for_each(|listed| pause(listed, now_us, ms));
+    }
+
+    pub fn begin_maintenance(&self, ms: u64) {
+        let mut state = self.lock();
+        let now_us = self.advance_locked(&mut state);
+        state.pairs.iter_mut().for_each(|listed| pause(listed, now_us, ms));
+        state.maintenance_until_us = state.maintenance_until_us.max(Some(end_us(now_us, ms)));
+        self.publish(Event::Maintenance(true));
+    }
+
+    /// Returns the reason if the fault cannot be applied.
+    pub fn begin_pair_fault(&self, symbol: &str, fault: PairFault, ms: u64) -> Result<(), String> {
+        let mut state = self.lock();
+        let now_us = self.advance_locked(&mut state);
+        let listed = by_symbol(symbol).and_then(|index| state.pairs.get_mut(index));
+        let Some(listed) = listed.filter(|it| it.standing == Standing::Trading) else {
+            return Err(format!("the venue does not trade {symbol} now"));
+        };
+        let until_us = end_us(now_us, ms);
+        match fault {
+            PairFault::Suspend | PairFault::Delist => {
+                pause(listed, now_us, ms);
+                listed.faults.halt = Some((listed.standing, until_us));
+                listed.standing = match fault {
+                    PairFault::Delist => Standing::Delisted,
+                    _ => Standing::Suspended,
+                };
+                self.publish(Event::Listing(listed.pair, listed.standing));
+            }
+            PairFault::Refuse => listed.faults.refused_until_us = until_us,
+            PairFault::BadBook => listed.faults.bad_book_until_us = until_us,
+            PairFault::BadRow => drop(listed.faults.bad_rows.insert(listed.published + 1)),
+            PairFault::TickSize if matches!(listed.source, BookSource::Recorded(_)) => {
+                return Err(format!("the book of {symbol} is a recording; its tick is fixed"));
+            }
+            PairFault::TickSize => {
+                listed.schedule.coarsen(now_us + 1..until_us);
+                listed.faults.coarse_until_us = listed.faults.coarse_until_us.max(until_us);
+                self.follow_tick_size(listed, now_us + 1);
+            }
+        }
+        Ok(())
+    }
+
+    /// Called before the trades up to `now_us` are published, so that a change precedes its effects.
+    pub(super) fn end_faults(&self, state: &mut State, now_us: u64) {
+        if state.maintenance_until_us.take_if(|until_us| *until_us <= now_us).is_some() {
+            self.publish(Event::Maintenance(false));
+        }
+        for listed in &mut state.pairs {
+            if let Some((standing, _)) = listed.faults.halt.take_if(|(_, until)| *until <= now_us) {
+                listed.standing = standing;
+                self.publish(Event::Listing(listed.pair, standing));
+            }
+            if (1..=now_us).contains(&listed.faults.coarse_until_us) {
+                listed.faults.coarse_until_us = 0;
+                self.follow_tick_size(listed, now_us);
+            }
+        }
+    }
+
+    /// Replaces the book with one at the precision that the schedule has at `at_us`.
+    fn follow_tick_size(&self, listed: &mut ListedPair, at_us: u64) {
+        self.publish_book(listed.clear_book(at_us));
+        listed.pair.price_decimals = listed.schedule.mid(at_us).1;
+        self.publish(Event::Listing(listed.pair, listed.standing));
+        self.publish_book(listed.step_book(at_us));
+    }
+}
+
+fn pause(listed: &mut ListedPair, now_us: u64, ms: u64) {
+    listed.schedule.pause(now_us + 1..end_us(now_us, ms));
+    listed.next_trade_us = listed.schedule.at_us(listed.published + 1);
+}
+
+/// A fault lasts at least a millisecond and at most about 30 years.
+fn end_us(now_us: u64, ms: u64) -> u64 {
+    now_us + ms.clamp(1, 1_000_000_000_000) * 1_000
+}

@@ -1,0 +1,210 @@
+//! One pair at one venue: its book, its trades, its entry in the list, and the faults ordered for it.
+
+use crate::protocol::{Exchange, VenuePair};
+use crate::venue::book::{Book, Window, checksum, difference};
+use crate::venue::generator::Generator;
+use crate::venue::pair::{PAIRS, Pair};
+use crate::venue::profile::{MarketShape, Standing};
+use crate::venue::schedule::{Schedule, Walk, mix};
+use crate::venue::tape::{Played, Tape};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Weak;
+use std::time::Duration;
+
+/// The depth of a subscription that receives changes at every level.
+pub const ALL_LEVELS: usize = usize::MAX;
+
+/// A pair that is halted from the start had its last trade this long before, rounded to a day.
+const HALTED_SINCE_US: u64 = 86_400_000_000;
+/// One frame in this many names a level twice, the later one counting, as Kraken's sometimes do.
+const TWICE_ONE_IN: u64 = 64;
+
+pub struct BookFrame {
+    pub index: usize,
+    /// With the precision of these changes.
+    pub pair: Pair,
+    pub depth: usize,
+    pub step: u64,
+    pub at_us: u64,
+    pub checksum: u32,
+    pub changes: Window,
+}
+
+pub enum BookSource {
+    Generated(Generator),
+    Recorded(Tape),
+}
+
+pub struct ListedPair {
+    index: usize,
+    seed: u64,
+    /// With its current precision.
+    pub pair: Pair,
+    pub standing: Standing,
+    pub schedule: Schedule,
+    /// The highest trade id that was published.
+    pub published: u64,
+    pub next_trade_us: u64,
+    pub book: Book,
+    pub source: BookSource,
+    book_every: Option<Duration>,
+    pub step: u64,
+    pub next_step_us: u64,
+    /// Depths for which frames are made, as long as a session holds the token.
+    pub watched: BTreeMap<usize, Weak<()>>,
+    pub faults: PairFaults,
+}
+
+#[derive(Default)]
+pub struct PairFaults {
+    /// The standing to return to, and when.
+    pub halt: Option<(Standing, u64)>,
+    pub refused_until_us: u64,
+    pub bad_book_until_us: u64,
+    pub coarse_until_us: u64,
+    /// Trades that no stream delivers, and that REST lists with an unreadable quantity.
+    pub bad_rows: BTreeSet<u64>,
+}
+
+impl ListedPair {
+    pub fn new(
+        (exchange, index): (Exchange, usize),
+        shape: MarketShape,
+        seed: u64,
+        tape: Option<Tape>,
+        now_us: u64,
+    ) -> Self {
+        let (pair, activity) = (PAIRS[index], shape.activity(exchange, index));
+        // All venues share the price; each has its own trades.
+        let price_seed = mix(seed, 0, index as u64);
+        let seed = price_seed.wrapping_add(exchange as u64);
+        let walk = Walk::new(price_seed, tape.as_ref().map_or(pair.anchor, Tape::mid));
+        let mut schedule = Schedule::new(seed, activity.trade_every, walk, pair.price_decimals);
+        let standing = shape.standing(exchange, index);
+        if standing != Standing::Trading {
+            schedule.pause((now_us / HALTED_SINCE_US - 1) * HALTED_SINCE_US..u64::MAX / 2);
+        }
+        let source = match tape {
+            Some(tape) => BookSource::Recorded(tape),
+            None => BookSource::Generated(Generator::new(seed, activity.levels)),
+        };
+        let published = schedule.last_at(now_us);
+        let mut listed = Self {
+            index,
+            seed,
+            pair,
+            standing,
+            next_trade_us: schedule.at_us(published + 1),
+            schedule,
+            published,
+            book: Book::default(),
+            source,
+            book_every: activity.book_every,
+            step: 0,
+            next_step_us: now_us,
+            watched: BTreeMap::new(),
+            faults: PairFaults::default(),
+        };
+        listed.step_book(now_us);
+        listed
+    }
+
+    /// Moves the book one step, and returns a frame for each watched depth that changed.
+    pub fn step_book(&mut self, now_us: u64) -> Vec<BookFrame> {
+        let frames = self.change_book(now_us, |listed| match &mut listed.source {
+            BookSource::Generated(generator) => {
+                generator.step(&mut listed.book, listed.schedule.mid(now_us).0);
+                None
+            }
+            BookSource::Recorded(tape) => match tape.step(&mut listed.book) {
+                Played::Changes(changes) => Some((tape.depth, changes)),
+                Played::Replaced => None,
+            },
+        });
+        let pause_us = match (&self.source, self.book_every) {
+            (BookSource::Recorded(tape), _) => tape.pause_ns() / 1_000,
+            // Between half and one and a half of the mean: venues do not tick.
+            (BookSource::Generated(_), Some(every)) => {
+                let mean_us = (every.as_micros() as u64).max(500);
+                mean_us / 2 + mix(self.seed, 8, self.step) % mean_us
+            }
+            (BookSource::Generated(_), None) => u64::MAX,
+        };
+        // After standing still, go on from here rather than hurry after the past.
+        let from_us =
+            if self.next_step_us < now_us - 1_000_000 { now_us } else { self.next_step_us };
+        self.next_step_us = from_us.min(now_us).saturating_add(pause_us);
+        frames
+    }
+
+    /// Cancels every order, as a venue does before it changes the tick size.
+    pub fn clear_book(&mut self, now_us: u64) -> Vec<BookFrame> {
+        self.change_book(now_us, |listed| {
+            listed.book.cut(0);
+            None
+        })
+    }
+
+    /// `change` returns the depth and the changes of a recorded frame, which is sent as recorded.
+    fn change_book(
+        &mut self,
+        at_us: u64,
+        change: impl FnOnce(&mut Self) -> Option<(usize, Window)>,
+    ) -> Vec<BookFrame> {
+        self.watched.retain(|_, token| token.strong_count() > 0);
+        let window = |depth: &usize| (*depth != ALL_LEVELS).then(|| self.book.window(*depth));
+        let before: Vec<_> = self.watched.keys().map(|depth| (*depth, window(depth))).collect();
+        let recorded = change(self);
+        let all = self.book.take_changes();
+        self.step += 1;
+        let frame = |(depth, before): (usize, Option<Window>)| {
+            let changes = match (&recorded, before) {
+                (_, None) => all.clone(),
+                (Some((recorded_depth, changes)), _) if *recorded_depth == depth => changes.clone(),
+                (_, Some(before)) => {
+                    let changes = difference(&before, &self.book.window(depth), &self.book);
+                    self.sometimes_twice(changes, &before)
+                }
+            };
+            let (index, pair, step) = (self.index, self.pair, self.step);
+            let checksum = checksum(&self.book.window(10));
+            (changes != Window::default()).then_some(BookFrame {
+                index,
+                pair,
+                depth,
+                step,
+                at_us,
+                checksum,
+                changes,
+            })
+        };
+        before.into_iter().filter_map(frame).collect()
+    }
+
+    fn sometimes_twice(&self, mut changes: Window, before: &Window) -> Window {
+        let generated = matches!(self.source, BookSource::Generated(_));
+        if !generated || !mix(self.seed, 7, self.step).is_multiple_of(TWICE_ONE_IN) {
+            return changes;
+        }
+        // The level first as it was, then as it is.
+        let known = |levels: &[(i64, i64)], price: i64| {
+            levels.iter().find(|(known, _)| *known == price).copied()
+        };
+        if let Some(old) = changes.bids.first().and_then(|(price, _)| known(&before.bids, *price)) {
+            changes.bids.insert(0, old);
+        } else if let Some(old) =
+            changes.asks.first().and_then(|(price, _)| known(&before.asks, *price))
+        {
+            changes.asks.insert(0, old);
+        }
+        changes
+    }
+
+    pub fn status(&self) -> VenuePair {
+        let book = match self.source {
+            BookSource::Generated(_) => "generated",
+            BookSource::Recorded(_) => "recorded",
+        };
+        VenuePair { last_trade_id: self.published, book_steps: self.step, book: book.into() }
+    }
+}

@@ -1,0 +1,113 @@
+//! How each pair behaves at each venue: a few busy pairs, and a long tail.
+//!
+//! | position in `PAIRS` | trades | book |
+//! |---|---|---|
+//! | 0, 1 | several a second | dense, 3,000 levels a side |
+//! | 2 to 5 | one in 1 to 4 s | 1,100 levels |
+//! | from 6 | one in 15 s to 16 min; every tenth once a day; every tenth never | 60 levels; every seventh rests |
+//!
+//! From position 6 on, each venue also lacks some pairs, and has delisted or suspended others.
+
+use super::schedule::mix;
+use crate::protocol::Exchange;
+use std::time::Duration;
+
+const MODERATE_FROM: usize = 2;
+const TAIL_FROM: usize = 6;
+
+/// The pairs of a simulated market. It must stay the same when the simulator is restarted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum MarketShape {
+    /// As in the table above, with `busy` times as many trades.
+    Realistic { pairs: usize, busy: u32 },
+    /// Every pair is traded at every venue, at the same rates.
+    Uniform { pairs: usize, activity: Activity },
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Activity {
+    /// Mean time between two changes of the book; `None` if it rests.
+    pub book_every: Option<Duration>,
+    /// Mean time between two trades; `None` if the pair was never traded.
+    pub trade_every: Option<Duration>,
+    /// Levels on each side of the book.
+    pub levels: usize,
+}
+
+/// A pair's entry in a venue's list.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Standing {
+    Trading,
+    Suspended,
+    Delisted,
+    /// The list has no such pair.
+    Absent,
+}
+
+impl MarketShape {
+    pub fn pairs(self) -> usize {
+        match self {
+            Self::Realistic { pairs, .. } | Self::Uniform { pairs, .. } => pairs,
+        }
+    }
+
+    pub fn activity(self, exchange: Exchange, pair: usize) -> Activity {
+        match self {
+            Self::Uniform { activity, .. } => activity,
+            Self::Realistic { busy, .. } => {
+                let usual = realistic(exchange, pair);
+                Activity { trade_every: usual.trade_every.map(|it| it / busy.max(1)), ..usual }
+            }
+        }
+    }
+
+    pub fn standing(self, exchange: Exchange, pair: usize) -> Standing {
+        if pair < TAIL_FROM || matches!(self, Self::Uniform { .. }) {
+            return Standing::Trading;
+        }
+        // Offsets are three apart, so each pair is traded at three venues or more.
+        match (pair + 3 * exchange as usize) % 24 {
+            0 => Standing::Absent,
+            1 => Standing::Delisted,
+            2 => Standing::Suspended,
+            _ => Standing::Trading,
+        }
+    }
+
+    /// Returns how long after an event the venue publishes it.
+    pub fn delay(self, exchange: Exchange) -> Duration {
+        Duration::from_millis(match (self, exchange) {
+            (Self::Uniform { .. }, _) | (_, Exchange::Kraken) => 0,
+            (_, Exchange::Coinbase) => 15,
+            (_, Exchange::Binance) => 40,
+            (_, Exchange::Okx) => 120,
+        })
+    }
+}
+
+fn realistic(exchange: Exchange, pair: usize) -> Activity {
+    let draw = mix(exchange as u64, 11, pair as u64);
+    let second = Duration::from_secs(1);
+    if pair < MODERATE_FROM {
+        // Binance and OKX publish book changes every 100 ms.
+        let (changes, trades) = match exchange {
+            Exchange::Kraken => [(52, 5), (26, 3)][pair],
+            Exchange::Binance => [(10, 2), (10, 1)][pair],
+            Exchange::Coinbase => [(20, 8), (15, 4)][pair],
+            Exchange::Okx => [(10, 3), (10, 2)][pair],
+        };
+        let (book_every, trade_every) = (Some(second / changes), Some(second / trades));
+        return Activity { book_every, trade_every, levels: 3_000 };
+    }
+    if pair < TAIL_FROM {
+        let trade_every = Some(second * (1 + draw % 4) as u32);
+        return Activity { book_every: Some(second / 2), trade_every, levels: 1_100 };
+    }
+    let trade_every = match pair % 10 {
+        9 => None,
+        8 => Some(second * 86_400),
+        _ => Some(second * (15 << (draw % 7))),
+    };
+    let book_every = (!pair.is_multiple_of(7)).then(|| second * (2 << ((draw >> 8) % 5)));
+    Activity { book_every, trade_every, levels: 60 }
+}

@@ -1,0 +1,90 @@
+//! Drops, doubles, swaps, cuts and corrupts the next frames of one connection.
+
+use crate::protocol::{VenueChannel, VenueFault};
+use crate::venue::shared::Counters;
+
+#[derive(Default)]
+pub struct FrameFaults {
+    books: Pending,
+    trades: Pending,
+    corrupt: u32,
+}
+
+/// How many frames of a channel each fault still applies to.
+#[derive(Default)]
+struct Pending {
+    drop: u32,
+    double: u32,
+    swap: u32,
+    cut: u32,
+    /// A frame to send after the next one.
+    held: Option<String>,
+}
+
+impl FrameFaults {
+    pub fn order(&mut self, fault: &VenueFault) {
+        let (left, frames) = match fault {
+            VenueFault::Drop { channel, frames, .. } => (&mut self.of(*channel).drop, frames),
+            VenueFault::Double { channel, frames, .. } => (&mut self.of(*channel).double, frames),
+            VenueFault::Swap { channel, frames, .. } => (&mut self.of(*channel).swap, frames),
+            VenueFault::Cut { channel, frames, .. } => (&mut self.of(*channel).cut, frames),
+            VenueFault::CorruptChecksum { frames, .. } => (&mut self.corrupt, frames),
+            _ => return,
+        };
+        *left = left.saturating_add(*frames);
+    }
+
+    /// Returns whether the next book frame is to carry a wrong checksum.
+    pub fn corrupts(&mut self, counters: &Counters) -> bool {
+        let corrupts = self.books.drop == 0 && take(&mut self.corrupt);
+        Counters::add(&counters.corrupted, corrupts.into());
+        corrupts
+    }
+
+    /// Returns the frames to send in place of `text`, which holds so many `trades`.
+    pub fn apply(
+        &mut self,
+        channel: VenueChannel,
+        trades: u64,
+        mut text: String,
+        counters: &Counters,
+    ) -> Vec<String> {
+        let (dropped, sent) = match channel {
+            VenueChannel::Book => (&counters.book_dropped, &counters.book),
+            VenueChannel::Trade => (&counters.trade_dropped, &counters.trade),
+        };
+        let pending = self.of(channel);
+        if take(&mut pending.drop) {
+            Counters::add(dropped, 1);
+            Counters::add(&counters.trades_dropped, trades);
+            return Vec::new();
+        }
+        Counters::add(sent, 1);
+        if pending.held.is_none() && take(&mut pending.swap) {
+            Counters::add(&counters.bent, 1);
+            pending.held = Some(text);
+            return Vec::new();
+        }
+        if take(&mut pending.cut) {
+            Counters::add(&counters.bent, 1);
+            text.truncate(text.len() / 2);
+        }
+        let again = take(&mut pending.double).then(|| text.clone());
+        Counters::add(&counters.bent, again.is_some().into());
+        [Some(text), again, pending.held.take()].into_iter().flatten().collect()
+    }
+
+    fn of(&mut self, channel: VenueChannel) -> &mut Pending {
+        match channel {
+            VenueChannel::Book => &mut self.books,
+            VenueChannel::Trade => &mut self.trades,
+        }
+    }
+}
+
+/// Counts down, and returns whether there was one left.
+fn take(left: &mut u32) -> bool {
+    let any = *left > 0;
+    *left -= u32::from(any);
+    any
+}

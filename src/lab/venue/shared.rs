@@ -1,0 +1,196 @@
+//! State that listeners, sessions and control routes share: markets, limits, stalls and counts.
+
+use super::VenueSettings;
+use super::limits::Limits;
+use super::market::Market;
+use super::schedule::mix;
+use super::tape::Tape;
+use crate::protocol::{
+    Exchange, VenueFault, VenueFaultAnswer, VenueFaultCounts, VenueSent, VenueStatus,
+};
+use cryptorun_platform::clock::{BootTime, Clock};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+/// Stalls remembered at once, ended ones not counted.
+const STALLS_MAX: usize = 64;
+
+/// The other end of a connection, as its URL describes it.
+pub struct Client {
+    pub name: Option<String>,
+    pub exchange: Exchange,
+}
+
+impl Client {
+    /// Returns whether a fault's [`client`](VenueFault::client) is this one.
+    pub fn is_called(&self, asked: Option<&str>) -> bool {
+        let Some(asked) = asked else { return true };
+        let (name, venue) = asked.split_once('/').unwrap_or((asked, self.exchange.name()));
+        self.name.as_deref() == Some(name) && self.exchange.name() == venue
+    }
+}
+
+pub struct Shared {
+    pub name: String,
+    pub seed: u64,
+    started: BootTime,
+    pub clock: Arc<dyn Clock>,
+    markets: [Arc<Market>; Exchange::ALL.len()],
+    pub limits: Limits,
+    connections: AtomicUsize,
+    connections_total: AtomicU64,
+    stalls: Mutex<Vec<(Option<String>, BootTime)>>,
+    pub counters: Counters,
+}
+
+/// Counts a connection while it lives.
+pub struct Open<'a> {
+    shared: &'a Shared,
+    /// Shown in Kraken's status banner.
+    pub number: u64,
+}
+
+impl<'a> Open<'a> {
+    pub fn new(shared: &'a Shared) -> Self {
+        shared.connections.fetch_add(1, Ordering::Relaxed);
+        let nth = shared.connections_total.fetch_add(1, Ordering::Relaxed);
+        // Kraken's connection ids are large and not in order; 53 bits fit every JSON reader.
+        Self { shared, number: mix(shared.seed, 10, nth) >> 11 }
+    }
+}
+
+impl Drop for Open<'_> {
+    fn drop(&mut self) {
+        self.shared.connections.fetch_sub(1, Ordering::Relaxed);
+    }
+}
+
+/// Counted since the start; read together by `GET /status`.
+#[derive(Default)]
+pub struct Counters {
+    pub book: AtomicU64,
+    pub trade: AtomicU64,
+    pub heartbeat: AtomicU64,
+    pub answer: AtomicU64,
+    pub commands: AtomicU64,
+    pub book_dropped: AtomicU64,
+    pub trade_dropped: AtomicU64,
+    pub trades_dropped: AtomicU64,
+    pub corrupted: AtomicU64,
+    pub bent: AtomicU64,
+    pub frames_stalled: AtomicU64,
+    pub disconnected: AtomicU64,
+    pub slow_readers: AtomicU64,
+}
+
+impl Counters {
+    pub fn add(counter: &AtomicU64, by: u64) {
+        counter.fetch_add(by, Ordering::Relaxed);
+    }
+}
+
+impl Shared {
+    /// `tapes` replace Kraken's generated books.
+    pub fn new(settings: VenueSettings, mut tapes: Vec<Option<Tape>>) -> Self {
+        let VenueSettings { name, seed, shape, clock, .. } = settings;
+        let market = |exchange| {
+            let tapes =
+                if exchange == Exchange::Kraken { std::mem::take(&mut tapes) } else { vec![] };
+            Arc::new(Market::new(exchange, shape, seed, tapes, clock.clone()))
+        };
+        Self {
+            name,
+            seed,
+            started: clock.boot(),
+            markets: Exchange::ALL.map(market),
+            limits: Limits::new(clock.clone()),
+            clock,
+            connections: AtomicUsize::new(0),
+            connections_total: AtomicU64::new(0),
+            stalls: Mutex::new(Vec::new()),
+            counters: Counters::default(),
+        }
+    }
+
+    pub fn market(&self, exchange: Exchange) -> &Arc<Market> {
+        &self.markets[exchange as usize]
+    }
+
+    /// Returns until when a client is sent no market data.
+    pub fn stalled_until(&self, client: &Client) -> BootTime {
+        let stalls = self.stalls.lock().unwrap_or_else(PoisonError::into_inner);
+        stalls
+            .iter()
+            .filter(|(of, _)| client.is_called(of.as_deref()))
+            .map(|(_, until)| *until)
+            .max()
+            .unwrap_or_default()
+    }
+
+    /// Returns the reason if the fault cannot be applied.
+    pub fn fault(&self, fault: VenueFault) -> Result<VenueFaultAnswer, String> {
+        Counters::add(&self.counters.commands, 1);
+        tracing::info!(venue = self.name, ?fault, "fault ordered");
+        let connections = self.connections.load(Ordering::Relaxed);
+        match &fault {
+            VenueFault::Maintenance { venue, ms } => self.market(*venue).begin_maintenance(*ms),
+            VenueFault::Quiet { venue, ms } => self.market(*venue).pause_trades(*ms),
+            VenueFault::RateLimit { venue, ms, ban } => {
+                self.limits.throttle(*venue, Duration::from_millis(*ms), *ban);
+            }
+            VenueFault::Pair { venue, symbol, kind, ms } => {
+                self.market(*venue).begin_pair_fault(symbol, *kind, *ms)?;
+            }
+            _ => {
+                if let VenueFault::Stall { ms, client } = &fault {
+                    self.stall(client.clone(), Duration::from_millis(*ms));
+                }
+                self.markets.iter().for_each(|market| market.relay_fault(fault.clone()));
+            }
+        }
+        Ok(VenueFaultAnswer { connections })
+    }
+
+    fn stall(&self, client: Option<String>, span: Duration) {
+        let now = self.clock.boot();
+        let mut stalls = self.stalls.lock().unwrap_or_else(PoisonError::into_inner);
+        stalls.retain(|(_, until)| *until > now);
+        if stalls.len() == STALLS_MAX {
+            stalls.remove(0);
+        }
+        stalls.push((client, now + span));
+    }
+
+    pub fn status(&self) -> VenueStatus {
+        let read = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
+        let counters = &self.counters;
+        let pairs = self.market(Exchange::Kraken).status().into_iter();
+        VenueStatus {
+            name: self.name.clone(),
+            seed: self.seed,
+            uptime_ms: (self.clock.boot() - self.started).as_millis() as u64,
+            connections: self.connections.load(Ordering::Relaxed),
+            connections_total: read(&self.connections_total),
+            pairs: pairs.map(|(pair, status)| (pair.symbol.to_owned(), status)).collect(),
+            sent: VenueSent {
+                book: read(&counters.book),
+                trade: read(&counters.trade),
+                heartbeat: read(&counters.heartbeat),
+                answer: read(&counters.answer),
+            },
+            faults: VenueFaultCounts {
+                commands: read(&counters.commands),
+                book_frames_dropped: read(&counters.book_dropped),
+                trade_frames_dropped: read(&counters.trade_dropped),
+                trades_dropped: read(&counters.trades_dropped),
+                checksums_corrupted: read(&counters.corrupted),
+                frames_bent: read(&counters.bent),
+                frames_stalled: read(&counters.frames_stalled),
+                disconnected: read(&counters.disconnected),
+                slow_readers: read(&counters.slow_readers),
+            },
+            limits_exceeded: self.limits.exceeded(),
+        }
+    }
+}
