@@ -190,6 +190,7 @@ pub(crate) fn start(world: &Arc<World>, place: u64, remains: &mut Remains) -> Re
         state.clone(),
         reporter,
         WorkerAddresses::default(),
+        0,
     );
     let consumer = queue.consumer("warm/global").map_err(|error| error.to_string())?;
     let sources: BTreeSet<Source> = source().into_iter().collect();

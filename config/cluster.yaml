@@ -49,7 +49,7 @@ limits:
   daily_budget: 3
   behind_max: 90s
   emergency_age: 300s
-  regrant_max: 3
+  regrant_max: 3             # after crashes; clean restarts do not count
   regrant_window: 10m
   error_rate_max: 0.05
   audit_kept: 730d         # two years are the least

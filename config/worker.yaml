@@ -36,6 +36,7 @@ venues:
     depth: 10                # the depth whose checksum catches nearly every loss
     enabled: true            # false: no connection from here; other regions send what they hear
     clients: 1               # workers that reach the venue from the same address: they share its limits
+  # okx: { map: { USD: USDC } }   # OKX US has USDC books only; rows then say BTC/USDC (docs/venues.md)
 
 # Its sinks. A scope of which this region keeps no copy is left out. Which region a scope's data may not
 # leave comes from the cluster; a `residency` here holds beside it. With `venues: [kraken, okx]` one is made of both.

@@ -21,13 +21,16 @@ mod history;
 mod judge;
 mod killed_nodes;
 mod minutes;
+mod operators;
 mod overload;
 mod prices;
 mod reader;
+mod recorded;
 mod region_lost;
 mod residency;
 mod runbook;
 mod shares;
+mod soak;
 mod stopped_primary;
 mod stranger;
 mod strangers;
@@ -60,9 +63,23 @@ pub struct Arguments {
     /// First port of each lab's block of 64
     #[arg(long, default_value_t = 21_000, value_name = "PORT")]
     base_port: u16,
-    /// The program before the last cluster version, to upgrade from; without it that case is skipped
+    /// A released program to upgrade from; without it that case is skipped
     #[arg(long, value_name = "FILE")]
     older: Option<PathBuf>,
+    /// `program` is an earlier release.
+    #[arg(skip)]
+    is_released: bool,
+    /// Run a soak without Prometheus, and so without checking alerts
+    #[arg(long)]
+    no_prometheus: bool,
+    /// Folder of recorded frames, for `recorded`
+    #[arg(
+        long,
+        env = "CRYPTORUN_SAMPLES",
+        default_value = "../shared/samples",
+        value_name = "DIR"
+    )]
+    samples: PathBuf,
     /// Only cases whose name contains this
     #[arg(long, value_name = "TEXT")]
     only: Option<String>,
@@ -75,7 +92,7 @@ pub struct Arguments {
     /// Keep the folders of labs whose checks all passed, too
     #[arg(long)]
     keep: bool,
-    /// How long `chaos` goes on, 3m by default; or a region in `feeds` hears neither its venue nor the others
+    /// How long `soak` (30m) or `chaos` (3m) goes on, or a region in `feeds` hears neither its venue nor the others
     #[arg(long = "for", value_name = "SPAN", value_parser = span)]
     span: Option<Millis>,
     /// What `chaos` draws its order and targets from
@@ -124,12 +141,23 @@ enum Scenario {
     DayTwo,
     /// One fault after the other for a given time, regions in network namespaces
     Chaos,
-    /// One after the other, without `chaos`
+    /// Restarts, crashes and a duplicate certificate
+    Operators,
+    /// Recorded frames of real venues, replayed through real workers
+    Recorded,
+    /// Shipped timers, mode auto, 100 pairs at four venues and Prometheus: nothing may raise an alarm
+    Soak,
+    /// The soak with each venue fault in turn: only the matching alert fires
+    SoakFaults,
+    /// The soak with the primary region killed: it fails over by itself and loses no trade
+    SoakFailover,
+    /// One after the other, without `chaos`, `recorded` and the soaks
     All,
 }
 
 impl Scenario {
-    const EACH: [Self; 16] = [
+    const EACH: [Self; 17] = [
+        Self::Operators,
         Self::Strangers,
         Self::BackAndForth,
         Self::Drain,
@@ -167,6 +195,11 @@ impl Scenario {
             Self::Traffic => traffic::run(arguments, verdicts).await,
             Self::DayTwo => day_two::run(arguments, verdicts).await,
             Self::Chaos => chaos::run(arguments, verdicts).await,
+            Self::Operators => operators::run(arguments, verdicts).await,
+            Self::Recorded => recorded::run(arguments, verdicts).await,
+            Self::Soak => soak::quiet(arguments, verdicts).await,
+            Self::SoakFaults => soak::faults::run(arguments, verdicts).await,
+            Self::SoakFailover => soak::failover::run(arguments, verdicts).await,
             Self::All => {
                 for one in Self::EACH {
                     Box::pin(one.run(arguments, verdicts)).await?;

@@ -37,7 +37,12 @@ fn alts() -> ScopeId {
 }
 
 pub async fn run(arguments: &Arguments, verdicts: &mut Verdicts) -> Result<(), Trouble> {
-    let wish = Wish { feeds: true, equip: Some(Rc::new(split)), ..Wish::default() };
+    let wish = Wish {
+        feeds: true,
+        options: Some(|options| options.pairs = 2),
+        equip: Some(Rc::new(split)),
+        ..Wish::default()
+    };
     judge::case(&wish, NAME, arguments, verdicts, case).await
 }
 

@@ -1,10 +1,12 @@
 //! The lab's venue: its own list of trades, which judges ours, and its faults.
 
 use crate::world::{Trouble, World};
+use cryptorun_core::time::WallTime;
 use cryptorun_lab::http;
-use cryptorun_lab::protocol::{VenueFault, VenueFaultAnswer};
+use cryptorun_lab::protocol::{ListedTrade, VenueFault, VenueFaultAnswer, VenueStatus};
 use serde_json::Value;
 use std::net::SocketAddr;
+use std::ops::Range;
 use std::time::Duration;
 
 const WITHIN: Duration = Duration::from_secs(5);
@@ -39,6 +41,21 @@ impl Venue {
     pub async fn fault(&self, fault: &VenueFault) -> Result<(), Trouble> {
         let _: VenueFaultAnswer = http::post(self.control, "/fault", fault, WITHIN).await?;
         Ok(())
+    }
+
+    pub async fn status(&self) -> Result<VenueStatus, Trouble> {
+        Ok(http::get(self.control, "/status", WITHIN).await?)
+    }
+
+    /// Returns a venue's own list of a pair's trades within a time span.
+    pub async fn listed(
+        &self,
+        (venue, symbol): (&str, &str),
+        span: &Range<WallTime>,
+    ) -> Result<Vec<ListedTrade>, Trouble> {
+        let (from, to) = (span.start.0 * 1_000, span.end.0 * 1_000);
+        let path = format!("/trades?venue={venue}&symbol={symbol}&from_us={from}&to_us={to}");
+        Ok(http::get(self.control, &path, WITHIN).await?)
     }
 
     /// Its trades from a moment on, page by page.

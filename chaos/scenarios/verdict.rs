@@ -14,8 +14,13 @@ pub struct Verdicts {
 impl Verdicts {
     /// What follows belongs to this case.
     pub fn case(&mut self, name: impl Into<String>) {
-        self.case = name.into();
         self.failed_in_case = 0;
+        self.part(name);
+    }
+
+    /// Starts another part of the same case: a failure so far still keeps the lab's folder.
+    pub fn part(&mut self, name: impl Into<String>) {
+        self.case = name.into();
         println!("\n== {}", self.case);
     }
 
@@ -35,6 +40,22 @@ impl Verdicts {
             }
         }
         println!("{word}  {}: {name}: {evidence}", self.case);
+    }
+
+    /// Checks that there is no problem, and shows the first few if there are.
+    pub fn none<T: Display>(
+        &mut self,
+        name: &str,
+        problems: impl IntoIterator<Item = T>,
+        otherwise: impl Display,
+    ) {
+        let problems: Vec<String> = problems.into_iter().map(|it| it.to_string()).collect();
+        match problems.len() {
+            0 => self.check(name, true, otherwise),
+            count => {
+                self.check(name, false, format!("{count}: {}", problems[..count.min(5)].join("; ")))
+            }
+        }
     }
 
     /// A check that could not be made is one that failed.

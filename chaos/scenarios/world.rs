@@ -8,7 +8,7 @@ use cryptorun_core::scope::{ScopeId, Tier};
 use cryptorun_core::time::Millis;
 use cryptorun_core::token::Token;
 use cryptorun_core::wire::{Consistency, Journal, PartitionState, PromotionStatus, Status};
-use cryptorun_lab::demo::layout::{Lab, Site};
+use cryptorun_lab::demo::layout::{Lab, RELEASED_PAIRS, Site};
 use cryptorun_lab::demo::operator::{CommandOutput, Operator};
 use cryptorun_lab::demo::report::StagePrinter;
 use cryptorun_lab::demo::stages::{self, People, diagnostics, is_in_sync, warm};
@@ -95,6 +95,8 @@ pub struct Wish {
     pub feeds: bool,
     /// All four, beside each other.
     pub venues: bool,
+    /// Changes the lab's options.
+    pub options: Option<fn(&mut DemoOptions)>,
     /// What else is done to a lab before anything of it is started.
     pub equip: Option<Equip>,
 }
@@ -158,7 +160,7 @@ impl World {
         let program = arguments.program.canonicalize().map_err(|error| {
             Trouble::new(format!("cannot find {}: {error}", arguments.program.display()))
         })?;
-        let options = DemoOptions {
+        let mut options = DemoOptions {
             fast: !arguments.real_times,
             hold: true,
             rtt: None,
@@ -170,6 +172,10 @@ impl World {
             namespaces: wish.namespaces.clone(),
             ..DemoOptions::lab(program, data, arguments.base_port)
         };
+        if arguments.is_released {
+            (options.is_released, options.pairs) = (true, RELEASED_PAIRS);
+        }
+        wish.options.iter().for_each(|change| change(&mut options));
         let mut lab = Lab::prepare(&options).await?;
         if !wish.limits.is_empty() {
             adjust(&lab.folder.join("cluster.yaml"), wish)?;

@@ -129,12 +129,13 @@ tests:
               do: tell whoever runs the network; past what the profile is meant for, leases are at stake
               runbook: docs/runbooks/link-cut.md
 
-  - name: a partition pages at once and is critical after half an hour
+  - name: a partition pages at the second evaluation and is critical after half an hour
     interval: 1m
     input_series:
       - { series: 'cryptorun_partition_mode{region="us-east-1",instance="a"}', values: '0 1x40' }
     alert_rule_test:
-      - eval_time: 1m
+      - { eval_time: 1m, alertname: CryptorunPartition, exp_alerts: [] }
+      - eval_time: 2m
         alertname: CryptorunPartition
         exp_alerts:
           - exp_labels: { severity: page, region: us-east-1 }
@@ -347,3 +348,56 @@ tests:
               summary: "what was cut off from warm/global waits for somebody since 1d 1h 0m 0s"
               do: cryptorun reviews list
               runbook: docs/runbooks/forks.md
+
+  - name: a pair that was always delisted is silent, and a newly suspended one is a ticket for half an hour
+    interval: 1m
+    input_series:
+      - { series: 'cryptorun_pairs_set_aside{region="us-east-1",venue="okx",cause="delisted",instance="a"}', values: '3x60' }
+      - { series: 'cryptorun_pairs_set_aside{region="us-east-1",venue="okx",cause="suspended",instance="a"}', values: '1x9 2x50' }
+    alert_rule_test:
+      - { eval_time: 9m, alertname: CryptorunPairHalted, exp_alerts: [] }
+      - eval_time: 12m
+        alertname: CryptorunPairHalted
+        exp_alerts:
+          - exp_labels: { severity: ticket, venue: okx, cause: suspended }
+            exp_annotations:
+              summary: okx has suspended 1 more pairs
+              do: cryptorun hot feeds names them; remove a pair that no venue trades any more from the workers' files
+              runbook: docs/runbooks/feed-fails.md
+      - { eval_time: 45m, alertname: CryptorunPairHalted, exp_alerts: [] }
+      - { eval_time: 12m, alertname: CryptorunPairSetAside, exp_alerts: [] }
+
+  - name: a bad book, a rate limit and a lost trade are tickets that end with their cause
+    interval: 1m
+    input_series:
+      - { series: 'cryptorun_pairs_set_aside{region="us-east-1",venue="kraken",cause="book",instance="a"}', values: '0 1x5 0x20' }
+      - { series: 'cryptorun_venue_rest_paused_seconds{region="us-east-1",venue="binance",instance="a"}', values: '0 300-60x5 0x20' }
+      - { series: 'cryptorun_trades_lost_total{region="us-east-1",venue="binance",instance="a"}', values: '0x2 1x20' }
+    alert_rule_test:
+      - eval_time: 4m
+        alertname: CryptorunPairSetAside
+        exp_alerts:
+          - exp_labels: { severity: ticket, venue: kraken, cause: book }
+            exp_annotations:
+              summary: "1 pairs at kraken are set aside: book"
+              do: cryptorun hot feeds names them; they are retried every few minutes
+              runbook: docs/runbooks/feed-fails.md
+      - eval_time: 4m
+        alertname: CryptorunVenueRateLimit
+        exp_alerts:
+          - exp_labels: { severity: ticket, region: us-east-1, venue: binance }
+            exp_annotations:
+              summary: binance rejects REST requests from us-east-1; gaps wait for their repair
+              do: "if other programs share the address, raise `clients` of this venue in the worker's file"
+              runbook: docs/runbooks/feed-fails.md
+      - eval_time: 4m
+        alertname: CryptorunTradesLost
+        exp_alerts:
+          - exp_labels: { severity: ticket, venue: binance }
+            exp_annotations:
+              summary: "trades of binance are lost: the venue cannot supply them"
+              do: cryptorun hot gaps names their ids
+              runbook: docs/runbooks/feed-fails.md
+      - { eval_time: 10m, alertname: CryptorunPairSetAside, exp_alerts: [] }
+      - { eval_time: 10m, alertname: CryptorunVenueRateLimit, exp_alerts: [] }
+      - { eval_time: 10m, alertname: CryptorunTradesLost, exp_alerts: [] }

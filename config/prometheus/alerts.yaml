@@ -1,5 +1,5 @@
 # Alerts over cryptorun's metrics (docs/metrics.md). Load it as a rule file; `alerts.test.yaml` beside it
-# says what fires when, and promtool runs that (.ci/run).
+# says what fires when, and promtool runs that (.ci/full).
 #
 # Severities: `page` notifies somebody now, `ticket` waits for the morning, `info` is for the record. What a
 # person must decide pages at once. What cryptorun has diagnosed and handles alone pages nobody: it is an
@@ -50,6 +50,8 @@ groups:
 
       - alert: CryptorunPartition
         expr: max by (region) (cryptorun_partition_mode) == 1 unless on (region) cryptorun_region_drained == 1
+        # A process that starts has no quorum for a moment.
+        for: 15s
         labels: { severity: page }
         annotations:
           summary: "{{ $labels.region }} has no quorum: its holders stop at their deadline, its data queues"
@@ -174,6 +176,50 @@ groups:
         for: 1m
         labels: { severity: page }
         annotations: *clock
+
+  # Faults of single pairs and of a venue's REST API. A whole venue that fails is the diagnosis
+  # `provider_outage`.
+  - name: cryptorun-venues
+    rules:
+      - alert: CryptorunPairSetAside
+        expr: max by (venue, cause) (cryptorun_pairs_set_aside{cause=~"refused|book"}) > 0
+        for: 1m
+        labels: { severity: ticket }
+        annotations:
+          summary: "{{ $value }} pairs at {{ $labels.venue }} are set aside: {{ $labels.cause }}"
+          do: "cryptorun hot feeds names them; they are retried every few minutes"
+          runbook: docs/runbooks/feed-fails.md
+
+      - alert: CryptorunPairHalted
+        # Venues keep delisted pairs in their lists for good, so only a new halt is reported, for half an hour.
+        expr: >-
+          max by (venue, cause) (
+            cryptorun_pairs_set_aside{cause=~"delisted|suspended"}
+            - min_over_time(cryptorun_pairs_set_aside{cause=~"delisted|suspended"}[30m])
+          ) > 0
+        for: 30s
+        labels: { severity: ticket }
+        annotations:
+          summary: "{{ $labels.venue }} has {{ $labels.cause }} {{ $value }} more pairs"
+          do: "cryptorun hot feeds names them; remove a pair that no venue trades any more from the workers' files"
+          runbook: docs/runbooks/feed-fails.md
+
+      - alert: CryptorunVenueRateLimit
+        expr: max by (region, venue) (cryptorun_venue_rest_paused_seconds) > 0
+        for: 1m
+        labels: { severity: ticket }
+        annotations:
+          summary: "{{ $labels.venue }} rejects REST requests from {{ $labels.region }}; gaps wait for their repair"
+          do: "if other programs share the address, raise `clients` of this venue in the worker's file"
+          runbook: docs/runbooks/feed-fails.md
+
+      - alert: CryptorunTradesLost
+        expr: max by (venue) (increase(cryptorun_trades_lost_total[5m])) > 0
+        labels: { severity: ticket }
+        annotations:
+          summary: "trades of {{ $labels.venue }} are lost: the venue cannot supply them"
+          do: "cryptorun hot gaps names their ids"
+          runbook: docs/runbooks/feed-fails.md
 
   - name: cryptorun-upkeep
     rules:

@@ -24,6 +24,7 @@ use cryptorun_core::config::{CLUSTER_VERSION, Cluster};
 use cryptorun_core::machine::Machine;
 use cryptorun_core::position::Hash;
 use cryptorun_core::record::Record;
+use cryptorun_core::refusal::Refusal;
 use cryptorun_core::rules::{self, Change, RuleChange, State};
 use openraft::raft::{StreamAppendError, TransferLeaderError};
 use proptest::prelude::*;
@@ -120,11 +121,51 @@ fn requests_keep_their_hashes_of_cluster_version_2() {
 }
 
 #[test]
-fn renamed_commands_are_forwarded_under_their_released_names() {
-    for (name, released) in [("SetNodeAddress", "SetSeat"), ("RemoveNode", "LeaveSeat")] {
-        let json = serde_json::to_value(golden_command(name)).expect("is JSON");
-        assert!(json.get(released).is_some(), "{json}");
+fn commands_are_forwarded_under_their_released_json() {
+    let json = |command: &Command| serde_json::to_string(command).expect("is JSON");
+    let lines = include_str!("golden/commands.json.txt").lines();
+    let read = |line: &str| {
+        let command: Command = serde_json::from_str(line).expect(line);
+        assert_eq!(json(&command), line);
+        command::tag(&command)
+    };
+    let known: BTreeSet<u16> = lines.map(read).collect();
+    for command in samples::commands().into_iter().filter(|it| !is_internal(it)) {
+        assert!(known.contains(&command::tag(&command)), "no golden line: {}", json(&command));
     }
+}
+
+/// Only the leader proposes it, so it is never sent as JSON.
+fn is_internal(command: &Command) -> bool {
+    matches!(command, Command::NotificationResult(_))
+}
+
+#[test]
+fn both_released_spellings_of_renamed_commands_are_read() {
+    for (name, first) in [("SetNodeAddress", "SetSeat"), ("RemoveNode", "LeaveSeat")] {
+        let text = serde_json::to_string(&golden_command(name)).expect("is JSON");
+        assert!(text.contains(first), "{text}");
+        let read: Command = serde_json::from_str(&text.replace(first, name)).expect("is read");
+        assert_eq!(read, golden_command(name));
+    }
+}
+
+/// Refusals are forwarded as JSON, stored with a request, and hashed into the audit chain as text.
+#[test]
+fn refusals_keep_their_json_bytes_and_text() {
+    let mut kinds = BTreeSet::new();
+    for line in include_str!("golden/refusals.txt").lines() {
+        let refusal: Refusal = serde_json::from_str(line.split('\t').next().unwrap()).expect(line);
+        let (json, mut bytes) = (serde_json::to_string(&refusal).expect("is JSON"), Vec::new());
+        cryptorun_core::codec::put(&mut bytes, &refusal).expect("encodes");
+        assert_eq!(format!("{json}\t{}\t{}\t{refusal}", hex(&bytes), refusal.kind()), line);
+        kinds.insert(bytes[0]);
+    }
+    // The first byte is the variant's number; the one after the last must not decode.
+    let count = u8::try_from(kinds.len()).expect("few");
+    assert!(kinds.into_iter().eq(0..count));
+    let next = cryptorun_core::codec::get::<Refusal>(&[count, 0, 0, 0]).expect_err("is no variant");
+    assert!(next.to_string().contains("variant"), "a refusal has no line: {next}");
 }
 
 fn golden_command(name: &str) -> Command {

@@ -143,6 +143,10 @@ pub fn commands() -> Vec<Command> {
     let why = || "because".to_owned();
     vec![
         Command::Found(Found { id: ClusterId(0xC0FFEE), config: config() }),
+        Command::Initialize(Initialize {
+            cluster: Found { id: ClusterId(0xC0FFEE), config: config() },
+            version: 4,
+        }),
         Command::OpenSession(OpenSession {
             session: session(),
             region: east(),

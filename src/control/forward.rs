@@ -18,7 +18,7 @@ use crate::log::{CallError, Committed, ForwardHandler, Log, MemberView, Proposal
 use crate::problem::ApiError;
 use async_trait::async_trait;
 use bytes::Bytes;
-use cryptorun_core::command::{Answer, Command, codec};
+use cryptorun_core::command::{Answer, Command, Initialize, codec};
 use cryptorun_core::config::ClusterId;
 use cryptorun_core::machine::Machine;
 use cryptorun_core::people::{Actor, Role};
@@ -342,6 +342,7 @@ fn decode<T: for<'de> Deserialize<'de>>(bytes: &[u8]) -> Result<T, String> {
 pub fn is_forwardable(command: &Command) -> bool {
     match command {
         Command::Found(_)
+        | Command::Initialize(_)
         | Command::OpenSession(_)
         | Command::Renew(_)
         | Command::EndSession(_)
@@ -427,7 +428,7 @@ pub fn authorize(machine: &Machine, actor: &Actor, command: &Command) -> Result<
         Command::Release(c) => own(machine, actor, &c.session, None),
         Command::Handover(c) => own(machine, actor, &c.session, None),
         Command::CompareTrades(c) => own(machine, actor, &c.session, None),
-        Command::Found(c) => match actor {
+        Command::Found(c) | Command::Initialize(Initialize { cluster: c, .. }) => match actor {
             Actor::Person(id)
                 if c.config.people.get(id).is_some_and(|p| p.has_everywhere(Role::Admin)) =>
             {

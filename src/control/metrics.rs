@@ -15,7 +15,7 @@ use cryptorun_core::notify;
 use cryptorun_core::path::Reach;
 use cryptorun_core::plan::Step;
 use cryptorun_core::promotion::{PromotionId, State, StepState};
-use cryptorun_core::scope::{Scope, ScopeId};
+use cryptorun_core::scope::{Scope, ScopeId, Tier};
 use cryptorun_core::session::SessionKey;
 use cryptorun_core::time::{LogTime, Millis, WallTime};
 use cryptorun_platform::metrics::Metrics;
@@ -108,7 +108,8 @@ fn scopes(machine: &Machine, wall: WallTime, metrics: &Metrics) {
         let sinks = views::sinks(machine, scope, wall);
         for region in &scope.policy.members {
             let Some(sink) = sinks.get(region) else { continue };
-            if let Some(age) = sink.age {
+            // A hot scope's log holds only heartbeats. Workers export the lag of its trades.
+            if let Some(age) = sink.age.filter(|_| scope.id.tier != Tier::Hot) {
                 let labels = [tier, region.as_str(), scope.assigned.as_str()];
                 let worst = lags.entry(labels).or_default();
                 *worst = (*worst).max(age);

@@ -16,7 +16,7 @@ pub const PROBLEM_BASE: &str = "https://cryptorun.dev/problems/";
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ApiError {
     /// The machine said no.
-    #[error("{0}")]
+    #[error("{}", .0.explanation())]
     Refused(Refusal),
     /// The caller lacks a role; the machine was not asked.
     #[error("{}", lacking(who, *role))]
@@ -155,7 +155,8 @@ impl ApiError {
 
     /// This node has nothing to judge by: not founded yet, or its disk is new. Others may.
     pub fn no_local_state() -> Self {
-        let why = "this node knows of no cluster: it is not founded, or has not joined yet";
+        let why = "the cluster is not initialized, or this node has not joined it yet; \
+                   to create one, run: cryptorun cluster init";
         Self::NotReady { why: why.to_owned() }
     }
 
@@ -295,6 +296,8 @@ fn refusal_status(refusal: &Refusal) -> u16 {
         Refusal::NotFounded
         | Refusal::AlreadyFounded { .. }
         | Refusal::Barred { .. }
+        | Refusal::SessionOpen { .. }
+        | Refusal::DuplicateWorker { .. }
         | Refusal::Expired { .. }
         | Refusal::WrongSequence { .. }
         | Refusal::NotAMember { .. }

@@ -3,6 +3,7 @@
 //! Nothing here decides: [`cryptorun_core::decide`] and its neighbours do. A view only adds what a
 //! reader needs to judge an answer: how old it is, who says so, what *you* must do.
 
+mod next_steps;
 mod promotions;
 mod scopes;
 
@@ -16,15 +17,13 @@ use crate::api::can_approve_rule;
 use crate::caller::Caller;
 use crate::log::{ReadInfo, Voters};
 use cryptorun_core::command::Extended;
-use cryptorun_core::diagnose::{Class, Diagnosis, Severity, diagnose, gone, health};
-use cryptorun_core::explain::explain;
+use cryptorun_core::diagnose::{Class, Diagnosis, Severity, diagnose, health};
 use cryptorun_core::machine::Machine;
 use cryptorun_core::notify::Event;
 use cryptorun_core::notify::due::calls;
 use cryptorun_core::people::{Role, more_people};
 use cryptorun_core::promotion::{Promotion, State};
 use cryptorun_core::region::RegionName;
-use cryptorun_core::scope::Scope;
 use cryptorun_core::time::{Millis, WallTime};
 use cryptorun_core::wire::{Consistency, ReadAt, RegionStatus, SessionStatus, Status};
 
@@ -73,10 +72,11 @@ pub fn status(
     decided: &CandidateCache,
 ) -> Status {
     let open: Vec<&Promotion> = machine.open_promotions().collect();
+    let diagnoses = diagnoses(machine, seen.quorum_lost);
     Status {
         at: read_at(machine, index, seen),
-        diagnoses: diagnoses(machine, seen.quorum_lost),
-        todo: todo(machine, &open, caller),
+        todo: todo(machine, &open, &diagnoses, caller),
+        diagnoses,
         scopes: machine
             .scopes()
             .values()
@@ -108,7 +108,12 @@ pub fn diagnoses(machine: &Machine, quorum_lost: Option<Millis>) -> Vec<Diagnosi
 }
 
 /// What is left for people to do; lines for this caller first.
-fn todo(machine: &Machine, open: &[&Promotion], caller: &Caller) -> Vec<String> {
+fn todo(
+    machine: &Machine,
+    open: &[&Promotion],
+    diagnoses: &[Diagnosis],
+    caller: &Caller,
+) -> Vec<String> {
     let mut mine = Vec::new();
     let mut others = Vec::new();
     for rule in machine.rules().values().filter(|rule| rule.is_open()) {
@@ -142,15 +147,7 @@ fn todo(machine: &Machine, open: &[&Promotion], caller: &Caller) -> Vec<String> 
             mine.push(format!("{} {verb} {subject}: {why}", call.driver));
         }
     }
-    for scope in machine.scopes().values().filter(|scope| is_left(machine, scope, open)) {
-        let to_go = scope.policy.members.iter().filter(|region| **region != scope.assigned);
-        let commands = to_go.filter_map(|region| {
-            explain(machine, &scope.id, region, caller.operator().cloned()).ok()?.command
-        });
-        if let Some(command) = commands.into_iter().next() {
-            mine.push(format!("{} has no holder: {command}", scope.id));
-        }
-    }
+    others.extend(next_steps::next_steps(machine, diagnoses, caller.operator()));
     let now = machine.now();
     for drain in
         machine.drains().values().filter(|drain| drain.is_over(now) && !drain.left.is_empty())
@@ -174,12 +171,6 @@ fn todo(machine: &Machine, open: &[&Promotion], caller: &Caller) -> Vec<String> 
     }
     mine.append(&mut others);
     mine
-}
-
-/// Its holder is lost for good and nobody has asked: the controller rests, or may not ask here.
-fn is_left(machine: &Machine, scope: &Scope, open: &[&Promotion]) -> bool {
-    let lost = || gone(machine, scope).is_some_and(|found| found.confirmed);
-    !open.iter().any(|promotion| promotion.scope == scope.id) && lost()
 }
 
 /// Whether this caller's word would count for it now.

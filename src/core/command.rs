@@ -104,12 +104,12 @@ pub enum Command {
     /// Makes a cluster from a backup.
     Restore(Restore),
     /// A region's control node is another one, or stands elsewhere.
-    #[serde(rename = "SetSeat")]
+    #[serde(rename = "SetSeat", alias = "SetNodeAddress")]
     SetNodeAddress(NodeAddress),
     /// Which regions' nodes shall lead.
     PreferLeader(PreferLeader),
     /// A control node was taken out of the membership.
-    #[serde(rename = "LeaveSeat")]
+    #[serde(rename = "LeaveSeat", alias = "RemoveNode")]
     RemoveNode(RemoveNode),
     /// A node denied somebody access.
     TurnedAway(TurnedAway),
@@ -127,6 +127,8 @@ pub enum Command {
     ClaimReview(ClaimReview),
     /// A region's trades were compared with others'.
     CompareTrades(CompareTrades),
+    /// Creates the cluster at a version, in one commit.
+    Initialize(Initialize),
 }
 
 impl Command {
@@ -142,6 +144,7 @@ impl Command {
             | Self::Reconcile(_)
             | Self::ClaimReview(_) => 2,
             Self::CompareTrades(_) => 3,
+            Self::Initialize(_) => 4,
             Self::ProposeRules(ask) => match &ask.change {
                 rules::Change::Configuration { edits }
                     if edits.iter().any(|edit| matches!(edit, Edit::NewScope { .. })) =>
@@ -189,7 +192,7 @@ impl Command {
     /// Its word, for logs.
     pub fn as_str(&self) -> &'static str {
         match self {
-            Self::Found(_) => "found",
+            Self::Found(_) | Self::Initialize(_) => "found",
             Self::OpenSession(_) => "open_session",
             Self::Renew(_) => "renew",
             Self::EndSession(_) => "end_session",
@@ -240,6 +243,15 @@ pub struct Found {
     pub id: ClusterId,
     /// What it starts from.
     pub config: ClusterConfig,
+}
+
+/// See [`Command::Initialize`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Initialize {
+    /// The cluster's id and configuration.
+    pub cluster: Found,
+    /// The highest version that all nodes support.
+    pub version: u32,
 }
 
 /// See [`Command::OpenSession`].

@@ -156,9 +156,8 @@ pub struct Cluster {
     pub config: ClusterConfig,
 }
 
-/// The highest `cluster_version` that this program speaks. A build with the feature `version-2` is
-/// the program before the last version: upgrades are tried with both.
-pub const CLUSTER_VERSION: u32 = if cfg!(feature = "version-2") { 2 } else { 3 };
+/// The highest `cluster_version` that this program supports.
+pub const CLUSTER_VERSION: u32 = 4;
 
 /// The lowest one it still takes part in.
 pub const CLUSTER_VERSION_MIN: u32 = 1;

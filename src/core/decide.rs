@@ -154,8 +154,14 @@ impl Predicate {
     pub fn blocks(&self) -> bool {
         self.hard && self.verdict != Verdict::Yes
     }
+
+    /// Returns one line for users.
+    pub fn summary(&self) -> String {
+        format!("{}: {} (needs: {})", self.name, self.value, self.threshold)
+    }
 }
 
+/// Hashed into the audit chain; users are shown [`Predicate::summary`].
 impl fmt::Display for Predicate {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} is {}, needs {}", self.name, self.value, self.threshold)
@@ -276,13 +282,13 @@ impl MoveRequest {
 ///
 /// # Errors
 /// Questions that make no sense: an unknown scope, a region that keeps no copy, data that may not
-/// leave its region, a target that holds the scope already.
+/// leave its region, a target that holds the scope's lease.
 pub fn decide(machine: &Machine, ask: &MoveRequest) -> Result<Decision, Refusal> {
     let scope = machine.scopes().get(&ask.scope).ok_or_else(|| Refusal::NoScope {
         scope: ask.scope.clone(),
         known: machine.scopes().keys().map(ToString::to_string).collect::<Vec<_>>().join(", "),
     })?;
-    makes_sense(scope, ask)?;
+    makes_sense(machine, scope, ask)?;
     let mut decision = judge(machine, scope, ask);
     decision.changes = changes(machine, scope, ask, &decision);
     Ok(decision)
@@ -385,7 +391,7 @@ pub fn fitting_kind(machine: &Machine, id: &ScopeId, to: &RegionName) -> Kind {
     }
 }
 
-fn makes_sense(scope: &Scope, ask: &MoveRequest) -> Result<(), Refusal> {
+fn makes_sense(machine: &Machine, scope: &Scope, ask: &MoveRequest) -> Result<(), Refusal> {
     if let Some(home) = scope.policy.residency.as_ref().filter(|home| **home != ask.to) {
         return Err(Refusal::Residency {
             scope: scope.id.clone(),
@@ -401,10 +407,19 @@ fn makes_sense(scope: &Scope, ask: &MoveRequest) -> Result<(), Refusal> {
             members: members.join(", "),
         });
     }
-    if scope.assigned == ask.to && ask.promotion.is_none() {
+    if scope.assigned == ask.to && ask.promotion.is_none() && !is_in_place(machine, scope, ask) {
         return Err(Refusal::AlreadyThere { to: ask.to.clone(), scope: scope.id.clone() });
     }
     Ok(())
+}
+
+/// Returns whether a user asks to grant a vacant scope to the region that it is assigned to.
+fn is_in_place(machine: &Machine, scope: &Scope, ask: &MoveRequest) -> bool {
+    let is_asked = match ask.promotion {
+        Some(id) => machine.promotions().get(&id).is_some_and(|it| it.from == it.to),
+        None => ask.by.person().is_some() && machine.live_lease(&scope.id).is_none(),
+    };
+    machine.has_cluster_version(4) && scope.assigned == ask.to && is_asked
 }
 
 /// The holder has a live lease and its last report is fresh.

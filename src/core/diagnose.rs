@@ -11,6 +11,7 @@ mod health;
 mod links;
 mod lost;
 mod troubles;
+mod workers;
 
 pub use clocks::{
     CLOCK_CRITICAL_MS, CLOCK_QUARANTINE_MS, CLOCK_RIGHT_FOR, CLOCK_TARGET_MS, CLOCK_WARN_MS,
@@ -21,6 +22,8 @@ pub use lost::{gone, region_lost};
 pub use troubles::{cause, stalled_holder, troubles};
 
 use crate::machine::Machine;
+use crate::plan::Step;
+use crate::promotion::PromotionId;
 use crate::region::RegionName;
 use crate::report::RegionRecord;
 use crate::scope::ScopeId;
@@ -115,6 +118,27 @@ pub enum Class {
         /// Which.
         region: RegionName,
     },
+    /// A region's node reports, and none of its workers has a session.
+    WorkerDown {
+        /// The region.
+        region: RegionName,
+    },
+    /// A second process was refused because it has a running worker's certificate.
+    DuplicateWorker {
+        /// The worker's id.
+        worker: String,
+        /// Its region.
+        region: RegionName,
+    },
+    /// A step of a promotion has missed its deadline and is still open.
+    PromotionOverdue {
+        /// The promotion.
+        promotion: PromotionId,
+        /// Its scope.
+        scope: ScopeId,
+        /// The step.
+        step: Step,
+    },
 }
 
 impl Class {
@@ -132,7 +156,9 @@ impl Class {
     /// Whether it is about something in a region, or about a way there.
     fn concerns(&self, of: &RegionName) -> bool {
         match self {
-            Self::IsolatedSelf | Self::ProviderOutage { .. } => false,
+            Self::IsolatedSelf | Self::ProviderOutage { .. } | Self::PromotionOverdue { .. } => {
+                false
+            }
             Self::RegionLost { region }
             | Self::HolderLost { region, .. }
             | Self::StalledWorker { region, .. }
@@ -141,6 +167,8 @@ impl Class {
             | Self::ClockBad { region }
             | Self::Overloaded { region }
             | Self::ProviderDegradedLocal { region, .. }
+            | Self::WorkerDown { region }
+            | Self::DuplicateWorker { region, .. }
             | Self::Drained { region } => region == of,
             Self::Flapping { a, b }
             | Self::LinkCut { a, b, .. }
@@ -165,6 +193,9 @@ impl Class {
             Self::LinkCut { .. } => "link_cut",
             Self::OneWayLink { .. } => "one_way_link",
             Self::Drained { .. } => "drained",
+            Self::WorkerDown { .. } => "worker_down",
+            Self::DuplicateWorker { .. } => "duplicate_worker",
+            Self::PromotionOverdue { .. } => "promotion_overdue",
         }
     }
 }
@@ -179,7 +210,12 @@ impl fmt::Display for Class {
             | Self::ErrorsHigh { region }
             | Self::ClockBad { region }
             | Self::Overloaded { region }
+            | Self::WorkerDown { region }
             | Self::Drained { region } => write!(f, " {region}"),
+            Self::DuplicateWorker { worker, region } => write!(f, " {worker} in {region}"),
+            Self::PromotionOverdue { promotion, scope, step } => {
+                write!(f, " {promotion} of {scope} at {step}")
+            }
             Self::HolderLost { scope, region } | Self::StalledWorker { scope, region } => {
                 write!(f, " {scope} in {region}")
             }
@@ -263,11 +299,36 @@ pub fn diagnose(machine: &Machine) -> Vec<Diagnosis> {
     found.extend(troubles::stalled(machine));
     found.extend(troubles::inside(machine));
     found.extend(troubles::venues(machine));
-    found.extend(links::links(machine, &lost));
+    let down = workers::down(machine);
+    found.extend(links::links(machine, &lost, &down.keys().copied().collect::<Vec<_>>()));
+    found.extend(down.into_values());
+    found.extend(workers::duplicates(machine));
+    found.extend(overdue(machine));
     errors_explained(&mut found);
     drained(machine, &mut found);
     found.sort_by(|a, b| (a.severity, &a.class).cmp(&(b.severity, &b.class)));
     found
+}
+
+fn overdue(machine: &Machine) -> impl Iterator<Item = Diagnosis> {
+    let now = machine.now().log;
+    // Older clients cannot read this class.
+    let open = machine.open_promotions().filter(|_| machine.has_cluster_version(4));
+    open.filter_map(move |promotion| {
+        let (step, due) = promotion.overdue(now, machine.session_expiry())?;
+        let (deadline, scope) = (step.deadline(machine.session_expiry()), promotion.scope.clone());
+        Some(Diagnosis {
+            class: Class::PromotionOverdue { promotion: promotion.id, scope, step },
+            severity: Severity::Page,
+            lasting: now.since(due),
+            confirmed: true,
+            doubt: None,
+            evidence: vec![format!(
+                "{step} in {} has not finished within {deadline}",
+                promotion.to
+            )],
+        })
+    })
 }
 
 /// Errors of a region that is cut from another, slow or short of disk are what that comes to: evidence

@@ -214,11 +214,10 @@ fn as_holder(machine: &Machine, scope: &Scope, token: Token) -> Want {
             let seal = Some(reservation.token);
             return Want::HandOver(HandOver { promotion: promotion.id, token, end, seal });
         }
-        let run_out = machine.timing().map(|timing| timing.expiry()).unwrap_or_default();
         return Want::Drain {
             promotion: promotion.id,
             token,
-            deadline: Step::Drain.deadline(run_out),
+            deadline: Step::Drain.deadline(machine.session_expiry()),
         };
     }
     if scope.is_superseded() {

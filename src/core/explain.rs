@@ -88,6 +88,10 @@ fn line(decision: &Decision) -> String {
             "cryptorun replication switchover --tier {tier}{group} --to {} --execute",
             decision.to
         ),
+        Kind::Failover if decision.from == decision.to => format!(
+            "cryptorun replication failover --tier {tier}{group} --to {} --execute",
+            decision.to
+        ),
         Kind::Failover => format!(
             "cryptorun replication failover --tier {tier}{group} --promote {} --demote {} --execute",
             decision.to, decision.from

@@ -3,7 +3,7 @@
 //! A scope `hot/<region>` says it. Trades are in every region whoever heard them, so that nothing is at stake in
 //! such a move: in mode `auto` the controller makes it, and takes it back, without asking anybody.
 
-use crate::decide::{self, Choice, MoveRequest, Requester};
+use crate::decide::{self, Choice, Decision, MoveRequest, Predicate, Requester};
 use crate::machine::Machine;
 use crate::promotion::Kind;
 use crate::region::RegionName;
@@ -20,7 +20,7 @@ const COUNTED: Millis = Millis::mins(60);
 pub fn next(machine: &Machine, scope: &Scope) -> Option<(RegionName, String)> {
     let home = home(machine, scope).filter(|_| scope.mode == Mode::Auto)?;
     let wait = SILENT_FOR.min(machine.limits().detection);
-    if rests(machine, scope, Millis(wait.0 * 2)) {
+    if backoff_left(machine, scope) > Millis::ZERO {
         return None;
     }
     let holder = machine.regions().get(&scope.assigned)?;
@@ -36,6 +36,36 @@ pub fn next(machine: &Machine, scope: &Scope) -> Option<(RegionName, String)> {
     };
     let to = targets.into_iter().find(|to| hears(to) && goes(machine, scope, &to.name))?;
     Some((to.name.clone(), why))
+}
+
+/// Why a hot scope that another region holds has not returned to its own.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum HandBack {
+    /// Its mode is not `auto`: a user has to ask.
+    NotAutomatic,
+    /// The controller hands it back when this condition ends.
+    Waits(String),
+}
+
+/// Returns the home of a hot scope that another region holds, and what its return waits for.
+pub fn hand_back<'m>(machine: &'m Machine, scope: &Scope) -> Option<(&'m RegionName, HandBack)> {
+    let home = home(machine, scope).filter(|home| home.name != scope.assigned)?;
+    machine.live_lease(&scope.id)?;
+    let (name, backoff) = (&home.name, backoff_left(machine, scope));
+    let decision = switchover(machine, scope, name)?;
+    let blocking = decision.blocking().next().map(Predicate::summary);
+    let reason = if scope.mode != Mode::Auto {
+        HandBack::NotAutomatic
+    } else if machine.sink_of(name, &scope.id).is_none() {
+        HandBack::Waits(format!("{name} has no running worker"))
+    } else if !hears(home) {
+        HandBack::Waits(format!("{name} receives none of its venues"))
+    } else if backoff > Millis::ZERO {
+        HandBack::Waits(format!("it moved lately; {backoff} of backoff is left"))
+    } else {
+        HandBack::Waits(blocking?)
+    };
+    Some((name, reason))
 }
 
 /// The region that a feed's scope is called after.
@@ -73,18 +103,23 @@ fn silent_for(machine: &Machine, region: &RegionRecord) -> Option<Millis> {
 
 /// Whether every condition of the switchover holds.
 fn goes(machine: &Machine, scope: &Scope, to: &RegionName) -> bool {
-    let (kind, by) = (Kind::Switchover, Requester::Controller);
-    let ask = MoveRequest { kind, scope: scope.id.clone(), to: to.clone(), by, promotion: None };
-    decide::decide(machine, &ask).is_ok_and(|decision| decision.choice == Choice::Act)
+    switchover(machine, scope, to).is_some_and(|decision| decision.choice == Choice::Act)
 }
 
-fn rests(machine: &Machine, scope: &Scope, rest: Millis) -> bool {
+fn switchover(machine: &Machine, scope: &Scope, to: &RegionName) -> Option<Decision> {
+    let (kind, by) = (Kind::Switchover, Requester::Controller);
+    let ask = MoveRequest { kind, scope: scope.id.clone(), to: to.clone(), by, promotion: None };
+    decide::decide(machine, &ask).ok()
+}
+
+fn backoff_left(machine: &Machine, scope: &Scope) -> Millis {
+    let per_move = 2 * SILENT_FOR.min(machine.limits().detection).0;
     let recent = machine.own_promotions(COUNTED);
     let own = recent.iter().filter(|p| p.scope == scope.id && p.kind == Kind::Switchover);
     let (moves, last) = own.fold((0, None), |(moves, last), promotion| {
         (moves + 1, last.max(Some(promotion.ended.unwrap_or(promotion.opened).log)))
     });
-    last.is_some_and(|last| machine.now().log.since(last) < Millis(rest.0 * moves))
+    last.map_or(Millis::ZERO, |last| (last + Millis(per_move * moves)).since(machine.now().log))
 }
 
 #[cfg(test)]
@@ -142,6 +177,23 @@ mod tests {
         world.advance(Millis::secs(60));
         assert_eq!(world.holder(), Some(HOME.into()));
         assert!(moves(&world).iter().all(|p| matches!(p.state, State::Ended(_))));
+    }
+
+    #[test]
+    fn scope_returns_to_a_lost_region_despite_the_cooldown_of_its_failover() {
+        let mut world = world(Mode::Auto);
+        world.upgrade();
+        let reason = |world: &World| hand_back(&world.machine, world.scope()).map(|(_, why)| why);
+        for _ in 0..5 {
+            world.lost.insert(HOME.into(), world.now);
+            world.advance(Millis::secs(80));
+            assert!(world.holder().is_some_and(|holder| holder.as_str() != HOME));
+            let waits = HandBack::Waits("us-west-2 has no running worker".to_owned());
+            assert_eq!(reason(&world), Some(waits));
+            world.lost.clear();
+            world.advance(Millis::mins(4));
+            assert_eq!((world.holder(), reason(&world)), (Some(HOME.into()), None));
+        }
     }
 
     #[test]

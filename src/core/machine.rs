@@ -19,6 +19,7 @@ mod audit_entries;
 mod break_glass;
 mod configure;
 mod drains;
+mod duplicates;
 mod index;
 mod leases;
 mod node_addresses;
@@ -38,8 +39,8 @@ pub use sessions::STALLED_MAX;
 
 use crate::audit::{AuditEntry, AuditHead, Mark};
 use crate::break_glass::BrokenGlass;
-use crate::command::{Answer, Command, Entry, Outcome, codec};
-use crate::config::{CLUSTER_VERSION_MIN, Cluster};
+use crate::command::{Answer, Command, Entry, Initialize, Outcome, codec};
+use crate::config::{CLUSTER_VERSION, CLUSTER_VERSION_MIN, Cluster};
 use crate::drain::Drain;
 use crate::notify::{CallKey, Receipt};
 use crate::people::{Actor, OperatorId, Role};
@@ -303,6 +304,7 @@ impl Machine {
     fn dispatch(&mut self, context: &mut ApplyContext, command: &Command) -> Answer {
         match command {
             Command::Found(found) => return self.found(context, found),
+            Command::Initialize(init) => return self.initialize(context, init),
             Command::Restore(restore) => return self.restore(context, restore),
             _ => {}
         }
@@ -312,6 +314,7 @@ impl Machine {
         }
         match command {
             Command::Found(found) => self.found(context, found),
+            Command::Initialize(init) => self.initialize(context, init),
             Command::Restore(restore) => self.restore(context, restore),
             Command::OpenSession(open) => self.open_session(context, open),
             Command::Renew(renew) => self.renew(context, renew),
@@ -359,6 +362,15 @@ impl Machine {
         }
     }
 
+    fn initialize(&mut self, context: &mut ApplyContext, init: &Initialize) -> Answer {
+        if !(CLUSTER_VERSION_MIN..=CLUSTER_VERSION).contains(&init.version) {
+            return Err(Refusal::Version { needs: init.version, has: CLUSTER_VERSION });
+        }
+        self.found(context, &init.cluster)?;
+        self.raise_version(context, init.version);
+        Ok(Outcome::Done)
+    }
+
     fn found(&mut self, context: &mut ApplyContext, found: &crate::command::Found) -> Answer {
         if let Some(cluster) = &self.cluster {
             return Err(Refusal::AlreadyFounded { id: cluster.id });
@@ -400,7 +412,11 @@ impl Machine {
     fn recall(&self, entry: &Entry) -> Option<Answer> {
         let key = entry.request.as_ref()?;
         let earlier = self.requests.get(key)?;
-        let same = earlier.command == FORGOTTEN || earlier.command == self.hash_of(&entry.command);
+        // One release hashed the escalation ladder under another type name.
+        let renamed = || format!("{:?}", entry.command).replace("Rung {", "EscalationLevel {");
+        let same = earlier.command == FORGOTTEN
+            || earlier.command == self.hash_of(&entry.command)
+            || (!self.has_cluster_version(3) && earlier.command == Hash::of(renamed().as_bytes()));
         Some(match same {
             true => earlier.answer.clone(),
             false => Err(Refusal::KeyReused { key: key.key.clone() }),

@@ -148,6 +148,8 @@ pub enum Event {
     Leads,
     /// A scope is about to move: for what may refuse.
     Moving,
+    /// A step of a promotion has missed its deadline.
+    Overdue,
 }
 
 impl Event {
@@ -165,6 +167,7 @@ impl Event {
             Self::Alone => "alone",
             Self::Leads => "leads",
             Self::Moving => "moving",
+            Self::Overdue => "overdue",
         }
     }
 }

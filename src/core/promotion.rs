@@ -11,12 +11,15 @@ use crate::position::{Hash, Position};
 use crate::region::RegionName;
 use crate::scope::ScopeId;
 use crate::session::SessionKey;
-use crate::time::{LogTime, Stamp, WallTime};
+use crate::time::{LogTime, Millis, Stamp, WallTime};
 use crate::token::Token;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fmt;
 use std::str::FromStr;
+
+/// The controller ends most steps at their deadline; this leaves it the time to commit that.
+const OVERDUE_AFTER: Millis = Millis::secs(3);
 
 /// `P-7`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -397,6 +400,15 @@ impl Promotion {
         self.steps
             .iter()
             .find(|record| matches!(record.state, StepState::Pending | StepState::Started))
+    }
+
+    /// Returns the step of a running promotion that has missed its deadline, and when that passed.
+    pub fn overdue(&self, now: LogTime, session_expiry: Millis) -> Option<(Step, LogTime)> {
+        let record = self.current().filter(|_| self.state == State::Running)?;
+        let previous_end = self.steps.iter().filter_map(|it| it.ended).max_by_key(|at| at.log);
+        let begun = record.started.or(previous_end).or(self.agreed)?;
+        let due = begun.log + record.step.deadline(session_expiry) + OVERDUE_AFTER;
+        (now > due).then_some((record.step, due))
     }
 
     /// Whether a step is being done.

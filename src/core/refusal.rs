@@ -177,7 +177,7 @@ pub enum Refusal {
         count: u32,
     },
     /// A hard predicate says no.
-    #[error("{kind} of {scope} to {to} is refused: {}", first_no(.predicates))]
+    #[error("{kind} of {scope} to {to} is refused: {}", first_no(.predicates, Predicate::to_string))]
     Predicates {
         /// Kind.
         kind: Kind,
@@ -361,12 +361,32 @@ pub enum Refusal {
         /// What is wrong with it, and what would be right.
         why: String,
     },
+    /// Another process with this worker's certificate has a session, and may have stopped.
+    #[error("worker {worker} at {address} still has a session; waiting for it to expire")]
+    SessionOpen {
+        /// The worker's id.
+        worker: String,
+        /// The other process's API address.
+        address: String,
+    },
+    /// Another process with this worker's certificate keeps renewing its session.
+    #[error(
+        "worker {worker} is already running at {address} with the same certificate; stop one of \
+         them, or issue a certificate with another worker id"
+    )]
+    DuplicateWorker {
+        /// The worker's id.
+        worker: String,
+        /// The other process's API address.
+        address: String,
+    },
 }
 
-fn first_no(predicates: &[Predicate]) -> String {
-    let mut failing: Vec<String> =
-        predicates.iter().filter(|p| p.blocks()).map(ToString::to_string).collect();
-    failing.truncate(3);
+/// The [`Refusal::kind`] that tells a worker to exit.
+pub const DUPLICATE_WORKER: &str = "duplicate_worker";
+
+fn first_no(predicates: &[Predicate], text: fn(&Predicate) -> String) -> String {
+    let failing: Vec<String> = predicates.iter().filter(|p| p.blocks()).take(3).map(text).collect();
     failing.join("; ")
 }
 
@@ -422,6 +442,23 @@ impl Refusal {
             Self::Quiet { .. } => "quiet",
             Self::NotFurthest { .. } => "not_furthest",
             Self::Invalid { .. } => "invalid",
+            Self::SessionOpen { .. } => "session_open",
+            Self::DuplicateWorker { .. } => DUPLICATE_WORKER,
+        }
+    }
+
+    /// Returns the text for users. `Display` is hashed into the audit chain and cannot be reworded.
+    pub fn explanation(&self) -> String {
+        match self {
+            Self::Predicates { kind, scope, to, predicates } => {
+                let failing = first_no(predicates, Predicate::summary);
+                format!("{kind} of {scope} to {to} is refused: {failing}")
+            }
+            Self::NotFounded => {
+                "the cluster is not initialized; run: cryptorun cluster init".to_owned()
+            }
+            Self::AlreadyFounded { id } => format!("the cluster is already initialized, as {id}"),
+            other => other.to_string(),
         }
     }
 

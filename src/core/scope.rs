@@ -386,7 +386,8 @@ pub struct Scope {
     pub pause: Option<Pause>,
     /// When the last regrants were made, oldest first.
     pub regrants: Vec<LogTime>,
-    /// Kept for this worker's return until then (a worker asks for it at SIGTERM).
+    /// Set when the holder gave its lease back, until the next grant. Before this time the scope is
+    /// kept for the holder's return and does not count as lost.
     pub kept_until: Option<LogTime>,
     /// The last known end of the last holder's chain, from a committed report.
     pub last_known: Option<KnownEnd>,

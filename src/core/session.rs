@@ -1,5 +1,6 @@
 //! Sessions: a worker's standing with the cluster, renewed as one whatever it holds.
 
+use crate::command::OpenSession;
 use crate::name::Name;
 use crate::region::RegionName;
 use crate::report::WorkerReport;
@@ -29,8 +30,21 @@ pub fn worker_named(name: &str) -> (Option<&str>, &str) {
 pub struct SessionKey {
     /// The worker's id from its certificate.
     pub worker: Name,
-    /// Drawn anew at every start.
+    /// New for every session; see [`SessionKey::boot_of`].
     pub boot: u64,
+}
+
+impl SessionKey {
+    /// Returns a boot id: the `instance` in its upper half, and `random` in the lower.
+    pub fn boot_of(instance: u32, random: u64) -> u64 {
+        u64::from(instance) << 32 | (random & u64::from(u32::MAX))
+    }
+
+    /// Returns what stays the same when a worker restarts on the same host with the same data folder.
+    /// Only one process can have it at a time, because the folder is locked.
+    pub fn instance(&self) -> u64 {
+        self.boot >> 32
+    }
 }
 
 impl fmt::Display for SessionKey {
@@ -86,12 +100,29 @@ pub struct Session {
     pub renew_seq: u64,
     /// When that was.
     pub renewed_at: LogTime,
-    /// A newer boot of the same worker has opened a session: this one may not renew any more.
+    /// It may not renew: a newer boot of the same worker has opened a session, or it records a
+    /// duplicate that was refused.
     pub barred: bool,
     /// What it reported with its last renewal.
     pub report: WorkerReport,
     /// Where it holds a scope and makes no progress, by scope.
     pub stalled: BTreeMap<ScopeId, Stall>,
+}
+
+impl Session {
+    pub(crate) fn opened(open: &OpenSession, now: LogTime) -> Self {
+        Self {
+            key: open.session.clone(),
+            region: open.region.clone(),
+            addresses: open.addresses.clone(),
+            opened_at: now,
+            renew_seq: 0,
+            renewed_at: now,
+            barred: false,
+            report: WorkerReport::default(),
+            stalled: BTreeMap::new(),
+        }
+    }
 }
 
 /// A holder renews and makes no progress.

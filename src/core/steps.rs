@@ -10,7 +10,7 @@ use crate::command::{
     Answer, Command, Done, Entry, Grant, RequestPromotion, Reserve, Rollback, StepDone, StepFailed,
     StepStarted,
 };
-use crate::decide::{self, Choice, MoveRequest, Requester};
+use crate::decide::{self, Choice, MoveRequest, Predicate, Requester};
 use crate::diagnose::{self, Diagnosis};
 use crate::drain;
 use crate::feed_stand_in;
@@ -303,8 +303,7 @@ impl<'a> Run<'a> {
     }
 
     fn is_late(&self) -> bool {
-        let run_out = self.machine.timing().map(|timing| timing.expiry()).unwrap_or_default();
-        self.took() > self.record.step.deadline(run_out)
+        self.took() > self.record.step.deadline(self.machine.session_expiry())
     }
 
     fn late(&self, what: &str) -> Option<Command> {
@@ -324,7 +323,7 @@ impl<'a> Run<'a> {
             Ok(decision) => decision,
             Err(refusal) => return Some(self.failed(refusal.to_string())),
         };
-        let blocking: Vec<String> = decision.blocking().map(ToString::to_string).collect();
+        let blocking: Vec<String> = decision.blocking().map(Predicate::summary).collect();
         if !blocking.is_empty() {
             // A blink of a worker must not throw away what people agreed to.
             return self.is_late().then(|| self.failed(blocking.join("; ")));

@@ -214,6 +214,8 @@ pub struct SymbolReport {
     pub last_quote: Option<Quote>,
     pub doubted: Duration,
     pub set_aside: Option<SetAside>,
+    /// The venue's list of pairs has been read, so `set_aside` can tell whether the pair is traded.
+    pub is_listing_known: bool,
 }
 
 impl SymbolReport {

@@ -249,6 +249,7 @@ impl Stream {
         SymbolReport {
             state: self.state(set_aside.as_ref()),
             last_trade: self.sequence.last(),
+            is_listing_known: self.is_listing_known(),
             gaps_open: self.gaps.len() as u32 + u32::from(self.book.broken_since().is_some()),
             ids_missing: self.sequence.missing().count(),
             ids_lost: self.sequence.given_up(),

@@ -8,6 +8,7 @@ use crate::protocol::{
 };
 use crate::venue::{MarketShape, PAIRS_MAX, VenueSettings, run_venue};
 use clap::{Args, Subcommand, ValueEnum};
+use cryptorun_core::scope::Tier;
 use cryptorun_platform::boxed;
 use cryptorun_platform::clock::SystemClock;
 use cryptorun_platform::shutdown::Shutdown;
@@ -52,6 +53,9 @@ pub struct DemoArgs {
     /// Recorded book frames for the simulated venue, one JSON object a line
     #[arg(long, value_name = "FILE")]
     pub frames: Option<PathBuf>,
+    /// Number of simulated pairs: two busy ones, four moderate ones, and a long tail
+    #[arg(long, default_value_t = 24, conflicts_with = "live", value_parser = clap::value_parser!(u8).range(2..=PAIRS_MAX as i64))]
+    pub pairs: u8,
     /// First of a block of 64 ports on loopback
     #[arg(long, default_value_t = BASE_PORT, value_name = "PORT")]
     pub base_port: u16,
@@ -228,6 +232,9 @@ impl DemoArgs {
             tables: true,
             all_venues: !self.live,
             feeds: true,
+            // Only the first two pairs are real.
+            pairs: if self.live { 2 } else { self.pairs },
+            automatic: vec![Tier::Cold],
             ..DemoOptions::lab(program, self.data, self.base_port)
         };
         let shutdown = match Shutdown::on_signals() {

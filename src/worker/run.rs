@@ -58,6 +58,7 @@ use cryptorun_platform::web::WebClient;
 use futures_util::future::BoxFuture;
 use std::collections::BTreeMap;
 use std::io;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -95,6 +96,8 @@ pub enum StartError {
     Queue(#[from] EventLogError),
     #[error("venue: {0}")]
     Venue(String),
+    #[error("{0}")]
+    Duplicate(String),
     /// Ran, and had to stop.
     #[error("{what} failed: {why}")]
     Failed { what: &'static str, why: String },
@@ -159,6 +162,14 @@ fn claim(platform: &Platform, path: &Path) -> Result<Box<dyn DiskLock>, StartErr
         io::ErrorKind::WouldBlock => StartError::InUse { path: path.to_owned() },
         _ => failed(source),
     })
+}
+
+/// Identifies this host's boot and the locked data folder; a copy of either gives another value.
+fn instance(data: &Path) -> u32 {
+    let kernel = std::fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default();
+    let lock = std::fs::metadata(data.join("lock")).map(|file| (file.dev(), file.ino())).ok();
+    let Hash([a, b, c, d, ..]) = Hash::of(format!("{kernel} {lock:?}").as_bytes());
+    u32::from_le_bytes([a, b, c, d])
 }
 
 /// What is on the disk.
@@ -325,6 +336,7 @@ impl Worker {
             Arc::clone(&state),
             reporter,
             settings.addresses(),
+            instance(&settings.data),
         );
         let history =
             |feed: &VenueFeed| (feed.settings.venue, feed.connections.history(&feed.settings));
@@ -557,6 +569,7 @@ impl Worker {
 
         let ended = tokio::select! {
             () = shutdown.draining() => Ok(()),
+            why = self.client.refused_as_duplicate() => Err(StartError::Duplicate(why)),
             failure = failed.recv() => failure.map_or(Ok(()), Err),
         };
         work.cancel();

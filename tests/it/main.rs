@@ -6,5 +6,6 @@ mod bad_input;
 mod given_files;
 mod pki;
 mod program;
+mod proxy;
 mod shipped_files;
 mod written_forms;

@@ -4,6 +4,7 @@ use super::{Book, case, nothing_is_lost, under_load};
 use crate::Arguments;
 use crate::verdict::Verdicts;
 use crate::world::{Trouble, World};
+use cryptorun_core::config::CLUSTER_VERSION;
 use cryptorun_core::time::Millis;
 use cryptorun_core::wire::ClusterStatus;
 use cryptorun_lab::demo::layout::REGIONS;
@@ -27,7 +28,7 @@ pub async fn run(arguments: &Arguments, verdicts: &mut Verdicts) -> Result<(), T
     let bin = tempdir(&name)?;
     let program = bin.join("cryptorun");
     install(older, &program)?;
-    let with_older = Arguments { program: program.clone(), ..arguments.clone() };
+    let with_older = Arguments { program: program.clone(), is_released: true, ..arguments.clone() };
     let ran = case(&name, &with_older, verdicts, async |world, verdicts| {
         let before = world.before().await?;
         let told = under_load(world, NAME, upgrade(world, &new, verdicts)).await?;
@@ -49,10 +50,13 @@ async fn upgrade(world: &World, new: &Path, verdicts: &mut Verdicts) -> Result<(
     let between = cluster_version(world).await?;
     let text = format!("cluster version {between} before it is finished, as before: {before}");
     verdicts.check("new programs speak the old version", between == before, text);
-    book.follow("Finish", world, verdicts).await?;
+    for rule in 1..=CLUSTER_VERSION - before {
+        let book = Book::new(NAME, TEXT).with("RULE", format!("R-{rule}"));
+        book.follow("Finish", world, verdicts).await?;
+    }
     let after = cluster_version(world).await?;
     let text = format!("cluster version {after} once it is finished, {before} before");
-    verdicts.check("the cluster takes up the new version", after > before, text);
+    verdicts.check("the cluster takes up the new version", after == CLUSTER_VERSION, text);
     Ok(())
 }
 

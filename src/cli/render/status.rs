@@ -63,7 +63,9 @@ fn truth(status: &Status, facts: &TerminalInfo) -> String {
     }
     let calm = wrong.is_empty();
     let mut todo = status.todo.iter();
-    let first = todo.next().map_or("nothing to do", String::as_str);
+    // Figures past their target have no line of their own, and an older node sends fewer lines.
+    let otherwise = if is_healthy(status) { "nothing to do" } else { "for details: cryptorun slo" };
+    let first = todo.next().map_or(otherwise, String::as_str);
     let mut lines = if calm { vec!["all within target".to_owned()] } else { wrong };
     lines[0].push_str(&format!(" · YOU: {first}"));
     lines.extend(todo.map(|line| format!("YOU: {line}")));

@@ -9,7 +9,7 @@ use crate::caller::Caller;
 use crate::forward::{self, Forwarded, Hello, Reply, authorize};
 use crate::log::Member;
 use crate::problem::ApiError;
-use cryptorun_core::command::{Command, Found, Outcome, SetClusterVersion};
+use cryptorun_core::command::{Command, Found, Initialize, Outcome, SetClusterVersion};
 use cryptorun_core::config::{CLUSTER_VERSION_MIN, ClusterConfig, ClusterId};
 use cryptorun_core::refusal::Refusal;
 use cryptorun_core::restore::NodeAddress;
@@ -45,18 +45,26 @@ impl Api {
         {
             return Err(Refusal::AlreadyFounded { id }.into());
         }
-        let command = Command::Found(Found { id: self.draw_id(), config: config.clone() });
-        self.read_machine(|machine, _| authorize(machine, &caller.actor, &command))?;
+        let cluster = Found { id: self.draw_id(), config: config.clone() };
+        let found = Command::Found(cluster.clone());
+        self.read_machine(|machine, _| authorize(machine, &caller.actor, &found))?;
         self.fits(&config, request.expect)?;
         let gathered = self.gather(&node_addresses(&config)).await?;
         self.start(&gathered).await?;
-        let (index, outcome) = self.first(caller, command).await?;
-        tracing::info!(name = config.name, index, "the cluster is founded");
-        if gathered.version > CLUSTER_VERSION_MIN {
-            // Nothing is older than it: there is no upgrade to finish.
-            let version = SetClusterVersion { version: gathered.version };
-            self.first(caller, Command::SetClusterVersion(version)).await?;
-        }
+        let version = gathered.version;
+        let initialize = Command::Initialize(Initialize { cluster, version });
+        let (index, outcome) = if initialize.since() <= version {
+            self.first(caller, initialize).await?
+        } else {
+            // A node with an older program needs two commits. A worker's session must not come between.
+            let done = self.first(caller, found).await?;
+            if version > CLUSTER_VERSION_MIN {
+                self.first(caller, Command::SetClusterVersion(SetClusterVersion { version }))
+                    .await?;
+            }
+            done
+        };
+        tracing::info!(name = config.name, index, version, "cluster initialized");
         Ok(Accepted { index, outcome })
     }
 

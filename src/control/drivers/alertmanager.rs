@@ -72,6 +72,7 @@ fn kind(notice: &NoticeSent) -> (&'static str, &'static str) {
         "ended" => ("CryptorunWentWrong", "critical"),
         "isolated" => ("CryptorunRegionCutOff", "critical"),
         "still_isolated" => ("CryptorunRegionCutOffForLong", "critical"),
+        "overdue" => ("CryptorunPromotionOverdue", "critical"),
         "alone" => ("CryptorunMovedAlone", "critical"),
         "long_pause" => ("CryptorunPausedForLong", "warning"),
         _ => ("CryptorunNotifyTest", "info"),

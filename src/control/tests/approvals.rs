@@ -48,7 +48,9 @@ impl Story {
         let kind = problem.kind.rsplit('/').next().unwrap_or_default().to_owned();
         let entry = told.into_iter().last().unwrap();
         assert_eq!((&entry.actor, &entry.subject), (&person(who).actor, &id.to_string()));
-        assert_eq!(entry.detail, format!("{kind}: {}", problem.detail));
+        // Predicates are worded differently for users; the text before them is the same.
+        let subject = problem.detail.split(" is refused: ").next().unwrap_or_default();
+        assert!(entry.detail.starts_with(&format!("{kind}: {subject}")), "{}", entry.detail);
         (status, kind, entry)
     }
 

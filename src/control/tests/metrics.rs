@@ -9,8 +9,8 @@ use cryptorun_platform::metrics::Metrics;
 const ALERTS: &str = include_str!("../../../config/prometheus/alerts.yaml");
 const ALERT_TESTS: &str = include_str!("../../../config/prometheus/alerts.test.yaml");
 
-/// Counted by the listeners, which this world has none of; each of its reasons is there from the start too.
-const OF_LISTENERS: &str = "cryptorun_tls_refused_total";
+/// Counted by listeners and workers, which this world has none of. They are exported from the start too.
+const COUNTED_ELSEWHERE: [&str; 2] = ["cryptorun_tls_refused_total", "cryptorun_trades_lost_total"];
 
 #[tokio::test(start_paused = true)]
 async fn counters_that_alerts_watch_begin_at_zero_as_the_alerts_tests_do() {
@@ -30,7 +30,7 @@ async fn counters_that_alerts_watch_begin_at_zero_as_the_alerts_tests_do() {
             .unwrap_or_else(|| panic!("{counter} is in no test of the alerts"));
         assert!(values.starts_with("0x"), "{series} begins with {values}");
         let series = series.replace(",instance=\"a\"", "").replace("{instance=\"a\"}", "");
-        if counter != OF_LISTENERS {
+        if !COUNTED_ELSEWHERE.contains(&counter) {
             assert!(page.contains(&format!("\n{series} 0\n")), "no {series} 0 in\n{page}");
         }
     }

@@ -227,7 +227,14 @@ async fn a_lost_region_is_asked_for_approved_moved_and_found_again_by_simulation
     assert_eq!((asked.promotion.kind, asked.people_missing), (Kind::Failover, 2));
     assert_eq!(asked.promotion.requester, Actor::Controller);
     let status = story.status("ben").await;
-    assert_eq!(status.todo, ["P-1 waits for 2 more people"]);
+    assert_eq!(status.todo[0], "P-1 waits for 2 more people");
+    // These workers keep no hot scope. Each vacancy and each page has a line with a command.
+    let has_line = |start: &str| {
+        status.todo.iter().any(|line| line.starts_with(start) && line.contains("cryptorun "))
+    };
+    assert!(has_line("hot/us-west-2 has no holder: the worker in us-west-2 does not keep it"));
+    assert!(has_line("hot/us-east-1 has no holder: no worker in us-east-1 renews a session"));
+    assert!(has_line("region_lost us-east-1: bring back"), "{:?}", status.todo);
     assert!(
         status.diagnoses.iter().any(|d| d.class.to_string().starts_with("region_lost us-east-1"))
     );

@@ -1,6 +1,6 @@
 //! One line of the table that tells the truth: a scope, its holder, its sinks, where it could go.
 
-use cryptorun_core::decide::{Loss, MoveRequest, age, behind, decide, fitting_kind};
+use cryptorun_core::decide::{Loss, MoveRequest, Predicate, age, behind, decide, fitting_kind};
 use cryptorun_core::machine::Machine;
 use cryptorun_core::people::OperatorId;
 use cryptorun_core::region::RegionName;
@@ -196,10 +196,10 @@ fn candidates(machine: &Machine, scope: &Scope, by: Option<&OperatorId>) -> Vec<
             };
             let (why, proof_age) = match decide(machine, &ask) {
                 Ok(decision) => {
-                    let first = decision.blocking().next().map(ToString::to_string);
+                    let first = decision.blocking().next().map(Predicate::summary);
                     (first, decision.predicates.iter().filter_map(|p| p.age).max())
                 }
-                Err(refusal) => (Some(refusal.to_string()), None),
+                Err(refusal) => (Some(refusal.explanation()), None),
             };
             Candidate { region: region.clone(), ready: why.is_none(), why, proof_age }
         })

@@ -3,7 +3,6 @@
 
 use super::Command;
 use crate::codec::{CodecError, get, put};
-use crate::config::CLUSTER_VERSION;
 use crate::position::Hash;
 
 /// Writes the tag table once: both directions and the list of all tags come from it.
@@ -25,16 +24,11 @@ macro_rules! tags {
         /// # Errors
         /// It is no such payload, or a newer program wrote it.
         pub fn get_payload(tag: u16, bytes: &[u8]) -> Result<Command, CodecError> {
-            let command = match tag {
+            Ok(match tag {
                 $($tag => Command::$name(get(bytes)?),)*
                 $($unit_tag => get::<()>(bytes).map(|()| Command::$unit)?,)*
                 tag => return Err(CodecError::Newer { what: "command", tag }),
-            };
-            // A program of an earlier version does not know it, whatever its source has.
-            match command.since() > CLUSTER_VERSION {
-                true => Err(CodecError::Newer { what: "command", tag }),
-                false => Ok(command),
-            }
+            })
         }
 
         /// The tag a command is written under.
@@ -60,7 +54,7 @@ tags! {
     22 DecideReview, 23 SetClusterVersion, 25 ProposeRules, 26 ApproveRules, 27 DenyRules,
     28 CancelRules, 29 Restore, 30 SetNodeAddress, 31 PreferLeader,
     32 RemoveNode, 33 TurnedAway, 34 NotificationResult, 35 RestoreRegion, 36 BreakGlass,
-    37 ReviewGlass, 38 Reconcile, 39 ClaimReview, 40 CompareTrades;
+    37 ReviewGlass, 38 Reconcile, 39 ClaimReview, 40 CompareTrades, 41 Initialize;
     24 Tick,
 }
 

@@ -2,7 +2,9 @@
 
 use super::change::{Change, Ways};
 use super::loss::{Loss, age, behind};
-use super::{MoveRequest, Predicate, PredicateName, Requester, Verdict, holder_answers};
+use super::{
+    MoveRequest, Predicate, PredicateName, Requester, Verdict, holder_answers, is_in_place,
+};
 use crate::diagnose::{self, CLOCK_CRITICAL_MS, CLOCK_TARGET_MS, Diagnosis};
 use crate::machine::Machine;
 use crate::people::Actor;
@@ -10,7 +12,7 @@ use crate::promotion::Kind;
 use crate::refusal::Refusal;
 use crate::region::{Link, RegionName};
 use crate::report::{COVERS, ScopeReport};
-use crate::scope::{Mode, Scope};
+use crate::scope::{Mode, Scope, Tier};
 use crate::time::Millis;
 
 /// The leader proposes a tick so often at least: time that has passed is noticed by then.
@@ -27,6 +29,8 @@ pub(super) struct View<'a> {
     gone: Option<Diagnosis>,
     /// Of an emergency: that the holder is there and does nothing, instead.
     unwell: Option<Diagnosis>,
+    /// A vacant scope is to be granted where it is assigned.
+    in_place: bool,
 }
 
 impl<'a> View<'a> {
@@ -36,7 +40,9 @@ impl<'a> View<'a> {
             (None, Kind::Emergency) => diagnose::stalled_holder(machine, scope),
             _ => None,
         };
-        Self { machine, scope, ask, target: machine.sink_of(&ask.to, &scope.id), gone, unwell }
+        let (target, in_place) =
+            (machine.sink_of(&ask.to, &scope.id), is_in_place(machine, scope, ask));
+        Self { machine, scope, ask, target, gone, unwell, in_place }
     }
 
     /// Whether a person stands behind it.
@@ -83,10 +89,13 @@ impl<'a> View<'a> {
     }
 
     pub(super) fn holder(&self) -> Predicate {
-        let ok = self.scope.assigned != self.ask.to;
+        let ok = self.scope.assigned != self.ask.to || self.in_place;
         Predicate {
             value: self.scope.assigned.to_string(),
-            threshold: format!("not {}", self.ask.to),
+            threshold: match self.in_place {
+                true => "any: granted in place".to_owned(),
+                false => format!("not {}", self.ask.to),
+            },
             ..self.predicate(PredicateName::Holder, ok)
         }
     }
@@ -101,6 +110,15 @@ impl<'a> View<'a> {
                 source: format!("renewals of {}", self.scope.assigned),
                 turned_by: either(!answers, [self.holder_back()]),
                 ..self.predicate(PredicateName::Primary, answers)
+            };
+        }
+        if self.in_place {
+            // The detection time keeps a scope from leaving a region too early. This one stays.
+            let is_vacant = self.machine.live_lease(&self.scope.id).is_none();
+            return Predicate {
+                value: if is_vacant { "none" } else { "holds a lease" }.to_owned(),
+                threshold: "none".to_owned(),
+                ..self.predicate(PredicateName::Primary, is_vacant)
             };
         }
         let word = if self.gone.is_some() { "gone" } else { "idle" };
@@ -262,7 +280,7 @@ impl<'a> View<'a> {
 
     /// A failover leaves its holder's region behind: nothing waits for who may not answer.
     fn leaves_behind(&self, region: &RegionName) -> bool {
-        self.ask.kind != Kind::Switchover && *region == self.scope.assigned
+        self.ask.kind != Kind::Switchover && *region == self.scope.assigned && !self.in_place
     }
 
     pub(super) fn behind(&self, loss: &Loss) -> Predicate {
@@ -471,13 +489,17 @@ impl<'a> View<'a> {
             .max()
             .unwrap_or(0);
         let ok = rest == 0 && acted < limits.daily_budget;
+        // Moving a hot scope risks no data, and `feed_stand_in` has a backoff of its own.
+        let is_free = self.scope.id.tier == Tier::Hot
+            && self.scope.mode == Mode::Auto
+            && self.machine.has_cluster_version(4);
         Predicate {
             value: format!("{acted} acts in 24 h, {} of rest left", Millis(rest)),
             threshold: format!(
                 "fewer than {} acts, rested {}",
                 limits.daily_budget, limits.cooldown
             ),
-            hard: !self.has_a_person(),
+            hard: !self.has_a_person() && !is_free,
             turned_by: either(!ok, [Change::PersonAsks]),
             ..self.predicate(PredicateName::Cooldown, ok)
         }

@@ -6,6 +6,7 @@ use crate::path::{HEARD_WITHIN, Path, WINDOW};
 use crate::region::RegionName;
 use crate::report::RegionRecord;
 use crate::time::Millis;
+use std::borrow::Cow;
 
 /// A link that changed more often within [`WINDOW`] is flapping.
 const CHANGES_MAX: u32 = 3;
@@ -14,9 +15,20 @@ const CHANGES_MAX: u32 = 3;
 ///
 /// An end whose own reports do not commit (the leader is at the other end) is judged by the third
 /// region: while that one reaches it, it is only cut off from somebody.
-pub(super) fn links(machine: &Machine, lost: &[RegionName]) -> Vec<Diagnosis> {
-    let records: Vec<&RegionRecord> =
-        fresh(machine).filter(|record| !lost.contains(&record.name)).collect();
+///
+/// Data paths to and from a region `without_worker` are left out: that is no fault of a link.
+pub(super) fn links(
+    machine: &Machine,
+    lost: &[RegionName],
+    without_worker: &[&RegionName],
+) -> Vec<Diagnosis> {
+    let records = fresh(machine).filter(|record| !lost.contains(&record.name));
+    let mut records: Vec<Cow<'_, RegionRecord>> = records.map(Cow::Borrowed).collect();
+    for record in records.iter_mut().filter(|_| !without_worker.is_empty()) {
+        let has_worker = !without_worker.contains(&&record.name);
+        record.to_mut().report.data.retain(|to, _| has_worker && !without_worker.contains(&to));
+    }
+    let records: Vec<&RegionRecord> = records.iter().map(AsRef::as_ref).collect();
     let mut found = Vec::new();
     for (i, a) in records.iter().enumerate() {
         for b in &records[i + 1..] {

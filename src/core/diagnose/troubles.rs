@@ -239,8 +239,14 @@ fn stands(machine: &Machine, session: &Session, scope: &ScopeId) -> Option<Diagn
         return None;
     }
     let lasting = machine.now().log.since(since);
-    let reported = session.report.scopes.get(scope);
-    let waiting = reported.map(|r| r.input.since(r.watermark)).unwrap_or_default();
+    let waiting = if machine.has_cluster_version(4) {
+        "a batch is overdue".to_owned()
+    } else {
+        // Older programs hash this text into the audit chain.
+        let reported = session.report.scopes.get(scope);
+        let span = reported.map(|r| r.input.since(r.watermark)).unwrap_or_default();
+        format!("{span} of input wait")
+    };
     Some(Diagnosis {
         class: Class::StalledWorker { scope: scope.clone(), region: session.region.clone() },
         severity: Severity::Page,
@@ -249,7 +255,7 @@ fn stands(machine: &Machine, session: &Session, scope: &ScopeId) -> Option<Diagn
         doubt: None,
         evidence: vec![
             format!("{} has renewed {renewals} times without progress", session.key.worker),
-            format!("{waiting} of input wait"),
+            waiting,
         ],
     })
 }

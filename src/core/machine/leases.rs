@@ -127,9 +127,18 @@ impl Machine {
         Ok((vec![session.region.clone()], Vec::new()))
     }
 
-    fn recent_regrants(&self, scope: &Scope) -> usize {
+    /// Returns how many regrants count against the limit. After a clean release none does: the limit
+    /// stops a holder that keeps failing.
+    pub fn recent_regrants(&self, scope: &Scope) -> usize {
+        if self.was_released(scope) {
+            return 0;
+        }
         let (now, window) = (self.clock.now.log, self.limits().regrant_window);
         scope.regrants.iter().filter(|at| now.since(**at) < window).count()
+    }
+
+    fn was_released(&self, scope: &Scope) -> bool {
+        self.has_cluster_version(4) && scope.kept_until.is_some()
     }
 
     /// Whether a session of the assigned region may be granted a scope without people: its sink is intact and has
@@ -217,6 +226,10 @@ impl Machine {
             let has = promotion.barrier.unwrap_or_default();
             return Err(Refusal::TailMissing { has: has.seq, needs: handover.end.seq });
         }
+        if self.has_cluster_version(4) {
+            let now = context.now();
+            self.change_scope(context, &promotion.scope, |scope| scope.kept_until = Some(now));
+        }
         let detail = format!("handed over: {}", self.vacate(context, &promotion.scope));
         self.note(context, "vacant", &subject(&promotion.scope, Some(promotion.id)), &detail);
         Ok(Outcome::Done)
@@ -270,8 +283,12 @@ impl Machine {
         let (at, token) = (context.at, from.token);
         let Reservation { candidate, region, promotion, .. } = from;
         let before = self.scopes.get(id).map(|scope| scope.assigned.clone());
+        let was_released = self.scopes.get(id).is_some_and(|scope| self.was_released(scope));
+        let starts_anew = promotion.is_some() && self.has_cluster_version(4);
         self.change_scope(context, id, |scope| {
-            if promotion.is_none() && !scope.history.is_empty() {
+            if starts_anew {
+                scope.regrants.clear();
+            } else if promotion.is_none() && !scope.history.is_empty() && !was_released {
                 scope.regrants.push(at.log);
                 let surplus = scope.regrants.len().saturating_sub(16);
                 scope.regrants.drain(..surplus);
@@ -337,6 +354,7 @@ impl Machine {
         }
         let kept = release.keep_for.map(|span| context.now() + span.min(KEEP_MAX));
         let tells_end = self.has_cluster_version(3) && kept.is_none();
+        let kept = kept.or(self.has_cluster_version(4).then(|| context.now()));
         self.change_scope(context, &release.scope, |scope| {
             scope.kept_until = kept;
             // Another worker of its region may go on: behind all that was written.

@@ -13,7 +13,6 @@ use crate::report::{ScopeReport, WorkerReport};
 use crate::scope::{KnownEnd, Mode, Phase, Scope, ScopeId, Withheld};
 use crate::session::{Session, SessionKey, Stall, worker_named};
 use crate::time::{LogTime, Timing};
-use std::collections::BTreeMap;
 
 /// Renewals in a row without progress after which a lease is not extended (mode `auto`).
 pub const STALLED_MAX: u32 = 3;
@@ -32,14 +31,12 @@ impl Machine {
                 false => Err(Refusal::Expired { session: open.session.to_string() }),
             };
         }
-        let first = SessionKey { worker: open.session.worker.clone(), boot: 0 };
+        self.refuse_duplicate(context, open)?;
         let siblings: Vec<SessionKey> = self
-            .sessions
-            .range(first..)
-            .take_while(|(key, _)| key.worker == open.session.worker)
+            .sessions_of(&open.session)
             // To older programs a worker of the same id was the same worker, wherever it was.
-            .filter(|(_, session)| session.region == open.region || !self.has_cluster_version(3))
-            .map(|(key, _)| key.clone())
+            .filter(|session| session.region == open.region || !self.has_cluster_version(3))
+            .map(|session| session.key.clone())
             .collect();
         for key in siblings {
             if let Some(session) = self.sessions.get_mut(&key) {
@@ -48,21 +45,10 @@ impl Machine {
                 context.touch(RecordKey::Session(key));
             }
         }
-        let session = Session {
-            key: open.session.clone(),
-            region: open.region.clone(),
-            addresses: open.addresses.clone(),
-            opened_at: context.now(),
-            renew_seq: 0,
-            renewed_at: context.now(),
-            barred: false,
-            report: Default::default(),
-            stalled: BTreeMap::new(),
-        };
+        let session = Session::opened(open, context.now());
         context.touch(RecordKey::Session(open.session.clone()));
         self.index.opened(&session);
-        let run_out = self.timing().map(|timing| timing.expiry()).unwrap_or_default();
-        self.index.ends(context.now() + run_out);
+        self.index.ends(context.now() + self.session_expiry());
         self.sessions.insert(open.session.clone(), session);
         context.direct();
         Ok(Outcome::Renewed(self.renewed(&open.session)))

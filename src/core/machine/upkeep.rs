@@ -329,6 +329,7 @@ impl Machine {
             .sessions
             .values()
             .filter(|s| now >= lease::session_expires(s, &timing) && !self.index.holds(&s.key))
+            .filter(|s| self.original_of(s).is_none())
             .map(|s| s.key.clone())
             .collect();
         for key in gone {

@@ -40,6 +40,9 @@ pub(super) fn all(machine: &Machine, promotions: Vec<&Promotion>) -> Vec<Notice>
             found.extend(of_promotion(now, promotion));
         }
     }
+    if machine.has_cluster_version(4) {
+        found.extend(machine.open_promotions().filter_map(|it| of_overdue(machine, it)));
+    }
     found.extend(machine.rules().values().filter(|rule| rule.is_open()).map(of_rule));
     found.extend(machine.schedule().values().filter_map(of_scheduled));
     found.extend(machine.unreviewed_break_glass().values().map(of_glass));
@@ -78,6 +81,16 @@ pub(super) fn all(machine: &Machine, promotions: Vec<&Promotion>) -> Vec<Notice>
         }
     }
     found
+}
+
+fn of_overdue(machine: &Machine, promotion: &Promotion) -> Option<Notice> {
+    let (now, Promotion { id, scope, to, .. }) = (machine.now(), promotion);
+    let (step, due) = promotion.overdue(now.log, machine.session_expiry())?;
+    let key = NoticeKey { subject: Name::new(id.to_string()), event: Event::Overdue, at: due };
+    let text = format!("{id} of {scope} to {to}: step {step} has missed its deadline");
+    let told = Notice::new(key, ago(now, now.log.since(due)), text).urgent(Reach::Ladder);
+    let command = Some(format!("cryptorun replication history {id}"));
+    Some(Notice { scope: Some(scope.clone()), command, ..told })
 }
 
 /// It was to move by night, and did not.

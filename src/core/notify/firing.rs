@@ -19,6 +19,7 @@ pub fn firing(machine: &Machine) -> Vec<Call> {
         | Event::Isolated
         | Event::StillIsolated
         | Event::LongPause
+        | Event::Overdue
         | Event::Alone => true,
         // Nobody ends what went wrong; it is news for so long.
         Event::Ended => notice.urgent && now.since(notice.at.log) < RELEVANT,

@@ -284,6 +284,7 @@ proptest! {
     #[test]
     fn everybody_on_the_ladder_is_notified_once(taken in prop::collection::vec(any::<bool>(), 60)) {
         let mut world = asked(None);
+        world.is_random = true;
         let mut done: BTreeSet<super::CallKey> = BTreeSet::new();
         let mut tries = taken.iter().cycle();
         for _ in 0..30 {

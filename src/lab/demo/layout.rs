@@ -1,13 +1,16 @@
 //! Where everything of the demo is: folder, certificates, ports, links, processes and their files.
 
+mod files;
+mod options;
+
+pub use options::{DemoOptions, REQUESTS_PER_SECOND, RegionLinks};
+
 use super::DemoError;
 use crate::netns::Namespaces;
 use crate::ports::PortBlock;
 use crate::protocol::Addresses;
 use crate::supervisor::{ChildSettings, Supervisor, SupervisorSettings};
-use crate::venue::PAIRS;
 use crate::wan::{HOLD_BYTES, Links, PathSettings, RouteSettings, Wan, WanSettings};
-use cryptorun_core::time::{Millis, Profile, Timing};
 use cryptorun_platform::boxed;
 use cryptorun_platform::clock::{Clock, SystemClock};
 use cryptorun_platform::identity::{Class, SpiffeId};
@@ -31,145 +34,16 @@ pub const CLUSTER: &str = "demo";
 pub const TRUST_DOMAIN: &str = "demo.cryptorun";
 /// What the demo's pager was told, one notice a line.
 const PAGES: &str = "pages.jsonl";
-/// The pager: a line more in the file it is handed.
-const APPEND: &str = r#"printf '%s\n' "$(cat)" >> "$1""#;
 /// A folder with this file was made by an earlier demo and may be emptied.
 const MARK: &str = "cryptorun-demo";
 /// The first of the demo's ports, unless told otherwise.
 pub const BASE_PORT: u16 = 17_400;
+/// The default of `lab venue --pairs`, and all that the first release simulates.
+pub const RELEASED_PAIRS: u8 = 2;
 const PORTS: u16 = 64;
-const LIFE: Duration = Duration::from_secs(7 * 24 * 3600);
+const LIFE: Duration = Duration::from_secs(30 * 24 * 3600);
 const LOG_BYTES_MAX: u64 = 16 << 20;
 const GRACE: Duration = Duration::from_secs(10);
-
-/// Round trips between the regions, in the order east–west, east–Europe, west–Europe.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct RegionLinks(pub [Duration; 3]);
-
-impl RegionLinks {
-    /// No link at all: everybody reaches everybody directly.
-    fn is_none(&self) -> bool {
-        self.0.iter().all(Duration::is_zero)
-    }
-}
-
-impl std::str::FromStr for RegionLinks {
-    type Err = String;
-    fn from_str(text: &str) -> Result<Self, String> {
-        let wrong = || format!("'{text}' is not three round trips in ms like 70/130/140");
-        let parts: Vec<u64> =
-            text.split('/').map(|ms| ms.parse().map_err(|_| wrong())).collect::<Result<_, _>>()?;
-        let [a, b, c] = parts[..] else { return Err(wrong()) };
-        Ok(Self([a, b, c].map(Duration::from_millis)))
-    }
-}
-
-/// What was asked for.
-#[derive(Clone, Debug)]
-pub struct DemoOptions {
-    /// Short times: profile `local`, short detection, small round trips.
-    pub fast: bool,
-    /// Leave everything running at the end, until stopped.
-    pub hold: bool,
-    /// Stop after replication is up; with `hold` this gives a demo to act on.
-    pub setup_only: bool,
-    /// The folder.
-    pub data: PathBuf,
-    /// Round trips; by default 70/130/140 ms, or 5/9/10 with `fast`. All zero: no relays between.
-    pub rtt: Option<RegionLinks>,
-    /// Print JSON instead of lines.
-    pub json: bool,
-    /// Kraken's public endpoint instead of the simulator.
-    pub live: bool,
-    /// Recorded book frames for the simulator.
-    pub frames: Option<PathBuf>,
-    /// First of a block of 64 ports.
-    pub base_port: u16,
-    /// The program to run: this one.
-    pub program: PathBuf,
-    /// Requests a second that a node takes from one identity.
-    pub requests_per_second: u32,
-    /// Keeps history as tables, too.
-    pub tables: bool,
-    /// The simulated market as Binance, Coinbase and OKX tell it, beside Kraken.
-    pub all_venues: bool,
-    /// With a scope for each region's feed, so that another one can stand in.
-    pub feeds: bool,
-    /// So many times as many trades as usual.
-    pub busy: u32,
-    /// How many pairs are traded and followed.
-    pub pairs: u8,
-    /// A namespace for each region; none puts everything on loopback.
-    pub namespaces: Option<Namespaces>,
-}
-
-/// What the demo's own identities never reach.
-pub const REQUESTS_PER_SECOND: u32 = 2000;
-
-impl DemoOptions {
-    /// Three regions for whoever brings them up: on short times, without delays, with what is usual.
-    pub fn lab(program: PathBuf, data: PathBuf, base_port: u16) -> Self {
-        Self {
-            fast: true,
-            hold: false,
-            setup_only: true,
-            data,
-            rtt: Some(RegionLinks([Duration::ZERO; 3])),
-            json: false,
-            live: false,
-            frames: None,
-            base_port,
-            program,
-            requests_per_second: REQUESTS_PER_SECOND,
-            tables: false,
-            all_venues: false,
-            feeds: false,
-            busy: 1,
-            pairs: 2,
-            namespaces: None,
-        }
-    }
-
-    /// The lease and election profile.
-    pub fn profile(&self) -> Profile {
-        if self.fast { Profile::Local } else { Profile::Near }
-    }
-
-    /// As files name it.
-    pub fn profile_word(&self) -> &'static str {
-        if self.fast { "local" } else { "near" }
-    }
-
-    /// Round trips in force.
-    pub fn links(&self) -> RegionLinks {
-        let ms = if self.fast { [5, 9, 10] } else { [70, 130, 140] };
-        self.rtt.unwrap_or(RegionLinks(ms.map(Duration::from_millis)))
-    }
-
-    /// How long a region must be gone before it counts as lost.
-    pub fn detection(&self) -> Millis {
-        if self.fast { Millis::secs(5) } else { Millis::secs(60) }
-    }
-
-    /// Lines for `scopes:`, of the cluster and of each worker.
-    fn feed_scopes(&self) -> String {
-        let regions: &[&str] = if self.feeds { &REGIONS } else { &[] };
-        regions.iter().map(|region| format!("  hot/{region}: {{}}\n")).collect()
-    }
-
-    /// How often a primary seals a batch.
-    pub fn seal_every(&self) -> Millis {
-        if self.fast { Millis::secs(2) } else { Millis::secs(20) }
-    }
-
-    /// A profile that cannot carry the round trips is refused with the arithmetic.
-    fn check(&self) -> Result<(), DemoError> {
-        let timing = Timing::of(self.profile());
-        let longest = self.links().0.into_iter().max().unwrap_or_default();
-        let rtt = Millis::from(longest);
-        timing.check(rtt, Millis(5)).map_err(|wrong| DemoError::Options(wrong.join("\n")))
-    }
-}
 
 /// One region's addresses.
 #[derive(Clone, Debug)]
@@ -357,173 +231,6 @@ impl Lab {
         }
     }
 
-    /// Where `from` reaches a service of `to`: over the link, or at home directly.
-    fn seen(&self, from: &str, to: &Site, purpose: &str, direct: SocketAddr) -> SocketAddr {
-        self.routes
-            .iter()
-            .find(|r| r.from == from && r.to == to.name && r.purpose == purpose)
-            .map_or(direct, |route| route.listen)
-    }
-
-    fn write_files(&self, options: &DemoOptions, venue: VenuePorts) -> Result<(), DemoError> {
-        self.write("cluster.yaml", &self.cluster_yaml(options))?;
-        for site in &self.sites {
-            self.write(&format!("{}.yaml", site.node_process()), &self.node_yaml(site, options))?;
-            let text = self.worker_yaml(site, options, venue);
-            self.write(&format!("{}.yaml", site.worker_process()), &text)?;
-        }
-        Ok(())
-    }
-
-    fn write(&self, name: &str, text: &str) -> Result<(), DemoError> {
-        let path = self.folder.join(name);
-        std::fs::write(&path, text)
-            .map_err(|e| DemoError::cannot(format!("cannot write {}", path.display()), e))
-    }
-
-    fn cluster_yaml(&self, options: &DemoOptions) -> String {
-        let profile = options.profile_word();
-        let rtt = options.links().0.into_iter().max().unwrap_or_default().as_millis();
-        let regions: String = self
-            .sites
-            .iter()
-            .map(|site| {
-                let aliases = cryptorun_core::region::SHIPPED_ALIASES
-                    .iter()
-                    .find(|(name, _)| *name == site.name)
-                    .map_or(String::new(), |(_, aliases)| aliases.join(", "));
-                format!(
-                    "  {}: {{ node: {}, raft: \"{}\", api: \"{}\", aliases: [{aliases}] }}\n",
-                    site.name, site.node, site.node_raft, site.node_api
-                )
-            })
-            .collect();
-        let fresh = if options.fast { "3s" } else { "10s" };
-        let pages = self.pages().display().to_string();
-        let pager = serde_json::json!(["/bin/sh", "-c", APPEND, "page", pages]);
-        let cold = match options.tables {
-            true => "  cold/global:\n    primary: us-east-1\n    mode: approve\n    people: 2\n",
-            false => "",
-        };
-        let feeds = options.feed_scopes();
-        format!(
-            "cluster: {CLUSTER}\nprofile: {profile}\nrtt: {rtt}ms\nregions:\n{regions}people:\n  \
-             ana: {{ roles: [admin] }}\n  ben: {{ roles: [approver] }}\n  eve: {{ roles: [approver] }}\n\
-             scopes:\n  warm/global:\n    primary: us-east-1\n    mode: approve\n    people: 2\n  \
-             warm/eu:\n    primary: eu-west-1\n    members: [eu-west-1]\n    residency: eu-west-1\n    \
-             mode: approve\n    people: 2\n{cold}{feeds}notify:\n  drivers:\n    pager: {{ command: {pager} }}\nlimits:\n  \
-             report_fresh: {fresh}\n  detection: {}ms\n",
-            options.detection().0
-        )
-    }
-
-    fn node_yaml(&self, site: &Site, options: &DemoOptions) -> String {
-        let profile = options.profile_word();
-        let peers: String = self
-            .sites
-            .iter()
-            .filter(|peer| peer.name != site.name)
-            .map(|peer| {
-                format!(
-                    "  - {{ node: {}, region: {}, raft: \"{}\", api: \"{}\", relay: true }}\n",
-                    peer.node,
-                    peer.name,
-                    // On one machine a cut link would be no cut if there were a way past it.
-                    self.seen(site.name, peer, "raft", peer.node_raft),
-                    // Redirects are for clients, which stand in no region.
-                    peer.node_api,
-                )
-            })
-            .collect();
-        let tls = self.identity(&site.node_process());
-        format!(
-            "node: {}\nregion: {}\nprofile: {profile}\ndata: {}\n{}listen:\n  api: {}\n  raft: {}\n  health: {}\n\
-             peers:\n{peers}log:\n  level: info\n  format: text\nlimits:\n  requests_per_second: {}\n\
-             programs: [/]\n",
-            site.node,
-            site.name,
-            self.folder.join(site.node_process()).display(),
-            tls_yaml(&tls),
-            site.node_api,
-            site.node_raft,
-            site.node_health,
-            options.requests_per_second,
-        )
-    }
-
-    fn worker_yaml(&self, site: &Site, options: &DemoOptions, venue: VenuePorts) -> String {
-        let mut control: Vec<&Site> = self.sites.iter().collect();
-        control.sort_by_key(|other| other.name != site.name);
-        let control: String = control
-            .iter()
-            .map(|node| format!("  - \"{}\"\n", self.seen(site.name, node, "api", node.node_api)))
-            .collect();
-        let peers: String = self
-            .sites
-            .iter()
-            .filter(|peer| peer.name != site.name)
-            .map(|peer| {
-                format!(
-                    "  {}: {{ api: \"{}\", data: \"{}\" }}\n",
-                    peer.name,
-                    self.seen(site.name, peer, "worker", peer.worker_api),
-                    self.seen(site.name, peer, "data", peer.worker_data),
-                )
-            })
-            .collect();
-        let told = |(name, path): (&str, &str)| {
-            format!(
-                "  {name}:\n    ws: \"ws://{}/{path}?client={}\"\n    rest: \"http://{}\"\n",
-                venue.websocket, site.name, venue.rest
-            )
-        };
-        let all =
-            [("kraken", "v2"), ("binance", "stream"), ("coinbase", "coinbase"), ("okx", "okx")];
-        let all = all.into_iter().take(if options.all_venues { all.len() } else { 1 });
-        let names: Vec<&str> = all.clone().map(|(name, _)| name).collect();
-        // Kraken alone is what a worker takes by itself, also one of a program that knows no other.
-        let from = match &names[..] {
-            ["kraken"] => String::new(),
-            names => format!(", venues: [{}]", names.join(", ")),
-        };
-        let pairs = PAIRS.iter().take(options.pairs.into());
-        let symbols = pairs.map(|pair| pair.symbol).collect::<Vec<_>>().join(", ");
-        let venues = match options.live {
-            true => String::new(), // The adapter's default is the public endpoint.
-            false => format!("venues:\n{}", all.map(told).collect::<String>()),
-        };
-        // The European group's data resides there: no other worker has a sink of it.
-        let eu = match site.name {
-            "eu-west-1" => "  warm/eu: { symbols: [ETH/USD], residency: eu-west-1 }\n",
-            _ => "",
-        };
-        let every = options.seal_every().0;
-        let (cold, times) = match options.tables {
-            true => (
-                format!("  cold/global: {{ symbols: [{symbols}]{from}, quotes: true }}\n"),
-                // Often, so that a minute has what else takes a day: merged files, checkpoints, clean-up.
-                format!(
-                    "cold: {{ commit_every: {}ms, look_every: {every}ms, keep: {}ms }}\n",
-                    every / 2,
-                    every * 10,
-                ),
-            ),
-            false => (String::new(), String::new()),
-        };
-        let feeds = options.feed_scopes();
-        format!(
-            "region: {}\ndata: {}\n{}listen:\n  api: {}\n  data: {}\n  health: {}\n\
-             control:\n{control}peers:\n{peers}{venues}scopes:\n  \
-             warm/global: {{ symbols: [{symbols}]{from} }}\n{eu}{cold}{feeds}{times}seal_every: {every}ms\nlog: info\n",
-            site.name,
-            self.folder.join(site.worker_process()).display(),
-            tls_yaml(&self.identity(&site.worker_process())),
-            site.worker_api,
-            site.worker_data,
-            site.worker_health,
-        )
-    }
-
     /// The processes, started role by role, stopped in reverse.
     fn plan(&mut self, options: &DemoOptions, venue: VenuePorts) {
         let file = |name: String| self.folder.join(format!("{name}.yaml")).display().to_string();
@@ -582,7 +289,7 @@ impl Lab {
             if options.busy != 1 {
                 args.extend(["--busy".into(), options.busy.to_string()]);
             }
-            if options.pairs != 2 {
+            if options.pairs != RELEASED_PAIRS {
                 args.extend(["--pairs".into(), options.pairs.to_string()]);
             }
             if let Some(frames) = &options.frames {
@@ -600,13 +307,6 @@ impl Lab {
         }
         self.plan = plan;
     }
-}
-
-fn tls_yaml(folder: &Path) -> String {
-    format!(
-        "tls:\n  cert: {0}/cert.pem\n  key: {0}/key.pem\n  ca: {0}/ca.pem\n  crl: {0}/crl.pem\n",
-        folder.display()
-    )
 }
 
 /// The folder, emptied if an earlier demo made it.

@@ -8,8 +8,9 @@ use super::report::Invariant;
 use super::tiers;
 use super::{DemoError, layout::Lab};
 use cryptorun_core::audit;
+use cryptorun_core::people::Actor;
 use cryptorun_core::position::Position;
-use cryptorun_core::scope::{Phase, ScopeId, Tier};
+use cryptorun_core::scope::{Mode, Phase, ScopeId, Tier};
 use cryptorun_core::time::Millis;
 use cryptorun_core::token::Token;
 use cryptorun_core::wire::{Consistency, Fate, Journal, JournalRange, PromotionStatus, Status};
@@ -184,8 +185,13 @@ fn tokens_only_grow(evidence: &Evidence) -> Invariant {
 }
 
 fn nothing_moved_without_people(evidence: &Evidence) -> Invariant {
-    // Whose feed a region is served moves by itself: its trades are everywhere.
-    let asked = |p: &&PromotionStatus| p.promotion.scope.tier != Tier::Hot;
+    let needs_people = |id: &ScopeId| {
+        evidence.status.scopes.iter().any(|scope| scope.scope == *id && scope.mode != Mode::Auto)
+    };
+    // Only the controller moves a scope in mode `auto` without approvals.
+    let asked = |p: &&PromotionStatus| {
+        needs_people(&p.promotion.scope) || p.promotion.requester != Actor::Controller
+    };
     let moved = evidence.promotions.iter().filter(asked);
     let moved: Vec<_> = moved.filter(|p| p.promotion.is_past_grant()).collect();
     let alone: Vec<String> = moved
@@ -194,7 +200,7 @@ fn nothing_moved_without_people(evidence: &Evidence) -> Invariant {
         .map(|p| p.promotion.id.to_string())
         .collect();
     let text = match alone.is_empty() {
-        true => format!("{} moves, each with two people behind it", moved.len()),
+        true => format!("{} moves that needed approval, each with two people", moved.len()),
         false => format!("without two people: {}", alone.join(", ")),
     };
     invariant("nothing moved without people", alone.is_empty() && !moved.is_empty(), text)

@@ -9,22 +9,27 @@ use super::report::StagePrinter;
 use super::tiers;
 use crate::protocol::{Direction, LinkAct};
 use cryptorun_core::diagnose::Class;
-use cryptorun_core::promotion::{Outcome, PromotionId, State};
+use cryptorun_core::plan::Step;
+use cryptorun_core::promotion::{Kind, Outcome, Promotion, PromotionId, State};
 use cryptorun_core::report::FeedState;
 use cryptorun_core::scope::{Phase, Role, ScopeId, Tier};
-use cryptorun_core::time::Millis;
+use cryptorun_core::time::{Millis, WallTime};
 use cryptorun_core::token::Token;
 use cryptorun_core::wire::{Fate, Level, PromotionStatus, ScopeStatus, Status};
 use cryptorun_platform::clock::{BootTime, Clock, SystemClock};
 use serde::Deserialize;
 use serde_json::json;
 use std::collections::BTreeMap;
+use std::fmt;
 use std::time::Duration;
 
 /// Exit code of a line that nobody answered: typing it again is safe (`docs/cli.md`).
 const UNREACHABLE: i32 = 4;
 /// Between two looks.
 const LOOK: Duration = Duration::from_millis(100);
+
+/// How long the demo waits for latencies to meet their targets.
+const LATENCY_PATIENCE: Duration = Duration::from_secs(20);
 
 /// A line of `cryptorun slo -o json`.
 #[derive(Deserialize)]
@@ -33,6 +38,23 @@ struct ServiceLevel {
     what: String,
     /// None where nobody measures it.
     level: Option<Level>,
+    /// Set for a latency.
+    now_ms: Option<u64>,
+    target: String,
+}
+
+impl ServiceLevel {
+    fn is_met(&self) -> bool {
+        self.level == Some(Level::Ok)
+    }
+}
+
+impl fmt::Display for ServiceLevel {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let level = self.level.map_or("not measured".to_owned(), |level| level.to_string());
+        let now = self.now_ms.map_or(level, |ms| Millis(ms).to_string());
+        write!(f, "{} {} is {now}, target {}", self.tier, self.what, self.target)
+    }
 }
 
 /// Tells the whole story.
@@ -42,8 +64,12 @@ pub async fn run(lab: &Lab, options: &DemoOptions) -> Result<(), DemoError> {
     let mut teller = StagePrinter::new(options.json, profile.clone(), rtt.clone());
     let rtt: Vec<String> = rtt.iter().map(ToString::to_string).collect();
     teller.headline(&format!(
-        "cryptorun demo · 3 regions, 3 control nodes, 3 workers, 1 venue · RTT {} ms · profile {profile}{} · \
+        "cryptorun demo · 3 regions, 3 control nodes, 3 workers, {} · RTT {} ms · profile {profile}{} · \
          data in {}",
+        match options.live {
+            true => "Kraken".to_owned(),
+            false => format!("{} pairs at 4 simulated venues", options.pairs),
+        },
         rtt.join("/"),
         if options.fast { " (short detection times)" } else { "" },
         lab.folder.display()
@@ -55,7 +81,9 @@ pub async fn run(lab: &Lab, options: &DemoOptions) -> Result<(), DemoError> {
         story.feed_cut().await?;
         story.files_lost().await?;
         story.switchover().await?;
+        let lost_at = SystemClock.wall();
         story.region_lost().await?;
+        story.automatic_failover(lost_at).await?;
         story.old_primary_back().await?;
         let cut = story.link_cut().await?;
         let invariants = story.proof(cut).await?;
@@ -186,6 +214,10 @@ impl Story<'_> {
     async fn control_plane(&mut self) -> Result<(), DemoError> {
         const STAGE: &str = "control plane";
         self.lab.start("node").await?;
+        self.lab.start("venue").await?;
+        if !self.options.is_released {
+            self.lab.start("worker").await?; // The order of the manual.
+        }
         let begun = SystemClock.boot();
         let config = self.lab.folder.join("cluster.yaml").display().to_string();
         let init = ["cluster", "init", "--expect", "3", "--config", &config];
@@ -208,7 +240,7 @@ impl Story<'_> {
             .await?;
         let leader = status.at.leader.map_or(String::new(), |leader| leader.to_string());
         let line = format!(
-            "{leader} leads, {} of {} voters, founded and committed in {} ms",
+            "{leader} leads, {} of {} voters, initialized in {} ms",
             status.at.voters_up,
             status.at.voters,
             founded.as_millis()
@@ -220,8 +252,9 @@ impl Story<'_> {
 
     async fn feeds(&mut self) -> Result<(), DemoError> {
         const STAGE: &str = "feeds";
-        self.lab.start("venue").await?;
-        self.lab.start("worker").await?;
+        if self.options.is_released {
+            self.lab.start("worker").await?;
+        }
         let feeds = async |ana: &Operator| -> Result<Option<(Vec<String>, FeedState)>, String> {
             let regions = ana.regions().await?;
             let reports = regions.iter().filter_map(|region| region.report.as_ref());
@@ -236,7 +269,7 @@ impl Story<'_> {
                         frames: all().map(|feed| feed.frames).sum(),
                         trades: all().map(|feed| feed.trades).sum(),
                         bad_checksums: all().map(|feed| feed.bad_checksums).sum(),
-                        live: all().all(|feed| feed.trades > 0),
+                        live: feeds.iter().all(|feeds| feeds.values().any(|feed| feed.trades > 0)),
                         ..FeedState::default()
                     };
                     Ok(Some((feeds[0].keys().cloned().collect(), total)))
@@ -274,23 +307,34 @@ impl Story<'_> {
             })
             .unwrap_or_default();
         let mut lines = vec![format!("warm {}", ages.join(" · "))];
+        let mut missed = Vec::new();
         if self.options.tables {
             let levels = self.service_levels(STAGE).await?;
-            lines.push(format!("{levels} service levels of three tiers within target"));
+            missed = levels.iter().filter(|it| !it.is_met()).map(ServiceLevel::to_string).collect();
+            let (met, all) = (levels.len() - missed.len(), levels.len());
+            lines.push(format!("{met} of {all} service levels of three tiers within target"));
+            lines.extend(
+                missed.iter().map(|it| format!("latency target missed on this machine: {it}")),
+            );
         }
-        self.teller.stage(STAGE, lines, &[]);
+        self.teller.stage(STAGE, lines, &[("missed_targets", json!(missed))]);
         Ok(())
     }
 
-    /// How many there are, once all are met.
-    async fn service_levels(&self, stage: &'static str) -> Result<usize, DemoError> {
-        self.until(stage, "every service level", Millis::secs(60), async |ana| {
+    /// Waits for every service level. A latency that stays past its target is returned as it is: on an
+    /// overloaded machine that is no fault of the cluster.
+    async fn service_levels(&self, stage: &'static str) -> Result<Vec<ServiceLevel>, DemoError> {
+        let begun = SystemClock.boot();
+        self.until(stage, "every service level", Millis::mins(2), async |ana| {
             let said = ana.types(&["slo", "-o", "json"]).await.map_err(|e| e.to_string())?;
             let levels: Vec<ServiceLevel> =
                 serde_json::from_str(&said.out).map_err(|_| said.err.clone())?;
-            match levels.iter().find(|level| level.level != Some(Level::Ok)) {
-                None => Ok(Some(levels.len())),
-                Some(missed) => Err(format!("{} {}: {:?}", missed.tier, missed.what, missed.level)),
+            let accepts_latency = SystemClock.boot() - begun > LATENCY_PATIENCE;
+            let blocks =
+                |it: &&ServiceLevel| !(it.is_met() || accepts_latency && it.now_ms.is_some());
+            match levels.iter().find(blocks) {
+                None => Ok(Some(levels)),
+                Some(missed) => Err(missed.to_string()),
             }
         })
         .await
@@ -306,25 +350,9 @@ impl Story<'_> {
 
     async fn switchover(&mut self) -> Result<(), DemoError> {
         const STAGE: &str = "switchover";
-        let (ana, ben) = (&self.people.ana, &self.people.ben);
-        let verb = ["replication", "switchover", "--tier", "warm", "--to", "us-west-2"];
-        let dry = ana.types(&verb).await?;
-        expect_code(STAGE, &dry, 0)?;
-        let said =
-            ana.types(&[&verb[..], &["--execute", "--reason", "kernel update"]].concat()).await?;
-        expect_code(STAGE, &said, 6)?;
-        let id = self.newest(STAGE).await?.promotion.id;
-        let name = id.to_string();
-        let agreed = SystemClock.boot();
-        let said = ben
-            .types(&["replication", "approve", &name, "--yes", "--reason", "looked at the plan"])
-            .await?;
-        if !matches!(said.code, 0 | 6) {
-            expect_code(STAGE, &said, 0)?;
-        }
-        let done = self.ended(STAGE, id, Millis::secs(60)).await?;
-        let took = SystemClock.boot() - agreed;
-        expect_done(STAGE, &done)?;
+        let (done, took) = self.switch_to_west(STAGE, "warm").await?;
+        let (cold, _) = self.switch_to_west(STAGE, "cold").await?;
+        let name = done.promotion.id;
         let pause = done.promotion.measured.write_pause_ms;
         let epochs = self.epochs().await?;
         self.teller.stage(
@@ -336,6 +364,7 @@ impl Story<'_> {
                     pause.map_or("unknown".to_owned(), |ms| Millis(ms).to_string()),
                     done.promotion.loss.rows
                 ),
+                format!("{} cold follows in the same way", cold.promotion.id),
             ],
             &[
                 ("write_pause_ms", json!(pause)),
@@ -345,6 +374,53 @@ impl Story<'_> {
             ],
         );
         self.all_level(STAGE, Millis::secs(60)).await?;
+        Ok(())
+    }
+
+    /// Ana asks and Ben approves. Returns the finished promotion, and the time since the approval.
+    async fn switch_to_west(
+        &self,
+        stage: &'static str,
+        tier: &str,
+    ) -> Result<(PromotionStatus, Duration), DemoError> {
+        let (ana, ben) = (&self.people.ana, &self.people.ben);
+        let verb = ["replication", "switchover", "--tier", tier, "--to", "us-west-2"];
+        expect_code(stage, &ana.types(&verb).await?, 0)?;
+        let execute = [&verb[..], &["--execute", "--reason", "kernel update"]].concat();
+        expect_code(stage, &ana.types(&execute).await?, 6)?;
+        let id = self.waiting(stage).await?.promotion.id;
+        let (name, agreed) = (id.to_string(), SystemClock.boot());
+        let approve = ["replication", "approve", &name, "--yes", "--reason", "looked at the plan"];
+        let said = ben.types(&approve).await?;
+        if !matches!(said.code, 0 | 6) {
+            expect_code(stage, &said, 0)?;
+        }
+        let done = self.ended(stage, id, Millis::secs(60)).await?;
+        expect_done(stage, &done)?;
+        Ok((done, SystemClock.boot() - agreed))
+    }
+
+    /// The cold scope is in mode `auto`: it has left the lost region without any operator.
+    async fn automatic_failover(&mut self, lost_at: WallTime) -> Result<(), DemoError> {
+        const STAGE: &str = "auto failover";
+        let is_wanted = |it: &PromotionStatus| {
+            it.promotion.scope.tier == Tier::Cold && it.promotion.kind == Kind::Failover
+        };
+        let opened = self
+            .until(STAGE, "a failover of cold/global", Millis::secs(60), async |ana| {
+                Ok(ana.promotions().await?.into_iter().find(is_wanted))
+            })
+            .await?;
+        let done = self.ended(STAGE, opened.promotion.id, Millis::mins(3)).await?;
+        expect_done(STAGE, &done)?;
+        let Promotion { id, to, approvals, steps, loss, .. } = &done.promotion;
+        let activated = steps.iter().find(|it| it.step == Step::Activate).and_then(|it| it.ended);
+        let took = activated.map(|at| at.wall.since(lost_at)).unwrap_or_default();
+        let line = format!(
+            "{id} cold (mode auto) → {to}, writing {took} after the loss · {} approvals · loss {loss}",
+            approvals.len()
+        );
+        self.teller.stage(STAGE, vec![line], &[("loss_to_writing_ms", json!(took.0))]);
         Ok(())
     }
 
@@ -429,6 +505,18 @@ impl Story<'_> {
     async fn old_primary_back(&mut self) -> Result<(), DemoError> {
         const STAGE: &str = "old primary back";
         self.lab.supervisor.thaw("us-west-2")?;
+        let feed = ScopeId::new(Tier::Hot, "us-west-2");
+        self.until(STAGE, "the return of hot/us-west-2", Millis::mins(3), async |ana| {
+            let status = ana.status().await?;
+            let holder = scope_of(&status, &feed).and_then(|scope| scope.holder.as_ref());
+            let is_home = holder.is_some_and(|holder| holder.as_str() == "us-west-2");
+            if is_home && status.open.is_empty() {
+                Ok(Some(()))
+            } else {
+                Err(status.todo.join("; "))
+            }
+        })
+        .await?;
         self.all_level(STAGE, Millis::secs(90)).await?;
         let worker = self.lab.site("us-west-2").map(|site| site.worker_api.to_string());
         let journal = self
@@ -448,7 +536,7 @@ impl Story<'_> {
         self.teller.stage(
             STAGE,
             vec![format!(
-                "thawed: follows again · {fenced} late writes fenced · {forked} rows forked · {}",
+                "thawed: follows again and serves its feed · {fenced} late writes fenced · {forked} rows forked · {}",
                 match forks.is_empty() {
                     true => "no fork: it had stopped before it wrote".to_owned(),
                     false => format!("kept and listed: {}", forks.join(", ")),
@@ -534,9 +622,9 @@ impl Story<'_> {
         Ok(invariants)
     }
 
-    async fn newest(&self, stage: &'static str) -> Result<PromotionStatus, DemoError> {
+    async fn waiting(&self, stage: &'static str) -> Result<PromotionStatus, DemoError> {
         self.until(stage, "the request", Millis::secs(10), async |ana| {
-            Ok(ana.promotions().await?.into_iter().max_by_key(|p| p.promotion.id))
+            Ok(ana.promotions().await?.into_iter().find(|p| p.promotion.state == State::Waiting))
         })
         .await
     }

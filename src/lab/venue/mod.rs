@@ -34,6 +34,7 @@ mod tests;
 
 pub use pair::{PAIRS, PAIRS_MAX};
 pub use profile::{Activity, MarketShape, Standing};
+pub use stamp::rfc3339;
 
 use crate::protocol::Exchange;
 use cryptorun_platform::boxed;

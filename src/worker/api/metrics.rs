@@ -109,6 +109,10 @@ fn feeds(api: &Api, page: &Metrics) {
         page.venue_rest_paused_seconds.set(labels, paused.as_secs_f64());
         let pairs = || report.symbols.values();
         page.trades_lost_total.record(labels, pairs().map(|pair| pair.ids_lost).sum());
+        // A count that rose from zero at every start would look like newly halted pairs.
+        if pairs().next().is_none() || !pairs().all(|pair| pair.is_listing_known) {
+            continue;
+        }
         for cause in SetAsideCause::ALL {
             let causes = pairs().filter_map(|pair| pair.set_aside.as_ref());
             let count = u32::try_from(causes.filter(|it| it.cause == cause).count());

@@ -21,6 +21,7 @@ use cryptorun_core::directive::Directive;
 use cryptorun_core::people::PeopleTable;
 use cryptorun_core::position::Position;
 use cryptorun_core::promotion::PromotionId;
+use cryptorun_core::refusal::DUPLICATE_WORKER;
 use cryptorun_core::report::WorkerReport;
 use cryptorun_core::scope::ScopeId;
 use cryptorun_core::session::{SessionKey, WorkerAddresses};
@@ -68,6 +69,10 @@ pub struct SessionClient {
     state: Arc<SessionState>,
     reporter: Arc<dyn Reporter>,
     addresses: WorkerAddresses,
+    /// See [`SessionKey::instance`].
+    instance: u32,
+    /// Why the cluster refuses this process as a duplicate, if it has never had a session.
+    duplicate: tokio::sync::watch::Sender<Option<String>>,
     session: Mutex<Option<Session>>,
     /// The log index of the directives that this session has been told.
     directed: Mutex<Option<u64>>,
@@ -106,6 +111,7 @@ impl SessionClient {
         state: Arc<SessionState>,
         reporter: Arc<dyn Reporter>,
         addresses: WorkerAddresses,
+        instance: u32,
     ) -> Arc<Self> {
         Arc::new(Self {
             platform,
@@ -113,6 +119,8 @@ impl SessionClient {
             state,
             reporter,
             addresses,
+            instance,
+            duplicate: tokio::sync::watch::Sender::new(None),
             session: Mutex::default(),
             directed: Mutex::default(),
             session_changed: tokio::sync::watch::Sender::new(None),
@@ -134,10 +142,18 @@ impl SessionClient {
         stream.abort();
     }
 
+    /// Returns the cluster's reason once it has refused this process as a running worker's duplicate.
+    pub async fn refused_as_duplicate(&self) -> String {
+        let mut reasons = self.duplicate.subscribe();
+        let reason = reasons.wait_for(Option::is_some).await;
+        reason.ok().and_then(|reason| reason.clone()).unwrap_or_default()
+    }
+
     async fn keep(&self) {
+        let mut is_first = true;
         loop {
             self.state.resumed().await;
-            let session = self.open().await;
+            let session = self.open(std::mem::take(&mut is_first)).await;
             tracing::info!(session = %session.key, cluster = %session.cluster, "session opened");
             let lost = self.renew(session.clone()).await;
             let why = match &lost {
@@ -166,11 +182,11 @@ impl SessionClient {
         }
     }
 
-    async fn open(&self) -> Session {
+    async fn open(&self, is_first: bool) -> Session {
         // A timeout for someone who does not know the profile yet.
         let timeout = Timing::of(Profile::Wan).renew_timeout.to_duration();
         loop {
-            let boot = self.platform.random.next_u64();
+            let boot = SessionKey::boot_of(self.instance, self.platform.random.next_u64());
             let request = OpenSessionRequest {
                 boot: format!("{boot:016x}"),
                 addresses: self.addresses.clone(),
@@ -192,7 +208,13 @@ impl SessionClient {
                         other.renewed.session
                     ));
                 }
-                Answer::Refused(problem) => self.no_session(problem.detail),
+                Answer::Refused(problem) => {
+                    // A process that has had a session stays: it may have data that the other lacks.
+                    if is_first && problem.kind.ends_with(DUPLICATE_WORKER) {
+                        self.duplicate.send_replace(Some(problem.detail.clone()));
+                    }
+                    self.no_session(problem.detail);
+                }
                 Answer::NoAnswer(failed) => self.no_session(failed.what),
             }
             let jitter = Duration::from_millis(self.platform.random.below(200));

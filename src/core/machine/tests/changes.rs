@@ -65,6 +65,7 @@ fn wrong() -> impl Strategy<Value = Wrong> {
 
 fn built(wrong: &Wrong) -> World {
     let mut world = World::running(if wrong.observe { Mode::Observe } else { Mode::Approve });
+    world.is_random = true;
     let [target, third] = OTHERS.map(RegionName::from);
     if let Some(secs) = wrong.behind.filter(|_| !wrong.target_down) {
         let now = world.now;

@@ -110,6 +110,7 @@ proptest! {
         events in prop::collection::vec(event(), 1..25),
     ) {
         let mut world = World::running(Mode::Approve);
+        world.is_random = true;
         for event in &events {
             play(&mut world, event);
         }
@@ -135,6 +136,7 @@ proptest! {
         events in prop::collection::vec(event(), 1..25),
     ) {
         let mut world = World::running(Mode::Approve);
+        world.is_random = true;
         for event in &events {
             play(&mut world, event);
         }
@@ -153,6 +155,7 @@ proptest! {
         events in prop::collection::vec(event(), 1..25),
     ) {
         let mut world = World::running(Mode::Approve);
+        world.is_random = true;
         for event in &events {
             play(&mut world, event);
             let (mut at_once, mut by_steps) = (world.machine.clone(), world.machine.clone());
@@ -179,6 +182,7 @@ proptest! {
     #[test]
     fn one_cut_link_moves_no_lease(a in 0usize..3, step in 1usize..3, secs in 1u64..900) {
         let mut world = World::running(Mode::Auto);
+        world.is_random = true;
         let before = world.scope().history.clone();
         let now = world.now;
         world.cut.insert((region(a), region((a + step) % 3)), now);
@@ -194,6 +198,7 @@ proptest! {
         i in 0usize..3, healthy in 0u64..60, after in 62u64..1500,
     ) {
         let mut world = World::running(Mode::Approve);
+        world.is_random = true;
         world.advance(Millis::secs(healthy));
         let now = world.now;
         let lost = world.scope().assigned.clone();

@@ -94,6 +94,8 @@ pub(crate) struct World {
     pub worker_says: BTreeMap<RegionName, fn(&mut WorkerReport)>,
     /// What comes of it when a holder is to take forks back in.
     pub settles: End,
+    /// Driven by a property test, whose audit entries are too varied to pin.
+    pub is_random: bool,
 }
 
 pub(crate) fn config(mode: Mode) -> ClusterConfig {
@@ -186,6 +188,7 @@ impl World {
             offsets: BTreeMap::new(),
             says: BTreeMap::new(),
             worker_says: BTreeMap::new(),
+            is_random: false,
             settles: End::Settled { fates: Fates::default(), trades: 0, at: Position::START },
         };
         let found = Found { id: ClusterId(1), config };
@@ -203,10 +206,14 @@ impl World {
     /// The same, speaking all that this program does.
     pub fn current(mode: Mode) -> Self {
         let mut world = Self::running(mode);
-        if let Some(cluster) = &mut world.machine.cluster {
+        world.upgrade();
+        world
+    }
+
+    pub fn upgrade(&mut self) {
+        if let Some(cluster) = &mut self.machine.cluster {
             cluster.version = CLUSTER_VERSION;
         }
-        world
     }
 
     /// One more worker in a region, with an empty disk.
@@ -334,6 +341,7 @@ impl World {
         }
         let new: Vec<_> =
             self.machine.audit().range(self.audited.seq + 1..).map(|(_, e)| e.clone()).collect();
+        new.iter().filter(|_| !self.is_random).for_each(super::sentences::check);
         let end = crate::audit::verify(self.audited, &new);
         assert_eq!(end, Ok(self.machine.audit_head().end), "the audit chain verifies");
         self.audited = self.machine.audit_head().end;

@@ -181,6 +181,7 @@ async fn keep(acts: impl IntoIterator<Item = Act>) -> Kept {
         state.clone(),
         Arc::new(Nothing),
         WorkerAddresses::default(),
+        0,
     );
     let stop = CancellationToken::new();
     tokio::spawn(client.clone().run(stop.clone()));
@@ -334,7 +335,7 @@ async fn while_no_session_opens_it_is_known_why() {
     let (state, stop) = (SessionState::new(clock), CancellationToken::new());
     let caller = Caller::new(Arc::new(Nobody));
     let (reporter, addresses) = (Arc::new(Nothing), WorkerAddresses::default());
-    let client = SessionClient::new(platform, caller, state.clone(), reporter, addresses);
+    let client = SessionClient::new(platform, caller, state.clone(), reporter, addresses, 0);
     tokio::spawn(client.run(stop.clone()));
     tokio::time::sleep(Duration::from_secs(1)).await;
     let why = "node-0:7400 was not asked; node-1:7400 was not asked";

@@ -1,0 +1,160 @@
+//! Frames that real venues sent, replayed through real workers with shipped timers and mode `auto`.
+//!
+//! The expected counts are those in the recordings' README. There are two labs, because a worker follows
+//! Kraken at one depth, and two recordings each share Binance's and OKX's protocol.
+
+mod recording;
+mod replay;
+
+use crate::Arguments;
+use crate::soak::as_shipped;
+use crate::soak::watch::Watch;
+use crate::verdict::Verdicts;
+use crate::world::{Trouble, Wish, World};
+use cryptorun_core::time::Millis;
+use cryptorun_core::wire::{HotFeed, HotStream};
+use cryptorun_lab::demo::Lab;
+use cryptorun_lab::protocol::Exchange::{Binance, Coinbase, Kraken, Okx};
+use recording::{Recording, Samples};
+use replay::Replay;
+use std::collections::BTreeSet;
+use std::rc::Rc;
+use std::sync::Arc;
+
+/// Checksums and trades that a recording has, by its README.
+type Counts = (u64, u64);
+
+pub async fn run(arguments: &Arguments, verdicts: &mut Verdicts) -> Result<(), Trouble> {
+    let samples = Samples(&arguments.samples);
+    let deep = vec![
+        (samples.kraken_deep()?, (4_269, 0)),
+        (samples.binance("BINANCE_US", "BINANCE_US.http.0.0")?, (0, 11)),
+        (samples.coinbase()?, (0, 107)),
+        (samples.okx("OKX.ws.1.0.gz", "OKX.instruments.trimmed")?, (290, 74)),
+    ];
+    let shallow = vec![
+        (samples.kraken_shallow()?, (510 + 979 + 16, 0)),
+        (samples.binance("BINANCE", "BINANCE.http.0.0.gz")?, (0, 2)),
+        (samples.okx("OKCOIN.ws.1.0", "OKCOIN.instruments")?, (6, 4)),
+    ];
+    for (name, depth, recordings) in
+        [("recorded deep", 1_000, deep), ("recorded shallow", 10, shallow)]
+    {
+        if arguments.wants(name) {
+            verdicts.case(name);
+            play(arguments, name, depth, recordings, verdicts).await?;
+        }
+    }
+    Ok(())
+}
+
+async fn play(
+    arguments: &Arguments,
+    name: &str,
+    depth: u32,
+    recordings: Vec<(Recording, Counts)>,
+    verdicts: &mut Verdicts,
+) -> Result<(), Trouble> {
+    let (recordings, expected): (Vec<Recording>, Vec<Counts>) = recordings.into_iter().unzip();
+    let (replay, _servers) = Replay::serve(recordings).await?;
+    let followed = Arc::clone(&replay);
+    let equip = Rc::new(move |lab: &mut Lab| follow(lab, &followed, depth));
+    let wish = Wish { options: Some(as_shipped), equip: Some(equip), ..Wish::default() };
+    let world = World::up(arguments, name, &wish).await?;
+    let ran = async {
+        let mut watch = Watch::without_alerts(&world).await?;
+        watch.during(Millis(replay.time_left().0 + 2_000)).await;
+        watch.judge_silence(verdicts);
+        for (recording, counts) in replay.recordings.iter().zip(expected) {
+            judge(&world, &replay, recording, counts, verdicts).await?;
+        }
+        Ok::<_, Trouble>(())
+    };
+    let ran = ran.await;
+    verdicts.result("it runs to its end", ran);
+    world.down(verdicts).await;
+    Ok(())
+}
+
+/// Points every worker at the replay and at its pairs.
+fn follow(lab: &Lab, replay: &Replay, depth: u32) -> Result<(), Trouble> {
+    let symbols = |it: &Recording| it.symbols.clone();
+    let all: BTreeSet<String> = replay.recordings.iter().flat_map(symbols).collect();
+    let venues: Vec<&str> = replay.recordings.iter().map(|it| it.exchange.name()).collect();
+    let scope = format!(
+        "{{ symbols: [{}], venues: [{}] }}",
+        Vec::from_iter(all).join(", "),
+        venues.join(", ")
+    );
+    let of_kraken = replay.recordings[0].symbols.first().ok_or(Trouble::new("no pair"))?;
+    for site in &lab.sites {
+        let mut text = String::from("venues:\n");
+        for exchange in replay.recordings.iter().map(|it| it.exchange) {
+            let (name, ws, rest) = (exchange.name(), replay.websocket, replay.rest);
+            let depth =
+                if exchange == Kraken { format!(", depth: {depth}") } else { String::new() };
+            let ws = format!("ws://{ws}/{name}?client={}", site.name);
+            text += &format!("  {name}: {{ ws: \"{ws}\", rest: \"http://{rest}\"{depth} }}\n");
+        }
+        text += &format!("scopes:\n  warm/global: {scope}\n  cold/global: {scope}\n");
+        if site.name == "eu-west-1" {
+            text += &format!("  warm/eu: {{ symbols: [{of_kraken}], residency: eu-west-1 }}\n");
+        }
+        lab.sites.iter().for_each(|it| text += &format!("  hot/{}: {{}}\n", it.name));
+        let path = lab.folder.join(format!("{}.yaml", site.worker_process()));
+        let file = std::fs::read_to_string(&path)?;
+        let (head, _) =
+            file.split_once("venues:\n").ok_or(Trouble::new("the file has no venues"))?;
+        std::fs::write(path, format!("{head}{text}"))?;
+    }
+    Ok(())
+}
+
+async fn judge(
+    world: &World,
+    replay: &Replay,
+    recording: &Recording,
+    (checksums, trades): Counts,
+    verdicts: &mut Verdicts,
+) -> Result<(), Trouble> {
+    let (exchange, venue) = (recording.exchange, recording.exchange.name());
+    let regions = world.ana().regions().await.map_err(Trouble::new)?;
+    for site in &world.lab.sites {
+        let worker = site.worker_api.to_string();
+        let report = regions
+            .iter()
+            .find(|it| it.region.as_str() == site.name)
+            .and_then(|it| it.report.as_ref());
+        let reported =
+            report.and_then(|it| it.feeds.get(venue)).ok_or(Trouble::new("no report"))?;
+        // A worker requests a quiet book again, and its frames are then sent again.
+        let counted = async |world: &World| {
+            let repeated = replay.repeated_checksums(site.name, exchange);
+            let feeds: Vec<HotFeed> = world.ana().of_worker(&worker, "/v1/hot/feeds").await?;
+            let feed = feeds.into_iter().find(|it| it.venue == venue).ok_or("no such feed")?;
+            match feed.checksums_passed.checked_sub(repeated) {
+                Some(passed) if passed == checksums => Ok(Some((passed, feed.checksums_failed))),
+                _ => Err(format!("{} passed, {repeated} repeated", feed.checksums_passed)),
+            }
+        };
+        let counted =
+            world.until(&format!("{checksums} checksums"), Millis::secs(10), counted).await;
+        let name = format!("{venue} in {}", site.name);
+        let Some((passed, failed)) = verdicts.result(&name, counted) else { continue };
+        let streams = world.ana().of_worker::<Vec<HotStream>>(&worker, "/v1/hot/streams").await;
+        let streams = streams.map_err(Trouble::new)?.into_iter().filter(|it| it.venue == venue);
+        let (stored, missing) = streams
+            .fold((0, 0), |(all, missing), it| (all + it.trades, missing + it.missing.len()));
+        let faults = failed + reported.gaps + reported.quarantined + missing as u64;
+        let proof = match exchange {
+            Kraken | Okx => format!("{passed} of {checksums} checksums"),
+            Binance | Coinbase => format!("{} frames", reported.frames),
+        };
+        let evidence = format!(
+            "{proof}, {stored} of {trades} trades; {failed} bad checksums, {} gaps, {} unreadable frames",
+            reported.gaps, reported.quarantined
+        );
+        verdicts.check(&name, stored == trades && faults == 0, evidence);
+    }
+    Ok(())
+}

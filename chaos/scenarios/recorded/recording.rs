@@ -1,0 +1,318 @@
+//! Reads recordings as frames of today's protocols.
+//!
+//! Prices, quantities, ids and checksums stay as recorded. Frames of Kraken's v1 and of Coinbase Exchange
+//! get the envelopes of Kraken's v2 and of Advanced Trade. Every time becomes a placeholder for the replay.
+
+use crate::world::Trouble;
+use cryptorun_core::symbol::Symbol;
+use cryptorun_lab::protocol::Exchange::{self, Binance, Coinbase, Kraken, Okx};
+use cryptorun_lab::protocol::VenueChannel::{self, Book, Trade};
+use serde_json::value::RawValue;
+use serde_json::{Value, json};
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::Read;
+use std::path::Path;
+
+/// Stands for a frame's time in milliseconds, and as RFC 3339.
+pub const MILLIS: &str = "7777777777777";
+pub const RFC3339: &str = "@time";
+
+pub struct Recording {
+    pub exchange: Exchange,
+    pub symbols: BTreeSet<String>,
+    /// The venue's list of pairs.
+    pub listing: String,
+    /// Binance's REST snapshots, by pair.
+    pub books: BTreeMap<String, Value>,
+    pub frames: Vec<Frame>,
+}
+
+pub struct Frame {
+    /// As subscriptions name it.
+    pub pair: String,
+    pub channel: VenueChannel,
+    /// From 0, the start of the recording, to 1. A first snapshot is at 0.
+    pub at: f64,
+    pub text: String,
+    pub has_checksum: bool,
+    /// Its trades as REST lists them.
+    pub rows: Vec<Value>,
+}
+
+impl Frame {
+    fn new(pair: &str, channel: VenueChannel, at: f64, text: String) -> Self {
+        Self { pair: pair.to_owned(), channel, at, text, has_checksum: false, rows: Vec::new() }
+    }
+}
+
+impl Recording {
+    fn new(exchange: Exchange, listing: String) -> Self {
+        Self {
+            exchange,
+            symbols: BTreeSet::new(),
+            listing,
+            books: BTreeMap::new(),
+            frames: Vec::new(),
+        }
+    }
+}
+
+pub struct Samples<'a>(pub &'a Path);
+
+impl Samples<'_> {
+    /// Ten pairs at depth 1000.
+    pub fn kraken_deep(&self) -> Result<Recording, Trouble> {
+        let frames = self.received("KRAKEN.ws.50.0.gz")?;
+        let mut kraken = KrakenBooks::default();
+        frames.iter().try_for_each(|(at, frame)| kraken.add_v1(*at, frame, None))?;
+        Ok(kraken.finish())
+    }
+
+    /// BTC/USD in both versions, and three hard pairs, at depth 10.
+    pub fn kraken_shallow(&self) -> Result<Recording, Trouble> {
+        let mut kraken = KrakenBooks::default();
+        let text = self.read("python-kraken-sdk/orderbook-v2.json.gz")?;
+        let file: BTreeMap<&str, &RawValue> = serde_json::from_str(&text)?;
+        let updates: Vec<&RawValue> = serde_json::from_str(file["updates"].get())?;
+        kraken.precisions.insert("BTC/USD".to_owned(), (1, 8));
+        for (at, frame) in spread([file["init"]].into_iter().chain(updates).collect()) {
+            let mut text = frame.get().to_owned();
+            if let Some(time) =
+                serde_json::from_str::<Value>(&text)?["data"][0]["timestamp"].as_str()
+            {
+                text = text.replace(time, RFC3339);
+            }
+            kraken
+                .frames
+                .push(Frame { has_checksum: true, ..Frame::new("BTC/USD", Book, at, text) });
+        }
+        let file: Value =
+            serde_json::from_str(&self.read("python-kraken-sdk/orderbook-v1.json.gz")?)?;
+        let frames = items(&file["init"]).chain(items(&file["updates"])).collect();
+        // The two versions write prices with different decimals, so they need two names.
+        spread(frames).try_for_each(|(at, frame)| kraken.add_v1(at, frame, Some("BTCV1/USD")))?;
+        for pair in ["xdg-usd", "luna-eur", "gst-eur"] {
+            let text = self.read(&format!("gocryptotrader/kraken-v1-{pair}.jsonl"))?;
+            let frames =
+                text.lines().map(serde_json::from_str).collect::<Result<Vec<Value>, _>>()?;
+            spread(frames).try_for_each(|(at, frame)| kraken.add_v1(at, &frame, None))?;
+        }
+        Ok(kraken.finish())
+    }
+
+    pub fn binance(&self, name: &str, books: &str) -> Result<Recording, Trouble> {
+        let (_, listing) = self.responses(&format!("{name}.instruments.trimmed"))?.remove(0);
+        let mut recording = Recording::new(Binance, listing.to_string());
+        let symbol =
+            |pair: &Value| format!("{}/{}", text(&pair["baseAsset"]), text(&pair["quoteAsset"]));
+        recording.symbols = items(&listing["symbols"]).map(symbol).collect();
+        for (url, book) in self.responses(books)? {
+            let pair = url.split(['=', '&']).nth(1).unwrap_or_default();
+            recording.books.insert(pair.to_owned(), book);
+        }
+        for (at, mut frame) in self.received(&format!("{name}.ws.1.0"))? {
+            let data = &mut frame["data"];
+            let (channel, keys): (_, &[&str]) = match text(&data["e"]) {
+                "depthUpdate" => (Book, &["E"]),
+                "aggTrade" => (Trade, &["E", "T"]),
+                _ => continue,
+            };
+            for key in keys {
+                data[key] = MILLIS.parse::<u64>()?.into();
+            }
+            let (pair, rows) = (
+                text(&data["s"]).to_owned(),
+                Vec::from_iter((channel == Trade).then(|| data.clone())),
+            );
+            recording
+                .frames
+                .push(Frame { rows, ..Frame::new(&pair, channel, at, frame.to_string()) });
+        }
+        Ok(recording)
+    }
+
+    pub fn coinbase(&self) -> Result<Recording, Trouble> {
+        let (_, listing) = self.responses("COINBASE.instruments.trimmed")?.remove(0);
+        let mut recording = Recording::new(Coinbase, listing.to_string());
+        recording.symbols =
+            items(&listing).map(|pair| text(&pair["id"]).replace('-', "/")).collect();
+        let level = |side: &str, price: &Value, quantity: &Value| {
+            let side = if side == "buy" { "bid" } else { "offer" };
+            json!({ "side": side, "price_level": price, "new_quantity": quantity })
+        };
+        for (at, frame) in self.received("COINBASE.ws.28.0.gz")? {
+            let pair = text(&frame["product_id"]);
+            let book = |kind: &str, at, updates: Vec<Value>| {
+                let event = json!({ "type": kind, "product_id": pair, "updates": updates });
+                Frame::new(pair, Book, at, event.to_string())
+            };
+            recording.frames.push(match text(&frame["type"]) {
+                "snapshot" => {
+                    let side = |key, side| items(&frame[key]).map(move |it| level(side, &it[0], &it[1]));
+                    book("snapshot", 0.0, side("bids", "buy").chain(side("asks", "sell")).collect())
+                }
+                "l2update" => {
+                    let changes = items(&frame["changes"]).map(|it| level(text(&it[0]), &it[1], &it[2]));
+                    book("update", at, changes.collect())
+                }
+                "match" | "last_match" => {
+                    let row = json!({ "trade_id": frame["trade_id"], "product_id": pair, "time": RFC3339,
+                        "price": frame["price"], "size": frame["size"], "side": frame["side"] });
+                    let event = json!({ "type": "update", "trades": [row] });
+                    Frame { rows: vec![row], ..Frame::new(pair, Trade, at, event.to_string()) }
+                }
+                _ => continue,
+            });
+        }
+        Ok(recording)
+    }
+
+    /// Derivatives become spot pairs: `UNI-USD-SWAP` is `UNISWAP-USD`.
+    pub fn okx(&self, frames: &str, instruments: &str) -> Result<Recording, Trouble> {
+        let names = |id: &Value| {
+            let parts: Vec<&str> = text(id).split('-').chain(["", ""]).collect();
+            (format!("{}{}", parts[0], parts[2]), parts[1].to_owned())
+        };
+        let (mut recording, mut pairs) = (Recording::new(Okx, String::new()), Vec::new());
+        for (_, list) in self.responses(instruments)? {
+            for mut pair in items(&list["data"]).cloned() {
+                let (base, quote) = names(&pair["instId"]);
+                recording.symbols.insert(format!("{base}/{quote}"));
+                (pair["baseCcy"], pair["quoteCcy"]) = (base.into(), quote.into());
+                pairs.push(pair);
+            }
+        }
+        recording.listing = json!({ "code": "0", "data": pairs }).to_string();
+        for (at, mut frame) in self.received(frames)? {
+            let (channel, name) = match text(&frame["arg"]["channel"]) {
+                _ if !frame["data"].is_array() => continue,
+                "books" => (Book, "books"),
+                "trades" => (Trade, "trades-all"),
+                _ => continue,
+            };
+            let (base, quote) = names(&frame["arg"]["instId"]);
+            let pair = format!("{base}-{quote}");
+            frame["arg"] = json!({ "channel": name, "instId": pair });
+            frame["data"]
+                .as_array_mut()
+                .into_iter()
+                .flatten()
+                .for_each(|it| it["ts"] = MILLIS.into());
+            let rows = items(&frame["data"]).filter(|_| channel == Trade).cloned().collect();
+            let at = if frame["action"] == "snapshot" { 0.0 } else { at };
+            let has_checksum = channel == Book;
+            recording.frames.push(Frame {
+                has_checksum,
+                rows,
+                ..Frame::new(&pair, channel, at, frame.to_string())
+            });
+        }
+        Ok(recording)
+    }
+
+    /// Returns the received frames of a cryptofeed file, each with its place in the recording.
+    fn received(&self, name: &str) -> Result<Vec<(f64, Value)>, Trouble> {
+        let frame = |line: &str| {
+            let (time, text) = line.split_once(": ")?;
+            Some((time.parse::<f64>().ok()?, serde_json::from_str(text).ok()?))
+        };
+        let text = self.read(&format!("cryptofeed/{name}"))?;
+        let frames: Vec<(f64, Value)> = text.lines().filter_map(frame).collect();
+        let (Some(&(first, _)), Some(&(last, _))) = (frames.first(), frames.last()) else {
+            return Err(Trouble::new(format!("{name} has no frames")));
+        };
+        Ok(frames.into_iter().map(|(at, frame)| ((at - first) / (last - first), frame)).collect())
+    }
+
+    /// Returns the URLs and bodies of a cryptofeed file's REST responses; at least one.
+    fn responses(&self, name: &str) -> Result<Vec<(String, Value)>, Trouble> {
+        let response = |line: &str| {
+            let (url, rest) = line.split_once(" -> ")?;
+            Some((url.to_owned(), serde_json::from_str(rest.split_once(": ")?.1).ok()?))
+        };
+        let all: Vec<_> =
+            self.read(&format!("cryptofeed/{name}"))?.lines().filter_map(response).collect();
+        if all.is_empty() { Err(Trouble::new(format!("{name} has no responses"))) } else { Ok(all) }
+    }
+
+    fn read(&self, name: &str) -> Result<String, Trouble> {
+        let path = self.0.join(name);
+        let failed = |error| Trouble::new(format!("cannot read {}: {error}", path.display()));
+        let (mut file, mut text) = (std::fs::File::open(&path).map_err(failed)?, String::new());
+        match name.ends_with(".gz") {
+            true => flate2::read::GzDecoder::new(file).read_to_string(&mut text),
+            false => file.read_to_string(&mut text),
+        }
+        .map_err(failed)?;
+        Ok(text)
+    }
+}
+
+#[derive(Default)]
+struct KrakenBooks {
+    /// Decimals of price and quantity, as the frames write them: checksums are over these digits.
+    precisions: BTreeMap<String, (usize, usize)>,
+    frames: Vec<Frame>,
+}
+
+impl KrakenBooks {
+    fn add_v1(&mut self, at: f64, frame: &Value, name: Option<&str>) -> Result<(), Trouble> {
+        let Some([_, parts @ .., _, pair]) = frame.as_array().map(Vec::as_slice) else {
+            return Ok(());
+        };
+        let symbol = name.unwrap_or(text(pair)).parse::<Symbol>()?.to_string();
+        let levels = |keys: [&'static str; 2]| {
+            parts.iter().flat_map(move |part| keys.into_iter().flat_map(|key| items(&part[key])))
+        };
+        let decimals = |number: &Value| text(number).split_once('.').map_or(0, |it| it.1.len());
+        if let Some(level) = levels(["as", "a"]).next() {
+            self.precisions
+                .entry(symbol.clone())
+                .or_insert((decimals(&level[0]), decimals(&level[1])));
+        }
+        let side = |keys| {
+            let level =
+                |it: &Value| format!(r#"{{"price":{},"qty":{}}}"#, text(&it[0]), text(&it[1]));
+            levels(keys).map(level).collect::<Vec<_>>().join(",")
+        };
+        let checksum = parts.iter().find_map(|part| part["c"].as_str());
+        let (kind, at, field) = match checksum {
+            Some(sum) => ("update", at, format!(r#","checksum":{sum}"#)),
+            None => ("snapshot", 0.0, String::new()),
+        };
+        let (bids, asks) = (side(["bs", "b"]), side(["as", "a"]));
+        let data = format!(
+            r#"{{"symbol":"{symbol}","bids":[{bids}],"asks":[{asks}]{field},"timestamp":"{RFC3339}"}}"#
+        );
+        let text = format!(r#"{{"channel":"book","type":"{kind}","data":[{data}]}}"#);
+        self.frames.push(Frame {
+            has_checksum: checksum.is_some(),
+            ..Frame::new(&symbol, Book, at, text)
+        });
+        Ok(())
+    }
+
+    fn finish(mut self) -> Recording {
+        let pair = |(symbol, (price, qty)): (&String, &(usize, usize))| json!({ "symbol": symbol, "status": "online", "price_precision": price, "qty_precision": qty });
+        let pairs: Vec<Value> = self.precisions.iter().map(pair).collect();
+        let listing =
+            json!({ "channel": "instrument", "type": "snapshot", "data": { "pairs": pairs } });
+        self.frames.sort_by(|a, b| a.at.total_cmp(&b.at));
+        let symbols = self.precisions.into_keys().collect();
+        Recording { symbols, frames: self.frames, ..Recording::new(Kraken, listing.to_string()) }
+    }
+}
+
+/// Places frames that have no receive time at equal distances.
+fn spread<T>(frames: Vec<T>) -> impl Iterator<Item = (f64, T)> {
+    let count = frames.len() as f64;
+    frames.into_iter().enumerate().map(move |(index, frame)| (index as f64 / count, frame))
+}
+
+pub fn items(list: &Value) -> impl Iterator<Item = &Value> {
+    list.as_array().into_iter().flatten()
+}
+
+pub fn text(value: &Value) -> &str {
+    value.as_str().unwrap_or_default()
+}

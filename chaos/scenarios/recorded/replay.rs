@@ -1,0 +1,288 @@
+//! Serves recordings as their venues did: a WebSocket listener, and REST for lists, books and trades.
+//!
+//! Every recording is stretched to the same length, and all regions receive it at the same times. A
+//! subscription starts with all earlier frames of its pair.
+
+use super::recording::{Frame, MILLIS, RFC3339, Recording, items, text};
+use crate::world::Trouble;
+use axum::extract::{Query, State};
+use axum::http::Uri;
+use cryptorun_core::time::{Millis, WallTime};
+use cryptorun_lab::protocol::Exchange::{self, Binance, Coinbase, Kraken, Okx};
+use cryptorun_lab::protocol::VenueChannel::{self, Book, Trade};
+use cryptorun_lab::venue::rfc3339;
+use cryptorun_platform::clock::{Clock, SystemClock};
+use futures_util::{SinkExt, StreamExt};
+use serde_json::{Value, json};
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+use tokio::net::{TcpListener, TcpStream};
+use tokio::task::JoinSet;
+use tokio_tungstenite::tungstenite::Message;
+use tokio_tungstenite::tungstenite::handshake::server::{Request, Response};
+
+/// For the lab to come up.
+const STARTS_AFTER: Millis = Millis::secs(10);
+/// Six batches of the warm tier.
+const LENGTH: Millis = Millis::secs(120);
+const TICK: Duration = Duration::from_millis(20);
+const TICKS_PER_HEARTBEAT: u64 = 50;
+
+pub struct Replay {
+    pub recordings: Vec<Recording>,
+    pub websocket: SocketAddr,
+    pub rest: SocketAddr,
+    loaded: WallTime,
+    /// By client and venue: how often each frame with a checksum was sent.
+    sent: Mutex<BTreeMap<(String, Exchange), BTreeMap<usize, u64>>>,
+}
+
+impl Replay {
+    /// The servers run until the returned set is dropped.
+    pub async fn serve(recordings: Vec<Recording>) -> Result<(Arc<Self>, JoinSet<()>), Trouble> {
+        let (sockets, requests) =
+            (TcpListener::bind("127.0.0.1:0").await?, TcpListener::bind("127.0.0.1:0").await?);
+        let (websocket, rest, loaded) =
+            (sockets.local_addr()?, requests.local_addr()?, SystemClock.wall());
+        let replay = Arc::new(Self { recordings, websocket, rest, loaded, sent: Mutex::default() });
+        let (mut servers, shared) = (JoinSet::new(), Arc::clone(&replay));
+        let routes = axum::Router::new().fallback(respond).with_state(Arc::clone(&replay));
+        servers.spawn(async move { drop(axum::serve(requests, routes).await) });
+        servers.spawn(async move {
+            let mut connections = JoinSet::new();
+            while let Ok((stream, _)) = sockets.accept().await {
+                connections.spawn(connection(Arc::clone(&shared), stream));
+            }
+        });
+        Ok((replay, servers))
+    }
+
+    pub fn time_left(&self) -> Millis {
+        (self.loaded + STARTS_AFTER + LENGTH).since(SystemClock.wall())
+    }
+
+    /// Returns how many frames with a checksum a client was sent more than once.
+    pub fn repeated_checksums(&self, client: &str, exchange: Exchange) -> u64 {
+        let sent = self.sent();
+        sent.get(&(client.to_owned(), exchange))
+            .into_iter()
+            .flatten()
+            .map(|(_, times)| times - 1)
+            .sum()
+    }
+
+    fn sent(&self) -> MutexGuard<'_, BTreeMap<(String, Exchange), BTreeMap<usize, u64>>> {
+        self.sent.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn recording(&self, exchange: Exchange) -> Option<&Recording> {
+        self.recordings.iter().find(|it| it.exchange == exchange)
+    }
+
+    fn due(&self, frame: &Frame) -> WallTime {
+        match frame.at {
+            0.0 => self.loaded,
+            at => self.loaded + STARTS_AFTER + Millis((at * LENGTH.0 as f64) as u64),
+        }
+    }
+
+    fn stamped(&self, frame: &Frame, text: &str) -> String {
+        let ms = self.due(frame).0;
+        text.replace(MILLIS, &ms.to_string()).replace(RFC3339, &rfc3339(ms * 1_000))
+    }
+
+    /// Returns a pair's trades so far, joined by commas.
+    fn rows(&self, exchange: Exchange, pair: &str) -> String {
+        let frames = self.recording(exchange).into_iter().flat_map(|it| &it.frames);
+        let past = frames.filter(|it| it.pair == pair && self.due(it) <= SystemClock.wall());
+        let rows = past.flat_map(|it| it.rows.iter().map(|row| self.stamped(it, &row.to_string())));
+        rows.collect::<Vec<_>>().join(",")
+    }
+}
+
+async fn respond(
+    State(replay): State<Arc<Replay>>,
+    Query(query): Query<BTreeMap<String, String>>,
+    uri: Uri,
+) -> String {
+    let asked = |key: &str| query.get(key).map_or("", String::as_str);
+    let listing =
+        |exchange| replay.recording(exchange).map(|it| it.listing.clone()).unwrap_or_default();
+    match uri.path() {
+        "/0/public/Trades" => {
+            json!({ "error": [], "result": { "PAIR": [], "last": "0" } }).to_string()
+        }
+        "/api/v3/exchangeInfo" => listing(Binance),
+        "/api/v3/aggTrades" => format!("[{}]", replay.rows(Binance, asked("symbol"))),
+        "/api/v3/depth" => {
+            let book = replay.recording(Binance).and_then(|it| it.books.get(asked("symbol")));
+            book.map(Value::to_string).unwrap_or_default()
+        }
+        "/products" => listing(Coinbase),
+        "/api/v5/public/instruments" => listing(Okx),
+        "/api/v5/market/trades" => {
+            format!(r#"{{"code":"0","data":[{}]}}"#, replay.rows(Okx, asked("instId")))
+        }
+        path => format!("[{}]", replay.rows(Coinbase, path.split('/').nth(2).unwrap_or_default())),
+    }
+}
+
+async fn connection(replay: Arc<Replay>, stream: TcpStream) -> Option<()> {
+    let mut uri = Uri::default();
+    #[allow(clippy::result_large_err)] // The signature is tungstenite's.
+    let read_uri = |request: &Request, response: Response| {
+        uri = request.uri().clone();
+        Ok(response)
+    };
+    let mut socket = tokio_tungstenite::accept_hdr_async(stream, read_uri).await.ok()?;
+    let exchange = Exchange::ALL.into_iter().find(|it| uri.path()[1..].starts_with(it.name()))?;
+    let mut subscriber = Subscriber {
+        replay: &replay,
+        recording: replay.recording(exchange)?,
+        client: uri.query()?.trim_start_matches("client=").to_owned(),
+        next: BTreeMap::new(),
+        sequence: 0,
+        out: Vec::new(),
+    };
+    let (mut ticks, mut count) = (tokio::time::interval(TICK), 0_u64);
+    loop {
+        let request = tokio::select! {
+            message = socket.next() => Some(message?.ok()?),
+            _ = ticks.tick() => None,
+        };
+        let now = SystemClock.wall();
+        subscriber.send_due(now);
+        count += u64::from(request.is_none());
+        match request {
+            Some(request) => subscriber.request(request.to_text().ok()?, now),
+            None if count.is_multiple_of(TICKS_PER_HEARTBEAT) => subscriber.heartbeat(now),
+            None => {}
+        }
+        for text in subscriber.out.drain(..) {
+            socket.send(Message::text(text)).await.ok()?;
+        }
+    }
+}
+
+struct Subscriber<'a> {
+    replay: &'a Replay,
+    recording: &'a Recording,
+    client: String,
+    /// By subscription: the index of the next frame to consider.
+    next: BTreeMap<(VenueChannel, String), usize>,
+    /// The number of Coinbase's next frame.
+    sequence: u64,
+    out: Vec<String>,
+}
+
+impl Subscriber<'_> {
+    fn send_due(&mut self, now: WallTime) {
+        let (replay, recording, mut due) = (self.replay, self.recording, Vec::new());
+        for ((channel, pair), next) in &mut self.next {
+            for (index, frame) in recording.frames.iter().enumerate().skip(*next) {
+                if frame.channel == *channel && frame.pair == *pair {
+                    if replay.due(frame) > now {
+                        break;
+                    }
+                    due.push(index);
+                }
+                *next = index + 1;
+            }
+        }
+        due.sort_unstable();
+        for (index, frame) in due.into_iter().map(|index| (index, &recording.frames[index])) {
+            let text = replay.stamped(frame, &frame.text);
+            match (recording.exchange, frame.channel) {
+                (Coinbase, Book) => self.numbered("l2_data", &text, replay.due(frame)),
+                (Coinbase, Trade) => self.numbered("market_trades", &text, replay.due(frame)),
+                _ => self.out.push(text),
+            }
+            if frame.has_checksum {
+                let key = (self.client.clone(), recording.exchange);
+                *replay.sent().entry(key).or_default().entry(index).or_default() += 1;
+            }
+        }
+    }
+
+    fn heartbeat(&mut self, now: WallTime) {
+        match self.recording.exchange {
+            Kraken => self.out.push(json!({ "channel": "heartbeat" }).to_string()),
+            Coinbase => self.numbered("heartbeats", "{}", now),
+            Binance | Okx => {}
+        }
+    }
+
+    fn request(&mut self, request: &str, now: WallTime) {
+        let Ok(request) = serde_json::from_str::<Value>(request) else {
+            return self.out.push("pong".to_owned()); // OKX's ping is not JSON.
+        };
+        let (method, params) = (text(&request["method"]), &request["params"]);
+        match self.recording.exchange {
+            Kraken if method == "ping" => {
+                let pong = json!({ "method": "pong", "time_out": rfc3339(now.0 * 1_000) });
+                self.out.push(pong.to_string());
+            }
+            Kraken if params["channel"] == "instrument" => {
+                self.out.push(self.recording.listing.clone())
+            }
+            Kraken => {
+                for pair in items(&params["symbol"]) {
+                    self.set(params["channel"] == "book", text(pair), method == "subscribe");
+                    let result = json!({ "channel": params["channel"], "symbol": pair });
+                    self.out.push(
+                        json!({ "method": method, "success": true, "result": result }).to_string(),
+                    );
+                }
+            }
+            Binance => {
+                for (pair, kind) in items(params).filter_map(|it| text(it).split_once('@')) {
+                    self.set(kind != "aggTrade", &pair.to_uppercase(), method == "SUBSCRIBE");
+                }
+                self.out.push(json!({ "result": null, "id": request["id"] }).to_string());
+            }
+            Coinbase => {
+                for pair in items(&request["product_ids"]) {
+                    self.set(
+                        request["channel"] == "level2",
+                        text(pair),
+                        request["type"] == "subscribe",
+                    );
+                }
+                let of = |channel| {
+                    Vec::from_iter(self.next.keys().filter(|it| it.0 == channel).map(|it| &it.1))
+                };
+                let all =
+                    json!({ "subscriptions": { "level2": of(Book), "market_trades": of(Trade) } });
+                self.numbered("subscriptions", &all.to_string(), now);
+            }
+            Okx => {
+                for arg in items(&request["args"]) {
+                    self.set(
+                        arg["channel"] == "books",
+                        text(&arg["instId"]),
+                        request["op"] == "subscribe",
+                    );
+                    self.out.push(json!({ "event": request["op"], "arg": arg }).to_string());
+                }
+            }
+        }
+    }
+
+    fn set(&mut self, is_book: bool, pair: &str, is_subscribed: bool) {
+        let key = (if is_book { Book } else { Trade }, pair.to_owned());
+        match is_subscribed {
+            true => self.next.insert(key, 0),
+            false => self.next.remove(&key),
+        };
+    }
+
+    fn numbered(&mut self, channel: &str, event: &str, at: WallTime) {
+        let (time, number) = (rfc3339(at.0 * 1_000), self.sequence);
+        self.sequence += 1;
+        self.out.push(format!(
+            r#"{{"channel":"{channel}","timestamp":"{time}","sequence_num":{number},"events":[{event}]}}"#
+        ));
+    }
+}

@@ -1,0 +1,85 @@
+//! The soak with the primary region killed: warm and cold fail over without an operator, and no trade is
+//! lost or doubled.
+
+use super::{Soak, stored};
+use crate::Arguments;
+use crate::verdict::Verdicts;
+use crate::world::{Trouble, cold};
+use cryptorun_core::people::Actor;
+use cryptorun_core::plan::Step;
+use cryptorun_core::promotion::{Kind, Outcome, Promotion, State};
+use cryptorun_core::scope::{ScopeId, Tier};
+use cryptorun_core::time::{Millis, WallTime};
+use cryptorun_lab::demo::stages::{scope_of, warm};
+use cryptorun_lab::protocol::KillSignal;
+use cryptorun_platform::clock::{Clock, SystemClock};
+
+const PRIMARY: &str = "us-east-1";
+/// After the first commit of the cold tier, and in the middle of the next.
+const KILLED_AFTER: Millis = Millis::secs(230);
+const DOWN_FOR: Millis = Millis::mins(3);
+/// Allowed beyond the detection time.
+const MARGIN: Millis = Millis::secs(15);
+const CALM_WITHIN: Millis = Millis::mins(12);
+
+pub async fn run(arguments: &Arguments, verdicts: &mut Verdicts) -> Result<(), Trouble> {
+    Soak::run("soak-failover", arguments, verdicts, async |soak, verdicts| {
+        let (world, mut watch) = (&soak.world, soak.watch().await?);
+        watch.during(arguments.span.unwrap_or(KILLED_AFTER)).await;
+        watch.judge_silence(verdicts);
+
+        verdicts.part(format!("{PRIMARY} killed"));
+        let (killed_at, mut watch) = (SystemClock.wall(), soak.watch().await?);
+        world.lab.supervisor.kill(PRIMARY, KillSignal::Kill, true)?;
+        watch.during(DOWN_FOR).await;
+        world.lab.supervisor.start_again(PRIMARY)?;
+        let is_calm = watch.until_calm(CALM_WITHIN).await;
+        let after = Millis(watch.elapsed().0 - DOWN_FOR.0);
+        verdicts.note(format!("alerts: {:?}", watch.alerts.keys()));
+        let evidence = format!("{after} after its return; firing: {:?}", watch.firing);
+        verdicts.check("every alert and diagnosis ends", is_calm, evidence);
+
+        let span = soak.begun..SystemClock.wall();
+        stored::judge_event_logs(soak, &span, verdicts).await?;
+        stored::judge_tables(soak, &span, verdicts).await?;
+        let promotions = world.promotions().await?.into_iter().map(|it| it.promotion);
+        let promotions: Vec<Promotion> = promotions.collect();
+        let limit = Millis(world.options.detection().0 + MARGIN.0);
+        for scope in [warm(), cold()] {
+            judge_failover(&scope, &promotions, (killed_at, limit), verdicts);
+        }
+        let (feed, status) = (ScopeId::new(Tier::Hot, PRIMARY), world.status().await?);
+        let holder = scope_of(&status, &feed).and_then(|scope| scope.holder.as_ref());
+        let is_home = holder.is_some_and(|holder| holder.as_str() == PRIMARY);
+        verdicts.check(
+            &format!("{feed} is handed back"),
+            is_home,
+            format!("to do: {:?}", status.todo),
+        );
+        Ok(())
+    })
+    .await
+}
+
+fn judge_failover(
+    scope: &ScopeId,
+    promotions: &[Promotion],
+    (killed_at, limit): (WallTime, Millis),
+    verdicts: &mut Verdicts,
+) {
+    let name = format!("{scope} moves by one automatic failover");
+    let moves: Vec<&Promotion> = promotions.iter().filter(|it| it.scope == *scope).collect();
+    let [only] = moves[..] else {
+        return verdicts.check(&name, false, format!("{} promotions", moves.len()));
+    };
+    let is_automatic = only.requester == Actor::Controller && only.approvals.is_empty();
+    let is_done = only.kind == Kind::Failover && only.state == State::Ended(Outcome::Done);
+    let evidence =
+        format!("{} {} to {}, {} approvals", only.id, only.kind, only.to, only.approvals.len());
+    verdicts.check(&name, is_automatic && is_done, evidence);
+    let activated = only.steps.iter().find(|it| it.step == Step::Activate).and_then(|it| it.ended);
+    let took = activated.map(|at| at.wall.since(killed_at));
+    let evidence = took.map_or("never".to_owned(), |took| format!("after {took}"));
+    let name = format!("{scope} is written elsewhere within {limit}");
+    verdicts.check(&name, took.is_some_and(|took| took <= limit), evidence);
+}

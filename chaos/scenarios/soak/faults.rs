@@ -1,0 +1,198 @@
+//! The soak with each venue fault in turn. A fault raises its own alert and no other, the alert ends, no
+//! lease moves, and other pairs miss nothing.
+
+use super::watch::{Sightings, listed};
+use super::{Soak, stored};
+use crate::Arguments;
+use crate::verdict::Verdicts;
+use crate::world::Trouble;
+use cryptorun_core::time::Millis;
+use cryptorun_core::wire::HotQuote;
+use cryptorun_lab::protocol::Exchange::{self, Binance, Coinbase, Kraken, Okx};
+use cryptorun_lab::protocol::{PairFault, VenueChannel, VenueFault};
+use cryptorun_platform::clock::{Clock, SystemClock};
+use std::collections::BTreeSet;
+
+/// Long enough for a poll of the venue's list, a scrape, and a rule's `for`.
+const LONG: u64 = 170_000;
+const SHORT: u64 = 70_000;
+/// A pair that is set aside is retried after five minutes at most, and `CryptorunTradesLost` lasts as long.
+const CALM_WITHIN: Millis = Millis::mins(7);
+
+struct Case {
+    name: &'static str,
+    faults: Vec<VenueFault>,
+    lasts: Millis,
+    /// As [`super::prometheus::Prometheus::firing`] names it.
+    alert: Option<&'static str>,
+    /// The venue, and the pair unless it is all of them, whose quotes may be stale.
+    affected: Vec<(Exchange, Option<&'static str>)>,
+}
+
+pub async fn run(arguments: &Arguments, verdicts: &mut Verdicts) -> Result<(), Trouble> {
+    Soak::run("soak-faults", arguments, verdicts, async |soak, verdicts| {
+        for case in cases().iter().filter(|case| arguments.wants(case.name)) {
+            verdicts.part(case.name);
+            play(soak, case, verdicts).await?;
+        }
+        verdicts.part("all faults");
+        stored::judge_tables(soak, &(soak.begun..SystemClock.wall()), verdicts).await
+    })
+    .await
+}
+
+fn cases() -> Vec<Case> {
+    let case = |name, ms, alert, faults, affected| Case {
+        name,
+        faults,
+        lasts: Millis(ms),
+        alert,
+        affected,
+    };
+    let pair =
+        |venue, symbol: &str, kind, ms| VenueFault::Pair { venue, symbol: symbol.into(), kind, ms };
+    let of_pair = |name, venue, symbol, kind, alert| {
+        case(
+            name,
+            LONG,
+            Some(alert),
+            vec![pair(venue, symbol, kind, LONG)],
+            vec![(venue, Some(symbol))],
+        )
+    };
+    let maintenance = |name, venue| {
+        let (alert, fault) = (
+            "CryptorunPageDiagnosis provider_outage",
+            VenueFault::Maintenance { venue, ms: 100_000 },
+        );
+        case(name, 100_000, Some(alert), vec![fault], vec![(venue, None)])
+    };
+    let each = |client: &str| {
+        ["us-east-1", "us-west-2", "eu-west-1"].map(|region| Some(format!("{region}/{client}")))
+    };
+    let limited = |name, ban| {
+        // Every region loses the same trades, so each needs REST at once.
+        let drop = |client| VenueFault::Drop { channel: VenueChannel::Trade, frames: 1, client };
+        let mut faults = vec![VenueFault::RateLimit { venue: Binance, ms: LONG, ban }];
+        faults.extend(each("binance").map(drop));
+        case(name, LONG, Some("CryptorunVenueRateLimit binance"), faults, vec![(Binance, None)])
+    };
+    let mut refused = vec![pair(Kraken, "ETH/USD", PairFault::Refuse, LONG)];
+    refused.extend(each("kraken").map(|client| VenueFault::Disconnect { client }));
+    let ticks = Exchange::ALL.map(|venue| pair(venue, "ETH/USD", PairFault::TickSize, SHORT / 2));
+    let stall = VenueFault::Stall { ms: LONG, client: Some("us-west-2/kraken".into()) };
+    vec![
+        case(
+            "no trades at OKX",
+            LONG,
+            None,
+            vec![VenueFault::Quiet { venue: Okx, ms: LONG }],
+            vec![],
+        ),
+        case(
+            "tick size",
+            SHORT,
+            None,
+            ticks.into(),
+            Exchange::ALL.map(|it| (it, Some("ETH/USD"))).into(),
+        ),
+        of_pair(
+            "suspended pair",
+            Binance,
+            "ETH/USD",
+            PairFault::Suspend,
+            "CryptorunPairHalted binance suspended",
+        ),
+        of_pair(
+            "delisted pair",
+            Okx,
+            "C002/USD",
+            PairFault::Delist,
+            "CryptorunPairHalted okx delisted",
+        ),
+        of_pair(
+            "bad book",
+            Kraken,
+            "BTC/USD",
+            PairFault::BadBook,
+            "CryptorunPairSetAside kraken book",
+        ),
+        case(
+            "refused pair",
+            LONG,
+            Some("CryptorunPairSetAside kraken refused"),
+            refused,
+            vec![(Kraken, None)],
+        ),
+        limited("429", false),
+        limited("418", true),
+        maintenance("maintenance at Kraken", Kraken),
+        maintenance("maintenance at Coinbase", Coinbase),
+        case(
+            "silent connection in one region",
+            LONG,
+            Some("CryptorunTicketDiagnosis provider_degraded_local"),
+            vec![stall],
+            vec![(Kraken, None)],
+        ),
+        case(
+            "unreadable row",
+            SHORT,
+            Some("CryptorunTradesLost binance"),
+            vec![pair(Binance, "BTC/USD", PairFault::BadRow, 0)],
+            vec![],
+        ),
+    ]
+}
+
+async fn play(soak: &Soak, case: &Case, verdicts: &mut Verdicts) -> Result<(), Trouble> {
+    let (begun, mut watch) = (SystemClock.wall(), soak.watch().await?);
+    let (halted, mut stale) = (stale_quotes(soak).await?, Sightings::new());
+    for fault in &case.faults {
+        soak.venue.fault(fault).await?;
+    }
+    while watch.elapsed() < case.lasts {
+        watch.sample().await;
+        let is_affected = |(venue, symbol): &(String, String)| {
+            let is = |(at, pair): &(Exchange, Option<&str>)| {
+                at.name() == venue && pair.is_none_or(|pair| pair == symbol)
+            };
+            case.affected.iter().any(is)
+        };
+        for source in stale_quotes(soak).await?.difference(&halted).filter(|it| !is_affected(it)) {
+            let first = format!("after {}", watch.elapsed());
+            stale.entry(format!("{} {}", source.0, source.1)).or_insert(first);
+        }
+    }
+    let has_ended = watch.until_calm(CALM_WITHIN).await;
+    if let (Some(alert), Some(_)) = (case.alert, &soak.prometheus) {
+        let first = watch.alerts.get(alert);
+        let evidence = format!("{alert} {}", first.map_or("never fired", String::as_str));
+        verdicts.check("its alert fires", first.is_some(), evidence);
+    }
+    let samples = format!("{} samples", watch.samples);
+    let others = listed(&watch.alerts, |name| Some(name) != case.alert);
+    verdicts.none("no other alert fires", others, &samples);
+    let after = Millis(watch.elapsed().0 - case.lasts.0);
+    let evidence = format!("{after} after the fault's end; firing: {:?}", watch.firing);
+    verdicts.check("every alert and diagnosis ends", has_ended, evidence);
+    let moved = listed(&watch.moved, |scope| !scope.starts_with("hot/"));
+    verdicts.none("no warm or cold lease moves", moved, &samples);
+    verdicts.none("other pairs keep their quotes", listed(&stale, |_| true), &samples);
+    stored::judge_event_logs(soak, &(begun..SystemClock.wall()), verdicts).await
+}
+
+/// Returns the venues and symbols whose quote is stale in some region.
+async fn stale_quotes(soak: &Soak) -> Result<BTreeSet<(String, String)>, Trouble> {
+    let mut stale = BTreeSet::new();
+    for site in &soak.world.lab.sites {
+        let quotes = soak
+            .world
+            .ana()
+            .of_worker::<Vec<HotQuote>>(&site.worker_api.to_string(), "/v1/hot/quotes")
+            .await;
+        let quotes = quotes.map_err(Trouble::new)?.into_iter();
+        stale.extend(quotes.filter(|quote| quote.stale).map(|quote| (quote.venue, quote.symbol)));
+    }
+    Ok(stale)
+}

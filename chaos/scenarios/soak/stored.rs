@@ -1,0 +1,155 @@
+//! Compares what each region has stored with the venues' own lists.
+
+use super::Soak;
+use crate::venue::units;
+use crate::verdict::Verdicts;
+use crate::world::{Trouble, now, since};
+use cryptorun_archive::trades;
+use cryptorun_core::time::{Millis, WallTime};
+use cryptorun_core::wire::HotStream;
+use cryptorun_lab::demo::{Site, tiers};
+use cryptorun_lab::protocol::Exchange;
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::path::Path;
+use std::time::Duration;
+
+/// A gap may wait this long for its repair.
+const REPAIRED_WITHIN: Millis = Millis::mins(2);
+/// Two commits of the cold tier, and their copying.
+const COMMITTED_WITHIN: Millis = Millis::mins(8);
+const RETRY_AFTER: Duration = Duration::from_secs(5);
+/// From the tables' unit of 10^-18 to [`units`].
+const TABLE_UNIT: u128 = 10_000_000_000;
+
+/// Id, price and quantity.
+type Row = (u64, u128, u128);
+/// By venue and symbol, in order of id.
+type Trades = BTreeMap<(String, String), Vec<Row>>;
+
+/// Checks that every listed trade of the span is in each region's event log exactly once.
+pub async fn judge_event_logs(
+    soak: &Soak,
+    span: &Range<WallTime>,
+    verdicts: &mut Verdicts,
+) -> Result<(), Trouble> {
+    let listed = listed(soak, span).await?;
+    let read = async |site: &Site| event_log(soak, site, &listed).await;
+    judge("event log", soak, &listed, REPAIRED_WITHIN, read, verdicts).await;
+    Ok(())
+}
+
+/// Checks the same of each region's `trades` table, read from its files.
+pub async fn judge_tables(
+    soak: &Soak,
+    span: &Range<WallTime>,
+    verdicts: &mut Verdicts,
+) -> Result<(), Trouble> {
+    let listed = listed(soak, span).await?;
+    let read = async |site: &Site| table(soak, site).await;
+    judge("trades table", soak, &listed, COMMITTED_WITHIN, read, verdicts).await;
+    Ok(())
+}
+
+async fn judge(
+    store: &str,
+    soak: &Soak,
+    listed: &Trades,
+    within: Millis,
+    read: impl AsyncFn(&Site) -> Result<Trades, Trouble>,
+    verdicts: &mut Verdicts,
+) {
+    let (begun, count) = (now(), listed.values().map(Vec::len).sum::<usize>());
+    for site in &soak.world.lab.sites {
+        let problems = loop {
+            let problems = match read(site).await {
+                Ok(_) if count == 0 => vec!["the venues list no trade".to_owned()],
+                Ok(stored) => differences(listed, &stored),
+                Err(error) => vec![error.to_string()],
+            };
+            if problems.is_empty() || since(begun) > within {
+                break problems;
+            }
+            tokio::time::sleep(RETRY_AFTER).await;
+        };
+        let name = format!("every trade is once in the {store} of {}", site.name);
+        verdicts.none(&name, problems, format!("{count} trades of {} sources", listed.len()));
+    }
+}
+
+fn differences(listed: &Trades, stored: &Trades) -> Vec<String> {
+    let differs = |(source, wanted): (&(String, String), &Vec<Row>)| {
+        let ids = wanted.first()?.0..=wanted.last()?.0;
+        let found = stored.get(source).into_iter().flatten().filter(|row| ids.contains(&row.0));
+        let found: Vec<Row> = found.copied().collect();
+        let same = wanted.iter().zip(&found).take_while(|(a, b)| a == b).count();
+        let (venue, symbol) = source;
+        (found != *wanted).then(|| {
+            let (want, has) = (wanted.get(same), found.get(same));
+            format!(
+                "{venue} {symbol} has {} of {}, and {has:?} for {want:?}",
+                found.len(),
+                wanted.len()
+            )
+        })
+    };
+    listed.iter().filter_map(differs).collect()
+}
+
+/// Leaves out the rows that a fault has made unreadable, and sources without a trade.
+async fn listed(soak: &Soak, span: &Range<WallTime>) -> Result<Trades, Trouble> {
+    tokio::time::sleep(Duration::from_secs(1)).await; // Venues publish with a delay.
+    let mut all = Trades::new();
+    for venue in Exchange::ALL.map(Exchange::name) {
+        for symbol in soak.world.options.symbols() {
+            for trade in soak.venue.listed((venue, symbol), span).await? {
+                let row = row(trade.id, &trade.price, &trade.quantity)?;
+                let rows = all.entry((venue.to_owned(), symbol.to_owned())).or_default();
+                rows.extend((!trade.unreadable).then_some(row));
+            }
+        }
+    }
+    Ok(all)
+}
+
+fn row(id: u64, price: &str, quantity: &str) -> Result<Row, Trouble> {
+    Ok((id, units(price).map_err(Trouble::new)?, units(quantity).map_err(Trouble::new)?))
+}
+
+async fn event_log(soak: &Soak, site: &Site, listed: &Trades) -> Result<Trades, Trouble> {
+    let (worker, mut all) = (site.worker_api.to_string(), Trades::new());
+    for ((venue, symbol), wanted) in listed {
+        let (Some(first), Some(last)) = (wanted.first(), wanted.last()) else { continue };
+        let (rows, mut after) =
+            (all.entry((venue.clone(), symbol.clone())).or_default(), first.0 - 1);
+        while after < last.0 {
+            let path =
+                format!("/v1/hot/trades?venue={venue}&symbol={symbol}&after={after}&limit=5000");
+            let page: HotStream =
+                soak.world.ana().of_worker(&worker, &path).await.map_err(Trouble::new)?;
+            for trade in &page.rows {
+                rows.push(row(trade.id, &trade.price, &trade.quantity)?);
+            }
+            after = page.rows.last().map_or(u64::MAX, |trade| trade.id);
+        }
+    }
+    Ok(all)
+}
+
+async fn table(soak: &Soak, site: &Site) -> Result<Trades, Trouble> {
+    let tables = tiers::tables_of_trades(&soak.world.lab, soak.world.ana()).await;
+    let mut tables = tables.map_err(Trouble::new)?.into_iter();
+    let table = tables.find(|table| table.region.as_str() == site.name);
+    let mut all = Trades::new();
+    for (file, hash) in tiers::files(Path::new(&table.ok_or(Trouble::new("no table yet"))?.folder))?
+    {
+        for trade in trades::read(std::fs::read(file)?.into(), hash)? {
+            let [price, quantity] =
+                [trade.price, trade.quantity].map(|it| it.unsigned_abs() / TABLE_UNIT);
+            let source = (trade.venue.into_owned(), trade.symbol.to_string());
+            all.entry(source).or_default().push((trade.id, price, quantity));
+        }
+    }
+    all.values_mut().for_each(|rows| rows.sort_unstable());
+    Ok(all)
+}

@@ -1,0 +1,215 @@
+//! The cause and the next command for each vacant scope and each diagnosis that needs an operator.
+
+use cryptorun_core::diagnose::{Class, Diagnosis, Severity, gone};
+use cryptorun_core::explain::explain;
+use cryptorun_core::feed_stand_in::{HandBack, hand_back};
+use cryptorun_core::machine::Machine;
+use cryptorun_core::people::OperatorId;
+use cryptorun_core::promotion::State;
+use cryptorun_core::region::RegionName;
+use cryptorun_core::scope::{Mode, Scope};
+use cryptorun_core::steps::wanted;
+use cryptorun_core::time::Millis;
+
+/// Returns lines for `status`, the most urgent first.
+pub fn next_steps(
+    machine: &Machine,
+    diagnoses: &[Diagnosis],
+    caller: Option<&OperatorId>,
+) -> Vec<String> {
+    let scopes = || machine.scopes().values().map(|scope| Advice { machine, scope, caller });
+    let mut lines: Vec<String> = scopes().filter_map(|it| it.vacancy()).collect();
+    let needs_operator = |found: &&Diagnosis| {
+        let is_shown = found.confirmed || matches!(found.class, Class::RegionLost { .. });
+        is_shown && found.severity != Severity::Info
+    };
+    lines.extend(diagnoses.iter().filter(needs_operator).filter_map(|it| remedy(&it.class)));
+    lines.extend(scopes().flat_map(|it| it.missing_copies()));
+    lines.extend(scopes().filter_map(|it| it.hand_back()));
+    lines
+}
+
+/// Returns `None` for a class that the scope's own line covers.
+fn remedy(class: &Class) -> Option<String> {
+    let action = match class {
+        Class::HolderLost { .. } | Class::Drained { .. } => return None,
+        Class::IsolatedSelf => "ask a node of another region: cryptorun cluster status".to_owned(),
+        Class::RegionLost { region } => {
+            format!(
+                "bring back the node and the worker of {region}; check with: cryptorun cluster nodes"
+            )
+        }
+        Class::StalledWorker { scope, region } => format!(
+            "read the log of the worker in {region} and restart it; to move the scope: \
+             cryptorun replication explain --tier {scope} --target REGION"
+        ),
+        Class::SlowDisk { region } => {
+            format!(
+                "check the disks in {region}; to move its scopes: cryptorun region drain {region}"
+            )
+        }
+        Class::ClockBad { region } => {
+            format!("correct the clock in {region}; check with: cryptorun slo")
+        }
+        Class::ErrorsHigh { region } | Class::Overloaded { region } => {
+            format!(
+                "check the load and the logs in {region}: cryptorun replication status --region {region}"
+            )
+        }
+        Class::ProviderOutage { .. } | Class::ProviderDegradedLocal { .. } => {
+            "see each region's connection and its last error: cryptorun hot feeds".to_owned()
+        }
+        Class::Flapping { .. } | Class::LinkCut { .. } | Class::OneWayLink { .. } => {
+            "check the network between these regions; no scope moves because of it".to_owned()
+        }
+        Class::WorkerDown { region } => {
+            format!("start it in {region}: cryptorun worker --config worker.yaml")
+        }
+        Class::DuplicateWorker { .. } => {
+            "stop the second process, or give it its own certificate: cryptorun pki issue"
+                .to_owned()
+        }
+        Class::PromotionOverdue { promotion, .. } => {
+            format!(
+                "read the log of the target's worker, and: cryptorun replication history {promotion}"
+            )
+        }
+    };
+    Some(format!("{class}: {action}"))
+}
+
+struct Advice<'a> {
+    machine: &'a Machine,
+    scope: &'a Scope,
+    caller: Option<&'a OperatorId>,
+}
+
+impl Advice<'_> {
+    fn vacancy(&self) -> Option<String> {
+        let Self { machine, scope, .. } = *self;
+        let mut open = machine.open_promotions().filter(|it| it.scope == scope.id);
+        // A request that waits for approval has a line of its own.
+        if machine.live_lease(&scope.id).is_some() || open.any(|it| it.state == State::Waiting) {
+            return None;
+        }
+        let (cause, next) = self.cause_and_next();
+        Some(format!("{} has no holder: {cause}; {next}", scope.id))
+    }
+
+    fn cause_and_next(&self) -> (String, String) {
+        let Self { machine, scope, .. } = *self;
+        let (region, watch) =
+            (&scope.assigned, "follow it: cryptorun replication watch".to_owned());
+        let mut open = machine.open_promotions().filter(|it| it.scope == scope.id);
+        if let Some(moving) = open.find(|it| !it.is_past_grant()) {
+            return (format!("{} is moving it", moving.id), watch);
+        }
+        if let Err(refusal) = machine.may_grant() {
+            return (refusal.explanation(), "check with: cryptorun cluster status".to_owned());
+        }
+        let sinks = scope.policy.members.iter().filter_map(|it| machine.sink_of(it, &scope.id));
+        if let Some(seen) = sinks.map(|(_, it)| it.highest).find(|seen| *seen > scope.highest) {
+            let cause = format!("its copies have token {seen}, which this cluster never granted");
+            let next =
+                "they are from an earlier cluster; restore its backup: cryptorun cluster restore";
+            return (cause, next.to_owned());
+        }
+        let Some((session, report)) = machine.sink_of(region, &scope.id) else {
+            return self.without_worker();
+        };
+        if scope.reservation.is_some() || machine.may_succeed(scope, session) {
+            return (format!("it is being granted in {region}"), watch);
+        }
+        let (regrants, limits) = (machine.recent_regrants(scope), machine.limits());
+        if regrants >= limits.regrant_max as usize {
+            let cause = format!(
+                "its worker in {region} failed again after {regrants} regrants within {} \
+                 (limits.regrant_max)",
+                limits.regrant_window
+            );
+            return (cause, self.command(region));
+        }
+        let cause = format!("the copy in {region} ends at record {} and is behind", report.end.seq);
+        (cause, self.command_elsewhere())
+    }
+
+    fn without_worker(&self) -> (String, String) {
+        let Self { machine, scope, .. } = *self;
+        let region = &scope.assigned;
+        if self.is_unconfigured(region) {
+            let next =
+                "add it to `scopes` in that worker's file, then: cryptorun config check FILE";
+            return (format!("the worker in {region} does not keep it"), next.to_owned());
+        }
+        let is_restarting = scope.kept_until.is_some_and(|until| machine.now().log < until);
+        let cause = match is_restarting {
+            true => format!("its worker in {region} has stopped cleanly"),
+            false => format!("no worker in {region} renews a session"),
+        };
+        let start = "start the worker: cryptorun worker --config worker.yaml";
+        let detection = machine.limits().detection;
+        let next = match gone(machine, scope).filter(|_| scope.policy.members.len() > 1) {
+            None => start.to_owned(),
+            Some(found) if !found.confirmed => {
+                let left = Millis(detection.0.saturating_sub(found.lasting.0));
+                let what = match scope.mode {
+                    Mode::Auto => "the controller fails over",
+                    Mode::Approve | Mode::Observe => "a failover is possible",
+                };
+                format!("{what} in {left}, unless you {start}")
+            }
+            Some(_) if wanted(machine, scope).is_some() => {
+                "the controller is requesting a failover: cryptorun replication watch".to_owned()
+            }
+            Some(_) => self.command_elsewhere(),
+        };
+        (cause, next)
+    }
+
+    /// Returns whether a region's workers report, and none of them keeps the scope.
+    fn is_unconfigured(&self, region: &RegionName) -> bool {
+        let sessions = self.machine.live_sessions();
+        let mut own = sessions.filter(|it| it.region == *region && it.renew_seq > 0).peekable();
+        own.peek().is_some() && own.all(|it| !it.report.scopes.contains_key(&self.scope.id))
+    }
+
+    fn missing_copies(&self) -> Vec<String> {
+        let (id, members) = (&self.scope.id, self.scope.policy.members.iter());
+        let missing = members.filter(|it| **it != self.scope.assigned && self.is_unconfigured(it));
+        let line = |region| {
+            format!("{id} has no copy in {region}: add it to `scopes` in that worker's file")
+        };
+        missing.map(line).collect()
+    }
+
+    fn hand_back(&self) -> Option<String> {
+        let (home, reason) = hand_back(self.machine, self.scope)?;
+        let held = format!("{} is served by {}", self.scope.id, self.scope.assigned);
+        Some(match reason {
+            HandBack::NotAutomatic => format!("{held}; to hand it back, {}", self.command(home)),
+            HandBack::Waits(why) => {
+                format!("{held} and returns to {home} by itself; for now, {why}")
+            }
+        })
+    }
+
+    /// Returns the command that moves the scope to another region, or that explains why none can.
+    fn command_elsewhere(&self) -> String {
+        let (members, assigned) = (&self.scope.policy.members, &self.scope.assigned);
+        let others = || members.iter().filter(|region| *region != assigned);
+        let open = others().chain([assigned]).find(|to| self.open_command(to).is_some());
+        self.command(open.or_else(|| others().next()).unwrap_or(assigned))
+    }
+
+    fn command(&self, to: &RegionName) -> String {
+        let id = &self.scope.id;
+        match self.open_command(to) {
+            Some(command) => format!("run: {command}"),
+            None => format!("run: cryptorun replication explain --tier {id} --target {to}"),
+        }
+    }
+
+    fn open_command(&self, to: &RegionName) -> Option<String> {
+        explain(self.machine, &self.scope.id, to, self.caller.cloned()).ok()?.command
+    }
+}

@@ -1,0 +1,67 @@
+//! Workers that are down or started twice. Older clients cannot read these classes, so they are
+//! reported from cluster version 4.
+
+use super::{Class, Diagnosis, Severity, fresh, other_regions};
+use crate::machine::Machine;
+use crate::region::RegionName;
+use crate::report::RegionRecord;
+use crate::session::Session;
+use crate::time::Millis;
+use std::collections::BTreeMap;
+
+/// A restart takes less.
+const CONFIRMED_AFTER: Millis = Millis::secs(10);
+
+/// Returns the regions whose node reports, whose worker the others have lost, and where no worker renews.
+pub(super) fn down(machine: &Machine) -> BTreeMap<&RegionName, Diagnosis> {
+    let records = fresh(machine).filter(|_| machine.has_cluster_version(4));
+    records.filter_map(|record| Some((&record.name, worker_down(machine, record)?))).collect()
+}
+
+fn worker_down(machine: &Machine, record: &RegionRecord) -> Option<Diagnosis> {
+    let region = &record.name;
+    let keeps_a_scope = machine.scopes().values().any(|it| it.policy.members.contains(region));
+    // The session of a killed worker lives on for a while.
+    let renews = |session: &Session| {
+        let every = machine.timing().map(|timing| timing.renew_every).unwrap_or_default();
+        session.region == *region && machine.now().log.since(session.renewed_at).0 < 2 * every.0
+    };
+    if !keeps_a_scope || machine.live_sessions().any(renews) {
+        return None;
+    }
+    let paths = other_regions(machine, region).filter_map(|other| other.report.data.get(region));
+    let lasting = paths.map(|path| path.down_for()).min().filter(|span| *span > Millis::ZERO)?;
+    Some(Diagnosis {
+        class: Class::WorkerDown { region: region.clone() },
+        severity: Severity::Ticket,
+        lasting,
+        confirmed: lasting >= CONFIRMED_AFTER,
+        doubt: None,
+        evidence: vec![
+            format!("no worker of {region} renews a session, and no other worker reaches one"),
+            format!("the node of {region} reports"),
+        ],
+    })
+}
+
+pub(super) fn duplicates(machine: &Machine) -> impl Iterator<Item = Diagnosis> {
+    machine.sessions().values().filter_map(|refused| {
+        let original = machine.original_of(refused)?;
+        let (worker, now) = (refused.key.worker.to_string(), machine.now().log);
+        Some(Diagnosis {
+            class: Class::DuplicateWorker { worker, region: refused.region.clone() },
+            severity: Severity::Ticket,
+            lasting: now.since(refused.opened_at),
+            confirmed: machine.is_confirmed_duplicate(refused),
+            doubt: None,
+            evidence: vec![
+                format!("{} has the session", original.addresses.api),
+                format!(
+                    "{} has the same certificate and was refused {} ago",
+                    refused.addresses.api,
+                    now.since(refused.renewed_at)
+                ),
+            ],
+        })
+    })
+}

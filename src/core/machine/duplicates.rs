@@ -1,0 +1,82 @@
+//! Two processes with one worker certificate: the one that has a session keeps it.
+//!
+//! A restart on the same host replaces its own session at once. Any other process is refused while that
+//! session lives. Its attempts are kept as a barred session, opened at the first attempt and renewed
+//! by the last, so that `status` can name both addresses.
+
+use super::{ApplyContext, Machine};
+use crate::command::OpenSession;
+use crate::record::RecordKey;
+use crate::refusal::Refusal;
+use crate::session::{Session, SessionKey};
+use crate::time::Millis;
+
+/// How long a refused process is remembered after its last attempt.
+const REMEMBERED_FOR: Millis = Millis::mins(5);
+
+impl Machine {
+    /// Refuses to open a session while another instance of the worker has a live one.
+    pub(super) fn refuse_duplicate(
+        &mut self,
+        context: &mut ApplyContext,
+        open: &OpenSession,
+    ) -> Result<(), Refusal> {
+        if !self.has_cluster_version(4) {
+            return Ok(());
+        }
+        let is_own = |session: &&Session| session.key.instance() == open.session.instance();
+        let siblings = || self.sessions_of(&open.session).filter(|it| it.region == open.region);
+        let is_live = |session: &&Session| self.live_session(&session.key).is_some();
+        let Some(holder) = siblings().filter(|it| !is_own(it)).find(is_live) else { return Ok(()) };
+        let (worker, address) = (holder.key.worker.to_string(), holder.addresses.api.clone());
+        // By address: an older program has no instance, and its attempts would each get a record.
+        let earlier =
+            siblings().find(|it| it.addresses == open.addresses && self.original_of(it).is_some());
+        let (mut attempts, now) = (earlier.cloned(), context.now());
+        if attempts.is_none() {
+            let detail = format!("{} refused: {address} has the session", open.addresses.api);
+            self.note(context, "duplicate_worker", &open.session.to_string(), &detail);
+        }
+        let attempts = attempts.get_or_insert_with(|| Session::opened(open, now));
+        if now.since(attempts.renewed_at) > self.session_expiry() {
+            attempts.opened_at = now;
+        }
+        (attempts.renewed_at, attempts.barred) = (now, true);
+        context.touch(RecordKey::Session(attempts.key.clone()));
+        self.sessions.insert(attempts.key.clone(), attempts.clone());
+        Err(match self.is_confirmed_duplicate(attempts) {
+            true => Refusal::DuplicateWorker { worker, address },
+            false => Refusal::SessionOpen { worker, address },
+        })
+    }
+
+    /// Returns the live session that caused `refused` to be refused lately, if that is what it records.
+    pub fn original_of(&self, refused: &Session) -> Option<&Session> {
+        let is_recent = self.clock.now.log.since(refused.renewed_at) < REMEMBERED_FOR;
+        if !self.has_cluster_version(4) || !refused.barred || refused.renew_seq > 0 || !is_recent {
+            return None;
+        }
+        self.sessions_of(&refused.key).find(|other| {
+            other.region == refused.region
+                && other.key.instance() != refused.key.instance()
+                && other.opened_at <= refused.opened_at
+                && self.live_session(&other.key).is_some()
+        })
+    }
+
+    /// Returns whether the attempts have lasted longer than the session of a dead process could.
+    pub fn is_confirmed_duplicate(&self, refused: &Session) -> bool {
+        refused.renewed_at.since(refused.opened_at) > self.session_expiry()
+    }
+
+    /// Returns the sessions of all workers with the same id, in any region.
+    pub(super) fn sessions_of(&self, key: &SessionKey) -> impl Iterator<Item = &Session> {
+        let of = |boot| SessionKey { worker: key.worker.clone(), boot };
+        self.sessions.range(of(0)..=of(u64::MAX)).map(|(_, session)| session)
+    }
+
+    /// Returns how long a session lives without a renewal.
+    pub fn session_expiry(&self) -> Millis {
+        self.timing().map(|timing| timing.expiry()).unwrap_or_default()
+    }
+}

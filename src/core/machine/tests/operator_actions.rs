@@ -1,0 +1,192 @@
+//! Ordinary operator actions and mistakes do not stop writes, and missed deadlines raise an alarm.
+
+use super::world::{World, config, warm};
+use crate::command::{
+    Answer, Approve, Command, Found, Initialize, OpenSession, Outcome, Release, RequestPromotion,
+};
+use crate::config::{CLUSTER_VERSION, ClusterId};
+use crate::diagnose::{Class, Diagnosis, diagnose};
+use crate::notify::Event;
+use crate::notify::due::notices;
+use crate::people::Actor;
+use crate::plan::Step;
+use crate::promotion::{self, Kind, State};
+use crate::refusal::Refusal;
+use crate::scope::Mode;
+use crate::session::{SessionKey, WorkerAddresses};
+use crate::time::Millis;
+
+const EAST: &str = "us-east-1";
+
+fn stop_worker(world: &mut World) {
+    world.workers.get_mut(EAST).unwrap().up = false;
+}
+
+fn start_worker(world: &mut World) {
+    world.workers.get_mut(EAST).unwrap().restart();
+    world.advance(Millis::secs(5));
+}
+
+fn crash_and_restart(world: &mut World) {
+    stop_worker(world);
+    world.advance(Millis::secs(15));
+    start_worker(world);
+}
+
+fn restart_cleanly(world: &mut World) {
+    let lease = world.scope().lease.clone().unwrap();
+    let (end, keep_for) = (world.workers[EAST].end, Some(Millis::secs(30)));
+    let actor = Actor::Worker(lease.holder.worker.to_string());
+    let release =
+        Release { session: lease.holder, scope: warm(), token: lease.token, end, keep_for };
+    world.propose(actor, Command::Release(release)).answer.unwrap();
+    start_worker(world);
+}
+
+fn ask_in_place(world: &mut World) -> Answer {
+    let (kind, scope, to) = (Kind::Failover, warm(), EAST.into());
+    let request = RequestPromotion { kind, scope, from: None, to, reason: None, plan: None };
+    world.by("ana", Command::RequestPromotion(request))
+}
+
+fn open_second_process(world: &mut World, random: u64) -> Answer {
+    let worker = format!("w-{EAST}");
+    let session =
+        SessionKey { worker: worker.as_str().into(), boot: SessionKey::boot_of(7, random) };
+    let addresses = WorkerAddresses { api: "second:1".into(), data: "second:2".into() };
+    let open = OpenSession { session, region: EAST.into(), addresses };
+    world.propose(Actor::Worker(worker), Command::OpenSession(open)).answer
+}
+
+fn confirmed(world: &World) -> Vec<Diagnosis> {
+    diagnose(&world.machine).into_iter().filter(|found| found.confirmed).collect()
+}
+
+#[test]
+fn initialization_sets_the_version_in_the_same_commit() {
+    let mut world = World::new(Mode::Auto);
+    world.lose_the_cluster();
+    let cluster = Found { id: ClusterId(2), config: config(Mode::Auto) };
+    let mut initialize = |version| {
+        let command = Command::Initialize(Initialize { cluster: cluster.clone(), version });
+        world.propose(Actor::Node(1), command).answer
+    };
+    assert!(matches!(initialize(CLUSTER_VERSION + 1), Err(Refusal::Version { .. })));
+    assert_eq!(initialize(CLUSTER_VERSION), Ok(Outcome::Done));
+    assert!(matches!(initialize(CLUSTER_VERSION), Err(Refusal::AlreadyFounded { .. })));
+    assert_eq!(world.machine.cluster().unwrap().version, CLUSTER_VERSION);
+}
+
+#[test]
+fn clean_restarts_do_not_count_against_the_regrant_limit() {
+    let mut world = World::current(Mode::Approve);
+    for restart in 0..8 {
+        restart_cleanly(&mut world);
+        assert_eq!(world.holder(), Some(EAST.into()), "restart {restart}");
+    }
+    for _ in 0..world.machine.limits().regrant_max {
+        crash_and_restart(&mut world);
+        assert_eq!(world.holder(), Some(EAST.into()));
+    }
+    restart_cleanly(&mut world);
+    assert_eq!(world.holder(), Some(EAST.into()), "a clean restart is granted even at the limit");
+    crash_and_restart(&mut world);
+    assert_eq!(world.holder(), None, "crashes still count");
+}
+
+#[test]
+fn vacant_scope_is_granted_in_place_with_approval() {
+    let mut world = World::current(Mode::Approve);
+    assert!(matches!(ask_in_place(&mut world), Err(Refusal::AlreadyThere { .. })));
+    (0..=world.machine.limits().regrant_max).for_each(|_| crash_and_restart(&mut world));
+    let Ok(Outcome::Promotion { id, people_missing: 1 }) = ask_in_place(&mut world) else {
+        panic!("the request was not opened");
+    };
+    world.advance(Millis::secs(5));
+    assert_eq!(world.holder(), None, "it needs its approvals");
+    let approval = Approve { promotion: id, reason: Some("repaired".into()), certificate: None };
+    world.by("ben", Command::Approve(approval)).unwrap();
+    world.advance(Millis::secs(30));
+    assert_eq!(world.holder(), Some(EAST.into()));
+    assert_eq!(world.machine.promotions()[&id].state, State::Ended(promotion::Outcome::Done));
+    assert!(world.machine.open_reviews().next().is_none() && confirmed(&world).is_empty());
+    crash_and_restart(&mut world);
+    assert_eq!(world.holder(), Some(EAST.into()), "the limit starts anew");
+}
+
+#[test]
+fn second_process_with_the_same_certificate_is_refused_and_named() {
+    let mut world = World::current(Mode::Auto);
+    let (lease, audited) = (world.scope().lease.clone(), world.machine.audit_head().end.seq);
+    assert!(matches!(open_second_process(&mut world, 0), Err(Refusal::SessionOpen { .. })));
+    assert_eq!(confirmed(&world), [], "the first process may have crashed");
+    let answers: Vec<Answer> = (1..30)
+        .map(|attempt| {
+            world.advance(Millis::secs(1));
+            open_second_process(&mut world, attempt)
+        })
+        .collect();
+    assert!(matches!(answers.last(), Some(Err(Refusal::DuplicateWorker { .. }))), "{answers:?}");
+    assert_eq!(world.machine.audit_head().end.seq, audited + 1, "one entry for all attempts");
+    world.advance(Millis::mins(1));
+    let [found] = &confirmed(&world)[..] else { panic!("{:?}", confirmed(&world)) };
+    assert!(found.sentence().contains("second:1 has the same certificate"), "{}", found.sentence());
+    assert_eq!(world.scope().lease, lease);
+    world.advance(Millis::mins(5));
+    assert_eq!((confirmed(&world), world.machine.sessions().len()), (vec![], 3));
+}
+
+#[test]
+fn worker_that_moved_to_another_host_gets_a_session_once_the_old_one_has_expired() {
+    let mut world = World::current(Mode::Auto);
+    stop_worker(&mut world);
+    let opened = (0..60).find(|attempt| {
+        let answer = open_second_process(&mut world, *attempt);
+        assert!(!matches!(answer, Err(Refusal::DuplicateWorker { .. })));
+        world.advance(Millis(500));
+        answer.is_ok()
+    });
+    assert!(opened.is_some_and(|attempt| attempt * 500 <= world.machine.session_expiry().0 + 500));
+    assert!(!diagnose(&world.machine).iter().any(|it| it.class.as_str() == "duplicate_worker"));
+}
+
+#[test]
+fn activation_that_misses_its_deadline_pages_until_it_finishes() {
+    let mut world = World::current(Mode::Approve);
+    let id = world.switchover("us-west-2");
+    world.worker_says.insert("us-west-2".into(), |report| {
+        report.scopes.values_mut().for_each(|scope| scope.first_visible = None);
+    });
+    world.approve("ben", id).unwrap();
+    world.advance(Millis::secs(50));
+    assert_eq!(confirmed(&world), []);
+    world.advance(Millis::secs(30));
+    let classes: Vec<Class> = confirmed(&world).into_iter().map(|found| found.class).collect();
+    assert_eq!(
+        classes,
+        [Class::PromotionOverdue { promotion: id, scope: warm(), step: Step::Activate }]
+    );
+    let is_notified = |world: &World| {
+        notices(&world.machine).iter().any(|it| it.key.event == Event::Overdue && it.urgent)
+    };
+    assert!(is_notified(&world));
+    world.worker_says.clear();
+    world.advance(Millis::secs(5));
+    assert!(confirmed(&world).is_empty() && !is_notified(&world));
+}
+
+#[test]
+fn stopped_worker_is_not_called_a_broken_link() {
+    let mut world = World::current(Mode::Approve);
+    world.workers.get_mut("eu-west-1").unwrap().up = false;
+    for region in [EAST, "us-west-2"] {
+        world.says.insert(region.into(), |report| {
+            let path = report.data.get_mut("eu-west-1").unwrap();
+            path.reach = crate::path::Reach::Down { for_ms: Millis::secs(20) };
+        });
+    }
+    world.advance(Millis::secs(20));
+    let mut classes: Vec<Class> = confirmed(&world).into_iter().map(|found| found.class).collect();
+    classes.retain(|class| !matches!(class, Class::HolderLost { .. }));
+    assert_eq!(classes, [Class::WorkerDown { region: "eu-west-1".into() }]);
+}

@@ -1,0 +1,199 @@
+//! The configuration files of a lab's cluster, nodes and workers.
+
+use super::{CLUSTER, DemoOptions, Lab, Site, VenuePorts};
+use crate::demo::DemoError;
+use cryptorun_core::scope::Tier;
+use std::net::SocketAddr;
+use std::path::Path;
+
+/// The pager: a line more in the file it is handed.
+const APPEND: &str = r#"printf '%s\n' "$(cat)" >> "$1""#;
+
+impl Lab {
+    /// Where `from` reaches a service of `to`: over the link, or at home directly.
+    fn seen(&self, from: &str, to: &Site, purpose: &str, direct: SocketAddr) -> SocketAddr {
+        self.routes
+            .iter()
+            .find(|r| r.from == from && r.to == to.name && r.purpose == purpose)
+            .map_or(direct, |route| route.listen)
+    }
+
+    pub(super) fn write_files(
+        &self,
+        options: &DemoOptions,
+        venue: VenuePorts,
+    ) -> Result<(), DemoError> {
+        self.write("cluster.yaml", &self.cluster_yaml(options))?;
+        for site in &self.sites {
+            self.write(&format!("{}.yaml", site.node_process()), &self.node_yaml(site, options))?;
+            let text = self.worker_yaml(site, options, venue);
+            self.write(&format!("{}.yaml", site.worker_process()), &text)?;
+        }
+        Ok(())
+    }
+
+    fn write(&self, name: &str, text: &str) -> Result<(), DemoError> {
+        let path = self.folder.join(name);
+        std::fs::write(&path, text)
+            .map_err(|e| DemoError::cannot(format!("cannot write {}", path.display()), e))
+    }
+
+    fn cluster_yaml(&self, options: &DemoOptions) -> String {
+        let profile = options.profile_word();
+        let rtt = options.links().0.into_iter().max().unwrap_or_default().as_millis();
+        let regions: String = self
+            .sites
+            .iter()
+            .map(|site| {
+                let aliases = cryptorun_core::region::SHIPPED_ALIASES
+                    .iter()
+                    .find(|(name, _)| *name == site.name)
+                    .map_or(String::new(), |(_, aliases)| aliases.join(", "));
+                format!(
+                    "  {}: {{ node: {}, raft: \"{}\", api: \"{}\", aliases: [{aliases}] }}\n",
+                    site.name, site.node, site.node_raft, site.node_api
+                )
+            })
+            .collect();
+        let fresh = if options.fast { "3s" } else { "10s" };
+        let pages = self.pages().display().to_string();
+        let pager = serde_json::json!(["/bin/sh", "-c", APPEND, "page", pages]);
+        let (warm_mode, cold_mode) = (options.mode(Tier::Warm), options.mode(Tier::Cold));
+        let cold = match options.tables {
+            true => format!(
+                "  cold/global:\n    primary: us-east-1\n    mode: {cold_mode}\n    people: 2\n"
+            ),
+            false => String::new(),
+        };
+        let feeds = options.feed_scopes();
+        format!(
+            "cluster: {CLUSTER}\nprofile: {profile}\nrtt: {rtt}ms\nregions:\n{regions}people:\n  \
+             ana: {{ roles: [admin] }}\n  ben: {{ roles: [approver] }}\n  eve: {{ roles: [approver] }}\n\
+             scopes:\n  warm/global:\n    primary: us-east-1\n    mode: {warm_mode}\n    people: 2\n  \
+             warm/eu:\n    primary: eu-west-1\n    members: [eu-west-1]\n    residency: eu-west-1\n    \
+             mode: approve\n    people: 2\n{cold}{feeds}notify:\n  drivers:\n    pager: {{ command: {pager} }}\nlimits:\n  \
+             report_fresh: {fresh}\n  detection: {}ms\n",
+            options.detection().0
+        )
+    }
+
+    fn node_yaml(&self, site: &Site, options: &DemoOptions) -> String {
+        let profile = options.profile_word();
+        let peers: String = self
+            .sites
+            .iter()
+            .filter(|peer| peer.name != site.name)
+            .map(|peer| {
+                format!(
+                    "  - {{ node: {}, region: {}, raft: \"{}\", api: \"{}\", relay: true }}\n",
+                    peer.node,
+                    peer.name,
+                    // On one machine a cut link would be no cut if there were a way past it.
+                    self.seen(site.name, peer, "raft", peer.node_raft),
+                    // Redirects are for clients, which stand in no region.
+                    peer.node_api,
+                )
+            })
+            .collect();
+        let tls = self.identity(&site.node_process());
+        format!(
+            "node: {}\nregion: {}\nprofile: {profile}\ndata: {}\n{}listen:\n  api: {}\n  raft: {}\n  health: {}\n\
+             peers:\n{peers}log:\n  level: info\n  format: text\nlimits:\n  requests_per_second: {}\n\
+             programs: [/]\n",
+            site.node,
+            site.name,
+            self.folder.join(site.node_process()).display(),
+            tls_yaml(&tls),
+            site.node_api,
+            site.node_raft,
+            site.node_health,
+            options.requests_per_second,
+        )
+    }
+
+    fn worker_yaml(&self, site: &Site, options: &DemoOptions, venue: VenuePorts) -> String {
+        let mut control: Vec<&Site> = self.sites.iter().collect();
+        control.sort_by_key(|other| other.name != site.name);
+        let control: String = control
+            .iter()
+            .map(|node| format!("  - \"{}\"\n", self.seen(site.name, node, "api", node.node_api)))
+            .collect();
+        let peers: String = self
+            .sites
+            .iter()
+            .filter(|peer| peer.name != site.name)
+            .map(|peer| {
+                format!(
+                    "  {}: {{ api: \"{}\", data: \"{}\" }}\n",
+                    peer.name,
+                    self.seen(site.name, peer, "worker", peer.worker_api),
+                    self.seen(site.name, peer, "data", peer.worker_data),
+                )
+            })
+            .collect();
+        // The simulator counts its rate limits by this name.
+        let client = format!("?client={}", site.name);
+        let rest_client = if options.is_released { "" } else { &client };
+        let told = |(name, path): (&str, &str)| {
+            format!(
+                "  {name}:\n    ws: \"ws://{}/{path}{client}\"\n    rest: \"http://{}{rest_client}\"\n",
+                venue.websocket, venue.rest
+            )
+        };
+        let all =
+            [("kraken", "v2"), ("binance", "stream"), ("coinbase", "coinbase"), ("okx", "okx")];
+        let all = all.into_iter().take(if options.all_venues { all.len() } else { 1 });
+        let names: Vec<&str> = all.clone().map(|(name, _)| name).collect();
+        // Kraken alone is what a worker takes by itself, also one of a program that knows no other.
+        let from = match &names[..] {
+            ["kraken"] => String::new(),
+            names => format!(", venues: [{}]", names.join(", ")),
+        };
+        let symbols = options.symbols().join(", ");
+        let venues = match options.live {
+            true => String::new(), // The adapter's default is the public endpoint.
+            false => format!("venues:\n{}", all.map(told).collect::<String>()),
+        };
+        // The European group's data resides there: no other worker has a sink of it.
+        let eu = match site.name {
+            "eu-west-1" => "  warm/eu: { symbols: [ETH/USD], residency: eu-west-1 }\n",
+            _ => "",
+        };
+        let every = options.seal_every().0;
+        let (cold, times) = match options.tables {
+            true => (
+                format!("  cold/global: {{ symbols: [{symbols}]{from}, quotes: true }}\n"),
+                // Often, so that a minute has what else takes a day: merged files, checkpoints, clean-up.
+                format!(
+                    "cold: {{ commit_every: {}ms, look_every: {every}ms, keep: {}ms }}\n",
+                    every / 2,
+                    every * 10,
+                ),
+            ),
+            false => (String::new(), String::new()),
+        };
+        let times = match options.shipped_timers {
+            true => String::new(),
+            false => format!("{times}seal_every: {every}ms\n"),
+        };
+        let feeds = options.feed_scopes();
+        format!(
+            "region: {}\ndata: {}\n{}listen:\n  api: {}\n  data: {}\n  health: {}\n\
+             control:\n{control}peers:\n{peers}{venues}scopes:\n  \
+             warm/global: {{ symbols: [{symbols}]{from} }}\n{eu}{cold}{feeds}{times}log: info\n",
+            site.name,
+            self.folder.join(site.worker_process()).display(),
+            tls_yaml(&self.identity(&site.worker_process())),
+            site.worker_api,
+            site.worker_data,
+            site.worker_health,
+        )
+    }
+}
+
+fn tls_yaml(folder: &Path) -> String {
+    format!(
+        "tls:\n  cert: {0}/cert.pem\n  key: {0}/key.pem\n  ca: {0}/ca.pem\n  crl: {0}/crl.pem\n",
+        folder.display()
+    )
+}
