@@ -308,7 +308,8 @@ impl Story<'_> {
             .unwrap_or_default();
         let mut lines = vec![format!("warm {}", ages.join(" · "))];
         let mut missed = Vec::new();
-        if self.options.tables {
+        // With shipped timers the first table, and so its service level, is three minutes away.
+        if self.options.tables && !self.options.shipped_timers {
             let levels = self.service_levels(STAGE).await?;
             missed = levels.iter().filter(|it| !it.is_met()).map(ServiceLevel::to_string).collect();
             let (met, all) = (levels.len() - missed.len(), levels.len());
