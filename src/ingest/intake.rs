@@ -400,7 +400,7 @@ impl Intake {
             FetchKind::Book => {
                 let book =
                     response.and_then(|it| usable(fetch, venue.decode_book(symbol, &it.body)));
-                if stream.take_fetched_book(now.boot, book, venue, out) {
+                if stream.take_fetched_book(now.boot, book, at_us, venue, out) {
                     self.liveness.fell_behind(now.boot);
                 }
             }
@@ -414,10 +414,11 @@ impl Intake {
     }
 
     pub fn report(&self, now: Now) -> FeedReport {
+        // A snapshot from REST is valid, but a stalled stream would never update it.
+        let books_move = self.counts.maintenance.is_none() && self.liveness.is_trusted(now.boot);
         let symbol = |(symbol, stream): (&Symbol, &Stream)| {
             let mut report = stream.report(now.boot);
-            // The book stands still while the venue's engine does.
-            report.quote = report.quote.filter(|_| self.counts.maintenance.is_none());
+            report.quote = report.quote.filter(|_| books_move);
             (symbol.clone(), report)
         };
         FeedReport {

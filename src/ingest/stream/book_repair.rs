@@ -286,12 +286,13 @@ impl Stream {
         self.book_subscription.iter_mut().for_each(|subscription| subscription.trouble = None);
     }
 
-    /// Takes a REST snapshot, or `None` if the request failed. Returns whether the snapshot has a change
+    /// Takes a REST snapshot as of `at_us`, or `None` if the request failed. Returns whether the snapshot has a change
     /// that the stream has not delivered to a valid book.
     pub fn take_fetched_book(
         &mut self,
         now: BootTime,
         snapshot: Option<BookMessage>,
+        at_us: u64,
         venue: &dyn Venue,
         out: &mut Vec<Action>,
     ) -> bool {
@@ -299,7 +300,7 @@ impl Stream {
         if !matches!(book.snapshot, Snapshot::Requested { .. }) {
             return false;
         }
-        let Some(snapshot) = snapshot else {
+        let Some(mut snapshot) = snapshot else {
             let at = now + doubled(FETCH_RETRY, book.fetch_failures, FETCH_RETRY_MAX);
             book.snapshot = Snapshot::Due { at };
             book.fetch_failures = book.fetch_failures.saturating_add(1);
@@ -312,6 +313,9 @@ impl Stream {
         if book.is_valid() && last < oldest {
             book.snapshot = Snapshot::Due { at: now + FETCH_RETRY };
             return false;
+        }
+        if last != book.change {
+            snapshot.at_us = snapshot.at_us.or(Some(at_us));
         }
         self.take_book(now, &snapshot, venue, out);
         is_ahead

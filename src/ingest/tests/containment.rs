@@ -388,3 +388,19 @@ fn a_reconnect_while_rest_is_unavailable_keeps_the_trades_coming() {
     run(&mut desk, 31, |desk| venue.act(desk));
     assert!(desk.of(&symbol("BTC/USD")).quote.is_some());
 }
+
+#[test]
+fn a_rest_snapshot_is_no_quote_while_the_stream_that_should_update_it_is_stalled() {
+    let (mut venue, mut desk) = BinanceVenue::open();
+    let quote = |desk: &Desk| desk.of(&symbol("BTC/USD")).quote;
+    run(&mut desk, 2, |desk| venue.act(desk));
+    assert!(quote(&desk).is_some_and(|quote| quote.at_us >= START_MS * 1_000));
+    venue.change += 1; // The stream never delivers it.
+    run(&mut desk, 20, |desk| venue.act(desk));
+    assert_eq!(desk.ended, Some(EndReason::Stalled));
+    desk.reconnect();
+    run(&mut desk, 3, |desk| venue.act(desk));
+    assert_eq!(quote(&desk), None);
+    venue.fall(&mut desk);
+    assert!(quote(&desk).is_some());
+}
