@@ -86,14 +86,13 @@ def main(program, seconds):
     venue = next(it for it in ask("lab", "status")["processes"] if it["role"] == "venue")
     here = next(iter(folders.values()))
     trades = polars.read_delta(here["trades"])
-    # All of them tell one market, so Kraken's list is everybody's.
     for (name, symbol), rows in sorted(trades.group_by("venue", "symbol")):
         rows = rows.sort("id")
         ours = [tuple(map(text, row)) for row in rows.select("id", "price", "quantity").iter_rows()]
-        theirs = listed(venue["addresses"]["rest"], symbol, rows["time"][0], ours[0][0], ours[-1][0])
+        theirs = listed(venue["addresses"]["control"], name, symbol, rows["time"][0], rows["time"][-1])
         if ours != theirs:
             wrong.append(f"{name} {symbol}: {len(ours)} trades, {len(theirs)} in the venue's list")
-        print(f"{name} {symbol}: {len(ours)} trades beside {len(theirs)} of the venue's list")
+    print(f"{trades.height} trades compared with the venues' lists")
     wrong += quoted(polars.read_delta(here["quotes"]), trades)
 
     folders = until(TABLES)
@@ -105,7 +104,7 @@ def main(program, seconds):
         bare = [field.name for field in known.schema().fields if not field.metadata.get("comment")]
         if bare or not known.metadata().description:
             wrong.append(f"{table} does not say what it is, nor {bare}")
-    print(*wrong, sep="\n", end="")
+    print("".join(f"{line}\n" for line in wrong), end="")
     return 1 if wrong or not seen else 0
 
 
@@ -134,18 +133,13 @@ def upkeep(folder):
     return len(replaced), there, json.loads(last.read_text())["version"] if last.exists() else None
 
 
-def listed(rest, symbol, begins, first, last):
-    """The venue's trades between two ids, page by page."""
-    since, found = str(int(begins.timestamp() * 10**9) - 10**9), {}
-    while int(last) not in found:
-        address = f"http://{rest}/0/public/Trades?pair={symbol}&since={since}&count=1000"
-        page = json.load(urllib.request.urlopen(address, timeout=10))["result"]
-        rows = next(rows for rows in page.values() if isinstance(rows, list))
-        if not rows:
-            break
-        found.update((row[6], (text(row[6]), text(row[0]), text(row[1]))) for row in rows)
-        since = page["last"]
-    return [found[id] for id in sorted(found) if int(first) <= id <= int(last)]
+def listed(control, venue, symbol, first, last):
+    """The venue's trades from one time to another, both included."""
+    first_us, last_us = (round(at.timestamp() * 10**6) for at in (first, last))
+    # Some venues publish milliseconds.
+    query = f"venue={venue}&symbol={symbol}&from_us={first_us}&to_us={last_us + 1000}"
+    rows = json.load(urllib.request.urlopen(f"http://{control}/trades?{query}", timeout=10))
+    return [(text(row["id"]), text(row["price"]), text(row["quantity"])) for row in rows]
 
 
 def quoted(quotes, trades):

@@ -163,7 +163,7 @@ pub struct Market {
 async fn market(options: &Options, trades: u32) -> Result<Market, BenchError> {
     let usual = 8; // Both pairs together.
     let busy = (trades / usual).max(1);
-    let lab = DemoOptions { busy, ..options.place.lab("market") };
+    let lab = DemoOptions { busy, pairs: 2, ..options.place.lab("market") };
     watched(lab, Duration::from_secs(options.secs)).await
 }
 
