@@ -76,6 +76,24 @@ families! {
     Counter event_bytes_total = "cryptorun_event_bytes_total" ["region"];
     /// Bytes that a region sent to another one so that it has every event.
     Counter hot_sent_bytes_total = "cryptorun_hot_sent_bytes_total" ["region", "to"];
+    /// Part of the event log's size limit that some consumer still needs.
+    Gauge event_log_fill_ratio = "cryptorun_event_log_fill_ratio" ["region"];
+    /// Bytes of the event log that a scope or broker has not acknowledged.
+    Gauge event_log_backlog_bytes = "cryptorun_event_log_backlog_bytes" ["region", "consumer"];
+    /// Bytes of the event log that a scope or broker skipped because it was too far behind.
+    Counter event_log_skipped_bytes_total = "cryptorun_event_log_skipped_bytes_total" ["region", "consumer"];
+    /// Time for which the oldest trade that a broker has not accepted has waited.
+    Gauge fanout_lag_seconds = "cryptorun_fanout_lag_seconds" ["region", "broker"];
+    /// 1 while a validation check of a region's copy fails.
+    Gauge check_failing = "cryptorun_check_failing" ["tier", "group", "region", "check"];
+    /// History files found damaged or gone, and those of them that were repaired.
+    Counter history_files_total = "cryptorun_history_files_total" ["group", "region", "outcome"];
+    /// 1 while a link's delivery delay is above its `lag_threshold_ms`.
+    Gauge link_lagging = "cryptorun_link_lagging" ["tier", "region", "source"];
+    /// Duration of a service level's current breach; 0 while it is met.
+    Gauge slo_breach_seconds = "cryptorun_slo_breach_seconds" ["objective", "region"];
+    /// Duration of a service level's last finished breach.
+    Gauge slo_recovery_seconds = "cryptorun_slo_recovery_seconds" ["objective", "region"];
     /// Steps of promotions carried out.
     Counter replication_plan_steps_total = "cryptorun_replication_plan_steps_total" ["tier", "from", "to"];
     /// Steps of promotions that failed.

@@ -11,6 +11,7 @@ use cryptorun_core::region::RegionName;
 use cryptorun_core::token::Token;
 use cryptorun_core::wire::HotTrade;
 use cryptorun_fanout::{Broker, Message, Target};
+use cryptorun_platform::metrics::Metrics;
 use serde::Serialize;
 use std::sync::Arc;
 use std::time::Duration;
@@ -42,7 +43,13 @@ struct Published<'a> {
 
 impl Fanout {
     /// Until told to stop, or until the log cannot be read.
-    pub async fn run(self, mut log: Consumer, hot: Arc<Hot>, stop: CancellationToken) {
+    pub async fn run(
+        self,
+        mut log: Consumer,
+        hot: Arc<Hot>,
+        _metrics: Metrics,
+        stop: CancellationToken,
+    ) {
         let sending = async {
             let (broker, to) = (self.connect().await, self.to.name());
             tracing::info!(to, "trades are sent");

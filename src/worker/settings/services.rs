@@ -1,0 +1,129 @@
+//! The settings of outside services: an S3 bucket for history, and message brokers.
+
+use crate::cold::bucket::{BucketSettings, Credentials, HAS_S3};
+use crate::fanout::Fanout;
+use cryptorun_core::region::RegionName;
+use cryptorun_fanout::{HAS_KAFKA, HAS_NATS, KafkaSettings, NatsSettings, Target};
+use cryptorun_platform::dial::Endpoint;
+use cryptorun_platform::settings::Reader;
+use std::collections::BTreeMap;
+use std::path::Path;
+
+/// A key is also the name of the feature that it needs.
+fn not_built_in(r: &Reader, key: &str) {
+    r.problem(key, format!("needs a program that was built with `--features {key}`"), "");
+}
+
+pub(super) fn bucket(
+    cold: &Reader,
+    s3: &Reader,
+    base: &Path,
+    own: Option<&RegionName>,
+) -> Option<BucketSettings> {
+    if !HAS_S3 {
+        not_built_in(cold, "s3");
+    }
+    let bucket = s3.string("bucket").example("example-history").check(|name| {
+        let fits = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || matches!(c, '-' | '.');
+        let fits = (3..=63).contains(&name.len()) && name.chars().all(fits);
+        (!fits).then(|| "must have 3 to 63 small letters, digits, - and dots".to_owned())
+    });
+    let prefix = s3.string("prefix").example("prod/us-east-1").check(|prefix| {
+        let fits = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.' | '=');
+        let fits = |part: &str| !part.is_empty() && part.chars().all(fits);
+        (!prefix.split('/').all(fits))
+            .then(|| "may have letters, digits, -, _, = and dots, and / between them".to_owned())
+    });
+    let endpoint = s3.string("endpoint").example("https://s3.us-east-1.example").check(|url| {
+        let is_web = url.starts_with("http://") || url.starts_with("https://");
+        (!is_web || Endpoint::of(url).is_err())
+            .then(|| "must begin with http:// or https://".to_owned())
+    });
+    let region = s3.string("region").example("us-east-1").optional();
+    let (endpoint, ca) = (endpoint.optional(), s3.path("ca").example("s3-ca.pem").optional());
+    let credentials = match s3.path("credentials").example("s3-keys").optional() {
+        None => Credentials::Environment,
+        Some(word) if word == Path::new("instance") => Credentials::Instance,
+        Some(path) => Credentials::File(base.join(path)),
+    };
+    Some(BucketSettings {
+        bucket: bucket.required()?,
+        prefix: prefix.default(String::new()),
+        region: region.or_else(|| own.map(ToString::to_string))?,
+        endpoint,
+        ca: ca.map(|path| base.join(path)),
+        credentials,
+    })
+}
+
+pub(super) fn fanout(r: &Reader, base: &Path, own: Option<&RegionName>) -> Vec<Fanout> {
+    let to = |key: &str, is_built_in: bool, read: fn(&Reader, &Path) -> Option<Target>| {
+        if !r.has(key) {
+            return None;
+        }
+        if !is_built_in {
+            not_built_in(r, key);
+        }
+        let broker = r.map(key);
+        let region = broker.string("region").example("us-east-1").optional().map(RegionName::from);
+        let to = read(&broker, base);
+        Some(Fanout { to: to?, region: region.or_else(|| own.cloned())? })
+    };
+    [to("nats", HAS_NATS, nats), to("kafka", HAS_KAFKA, kafka)].into_iter().flatten().collect()
+}
+
+/// What a broker calls something: no spaces, and nothing that means others as well.
+fn broker_name(text: &str) -> Option<String> {
+    let fits = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_');
+    let fits = text.split('.').all(|part| !part.is_empty() && part.chars().all(fits));
+    (!fits).then(|| "may have letters, digits, - and _, and dots between them".to_owned())
+}
+
+fn nats(nats: &Reader, base: &Path) -> Option<Target> {
+    let url = nats.string("url").example("tls://nats.us-east-1.example:4222");
+    let url = url.check(|url| match url.split_once("://") {
+        Some(("nats" | "tls", to)) if to.contains('@') => {
+            Some("must name no user: what proves who you are goes into `credentials`".to_owned())
+        }
+        Some(("nats" | "tls", _)) => None,
+        _ => Some("must begin with nats:// or tls://".to_owned()),
+    });
+    let stream = nats.string("stream").example("cryptorun").check(|name| {
+        broker_name(name).or(name.contains('.').then(|| "must not have a dot".to_owned()))
+    });
+    let subject = nats.string("subject").example("cryptorun.trades").check(|it| broker_name(it));
+    let path = |key: &str, example: &str| {
+        nats.path(key).example(example).optional().map(|path| base.join(path))
+    };
+    Some(Target::Nats(NatsSettings {
+        credentials: path("credentials", "nats.creds"),
+        ca: path("ca", "nats-ca.pem"),
+        stream: stream.default("cryptorun".to_owned()),
+        subject: subject.default("cryptorun.trades".to_owned()),
+        url: url.required()?,
+    }))
+}
+
+fn kafka(kafka: &Reader, base: &Path) -> Option<Target> {
+    let brokers: Vec<Reached> = kafka.parsed_list("brokers");
+    if brokers.is_empty() {
+        kafka.problem("brokers", "names no broker", "[kafka.us-east-1.example:9093]");
+    }
+    let topic = kafka.string("topic").example("cryptorun.trades").check(|it| broker_name(it));
+    let properties = kafka.path("properties").example("kafka.properties").optional();
+    Some(Target::Kafka(KafkaSettings {
+        brokers: brokers.into_iter().map(|reached| reached.0).collect(),
+        topic: topic.default("cryptorun.trades".to_owned()),
+        properties: properties.map(|path| base.join(path)),
+    }))
+}
+
+/// An address in a list.
+struct Reached(String);
+
+impl FromStr for Reached {
+    type Err = String;
+    fn from_str(text: &str) -> Result<Self, String> {
+        parse_address(text).map(Self)
+    }
+}
