@@ -5,7 +5,8 @@
 //! the product: `mutants/*.patch`, which `mutants/build` applies to a copy of the tree.
 
 use crate::stories::Story;
-use cryptorun_platform::disk::{Disk, DiskFile, DiskLock, Open, SimDisk, SyncMode};
+use cryptorun_core::time::WallTime;
+use cryptorun_platform::disk::{Disk, DiskFile, DiskLock, FileInfo, Open, SimDisk, SyncMode};
 use cryptorun_raft::state_store::{StoreError, WriteBatch};
 use cryptorun_raft::{MemoryStore, StateStore};
 use std::cell::Cell;
@@ -264,6 +265,18 @@ impl Disk for LyingDisk {
     }
     fn list(&self, dir: &Path) -> io::Result<Vec<String>> {
         self.disk.list(dir)
+    }
+    fn list_dirs(&self, dir: &Path) -> io::Result<Vec<String>> {
+        self.disk.list_dirs(dir)
+    }
+    fn file_info(&self, path: &Path) -> io::Result<FileInfo> {
+        self.disk.file_info(path)
+    }
+    fn set_modified(&self, path: &Path, at: WallTime) -> io::Result<()> {
+        self.disk.set_modified(path, at)
+    }
+    fn sync_files(&self, paths: &[&Path]) -> io::Result<()> {
+        self.disk.sync_files(paths)
     }
     fn read(&self, path: &Path) -> io::Result<Vec<u8>> {
         self.disk.read(path)

@@ -3,6 +3,10 @@
 //! Each file is sorted already, so one row of each has to be looked at to know which comes next. What is in
 //! memory is some thousand rows of each file and one row group of the new one, however long the files are.
 
+mod input;
+
+pub use input::InputFile;
+
 use crate::file::{FileError, Layout};
 use parquet::basic::Type as PhysicalType;
 use parquet::column::reader::ColumnReader;

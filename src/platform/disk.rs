@@ -14,12 +14,16 @@
 pub mod private;
 mod real;
 mod sim;
+mod stream;
 
 use std::io;
 use std::path::{Path, PathBuf};
 
+use cryptorun_core::time::WallTime;
+
 pub use real::RealDisk;
 pub use sim::{Fault, Keep, SimDisk};
+pub use stream::FileStream;
 
 /// How what was written reaches the medium.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -47,11 +51,25 @@ pub enum Open {
     Direct,
 }
 
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct FileInfo {
+    pub bytes: u64,
+    /// Time of the last write, or the time given to [`Disk::set_modified`] since.
+    pub modified: WallTime,
+}
+
 pub trait Disk: Send + Sync + 'static {
     /// Makes a directory and those above it, for the owner alone. They are on the medium on return.
     fn create_dir_all(&self, dir: &Path) -> io::Result<()>;
     /// Names of the files in a directory, sorted; directories are left out.
     fn list(&self, dir: &Path) -> io::Result<Vec<String>>;
+    /// Returns the names of the directories in a directory, sorted.
+    fn list_dirs(&self, dir: &Path) -> io::Result<Vec<String>>;
+    fn file_info(&self, path: &Path) -> io::Result<FileInfo>;
+    /// Sets a file's modification time. A rename keeps it.
+    fn set_modified(&self, path: &Path, at: WallTime) -> io::Result<()>;
+    /// Syncs the contents and times of several files, overlapping the waits where the device can.
+    fn sync_files(&self, paths: &[&Path]) -> io::Result<()>;
     fn read(&self, path: &Path) -> io::Result<Vec<u8>>;
     fn open(&self, path: &Path, open: Open) -> io::Result<Box<dyn DiskFile>>;
     /// Replaces `to` in one step.
@@ -103,6 +121,17 @@ pub fn replace(disk: &dyn Disk, path: &Path, bytes: &[u8]) -> io::Result<()> {
         return Err(error);
     }
     disk.sync_dir(path.parent().unwrap_or(Path::new("")))
+}
+
+/// Creates an empty file in place of any file of that name. Nothing is synced.
+pub fn overwrite(disk: &dyn Disk, path: &Path) -> io::Result<Box<dyn DiskFile>> {
+    match disk.open(path, Open::Create) {
+        Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
+            disk.remove(path)?;
+            disk.open(path, Open::Create)
+        }
+        opened => opened,
+    }
 }
 
 /// Whether an error says that there is no room: something that passes, unlike the others.

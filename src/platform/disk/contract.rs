@@ -1,7 +1,7 @@
 //! One test for both disks, so that what the simulator proves holds on the real one.
 
 use std::collections::BTreeSet;
-use std::io::ErrorKind;
+use std::io::{ErrorKind, Read, Write};
 use std::path::Path;
 
 use super::*;
@@ -60,6 +60,57 @@ fn keeps_the_contract(disk: &dyn Disk) -> io::Result<()> {
     disk.remove(b)?;
     assert!(!disk.exists(b)?);
     Ok(())
+}
+
+fn lists_folders_and_keeps_file_times(disk: &dyn Disk) -> io::Result<()> {
+    let (dir, a, b) = (Path::new("t"), Path::new("t/a"), Path::new("t/one/b"));
+    assert_eq!(disk.list_dirs(dir).unwrap_err().kind(), ErrorKind::NotFound);
+    for folder in ["t/two/below", "t/one", "t-other"] {
+        disk.create_dir_all(Path::new(folder))?;
+    }
+    assert_eq!(disk.file_info(a).unwrap_err().kind(), ErrorKind::NotFound);
+    assert_eq!(disk.set_modified(a, WallTime(1)).unwrap_err().kind(), ErrorKind::NotFound);
+    assert_eq!(disk.sync_files(&[a]).unwrap_err().kind(), ErrorKind::NotFound);
+
+    overwrite(disk, a)?.write_at(b"longer than what follows", 0)?;
+    let mut stream = FileStream::new(overwrite(disk, a)?);
+    stream.write_all(b"one ")?;
+    stream.write_all(b"two")?;
+    assert_eq!(disk.list_dirs(dir)?, ["one", "two"]);
+    assert_eq!(disk.list(dir)?, ["a"]);
+
+    let modified = WallTime(1_700_000_000_123);
+    disk.set_modified(a, modified)?;
+    disk.sync_files(&[a])?;
+    disk.rename(a, b)?;
+    assert_eq!(disk.file_info(b)?, FileInfo { bytes: 7, modified });
+    assert!(disk.list(dir)?.is_empty());
+    let mut text = String::new();
+    FileStream::new(disk.open(b, Open::Read)?).read_to_string(&mut text)?;
+    assert_eq!(text, "one two");
+    disk.open(b, Open::Write)?.write_at(b"!", 7)?;
+    assert_ne!(disk.file_info(b)?.modified, modified);
+    Ok(())
+}
+
+#[test]
+fn both_disks_list_folders_and_keep_file_times() {
+    let root = tempfile::tempdir().unwrap();
+    lists_folders_and_keeps_file_times(&RealDisk::new(root.path())).unwrap();
+    lists_folders_and_keeps_file_times(&SimDisk::new()).unwrap();
+}
+
+#[test]
+fn a_file_renamed_into_a_synced_folder_does_not_reappear_under_its_old_name() {
+    let disk = SimDisk::new();
+    let (staged, placed) = (Path::new("stage/f"), Path::new("table/f"));
+    disk.create_dir_all(Path::new("stage")).unwrap();
+    disk.create_dir_all(Path::new("table")).unwrap();
+    disk.open(staged, Open::Create).unwrap();
+    disk.rename(staged, placed).unwrap();
+    disk.sync_dir(Path::new("table")).unwrap();
+    disk.crash(Keep::Everything);
+    assert_eq!(disk.files(), [placed]);
 }
 
 #[test]

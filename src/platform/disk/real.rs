@@ -1,13 +1,15 @@
 //! The disk of this machine.
 
-use std::fs::{File, OpenOptions, TryLockError};
+use std::fs::{File, FileType, OpenOptions, TryLockError};
 use std::io;
 use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
+use std::time::{Duration, UNIX_EPOCH};
 
+use cryptorun_core::time::WallTime;
 use rustix::fs::OFlags;
 
-use super::{BLOCK, Disk, DiskFile, DiskLock, Open, SyncMode, private};
+use super::{BLOCK, Disk, DiskFile, DiskLock, FileInfo, Open, SyncMode, private};
 
 /// Files under a root that need not exist yet.
 #[derive(Clone, Debug)]
@@ -22,6 +24,20 @@ impl RealDisk {
 
     fn at(&self, path: &Path) -> PathBuf {
         self.root.join(path)
+    }
+
+    fn names(&self, dir: &Path, is_wanted: fn(&FileType) -> bool) -> io::Result<Vec<String>> {
+        let mut names = Vec::new();
+        for entry in std::fs::read_dir(self.at(dir))? {
+            let entry = entry?;
+            if is_wanted(&entry.file_type()?)
+                && let Ok(name) = entry.file_name().into_string()
+            {
+                names.push(name);
+            }
+        }
+        names.sort();
+        Ok(names)
     }
 }
 
@@ -47,17 +63,28 @@ impl Disk for RealDisk {
     }
 
     fn list(&self, dir: &Path) -> io::Result<Vec<String>> {
-        let mut names = Vec::new();
-        for entry in std::fs::read_dir(self.at(dir))? {
-            let entry = entry?;
-            if entry.file_type()?.is_file()
-                && let Ok(name) = entry.file_name().into_string()
-            {
-                names.push(name);
-            }
-        }
-        names.sort();
-        Ok(names)
+        self.names(dir, FileType::is_file)
+    }
+
+    fn list_dirs(&self, dir: &Path) -> io::Result<Vec<String>> {
+        self.names(dir, FileType::is_dir)
+    }
+
+    fn file_info(&self, path: &Path) -> io::Result<FileInfo> {
+        let found = self.at(path).metadata()?;
+        let since_epoch = found.modified()?.duration_since(UNIX_EPOCH).unwrap_or_default();
+        let modified = WallTime(u64::try_from(since_epoch.as_millis()).unwrap_or(u64::MAX));
+        Ok(FileInfo { bytes: found.len(), modified })
+    }
+
+    fn set_modified(&self, path: &Path, at: WallTime) -> io::Result<()> {
+        let file = OpenOptions::new().write(true).open(self.at(path))?;
+        file.set_modified(UNIX_EPOCH + Duration::from_millis(at.0))
+    }
+
+    fn sync_files(&self, paths: &[&Path]) -> io::Result<()> {
+        let paths: Vec<PathBuf> = paths.iter().map(|path| self.at(path)).collect();
+        private::sync(paths.iter().map(PathBuf::as_path))
     }
 
     fn read(&self, path: &Path) -> io::Result<Vec<u8>> {

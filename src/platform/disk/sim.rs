@@ -10,9 +10,11 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use cryptorun_core::time::WallTime;
 use rustix::io::Errno;
 
-use super::{BLOCK, Disk, DiskFile, DiskLock, Open, SyncMode};
+use super::{BLOCK, Disk, DiskFile, DiskLock, FileInfo, Open, SyncMode};
+use crate::clock::Clock;
 use crate::random::{Random, SeededRandom};
 
 /// What a crash keeps of what was not synced.
@@ -62,12 +64,14 @@ struct State {
     fault: Option<(u64, Fault)>,
     capacity: Option<u64>,
     changes: u64,
+    clock: Option<Arc<dyn Clock>>,
 }
 
 #[derive(Clone, Default)]
 struct Inode {
     seen: Vec<u8>,
     durable: Vec<u8>,
+    modified_ms: u64,
 }
 
 enum Pending {
@@ -85,6 +89,11 @@ impl SimDisk {
     pub fn new() -> Self {
         let state = State { dirs: BTreeSet::from([PathBuf::new()]), ..State::default() };
         Self { state: Arc::new(Mutex::new(state)), generation: 0 }
+    }
+
+    /// Dates writes by this clock. Without one, files are dated at the Unix epoch.
+    pub fn set_clock(&self, clock: Arc<dyn Clock>) {
+        self.state().clock = Some(clock);
     }
 
     /// Ends every process on this disk; `keep` says what is left of pending changes.
@@ -224,19 +233,24 @@ impl State {
         self.pending.push(Pending::Names { dirs, unlink, link });
     }
 
+    fn now_ms(&self) -> u64 {
+        self.clock.as_ref().map_or(0, |clock| clock.wall().0)
+    }
+
     fn used(&self) -> usize {
         self.names.values().map(|inode| self.files[inode].seen.len()).sum()
     }
 
     fn write(&mut self, inode: u64, offset: usize, bytes: &[u8]) -> io::Result<()> {
-        let used = self.used();
+        let room = self.capacity.map(|capacity| capacity.saturating_sub(self.used() as u64));
+        let now_ms = self.now_ms();
         let file = self.files.entry(inode).or_default();
         let grown = (offset + bytes.len()).saturating_sub(file.seen.len());
-        let lacks_room = self.capacity.is_some_and(|room| (used + grown) as u64 > room);
-        if grown > 0 && lacks_room {
+        if room.is_some_and(|room| grown as u64 > room) {
             return Err(Fault::Full.error());
         }
         put(&mut file.seen, offset, bytes);
+        file.modified_ms = now_ms;
         self.pending.push(Pending::Write { inode, offset, bytes: bytes.to_vec() });
         Ok(())
     }
@@ -255,14 +269,24 @@ impl State {
         }
     }
 
+    /// Makes the name changes in `dir` durable, with the earlier changes of the same names: a file that was
+    /// renamed into `dir` cannot reappear under its old name.
     fn sync_dir(&mut self, dir: &Path) {
-        for change in std::mem::take(&mut self.pending) {
-            match change {
-                Pending::Names { dirs, unlink, link } if dirs.iter().any(|d| d == dir) => {
-                    apply_names(&mut self.durable_names, unlink.as_ref(), link.as_ref());
+        let (mut touched, mut durable) = (BTreeSet::new(), Vec::new());
+        for change in std::mem::take(&mut self.pending).into_iter().rev() {
+            if let Pending::Names { dirs, unlink, link } = &change {
+                let mut names = unlink.iter().chain(link.iter().map(|(path, _)| path));
+                if dirs.iter().any(|d| d == dir) || names.any(|name| touched.contains(name)) {
+                    touched.extend(unlink.clone());
+                    durable.push((unlink.clone(), link.clone()));
+                    continue;
                 }
-                other => self.pending.push(other),
             }
+            self.pending.push(change);
+        }
+        self.pending.reverse();
+        for (unlink, link) in durable.iter().rev() {
+            apply_names(&mut self.durable_names, unlink.as_ref(), link.as_ref());
         }
     }
 
@@ -331,6 +355,7 @@ impl State {
             names: self.names.clone(),
             durable_names: self.durable_names.clone(),
             pending: pending.collect(),
+            clock: self.clock.clone(),
             ..Self::default()
         }
     }
@@ -373,6 +398,13 @@ fn parent(path: &Path) -> &Path {
     path.parent().unwrap_or(Path::new(""))
 }
 
+/// Returns the names directly in `dir`, of sorted paths that start at `dir`.
+fn children<'a>(dir: &Path, paths: impl Iterator<Item = &'a PathBuf>) -> Vec<String> {
+    let below = paths.take_while(|path| path.starts_with(dir));
+    let direct = below.filter(|path| parent(path) == dir);
+    direct.filter_map(|path| Some(path.file_name()?.to_str()?.to_owned())).collect()
+}
+
 impl Disk for SimDisk {
     fn create_dir_all(&self, dir: &Path) -> io::Result<()> {
         let mut state = self.changing()?;
@@ -385,8 +417,32 @@ impl Disk for SimDisk {
         if !state.dirs.contains(dir) {
             return Err(io::ErrorKind::NotFound.into());
         }
-        let names = state.names.keys().filter(|path| parent(path) == dir);
-        Ok(names.filter_map(|path| Some(path.file_name()?.to_str()?.to_owned())).collect())
+        Ok(children(dir, state.names.range(dir.to_path_buf()..).map(|(path, _)| path)))
+    }
+
+    fn list_dirs(&self, dir: &Path) -> io::Result<Vec<String>> {
+        let state = self.alive()?;
+        if !state.dirs.contains(dir) {
+            return Err(io::ErrorKind::NotFound.into());
+        }
+        Ok(children(dir, state.dirs.range(dir.to_path_buf()..)))
+    }
+
+    fn file_info(&self, path: &Path) -> io::Result<FileInfo> {
+        let state = self.alive()?;
+        let file = &state.files[&state.find(path)?];
+        Ok(FileInfo { bytes: file.seen.len() as u64, modified: WallTime(file.modified_ms) })
+    }
+
+    fn set_modified(&self, path: &Path, at: WallTime) -> io::Result<()> {
+        let mut state = self.changing()?;
+        let inode = state.find(path)?;
+        state.files.entry(inode).or_default().modified_ms = at.0;
+        Ok(())
+    }
+
+    fn sync_files(&self, paths: &[&Path]) -> io::Result<()> {
+        paths.iter().try_for_each(|path| self.open(path, Open::Write)?.sync_data())
     }
 
     fn read(&self, path: &Path) -> io::Result<Vec<u8>> {
@@ -405,7 +461,8 @@ impl Disk for SimDisk {
             }
             state.next_inode += 1;
             let inode = state.next_inode;
-            state.files.insert(inode, Inode::default());
+            let modified_ms = state.now_ms();
+            state.files.insert(inode, Inode { modified_ms, ..Inode::default() });
             state.name(None, Some((path.to_path_buf(), inode)));
             inode
         } else {

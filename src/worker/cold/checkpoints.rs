@@ -7,7 +7,6 @@
 
 use crate::cold::folder::{Folder, hash, log_name, numbered};
 use cryptorun_archive::checkpoint;
-use cryptorun_platform::disk::private;
 use std::collections::BTreeSet;
 use std::io;
 
@@ -51,14 +50,14 @@ impl Folder {
             return Ok(());
         }
         let staged = self.stage.join(format!("{table}.{number}{ENDING}"));
-        private::write(&staged, bytes)?;
+        self.write_staged(&staged, bytes)?;
         self.storage.replace(&staged, &name)
     }
 
     /// Says that this is the last one, and lets go of the one before the one before it.
     pub fn point_to(&self, table: &str, number: u64, pointer: &[u8]) -> io::Result<()> {
         let staged = self.stage.join(format!("{table}{POINTER}"));
-        private::write(&staged, pointer)?;
+        self.write_staged(&staged, pointer)?;
         self.storage.replace(&staged, &pointer_name(table))?;
         match number.checked_sub(2 * EVERY).filter(|old| !old.is_multiple_of(KEPT_EVERY)) {
             Some(old) => self.storage.remove(&checkpoint_name(table, old)),

@@ -5,56 +5,71 @@
 //!
 //! Blocking. A store that gives no answer is an error, and never means that a file is gone.
 
-use crate::cold::storage::{ChunkReader, LocalStorage, Storage, found, side_by_side, sync_folder};
+use crate::cold::storage::{ChunkReader, DiskStorage, Storage, found, host_disk, side_by_side};
 use crate::cold::versions::Entry;
 use bytes::Bytes;
 use cryptorun_archive::file::FileError;
-use cryptorun_archive::merge;
+use cryptorun_archive::merge::{self, InputFile};
 use cryptorun_archive::version::DataFile;
 use cryptorun_core::position::Hash;
 use cryptorun_core::time::WallTime;
-use cryptorun_platform::disk::private;
+use cryptorun_platform::disk::{self, Disk, FileStream, Open};
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs::{self, File, OpenOptions};
+use std::fs::File;
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::{Duration, SystemTime};
+use std::sync::{Arc, Mutex, PoisonError};
 
 const LOG: &str = "_delta_log";
+const STAGE: &str = ".stage";
 const MERGING: &str = "merging";
 
 /// A scope's tables in this region.
 pub struct Folder {
     pub(super) storage: Box<dyn Storage>,
+    /// Holds `stage`, and the tables unless they are remote.
+    pub(super) disk: Arc<dyn Disk>,
     pub(super) stage: PathBuf,
     /// Of this life: one that was called off may still be writing when the next one begins.
     merges: AtomicU64,
 }
 
 impl Folder {
-    /// Tables on this host's disk.
+    /// Opens tables in a folder of the host's file system.
     ///
     /// # Errors
-    /// The folder cannot be made.
+    /// The folder cannot be created.
     pub fn open(root: PathBuf) -> io::Result<Self> {
-        Self::over(&root.clone(), Box::new(LocalStorage(root)))
+        Self::on_disk(host_disk(), root)
     }
 
-    /// Tables in `storage`; what is half-made lies below `root` on this host's disk.
+    /// Opens tables in the folder `root` of `disk`.
     ///
     /// # Errors
-    /// The folder cannot be made.
+    /// The folder cannot be created.
+    pub fn on_disk(disk: Arc<dyn Disk>, root: PathBuf) -> io::Result<Self> {
+        let stage = root.join(STAGE);
+        Self::new(disk.clone(), stage, Box::new(DiskStorage::new(disk, root)))
+    }
+
+    /// Opens tables in `storage`, staging files below `root` in the host's file system.
+    ///
+    /// # Errors
+    /// The folder cannot be created.
     pub fn over(root: &Path, storage: Box<dyn Storage>) -> io::Result<Self> {
-        let stage = root.join(".stage");
-        private::create_folder(&stage)?;
-        for left in fs::read_dir(&stage)? {
-            let left = left?.path();
+        Self::new(host_disk(), root.join(STAGE), storage)
+    }
+
+    fn new(disk: Arc<dyn Disk>, stage: PathBuf, storage: Box<dyn Storage>) -> io::Result<Self> {
+        disk.create_dir_all(&stage)?;
+        for left in disk.list(&stage)? {
+            let left = stage.join(left);
             if left.extension().is_some_and(|it| it == MERGING) {
-                fs::remove_file(left)?;
+                disk.remove(&left)?;
             }
         }
-        Ok(Self { storage, stage, merges: AtomicU64::new(0) })
+        Ok(Self { storage, disk, stage, merges: AtomicU64::new(0) })
     }
 
     /// What a reader opens.
@@ -93,7 +108,7 @@ impl Folder {
     /// Writes a file of the own making.
     pub fn put(&self, table: &str, file: &DataFile, bytes: &[u8]) -> io::Result<()> {
         let staged = self.staged(file);
-        private::write(&staged, bytes)?;
+        self.write_staged(&staged, bytes)?;
         self.place(&staged, table, file)
     }
 
@@ -106,7 +121,7 @@ impl Folder {
         let mut staged = Vec::with_capacity(files.len());
         for (table, file, bytes) in &files {
             let path = self.staged(file);
-            private::write(&path, bytes)?;
+            self.write_staged(&path, bytes)?;
             staged.push((path, name(table, file)));
         }
         let created = self.storage.create_all(&staged)?;
@@ -125,11 +140,11 @@ impl Folder {
         files: &[DataFile],
         is_off: &dyn Fn() -> bool,
     ) -> Result<DataFile, FileError> {
-        let parts = self.open_all(table, files)?;
+        let parts = self.open_verified(table, files)?;
         let staged = self.new_merging();
         let done = || -> Result<DataFile, FileError> {
-            let rows = merge::merge(table, parts, private::create(&staged)?, is_off)?;
-            let (hash, bytes) = hash(File::open(&staged)?)?;
+            let rows = merge::merge(table, parts, self.create_staged(&staged)?, is_off)?;
+            let (hash, bytes) = hash(self.open_input(&staged)?)?;
             let merged = DataFile {
                 date: files.first().map(|file| file.date.clone()).unwrap_or_default(),
                 hash,
@@ -144,14 +159,30 @@ impl Folder {
             self.place(&staged, table, &merged)?;
             Ok(merged)
         };
-        done().inspect_err(|_| drop(fs::remove_file(&staged)))
+        done().inspect_err(|_| drop(self.disk.remove(&staged)))
     }
 
-    /// Files for reading, each looked through to its end.
-    pub fn open_all(&self, table: &str, files: &[DataFile]) -> Result<Vec<File>, FileError> {
+    /// Opens files for reading, after verifying the hash of each.
+    pub fn open_verified(
+        &self,
+        table: &str,
+        files: &[DataFile],
+    ) -> Result<Vec<InputFile>, FileError> {
         let opened = self.each(files, |file| self.open_whole(table, file))?;
         let whole = opened.into_iter().zip(files);
         whole.map(|(part, file)| part.ok_or(FileError::Damaged { hash: file.hash })).collect()
+    }
+
+    /// Copies verified files into unnamed files of the host's file system. Prefer [`Folder::open_verified`].
+    pub fn open_all(&self, table: &str, files: &[DataFile]) -> Result<Vec<File>, FileError> {
+        let copy = |mut input: InputFile| {
+            let path = self.new_merging();
+            let copied = io::copy(&mut input, &mut self.create_staged(&path)?);
+            let opened = copied.and_then(|_| File::open(self.disk.show(&path)));
+            self.disk.remove(&path)?;
+            Ok(opened?)
+        };
+        self.open_verified(table, files)?.into_iter().map(copy).collect()
     }
 
     /// Some bytes of a file that another region asks for; none behind its end.
@@ -175,7 +206,7 @@ impl Folder {
         if self.storage.create(&staged, &name)? {
             return Ok(());
         }
-        fs::remove_file(staged)?;
+        self.disk.remove(&staged)?;
         match self.shows(entry)? {
             true => Ok(()),
             false => Err(self.others_write(&name)),
@@ -269,10 +300,9 @@ impl Folder {
 
     fn stage_entry(&self, entry: &Entry) -> io::Result<PathBuf> {
         let staged = self.stage.join(format!("{}.{}", entry.table, entry.version.number));
-        private::write(&staged, &entry.bytes)?;
+        self.write_staged(&staged, &entry.bytes)?;
         // Some readers go by the file's time where they are asked for a moment.
-        let at = SystemTime::UNIX_EPOCH + Duration::from_millis(entry.version.at.0);
-        OpenOptions::new().write(true).open(&staged)?.set_modified(at)?;
+        self.disk.set_modified(&staged, entry.version.at)?;
         Ok(staged)
     }
 
@@ -289,7 +319,7 @@ impl Folder {
                 return Ok(());
             }
             if self.verify_file(table, file)? {
-                return fs::remove_file(staged);
+                return self.disk.remove(staged);
             }
         }
         Err(self.others_write(&name))
@@ -304,26 +334,43 @@ impl Folder {
     }
 
     /// Opens a file that is what was written; none as [`Folder::verify_file`] says.
-    fn open_whole(&self, table: &str, file: &DataFile) -> io::Result<Option<File>> {
+    fn open_whole(&self, table: &str, file: &DataFile) -> io::Result<Option<InputFile>> {
         let name = name(table, file);
         let (read, opened) = match self.open_here(&name) {
-            Ok(opened) => (hash(&opened), Some(opened)),
+            Ok(opened) => (hash(opened.clone()), Some(opened)),
             Err(error) => (Err(error), None),
         };
         let is_whole = self.judge(&name, file, read)?;
         Ok(opened.filter(|_| is_whole))
     }
 
-    /// Opens a file on this host's disk, or a copy that is gone with whoever reads it.
-    fn open_here(&self, name: &str) -> io::Result<File> {
+    /// Opens a local file, or an unnamed copy of a remote one.
+    fn open_here(&self, name: &str) -> io::Result<InputFile> {
         if let Some(path) = self.storage.path(name) {
-            return File::open(path);
+            return self.open_input(&path);
         }
         let copy = self.new_merging();
-        let copied = io::copy(&mut self.parts(name), &mut private::create(&copy)?);
-        let opened = copied.and_then(|_| File::open(&copy));
-        fs::remove_file(copy)?;
+        let copied = io::copy(&mut self.parts(name), &mut self.create_staged(&copy)?);
+        let opened = copied.and_then(|_| self.open_input(&copy));
+        self.disk.remove(&copy)?;
         opened
+    }
+
+    fn open_input(&self, path: &Path) -> io::Result<InputFile> {
+        let file = self.disk.open(path, Open::Read)?;
+        let (len, file) = (file.len()?, Mutex::new(file));
+        Ok(InputFile::new(len, move |buf, offset| {
+            file.lock().unwrap_or_else(PoisonError::into_inner).read_at(buf, offset)
+        }))
+    }
+
+    fn create_staged(&self, path: &Path) -> io::Result<FileStream> {
+        disk::overwrite(&*self.disk, path).map(FileStream::new)
+    }
+
+    /// Writes a whole file without syncing it: the storage syncs it when it gets its name.
+    pub(super) fn write_staged(&self, path: &Path, bytes: &[u8]) -> io::Result<()> {
+        disk::overwrite(&*self.disk, path)?.write_at(bytes, 0)
     }
 
     /// Whether that is what was written, as it was read of a file. If not, it goes out of readers' way.
@@ -344,10 +391,10 @@ impl Folder {
     fn set_aside(&self, name: &str, to: &str) -> io::Result<()> {
         let to = self.stage.join(to);
         if let Some(path) = self.storage.path(name) {
-            fs::rename(&path, to)?;
-            return sync_folder(&path);
+            self.disk.rename(&path, &to)?;
+            return path.parent().map_or(Ok(()), |folder| self.disk.sync_dir(folder));
         }
-        io::copy(&mut self.parts(name), &mut private::create(&to)?)?;
+        io::copy(&mut self.parts(name), &mut self.create_staged(&to)?)?;
         self.storage.remove(name)
     }
 
@@ -407,11 +454,16 @@ mod tests {
     use cryptorun_archive::trades::{self, Taker, Trade};
     use cryptorun_archive::version::Version;
     use cryptorun_core::token::Token;
+    use cryptorun_platform::clock::SystemClock;
+    use cryptorun_platform::disk::SimDisk;
 
-    /// On the disk, and in a bucket where this program was built for one.
+    /// On both disks, and in a bucket where this program was built for one.
     fn everywhere(test: impl Fn(&Folder)) {
         let dir = tempfile::tempdir().unwrap();
         test(&Folder::open(dir.path().join("cold-global")).unwrap());
+        let simulated = SimDisk::new();
+        simulated.set_clock(Arc::new(SystemClock));
+        test(&Folder::on_disk(Arc::new(simulated), "cold-global".into()).unwrap());
         #[cfg(feature = "s3")]
         crate::cold::bucket::tests::with_folder(test);
     }
@@ -419,7 +471,7 @@ mod tests {
     /// Past everything that looks after what is there.
     fn write(folder: &Folder, name: &str, bytes: &[u8]) {
         let staged = folder.stage.join("written");
-        fs::write(&staged, bytes).unwrap();
+        folder.write_staged(&staged, bytes).unwrap();
         folder.storage.replace(&staged, name).unwrap();
     }
 
@@ -475,7 +527,7 @@ mod tests {
             folder.put("trades", &file(b"two"), b"two").unwrap();
             folder.put("trades", &file(b"three"), b"three").unwrap();
             // Of the same length, and not what was written.
-            std::fs::write(folder.stage.join("bent"), b"thrxx").unwrap();
+            folder.write_staged(&folder.stage.join("bent"), b"thrxx").unwrap();
             let bent = format!("trades/{}", file(b"three").path());
             folder.storage.replace(&folder.stage.join("bent"), &bent).unwrap();
             folder.put_all(&["one", "two", "three", "one"].map(of)).unwrap();
@@ -502,7 +554,8 @@ mod tests {
             assert_eq!(folder.damaged("trades", all).unwrap(), [good.clone(), gone]);
             assert!(!folder.has("trades", &good).unwrap());
             assert!(!folder.verify_file("trades", &good).unwrap(), "missing is not whole either");
-            let kept = fs::read(folder.stage.join(format!("{}.damaged", good.hash))).unwrap();
+            let kept =
+                folder.disk.read(&folder.stage.join(format!("{}.damaged", good.hash))).unwrap();
             assert_eq!(kept, b"one twx");
 
             let (of, later) = (BTreeSet::new(), WallTime(u64::MAX));
@@ -588,8 +641,8 @@ mod tests {
             write(folder, &name("trades", &files[1]), b"PAR1");
             let damaged = folder.merge("trades", &files, &|| false);
             assert!(matches!(damaged, Err(FileError::Damaged { hash }) if hash == files[1].hash));
-            let left = fs::read_dir(&folder.stage).unwrap().map(|left| left.unwrap().path());
-            assert!(left.filter(|it| it.extension().is_some_and(|it| it == MERGING)).count() == 0);
+            let left = folder.disk.list(&folder.stage).unwrap();
+            assert!(!left.iter().any(|name| name.ends_with(MERGING)), "{left:?}");
         });
     }
 }

@@ -2,20 +2,22 @@
 //! is not waited for twice.
 
 use crate::cold::folder::Folder;
+use crate::cold::storage::found;
 use cryptorun_archive::version::DataFile;
 use cryptorun_core::position::Hash;
-use cryptorun_platform::disk::private;
-use std::fs::{self, File, OpenOptions};
+use cryptorun_platform::disk::{Disk, FileStream, Open};
 use std::io::{self, Write};
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::thread::{self, JoinHandle};
 
-/// On their way to the disk while more comes.
+/// Bytes between background syncs. Smaller files, which include all simulated ones, never start a thread.
 const SYNC_EVERY: u64 = 32 << 20;
 
 pub struct Incoming {
+    disk: Arc<dyn Disk>,
     path: PathBuf,
-    file: File,
+    file: FileStream,
     hasher: blake3::Hasher,
     unsynced: u64,
     syncing: Option<JoinHandle<io::Result<()>>>,
@@ -29,7 +31,7 @@ impl Incoming {
         let is_idle = self.syncing.as_ref().is_none_or(JoinHandle::is_finished);
         if self.unsynced >= SYNC_EVERY && is_idle {
             self.synced()?;
-            let file = self.file.try_clone()?;
+            let mut file = self.disk.open(&self.path, Open::Write)?;
             self.syncing = Some(thread::spawn(move || file.sync_data()));
             self.unsynced = 0;
         }
@@ -46,17 +48,20 @@ impl Incoming {
 impl Folder {
     /// How much of a file has come from elsewhere, across restarts.
     pub fn arrived(&self, file: &DataFile) -> u64 {
-        self.staged(file).metadata().map_or(0, |found| found.len())
+        self.disk.file_info(&self.staged(file)).map_or(0, |info| info.bytes)
     }
 
     /// Goes on with a file of which so much has come, or begins with it.
     pub fn incoming(&self, file: &DataFile) -> io::Result<Incoming> {
         let path = self.staged(file);
-        private::prepare(&path)?;
+        let mut file = FileStream::new(match found(self.disk.open(&path, Open::Write))? {
+            Some(partial) => partial,
+            None => self.disk.open(&path, Open::Create)?,
+        });
         let mut hasher = blake3::Hasher::new();
-        hasher.update_reader(File::open(&path)?)?;
-        let file = OpenOptions::new().append(true).open(&path)?;
-        Ok(Incoming { path, file, hasher, unsynced: 0, syncing: None })
+        // Leaves the stream at the end, where the next part goes.
+        hasher.update_reader(&mut file)?;
+        Ok(Incoming { disk: self.disk.clone(), path, file, hasher, unsynced: 0, syncing: None })
     }
 
     /// Gives a file that has come its name, if it is what was asked for; else lets go of it.
@@ -65,7 +70,7 @@ impl Folder {
         if (Hash(*came.hasher.finalize().as_bytes()), came.hasher.count())
             != (file.hash, file.bytes)
         {
-            fs::remove_file(&came.path)?;
+            self.disk.remove(&came.path)?;
             let text = format!("{} did not arrive as it was written", file.path());
             return Err(io::Error::new(io::ErrorKind::InvalidData, text));
         }

@@ -6,13 +6,12 @@
 //! Blocking. `bucket.rs` has the other kind.
 
 use cryptorun_core::time::WallTime;
-use cryptorun_platform::disk::private;
-use std::collections::BTreeMap;
-use std::fs::{self, File};
-use std::io::{self, Cursor, Read, Seek, SeekFrom};
+use cryptorun_platform::disk::{Disk, Open, RealDisk};
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::{self, Cursor, Read};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::thread;
-use std::time::UNIX_EPOCH;
 
 /// What is in memory of a file that is read, or on its way to a bucket.
 pub const PART_BYTES: usize = 8 << 20;
@@ -31,7 +30,7 @@ pub trait Storage: Send + Sync {
     /// What a reader opens.
     fn address(&self, name: &str) -> String;
 
-    /// Where on this host it lies; none where it lies elsewhere.
+    /// Returns the file's path on the disk that holds the staged files, or `None` for remote storage.
     fn path(&self, name: &str) -> Option<PathBuf>;
 
     /// Of a file; none where there is none.
@@ -61,48 +60,66 @@ pub trait Storage: Send + Sync {
     fn close(&self);
 }
 
-/// A folder on this host. Past `platform::disk`, because others read here and a file's time has a meaning to them.
-pub struct LocalStorage(pub PathBuf);
+/// A folder on a [`Disk`]. Staged files must be on the same disk.
+pub struct DiskStorage {
+    disk: Arc<dyn Disk>,
+    root: PathBuf,
+}
 
-impl Storage for LocalStorage {
+impl DiskStorage {
+    pub fn new(disk: Arc<dyn Disk>, root: PathBuf) -> Self {
+        Self { disk, root }
+    }
+
+    /// Syncs staged files, renames them and syncs each target folder once.
+    fn publish(&self, files: &BTreeMap<PathBuf, &Path>) -> io::Result<()> {
+        self.disk.sync_files(&files.values().copied().collect::<Vec<_>>())?;
+        let mut folders = BTreeSet::new();
+        for (path, staged) in files {
+            let folder = path.parent().unwrap_or(&self.root);
+            if folders.insert(folder) && !self.disk.exists(folder)? {
+                self.disk.create_dir_all(folder)?;
+            }
+            self.disk.rename(staged, path)?;
+        }
+        folders.into_iter().try_for_each(|folder| self.disk.sync_dir(folder))
+    }
+}
+
+impl Storage for DiskStorage {
     fn address(&self, name: &str) -> String {
-        self.0.join(name).display().to_string()
+        self.disk.show(&self.root.join(name)).display().to_string()
     }
 
     fn path(&self, name: &str) -> Option<PathBuf> {
-        Some(self.0.join(name))
+        Some(self.root.join(name))
     }
 
     fn len(&self, name: &str) -> io::Result<Option<u64>> {
-        Ok(found(self.0.join(name).metadata())?.map(|found| found.len()))
+        Ok(found(self.disk.file_info(&self.root.join(name)))?.map(|info| info.bytes))
     }
 
     fn read(&self, name: &str, from: u64, max: usize) -> io::Result<Vec<u8>> {
-        let mut file = File::open(self.0.join(name))?;
-        file.seek(SeekFrom::Start(from))?;
-        let rest = file.metadata()?.len().saturating_sub(from).min(max as u64);
-        let mut bytes = Vec::with_capacity(usize::try_from(rest).unwrap_or(0));
-        file.take(max as u64).read_to_end(&mut bytes)?;
+        let file = self.disk.open(&self.root.join(name), Open::Read)?;
+        let rest = usize::try_from(file.len()?.saturating_sub(from)).unwrap_or(usize::MAX);
+        let mut bytes = vec![0; rest.min(max)];
+        let count = file.read_at(&mut bytes, from)?;
+        bytes.truncate(count);
         Ok(bytes)
     }
 
     fn list(&self, folder: &str) -> io::Result<Vec<ObjectInfo>> {
         let (mut files, mut folders) = (Vec::new(), vec![folder.to_owned()]);
         while let Some(folder) = folders.pop() {
-            for entry in found(fs::read_dir(self.0.join(&folder)))?.into_iter().flatten() {
-                let entry = entry?;
-                let Ok(name) = entry.file_name().into_string() else { continue };
+            let dir = self.root.join(&folder);
+            for name in found(self.disk.list(&dir))?.unwrap_or_default() {
+                // The file may have been removed since it was listed.
+                let Some(info) = found(self.disk.file_info(&dir.join(&name)))? else { continue };
                 let name = format!("{folder}/{name}");
-                // Somebody may have taken it away since.
-                let Some(is) = found(entry.metadata())? else { continue };
-                if is.is_dir() {
-                    folders.push(name);
-                } else {
-                    let at = is.modified()?.duration_since(UNIX_EPOCH).unwrap_or_default();
-                    let at = WallTime(u64::try_from(at.as_millis()).unwrap_or(u64::MAX));
-                    files.push(ObjectInfo { name, bytes: is.len(), at });
-                }
+                files.push(ObjectInfo { name, bytes: info.bytes, at: info.modified });
             }
+            let below = found(self.disk.list_dirs(&dir))?.unwrap_or_default();
+            folders.extend(below.iter().map(|name| format!("{folder}/{name}")));
         }
         Ok(files)
     }
@@ -122,45 +139,37 @@ impl Storage for LocalStorage {
             created.push(self.len(name)?.is_none());
         }
         let new = files.iter().zip(&created).filter(|(_, created)| **created);
-        let new: BTreeMap<PathBuf, &PathBuf> =
-            new.map(|((staged, name), _)| (self.0.join(name), staged)).collect();
-        private::sync(new.values().map(|staged| staged.as_path()))?;
-        let mut folders = BTreeMap::new();
-        for (path, staged) in new {
-            self.make_folder(&path)?;
-            fs::rename(staged, &path)?;
-            folders.insert(path.parent().map(Path::to_owned), path);
-        }
-        folders.values().try_for_each(|path| sync_folder(path))?;
+        let new = new.map(|((staged, name), _)| (self.root.join(name), staged.as_path()));
+        self.publish(&new.collect())?;
         Ok(created)
     }
 
-    /// On the disk on return.
+    /// Durable on return.
     fn replace(&self, staged: &Path, name: &str) -> io::Result<()> {
-        let path = self.0.join(name);
-        self.make_folder(&path)?;
-        private::sync(std::iter::once(staged))?;
-        fs::rename(staged, &path)?;
-        sync_folder(&path)
+        self.publish(&BTreeMap::from([(self.root.join(name), staged)]))
     }
 
     fn remove(&self, name: &str) -> io::Result<()> {
-        found(fs::remove_file(self.0.join(name))).map(drop)
+        found(self.disk.remove(&self.root.join(name))).map(drop)
     }
 
     fn close(&self) {}
 }
 
+/// A folder of the host's file system, for tests.
+#[cfg(test)]
+pub struct LocalStorage(pub PathBuf);
+
+#[cfg(test)]
 impl LocalStorage {
-    /// Makes the folder that a file is to be in.
-    fn make_folder(&self, path: &Path) -> io::Result<()> {
-        let folder = path.parent().unwrap_or(&self.0);
-        if folder.exists() {
-            return Ok(());
-        }
-        private::create_folder(folder)?;
-        folder.ancestors().take_while(|it| *it != self.0).try_for_each(sync_folder)
+    pub fn open(&self) -> DiskStorage {
+        DiskStorage::new(host_disk(), self.0.clone())
     }
+}
+
+/// Returns the host's file system, with paths taken as they are.
+pub(super) fn host_disk() -> Arc<dyn Disk> {
+    Arc::new(RealDisk::new(""))
 }
 
 /// Does the same for many, some of them side by side: each answer comes over a network.
@@ -188,11 +197,6 @@ pub fn found<T>(done: io::Result<T>) -> io::Result<Option<T>> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
         done => done.map(Some),
     }
-}
-
-/// Syncs the folder that something is in.
-pub fn sync_folder(path: &Path) -> io::Result<()> {
-    path.parent().map_or(Ok(()), |folder| File::open(folder)?.sync_all())
 }
 
 /// A file of any length as a stream: a part of it at a time is in memory.

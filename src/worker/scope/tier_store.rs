@@ -3,6 +3,7 @@
 use crate::cold::bucket::BucketSettings;
 use crate::cold::folder::Folder;
 use crate::cold::versions::{self, Versions};
+use crate::events::MakeDriver;
 use crate::fenced_log::fence::{self, OpenError, Sink, SinkLocation};
 use crate::fenced_log::sqlite;
 use crate::fenced_log::store::StoreError;
@@ -14,6 +15,7 @@ use cryptorun_core::region::RegionName;
 use cryptorun_core::scope::{ScopeId, Tier};
 use cryptorun_platform::Platform;
 use cryptorun_platform::segments::{Driver, Owner};
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -26,10 +28,23 @@ pub enum TierStore {
     Feed,
 }
 
-/// Opens or founds a scope's folder, in the data folder `data`. Tables lie in `bucket` where there is one.
+/// How a worker stores its scopes.
+#[derive(Clone)]
+pub struct StoreOptions {
+    pub owner: Owner,
+    pub driver: MakeDriver,
+    /// `None` uses [`fence::SEGMENT_BYTES`].
+    pub segment_bytes: Option<u64>,
+    /// The folder that the platform's disk is rooted at. `None` keeps SQLite in memory.
+    pub data: Option<PathBuf>,
+    /// Holds the tables instead of the disk. Requires `data`, where uploads are staged.
+    pub bucket: Option<BucketSettings>,
+}
+
+/// Opens or creates a scope's folder in the data folder `data`, with a writer thread and default segments.
 ///
 /// # Errors
-/// What is there cannot be opened, or is damaged.
+/// The folder cannot be opened, or is damaged.
 pub fn open(
     platform: &Platform,
     data: &Path,
@@ -38,45 +53,72 @@ pub fn open(
     region: &RegionName,
     owner: Owner,
 ) -> Result<(Sink, TierStore), OpenError> {
-    let dir = removed_scopes::folder(scope);
-    let folder = data.join(&dir);
-    let unusable_at = |path: &Path, source: std::io::Error| OpenError::Store {
-        scope: scope.clone(),
-        source: StoreError::Unusable { path: path.to_owned(), source: Box::new(source) },
+    let options = StoreOptions {
+        owner,
+        driver: Arc::new(|| Driver::Thread),
+        segment_bytes: None,
+        data: Some(data.to_owned()),
+        bucket: bucket.cloned(),
     };
-    let unusable = |source| unusable_at(&folder, source);
+    open_with(platform, &options, scope, region)
+}
+
+/// Opens or creates a scope's folder on the platform's disk.
+///
+/// # Errors
+/// The folder cannot be opened, or is damaged.
+pub fn open_with(
+    platform: &Platform,
+    options: &StoreOptions,
+    scope: &ScopeId,
+    region: &RegionName,
+) -> Result<(Sink, TierStore), OpenError> {
+    let dir = removed_scopes::folder(scope);
+    let folder = options.data.as_ref().map(|data| data.join(&dir));
+    let unusable_at = |path: PathBuf, source: io::Error| OpenError::Store {
+        scope: scope.clone(),
+        source: StoreError::Unusable { path, source: Box::new(source) },
+    };
+    let unusable = |source| unusable_at(platform.disk.show(&dir), source);
     let damaged = |source| OpenError::Store { scope: scope.clone(), source };
+    let database = |name| {
+        let file = folder.as_ref().map(|folder| sqlite::prepare(folder, name));
+        file.transpose().map_err(unusable)
+    };
     platform.disk.create_dir_all(&dir).map_err(unusable)?;
     let (store, check, kept) = match scope.tier {
         Tier::Cold => {
-            let file = sqlite::prepare(&folder, "versions.sqlite").map_err(unusable)?;
-            let versions = Versions::open(&platform.spawn, Some(&file)).map_err(damaged)?;
-            let tables = match bucket {
-                None => Folder::open(folder.clone()).map_err(unusable)?,
-                Some(bucket) => {
-                    let there = PathBuf::from(bucket.address(&dir));
-                    let opened = bucket.open(&dir, owner);
-                    let opened = opened.map_err(|source| unusable_at(&there, source))?;
-                    Folder::over(&folder, opened).map_err(unusable)?
+            let file = database("versions.sqlite")?;
+            let versions = Versions::open(&platform.spawn, file.as_deref()).map_err(damaged)?;
+            let tables = match (&options.bucket, &folder) {
+                (None, _) => Folder::on_disk(platform.disk.clone(), dir.clone()),
+                (Some(bucket), Some(folder)) => {
+                    let opened = bucket.open(&dir, options.owner);
+                    let opened = opened
+                        .map_err(|source| unusable_at(bucket.address(&dir).into(), source))?;
+                    Folder::over(folder, opened)
+                }
+                (Some(_), None) => {
+                    Err(io::Error::other("a bucket requires a data folder to stage uploads in"))
                 }
             };
-            let kept = TierStore::Tables(versions.clone(), Arc::new(tables));
+            let kept = TierStore::Tables(versions.clone(), Arc::new(tables.map_err(unusable)?));
             (versions.store(), versions::check as fence::RecordValidator, kept)
         }
         Tier::Hot => {
-            let file = sqlite::prepare(&folder, "chain.sqlite").map_err(unusable)?;
-            let chain = Chain::open(&platform.spawn, Some(&file)).map_err(damaged)?;
+            let file = database("chain.sqlite")?;
+            let chain = Chain::open(&platform.spawn, file.as_deref()).map_err(damaged)?;
             (chain.store(), hot::scope::check as fence::RecordValidator, TierStore::Feed)
         }
         Tier::Warm => {
-            let file = sqlite::prepare(&folder, "candles.sqlite").map_err(unusable)?;
-            let candles = Candles::open(&platform.spawn, Some(&file)).map_err(damaged)?;
+            let file = database("candles.sqlite")?;
+            let candles = Candles::open(&platform.spawn, file.as_deref()).map_err(damaged)?;
             (candles.store(), batch::check as fence::RecordValidator, TierStore::Candles(candles))
         }
     };
-    let place =
-        SinkLocation { dir: &dir, store, check, owner, segment_bytes: fence::SEGMENT_BYTES };
-    Ok((Sink::open(platform, place, scope, region, Driver::Thread)?, kept))
+    let segment_bytes = options.segment_bytes.unwrap_or(fence::SEGMENT_BYTES);
+    let place = SinkLocation { dir: &dir, store, check, owner: options.owner, segment_bytes };
+    Ok((Sink::open(platform, place, scope, region, (options.driver)())?, kept))
 }
 
 #[cfg(test)]

@@ -22,28 +22,28 @@ impl Ending {
 
 impl Storage for Ending {
     fn address(&self, name: &str) -> String {
-        self.disk.address(name)
+        self.disk.open().address(name)
     }
 
     fn path(&self, name: &str) -> Option<PathBuf> {
-        self.disk.path(name)
+        self.disk.open().path(name)
     }
 
     fn len(&self, name: &str) -> io::Result<Option<u64>> {
-        self.disk.len(name)
+        self.disk.open().len(name)
     }
 
     fn read(&self, name: &str, from: u64, max: usize) -> io::Result<Vec<u8>> {
-        self.disk.read(name, from, max)
+        self.disk.open().read(name, from, max)
     }
 
     fn list(&self, folder: &str) -> io::Result<Vec<ObjectInfo>> {
-        self.disk.list(folder)
+        self.disk.open().list(folder)
     }
 
     fn create(&self, staged: &Path, name: &str) -> io::Result<bool> {
         self.step()?;
-        self.disk.create(staged, name)
+        self.disk.open().create(staged, name)
     }
 
     fn create_all(&self, files: &[(PathBuf, String)]) -> io::Result<Vec<bool>> {
@@ -52,12 +52,12 @@ impl Storage for Ending {
 
     fn replace(&self, staged: &Path, name: &str) -> io::Result<()> {
         self.step()?;
-        self.disk.replace(staged, name)
+        self.disk.open().replace(staged, name)
     }
 
     fn remove(&self, name: &str) -> io::Result<()> {
         self.step()?;
-        self.disk.remove(name)
+        self.disk.open().remove(name)
     }
 
     fn close(&self) {}
