@@ -82,7 +82,13 @@ impl Kafka {
             let (config, topic) = (self.config.clone(), self.topic.clone());
             let newest = tokio::task::spawn_blocking(move || newest(&config, &topic)).await;
             let newest = newest.map_err(|error| error.to_string())?;
-            *known = Known::Ids(newest.map_err(|error| error.to_string())?);
+            let unreadable = |error| {
+                format!(
+                    "cannot read topic {} to detect duplicates (the worker needs Read and Describe on it): {error}",
+                    self.topic
+                )
+            };
+            *known = Known::Ids(newest.map_err(unreadable)?);
         }
         Ok(())
     }
@@ -137,6 +143,12 @@ fn newest(config: &ClientConfig, topic: &str) -> Result<HashSet<String>, KafkaEr
         .remove("enable.idempotence");
     let consumer: BaseConsumer = config.create()?;
     let metadata = consumer.fetch_metadata(Some(topic), ANSWER_WITHIN)?;
+    // A topic with an error lists no partitions, which must not be taken for an empty topic.
+    let errors = metadata.topics().iter().filter_map(|topic| topic.error());
+    let is_absent = |code: &_| *code == RDKafkaErrorCode::UnknownTopicOrPartition;
+    if let Some(code) = errors.map(RDKafkaErrorCode::from).find(|code| !is_absent(code)) {
+        return Err(KafkaError::MetadataFetch(code));
+    }
     let partitions = metadata.topics().iter().flat_map(|topic| topic.partitions());
     let (mut from, mut ends) = (TopicPartitionList::new(), BTreeMap::new());
     for partition in partitions.map(|partition| partition.id()) {

@@ -29,26 +29,54 @@ pub struct Message {
 
 #[async_trait]
 pub trait Broker: Send + Sync {
-    /// Stores them in order, and those that it has not again.
+    /// Stores the messages in order, skipping those that the broker already has.
     ///
     /// # Errors
-    /// Some may be stored and others not: send all of them again.
+    /// Some messages may have been stored, and this client may be unusable: connect again and resend all of them.
     async fn publish(&self, messages: &[Message]) -> Result<(), String>;
+
+    /// Describes each setting of the broker that weakens the delivery guarantees.
+    fn warnings(&self) -> Vec<String> {
+        Vec::new()
+    }
 }
 
-/// A NATS server with JetStream.
+/// A NATS server with JetStream. Files are read at every connection, so secrets can be rotated.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NatsSettings {
     /// `nats://` or `tls://`.
     pub url: String,
-    /// Made where there is none.
+    /// Created if it does not exist. An existing stream is never modified.
     pub stream: String,
-    /// What subjects begin with.
+    /// Prefix of all subjects.
     pub subject: String,
-    /// A `.creds` file.
-    pub credentials: Option<PathBuf>,
-    /// Authorities that signed the server's certificate, beside the system's.
+    /// Number of servers that store a new stream.
+    pub replicas: usize,
+    /// Size at which a new stream discards its oldest messages.
+    pub max_bytes: Option<u64>,
+    pub login: Option<NatsLogin>,
+    pub client_certificate: Option<ClientCertificate>,
+    /// CAs to trust instead of the system's.
     pub ca: Option<PathBuf>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum NatsLogin {
+    /// A `.creds` file.
+    Credentials(PathBuf),
+    /// A file that contains the token.
+    Token(PathBuf),
+    Password {
+        user: String,
+        file: PathBuf,
+    },
+}
+
+/// PEM files for mutual TLS.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ClientCertificate {
+    pub cert: PathBuf,
+    pub key: PathBuf,
 }
 
 /// Brokers of Apache Kafka.
@@ -82,9 +110,7 @@ impl Target {
     pub async fn connect(&self) -> Result<Arc<dyn Broker>, String> {
         match self {
             #[cfg(feature = "nats")]
-            Self::Nats(settings) => {
-                nats::connect(settings).await.map_err(|error| error.to_string())
-            }
+            Self::Nats(settings) => nats::connect(settings).await,
             #[cfg(feature = "kafka")]
             Self::Kafka(settings) => kafka::connect(settings).await,
             #[cfg(not(all(feature = "nats", feature = "kafka")))]

@@ -1,46 +1,92 @@
 //! NATS JetStream.
 
-use crate::{Broker, Message, NatsSettings};
+use crate::{Broker, ClientCertificate, Message, NatsLogin, NatsSettings};
 use async_nats::ConnectOptions;
 use async_nats::jetstream::context::PublishError;
 use async_nats::jetstream::message::PublishMessage;
 use async_nats::jetstream::stream::Config;
 use async_nats::jetstream::{self, Context};
 use async_trait::async_trait;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// What came twice within this is stored once. Longer than a worker is away that nobody cares about.
-const DUPLICATES_WITHIN: Duration = Duration::from_secs(3_600);
-/// As long as the event log keeps them.
-const KEEP: Duration = Duration::from_secs(24 * 3_600);
+/// A message that is resent within this time is stored once. Covers a worker's restart or a short outage.
+const DUPLICATE_WINDOW: Duration = Duration::from_secs(3_600);
+/// The same as the event log's default retention.
+const MAX_AGE: Duration = Duration::from_secs(24 * 3_600);
+/// Bounds a whole batch: while it is disconnected, the client waits for room in its queue without a timeout.
+const PUBLISH_TIMEOUT: Duration = Duration::from_secs(60);
 
 struct Nats {
     context: Context,
     subject: String,
+    warnings: Vec<String>,
 }
 
-pub async fn connect(
-    settings: &NatsSettings,
-) -> Result<Arc<dyn Broker>, Box<dyn std::error::Error + Send + Sync>> {
-    let mut options = ConnectOptions::new().name("cryptorun");
-    if let Some(credentials) = &settings.credentials {
-        options = options.credentials_file(credentials).await?;
+pub async fn connect(settings: &NatsSettings) -> Result<Arc<dyn Broker>, String> {
+    let NatsSettings { url, stream, subject, .. } = settings;
+    let client = options(settings)?.connect(url).await;
+    let client = client.map_err(|error| format!("cannot connect to {url}: {error}"))?;
+    let context = jetstream::new(client);
+    let wanted = Config {
+        name: stream.clone(),
+        subjects: vec![format!("{subject}.>")],
+        max_age: MAX_AGE,
+        duplicate_window: DUPLICATE_WINDOW,
+        num_replicas: settings.replicas,
+        max_bytes: settings.max_bytes.map_or(-1, |max| i64::try_from(max).unwrap_or(i64::MAX)),
+        ..Config::default()
+    };
+    let opened = context.get_or_create_stream(wanted.clone()).await;
+    let opened = opened.map_err(|error| format!("cannot open stream {stream}: {error}"))?;
+    let warnings = shortcomings(&opened.cached_info().config, &wanted);
+    Ok(Arc::new(Nats { context, subject: subject.clone(), warnings }))
+}
+
+fn options(settings: &NatsSettings) -> Result<ConnectOptions, String> {
+    let options = ConnectOptions::new().name("cryptorun");
+    let mut options = match &settings.login {
+        None => options,
+        Some(NatsLogin::Credentials(file)) => options
+            .credentials(&read_secret(file)?)
+            .map_err(|error| format!("cannot parse {}: {error}", file.display()))?,
+        Some(NatsLogin::Token(file)) => options.token(read_secret(file)?.trim().to_owned()),
+        Some(NatsLogin::Password { user, file }) => {
+            options.user_and_password(user.clone(), read_secret(file)?.trim().to_owned())
+        }
+    };
+    if let Some(ClientCertificate { cert, key }) = settings.client_certificate.clone() {
+        options = options.add_client_certificate(cert, key).require_tls(true);
     }
     if let Some(ca) = &settings.ca {
         options = options.add_root_certificates(ca.clone());
     }
-    let context = jetstream::new(options.connect(&settings.url).await?);
-    let subject = settings.subject.clone();
-    let stream = Config {
-        name: settings.stream.clone(),
-        subjects: vec![format!("{subject}.>")],
-        max_age: KEEP,
-        duplicate_window: DUPLICATES_WITHIN,
-        ..Config::default()
-    };
-    context.get_or_create_stream(stream).await?;
-    Ok(Arc::new(Nats { context, subject }))
+    Ok(options)
+}
+
+fn read_secret(file: &Path) -> Result<String, String> {
+    std::fs::read_to_string(file)
+        .map_err(|error| format!("cannot read {}: {error}", file.display()))
+}
+
+/// Describes where an existing stream is weaker than the one that the worker would have created.
+fn shortcomings(actual: &Config, wanted: &Config) -> Vec<String> {
+    let Config { name, duplicate_window, num_replicas, .. } = actual;
+    let mut found = Vec::new();
+    if *duplicate_window < wanted.duplicate_window {
+        found.push(format!(
+            "stream {name} detects duplicates for only {duplicate_window:?}, so trades may be stored twice after an \
+             outage: run `nats stream edit {name} --dupe-window 1h`"
+        ));
+    }
+    if *num_replicas < wanted.num_replicas {
+        found.push(format!(
+            "stream {name} has {num_replicas} of {0} replicas: run `nats stream edit {name} --replicas {0}`",
+            wanted.num_replicas
+        ));
+    }
+    found
 }
 
 impl Nats {
@@ -64,6 +110,12 @@ impl Nats {
 #[async_trait]
 impl Broker for Nats {
     async fn publish(&self, messages: &[Message]) -> Result<(), String> {
-        self.send(messages).await.map_err(|error| error.to_string())
+        let sent = tokio::time::timeout(PUBLISH_TIMEOUT, self.send(messages)).await;
+        let sent = sent.map_err(|_| format!("no acknowledgement within {PUBLISH_TIMEOUT:?}"))?;
+        sent.map_err(|error| error.to_string())
+    }
+
+    fn warnings(&self) -> Vec<String> {
+        self.warnings.clone()
     }
 }

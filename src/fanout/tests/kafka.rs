@@ -6,6 +6,8 @@ use rdkafka::consumer::{BaseConsumer, Consumer};
 use rdkafka::message::{Headers, Message as _};
 use rdkafka::mocking::MockCluster;
 use rdkafka::producer::DefaultProducerContext;
+use rdkafka::types::{RDKafkaApiKey, RDKafkaRespErr};
+use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 const PARTITIONS: u64 = 3;
@@ -46,16 +48,17 @@ fn stored(brokers: &str) -> Vec<(String, u64)> {
     all
 }
 
+fn cluster(properties: Option<PathBuf>) -> (MockCluster<'static, DefaultProducerContext>, Target) {
+    let cluster = MockCluster::new(1).unwrap();
+    cluster.create_topic("trades", i32::try_from(PARTITIONS).unwrap(), 1).unwrap();
+    let brokers = vec![cluster.bootstrap_servers()];
+    (cluster, Target::Kafka(KafkaSettings { brokers, topic: "trades".into(), properties }))
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn each_message_is_stored_once_and_in_order_though_the_worker_begins_anew() {
-    let cluster = MockCluster::<DefaultProducerContext>::new(1).unwrap();
-    cluster.create_topic("trades", i32::try_from(PARTITIONS).unwrap(), 1).unwrap();
+    let (cluster, target) = cluster(None);
     let brokers = cluster.bootstrap_servers();
-    let target = Target::Kafka(KafkaSettings {
-        brokers: vec![brokers.clone()],
-        topic: "trades".into(),
-        properties: None,
-    });
     let broker = target.connect().await.unwrap();
     broker.publish(&trades(0..3_000)).await.unwrap();
     drop(broker);
@@ -70,5 +73,54 @@ async fn each_message_is_stored_once_and_in_order_though_the_worker_begins_anew(
         let own = all.iter().filter(|(of, _)| *of == key).map(|(_, id)| *id);
         let sent = (0..5_000).filter(|id| id % PARTITIONS == pair);
         assert_eq!(own.collect::<Vec<u64>>(), sent.collect::<Vec<u64>>(), "{key}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_new_client_resumes_after_a_fatal_producer_error() {
+    let (cluster, target) = cluster(None);
+    let failed = target.connect().await.unwrap();
+    failed.publish(&trades(0..30)).await.unwrap();
+    let fatal = RDKafkaRespErr::RD_KAFKA_RESP_ERR_OUT_OF_ORDER_SEQUENCE_NUMBER;
+    cluster.request_errors(RDKafkaApiKey::Produce, &[fatal]);
+    failed.publish(&trades(30..31)).await.unwrap_err();
+    assert!(failed.publish(&trades(30..31)).await.is_err(), "the error is permanent");
+    drop(failed);
+
+    target.connect().await.unwrap().publish(&trades(20..60)).await.unwrap();
+    let brokers = cluster.bootstrap_servers();
+    let all = tokio::task::spawn_blocking(move || stored(&brokers)).await.unwrap();
+    let mut ids: Vec<u64> = all.into_iter().map(|(_, id)| id).collect();
+    ids.sort_unstable();
+    assert_eq!(ids, (0..60).collect::<Vec<u64>>());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_unreadable_topic_is_not_taken_for_an_empty_one() {
+    let (cluster, target) = cluster(None);
+    let denied = RDKafkaRespErr::RD_KAFKA_RESP_ERR_TOPIC_AUTHORIZATION_FAILED;
+    cluster.topic_error("trades", denied).unwrap();
+    let error = target.connect().await.err().unwrap();
+    assert!(error.contains("needs Read and Describe"), "{error}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn keys_are_partitioned_by_crc32_unless_the_properties_choose_murmur2() {
+    // Hashes of "foobar": by zlib, and from `UtilsTest.testMurmur2` of Apache Kafka.
+    const CRC32: i64 = 0x9ef6_1f95;
+    const MURMUR2: i64 = -790_332_482 & 0x7fff_ffff;
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("kafka.properties");
+    std::fs::write(&file, "partitioner=murmur2_random\n").unwrap();
+    let [by_default, as_java] = [CRC32, MURMUR2].map(|hash| hash % PARTITIONS as i64);
+    assert_ne!(by_default, as_java);
+    for (properties, partition) in [(None, by_default), (Some(file), as_java)] {
+        let (cluster, target) = cluster(properties);
+        let message = Message { subject: "foobar".into(), ..trades(0..1).remove(0) };
+        target.connect().await.unwrap().publish(&[message]).await.unwrap();
+        let mut config = ClientConfig::new();
+        let reader: BaseConsumer =
+            config.set("bootstrap.servers", cluster.bootstrap_servers()).create().unwrap();
+        assert_eq!(reader.fetch_watermarks("trades", partition as i32, PATIENCE).unwrap(), (0, 1));
     }
 }

@@ -1,10 +1,14 @@
 //! Against a real server: `nats-server` on the PATH, or the tests say that they skip.
 
-use cryptorun_fanout::{Message, NatsSettings, Target};
-use std::net::TcpListener;
+use async_nats::jetstream::{self, stream::Config};
+use cryptorun_fanout::{ClientCertificate, Message, NatsLogin, NatsSettings, Target};
+use std::net::{TcpListener, TcpStream};
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
-use std::time::Duration;
+use std::time::{Duration, Instant};
+
+/// Only detects a hang.
+const PATIENCE: Duration = Duration::from_secs(60);
 
 struct Server(Child);
 
@@ -14,18 +18,41 @@ impl Drop for Server {
     }
 }
 
-/// None where there is no such program.
-fn serve(port: u16, data: &Path) -> Option<Server> {
+/// Starts a server and waits until it listens. Returns `None` if it is not installed.
+fn serve(port: u16, data: &Path, args: &[&str]) -> Option<Server> {
     let mut command = Command::new("nats-server");
-    command.args(["--addr", "127.0.0.1", "--port", &port.to_string(), "--jetstream"]);
-    command.arg("--store_dir").arg(data).stdout(Stdio::null()).stderr(Stdio::null());
-    match command.spawn() {
-        Ok(child) => Some(Server(child)),
+    command.args(["--addr", "127.0.0.1", "--port", &port.to_string(), "--jetstream"]).args(args);
+    command.arg("--store_dir").arg(data).current_dir(data);
+    let server = match command.stdout(Stdio::null()).stderr(Stdio::null()).spawn() {
+        Ok(child) => Server(child),
         Err(error) => {
             eprintln!("SKIPPED: nats-server: {error}");
-            None
+            return None;
         }
+    };
+    let started = Instant::now();
+    while TcpStream::connect(("127.0.0.1", port)).is_err() {
+        assert!(started.elapsed() < PATIENCE, "nats-server does not listen");
+        std::thread::sleep(Duration::from_millis(20));
     }
+    Some(server)
+}
+
+fn settings(port: u16) -> NatsSettings {
+    NatsSettings {
+        url: format!("nats://127.0.0.1:{port}"),
+        stream: "prices".into(),
+        subject: "trades".into(),
+        replicas: 1,
+        max_bytes: None,
+        login: None,
+        client_certificate: None,
+        ca: None,
+    }
+}
+
+async fn publish_one(settings: &NatsSettings) -> Result<(), String> {
+    Target::Nats(settings.clone()).connect().await?.publish(&trades(0..1)).await
 }
 
 fn free_port() -> u16 {
@@ -68,31 +95,99 @@ async fn stored(url: &str) -> Vec<u64> {
 #[tokio::test(flavor = "multi_thread")]
 async fn each_message_is_stored_once_though_it_is_sent_again_and_the_server_is_killed() {
     let (port, data) = (free_port(), tempfile::tempdir().unwrap());
-    let Some(server) = serve(port, data.path()) else { return };
-    let url = format!("nats://127.0.0.1:{port}");
-    let target = Target::Nats(NatsSettings {
-        url: url.clone(),
-        stream: "prices".into(),
-        subject: "trades".into(),
-        credentials: None,
-        ca: None,
-    });
-    let reached = async {
-        loop {
-            match target.connect().await {
-                Ok(broker) => return broker,
-                Err(_) => tokio::time::sleep(Duration::from_millis(100)).await,
-            }
-        }
-    };
-    let broker = reached.await;
+    let Some(server) = serve(port, data.path(), &[]) else { return };
+    let (url, target) = (settings(port).url, Target::Nats(settings(port)));
+    let broker = target.connect().await.unwrap();
     broker.publish(&trades(0..3_000)).await.unwrap();
     broker.publish(&trades(2_000..4_000)).await.unwrap();
     assert_eq!(stored(&url).await, (0..4_000).collect::<Vec<u64>>());
 
     drop(server);
     assert!(broker.publish(&trades(4_000..4_100)).await.is_err(), "nobody has them");
-    let _server = serve(port, data.path()).unwrap();
-    while broker.publish(&trades(3_900..5_000)).await.is_err() {}
+    let _server = serve(port, data.path(), &[]).unwrap();
+    drop(broker);
+    target.connect().await.unwrap().publish(&trades(3_900..5_000)).await.unwrap();
     assert_eq!(stored(&url).await, (0..5_000).collect::<Vec<u64>>());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_new_client_recreates_a_deleted_stream_with_the_configured_limits() {
+    let (port, data) = (free_port(), tempfile::tempdir().unwrap());
+    let Some(_server) = serve(port, data.path(), &[]) else { return };
+    let url = settings(port).url;
+    let target = Target::Nats(NatsSettings { max_bytes: Some(1 << 20), ..settings(port) });
+    let broker = target.connect().await.unwrap();
+    assert_eq!(broker.warnings(), [""; 0]);
+    let admin = jetstream::new(async_nats::connect(&url).await.unwrap());
+    admin.delete_stream("prices").await.unwrap();
+    broker.publish(&trades(0..10)).await.unwrap_err();
+
+    target.connect().await.unwrap().publish(&trades(0..10)).await.unwrap();
+    assert_eq!(stored(&url).await, (0..10).collect::<Vec<u64>>());
+    let stream = admin.get_stream("prices").await.unwrap();
+    assert_eq!(stream.cached_info().config.max_bytes, 1 << 20);
+
+    let replicated =
+        NatsSettings { stream: "b".into(), subject: "b".into(), replicas: 3, ..settings(port) };
+    let error = publish_one(&replicated).await.unwrap_err();
+    assert!(error.contains("replicas"), "a single server cannot keep three: {error}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_weaker_existing_stream_is_used_and_reported() {
+    let (port, data) = (free_port(), tempfile::tempdir().unwrap());
+    let Some(_server) = serve(port, data.path(), &[]) else { return };
+    let admin = jetstream::new(async_nats::connect(settings(port).url).await.unwrap());
+    let subjects = vec!["trades.>".to_owned()];
+    admin
+        .create_stream(Config { name: "prices".into(), subjects, ..Config::default() })
+        .await
+        .unwrap();
+    let broker =
+        Target::Nats(NatsSettings { replicas: 3, ..settings(port) }).connect().await.unwrap();
+    broker.publish(&trades(0..1)).await.unwrap();
+    let [window, replicas] = broker.warnings().try_into().unwrap();
+    assert!(window.contains("only 120s"), "{window}");
+    assert!(replicas.contains("1 of 3 replicas"), "{replicas}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn tokens_and_passwords_are_read_at_every_connection() {
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("secret");
+    let password = NatsLogin::Password { user: "worker".into(), file: file.clone() };
+    for (args, login) in [
+        (&["--auth", "current"][..], NatsLogin::Token(file.clone())),
+        (&["--user", "worker", "--pass", "current"], password),
+    ] {
+        let (port, data) = (free_port(), tempfile::tempdir().unwrap());
+        let Some(_server) = serve(port, data.path(), args) else { return };
+        let settings = NatsSettings { login: Some(login), ..settings(port) };
+        std::fs::write(&file, "expired\n").unwrap();
+        let error = publish_one(&settings).await.unwrap_err();
+        assert!(error.contains("authorization"), "{error}");
+        std::fs::write(&file, "current\n").unwrap();
+        publish_one(&settings).await.unwrap();
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_client_certificate_is_presented_to_a_server_that_requires_one() {
+    let (port, data) = (free_port(), tempfile::tempdir().unwrap());
+    let path = |name: &str| data.path().join(name);
+    for name in ["server", "client"] {
+        let issued = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).unwrap();
+        std::fs::write(path(&format!("{name}.pem")), issued.cert.pem()).unwrap();
+        std::fs::write(path(&format!("{name}.key")), issued.signing_key.serialize_pem()).unwrap();
+    }
+    let args = "--tlsverify --tlscert server.pem --tlskey server.key --tlscacert client.pem";
+    let Some(_server) = serve(port, data.path(), &args.split(' ').collect::<Vec<_>>()) else {
+        return;
+    };
+    let anonymous = NatsSettings { ca: Some(path("server.pem")), ..settings(port) };
+    publish_one(&anonymous).await.unwrap_err();
+    let certificate = ClientCertificate { cert: path("client.pem"), key: path("client.key") };
+    publish_one(&NatsSettings { client_certificate: Some(certificate), ..anonymous })
+        .await
+        .unwrap();
 }

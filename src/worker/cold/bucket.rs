@@ -8,6 +8,7 @@ mod client;
 pub(crate) mod tests;
 
 use crate::cold::storage::Storage;
+use cryptorun_core::region::RegionName;
 use cryptorun_platform::segments::Owner;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -27,6 +28,10 @@ pub struct BucketSettings {
     /// Authorities that signed the store's certificate, beside the system's.
     pub ca: Option<PathBuf>,
     pub credentials: Credentials,
+    /// The KMS key that encrypts new objects; the bucket's default encryption applies without one.
+    pub kms_key: Option<String>,
+    /// Part of the claim on a folder, since workers of different regions may have the same name.
+    pub worker_region: RegionName,
 }
 
 /// Where the keys come from.

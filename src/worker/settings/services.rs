@@ -3,11 +3,16 @@
 use crate::cold::bucket::{BucketSettings, Credentials, HAS_S3};
 use crate::fanout::Fanout;
 use cryptorun_core::region::RegionName;
-use cryptorun_fanout::{HAS_KAFKA, HAS_NATS, KafkaSettings, NatsSettings, Target};
+use cryptorun_fanout::{
+    ClientCertificate, HAS_KAFKA, HAS_NATS, KafkaSettings, NatsLogin, NatsSettings, Target,
+};
 use cryptorun_platform::dial::Endpoint;
-use cryptorun_platform::settings::Reader;
-use std::collections::BTreeMap;
+use cryptorun_platform::settings::{Reader, parse_address};
 use std::path::Path;
+use std::str::FromStr;
+
+/// JetStream's own limit.
+const MAX_NATS_REPLICAS: u32 = 5;
 
 /// A key is also the name of the feature that it needs.
 fn not_built_in(r: &Reader, key: &str) {
@@ -46,6 +51,7 @@ pub(super) fn bucket(
         Some(word) if word == Path::new("instance") => Credentials::Instance,
         Some(path) => Credentials::File(base.join(path)),
     };
+    let kms_key = s3.string("kms_key").example("alias/history").optional();
     Some(BucketSettings {
         bucket: bucket.required()?,
         prefix: prefix.default(String::new()),
@@ -53,6 +59,8 @@ pub(super) fn bucket(
         endpoint,
         ca: ca.map(|path| base.join(path)),
         credentials,
+        kms_key,
+        worker_region: own?.clone(),
     })
 }
 
@@ -83,7 +91,7 @@ fn nats(nats: &Reader, base: &Path) -> Option<Target> {
     let url = nats.string("url").example("tls://nats.us-east-1.example:4222");
     let url = url.check(|url| match url.split_once("://") {
         Some(("nats" | "tls", to)) if to.contains('@') => {
-            Some("must name no user: what proves who you are goes into `credentials`".to_owned())
+            Some("must not contain a login: use `credentials`, `token` or `password`".to_owned())
         }
         Some(("nats" | "tls", _)) => None,
         _ => Some("must begin with nats:// or tls://".to_owned()),
@@ -95,8 +103,38 @@ fn nats(nats: &Reader, base: &Path) -> Option<Target> {
     let path = |key: &str, example: &str| {
         nats.path(key).example(example).optional().map(|path| base.join(path))
     };
+    let replicas = nats.count("replicas").example("3").check(|count| {
+        (!(1..=MAX_NATS_REPLICAS).contains(count))
+            .then(|| format!("must be 1 to {MAX_NATS_REPLICAS}"))
+    });
+    let max_bytes = nats.size("max_bytes").example("10GiB");
+    let max_bytes = max_bytes.check(|bytes| (*bytes == 0).then(|| "must be above 0".to_owned()));
+    for (key, partner) in
+        [("user", "password"), ("password", "user"), ("cert", "key"), ("key", "cert")]
+    {
+        if nats.has(key) && !nats.has(partner) {
+            nats.problem(key, format!("needs `{partner}` as well"), "");
+        }
+    }
+    let user = nats.string("user").example("cryptorun").optional();
+    let password = user.zip(path("password", "nats-password"));
+    let logins = [
+        path("credentials", "nats.creds").map(NatsLogin::Credentials),
+        path("token", "nats-token").map(NatsLogin::Token),
+        password.map(|(user, file)| NatsLogin::Password { user, file }),
+    ];
+    let mut logins = logins.into_iter().flatten();
+    let login = logins.next();
+    if logins.next().is_some() {
+        let key = if nats.has("token") { "token" } else { "password" };
+        nats.problem(key, "only one of `credentials`, `token` and `password` may be set", "");
+    }
+    let certificate = path("cert", "nats-client.pem").zip(path("key", "nats-client.key"));
     Some(Target::Nats(NatsSettings {
-        credentials: path("credentials", "nats.creds"),
+        replicas: replicas.default(1) as usize,
+        max_bytes: max_bytes.optional(),
+        login,
+        client_certificate: certificate.map(|(cert, key)| ClientCertificate { cert, key }),
         ca: path("ca", "nats-ca.pem"),
         stream: stream.default("cryptorun".to_owned()),
         subject: subject.default("cryptorun.trades".to_owned()),
@@ -119,11 +157,46 @@ fn kafka(kafka: &Reader, base: &Path) -> Option<Target> {
 }
 
 /// An address in a list.
-struct Reached(String);
+pub(super) struct Reached(pub(super) String);
 
 impl FromStr for Reached {
     type Err = String;
     fn from_str(text: &str) -> Result<Self, String> {
         parse_address(text).map(Self)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn read_nats(keys: &str) -> Result<NatsSettings, String> {
+        let reader = Reader::parse("worker.yaml", &format!("{{url: nats://n, {keys}}}")).unwrap();
+        match reader.build(|r| nats(r, Path::new("/etc"))).map_err(|all| all.to_string())? {
+            Target::Nats(settings) => Ok(settings),
+            Target::Kafka(_) => unreachable!(),
+        }
+    }
+
+    #[test]
+    fn nats_takes_one_login_a_client_certificate_and_stream_limits() {
+        let read = read_nats("user: w, password: p, cert: c, key: k, replicas: 3, max_bytes: 1MiB")
+            .unwrap();
+        assert_eq!(
+            read.login,
+            Some(NatsLogin::Password { user: "w".into(), file: "/etc/p".into() })
+        );
+        assert_eq!(read.client_certificate.unwrap().key, Path::new("/etc/k"));
+        assert_eq!((read.replicas, read.max_bytes), (3, Some(1 << 20)));
+        assert_eq!(read_nats("token: t").unwrap().login, Some(NatsLogin::Token("/etc/t".into())));
+        for (keys, problem) in [
+            ("user: w", "needs `password`"),
+            ("key: k", "needs `cert`"),
+            ("credentials: c, token: t", "only one of"),
+            ("replicas: 6", "1 to 5"),
+        ] {
+            let error = read_nats(keys).unwrap_err();
+            assert!(error.contains(problem), "{keys}: {error}");
+        }
     }
 }

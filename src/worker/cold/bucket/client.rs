@@ -31,8 +31,8 @@ use tracing::instrument::WithSubscriber;
 use tracing::subscriber::NoSubscriber;
 
 const CONNECT_WITHIN: Duration = Duration::from_secs(3);
-/// One request, with a part of a file.
-const REQUEST_WITHIN: Duration = Duration::from_secs(15);
+/// The slowest link that uploads still succeed on, about 0.5 Mbit/s. The client reports no upload progress.
+const MIN_UPLOAD_BYTES_PER_SECOND: u64 = 64 << 10;
 /// What is worth another try is tried again so long.
 const RETRY_WITHIN: Duration = Duration::from_secs(5);
 const RETRIES_MAX: usize = 3;
@@ -45,6 +45,8 @@ const START_WITHIN: Duration = Duration::from_secs(3);
 
 /// Names the worker that writes in a folder; nobody else may.
 const OWNER: &str = "owner";
+/// Names that worker's region. A separate object, because older versions compare `owner` byte for byte.
+const OWNER_REGION: &str = "owner-region";
 
 pub struct Bucket {
     store: AmazonS3,
@@ -52,6 +54,7 @@ pub struct Bucket {
     /// What the names of a scope's objects begin with.
     root: String,
     owner: String,
+    owner_region: String,
     is_proven: AtomicBool,
     /// None while it is dropped.
     runtime: Option<Runtime>,
@@ -75,6 +78,7 @@ impl Bucket {
             root: address.splitn(4, '/').nth(3).unwrap_or_default().to_owned(),
             address,
             owner: format!("{:032x}\n", u128::from_be_bytes(owner.0)),
+            owner_region: format!("{}\n", settings.worker_region),
             is_proven: AtomicBool::new(false),
             runtime: Some(
                 Builder::new_multi_thread()
@@ -105,14 +109,9 @@ impl Bucket {
             if self.put(self.owner.clone().into(), OWNER, PutMode::Create, within)? {
                 continue;
             }
-            let owner = self.get(OWNER, None, within)?;
-            if owner != self.owner.as_bytes() {
-                let text = format!(
-                    "another worker writes there: give each a `prefix` of its own, or delete {}/{OWNER} if that \
-                     worker is gone for good",
-                    self.address
-                );
-                return Err(io::Error::new(io::ErrorKind::ResourceBusy, text));
+            self.verify_claim(OWNER, &self.owner, within)?;
+            if !self.put(self.owner_region.clone().into(), OWNER_REGION, PutMode::Create, within)? {
+                self.verify_claim(OWNER_REGION, &self.owner_region, within)?;
             }
             self.is_proven.store(true, Ordering::Relaxed);
             return Ok(());
@@ -120,6 +119,18 @@ impl Bucket {
         let text = "the store overwrites an object that was to be created only if there is none: it ignores \
                     `If-None-Match: *`, so two writers could lose each other's history. Use one that obeys it";
         Err(io::Error::new(io::ErrorKind::Unsupported, text))
+    }
+
+    fn verify_claim(&self, name: &str, expected: &str, within: Duration) -> io::Result<()> {
+        if self.get(name, None, within)? == expected.as_bytes() {
+            return Ok(());
+        }
+        let text = format!(
+            "another worker writes to {}: give each worker its own `prefix`, or delete the objects `{OWNER}` and \
+             `{OWNER_REGION}` there if that worker is gone for good",
+            self.address
+        );
+        Err(io::Error::new(io::ErrorKind::ResourceBusy, text))
     }
 
     /// What is asked for a name, once nothing speaks against this store.
@@ -161,7 +172,7 @@ impl Bucket {
     /// False where something has that name and was to stay.
     fn put(&self, bytes: Vec<u8>, name: &str, mode: PutMode, within: Duration) -> io::Result<bool> {
         let (store, key) = (self.store.clone(), self.key(name));
-        self.ask(within, async move {
+        self.ask(within + upload_time(bytes.len()), async move {
             match store.put_opts(&key, bytes.into(), mode.into()).await {
                 Err(Error::AlreadyExists { .. }) => Ok(false),
                 put => put.map(|_| true),
@@ -172,8 +183,16 @@ impl Bucket {
     fn get(&self, name: &str, range: Option<GetRange>, within: Duration) -> io::Result<Vec<u8>> {
         let (store, key) = (self.store.clone(), self.key(name));
         let how = GetOptions { range, ..GetOptions::default() };
-        let read = async move { store.get_opts(&key, how).await?.bytes().await };
-        Ok(self.ask(within, read)?.into())
+        let mut body =
+            self.ask(within, async move { store.get_opts(&key, how).await })?.into_stream();
+        // The deadline applies to each chunk, so that a slow link is not mistaken for a stalled one.
+        let mut bytes = Vec::new();
+        loop {
+            let next = async move { Ok((body.try_next().await?, body)) };
+            let (Some(chunk), rest) = self.ask(within, next)? else { return Ok(bytes) };
+            bytes.extend_from_slice(&chunk);
+            body = rest;
+        }
     }
 
     fn upload(&self, staged: &Path, name: &str, mode: PutMode) -> io::Result<bool> {
@@ -204,7 +223,7 @@ impl Bucket {
             if part.is_empty() {
                 return Ok(());
             }
-            self.ask(ANSWER_WITHIN, upload.put_part(part.into()))?;
+            self.ask(ANSWER_WITHIN + upload_time(part.len()), upload.put_part(part.into()))?;
         };
         let sent: io::Result<()> = send();
         let ended = self.ask(ANSWER_WITHIN, async move {
@@ -279,6 +298,10 @@ impl Storage for Bucket {
     }
 }
 
+fn upload_time(bytes: usize) -> Duration {
+    Duration::from_secs(bytes as u64 / MIN_UPLOAD_BYTES_PER_SECOND)
+}
+
 /// Whether it stays like that until somebody changes a setting, or the store.
 fn is_final(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::Unsupported | io::ErrorKind::ResourceBusy)
@@ -291,7 +314,8 @@ fn client(settings: &BucketSettings) -> io::Result<AmazonS3> {
     let mut options = ClientOptions::new()
         .with_allow_http(is_plain)
         .with_connect_timeout(CONNECT_WITHIN)
-        .with_timeout(REQUEST_WITHIN);
+        // `Bucket::ask` bounds each request according to its size.
+        .with_timeout_disabled();
     if let Some(path) = &settings.ca {
         let read = fs::read(path).map_err(|error| named(path, error))?;
         for authority in Certificate::from_pem_bundle(&read)? {
@@ -325,6 +349,9 @@ fn client(settings: &BucketSettings) -> io::Result<AmazonS3> {
         .with_retry(RetryConfig { backoff, max_retries: RETRIES_MAX, retry_timeout: RETRY_WITHIN })
         // Not every store can delete many at once.
         .with_disable_bulk_delete(true);
+    if let Some(key) = &settings.kms_key {
+        builder = builder.with_sse_kms_encryption(key);
+    }
     builder = match &settings.endpoint {
         Some(url) => builder.with_endpoint(url).with_virtual_hosted_style_request(false),
         // No certificate is for names with another dot.

@@ -1,11 +1,15 @@
 //! Against a real server: `moto_server` on the PATH, or the tests say that they skip.
 
+mod fake_store;
+
 use super::{BucketSettings, Credentials};
 use crate::cold::folder::Folder;
+use crate::cold::storage::PART_BYTES;
 use cryptorun_archive::version::DataFile;
 use cryptorun_core::position::Hash;
 use cryptorun_platform::segments::Owner;
-use std::io::{self, BufRead, BufReader, Read, Write};
+use fake_store::{Behaviour, FakeStore};
+use std::io::{self, BufRead, BufReader, Write};
 use std::net::{TcpListener, TcpStream};
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
@@ -68,6 +72,8 @@ fn settings(dir: &Path, port: u16) -> BucketSettings {
         endpoint: Some(format!("http://127.0.0.1:{port}")),
         ca: None,
         credentials: Credentials::File(keys),
+        kms_key: None,
+        worker_region: "us-east-1".into(),
     }
 }
 
@@ -115,35 +121,11 @@ fn files_of_many_parts_come_and_go_whole_and_nobody_else_writes_beside_them() {
     assert!(other.contains("another worker"), "{other}");
 }
 
-/// Takes every object, whatever it was told of those that are there.
-fn careless() -> u16 {
-    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    let port = listener.local_addr().unwrap().port();
-    thread::spawn(move || {
-        for stream in listener.incoming() {
-            let (mut from, mut len) = (BufReader::new(stream.unwrap()), 0);
-            loop {
-                let mut line = String::new();
-                from.read_line(&mut line).unwrap();
-                let line = line.trim().to_lowercase();
-                if line.is_empty() {
-                    break;
-                }
-                len = line.strip_prefix("content-length: ").map_or(len, |len| len.parse().unwrap());
-            }
-            io::copy(&mut from.by_ref().take(len), &mut io::sink()).unwrap();
-            let answer =
-                "HTTP/1.1 200 OK\r\netag: \"1\"\r\ncontent-length: 0\r\nconnection: close\r\n\r\n";
-            from.into_inner().write_all(answer.as_bytes()).unwrap();
-        }
-    });
-    port
-}
-
 #[test]
 fn a_store_that_overwrites_what_is_there_is_refused_by_its_cause() {
     let dir = tempfile::tempdir().unwrap();
-    let refused = open(&dir, careless(), OWN).err().unwrap().to_string();
+    let refused =
+        open(&dir, FakeStore::start(Behaviour::Overwrites).port, OWN).err().unwrap().to_string();
     assert!(refused.contains("If-None-Match"), "{refused}");
 }
 
@@ -170,4 +152,52 @@ fn keys_that_are_not_there_are_named_at_the_start() {
     std::fs::write(dir.path().join("keys"), "[default]\naws_access_key_id = half\n").unwrap();
     let said = settings.open(Path::new("cold-global"), OWN).err().unwrap().to_string();
     assert!(said.contains("keys has no aws_access_key_id"), "{said}");
+}
+
+#[test]
+fn a_worker_with_the_same_name_in_another_region_is_refused() {
+    let (dir, store) = (tempfile::tempdir().unwrap(), FakeStore::start(Behaviour::Correct));
+    // The claim of a version that did not record the region.
+    let (owner, claim) =
+        ("/history/trial/east/cold-global/owner", format!("{}\n", "07".repeat(16)));
+    store.objects.lock().unwrap().entry(owner.to_owned()).or_default().body = claim.clone().into();
+    open(&dir, store.port, OWN).unwrap();
+
+    let namesake =
+        BucketSettings { worker_region: "us-west-2".into(), ..settings(dir.path(), store.port) };
+    let error = namesake.open(Path::new("cold-global"), OWN).err().unwrap().to_string();
+    assert!(error.contains("another worker"), "{error}");
+    open(&dir, store.port, OWN).unwrap();
+    assert_eq!(
+        store.objects.lock().unwrap()[owner].body,
+        claim.as_bytes(),
+        "a rollback still opens it"
+    );
+}
+
+#[test]
+fn objects_are_encrypted_with_the_configured_kms_key() {
+    let (dir, store) = (tempfile::tempdir().unwrap(), FakeStore::start(Behaviour::Correct));
+    let kms_key = Some("alias/history".to_owned());
+    let settings = BucketSettings { kms_key, ..settings(dir.path(), store.port) };
+    let staged = dir.path().join("staged");
+    std::fs::write(&staged, "rows").unwrap();
+    assert!(settings.open(Path::new("cold-global"), OWN).unwrap().create(&staged, "file").unwrap());
+    let headers = &store.objects.lock().unwrap()["/history/trial/east/cold-global/file"].headers;
+    assert_eq!(headers["x-amz-server-side-encryption"], "aws:kms");
+    assert_eq!(headers["x-amz-server-side-encryption-aws-kms-key-id"], "alias/history");
+}
+
+#[test]
+fn transfers_on_a_slow_link_outlast_the_request_timeout() {
+    let (dir, store) = (tempfile::tempdir().unwrap(), FakeStore::start(Behaviour::Slow));
+    let storage = settings(dir.path(), store.port).open(Path::new("cold-global"), OWN).unwrap();
+    let (bytes, staged) = (vec![7; PART_BYTES], dir.path().join("staged"));
+    std::fs::write(&staged, &bytes).unwrap();
+    let existing = "/history/trial/east/cold-global/old".to_owned();
+    store.objects.lock().unwrap().entry(existing).or_default().body = bytes.clone();
+    thread::scope(|scope| {
+        scope.spawn(|| assert!(storage.create(&staged, "new").unwrap()));
+        assert!(storage.read("old", 0, PART_BYTES).unwrap() == bytes);
+    });
 }
