@@ -228,6 +228,8 @@ impl World {
 fn told(other: &str, data: String) -> Directive {
     let addresses = WorkerAddresses { data, ..WorkerAddresses::default() };
     Directive {
+        members: Vec::new(),
+        validate: None,
         scope: scope(),
         rev: 1,
         want: Want::Idle,

@@ -257,6 +257,15 @@ pub fn commands() -> Vec<Command> {
                 named: vec!["7".to_owned()],
             },
         }),
+        Command::AuditDataAct(cryptorun_core::command::AuditDataAct {
+            session: session(),
+            act: cryptorun_core::wire::DataAct {
+                scope: warm(),
+                action: "import".to_owned(),
+                by: "ana".to_owned(),
+                detail: "7 new trades".to_owned(),
+            },
+        }),
     ]
 }
 

@@ -1,7 +1,7 @@
 //! A table's state at one version in one file, so that readers need not read every entry before it.
 //!
-//! Each region makes its own from what it has. Replaced files are left out: only tools that delete look for
-//! them there, and those refuse this table.
+//! Each region makes its own from what it has. Replaced files that readers may still go back to are listed as
+//! tombstones, as the protocol requires.
 
 use crate::file::FileError;
 use crate::schema::description;
@@ -59,12 +59,17 @@ const SCHEMA: &str = "message checkpoint {
     OPTIONAL BOOLEAN dataChange;
     OPTIONAL BYTE_ARRAY stats (STRING);
   }
+  OPTIONAL group remove {
+    OPTIONAL BYTE_ARRAY path (STRING);
+    OPTIONAL INT64 deletionTimestamp;
+    OPTIONAL BOOLEAN dataChange;
+  }
 }";
 
 /// Actions before those of files: the protocol, then the table's settings.
 const HEAD: usize = 2;
 
-/// A checkpoint of a table with these files, each with the time of the version that brought it. `schema` is what the
+/// A checkpoint of a table with these files, each with the time of the version that brought or `removed` it. `schema` is what the
 /// table's log says then: a later program may have added columns.
 ///
 /// # Errors
@@ -74,6 +79,7 @@ pub fn write(
     settings: TableSettings,
     schema: &str,
     files: &[(DataFile, WallTime)],
+    removed: &[(DataFile, WallTime)],
 ) -> Result<Vec<u8>, FileError> {
     let properties = WriterProperties::builder()
         .set_created_by(concat!("cryptorun ", env!("CARGO_PKG_VERSION")).to_owned())
@@ -82,7 +88,7 @@ pub fn write(
         (Arc::new(parse_message_type(SCHEMA)?), Arc::new(properties.build()));
     let mut file = SerializedFileWriter::new(Vec::new(), schema_of_file, properties)?;
     let mut group = file.next_row_group()?;
-    let rows = HEAD + files.len();
+    let rows = HEAD + files.len() + removed.len();
 
     let protocol = |row: usize| (row == 0).then_some(());
     put::<Int32Type>(&mut group, rows, |row| protocol(row).map(|()| vec![READER_VERSION]))?;
@@ -119,6 +125,11 @@ pub fn write(
     put::<Int64Type>(&mut group, rows, |row| add(row).map(|(_, at)| vec![at.0.cast_signed()]))?;
     put::<BoolType>(&mut group, rows, |row| add(row).map(|_| vec![false]))?;
     put::<ByteArrayType>(&mut group, rows, |row| add(row).map(|(it, _)| of(&it.stats())))?;
+
+    let remove = |row: usize| row.checked_sub(HEAD + files.len()).and_then(|row| removed.get(row));
+    put::<ByteArrayType>(&mut group, rows, |row| remove(row).map(|(it, _)| of(&it.path())))?;
+    put::<Int64Type>(&mut group, rows, |row| remove(row).map(|(_, at)| vec![at.0.cast_signed()]))?;
+    put::<BoolType>(&mut group, rows, |row| remove(row).map(|_| vec![false]))?;
     group.close()?;
     Ok(file.into_inner()?)
 }
@@ -152,10 +163,10 @@ pub fn files(checkpoint: Bytes) -> Result<Vec<DataFile>, FileError> {
 const LAYOUT: u64 = 2;
 
 /// What `_last_checkpoint` says of a checkpoint, so that readers find it without listing the log.
-pub fn pointer(version: u64, checkpoint: &[u8], files: usize) -> Vec<u8> {
+pub fn pointer(version: u64, checkpoint: &[u8], files: usize, removed: usize) -> Vec<u8> {
     let pointer = json!({
         "version": version,
-        "size": HEAD + files,
+        "size": HEAD + files + removed,
         "sizeInBytes": checkpoint.len(),
         "numOfAddFiles": files,
         "tags": { "blake3": Hash::of(checkpoint).to_string(), "layout": LAYOUT.to_string() },
@@ -225,8 +236,9 @@ mod tests {
         };
         let files: Vec<_> = (1..=28).map(|day| (file(day), WallTime(day))).collect();
         let settings = TableSettings { created: WallTime(4), keep_s: 60 };
-        let bytes = write("trades", settings, "a schema", &files).unwrap();
-        let found = parse_pointer(&pointer(32, &bytes, files.len()));
+        let bytes =
+            write("trades", settings, "a schema", &files, &[(file(29), WallTime(30))]).unwrap();
+        let found = parse_pointer(&pointer(32, &bytes, files.len(), 1));
         assert_eq!(found, Some((32, Hash::of(&bytes))));
         assert_eq!(parse_pointer(b"{\"version\":32}"), None);
 

@@ -78,15 +78,17 @@ impl Taker {
 /// # Errors
 /// The rows do not fit the format; those of a venue do.
 pub fn write(trades: &[Trade]) -> Result<Vec<u8>, FileError> {
-    file::write(&LAYOUT, |group| {
-        put::<ByteArrayType, _>(group, trades, |it| text(&it.venue))?;
-        put::<ByteArrayType, _>(group, trades, |it| text(it.symbol.as_str()))?;
-        put::<Int64Type, _>(group, trades, |it| it.id.cast_signed())?;
-        put::<Int64Type, _>(group, trades, |it| it.at_us.cast_signed())?;
-        put::<FixedLenByteArrayType, _>(group, trades, |it| decimal(it.price))?;
-        put::<FixedLenByteArrayType, _>(group, trades, |it| decimal(it.quantity))?;
-        put::<ByteArrayType, _>(group, trades, |it| text(it.taker.as_str()))
-    })
+    file::write(&LAYOUT, |group| put_rows(group, trades))
+}
+
+fn put_rows(group: &mut file::Group<'_>, trades: &[Trade]) -> Result<(), FileError> {
+    put::<ByteArrayType, _>(group, trades, |it| text(&it.venue))?;
+    put::<ByteArrayType, _>(group, trades, |it| text(it.symbol.as_str()))?;
+    put::<Int64Type, _>(group, trades, |it| it.id.cast_signed())?;
+    put::<Int64Type, _>(group, trades, |it| it.at_us.cast_signed())?;
+    put::<FixedLenByteArrayType, _>(group, trades, |it| decimal(it.price))?;
+    put::<FixedLenByteArrayType, _>(group, trades, |it| decimal(it.quantity))?;
+    put::<ByteArrayType, _>(group, trades, |it| text(it.taker.as_str()))
 }
 
 /// The rows of the file with that hash. Nothing of another one is looked at: the format's reader panics on
@@ -95,13 +97,57 @@ pub fn write(trades: &[Trade]) -> Result<Vec<u8>, FileError> {
 /// # Errors
 /// It is damaged, or no file of trades.
 pub fn read(file: Bytes, hash: Hash) -> Result<Vec<Trade>, FileError> {
+    let mut trades = Vec::new();
+    read_in_parts(file, hash, |part| {
+        trades.extend(part);
+        Ok(())
+    })?;
+    Ok(trades)
+}
+
+/// Returns a file with the rows that `keep` accepts, and their number. One row group is in memory at a time.
+///
+/// # Errors
+/// It is damaged, or has other columns than this program knows.
+pub fn filter(
+    file: Bytes,
+    hash: Hash,
+    mut keep: impl FnMut(&Trade) -> bool,
+) -> Result<(Vec<u8>, u64), FileError> {
+    let (mut out, mut rows) = (LAYOUT.begin(Vec::new(), LAYOUT.schema()?)?, 0);
+    read_in_parts(file.clone(), hash, |mut part| {
+        part.retain(&mut keep);
+        if !part.is_empty() {
+            let mut group = out.next_row_group()?;
+            put_rows(&mut group, &part)?;
+            group.close()?;
+            rows += part.len() as u64;
+        }
+        Ok(())
+    })?;
+    let columns =
+        SerializedFileReader::new(file)?.metadata().file_metadata().schema_descr().num_columns();
+    if columns != LAYOUT.schema()?.get_fields().len() {
+        return Err(FileError::OtherColumns);
+    }
+    Ok((out.into_inner()?, rows))
+}
+
+/// Passes the rows of [`read`] on, one row group at a time.
+///
+/// # Errors
+/// As [`read`], or what `each` returns.
+pub fn read_in_parts(
+    file: Bytes,
+    hash: Hash,
+    mut each: impl FnMut(Vec<Trade>) -> Result<(), FileError>,
+) -> Result<(), FileError> {
     if Hash::of(&file) != hash {
         return Err(FileError::Damaged { hash });
     }
     let file = SerializedFileReader::new(file)?;
-    let mut trades = Vec::new();
     for group in 0..file.num_row_groups() {
-        let group = file.get_row_group(group)?;
+        let (group, mut trades) = (file.get_row_group(group)?, Vec::new());
         let group = group.as_ref();
         let (venues, symbols) =
             (take::<ByteArrayType>(group, 0)?, take::<ByteArrayType>(group, 1)?);
@@ -132,8 +178,9 @@ pub fn read(file: Bytes, hash: Hash) -> Result<Vec<Trade>, FileError> {
                 taker: Taker::named(takers[row].data()).ok_or(wrong("taker"))?,
             });
         }
+        each(trades)?;
     }
-    Ok(trades)
+    Ok(())
 }
 
 #[cfg(test)]

@@ -41,6 +41,21 @@ pub struct Version {
     pub replaced: Vec<DataFile>,
     /// Of what is in them.
     pub ids: Ids,
+    pub notes: VersionNotes,
+}
+
+/// What few versions say.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct VersionNotes {
+    /// The ids of trades in lost files. The table may take these trades again.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub released: Ids,
+    /// The new files hold the rows of the replaced ones, with a trade corrected.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub corrects: bool,
+    /// How far the writer's wall clock was off, where that was past the warning level.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub clock_offset_ms: Option<i64>,
 }
 
 /// What a table tells its readers about itself.
@@ -193,6 +208,8 @@ struct Ours {
     token: Token,
     previous: Hash,
     ids: BTreeMap<String, Vec<(u64, u64)>>,
+    #[serde(flatten)]
+    notes: VersionNotes,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -245,7 +262,7 @@ impl Version {
         Chain::Manifest.append(Position { seq: self.number, hash: self.previous }, entry).hash
     }
 
-    /// Whether it only arranges rows in other files.
+    /// Whether it brings no new rows: it arranges them in other files, or corrects one.
     pub fn merges(&self) -> bool {
         !self.replaced.is_empty() && !self.files.is_empty()
     }
@@ -263,6 +280,7 @@ impl Version {
     /// The same of a table that has other columns than this program knows, where it says them.
     pub fn render_with(&self, table: &str, schema: &str) -> Vec<u8> {
         let (operation, parameters) = match (self.merges(), self.drops_lost_files()) {
+            _ if self.notes.corrects => ("UPDATE", json!({})),
             (true, _) => ("OPTIMIZE", json!({})),
             (_, true) => ("DELETE", json!({})),
             _ => ("WRITE", json!({ "mode": "Append" })),
@@ -276,6 +294,7 @@ impl Version {
             cryptorun: Ours {
                 token: self.token,
                 previous: self.previous,
+                notes: self.notes.clone(),
                 ids: self
                     .ids
                     .iter()
@@ -293,7 +312,7 @@ impl Version {
             })));
         }
         actions.extend(self.settings.map(|it| Action::MetaData(it.metadata(table, schema))));
-        let data_change = !self.merges();
+        let data_change = !self.merges() || self.notes.corrects;
         actions.extend(self.replaced.iter().map(|file| {
             let (deletion_timestamp, extended_file_metadata) = (self.at.0, true);
             let file = file.info();
@@ -333,10 +352,10 @@ impl Version {
         let spans = |ids: Vec<(u64, u64)>| {
             ids.into_iter().map(|(first, last)| IdSpan { first, last }).collect()
         };
-        let Ours { token, previous, ids } = info.cryptorun;
+        let Ours { token, previous, ids, notes } = info.cryptorun;
         let ids = ids.into_iter().map(|(source, ids)| (source, spans(ids))).collect();
         let at = WallTime(info.in_commit_timestamp);
-        Ok(Self { number, at, token, previous, settings, files, replaced, ids })
+        Ok(Self { number, at, token, previous, settings, files, replaced, ids, notes })
     }
 }
 
@@ -384,6 +403,7 @@ mod tests {
             last_us: 1_766_000_060_000_001,
         };
         Version {
+            notes: Default::default(),
             number,
             at: WallTime(1_766_000_100_000),
             token: Token { incarnation: 0, epoch: 3 },

@@ -1,6 +1,7 @@
 //! `cryptorun cold`: history as tables, as each region has them.
 
 mod import;
+mod rollback;
 
 use crate::Ended;
 use crate::client::query;
@@ -36,6 +37,8 @@ pub enum Verb {
     MarkLost(MarkLost),
     /// Take in trades that you have as CSV or Parquet; each stands in the table once
     Import(Box<import::Import>),
+    /// Discard table versions that are newer than a worker's restored state
+    Rollback(rollback::Rollback),
 }
 
 /// Which regions.
@@ -125,6 +128,7 @@ pub async fn run(verb: Verb, context: &mut Context) -> Ended {
         Verb::Verify(Verify { of: TableArgs { which, group }, at }) => {
             (which, Some(path("verify", &group, at)))
         }
+        Verb::Rollback(args) => return rollback::run(args, context).await,
         Verb::MarkLost(args) => return mark_lost(args, context).await,
         Verb::Import(args) => return import::run(*args, context).await,
     };
@@ -267,6 +271,7 @@ mod tests {
             copying: 0,
             copying_bytes: 0,
             missing: 0,
+            damaged: 0,
             named: Vec::new(),
             breaks_at: None,
         }

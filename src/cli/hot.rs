@@ -1,7 +1,7 @@
 //! `cryptorun hot`: live trades, as each region has them.
 
 mod feeds;
-mod gaps;
+pub(crate) mod gaps;
 mod pairs;
 mod quotes;
 mod reconcile;

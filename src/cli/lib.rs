@@ -31,6 +31,7 @@ mod completions;
 mod compliance;
 mod config;
 pub mod context;
+mod data;
 pub mod decoders;
 pub mod exit;
 pub mod failure;
@@ -109,6 +110,7 @@ async fn dispatch(verb: Verb, host: &Host, mut screen: Screen, connect: Connect<
         Verb::Config(family) => (family.client, Remote::Config(family.verb)),
         Verb::Reconcile(family) => (family.client, Remote::Reconcile(family.verb)),
         Verb::Reviews(family) => (family.client, Remote::Reviews(family.verb)),
+        Verb::Data(family) => (family.client, Remote::Data(family.verb)),
         Verb::Hot(family) => (family.client, Remote::Hot(family.verb)),
         Verb::Cold(family) => (family.client, Remote::Cold(family.verb)),
         Verb::Warm(family) => (family.client, Remote::Warm(family.verb)),
@@ -141,6 +143,7 @@ enum Remote {
     Config(config::Verb),
     Reconcile(reconcile::Verb),
     Reviews(reviews::Verb),
+    Data(data::Verb),
     Hot(hot::Verb),
     Warm(warm::Verb),
     Cold(cold::Verb),
@@ -160,6 +163,7 @@ impl Remote {
             Self::Config(verb) => config::run(verb, host, context).await,
             Self::Reconcile(verb) => reconcile::run(verb, context).await,
             Self::Reviews(verb) => reviews::run(verb, context).await,
+            Self::Data(verb) => data::run(verb, context).await,
             Self::Hot(verb) => hot::run(verb, context).await,
             Self::Warm(verb) => warm::run(verb, context).await,
             Self::Cold(verb) => cold::run(verb, context).await,

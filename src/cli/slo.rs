@@ -4,17 +4,20 @@ use crate::Ended;
 use crate::args::ClientArgs;
 use crate::context::Context;
 use crate::exit::Exit;
+use crate::failure::Failure;
 use crate::render::table::{Cell, Table, Tone};
-use crate::render::text::NONE;
-use crate::workers::workers;
+use crate::render::text::{NONE, list};
+use crate::workers::{Answers, ask_members};
 use clap::Args;
 use cryptorun_core::path::Reach;
+use cryptorun_core::region::RegionName;
 use cryptorun_core::scope::Tier;
+use cryptorun_core::slo::{Objective, Unit, share};
 use cryptorun_core::time::Millis;
-use cryptorun_core::wire::{ColdTable, HotStream, IdSpan, Level, RegionStatus, Status, WarmCache};
+use cryptorun_core::wire::{
+    ColdTable, HotStream, IdSpan, Level, RegionStatus, SloSample, Status, WarmCache,
+};
 use serde::Serialize;
-use std::cmp::Reverse;
-use std::fmt;
 
 /// In five minutes; fewer say nothing about a cache.
 const READS_MIN: u64 = 100;
@@ -23,57 +26,13 @@ const READS_MIN: u64 = 100;
 pub struct Slo {
     #[command(flatten)]
     pub client: ClientArgs,
-    /// Exit 1 where one is past its warning
+    /// Exit 1 where one is past its warning, or a region does not answer
     #[arg(long)]
     check: bool,
 }
 
-/// A line of the agreed table.
-#[derive(Clone, Copy)]
-struct Line {
-    tier: &'static str,
-    what: &'static str,
-    bounds: Bounds,
-    recovery: &'static str,
-}
-
-/// The worst value, and where that is.
-type Found<T> = Option<(T, String)>;
-
-/// Target, warning, critical; and how it is now.
-#[derive(Clone, Copy)]
-enum Bounds {
-    Spans(Millis, Millis, Millis, fn(&Observations) -> Found<Millis>),
-    Shares(Share, Share, Share, fn(&Observations) -> Found<Share>),
-    /// Past them is what is less. Of a handful there is no share.
-    AtLeast(Share, Share, Share, fn(&Observations) -> Found<Option<Share>>),
-}
-
-use Bounds::{AtLeast, Shares, Spans};
-
-/// Parts of a million.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct Share(u64);
-
-impl Share {
-    const fn percent(percent: u64) -> Self {
-        Self(percent * 10_000)
-    }
-
-    fn of(part: u64, all: u64) -> Self {
-        Self(part.saturating_mul(1_000_000).checked_div(all).unwrap_or(0))
-    }
-}
-
-impl fmt::Display for Share {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (whole, rest) = (self.0 / 10_000, format!("{:04}", self.0 % 10_000));
-        match rest.trim_end_matches('0') {
-            "" => write!(f, "{whole} %"),
-            rest => write!(f, "{whole}.{rest} %"),
-        }
-    }
-}
+/// The worst value, in milliseconds or parts per million, and where that is.
+type Found = Option<(u64, String)>;
 
 /// What is seen of all regions.
 struct Observations {
@@ -83,69 +42,51 @@ struct Observations {
     streams: Vec<HotStream>,
     tables: Vec<ColdTable>,
     caches: Vec<WarmCache>,
-}
-
-/// The eight lines.
-fn lines() -> [Line; 8] {
-    let line = |tier, what, bounds, recovery| Line { tier, what, bounds, recovery };
-    let (secs, mins) = (Millis::secs, Millis::mins);
-    let warm = |seen: &Observations| oldest(seen, Tier::Warm);
-    let cold = |seen: &Observations| oldest(seen, Tier::Cold);
-    [
-        line("hot", "replication lag", Spans(Millis(500), secs(1), secs(5), slowest), "30 s"),
-        line("hot", "gaps of a feed", Shares(Share(0), Share(1_000), Share(10_000), gaps), "60 s"),
-        line("warm", "batch sync lag", Spans(secs(60), secs(90), secs(300), warm), "120 s"),
-        line(
-            "warm",
-            "cache hits",
-            AtLeast(Share::percent(90), Share::percent(85), Share::percent(70), hits),
-            "300 s",
-        ),
-        line("cold", "file sync lag", Spans(mins(5), mins(10), mins(30), cold), "60 min"),
-        line("cold", "integrity errors", Shares(Share(0), Share(100), Share(1_000), lost), "24 h"),
-        line("all", "round trip", Spans(Millis(150), Millis(200), Millis(500), longest_way), NONE),
-        line("all", "clock skew", Spans(Millis(100), Millis(500), secs(1), widest_clock), "60 s"),
-    ]
+    samples: Vec<SloSample>,
+    /// Regions that keep a scope and whose workers did not answer.
+    silent: Vec<RegionName>,
 }
 
 /// Where one stands.
 #[derive(Serialize)]
 struct SloStatus {
+    objective: Objective,
     tier: &'static str,
     what: &'static str,
     now_ms: Option<u64>,
     /// Of a share, in millionths.
     now_ppm: Option<u64>,
     at: Option<String>,
+    /// Absent where nothing is measured, or where only the measured regions are within their levels.
     level: Option<Level>,
+    unmeasured: Vec<RegionName>,
     target: String,
     warning: String,
     critical: String,
-    recovery: &'static str,
+    recovery: String,
+    breached_for_ms: Option<u64>,
+    last_recovery_ms: Option<u64>,
 }
 
 pub async fn run(args: Slo, context: &mut Context) -> Ended {
-    let mut seen = Observations {
-        status: context.client.get("/v1/status").await?,
-        regions: context.client.get("/v1/regions").await?,
-        streams: Vec::new(),
-        tables: Vec::new(),
-        caches: Vec::new(),
-    };
-    // What a worker that does not answer knows is not measured; that it does not shows above.
-    let all = workers(None, context).await.unwrap_or_default();
-    for worker in all.iter().flat_map(|workers| &workers.all) {
-        seen.streams.extend(worker.get::<Vec<_>>("/v1/hot/streams").await.unwrap_or_default());
-        seen.caches.extend(worker.get::<Vec<_>>("/v1/warm/cache").await.unwrap_or_default());
-        seen.tables.extend(worker.get::<Vec<_>>("/v1/cold/tables").await.unwrap_or_default());
-    }
-    let standings: Vec<SloStatus> = lines().iter().map(|line| evaluate(line, &seen)).collect();
-    let past = standings.iter().any(|it| it.level.is_some_and(|level| level > Level::Ok));
+    let (status, regions) =
+        (context.client.get("/v1/status").await?, context.client.get("/v1/regions").await?);
+    let (streams, caches, tables, samples) = tokio::join!(
+        ask_members("/v1/hot/streams", None, context),
+        ask_members("/v1/warm/cache", None, context),
+        ask_members("/v1/cold/tables", None, context),
+        ask_members("/v1/slo", None, context),
+    );
+    // A user whose grant covers one tier is refused the others, which are then not measured.
+    let silent = streams.iter().flat_map(|it| it.silent.keys()).cloned().collect();
+    let (streams, caches, tables, samples) =
+        (rows(streams), rows(caches), rows(tables), rows(samples));
+    let seen = Observations { status, regions, streams, tables, caches, samples, silent };
+    let standings = Objective::ALL.map(|objective| evaluate(objective, &seen));
+    let past = standings.iter().any(|it| it.level > Some(Level::Ok) || !it.unmeasured.is_empty());
     context.show(&standings, |standings, screen| {
         let mut table = Table::default();
-        for title in
-            ["TIER", "WHAT", "NOW", "LEVEL", "TARGET", "WARNING", "CRITICAL", "BACK WITHIN"]
-        {
+        for title in ["TIER", "WHAT", "NOW", "LEVEL", "TARGET", "WARNING", "CRITICAL", "RECOVERY"] {
             table = table.column(title);
         }
         standings.iter().for_each(|it| table.row(row(it)));
@@ -154,67 +95,89 @@ pub async fn run(args: Slo, context: &mut Context) -> Ended {
     Ok(if args.check && past { Exit::CheckFailed } else { Exit::Done })
 }
 
-fn evaluate(line: &Line, seen: &Observations) -> SloStatus {
-    let Line { tier, what, recovery, .. } = *line;
-    let none = || SloStatus {
-        tier,
-        what,
-        now_ms: None,
-        now_ppm: None,
-        at: None,
-        level: None,
-        target: String::new(),
-        warning: String::new(),
-        critical: String::new(),
-        recovery,
-    };
-    match line.bounds {
-        Spans(target, warn, crit, now) => {
-            let (now, at) = now(seen).unzip();
-            let level = now.map(|now| level(now, warn, crit));
-            let standing = SloStatus { now_ms: now.map(|now| now.0), at, level, ..none() };
-            bounds(standing, [target, warn, crit])
-        }
-        Shares(target, warn, crit, now) => {
-            let (now, at) = now(seen).unzip();
-            let level = now.map(|now| level(now, warn, crit));
-            let standing = SloStatus { now_ppm: now.map(|now| now.0), at, level, ..none() };
-            bounds(standing, [target, warn, crit])
-        }
-        AtLeast(target, warn, crit, now) => {
-            let (now, at) = now(seen).unzip();
-            let judged = |now| level(Reverse(now), Reverse(warn), Reverse(crit));
-            let level = now.map(|now| now.map_or(Level::Ok, judged));
-            let now_ppm = now.flatten().map(|now| now.0);
-            let standing = SloStatus { now_ppm, at, level, ..none() };
-            bounds(standing, [target, warn, crit])
-        }
+fn rows<T>(answers: Result<Answers<T>, Failure>) -> Vec<T> {
+    answers.map(|answers| answers.rows).unwrap_or_default()
+}
+
+fn evaluate(objective: Objective, seen: &Observations) -> SloStatus {
+    let thresholds = objective.thresholds();
+    let (value, mut at) = match objective {
+        Objective::HotLag => slowest(seen),
+        Objective::HotGaps => gaps(seen),
+        Objective::WarmLag => oldest(seen, Tier::Warm),
+        Objective::CacheHits => hits(seen),
+        Objective::ColdLag => oldest(seen, Tier::Cold),
+        Objective::Integrity => damaged(seen),
+        Objective::RoundTrip => longest_way(seen),
+        Objective::ClockSkew => widest_clock(seen),
+    }
+    .unzip();
+    let mut level = value.map(|value| thresholds.level(value));
+    if objective == Objective::CacheHits && value.is_none() && !seen.caches.is_empty() {
+        (level, at) = (Some(Level::Ok), Some(format!("fewer than {READS_MIN} reads")));
+    }
+    // The nodes measure the others, also of a region that does not answer.
+    let needs_workers =
+        !matches!(objective, Objective::WarmLag | Objective::ColdLag | Objective::RoundTrip);
+    let unmeasured = if needs_workers { seen.silent.clone() } else { Vec::new() };
+    let samples = || seen.samples.iter().filter(|sample| sample.objective == objective);
+    let is_time = thresholds.unit == Unit::Millis;
+    let text = |value: u64| if is_time { Millis(value).to_string() } else { percent(value) };
+    SloStatus {
+        objective,
+        tier: thresholds.tier.map_or("all", Tier::as_str),
+        what: thresholds.name,
+        now_ms: value.filter(|_| is_time),
+        now_ppm: value.filter(|_| !is_time),
+        at,
+        level: level.filter(|level| *level > Level::Ok || unmeasured.is_empty()),
+        unmeasured,
+        target: text(thresholds.target),
+        warning: text(thresholds.warning),
+        critical: text(thresholds.critical),
+        recovery: thresholds.recovery.map_or(NONE.to_owned(), limit),
+        breached_for_ms: samples().filter_map(|sample| sample.breached_for).max().map(|it| it.0),
+        last_recovery_ms: samples().filter_map(|sample| sample.last_recovery).max().map(|it| it.0),
     }
 }
 
-fn level<T: Ord>(now: T, warn: T, crit: T) -> Level {
-    match now {
-        now if now > crit => Level::Crit,
-        now if now > warn => Level::Warn,
-        _ => Level::Ok,
+/// Writes a recovery limit as the agreed table does.
+fn limit(span: Millis) -> String {
+    match span.0 / 1000 {
+        seconds @ ..=300 => format!("{seconds} s"),
+        seconds @ ..=3_600 => format!("{} min", seconds / 60),
+        seconds => format!("{} h", seconds / 3_600),
     }
 }
 
-fn bounds(standing: SloStatus, [target, warning, critical]: [impl ToString; 3]) -> SloStatus {
-    let [target, warning, critical] =
-        [target.to_string(), warning.to_string(), critical.to_string()];
-    SloStatus { target, warning, critical, ..standing }
+fn percent(ppm: u64) -> String {
+    let (whole, rest) = (ppm / 10_000, format!("{:04}", ppm % 10_000));
+    match rest.trim_end_matches('0') {
+        "" => format!("{whole} %"),
+        rest => format!("{whole}.{rest} %"),
+    }
 }
 
 fn row(it: &SloStatus) -> Vec<Cell> {
-    let now = it.now_ms.map(|now| Millis(now).to_string());
-    let now = now.or(it.now_ppm.map(|now| Share(now).to_string()));
+    let now = it.now_ms.map(|now| Millis(now).to_string()).or(it.now_ppm.map(percent));
     let now: Vec<String> = now.into_iter().chain(it.at.clone()).collect();
     let level = match it.level {
-        None => Cell::from("not measured"),
+        None if it.unmeasured.is_empty() => Cell::from("not measured"),
+        None => Cell::toned(format!("not measured in {}", list(&it.unmeasured)), Tone::Warn),
         Some(Level::Ok) => Cell::from(Level::Ok),
         Some(Level::Warn) => Cell::toned(Level::Warn, Tone::Warn),
         Some(Level::Crit) => Cell::toned(Level::Crit, Tone::Bad),
+    };
+    let measured = it
+        .breached_for_ms
+        .map(|ms| ("breached for", ms))
+        .or(it.last_recovery_ms.map(|ms| ("took", ms)));
+    let recovery = match measured.zip(it.objective.thresholds().recovery) {
+        Some(((word, ms), max)) if ms > max.0 => {
+            Cell::toned(format!("{word} {}, OVER {}", Millis(ms), it.recovery), Tone::Bad)
+        }
+        Some(((word, ms), _)) => format!("{word} {} of {}", Millis(ms), it.recovery).into(),
+        None => (&it.recovery).into(),
     };
     vec![
         it.tier.into(),
@@ -224,55 +187,54 @@ fn row(it: &SloStatus) -> Vec<Cell> {
         (&it.target).into(),
         (&it.warning).into(),
         (&it.critical).into(),
-        it.recovery.into(),
+        recovery,
     ]
 }
 
 /// The region that waits longest for trades that another one has.
-fn slowest(seen: &Observations) -> Found<Millis> {
-    seen.streams.iter().map(|it| (it.lag, format!("{} in {}", it.symbol, it.region))).max()
+fn slowest(seen: &Observations) -> Found {
+    seen.streams.iter().map(|it| (it.lag.0, format!("{} in {}", it.symbol, it.region))).max()
 }
 
 /// The feed that lacks the largest part of its trades.
-fn gaps(seen: &Observations) -> Found<Share> {
-    let share = |it: &HotStream| {
+fn gaps(seen: &Observations) -> Found {
+    let of = |it: &HotStream| {
         let count = |spans: &[IdSpan]| -> u64 {
             spans.iter().map(|ids| (ids.last - ids.first).saturating_add(1)).sum()
         };
         // Lost trades have an alert of their own; no action could bring this level back.
         let missing = count(&it.missing).saturating_sub(count(&it.lost));
         (
-            Share::of(missing, it.trades.saturating_add(missing)),
+            share(missing, it.trades.saturating_add(missing)),
             format!("{} in {}", it.symbol, it.region),
         )
     };
-    seen.streams.iter().map(share).max()
+    seen.streams.iter().map(of).max()
 }
 
-/// The table that lacks the largest part of its files.
-fn lost(seen: &Observations) -> Found<Share> {
-    let share = |it: &ColdTable| {
-        (Share::of(it.missing, it.files), format!("{} {} in {}", it.scope, it.table, it.region))
+/// The table with the largest part of its files missing or recently damaged.
+fn damaged(seen: &Observations) -> Found {
+    let of = |it: &ColdTable| {
+        (
+            share(it.missing.max(it.damaged), it.files),
+            format!("{} {} in {}", it.scope, it.table, it.region),
+        )
     };
-    seen.tables.iter().map(share).max()
+    seen.tables.iter().map(of).max()
 }
 
 /// The region whose readers wait for its disk most often.
-fn hits(seen: &Observations) -> Found<Option<Share>> {
+fn hits(seen: &Observations) -> Found {
     let asked = seen.caches.iter().filter(|it| it.reads >= READS_MIN);
-    let share = |it: &WarmCache| {
-        (Some(Share::of(it.hits, it.reads)), format!("{} in {}", it.scope, it.region))
-    };
-    let few = || (None, format!("fewer than {READS_MIN} reads"));
-    (!seen.caches.is_empty()).then(|| asked.map(share).min().unwrap_or_else(few))
+    asked.map(|it| (share(it.hits, it.reads), format!("{} in {}", it.scope, it.region))).min()
 }
 
 /// The oldest copy of a tier's data.
-fn oldest(seen: &Observations, tier: Tier) -> Found<Millis> {
+fn oldest(seen: &Observations, tier: Tier) -> Found {
     let scopes = seen.status.scopes.iter().filter(|scope| scope.scope.tier == tier);
     let copies = scopes.flat_map(|scope| {
         let copy = |(region, sink): (&_, &cryptorun_core::wire::SinkStatus)| {
-            Some((sink.age?, format!("{} in {region}", scope.scope)))
+            Some((sink.age?.0, format!("{} in {region}", scope.scope)))
         };
         scope.regions.iter().filter_map(copy).collect::<Vec<_>>()
     });
@@ -280,12 +242,12 @@ fn oldest(seen: &Observations, tier: Tier) -> Found<Millis> {
 }
 
 /// The slowest link between two nodes.
-fn longest_way(seen: &Observations) -> Found<Millis> {
+fn longest_way(seen: &Observations) -> Found {
     let ways = seen.regions.iter().flat_map(|region| {
         let reports = region.report.iter().flat_map(|report| &report.control);
         reports.filter_map(|(to, path)| match path.reach {
             Reach::Up { rtt_us } => {
-                Some((Millis(rtt_us.div_ceil(1000)), format!("{} to {to}", region.region)))
+                Some((rtt_us.div_ceil(1000), format!("{} to {to}", region.region)))
             }
             _ => None,
         })
@@ -294,14 +256,20 @@ fn longest_way(seen: &Observations) -> Found<Millis> {
 }
 
 /// The two clocks that are certainly furthest apart.
-fn widest_clock(seen: &Observations) -> Found<Millis> {
+fn widest_clock(seen: &Observations) -> Found {
     let pairs = seen.regions.iter().flat_map(|region| {
         let offsets = region.report.iter().flat_map(|report| &report.offsets);
-        offsets.map(|(other, offset)| {
-            (Millis(offset.certain_ms()), format!("{} and {other}", region.region))
-        })
+        offsets
+            .map(|(other, offset)| (offset.certain_ms(), format!("{} and {other}", region.region)))
     });
-    pairs.max()
+    let workers = seen.samples.iter().filter(|sample| sample.objective == Objective::ClockSkew);
+    pairs
+        .chain(
+            workers.filter_map(|it| {
+                Some((it.value?, format!("a worker in {} and its node", it.region)))
+            }),
+        )
+        .max()
 }
 
 #[cfg(test)]
@@ -321,10 +289,16 @@ mod tests {
             };
             let caches = reads.iter().map(cache).collect();
             let (status, regions) = (fixtures::status(), Vec::new());
-            let seen = Observations { status, regions, streams: vec![], tables: vec![], caches };
-            let lines = lines();
-            let standing =
-                evaluate(lines.iter().find(|it| it.what == "cache hits").unwrap(), &seen);
+            let seen = Observations {
+                status,
+                regions,
+                streams: vec![],
+                tables: vec![],
+                caches,
+                samples: vec![],
+                silent: vec![],
+            };
+            let standing = evaluate(Objective::CacheHits, &seen);
             (standing.now_ppm, standing.level)
         };
         assert_eq!(judged(&[]), (None, None));

@@ -24,6 +24,8 @@ pub enum Verb {
     Warm(Family<crate::warm::Verb>),
     /// History as tables: what each region has, and whether it is whole
     Cold(Family<crate::cold::Verb>),
+    /// Check that the data of every region is complete and valid
+    Data(Family<crate::data::Verb>),
     /// Answer what an auditor asks
     Compliance(Family<crate::compliance::Verb>),
     /// Whom the cluster notifies, and trying it

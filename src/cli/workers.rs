@@ -5,7 +5,9 @@ use crate::context::Context;
 use crate::failure::Failure;
 use cryptorun_core::region::{RegionName, resolve};
 use cryptorun_core::scope::{ScopeId, Tier};
-use cryptorun_core::wire::{RegionStatus, SessionStatus};
+use cryptorun_core::wire::{RegionStatus, SessionStatus, Status};
+use futures_util::future::join_all;
+use serde::de::DeserializeOwned;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -67,6 +69,74 @@ pub(crate) async fn workers(
         all: sessions.iter().map(|it| context.client.at(&it.addresses.api)).collect(),
     });
     Ok(all.collect())
+}
+
+/// What the regions that keep scopes answer.
+pub(crate) struct Answers<T> {
+    pub rows: Vec<T>,
+    /// The regions that gave no answer, and why. Nothing is known about their data.
+    pub silent: BTreeMap<RegionName, String>,
+}
+
+impl<T> Answers<T> {
+    /// Fails if a region gave no answer.
+    pub fn require_all(&self) -> Result<(), Failure> {
+        let silent: Vec<String> =
+            self.silent.iter().map(|(region, why)| format!("{region} ({why})")).collect();
+        if silent.is_empty() {
+            return Ok(());
+        }
+        let message = format!("nothing is known about the data in {}", silent.join(", "));
+        Err(Failure::Check { message, hint: Some("see: cryptorun replication status".to_owned()) })
+    }
+}
+
+/// Asks the workers of every region that keeps a scope, or of that one alone.
+pub(crate) async fn ask_members<T: DeserializeOwned>(
+    path: &str,
+    region: Option<&RegionName>,
+    context: &Context,
+) -> Result<Answers<T>, Failure> {
+    let reached = match workers(region, context).await {
+        Err(Failure::Check { .. }) => Vec::new(),
+        reached => reached?,
+    };
+    let mut answers =
+        Answers { rows: Vec::new(), silent: without_worker(&reached, region, context).await? };
+    let asked = reached.iter().map(|workers| workers.ask(async |worker| worker.get(path).await));
+    for (workers, answer) in reached.iter().zip(join_all(asked).await) {
+        match answer {
+            Ok(rows) => answers.rows.extend(rows),
+            Err(Failure::Refused(problem)) if problem.status == 403 => {
+                return Err(Failure::Refused(problem));
+            }
+            Err(Failure::Refused(problem)) => {
+                drop(answers.silent.insert(workers.region.clone(), problem.detail))
+            }
+            Err(_) => drop(
+                answers
+                    .silent
+                    .insert(workers.region.clone(), "its worker does not answer".to_owned()),
+            ),
+        }
+    }
+    Ok(answers)
+}
+
+/// Returns the regions that keep a scope and are not among `reached`.
+pub(crate) async fn without_worker(
+    reached: &[Workers],
+    only: Option<&RegionName>,
+    context: &Context,
+) -> Result<BTreeMap<RegionName, String>, Failure> {
+    let (only, status) =
+        (named(only, context).await?, context.client.get::<Status>("/v1/status").await?);
+    let members = status.scopes.into_iter().flat_map(|scope| scope.regions.into_keys());
+    let absent = members.filter(|region| {
+        only.as_ref().is_none_or(|only| only == region)
+            && reached.iter().all(|it| it.region != *region)
+    });
+    Ok(absent.map(|region| (region, "no worker has a session".to_owned())).collect())
 }
 
 /// As few as together keep all scopes of their region; of two that keep the same who renewed last.

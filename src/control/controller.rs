@@ -8,6 +8,7 @@
 //! is proposed as soon as it is appended ([`ahead`]).
 
 use crate::log::{Committed, Log, Proposal, ProposeError, read_machine};
+use cryptorun_core::checks::Check;
 use cryptorun_core::command::{Command, SetLink};
 use cryptorun_core::diagnose::region_lost;
 use cryptorun_core::machine::Machine;
@@ -174,7 +175,7 @@ fn all_commands(machine: &Machine) -> Vec<Command> {
 }
 
 /// How regions stand toward their peers, where that changed: lost is isolated; talking again is
-/// reconciling until what its workers have queued is down; then connected.
+/// reconciling until its workers' queues are short and their copies are verified; then connected.
 fn links(machine: &Machine) -> Vec<Command> {
     /// What is on its way at any moment; beyond it a region is still draining.
     const QUEUE_SMALL_BYTES: u64 = 1 << 20;
@@ -203,7 +204,7 @@ fn links(machine: &Machine) -> Vec<Command> {
             }
             Link::Reconciling { queued: before, progress } => {
                 let queued = queued();
-                if heard && queued <= QUEUE_SMALL_BYTES {
+                if heard && queued <= QUEUE_SMALL_BYTES && is_verified(machine, name) {
                     Link::Connected
                 } else if now.since(progress) > STUCK {
                     Link::Isolated { since: now }
@@ -218,6 +219,15 @@ fn links(machine: &Machine) -> Vec<Command> {
         commands.push(Command::SetLink(SetLink { region: name.clone(), link }));
     }
     commands
+}
+
+/// Returns whether a region's copies have been validated since its partition and match another region's.
+fn is_verified(machine: &Machine, region: &RegionName) -> bool {
+    let sessions = machine.live_sessions().filter(|session| session.region == *region);
+    sessions.flat_map(|session| session.report.scopes.values()).all(|report| {
+        report.validated().is_none_or(|validated| validated.is_current)
+            && report.failures().all(|(check, _)| check != Check::Digest)
+    })
 }
 
 /// What is on its way, and what was refused a moment ago.

@@ -366,6 +366,7 @@ pub fn is_forwardable(command: &Command) -> bool {
         | Command::Reconcile(_)
         | Command::ClaimReview(_)
         | Command::CompareTrades(_)
+        | Command::AuditDataAct(_)
         | Command::TurnedAway(_) => true,
         Command::Approve(_)
         | Command::Deny(_)
@@ -427,6 +428,7 @@ pub fn authorize(machine: &Machine, actor: &Actor, command: &Command) -> Result<
         Command::EndSession(c) => own(machine, actor, &c.session, None),
         Command::Release(c) => own(machine, actor, &c.session, None),
         Command::Handover(c) => own(machine, actor, &c.session, None),
+        Command::AuditDataAct(c) => own(machine, actor, &c.session, None),
         Command::CompareTrades(c) => own(machine, actor, &c.session, None),
         Command::Found(c) | Command::Initialize(Initialize { cluster: c, .. }) => match actor {
             Actor::Person(id)

@@ -9,7 +9,7 @@
 use crate::api::Api;
 use crate::forward::RejectReason;
 use crate::views;
-use cryptorun_core::diagnose::{Diagnosis, health, offset};
+use cryptorun_core::diagnose::{Diagnosis, health, worst_clock};
 use cryptorun_core::machine::Machine;
 use cryptorun_core::notify;
 use cryptorun_core::path::Reach;
@@ -132,7 +132,7 @@ fn regions(machine: &Machine, metrics: &Metrics) {
         metrics.region_health_score.set([name.as_str()], f64::from(permille) / 1000.0);
         let drained = machine.quiet(name).is_some();
         metrics.region_drained.set([name.as_str()], f64::from(u8::from(drained)));
-        if let Some(offset) = offset(machine, name) {
+        if let Some((offset, _)) = worst_clock(machine, name) {
             let off = seconds(Millis(offset.certain_ms()));
             metrics.clock_offset_seconds.set([name.as_str()], off);
         }

@@ -129,6 +129,8 @@ pub enum Command {
     CompareTrades(CompareTrades),
     /// Creates the cluster at a version, in one commit.
     Initialize(Initialize),
+    /// A worker is about to change stored history at a user's request.
+    AuditDataAct(AuditDataAct),
 }
 
 impl Command {
@@ -144,7 +146,7 @@ impl Command {
             | Self::Reconcile(_)
             | Self::ClaimReview(_) => 2,
             Self::CompareTrades(_) => 3,
-            Self::Initialize(_) => 4,
+            Self::Initialize(_) | Self::AuditDataAct(_) => 4,
             Self::ProposeRules(ask) => match &ask.change {
                 rules::Change::Configuration { edits }
                     if edits.iter().any(|edit| matches!(edit, Edit::NewScope { .. })) =>
@@ -232,6 +234,7 @@ impl Command {
             Self::Reconcile(_) => "reconcile",
             Self::ClaimReview(_) => "claim_review",
             Self::CompareTrades(_) => "compare_trades",
+            Self::AuditDataAct(_) => "audit_data_act",
         }
     }
 }
@@ -520,6 +523,15 @@ pub struct DecideReview {
 pub struct ClaimReview {
     /// Which.
     pub review: u64,
+}
+
+/// See [`Command::AuditDataAct`]. It changes the audit only.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AuditDataAct {
+    /// The worker's session.
+    pub session: SessionKey,
+    /// What will change, and who asked for it.
+    pub act: crate::wire::DataAct,
 }
 
 /// See [`Command::CompareTrades`]. It changes the audit, and leaves to people what has two values.

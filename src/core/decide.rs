@@ -12,7 +12,7 @@ mod loss;
 mod view;
 
 pub use change::{Change, Ways};
-pub use loss::{Loss, age, behind};
+pub use loss::{Loss, age, behind, rows_of};
 
 use crate::machine::Machine;
 use crate::people::{Actor, OperatorId};
@@ -422,7 +422,9 @@ fn is_in_place(machine: &Machine, scope: &Scope, ask: &MoveRequest) -> bool {
     machine.has_cluster_version(4) && scope.assigned == ask.to && is_asked
 }
 
-/// The holder has a live lease and its last report is fresh.
+/// The holder has a live lease, its last report is fresh, and it can write a barrier.
 fn holder_answers(machine: &Machine, scope: &Scope) -> bool {
-    machine.live_lease(&scope.id).is_some() && machine.sink_of(&scope.assigned, &scope.id).is_some()
+    machine.live_lease(&scope.id).is_some()
+        && machine.sink_of(&scope.assigned, &scope.id).is_some()
+        && crate::diagnose::degraded_holder(machine, scope).is_none()
 }

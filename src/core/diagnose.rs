@@ -7,6 +7,7 @@
 //! is wrong inside a region or a venue, `health.rs` for the one number.
 
 mod clocks;
+mod data;
 mod health;
 mod links;
 mod lost;
@@ -15,8 +16,9 @@ mod workers;
 
 pub use clocks::{
     CLOCK_CRITICAL_MS, CLOCK_QUARANTINE_MS, CLOCK_RIGHT_FOR, CLOCK_TARGET_MS, CLOCK_WARN_MS,
-    offset, wrong_at,
+    offset, worst as worst_clock, wrong_at,
 };
+pub use data::degraded_holder;
 pub use health::health;
 pub use lost::{gone, region_lost};
 pub use troubles::{cause, stalled_holder, troubles};
@@ -139,6 +141,20 @@ pub enum Class {
         /// The step.
         step: Step,
     },
+    /// A holder cannot write and serves its scope read-only.
+    HolderDegraded {
+        /// The scope.
+        scope: ScopeId,
+        /// Its region.
+        region: RegionName,
+    },
+    /// A region's copy of a scope is damaged or incomplete.
+    CheckFailed {
+        /// The scope.
+        scope: ScopeId,
+        /// The region.
+        region: RegionName,
+    },
 }
 
 impl Class {
@@ -162,6 +178,8 @@ impl Class {
             Self::RegionLost { region }
             | Self::HolderLost { region, .. }
             | Self::StalledWorker { region, .. }
+            | Self::HolderDegraded { region, .. }
+            | Self::CheckFailed { region, .. }
             | Self::SlowDisk { region }
             | Self::ErrorsHigh { region }
             | Self::ClockBad { region }
@@ -196,6 +214,8 @@ impl Class {
             Self::WorkerDown { .. } => "worker_down",
             Self::DuplicateWorker { .. } => "duplicate_worker",
             Self::PromotionOverdue { .. } => "promotion_overdue",
+            Self::HolderDegraded { .. } => "holder_degraded",
+            Self::CheckFailed { .. } => "check_failed",
         }
     }
 }
@@ -216,7 +236,10 @@ impl fmt::Display for Class {
             Self::PromotionOverdue { promotion, scope, step } => {
                 write!(f, " {promotion} of {scope} at {step}")
             }
-            Self::HolderLost { scope, region } | Self::StalledWorker { scope, region } => {
+            Self::HolderLost { scope, region }
+            | Self::StalledWorker { scope, region }
+            | Self::HolderDegraded { scope, region }
+            | Self::CheckFailed { scope, region } => {
                 write!(f, " {scope} in {region}")
             }
             Self::ProviderOutage { venue } => write!(f, " {venue}"),
@@ -296,7 +319,18 @@ pub fn diagnose(machine: &Machine) -> Vec<Diagnosis> {
         .collect();
     let scopes = machine.scopes().values().filter(|scope| !lost.contains(&scope.assigned));
     found.extend(scopes.filter_map(|scope| lost::holder_lost(machine, scope)));
-    found.extend(troubles::stalled(machine));
+    let degraded: Vec<Diagnosis> =
+        machine.scopes().values().filter_map(|scope| degraded_holder(machine, scope)).collect();
+    let is_explained = |stalled: &Diagnosis| match stalled.class.clone() {
+        Class::StalledWorker { scope, region } => {
+            let class = Class::HolderDegraded { scope, region };
+            degraded.iter().any(|found| found.class == class)
+        }
+        _ => false,
+    };
+    found.extend(troubles::stalled(machine).into_iter().filter(|it| !is_explained(it)));
+    found.extend(degraded);
+    found.extend(data::failed_checks(machine));
     found.extend(troubles::inside(machine));
     found.extend(troubles::venues(machine));
     let down = workers::down(machine);

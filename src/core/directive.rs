@@ -4,10 +4,11 @@
 //! `rev` is the log index that last changed the scope: an older one is ignored. Restrictive wants act
 //! at once; `Primary` only triggers a renewal, since authority comes from that answer alone.
 
+use crate::checks;
 use crate::machine::Machine;
 use crate::plan::Step;
 use crate::position::Position;
-use crate::promotion::PromotionId;
+use crate::promotion::{Promotion, PromotionId, State};
 use crate::reconcile::Order;
 use crate::region::RegionName;
 use crate::scope::{Epoch, PartitionWrites, Phase, Reservation, Scope, ScopeId};
@@ -47,9 +48,39 @@ pub struct Directive {
     /// before it can open. 0 from a node that does not say it.
     #[serde(default)]
     pub cluster_version: u32,
+    /// Every region that keeps the scope, reachable or not. Empty from a node that does not say it.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub members: Vec<RegionName>,
+    /// A validation round that a promotion waits for ([`crate::checks::round`]).
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub validate: Option<u64>,
 }
 
 impl Directive {
+    /// Returns a directive that names no peers, epochs or restrictions.
+    pub fn new(scope: ScopeId, rev: u64, want: Want) -> Self {
+        Self {
+            scope,
+            rev,
+            want,
+            epochs: Vec::new(),
+            peers: Vec::new(),
+            reconcile: None,
+            partition_writes: PartitionWrites::default(),
+            quarantined: Vec::new(),
+            residency: None,
+            cluster_version: 0,
+            members: Vec::new(),
+            validate: None,
+        }
+    }
+
+    /// Returns whether a region other than `own` keeps the scope.
+    pub fn has_other_members(&self, own: &RegionName) -> bool {
+        let peers = self.peers.iter().map(|peer| &peer.region);
+        self.members.iter().chain(peers).any(|region| region != own)
+    }
+
     /// Whether it says what another does, under whatever number.
     pub fn same_content(&self, other: &Self) -> bool {
         let Self { scope, rev: _, want, epochs, peers, .. } = self;
@@ -163,9 +194,23 @@ pub fn for_session(machine: &Machine, key: &SessionKey) -> Vec<Directive> {
                 cluster_version: machine.cluster().map_or(0, |cluster| cluster.version),
                 epochs: scope.history[epochs..].to_vec(),
                 peers: peers(machine, scope, session),
+                members: scope.policy.members.clone(),
+                validate: validation_round(machine, scope, &session.region),
             }
         })
         .collect()
+}
+
+/// The target is validated before the holder drains, and every copy after the activation.
+fn validation_round(machine: &Machine, scope: &Scope, region: &RegionName) -> Option<u64> {
+    let running =
+        machine.open_promotions().filter(|p| p.scope == scope.id && p.state == State::Running);
+    let round = |promotion: &Promotion| {
+        let step = promotion.current()?.step;
+        checks::round(promotion.id, step)
+            .filter(|_| step == Step::Validate || promotion.to == *region)
+    };
+    running.filter_map(round).max()
 }
 
 /// Whose copies it may go by: one in each region, live sessions only. In its own there is one where another worker

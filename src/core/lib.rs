@@ -12,6 +12,7 @@
 pub mod audit;
 pub mod break_glass;
 pub mod chain;
+pub mod checks;
 pub mod codec;
 pub mod command;
 pub mod config;
@@ -46,6 +47,7 @@ pub mod rules;
 pub mod schedule;
 pub mod scope;
 pub mod session;
+pub mod slo;
 pub mod steps;
 pub mod symbol;
 pub mod time;

@@ -18,6 +18,7 @@ mod approvals;
 mod audit_entries;
 mod break_glass;
 mod configure;
+mod data_audit;
 mod drains;
 mod duplicates;
 mod index;
@@ -358,6 +359,7 @@ impl Machine {
             Command::ReviewGlass(review) => self.review_break_glass(context, review),
             Command::Reconcile(ask) => self.reconcile(context, ask),
             Command::ClaimReview(claim) => self.claim_review(context, claim),
+            Command::AuditDataAct(act) => self.audit_data_act(context, act),
             Command::CompareTrades(compared) => self.compare_trades(context, compared),
         }
     }

@@ -6,6 +6,8 @@
 //!
 //! Next: `machine/promotions.rs` for what each step must show before it counts as done.
 
+mod validation;
+
 use crate::command::{
     Answer, Command, Done, Entry, Grant, RequestPromotion, Reserve, Rollback, StepDone, StepFailed,
     StepStarted,
@@ -30,8 +32,6 @@ use std::sync::Arc;
 const REGRANT_SEAL_MAX: Millis = Millis::secs(30);
 /// How long a drain waits for a second replica once the target has the barrier.
 const SECOND_REPLICA_WAIT: Millis = Millis::secs(5);
-/// How long `validate` waits for the other sinks to follow.
-const VALIDATE_WAIT: Millis = Millis::secs(20);
 
 /// What to propose now, as [`crate::people::Actor::Controller`].
 pub fn advance(machine: &Machine) -> Vec<Command> {
@@ -251,11 +251,7 @@ fn drive(machine: &Machine, scope: &Scope, promotion: &Promotion) -> Option<Comm
         Step::FetchTail => run.fetch_tail(),
         Step::Grant => run.grant(),
         Step::Activate => run.activate(),
-        // Told in the words of the older program, while one may be among the nodes.
-        Step::InvalidateCaches if !machine.has_cluster_version(3) => {
-            Some(run.skip("no cache is configured"))
-        }
-        Step::InvalidateCaches => Some(run.skip("each region's cache follows its own copy")),
+        Step::InvalidateCaches => run.invalidate_caches(),
         Step::Redirect => run.redirect(),
         Step::Validate => run.validate(),
         Step::Report => Some(run.done(run.summary())),
@@ -323,6 +319,7 @@ impl<'a> Run<'a> {
             Ok(decision) => decision,
             Err(refusal) => return Some(self.failed(refusal.to_string())),
         };
+        let validated = self.target_validation()?;
         let blocking: Vec<String> = decision.blocking().map(Predicate::summary).collect();
         if !blocking.is_empty() {
             // A blink of a worker must not throw away what people agreed to.
@@ -331,7 +328,7 @@ impl<'a> Run<'a> {
         if let Some(no) = traffic::refused(self.machine, self.promotion) {
             return Some(self.failed(no));
         }
-        let hold = format!("{} predicates hold", decision.predicates.len());
+        let hold = format!("{} predicates hold{validated}", decision.predicates.len());
         let unheard = traffic::pending_drivers(self.machine, self.promotion);
         let names: Vec<&str> = unheard.iter().map(|call| call.driver.as_str()).collect();
         let silent = || format!("{} did not say whether it may go", names.join(", "));
@@ -478,35 +475,13 @@ impl<'a> Run<'a> {
         self.is_late().then(|| self.done(text()))
     }
 
-    fn validate(&self) -> Option<Command> {
-        let token = self.promotion.token?;
-        let start = self.promotion.start?;
-        let others =
-            || self.scope.policy.members.iter().filter(|region| **region != self.promotion.to);
-        let follows = |region: &&RegionName| {
-            self.sink(region).is_some_and(|(_, report)| {
-                report.token >= token && report.end.seq > start.seq && report.role != Role::Fenced
-            })
-        };
-        let behind: Vec<String> =
-            others().filter(|region| !follows(region)).map(ToString::to_string).collect();
-        if behind.is_empty() {
-            return Some(self.done("every sink follows".to_owned()));
-        }
-        let reachable = others().filter(|r| self.sink(r).is_some()).any(|r| !follows(&r));
-        let waited_enough = self.took() > VALIDATE_WAIT;
-        (!reachable || waited_enough)
-            .then(|| self.done(format!("not following yet: {}", behind.join(", "))))
-    }
-
     fn summary(&self) -> String {
         let measured = &self.promotion.measured;
         let pause = measured.write_pause_ms.map(|ms| format!("write pause {}", Millis(ms)));
         let moved = measured.move_ms.map(|ms| format!("moved in {}", Millis(ms)));
-        let parts: Vec<String> = [pause, moved, Some(format!("loss {}", self.promotion.loss))]
-            .into_iter()
-            .flatten()
-            .collect();
+        let loss = self.promotion.loss.describe(self.scope.id.tier);
+        let parts: Vec<String> =
+            [pause, moved, Some(format!("loss {loss}"))].into_iter().flatten().collect();
         parts.join(", ")
     }
 }

@@ -6,6 +6,7 @@
 mod backup;
 mod cluster;
 mod credentials;
+mod data;
 mod drains;
 mod feeds;
 mod notify;
@@ -31,6 +32,7 @@ use serde::{Deserialize, Serialize};
 pub use backup::*;
 pub use cluster::*;
 pub use credentials::*;
+pub use data::*;
 pub use drains::*;
 pub use feeds::*;
 pub use notify::*;

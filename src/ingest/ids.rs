@@ -5,9 +5,12 @@
 
 use std::collections::BTreeMap;
 
+use serde::{Deserialize, Serialize};
+
 use super::model::IdRange;
 
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(from = "Vec<IdRange>", into = "Vec<IdRange>")]
 pub struct IdSet {
     /// first → last, both included.
     spans: BTreeMap<u64, u64>,
@@ -70,7 +73,7 @@ impl IdSet {
     }
 
     pub fn remove_range(&mut self, range: IdRange) {
-        let touched: Vec<IdRange> = self.ranges().filter(|span| overlap(span, &range)).collect();
+        let touched: Vec<IdRange> = self.overlapping(range).collect();
         for span in touched {
             self.spans.remove(&span.first);
             if span.first < range.first {
@@ -86,7 +89,7 @@ impl IdSet {
     pub fn missing_in(&self, range: IdRange) -> Vec<IdRange> {
         let mut missing = Vec::new();
         let mut next = range.first;
-        for span in self.ranges().filter(|span| overlap(span, &range)) {
+        for span in self.overlapping(range) {
             if span.first > next {
                 missing.push(IdRange { first: next, last: span.first - 1 });
             }
@@ -122,6 +125,34 @@ impl IdSet {
         self.spans.last_key_value().map(|(_, last)| *last)
     }
 
+    /// Returns the ids from `first` to `last`; none if `first` is above `last`.
+    pub fn span(first: u64, last: u64) -> Self {
+        [IdRange { first, last }].into_iter().collect()
+    }
+
+    pub fn insert_all(&mut self, other: &Self) {
+        other.ranges().for_each(|range| self.insert_range(range));
+    }
+
+    /// Returns the ids that are not in `other`.
+    #[must_use]
+    pub fn without(&self, other: &Self) -> Self {
+        self.ranges().flat_map(|range| other.missing_in(range)).collect()
+    }
+
+    /// Returns the ids that are also in `other`.
+    #[must_use]
+    pub fn within(&self, other: &Self) -> Self {
+        self.without(&self.without(other))
+    }
+
+    fn overlapping(&self, range: IdRange) -> impl Iterator<Item = IdRange> + '_ {
+        let before = self.spans.range(..=range.first).next_back();
+        let from = before.filter(|(_, last)| **last >= range.first).map_or(range.first, |it| *it.0);
+        let spans = self.spans.range(from..).take_while(move |(first, _)| **first <= range.last);
+        spans.map(|(&first, &last)| IdRange { first, last })
+    }
+
     /// Forgets the lowest intervals until at most `keep` are left.
     pub fn forget_oldest(&mut self, keep: usize) {
         while self.spans.len() > keep {
@@ -130,8 +161,25 @@ impl IdSet {
     }
 }
 
-fn overlap(a: &IdRange, b: &IdRange) -> bool {
-    a.first <= b.last && b.first <= a.last
+/// Ranges whose first id is above their last are empty.
+impl FromIterator<IdRange> for IdSet {
+    fn from_iter<T: IntoIterator<Item = IdRange>>(ranges: T) -> Self {
+        let mut set = Self::new();
+        ranges.into_iter().filter(|it| it.first <= it.last).for_each(|it| set.insert_range(it));
+        set
+    }
+}
+
+impl From<Vec<IdRange>> for IdSet {
+    fn from(ranges: Vec<IdRange>) -> Self {
+        ranges.into_iter().collect()
+    }
+}
+
+impl From<IdSet> for Vec<IdRange> {
+    fn from(set: IdSet) -> Self {
+        set.ranges().collect()
+    }
 }
 
 #[cfg(test)]
@@ -174,6 +222,9 @@ mod tests {
                     set.missing_in(whole).iter().flat_map(|r| r.first..=r.last).collect();
                 prop_assert_eq!(missing, (0..=50).filter(|id| !plain.contains(id)).collect::<Vec<_>>());
                 prop_assert_eq!(set.contains_all(range), (range.first..=range.last).all(|id| plain.contains(&id)));
+                let (inside, outside) = (set.within(&IdSet::span(first, first + len)), set.without(&IdSet::span(first, first + len)));
+                prop_assert_eq!(inside.count(), plain.range(first..=first + len).count() as u64);
+                prop_assert_eq!(inside.count() + outside.count(), plain.len() as u64);
                 prop_assert_eq!(set.count(), plain.len() as u64);
                 // Spans never touch: two neighbours would be one.
                 let spans: Vec<IdRange> = set.ranges().collect();

@@ -29,7 +29,7 @@ pub mod kraken;
 pub mod model;
 mod next_connection;
 pub mod okx;
-mod pace;
+pub mod pace;
 pub mod progress;
 pub mod region_updates;
 pub mod rest;

@@ -8,7 +8,7 @@
 //!  1. while the cluster cannot be reached, what it said last goes on, across a restart as well
 //!     ([`keep`]); a worker that never heard it shows nothing to people and services;
 //!  2. before a scope's first directive its data goes to nobody outside the worker's own region;
-//!  3. nodes and workers need no role.
+//!  3. nodes and workers may read, and nothing else.
 //!
 //! Next: `api.rs` and `replication/server.rs` for the ports that ask.
 
@@ -55,6 +55,8 @@ pub enum Denied {
         _0.as_deref().unwrap_or("it has just started")
     )]
     Unheard(Option<String>),
+    #[error("{0} is not a user: a node's or worker's certificate may only read")]
+    Machine(String),
     #[error("{scope} stays in {home}; you are in {from}")]
     Stays { scope: ScopeId, home: RegionName, from: String },
     #[error("{scope}: the cluster has not said yet where its data may be; you are in {from}")]
@@ -84,14 +86,17 @@ impl Access {
     /// What is missing.
     pub fn may(&self, who: &SpiffeId, role: Role, scope: Option<&ScopeId>) -> Result<(), Denied> {
         let who = match who.class {
-            Class::Node | Class::Worker => return Ok(()),
+            Class::Node | Class::Worker if role == Role::Reader => return Ok(()),
+            Class::Node | Class::Worker => return Err(Denied::Machine(who.to_string())),
             Class::Person => Actor::Person(OperatorId(who.id.clone())),
             Class::Service => Actor::Service(who.id.clone()),
         };
         match self.session.people() {
             Some(known) => {
                 let line = line_of(&known.table.people, &who);
-                let may = line.is_some_and(|line| line.has(role, scope, None));
+                // As at the nodes, a grant's region limits where its holder may act, not what they may read.
+                let region = Some(&self.region).filter(|_| role > Role::Reader);
+                let may = line.is_some_and(|line| line.has(role, scope, region));
                 if may { Ok(()) } else { Err(Denied::Role { who, role }) }
             }
             // Nodes of an older program tell no table; whoever has a certificate reads there.
@@ -117,6 +122,11 @@ impl Access {
             }
             None => Ok(()),
         }
+    }
+
+    /// Returns the region that a scope's data must stay in.
+    pub fn home(&self, scope: &ScopeId) -> Option<RegionName> {
+        self.session.directive(scope).and_then(|it| it.residency).or(self.homes.get(scope).cloned())
     }
 
     /// Where `worker.yaml` and the cluster do not say the same of a scope's data: it is shown only

@@ -6,36 +6,32 @@
 //! that asks for more than there is gets 409 with what there is, never older data in silence.
 
 mod cold;
+mod data;
 mod feeds;
 mod hot;
-mod metrics;
+mod routes;
+mod stream;
 mod warm;
 
-pub use metrics::export;
-
-use crate::access::{Access, Denied};
-use crate::cold::replica::TableReplica;
+use crate::access::Denied;
+use crate::assembly::Shared;
 use crate::cold::{TRADES, writer};
-use crate::fenced_log::fence::{Sink, SinkView};
+use crate::fenced_log::fence::SinkView;
 use crate::fenced_log::store::StoreError;
-use crate::hot::Hot;
 use crate::ingest::model::{Source, Symbol, VenueId};
 use crate::replication::forks;
-use crate::replication::peers::Regions;
-use crate::scope::Status;
+use crate::scope::handle::{Rows, ScopeHandle};
 use crate::session::lease_history::LeaseSpan;
-use crate::session::state::SessionState;
 use crate::warm::candles::Candles;
 use crate::warm::reconcile::{self, Minute};
 use axum::extract::rejection::QueryRejection;
-use axum::extract::{ConnectInfo, DefaultBodyLimit, Query, Request, State};
+use axum::extract::{ConnectInfo, Query, State};
 use axum::http::{HeaderValue, StatusCode, Uri, header};
-use axum::middleware::{self, Next};
 use axum::response::{IntoResponse, Response};
-use axum::routing::{get, post};
+use axum::routing::get;
 use axum::serve::Listener;
 use axum::{Json, Router};
-use cryptorun_archive::import::batch::BYTES_MAX;
+use cryptorun_core::checks::CheckStatus;
 use cryptorun_core::reconcile::{Fates, Forks, digest as digest_of};
 use cryptorun_core::region::RegionName;
 use cryptorun_core::report::Fork;
@@ -44,17 +40,16 @@ use cryptorun_core::time::{Millis, WallTime};
 use cryptorun_core::wire::{
     Credentials, ForkStatus, Journal, PartitionState, Problem, ReconciledRow, ReconciliationPlan,
 };
-use cryptorun_platform::clock::Clock;
 use cryptorun_platform::listener::{HttpVersion, serve_draining};
-use cryptorun_platform::metrics::{CONTENT_TYPE, Metrics};
+use cryptorun_platform::metrics::CONTENT_TYPE;
 use cryptorun_platform::net::Peer;
 use cryptorun_platform::settings::parse_seconds;
 use cryptorun_platform::tls::TlsStore;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
+use std::ops::Deref;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 /// Rows in one answer; a week of minutes fits.
@@ -67,24 +62,6 @@ const WAIT_MAX: Duration = Duration::from_secs(10);
 
 /// Readers that are waited for when the worker stops; its files are closed after them.
 const DRAIN_WITHIN: Duration = Duration::from_secs(1);
-/// Longer than a digest of the largest table takes.
-const ANSWER_WITHIN: Duration = Duration::from_secs(120);
-
-/// One scope as the API knows it.
-#[derive(Clone)]
-pub struct ScopeHandle {
-    pub sink: Sink,
-    pub rows: Rows,
-    pub status: watch::Receiver<Status>,
-}
-
-/// What readers get of a scope.
-#[derive(Clone)]
-pub enum Rows {
-    Candles(Candles),
-    Tables(Arc<TableReplica>),
-    None,
-}
 
 impl ScopeHandle {
     fn candles(&self) -> Result<&Candles, Refusal> {
@@ -100,15 +77,16 @@ impl ScopeHandle {
 
 #[derive(Clone)]
 pub struct Api {
-    pub region: RegionName,
-    pub clock: Arc<dyn Clock>,
-    pub session: Arc<SessionState>,
-    pub access: Arc<Access>,
-    pub hot: Arc<Hot>,
-    pub regions: Arc<Regions>,
-    pub handles: Arc<BTreeMap<ScopeId, ScopeHandle>>,
-    pub metrics: Metrics,
+    pub worker: Shared,
     pub tls: Arc<TlsStore>,
+}
+
+impl Deref for Api {
+    type Target = Shared;
+
+    fn deref(&self) -> &Shared {
+        &self.worker
+    }
 }
 
 /// Serves the routes of a port within the bounds that nodes' ports have: who is slow to ask, or asks
@@ -123,11 +101,7 @@ where
 
 /// Routes under mutual TLS.
 pub fn api(api: Api) -> Router {
-    for_readers()
-        .route_layer(middleware::from_fn_with_state(api.clone(), readers_only))
-        .merge(health_routes())
-        .fallback(no_route)
-        .with_state(api)
+    routes::router(&api).merge(health_routes()).fallback(no_route).with_state(api)
 }
 
 /// Most who ask for what is not here meant a node.
@@ -139,49 +113,6 @@ async fn no_route(State(api): State<Api>, uri: Uri) -> Refusal {
         api.region
     );
     problem(404, "no_such_route", &text)
-}
-
-/// What takes the role `reader`, as at the nodes.
-fn for_readers() -> Router<Api> {
-    Router::new()
-        .route("/v1/hot/trades", get(hot::trades))
-        .route("/v1/hot/quotes", get(hot::quotes))
-        .route("/v1/hot/traffic", get(hot::traffic))
-        .route("/v1/hot/feeds", get(feeds::feeds))
-        .route("/v1/hot/pairs", get(hot::pairs))
-        .route("/v1/hot/stream", get(hot::stream))
-        .route("/v1/hot/streams", get(hot::streams))
-        .route("/v1/hot/reconciliation", get(hot::reconciliation).post(hot::reconcile))
-        .route("/v1/cold/tables", get(cold::tables))
-        .route("/v1/cold/backfill", post(cold::backfill))
-        .route("/v1/cold/verify", post(cold::verify))
-        .route("/v1/cold/lost", post(cold::lost))
-        .route("/v1/cold/import", post(cold::import).layer(DefaultBodyLimit::max(BYTES_MAX)))
-        .route("/v1/warm/candles", get(warm::candles))
-        .route("/v1/warm/forks", get(forks))
-        .route("/v1/warm/reconciliation", get(reconciliation))
-        .route("/v1/warm/digest", get(warm::digest))
-        .route("/v1/warm/cache", get(warm::cache))
-        .route("/v1/journal", get(journal))
-        .route("/v1/beliefs", get(beliefs))
-        .route("/v1/certs", get(certs))
-}
-
-/// Nobody passes without the role, and no answer takes for ever.
-async fn readers_only(
-    State(api): State<Api>,
-    ConnectInfo(peer): ConnectInfo<Peer>,
-    request: Request,
-    next: Next,
-) -> Response {
-    if let Err(denied) = api.access.reads(&peer.id, None) {
-        tracing::debug!(who = %peer.id, path = request.uri().path(), why = %denied, "turned away");
-        return Refusal::from(denied).into_response();
-    }
-    tokio::time::timeout(ANSWER_WITHIN, next.run(request)).await.unwrap_or_else(|_| {
-        let text = format!("no answer within {} s", ANSWER_WITHIN.as_secs());
-        problem(503, "too_slow", &text).into_response()
-    })
 }
 
 /// Routes in plain HTTP, loopback by default.
@@ -386,6 +317,8 @@ struct Health {
     region: RegionName,
     partition: PartitionState,
     scopes: BTreeMap<ScopeId, ScopeHealth>,
+    /// Links above their `lag_threshold_ms`, such as `warm from us-east-1`.
+    lagging: Vec<String>,
 }
 
 #[derive(Serialize)]
@@ -395,19 +328,23 @@ struct ScopeHealth {
     token: cryptorun_core::token::Token,
     position: u64,
     staleness: Millis,
+    /// Why the scope is read-only, or its chain is not to be trusted.
     degraded: Option<String>,
+    failing: Vec<CheckStatus>,
 }
 
 async fn health_page(State(api): State<Api>) -> Json<Health> {
     let scopes = api.handles.iter().map(|(scope, handle)| {
         let (facts, view) = (api.facts_here(handle), handle.sink.view());
+        let failing = handle.results.latest().into_iter().filter(|(_, result)| result.is_failure());
         let health = ScopeHealth {
             role: handle.status.borrow().role,
             authority: facts.authority,
             token: facts.token,
             position: view.end.seq,
             staleness: facts.staleness,
-            degraded: view.degraded,
+            degraded: handle.read_only(api.platform.clock.boot()).or(view.degraded),
+            failing: failing.map(|(check, result)| CheckStatus::new(check, &result)).collect(),
         };
         (scope.clone(), health)
     });
@@ -415,6 +352,12 @@ async fn health_page(State(api): State<Api>) -> Json<Health> {
         region: api.region.clone(),
         partition: api.partition(),
         scopes: scopes.collect(),
+        lagging: api
+            .links()
+            .into_iter()
+            .filter(|it| it.1)
+            .map(|((tier, from), _)| format!("{tier} from {from}"))
+            .collect(),
     })
 }
 
@@ -428,6 +371,33 @@ pub struct Provenance {
     pub token: cryptorun_core::token::Token,
     pub staleness: Millis,
     pub watermark: WallTime,
+}
+
+impl Shared {
+    pub fn facts(&self, handle: &ScopeHandle) -> Provenance {
+        let view: SinkView = handle.sink.view();
+        let last = view.last;
+        let token = last.map(|last| last.token).unwrap_or_default();
+        let held = self.session.holds(handle.sink.scope()).is_some_and(|held| {
+            held.token == token && handle.status.borrow().role == Role::Primary
+        });
+        let is_read_only = handle.read_only(self.platform.clock.boot()).is_some();
+        let doubtful = view.degraded.is_some()
+            || self.session.is_cut_off()
+            || self.is_quarantined(handle, &self.region);
+        let authority = match (held, doubtful) {
+            _ if is_read_only => "degraded",
+            (true, _) => "primary",
+            (false, true) => "degraded",
+            (false, false) => "replica",
+        };
+        let watermark = last.map(|last| last.watermark).unwrap_or_default();
+        Provenance { authority, token, staleness: handle.staleness(&self.session), watermark }
+    }
+
+    fn is_quarantined(&self, handle: &ScopeHandle, region: &RegionName) -> bool {
+        self.session.is_quarantined(handle.sink.scope(), region)
+    }
 }
 
 impl Api {
@@ -470,33 +440,6 @@ impl Api {
         })
     }
 
-    pub fn facts(&self, handle: &ScopeHandle) -> Provenance {
-        let view: SinkView = handle.sink.view();
-        let last = view.last;
-        let token = last.map(|last| last.token).unwrap_or_default();
-        let held = self.session.holds(handle.sink.scope()).is_some_and(|held| {
-            held.token == token && handle.status.borrow().role == Role::Primary
-        });
-        let doubtful = view.degraded.is_some()
-            || self.session.is_cut_off()
-            || self.is_quarantined(handle, &self.region);
-        let authority = match (held, doubtful) {
-            (true, _) => "primary",
-            (false, true) => "degraded",
-            (false, false) => "replica",
-        };
-        let (sealed_at, watermark) =
-            last.map(|last| (last.sealed_at, last.watermark)).unwrap_or_default();
-        // The venue's time is right where the writer's is not.
-        let misdated = self.session.is_misdated(handle.sink.scope(), token);
-        let staleness = self.age(if misdated { watermark } else { sealed_at });
-        Provenance { authority, token, staleness, watermark }
-    }
-
-    fn is_quarantined(&self, handle: &ScopeHandle, region: &RegionName) -> bool {
-        self.session.is_quarantined(handle.sink.scope(), region)
-    }
-
     /// What readers of this region are told: where it goes on in isolation, more than others.
     fn facts_here(&self, handle: &ScopeHandle) -> Provenance {
         let facts = self.facts(handle);
@@ -512,12 +455,8 @@ impl Api {
         }
     }
 
-    /// The sealer's wall clock against the cluster's, and ours against the cluster's: only ours is known; it is
-    /// taken out.
-    fn age(&self, sealed_at: WallTime) -> Millis {
-        let offset = self.session.clock_offset().ms;
-        let now = i64::try_from(self.clock.wall().0).unwrap_or(i64::MAX).saturating_sub(offset);
-        WallTime(now.max(0).cast_unsigned()).since(sealed_at)
+    fn age(&self, at: WallTime) -> Millis {
+        self.session.cluster_time().since(at)
     }
 
     fn partition(&self) -> PartitionState {
@@ -557,7 +496,7 @@ impl IntoResponse for Refusal {
 impl From<Denied> for Refusal {
     fn from(denied: Denied) -> Self {
         let (status, kind) = match denied {
-            Denied::Role { .. } => (403, "not_allowed"),
+            Denied::Role { .. } | Denied::Machine(_) => (403, "not_allowed"),
             Denied::Stays { .. } => (403, "residency"),
             Denied::Unheard(_) | Denied::Undirected { .. } => (503, "not_ready"),
         };

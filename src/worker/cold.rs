@@ -13,8 +13,9 @@
 //! `merger.rs` makes few files of many, `versions.rs` keeps versions, `folder.rs` and `checkpoints.rs` are what
 //! readers open, `storage.rs` and `bucket.rs` where that lies, `copier.rs` brings files through `transfer.rs`,
 //! `replica.rs` shows versions, looks after files and cleans up, `lost.rs` gives up what nobody has,
-//! `import.rs` takes in what people have.
+//! `import.rs` takes in what people have, `validator.rs` checks the copy and scrubs its files.
 
+mod assemble;
 pub mod bucket;
 pub mod checkpoints;
 pub mod closed;
@@ -33,8 +34,11 @@ pub mod storage;
 mod tests;
 mod throttle;
 pub mod transfer;
+mod validator;
 pub mod versions;
 pub mod writer;
+
+pub(crate) use assemble::assemble;
 
 use crate::fenced_log::fence::Sink;
 use crate::ingest::decimal::rescale;
@@ -54,8 +58,7 @@ const TABLES: [&str; 4] = [TRADES, CANDLES, INTERVALS, QUOTES];
 fn settled(sink: &Sink, session: &SessionState) -> u64 {
     let (view, directive) = (sink.view(), session.directive(sink.scope()));
     // Who keeps the scope is not known before the cluster says it.
-    let alone = directive
-        .is_some_and(|directive| directive.peers.iter().all(|peer| peer.region == *sink.region()));
+    let alone = directive.is_some_and(|directive| !directive.has_other_members(sink.region()));
     if alone { view.end.seq } else { view.replicated.min(view.end.seq) }
 }
 

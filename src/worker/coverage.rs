@@ -1,218 +1,328 @@
-//! Whether every symbol of a scope would go on, or goes on, where this worker is.
+//! The coverage record: which trades each tier of this region holds, by trade-id interval.
 //!
-//! A scope's symbols are those that its `worker.yaml` names here, and those that somebody wrote into its
-//! chain within the last day. One of them is not covered where the venue refuses it, where this worker is
-//! not configured for it, or where nothing of it has arrived for longer than a reader is made to wait.
-//! Venues list different pairs, so a pair that one venue does not trade counts only if no other venue
-//! has its symbol, or if that venue trades none of the scope's symbols.
-//! The cluster moves a scope to a region by choice only where nothing stops with the move.
+//! ```text
+//! ids the venue issued  ⊇  ids in the event log  ⊇  ids in candles, ids in tables
+//! ```
+//!
+//! A difference that outlasts the tier's grace period is a hole. `repair.rs` fills holes from the local event
+//! log, then from other regions, then from the venue; what none of them has is recorded as lost.
+//!
+//! Next: `ledger.rs` for what is remembered, `exchange.rs` for what regions tell each other.
 
-use crate::ingest::feed::{FeedReport, SymbolReport, SymbolState};
-use crate::ingest::model::{Source, VenueId};
-use crate::symbol_map::SymbolMap;
-use crate::warm::candles::Candles;
-use cryptorun_core::decide::Verdict;
-use cryptorun_core::report::COVERS;
+mod conflict;
+pub mod exchange;
+mod ledger;
+mod repair;
+#[cfg(test)]
+mod tests;
+
+pub use conflict::{Conflict, Decider};
+pub use ledger::Ledger;
+
+use crate::fenced_log::store::StoreError;
+use crate::hot::Hot;
+use crate::ingest::feed::FeedEvent;
+use crate::ingest::history::History;
+use crate::ingest::ids::IdSet;
+use crate::ingest::model::{IdRange, Source, Trade};
+use crate::replication::peers::Regions;
+use crate::session::state::SessionState;
+use crate::validation::CheckResults;
+use async_trait::async_trait;
+use cryptorun_core::checks::{Check, CheckResult};
+use cryptorun_core::decide::rows_of;
+use cryptorun_core::region::RegionName;
+use cryptorun_core::scope::{ScopeId, Tier};
+use cryptorun_core::time::{Millis, WallTime};
+use cryptorun_core::wire::{CoverageState, IdSpan, MissingTrades, SourceCoverage};
+use cryptorun_platform::Platform;
+use cryptorun_platform::boxed;
 use cryptorun_platform::clock::BootTime;
-use cryptorun_platform::spawn::Spawn;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
+use tokio::sync::{Notify, mpsc};
+use tokio::time::sleep;
+use tokio_util::sync::CancellationToken;
 
-/// How long a symbol may be silent: the warning line of the warm tier.
-const SILENT_MAX: Duration = Duration::from_secs(90);
-/// A symbol that nobody has written for so long has left the scope.
-const WRITTEN_WITHIN: Duration = Duration::from_secs(24 * 60 * 60);
-/// How often the chain is asked for its symbols.
-const LOOK_EVERY: Duration = Duration::from_secs(30);
-/// Symbols that a report names; the others are counted.
-const NAMED_MAX: usize = 8;
+/// Refills that wait for a tier's writer.
+pub const REFILLS_MAX: usize = 4;
 
-/// Of one scope.
-pub struct Coverage {
-    configured: BTreeSet<Source>,
-    symbol_map: Arc<SymbolMap>,
-    seen: Mutex<Seen>,
+/// How long a trade that some region has may be absent from the event log.
+const HOT_GRACE: Duration = Duration::from_secs(2);
+/// The longest time between two evaluations of the `coverage` check.
+const CHECK_INTERVAL_MAX: Duration = Duration::from_secs(5);
+/// A crash loses at most this much of the ledger, which the newest segments of the log restore.
+const SAVE_INTERVAL: Duration = Duration::from_secs(30);
+/// Without a confirmation for this long, trades may have been issued that this region does not know of.
+const UNKNOWN_AFTER: Millis = Millis::secs(30);
+const QUIET_AFTER: Millis = Millis::mins(5);
+
+pub type SourceIds = BTreeMap<Source, IdSet>;
+
+/// The trade ids that a tier's store holds.
+#[async_trait]
+pub trait StoredIds: Send + Sync + 'static {
+    /// Returns the ids of every source.
+    async fn stored_ids(&self) -> Result<SourceIds, StoreError>;
+
+    /// Returns the other trades that the tier needs to apply a correction, or `None` if it cannot yet.
+    async fn needed_to_correct(&self, _: &Conflict) -> Result<Option<IdSet>, StoreError> {
+        Ok(Some(IdSet::new()))
+    }
 }
 
+/// Trades for a tier's writer that do not come through the event log.
+#[derive(Debug)]
+pub enum Refill {
+    /// Trades that the tier lacks.
+    Missing(Vec<Trade>),
+    /// A trade whose stored payload may be wrong, with those of [`StoredIds::needed_to_correct`].
+    Corrected { conflict: Box<Conflict>, neighbours: Vec<Trade> },
+}
+
+/// A warm or cold scope, as the coverage record sees it.
+pub struct CoveredScope {
+    pub sources: BTreeSet<Source>,
+    pub store: Arc<dyn StoredIds>,
+    pub refills: mpsc::Sender<Refill>,
+    /// How long a trade may take from the event log into this region's copy.
+    pub grace: Duration,
+    pub results: Arc<CheckResults>,
+}
+
+pub struct CoverageParts {
+    pub region: RegionName,
+    /// This worker's id.
+    pub worker: String,
+    pub platform: Platform,
+    pub session: Arc<SessionState>,
+    pub regions: Arc<Regions>,
+    pub hot: Arc<Hot>,
+    pub history: Arc<dyn History>,
+    /// The way into the event log.
+    pub events: mpsc::Sender<FeedEvent>,
+    pub scopes: BTreeMap<ScopeId, CoveredScope>,
+}
+
+pub struct Coverage {
+    parts: CoverageParts,
+    ledger: Arc<Ledger>,
+    due: Mutex<BTreeMap<ScopeId, DueIds>>,
+    /// When summaries were last exchanged with each worker.
+    exchanged: Mutex<BTreeMap<(RegionName, u64), BootTime>>,
+    /// Asks for an exchange with every other worker now.
+    exchange_now: Notify,
+}
+
+/// The highest id of each source that a scope should hold by now.
 #[derive(Default)]
-struct Seen {
-    /// What the chain holds of the last day.
-    written: BTreeSet<Source>,
-    looked: Option<BootTime>,
-    /// Since when nothing arrives, by symbol.
-    silent: BTreeMap<Source, BootTime>,
+struct DueIds {
+    due: BTreeMap<Source, u64>,
+    /// The highest ids at an earlier moment, which become due after the grace period.
+    next: Option<(BootTime, BTreeMap<Source, u64>)>,
+}
+
+/// One source in one scope.
+struct Standing {
+    source: Source,
+    expected: Option<IdRange>,
+    holes: IdSet,
+    lost: IdSet,
 }
 
 impl Coverage {
-    pub fn new(configured: BTreeSet<Source>, symbol_map: Arc<SymbolMap>) -> Self {
-        Self { configured, symbol_map, seen: Mutex::default() }
+    pub fn new(parts: CoverageParts) -> Arc<Self> {
+        let ledger = Arc::clone(parts.hot.ledger());
+        let (due, exchanged, exchange_now) = Default::default();
+        Arc::new(Self { parts, ledger, due, exchanged, exchange_now })
     }
 
-    /// Learns in the background what the chain holds, where that is due: a renewal waits for no disk.
-    pub fn refresh(coverage: &Arc<Self>, of: &Candles, spawn: &dyn Spawn, now: BootTime) {
-        let mut seen = coverage.seen();
-        if seen.looked.is_some_and(|at| now - at < LOOK_EVERY) {
-            return;
+    /// Evaluates, exchanges, repairs and saves until told to stop.
+    #[boxed]
+    pub async fn run(self: Arc<Self>, stop: CancellationToken) {
+        let all = async {
+            tokio::join!(
+                self.keep_checking(),
+                self.keep_exchanging(),
+                self.keep_repairing(),
+                self.keep_saving()
+            )
+        };
+        stop.run_until_cancelled(all).await;
+        self.save().await;
+    }
+
+    /// Returns the scope that stands for this region's event log.
+    pub fn hot_scope(&self) -> ScopeId {
+        ScopeId::new(Tier::Hot, self.parts.region.as_str())
+    }
+
+    /// Returns the coverage of every source in every scope.
+    ///
+    /// # Errors
+    /// A tier's store cannot be read.
+    pub async fn report(&self) -> Result<Vec<(Source, SourceCoverage)>, StoreError> {
+        let mut rows = Vec::new();
+        let hot = self.hot_scope();
+        rows.extend(self.log_standings().into_iter().map(|it| self.describe(&hot, it)));
+        for (id, scope) in &self.parts.scopes {
+            let standings = self.tier_standings(id, scope).await?;
+            rows.extend(standings.into_iter().map(|it| self.describe(id, it)));
         }
-        seen.looked = Some(now);
-        drop(seen);
-        let (coverage, candles) = (Arc::clone(coverage), of.clone());
-        let look = Box::pin(async move {
-            let newest = candles.ask(|store| store.newest(1)).await;
-            // A store that cannot be read shows elsewhere; what was known of it stays.
-            let Ok(newest) = newest else { return };
-            let last = newest.iter().map(|candle| candle.open_us).max().unwrap_or(0);
-            let day = u64::try_from(WRITTEN_WITHIN.as_micros()).unwrap_or(u64::MAX);
-            let recent =
-                newest.into_iter().filter(|candle| candle.open_us.saturating_add(day) > last);
-            coverage.seen().written = recent.map(|candle| candle.source).collect();
-        });
-        drop(spawn.spawn("coverage", look));
+        Ok(rows)
     }
 
-    /// What a report says: nothing of a symbol that is covered.
-    pub fn checks(&self, feeds: &[Arc<FeedReport>], now: BootTime) -> BTreeMap<String, Verdict> {
-        let missing = self.missing(feeds, now);
-        let more = missing.len().saturating_sub(NAMED_MAX);
-        let named = missing.iter().take(NAMED_MAX).map(|source| match source.venue {
-            VenueId::Kraken => source.symbol.to_string(),
-            _ => source.to_string(),
-        });
-        let counted = (more > 0).then(|| format!("{more} more"));
-        // In doubt, not failed: most of the symbols are better than none where the holder is lost.
-        named.chain(counted).map(|it| (format!("{COVERS}{it}"), Verdict::Inconclusive)).collect()
+    /// Returns the trades for which two regions had different payloads.
+    pub fn conflicts(&self) -> Vec<Conflict> {
+        self.ledger.conflicts()
     }
 
-    fn missing(&self, feeds: &[Arc<FeedReport>], now: BootTime) -> Vec<Source> {
-        let mut seen = self.seen();
-        let all: BTreeSet<Source> = self.configured.union(&seen.written).cloned().collect();
-        let Seen { silent, .. } = &mut *seen;
-        silent.retain(|source, _| all.contains(source));
-        let is_traded = |source: &&Source| {
-            let aside = report(source, feeds).and_then(|it| it.set_aside.as_ref());
-            !aside.is_some_and(|aside| aside.cause.is_venue_wide())
-        };
-        let traded = || self.configured.iter().filter(is_traded);
-        let symbols: BTreeSet<_> = traded().map(|it| self.symbol_map.configured(it)).collect();
-        let venues: BTreeSet<VenueId> = traded().map(|source| source.venue).collect();
-        let is_served_elsewhere = |source: &Source| {
-            !is_traded(&source)
-                && symbols.contains(self.symbol_map.configured(source))
-                && venues.contains(&source.venue)
-        };
-        all.into_iter()
-            .filter(|source| !is_served_elsewhere(source))
-            .filter(|source| {
-                let report = report(source, feeds).filter(|_| self.configured.contains(source));
-                match report.map(|report| report.state) {
-                    None | Some(SymbolState::Refused) => true,
-                    Some(SymbolState::Live | SymbolState::Gap { .. }) => {
-                        silent.remove(source);
-                        false
-                    }
-                    Some(SymbolState::Waiting | SymbolState::Stale { .. }) => {
-                        now - *silent.entry(source.clone()).or_insert(now) > SILENT_MAX
-                    }
+    async fn keep_checking(&self) {
+        let graces = self.parts.scopes.values().map(|scope| scope.grace / 2);
+        let interval = graces.fold(CHECK_INTERVAL_MAX, Duration::min);
+        let mut checked = None;
+        loop {
+            let (now, highest) = (self.parts.platform.clock.boot(), self.ledger.highest());
+            self.advance(&self.hot_scope(), HOT_GRACE, now, &highest);
+            for (id, scope) in &self.parts.scopes {
+                self.advance(id, scope.grace, now, &highest);
+            }
+            if checked.is_none_or(|at| now - at >= interval) {
+                checked = Some(now);
+                for (id, scope) in &self.parts.scopes {
+                    scope.results.set(Check::Coverage, self.check(id, scope).await);
                 }
-            })
-            .collect()
+            }
+            sleep(interval.min(HOT_GRACE)).await;
+        }
     }
 
-    fn seen(&self) -> MutexGuard<'_, Seen> {
-        self.seen.lock().unwrap_or_else(PoisonError::into_inner)
+    fn advance(
+        &self,
+        id: &ScopeId,
+        grace: Duration,
+        now: BootTime,
+        highest: &BTreeMap<Source, u64>,
+    ) {
+        let mut all = lock(&self.due);
+        let ids = all.entry(id.clone()).or_default();
+        if let Some((_, due)) = ids.next.take_if(|(at, _)| now - *at >= grace) {
+            ids.due = due;
+        }
+        ids.next.get_or_insert_with(|| (now, highest.clone()));
+    }
+
+    /// Holes that the event log shares are the hot tier's to report.
+    async fn check(&self, id: &ScopeId, scope: &CoveredScope) -> CheckResult {
+        let standings = match self.tier_standings(id, scope).await {
+            Ok(standings) => standings,
+            Err(error) => return CheckResult::Inconclusive(error.to_string()),
+        };
+        let own = |it: &Standing| it.holes.without(&self.ledger.missing(&it.source)).count();
+        let holes: Vec<(u64, &Source)> = standings.iter().map(|it| (own(it), &it.source)).collect();
+        match holes.iter().max() {
+            Some((1.., worst)) => {
+                let trades = rows_of(Tier::Hot, holes.iter().map(|(count, _)| count).sum());
+                CheckResult::Fail(format!("{trades} missing, most of {worst}"))
+            }
+            _ if standings.iter().any(|it| it.expected.is_some()) => CheckResult::Pass,
+            _ => CheckResult::Inconclusive("no trade is due yet".to_owned()),
+        }
+    }
+
+    fn due_id(&self, id: &ScopeId, source: &Source) -> Option<u64> {
+        lock(&self.due).get(id)?.due.get(source).copied()
+    }
+
+    fn log_standings(&self) -> Vec<Standing> {
+        let scope = self.hot_scope();
+        let standing = |source: &Source| {
+            let (first, last) = (self.ledger.first_in_log(source), self.due_id(&scope, source));
+            self.standing(source, first.zip(last), &self.ledger.received(source))
+        };
+        self.parts.hot.sources().iter().map(standing).collect()
+    }
+
+    async fn tier_standings(
+        &self,
+        id: &ScopeId,
+        scope: &CoveredScope,
+    ) -> Result<Vec<Standing>, StoreError> {
+        let (stored, none) = (scope.store.stored_ids().await?, IdSet::new());
+        let standing = |source: &Source| {
+            let stored = stored.get(source).unwrap_or(&none);
+            let first = self.ledger.first_in_tier(id, source, stored);
+            self.standing(source, first.zip(self.due_id(id, source)), stored)
+        };
+        Ok(scope.sources.iter().map(standing).collect())
+    }
+
+    fn standing(&self, source: &Source, expected: Option<(u64, u64)>, stored: &IdSet) -> Standing {
+        let expected = expected.filter(|(first, last)| first <= last);
+        let expected = expected.map(|(first, last)| IdRange { first, last });
+        let missing: IdSet = expected.into_iter().flat_map(|it| stored.missing_in(it)).collect();
+        let lost = match missing.is_empty() {
+            true => IdSet::new(),
+            false => missing.within(&self.ledger.lost(source)),
+        };
+        Standing { source: source.clone(), expected, holes: missing.without(&lost), lost }
+    }
+
+    fn describe(&self, scope: &ScopeId, standing: Standing) -> (Source, SourceCoverage) {
+        let Standing { source, expected, holes, lost } = standing;
+        let now = self.parts.session.cluster_time();
+        let (confirmed_to, last_trade) = self.ledger.freshness(&source);
+        let is_stale =
+            now.since(confirmed_to) > UNKNOWN_AFTER && !self.parts.hot.is_untraded(&source);
+        let state = match () {
+            () if !holes.is_empty() => CoverageState::Repairing,
+            () if is_stale => CoverageState::Unknown,
+            () if !lost.is_empty() => CoverageState::Lost,
+            () if now.since(last_trade) > QUIET_AFTER => CoverageState::Quiet,
+            () => CoverageState::Complete,
+        };
+        let missing = |ids: IdRange| {
+            let times = self.ledger.times_around(&source, ids);
+            let to = WallTime(times.end().div_ceil(1000)).min(now);
+            MissingTrades { ids: span(ids), from: WallTime(times.start() / 1000), to }
+        };
+        let coverage = SourceCoverage {
+            region: self.parts.region.clone(),
+            scope: scope.clone(),
+            venue: source.venue.to_string(),
+            symbol: source.symbol.to_string(),
+            state,
+            expected: expected.map(span),
+            holes: holes.ranges().map(missing).collect(),
+            lost: lost.ranges().map(missing).collect(),
+            confirmed_to,
+        };
+        (source, coverage)
+    }
+
+    async fn keep_saving(&self) {
+        loop {
+            sleep(SAVE_INTERVAL).await;
+            self.save().await;
+        }
+    }
+
+    async fn save(&self) {
+        let (ledger, disk) = (Arc::clone(&self.ledger), Arc::clone(&self.parts.platform.disk));
+        let save = move || {
+            if let Err(error) = ledger.save(disk.as_ref()) {
+                tracing::warn!(%error, "cannot save the coverage record; it is tried again");
+            }
+        };
+        self.parts.platform.spawn.blocking(Box::new(save)).await;
     }
 }
 
-/// None where this worker did not ask the venue for it.
-fn report<'a>(source: &Source, feeds: &'a [Arc<FeedReport>]) -> Option<&'a SymbolReport> {
-    let feed = feeds.iter().find(|feed| feed.venue == Some(source.venue))?;
-    feed.symbols.get(&source.symbol)
+fn span(ids: IdRange) -> IdSpan {
+    IdSpan { first: ids.first, last: ids.last }
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::ingest::feed::{SetAside, SetAsideCause};
-
-    const SECOND: Duration = Duration::from_secs(1);
-
-    fn source(symbol: &str) -> Source {
-        Source { venue: VenueId::Kraken, symbol: symbol.parse().unwrap() }
-    }
-
-    fn feed(symbols: &[(&str, SymbolState)]) -> [Arc<FeedReport>; 1] {
-        let of = |(name, state): &(&str, SymbolState)| {
-            let report = SymbolReport { state: *state, ..SymbolReport::default() };
-            (source(name).symbol, report)
-        };
-        let symbols = symbols.iter().map(of).collect();
-        [Arc::new(FeedReport { venue: Some(VenueId::Kraken), symbols, ..FeedReport::default() })]
-    }
-
-    fn uncovered(coverage: &Coverage, feeds: &[Arc<FeedReport>], now: BootTime) -> Vec<String> {
-        coverage.checks(feeds, now).into_keys().collect()
-    }
-
-    #[test]
-    fn a_symbol_that_is_refused_or_written_elsewhere_alone_is_not_covered() {
-        let coverage = Coverage::new([source("BTC/USD"), source("XYZ/USD")].into(), Arc::default());
-        coverage.seen().written = [source("BTC/USD"), source("ETH/USD")].into();
-        let feeds = feed(&[("BTC/USD", SymbolState::Live), ("XYZ/USD", SymbolState::Refused)]);
-        let now = BootTime(1);
-        assert_eq!(uncovered(&coverage, &feeds, now), ["covers ETH/USD", "covers XYZ/USD"]);
-        assert_eq!(uncovered(&coverage, &[], now).len(), 3, "no feed at all");
-    }
-
-    #[test]
-    fn a_pair_that_one_venue_does_not_trade_counts_only_if_it_leaves_a_symbol_or_a_venue_empty() {
-        let missing = |kraken: [bool; 2], okx: [bool; 2]| {
-            let feed = |venue, traded: [bool; 2]| {
-                let report = |traded| match traded {
-                    true => SymbolReport { state: SymbolState::Live, ..SymbolReport::default() },
-                    false => SymbolReport {
-                        state: SymbolState::Refused,
-                        set_aside: Some(SetAside {
-                            cause: SetAsideCause::Unlisted,
-                            reason: String::new(),
-                        }),
-                        ..SymbolReport::default()
-                    },
-                };
-                let names = ["BTC/USD", "ODD/USD"].map(|name| source(name).symbol);
-                let symbols = names.into_iter().zip(traded.map(report)).collect();
-                Arc::new(FeedReport { venue: Some(venue), symbols, ..FeedReport::default() })
-            };
-            let both = |name| [source(name), Source { venue: VenueId::Okx, ..source(name) }];
-            let configured = ["BTC/USD", "ODD/USD"].into_iter().flat_map(both).collect();
-            let feeds = [feed(VenueId::Kraken, kraken), feed(VenueId::Okx, okx)];
-            uncovered(&Coverage::new(configured, Arc::default()), &feeds, BootTime(1))
-        };
-        assert!(missing([true, true], [true, false]).is_empty());
-        assert_eq!(missing([true, false], [true, false]), ["covers ODD/USD", "covers okx:ODD/USD"]);
-        let no_okx = ["covers okx:BTC/USD", "covers okx:ODD/USD"];
-        assert_eq!(missing([true, true], [false, false]), no_okx);
-    }
-
-    #[test]
-    fn a_symbol_may_be_silent_for_ninety_seconds() {
-        let coverage = Coverage::new([source("BTC/USD")].into(), Arc::default());
-        let (waiting, live) =
-            (feed(&[("BTC/USD", SymbolState::Waiting)]), feed(&[("BTC/USD", SymbolState::Live)]));
-        let at = |secs: u32| BootTime(1) + SECOND * secs;
-        assert!(uncovered(&coverage, &waiting, at(0)).is_empty());
-        assert!(uncovered(&coverage, &waiting, at(90)).is_empty());
-        assert_eq!(uncovered(&coverage, &waiting, at(91)), ["covers BTC/USD"]);
-        assert!(uncovered(&coverage, &live, at(92)).is_empty());
-        assert!(uncovered(&coverage, &waiting, at(93)).is_empty(), "it counts anew");
-    }
-
-    #[test]
-    fn of_many_symbols_a_report_names_a_few_and_counts_the_rest() {
-        let all: Vec<String> = (10..40).map(|n| format!("A{n}/USD")).collect();
-        let coverage = Coverage::new(all.iter().map(|name| source(name)).collect(), Arc::default());
-        let told = uncovered(&coverage, &[], BootTime(1));
-        assert_eq!(told.len(), NAMED_MAX + 1);
-        assert_eq!(told[0], "covers 22 more");
-    }
+fn lock<T>(of: &Mutex<T>) -> MutexGuard<'_, T> {
+    of.lock().unwrap_or_else(PoisonError::into_inner)
 }

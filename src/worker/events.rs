@@ -13,21 +13,25 @@
 //!  3. nothing that the region's consumers keep up with is shed: at the bound, or on a full disk,
 //!     `append` waits, the feed stops reading its socket, and what is missed then is a gap with ids,
 //!     fetched afterwards. A consumer that alone is more than half the bound behind does not stop the
-//!     others: it goes on where half of the bound begins, and the log says what it lost. Its scope has
-//!     what a holder elsewhere sealed; of a time without any holder nothing.
+//!     others: it goes on where half of the bound begins. What its scope lacks then is a hole in
+//!     `coverage`.
 //!
 //! A full disk is waited out, and said. Any other I/O error is final, as it is for every log here.
-//! Next: `events/codec.rs` for the records, `segments.rs` for how long they stay, `platform/segments` for the
-//! log beneath.
+//! Next: `events/consumer.rs` for readers, `codec.rs` for the records, `retention.rs` for how long they stay,
+//! `platform/segments` for the log beneath.
 
 mod codec;
+mod consumer;
+mod retention;
 mod segments;
+mod state;
+mod status;
 #[cfg(test)]
 mod tests;
-mod time_index;
+mod unconfirmed;
 
 use cryptorun_platform::boxed;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -35,8 +39,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use cryptorun_core::report::DiskState;
-use cryptorun_core::time::WallTime;
-use cryptorun_platform::clock::{BootTime, Clock};
+use cryptorun_platform::clock::Clock;
 use cryptorun_platform::disk::{Disk, SyncMode, is_full};
 use cryptorun_platform::segments::{
     Driver, Log, OpenError, Owner, Position, ReadError, Record, Replay, Restate, Settings,
@@ -45,11 +48,14 @@ use tokio::sync::{Notify, mpsc};
 use tokio::time::Instant;
 
 pub use self::codec::CodecError;
+pub use self::consumer::Consumer;
 use self::segments::SegmentStarts;
-use self::time_index::TimeIndex;
-use crate::ingest::feed::{FeedEvent, Gap};
-use crate::ingest::model::{Source, VenueId};
-use crate::ingest::sequence::{MissingIds, ResumePoint, ResumePoints, TradeMark};
+use self::state::Small;
+use self::status::Status;
+pub use self::status::{FillLevel, QueueStatus};
+use crate::ingest::feed::FeedEvent;
+use crate::ingest::model::{Source, Trade, VenueId};
+use crate::ingest::sequence::{ResumePoint, ResumePoints};
 
 /// Hours of every market this is meant for, and no disk worth the name is smaller.
 pub const BYTES_MAX: u64 = 8 << 30;
@@ -67,15 +73,8 @@ pub const VIA_SINCE: u32 = 3;
 /// Between two looks at a full disk.
 const FULL_RETRY: Duration = Duration::from_secs(1);
 
-/// A sync slower than this is a disk in trouble.
-const SLOW_SYNC: Duration = Duration::from_secs(1);
-
 /// Read at once where all is read.
 const READ_BYTES: usize = 1 << 20;
-
-/// Between two reads of one consumer that keeps up. Each opens a file and wakes a scope; whoever is about to write
-/// reads what there is first.
-const READ_EVERY: Duration = Duration::from_millis(250);
 
 /// What is appended under one sync, at most.
 const BATCH_EVENTS: usize = 1_024;
@@ -125,48 +124,6 @@ pub enum EventLogError {
     Name,
 }
 
-/// How full the queue is, by the bytes that some consumer still needs.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum FillLevel {
-    Ok,
-    Above70,
-    Above90,
-    /// Appends wait.
-    Full,
-}
-
-impl FillLevel {
-    fn of(waiting: u64, bytes_max: u64) -> Self {
-        let percent = u128::from(waiting) * 100 / u128::from(bytes_max.max(1));
-        match percent {
-            0..70 => Self::Ok,
-            70..90 => Self::Above70,
-            90..100 => Self::Above90,
-            _ => Self::Full,
-        }
-    }
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct QueueStatus {
-    pub waiting_bytes: u64,
-    pub bytes_max: u64,
-    pub level: FillLevel,
-    pub disk: DiskState,
-    /// Syncs that succeeded since start.
-    pub syncs: u64,
-    pub synced_at: Option<BootTime>,
-    pub end: Position,
-}
-
-/// What has to survive the deletion of old segments.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-struct Small {
-    /// By consumer: everything before it is done.
-    acknowledged: BTreeMap<String, Position>,
-    resume: BTreeMap<Source, ResumePoint>,
-}
-
 /// A handle; clones share the queue.
 #[derive(Clone)]
 pub struct EventLog {
@@ -188,17 +145,6 @@ struct Inner {
     grown: Notify,
     /// There may be room again.
     shrunk: Notify,
-}
-
-#[derive(Debug, Clone, Copy)]
-struct Status {
-    disk: DiskState,
-    syncs: u64,
-    synced_at: Option<BootTime>,
-    /// When the oldest sync that has not come back was asked for.
-    syncing: Option<BootTime>,
-    /// As last said in the log.
-    level: FillLevel,
 }
 
 /// An event with the position to acknowledge once it and all before it are done.
@@ -240,6 +186,7 @@ impl EventLog {
             synced_at: None,
             syncing: None,
             level: FillLevel::Ok,
+            skipped_bytes: BTreeMap::new(),
         };
         let inner = Inner {
             clock,
@@ -282,6 +229,11 @@ impl EventLog {
     pub fn holding(&self, source: &Source, id: u64) -> Position {
         let segment = lock(&self.inner.starts).holding(source, id);
         Position { segment: segment.max(self.inner.log().first_segment()), offset: 0 }
+    }
+
+    /// Returns the number of the oldest segment that is kept.
+    pub fn first_segment(&self) -> u64 {
+        self.inner.log().first_segment()
     }
 
     /// By source, the last trade before the oldest that are all there. Blocks.
@@ -393,8 +345,7 @@ impl EventLog {
             return Err(EventLogError::Name);
         }
         let at = *lock(&self.inner.small).acknowledged.entry(name.to_owned()).or_default();
-        let (queue, marks, due) = (self.clone(), TimeIndex::default(), Instant::now());
-        Ok(Consumer { queue, name: name.to_owned(), at, due, marks })
+        Ok(Consumer::new(self.clone(), name, at))
     }
 
     /// How many bytes each consumer still needs. Whoever needs the most holds back the others' room.
@@ -410,27 +361,6 @@ impl EventLog {
         lock(&self.inner.small).acknowledged.remove(name);
         // The others' acknowledgements carry the news to the disk, at the next segment.
         self.inner.delete_acknowledged(self.inner.settings.keep);
-    }
-
-    pub fn status(&self) -> QueueStatus {
-        let (waiting_bytes, end) = self.inner.waiting();
-        let status = *lock(&self.inner.status);
-        // One that hangs has no end to be timed by.
-        let hangs = |since| self.inner.clock.boot() - since > SLOW_SYNC;
-        let disk = match status.disk {
-            DiskState::Ok if status.syncing.is_some_and(hangs) => DiskState::Slow,
-            known => known,
-        };
-        let bytes_max = self.inner.settings.bytes_max;
-        QueueStatus {
-            waiting_bytes,
-            bytes_max,
-            level: FillLevel::of(waiting_bytes, bytes_max),
-            disk,
-            syncs: status.syncs,
-            synced_at: status.synced_at,
-            end,
-        }
     }
 
     /// Writes what is under way and lets go of the directory.
@@ -519,102 +449,15 @@ impl EventLog {
     }
 }
 
-/// Reads in order, from what it acknowledged last.
-pub struct Consumer {
-    queue: EventLog,
-    name: String,
-    at: Position,
-    /// When it is to wait for events no longer.
-    due: Instant,
-    /// While another region writes what is made of these events.
-    marks: TimeIndex,
-}
-
-impl Consumer {
-    /// What has come, about `max_bytes` of it; waits when there is nothing.
-    #[boxed]
-    pub async fn next(&mut self, max_bytes: usize) -> Result<Vec<LoggedEvent>, EventLogError> {
-        let inner = self.queue.inner.clone();
-        loop {
-            tokio::time::sleep_until(self.due).await;
-            let grown = inner.grown.notified();
-            let begun = self.at;
-            let found = self.poll(max_bytes)?;
-            if !found.is_empty() {
-                let is_behind = self.at.segment > begun.segment
-                    || self.at.offset - begun.offset >= max_bytes as u64;
-                self.due = Instant::now() + if is_behind { Duration::ZERO } else { READ_EVERY };
-                return Ok(found);
-            }
-            grown.await;
-        }
-    }
-
-    /// As [`Consumer::next`], without waiting. Blocks for a read from the disk.
-    pub fn poll(&mut self, max_bytes: usize) -> Result<Vec<LoggedEvent>, EventLogError> {
-        loop {
-            let kept = lock(&self.queue.inner.small).acknowledged.get(&self.name).copied();
-            self.at = self.at.max(kept.unwrap_or_default()); // It may have been passed over.
-            let records = self.queue.inner.log().read(self.at, max_bytes)?;
-            let Some(last) = records.last() else { return Ok(Vec::new()) };
-            self.at = last.next;
-            let mut events = Vec::new();
-            for record in &records {
-                events.extend(
-                    event_in(record)?.map(|event| LoggedEvent { event, next: record.next }),
-                );
-            }
-            if !events.is_empty() {
-                return Ok(events);
-            }
-        }
-    }
-
-    /// Everything before `next` is safe elsewhere. Written with the next sync: after a crash the
-    /// last few may have to be acknowledged again.
-    pub fn acknowledge(&self, next: Position) {
-        let inner = &self.queue.inner;
-        {
-            let mut small = lock(&inner.small);
-            let Some(at) = small.acknowledged.get_mut(&self.name) else { return };
-            if *at >= next {
-                return;
-            }
-            *at = next;
-        }
-        let fill = |to: &mut Vec<u8>| codec::write_acknowledged(&self.name, next, to);
-        inner.log().append(codec::ACKNOWLEDGED, fill, None);
-        inner.delete_acknowledged(inner.settings.keep);
-        inner.say_level();
-    }
-
-    /// Events were read that another region writes; the newest trade among them and before them is that old.
-    pub fn mark(&mut self, newest_us: u64) {
-        self.marks.add(self.at, newest_us);
-    }
-
-    /// What another region wrote is here up to there: what is well before it is safe elsewhere.
-    pub fn followed(&mut self, watermark: WallTime) {
-        if let Some(position) = self.marks.safe(watermark) {
-            self.acknowledge(position);
-        }
-    }
-
-    /// Whether more may be read while another region writes.
-    pub fn has_room(&self) -> bool {
-        self.marks.has_room()
-    }
-
-    /// Back to what was acknowledged: after a takeover everything else is read again.
-    pub fn rewind(&mut self) {
-        self.marks.clear();
-        let small = lock(&self.queue.inner.small);
-        self.at = small.acknowledged.get(&self.name).copied().unwrap_or_default();
-    }
-
-    pub fn position(&self) -> Position {
-        self.at
-    }
+/// Returns the trades of these sources among some events.
+pub fn trades_of<'a>(
+    events: &'a [LoggedEvent],
+    sources: &'a BTreeSet<Source>,
+) -> impl Iterator<Item = &'a Trade> {
+    events.iter().filter_map(|logged| match &logged.event {
+        FeedEvent::Trade(trade, _) if sources.contains(&trade.source) => Some(trade),
+        _ => None,
+    })
 }
 
 /// Moves a feed into the queue for as long as the feed lives; `stored` is shown what is on the disk then.
@@ -639,213 +482,6 @@ pub async fn fill(
 impl Inner {
     fn log(&self) -> Log {
         lock(&self.log).clone()
-    }
-
-    /// Bytes that some consumer still needs, and the end of the log.
-    fn waiting(&self) -> (u64, Position) {
-        let log = self.log();
-        let end = log.end();
-        let oldest = lock(&self.small).acknowledged.values().min().copied().unwrap_or_default();
-        (self.bytes_from(oldest, &log), end)
-    }
-
-    fn bytes_from(&self, at: Position, log: &Log) -> u64 {
-        let (end, first) = (log.end(), Position { segment: log.first_segment(), offset: 0 });
-        let at = at.max(first);
-        let segments = end.segment.saturating_sub(at.segment);
-        let whole = segments.saturating_mul(self.settings.segment_bytes).saturating_add(end.offset);
-        whole.saturating_sub(at.offset)
-    }
-
-    /// Makes room where some consumers keep up and others hold them back; whether it did.
-    fn pass_over(&self) -> bool {
-        let log = self.log();
-        let (end, half) = (log.end(), self.settings.bytes_max / 2);
-        let segments = half.saturating_sub(end.offset) / self.settings.segment_bytes.max(1);
-        let from = Position { segment: end.segment.saturating_sub(segments), offset: 0 };
-        let behind: Vec<(String, u64)> = {
-            let small = lock(&self.small);
-            let needs = |at| self.bytes_from(at, &log);
-            let behind = small.acknowledged.iter().filter(|(_, at)| needs(**at) > half);
-            let behind = behind.map(|(name, at)| (name.clone(), needs(*at) - needs(from)));
-            let behind: Vec<_> = behind.collect();
-            if behind.len() == small.acknowledged.len() {
-                return false;
-            }
-            behind
-        };
-        for (name, lost_bytes) in &behind {
-            if let Some(at) = lock(&self.small).acknowledged.get_mut(name) {
-                *at = from.max(*at);
-            }
-            let fill = |to: &mut Vec<u8>| codec::write_acknowledged(name, from, to);
-            log.append(codec::ACKNOWLEDGED, fill, None);
-            tracing::error!(
-                scope = name,
-                lost_bytes,
-                "too far behind the other scopes: the queue lets go of what it alone still needed"
-            );
-        }
-        self.delete_acknowledged(Duration::ZERO);
-        !behind.is_empty()
-    }
-
-    /// Deletes what all have acknowledged and is that old; older ones go first.
-    fn delete_acknowledged(&self, keep: Duration) {
-        let Some(done) = lock(&self.small).acknowledged.values().min().copied() else { return };
-        let log = self.log();
-        let (first, end) = (log.first_segment(), log.current_segment());
-        let most = self.settings.bytes_max / 2 / self.settings.segment_bytes.max(1);
-        let now = self.clock.wall();
-        let kept = lock(&self.starts).first_kept(first, done.segment, end, most, keep, now);
-        if kept > first {
-            match log.remove_segments_below(kept) {
-                Ok(_) => lock(&self.starts).forget_below(kept),
-                // They stay until the next acknowledgement; nothing depends on their going.
-                Err(error) => {
-                    tracing::warn!(
-                        error = &error as &dyn std::error::Error,
-                        "segments not deleted"
-                    );
-                }
-            }
-        }
-        self.shrunk.notify_waiters();
-    }
-
-    /// A sync is asked for now.
-    fn syncing(&self) -> BootTime {
-        let now = self.clock.boot();
-        lock(&self.status).syncing.get_or_insert(now);
-        now
-    }
-
-    fn synced(&self, begun: BootTime) {
-        let now = self.clock.boot();
-        let state = if now - begun > SLOW_SYNC { DiskState::Slow } else { DiskState::Ok };
-        {
-            let mut status = lock(&self.status);
-            status.syncs += 1;
-            status.synced_at = Some(now);
-            status.syncing = None;
-        }
-        self.disk_is(state, None);
-    }
-
-    fn disk_is(&self, state: DiskState, error: Option<&io::Error>) {
-        let before = std::mem::replace(&mut lock(&self.status).disk, state);
-        if before == state {
-            return;
-        }
-        let error = error.map(|error| error as &dyn std::error::Error);
-        match state {
-            DiskState::Ok => tracing::info!("the queue's disk takes writes again"),
-            DiskState::Slow => tracing::warn!("the queue's disk is slow"),
-            DiskState::Full => {
-                tracing::error!(error, "no space for the queue: it keeps what it has and waits");
-            }
-            DiskState::Failed => tracing::error!(error, "the queue's disk failed"),
-        }
-    }
-
-    fn say_level(&self) {
-        let (waiting_bytes, _) = self.waiting();
-        let level = FillLevel::of(waiting_bytes, self.settings.bytes_max);
-        let before = std::mem::replace(&mut lock(&self.status).level, level);
-        if before == level {
-            return;
-        }
-        let bytes_max = self.settings.bytes_max;
-        // Whoever is furthest behind: nothing is deleted before it is done.
-        let small = lock(&self.small);
-        let last = small.acknowledged.iter().min_by_key(|(_, at)| **at);
-        let held_by = last.map(|(name, _)| name.as_str());
-        match level {
-            FillLevel::Ok => {
-                tracing::info!(waiting_bytes, bytes_max, "the queue is below 70 % again")
-            }
-            FillLevel::Above70 => {
-                tracing::warn!(waiting_bytes, bytes_max, held_by, "the queue is above 70 %")
-            }
-            FillLevel::Above90 => {
-                tracing::error!(waiting_bytes, bytes_max, held_by, "the queue is above 90 %")
-            }
-            FillLevel::Full => {
-                tracing::error!(waiting_bytes, bytes_max, held_by, "the queue is full: it waits")
-            }
-        }
-    }
-}
-
-impl Small {
-    /// What a stored record says.
-    fn take(&mut self, record: &Record) -> Result<(), CodecError> {
-        if let Some(event) = codec::read_event(record.kind, record.version, &record.body)? {
-            self.note(&event);
-            return Ok(());
-        }
-        match record.kind {
-            codec::SMALL => self.merge(codec::read_small(&record.body)?),
-            codec::ACKNOWLEDGED => {
-                let (consumer, position) = codec::read_acknowledged(&record.body)?;
-                self.acknowledged.insert(consumer, position);
-            }
-            _ => {}
-        }
-        Ok(())
-    }
-
-    /// What every consumer acknowledged is deleted at once, and the acknowledgements ride with the next
-    /// sync: a crash in between takes them back to where nothing is any more.
-    fn skip_deleted(&mut self, first: u64) {
-        let oldest = Position { segment: first, offset: 0 };
-        for at in self.acknowledged.values_mut() {
-            *at = oldest.max(*at);
-        }
-    }
-
-    /// Acknowledgements are restated as they stand. What is known of a source may be older in the
-    /// restatement than in the records before it (they are noted after their sync), so the one that
-    /// has seen more counts.
-    fn merge(&mut self, restated: Self) {
-        self.acknowledged = restated.acknowledged;
-        for (source, resume) in restated.resume {
-            let known = self.resume.get(&source).map(|known| known.last.id);
-            if known.is_none_or(|id| id <= resume.last.id) {
-                self.resume.insert(source, resume);
-            }
-        }
-    }
-
-    fn note(&mut self, event: &FeedEvent) {
-        match event {
-            FeedEvent::Trade(trade, _) => {
-                let seen = TradeMark { id: trade.id, at_us: trade.at_us };
-                let resume = self
-                    .resume
-                    .entry(trade.source.clone())
-                    .or_insert(ResumePoint { last: seen, missing: Vec::new() });
-                if seen.id > resume.last.id {
-                    resume.last = seen;
-                }
-            }
-            FeedEvent::GapOpened { source, gap: Gap::Trades(ids) } => {
-                if let Some(resume) = self.resume.get_mut(source) {
-                    let missing = MissingIds { ids: *ids, since_us: resume.last.at_us };
-                    resume.missing.retain(|known| known.ids != *ids);
-                    resume.missing.push(missing);
-                }
-            }
-            FeedEvent::GapClosed { source, gap: Gap::Trades(ids) } => {
-                if let Some(resume) = self.resume.get_mut(source) {
-                    resume.missing.retain(|missing| missing.ids != *ids);
-                }
-            }
-            FeedEvent::GapOpened { gap: Gap::Book(_), .. }
-            | FeedEvent::GapClosed { gap: Gap::Book(_), .. }
-            | FeedEvent::GapLost { .. }
-            | FeedEvent::Watermark { .. } => {}
-        }
     }
 }
 

@@ -20,21 +20,24 @@ mod catch_up;
 mod gained_ids;
 mod lag;
 mod link;
-mod message;
+pub(crate) mod message;
+mod partners;
 mod peer;
 mod quotes;
 mod recent;
 mod reconcile;
 pub mod scope;
+pub mod stand_in;
 #[cfg(test)]
 mod tests;
 
 pub use cascade::UNCERTAIN_US;
 pub use quotes::{Changes, SourcedQuote};
 pub use recent::ReceivedTrade;
-pub use reconcile::{CompareProgress, Comparison, EVERY as COMPARE_EVERY, Run};
+pub use reconcile::{CompareProgress, Comparison, ConflictPolicy, EVERY as COMPARE_EVERY, Run};
 
-use crate::access::{Access, Denied};
+use crate::access::Access;
+use crate::coverage::Ledger;
 use crate::events::{EventLog, EventLogError};
 use crate::ingest::decimal::render;
 use crate::ingest::feed::{FeedEvent, FeedReport, Phase, Via};
@@ -48,7 +51,7 @@ use crate::symbol_map::SymbolMap;
 use cryptorun_core::directive::Want;
 use cryptorun_core::region::RegionName;
 use cryptorun_core::scope::{ScopeId, Tier};
-use cryptorun_core::time::WallTime;
+use cryptorun_core::time::{Millis, WallTime};
 use cryptorun_core::token::Token;
 use cryptorun_core::trade_comparison::ComparedTrades;
 use cryptorun_core::wire::HotTrade;
@@ -60,9 +63,10 @@ use lag::LagTracker;
 use message::{SourceState, State};
 use recent::RecentTrades;
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
-use tokio::sync::{mpsc, watch};
+use tokio::sync::{Notify, mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
 /// After the time that a region's word takes, it should have announced what it heard: a read later than here, and its
@@ -84,6 +88,15 @@ pub struct Hot {
     sources: BTreeSet<Source>,
     /// What is at hand no longer.
     log: Option<EventLog>,
+    ledger: Arc<Ledger>,
+    /// The first segment of the log when the ledger last learned of deletions.
+    first_segment: AtomicU64,
+    stand_in: Mutex<stand_in::StandInFeeds>,
+    /// By venue, the trades that the coverage repair has given up.
+    lost: Mutex<BTreeMap<VenueId, u64>>,
+    conflict_found: Notify,
+    /// The newest watermark of any source, and when it arrived.
+    venue_time: Mutex<Option<(WallTime, BootTime)>>,
     recent: Mutex<RecentTrades>,
     lags: Mutex<LagTracker>,
     told_quotes: Mutex<quotes::PeerQuotes>,
@@ -110,6 +123,7 @@ pub struct HotParts {
     pub history: Arc<dyn History>,
     /// Between two comparisons of what is on the disks.
     pub compare_every: Duration,
+    pub conflicts: ConflictPolicy,
     /// Hears what came of each.
     pub compared: mpsc::UnboundedSender<ComparedTrades>,
 }
@@ -123,7 +137,7 @@ pub struct StreamView {
     pub watermark_us: u64,
     /// Ids below the last that have not.
     pub missing: Vec<IdRange>,
-    /// Those of the missing ids that the venue itself cannot supply.
+    /// Those of the missing ids that no region and no venue can supply.
     pub lost: Vec<IdRange>,
     /// Trades at hand, of which `trades` are some.
     pub count: usize,
@@ -153,17 +167,32 @@ impl Hot {
     /// Begins with what the event log has of late. Blocks.
     pub fn open(parts: HotParts, queue: &EventLog) -> Result<Arc<Self>, EventLogError> {
         let mut recent = RecentTrades::new(queue.resume_all());
+        let ledger = Ledger::open(parts.platform.disk.as_ref(), queue)?;
         let now = parts.platform.clock.boot();
-        queue.newest(|event| recent.take(&event, now))?;
-        Ok(Self::new(parts, Some(queue.clone()), recent))
+        queue.newest(|event| {
+            recent.take(&event, now);
+            ledger.take(&[event]);
+        })?;
+        Ok(Self::new(parts, Some(queue.clone()), recent, ledger))
     }
 
-    fn new(parts: HotParts, log: Option<EventLog>, recent: RecentTrades) -> Arc<Self> {
+    fn new(
+        parts: HotParts,
+        log: Option<EventLog>,
+        recent: RecentTrades,
+        ledger: Ledger,
+    ) -> Arc<Self> {
         let end = watch::Sender::new(recent.end());
         Arc::new(Self {
             sources: parts.scopes.values().flatten().cloned().collect(),
             parts,
             log,
+            ledger: Arc::new(ledger),
+            first_segment: AtomicU64::new(0),
+            stand_in: Mutex::default(),
+            lost: Mutex::default(),
+            conflict_found: Notify::new(),
+            venue_time: Mutex::default(),
             recent: Mutex::new(recent),
             lags: Mutex::default(),
             told_quotes: Mutex::default(),
@@ -177,12 +206,20 @@ impl Hot {
     /// Without anything at hand, and without other regions to hear from.
     #[cfg(test)]
     pub(crate) fn empty(parts: HotParts) -> Arc<Self> {
-        Self::new(parts, None, RecentTrades::default())
+        Self::new(parts, None, RecentTrades::default(), Ledger::default())
     }
 
     /// Events that are on the disk now.
     pub fn on_stored(&self, events: &[FeedEvent]) {
         let now = self.now();
+        self.ledger.take(events);
+        let watermarks = events.iter().filter_map(|event| match event {
+            FeedEvent::Watermark { at_us, .. } => Some(WallTime(at_us / 1000)),
+            _ => None,
+        });
+        if let Some(newest) = watermarks.max().filter(|it| Some(*it) > self.venue_time()) {
+            *lock(&self.venue_time) = Some((newest, now));
+        }
         let end = {
             let mut recent = self.recent();
             events.iter().for_each(|event| recent.take(event, now));
@@ -211,7 +248,45 @@ impl Hot {
 
     /// Trades of a source behind an id, or else the latest, and what is missing among all that there were.
     pub fn read(&self, source: &Source, after: Option<u64>, limit: usize) -> Option<StreamView> {
-        self.sources.get(source).map(|source| self.recent().read(source, after, limit))
+        self.follows(source).then(|| self.view(source, after, limit))
+    }
+
+    fn view(&self, source: &Source, after: Option<u64>, limit: usize) -> StreamView {
+        let missing = self.ledger.missing(source);
+        let lost = missing.within(&self.ledger.lost(source));
+        StreamView {
+            missing: missing.into(),
+            lost: lost.into(),
+            ..self.recent().read(source, after, limit)
+        }
+    }
+
+    /// Returns the time by the venues' clocks, a few seconds late, once a venue has been heard.
+    pub fn venue_time(&self) -> Option<WallTime> {
+        lock(&self.venue_time).map(|(wall, at)| WallTime(wall.0 + Millis::from(self.now() - at).0))
+    }
+
+    /// Returns the sources of all scopes.
+    pub fn sources(&self) -> &BTreeSet<Source> {
+        &self.sources
+    }
+
+    pub fn ledger(&self) -> &Arc<Ledger> {
+        &self.ledger
+    }
+
+    /// Returns once a comparison has found two payloads under one id.
+    pub(crate) async fn conflict_found(&self) {
+        self.conflict_found.notified().await;
+    }
+
+    pub(crate) fn count_lost(&self, venue: VenueId, trades: u64) {
+        *lock(&self.lost).entry(venue).or_default() += trades;
+    }
+
+    /// Returns how many trades of a venue the coverage repair has given up since the start.
+    pub fn lost(&self, venue: VenueId) -> u64 {
+        lock(&self.lost).get(&venue).copied().unwrap_or(0)
     }
 
     /// The same behind an id, as far back as the event log goes.
@@ -224,20 +299,23 @@ impl Hot {
         Some(view)
     }
 
-    /// Trades of a source in the order in which they came, behind an offset; and the offset to go on with.
-    pub fn arrived(&self, source: &Source, from: u64) -> (Vec<ReceivedTrade>, u64) {
+    /// Returns a source's trades from an offset on, in order of arrival, and the offset to continue at. `None` if
+    /// memory no longer reaches back to `from`.
+    pub fn arrived(&self, source: &Source, from: u64) -> Option<(Vec<ReceivedTrade>, u64)> {
         let recent = self.recent();
-        let new = (from.max(recent.first())..recent.end()).filter_map(|offset| recent.get(offset));
-        (new.filter(|heard| heard.trade.source == *source).cloned().collect(), recent.end())
+        let new = (from..recent.end()).filter_map(|offset| recent.get(offset));
+        let new = new.filter(|heard| heard.trade.source == *source).cloned();
+        (from >= recent.first()).then(|| (new.collect(), recent.end()))
     }
 
-    /// The offset behind a trade, or behind the last one.
-    pub fn behind(&self, source: &Source, id: Option<u64>) -> u64 {
+    /// Returns the offset after a trade that is in memory, or without an id after the newest trade.
+    pub fn behind(&self, source: &Source, id: Option<u64>) -> Option<u64> {
         let recent = self.recent();
-        id.and_then(|id| recent.offset(source, id)).map_or(recent.end(), |offset| offset + 1)
+        id.map_or(Some(recent.end()), |id| recent.offset(source, id).map(|offset| offset + 1))
     }
 
-    /// The longest that a trade took of late from another region's first word of it until it was here.
+    /// Returns the longest recent delay from another region's announcement of a trade until it was stored here, or
+    /// the time for which this region has received nothing from the venue or from any other region.
     pub fn lag(&self, source: &Source) -> Duration {
         self.lags().longest(source, self.now())
     }
@@ -256,41 +334,11 @@ impl Hot {
 
     /// Every source, without its trades.
     pub fn streams(&self) -> Vec<StreamView> {
-        let recent = self.recent();
-        self.sources.iter().map(|source| recent.read(source, None, 0)).collect()
+        let stand_in = self.stand_in_sources();
+        self.sources.iter().chain(&stand_in).map(|source| self.view(source, None, 0)).collect()
     }
 
-    /// Whether a source's trades may be shown in that region: where a scope is that is made of them, they are
-    /// as well.
-    ///
-    /// # Errors
-    /// Where they stay.
-    pub fn leaves(&self, source: &Source, to: &str) -> Result<(), Denied> {
-        let mut stays = Ok(());
-        for (scope, _) in self.parts.scopes.iter().filter(|(_, made_of)| made_of.contains(source)) {
-            match self.parts.access.leaves(scope, to) {
-                Ok(()) => return Ok(()),
-                Err(denied) => stays = Err(denied),
-            }
-        }
-        stays
-    }
-
-    /// The same of one that may be followed no longer: then nobody is told of it.
-    fn shares(&self, source: &Source, to: &RegionName) -> bool {
-        self.sources.contains(source) && self.leaves(source, to.as_str()).is_ok()
-    }
-
-    /// Workers of other regions that may follow what is followed here.
-    fn partners(&self) -> BTreeSet<(RegionName, u64)> {
-        let follows =
-            |scope: &ScopeId| self.parts.scopes.get(scope).is_some_and(|it| !it.is_empty());
-        let mut partners = self.parts.regions.workers(follows);
-        partners.retain(|(region, _)| *region != self.parts.region);
-        partners
-    }
-
-    /// Keeps a conversation with each of them until told to stop.
+    /// Keeps a conversation with each partner until told to stop.
     #[boxed]
     pub async fn run(self: Arc<Self>, stop: CancellationToken) {
         let compared = Arc::clone(&self).run_anti_entropy(stop.clone());
@@ -307,10 +355,21 @@ impl Hot {
                     }
                 }
             }
+            self.track_silence();
             let wait = tokio::time::sleep(LOOK_EVERY);
             if stop.run_until_cancelled(wait).await.is_none() {
                 return;
             }
+        }
+    }
+
+    /// Notes for which venues this region has neither a live feed nor a partner that answers.
+    fn track_silence(&self) {
+        let partners = self.partners();
+        let is_cut_off = !partners.is_empty()
+            && !partners.iter().any(|(region, _)| self.parts.regions.is_up(region));
+        for (venue, report) in self.feeds() {
+            self.lags().set_silent(venue, is_cut_off && !report.live, self.now());
         }
     }
 
@@ -455,4 +514,8 @@ impl Hot {
     fn now(&self) -> BootTime {
         self.parts.platform.clock.boot()
     }
+}
+
+fn lock<T>(of: &Mutex<T>) -> MutexGuard<'_, T> {
+    of.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -15,13 +15,16 @@
 //! | [`hot`] | trades, shared between regions as they come |
 //! | [`warm`] | candles |
 //! | [`cold`] | tables of history |
+//! | [`coverage`] | which trade ids each tier holds, and the repair of holes |
+//! | [`validation`] | checks of a scope's copy |
 //! | [`api`] | what readers ask |
 //! | [`fanout`] | the same trades for a message broker |
 //!
-//! [`run`] puts it together.
+//! [`assembly`] puts it together, and [`run`] makes it a process.
 
 pub mod access;
 pub mod api;
+pub mod assembly;
 pub mod cold;
 pub mod coverage;
 pub mod decoders;
@@ -29,16 +32,21 @@ pub mod events;
 pub mod fanout;
 pub mod fenced_log;
 pub mod hot;
+mod metrics;
 pub mod probe;
 pub mod removed_scopes;
 pub mod replication;
 pub mod report;
 pub mod run;
 pub mod scope;
+pub mod service_levels;
 pub mod session;
 pub mod settings;
 pub mod symbol_map;
+pub mod validation;
+pub mod venues;
 pub mod warm;
+mod watchdog;
 
 pub use cryptorun_ingest as ingest;
 pub use run::{StartError, run};

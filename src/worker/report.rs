@@ -1,15 +1,12 @@
 //! What this worker says of itself with each renewal.
 
-use crate::cold::replica::TableReplica;
-use crate::coverage::Coverage;
 use crate::events::EventLog;
-use crate::fenced_log::fence::Sink;
 use crate::ingest::feed::FeedReport;
 use crate::replication::peers::Regions;
-use crate::scope::Status;
+use crate::scope::handle::ScopeHandle;
 use crate::session::client::Reporter;
 use crate::session::state::SessionState;
-use crate::warm::candles::Candles;
+use cryptorun_core::checks::CHECKS_SINCE;
 use cryptorun_core::decide::Verdict;
 use cryptorun_core::report::{ScopeReport, WorkerReport};
 use cryptorun_core::scope::ScopeId;
@@ -17,8 +14,8 @@ use cryptorun_core::time::{Millis, WallTime};
 use cryptorun_platform::clock::{BootTime, Clock};
 use cryptorun_platform::spawn::Spawn;
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::sync::{oneshot, watch};
 
@@ -33,12 +30,9 @@ pub struct Sources {
     pub session: Arc<SessionState>,
     pub regions: Arc<Regions>,
     pub queue: EventLog,
-    pub scopes: BTreeMap<ScopeId, (Sink, watch::Receiver<Status>)>,
+    /// Set once the scopes exist; they need the session client, which needs this.
+    pub scopes: OnceLock<Arc<BTreeMap<ScopeId, ScopeHandle>>>,
     pub feeds: BTreeMap<String, watch::Receiver<Arc<FeedReport>>>,
-    /// Of each scope that is written from those feeds, with what is written.
-    pub coverage: BTreeMap<ScopeId, (Arc<Coverage>, Candles)>,
-    /// Of each scope that has tables.
-    pub replicas: BTreeMap<ScopeId, Arc<TableReplica>>,
     /// A proof that the disk takes writes is under way.
     pub proving: Arc<AtomicBool>,
 }
@@ -52,16 +46,13 @@ impl Reporter for Sources {
         let clock = self.session.clock_offset();
         let feeds =
             self.feeds.iter().map(|(name, feed)| (name.clone(), feed.borrow().summary(now)));
-        let scopes = || self.scopes.iter();
+        let scopes = || self.scopes.get().into_iter().flat_map(|scopes| scopes.iter());
+        let mut reports = BTreeMap::new();
+        for (id, handle) in scopes() {
+            reports.insert(id.clone(), self.scope_report(handle, now).await);
+        }
         WorkerReport {
-            scopes: scopes()
-                .map(|(id, (sink, status))| {
-                    let mut report = of(sink, status, now);
-                    report.checks.extend(self.covers(id, now));
-                    report.checks.extend(self.replicas.get(id).and_then(|it| lacks_files(it)));
-                    (id.clone(), report)
-                })
-                .collect(),
+            scopes: reports,
             disk: queue.disk,
             clock_offset_ms: clock.ms,
             clock_within_ms: clock.within_ms,
@@ -70,17 +61,23 @@ impl Reporter for Sources {
             feeds: feeds.collect(),
             arrived_ago: self.regions.arrived_ago(),
             reach: self.regions.paths(),
-            fenced: scopes().map(|(id, (sink, _))| (id.clone(), sink.view().fenced)).collect(),
+            fenced: scopes().map(|(id, it)| (id.clone(), it.sink.view().fenced)).collect(),
         }
     }
 }
 
 impl Sources {
-    fn covers(&self, scope: &ScopeId, now: BootTime) -> BTreeMap<String, Verdict> {
-        let Some((coverage, candles)) = self.coverage.get(scope) else { return BTreeMap::new() };
-        Coverage::refresh(coverage, candles, self.spawn.as_ref(), now);
-        let feeds: Vec<_> = self.feeds.values().map(|feed| feed.borrow().clone()).collect();
-        coverage.checks(&feeds, now)
+    async fn scope_report(&self, handle: &ScopeHandle, now: BootTime) -> ScopeReport {
+        let mut report = of(handle, now);
+        handle.refresh_checks(&self.session, now);
+        // Older nodes would refuse a promotion for any failed check.
+        if self.session.has_cluster_version(CHECKS_SINCE) {
+            handle.results.report(&mut report);
+        }
+        if let Some(validator) = &handle.validator {
+            validator.amend(&mut report).await;
+        }
+        report
     }
 
     /// One proof at a time: it is timed to its end, whoever has stopped waiting for it.
@@ -101,13 +98,7 @@ impl Sources {
     }
 }
 
-/// In doubt, not failed: tables that lack files are better than none where the holder is lost.
-fn lacks_files(replica: &TableReplica) -> Option<(String, Verdict)> {
-    let lacks = replica.inventory().values().any(|table| table.missing > 0);
-    lacks.then(|| ("files".to_owned(), Verdict::Inconclusive))
-}
-
-fn of(sink: &Sink, status: &watch::Receiver<Status>, now: BootTime) -> ScopeReport {
+fn of(ScopeHandle { sink, status, .. }: &ScopeHandle, now: BootTime) -> ScopeReport {
     let (view, status) = (sink.view(), status.borrow().clone());
     let visible = sink.visible(status.token);
     let watermark = view.last.map(|last| last.watermark).unwrap_or_default();

@@ -8,6 +8,7 @@
 //!  1. nothing is applied, served as a tail or written before the epochs known are acknowledged;
 //!  2. a restrictive directive interrupts whatever waits; `Primary` alone allows nothing.
 
+pub mod handle;
 pub mod primary_writer;
 pub mod tier;
 pub mod tier_store;
@@ -17,7 +18,7 @@ use crate::fenced_log::record::Kind;
 use crate::replication::follower::{Blobs, Follower, Step};
 use crate::replication::peers::Regions;
 use crate::scope::primary_writer::{EpochEnd, PrimaryWriter};
-use crate::scope::tier::Tier;
+use crate::scope::tier::{Tier, next_input, take_input};
 use crate::session::client::{ReleaseOutcome, SessionClient};
 use crate::session::state::SessionState;
 use cryptorun_core::directive::{Directive, HandOver, Want};
@@ -25,6 +26,7 @@ use cryptorun_core::position::Position;
 use cryptorun_core::reconcile::ReconcileResult;
 use cryptorun_core::region::RegionName;
 use cryptorun_core::scope::{PartitionWrites, Role};
+use cryptorun_core::time::Millis;
 use cryptorun_core::token::Token;
 use cryptorun_platform::Platform;
 use cryptorun_platform::boxed;
@@ -38,6 +40,8 @@ use tokio_util::sync::CancellationToken;
 const WAIT: Duration = Duration::from_millis(500);
 /// After something failed that will be tried again.
 const PAUSE: Duration = Duration::from_millis(100);
+/// After a failed write. Each attempt reloads the tier's state.
+const WRITE_RETRY: Duration = Duration::from_secs(1);
 /// Records behind a source that count as level.
 const LEVEL_WITHIN: u64 = 1;
 
@@ -58,6 +62,10 @@ pub struct Status {
     pub carried: Option<ReconcileResult>,
     /// Rows that it wrote while its region's clock was in quarantine.
     pub misdated: u64,
+    /// Since when the holder's writes have failed, and why.
+    pub failing: Option<(BootTime, String)>,
+    /// How long the newest record took from its writer to this replica.
+    pub delivery: Option<Millis>,
 }
 
 /// What the acts of one scope share.
@@ -177,6 +185,9 @@ impl<T: Tier> ScopeWorker<T> {
     ) {
         self.parts.regions.learn(&directive);
         self.parts.set_rev(directive.rev);
+        if !matches!(directive.want, Want::Primary { .. } | Want::Drain { .. }) {
+            self.parts.status.send_if_modified(|status| status.failing.take().is_some());
+        }
         if directive.cluster_version >= SHORTENED_SINCE {
             self.parts.sink.may_shorten();
         }
@@ -272,18 +283,32 @@ impl<T: Tier> ScopeWorker<T> {
         let end = epoch.run(stop).await;
         let role = match end {
             EpochEnd::Fenced => Role::Fenced,
+            // It keeps the lease and serves what it has.
+            EpochEnd::Failed(_) => self.parts.status.borrow().role,
             _ => Role::CatchingUp,
         };
-        if let EpochEnd::Failed(why) = &end {
-            tracing::error!(scope = %directive.scope, why, "writing failed");
-            tokio::time::sleep(PAUSE).await;
-        }
         self.parts.status.send_modify(|status| status.role = role);
+        if let EpochEnd::Failed(why) = &end {
+            self.write_failed(why);
+            drop(tokio::time::timeout(WRITE_RETRY, news).await);
+        }
         // Directed: what it does next is told with it, a seal above all. A renewal on its way already
         // would hold that back by a round trip and a commit.
         if end != EpochEnd::Directed {
             self.parts.session.renew_now();
         }
+    }
+
+    fn write_failed(&self, why: &str) {
+        let now = self.parts.platform.clock.boot();
+        self.parts.status.send_modify(|status| {
+            let (since, known) = status.failing.take().unwrap_or((now, String::new()));
+            if known != why {
+                let scope = self.parts.sink.scope();
+                tracing::error!(%scope, why, "cannot write; the scope is read-only until this passes or it is moved");
+            }
+            status.failing = Some((since, why.to_owned()));
+        });
     }
 
     async fn seal(&mut self, token: Token) {
@@ -339,9 +364,11 @@ impl<T: Tier> ScopeWorker<T> {
                 loop {
                     tokio::select! {
                         step = &mut step => break step,
-                        input = self.tier.next(), if self.tier.has_room() => {
-                            if let Ok(input) = input {
-                                let _ = self.tier.take(input).await;
+                        input = next_input(&mut self.tier) => {
+                            // A log that cannot be read stops the worker elsewhere.
+                            match input {
+                                Ok(input) => drop(take_input(&mut self.tier, input).await),
+                                Err(_) => tokio::time::sleep(PAUSE).await,
                             }
                         }
                         () = &mut news => return,
@@ -360,11 +387,20 @@ impl<T: Tier> ScopeWorker<T> {
         });
         match step {
             Step::Applied { turning, .. } => {
-                self.tier.followed(view.last.map(|last| last.watermark).unwrap_or_default());
                 let was = self.parts.status.borrow().role;
+                let now = self.parts.session.cluster_time();
+                // A record that is fetched while catching up says nothing about the link.
+                let delivery =
+                    view.last.filter(|_| was == Role::Replica).map(|it| now.since(it.sealed_at));
+                self.parts.status.send_modify(|status| status.delivery = delivery);
                 self.level(behind, token);
                 if turning || was != self.parts.status.borrow().role {
                     self.parts.session.renew_now();
+                }
+                if let Some(reader) = self.tier.reader().filter(|_| !turning)
+                    && let Err(error) = reader.followed().await
+                {
+                    tracing::warn!(scope = %self.parts.sink.scope(), %error, "events not acknowledged");
                 }
             }
             Step::Level => self.level(behind, token),
@@ -456,22 +492,7 @@ mod tests {
 
     fn replica(rev: u64, token: Token) -> Directive {
         let scope = ScopeId::new(Tier::Warm, "global");
-        let want = Want::Replica { upstream: None, token };
-        let (epochs, peers) = (Vec::new(), Vec::new());
-        let (reconcile, partition_writes) = (None, PartitionWrites::Stop);
-        let (quarantined, residency) = (Vec::new(), None);
-        Directive {
-            scope,
-            rev,
-            want,
-            epochs,
-            peers,
-            reconcile,
-            partition_writes,
-            quarantined,
-            residency,
-            cluster_version: 0,
-        }
+        Directive::new(scope, rev, Want::Replica { upstream: None, token })
     }
 
     #[test]

@@ -3,7 +3,10 @@
 //! What the cluster must agree on (scopes' members, timings, people) is not here: it lives in Raft
 //! and arrives with the session. A scope named here gets a sink on this host's disk and a feed.
 
+mod replication;
 mod services;
+
+pub use replication::ReplicationSettings;
 
 use crate::cold::bucket::BucketSettings;
 use crate::events;
@@ -17,13 +20,12 @@ use crate::symbol_map::SymbolMap;
 use cryptorun_core::region::RegionName;
 use cryptorun_core::scope::{ScopeId, Tier};
 use cryptorun_platform::dial::Endpoint;
-use cryptorun_platform::settings::{Problems, Reader, SettingsError, parse_address};
+use cryptorun_platform::settings::{Problems, Reader, SettingsError};
 use cryptorun_platform::tls::TlsFiles;
-use services::{bucket, fanout};
+use services::{Reached, bucket, fanout};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::str::FromStr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -41,6 +43,9 @@ const KEEP_MIN: Duration = Duration::from_secs(7 * 24 * 60 * 60);
 const LOOK_EVERY: Duration = Duration::from_secs(300);
 /// A store with copies of its own loses none, and asks money for looking.
 const LOOK_EVERY_BUCKET: Duration = Duration::from_secs(60 * 60);
+/// Each scrub takes at most half a percent of a core, so a large store takes longer than this.
+const SCRUB_EVERY: Duration = Duration::from_secs(60 * 60);
+const SCRUB_EVERY_BUCKET: Duration = Duration::from_secs(7 * 24 * 60 * 60);
 /// Faster than this is a sync storm, not freshness.
 const SEAL_EVERY_MIN: Duration = Duration::from_millis(50);
 const COPY_RATE_MIN: u64 = 64 << 10;
@@ -76,6 +81,9 @@ pub struct WorkerSettings {
     pub bucket: Option<BucketSettings>,
     /// Between two looks at all files of the cold tier.
     pub look_every: Duration,
+    /// From the start of one scrub of stored candles and history files to the start of the next.
+    pub scrub_every: Duration,
+    pub replication: ReplicationSettings,
     /// Bytes a second of files of the cold tier that come from other regions, if there is a limit.
     pub copy_rate: Option<u64>,
     /// Between two comparisons of trades with another region.
@@ -218,12 +226,29 @@ fn check(r: &Reader, base: &Path) -> Option<WorkerSettings> {
         .example("5m")
         .check(|every| (*every < SEAL_EVERY_MIN).then(|| "must be 50ms at least".to_owned()))
         .default(if cold.has("s3") { LOOK_EVERY_BUCKET } else { LOOK_EVERY });
+    let scrub_every = r
+        .duration("scrub_every")
+        .example("1h")
+        .check(|every| (*every < SEAL_EVERY_MIN).then(|| "must be 50ms at least".to_owned()))
+        .default(if cold.has("s3") { SCRUB_EVERY_BUCKET } else { SCRUB_EVERY });
+    let replication = replication::read(r, base);
     let copy_rate = cold
         .size("copy_rate")
         .example("50MiB")
         .check(|rate| (*rate < COPY_RATE_MIN).then(|| "must be 64KiB at least".to_owned()))
         .optional();
     let bucket = cold.optional_map("s3").and_then(|s3| bucket(&cold, &s3, base, region.as_ref()));
+    for (id, scope) in scopes.iter().filter(|(id, _)| id.tier == Tier::Cold) {
+        if let Some((home, bucket)) = scope.residency.as_ref().zip(bucket.as_ref())
+            && home.as_str() != bucket.region
+        {
+            cold.problem(
+                "s3",
+                format!("is a bucket in {}, and {id} must stay in {home}", bucket.region),
+                "",
+            );
+        }
+    }
     let compare_every = r.map("hot").duration("compare_every").example("4h").default(COMPARE_EVERY);
     let queue = r.map("queue");
     let queue_bytes = queue.size("bytes").example("8GiB").default(events::BYTES_MAX);
@@ -248,6 +273,8 @@ fn check(r: &Reader, base: &Path) -> Option<WorkerSettings> {
         keep,
         bucket,
         look_every,
+        scrub_every,
+        replication,
         copy_rate,
         compare_every,
         queue_bytes,
@@ -362,7 +389,7 @@ impl WorkerSettings {
 mod tests {
     use super::*;
     use crate::cold::bucket::{Credentials, HAS_S3};
-    use cryptorun_fanout::{HAS_KAFKA, HAS_NATS, Target};
+    use cryptorun_fanout::HAS_NATS;
 
     const GOOD: &str = "
 region: us-east-1

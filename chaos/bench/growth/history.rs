@@ -30,7 +30,7 @@ use cryptorun_worker::fenced_log::record::{Header, Kind, Record};
 use cryptorun_worker::ingest::feed::{FeedEvent, Via};
 use cryptorun_worker::ingest::model::{Side, Source, Trade, VenueId};
 use cryptorun_worker::replication::peers::Regions;
-use cryptorun_worker::scope::tier::{PendingWrite, Tier as _};
+use cryptorun_worker::scope::tier::{EventReader as _, PendingWrite, Tier as _};
 use cryptorun_worker::scope::tier_store::{self, TierStore};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -176,7 +176,17 @@ async fn fill(folder: &Path, days: u64) -> Result<(), BenchError> {
             let settings = TableSettings { created: at, keep_s: KEEP.as_secs() };
             let settings = Some(settings).filter(|_| number == 0);
             let files = vec![file];
-            let version = Version { number, at, token, previous, settings, files, replaced, ids };
+            let version = Version {
+                notes: Default::default(),
+                number,
+                at,
+                token,
+                previous,
+                settings,
+                files,
+                replaced,
+                ids,
+            };
             let entry = Entry::new(TRADES, version);
             previous = entry.head();
             rows.extend(entry.encode());

@@ -235,6 +235,7 @@ fn candle(number: usize, minute: u64) -> Option<Candle> {
     let Hash(noise) = Hash::of(&minute.to_le_bytes());
     let price = 1_000_000 + i64::from(noise[0]) * 100;
     Some(Candle {
+        clock: Default::default(),
         source: Source {
             venue: VenueId::Kraken,
             symbol: format!("C{number:03}/USD").parse::<Symbol>().ok()?,

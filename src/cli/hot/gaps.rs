@@ -5,9 +5,10 @@ use crate::context::Context;
 use crate::exit::Exit;
 use crate::render::table::{Cell, Table, Tone};
 use crate::render::text::{list, moment, or_none};
-use crate::workers::workers;
+use crate::workers::{Answers, without_worker, workers};
 use clap::Args;
 use cryptorun_core::region::RegionName;
+use cryptorun_core::slo::Objective;
 use cryptorun_core::wire::{HotStream, IdSpan};
 
 /// Further ones are counted.
@@ -22,7 +23,9 @@ pub struct Gaps {
 
 pub async fn run(args: Gaps, context: &mut Context) -> Ended {
     let mut streams: Vec<HotStream> = Vec::new();
-    for workers in workers(args.region.as_ref(), context).await? {
+    let reached = workers(args.region.as_ref(), context).await?;
+    let silent = without_worker(&reached, args.region.as_ref(), context).await?;
+    for workers in reached {
         streams.extend(workers.ask(async |worker| worker.get("/v1/hot/streams").await).await?);
     }
     context.show(&streams, |streams, screen| {
@@ -45,10 +48,15 @@ pub async fn run(args: Gaps, context: &mut Context) -> Ended {
         table.draw(&screen.facts)
     })?;
     let whole = streams.iter().all(|stream| stream.missing.is_empty());
+    // A region that hears nothing cannot know what it lacks.
+    let deaf =
+        streams.iter().filter(|stream| stream.lag.0 > Objective::HotLag.thresholds().critical);
+    let deaf = deaf.map(|stream| (stream.region.clone(), format!("it is {} behind", stream.lag)));
+    Answers::<()> { rows: Vec::new(), silent: deaf.chain(silent).collect() }.require_all()?;
     Ok(if whole { Exit::Done } else { Exit::CheckFailed })
 }
 
-fn missing(spans: &[IdSpan]) -> String {
+pub(crate) fn missing(spans: &[IdSpan]) -> String {
     let count: u64 = spans.iter().map(|span| (span.last - span.first).saturating_add(1)).sum();
     if count == 0 {
         return "none".to_owned();

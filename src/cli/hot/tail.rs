@@ -11,7 +11,7 @@ use crate::workers::workers;
 use clap::Args;
 use cryptorun_core::region::RegionName;
 use cryptorun_core::symbol::Symbol;
-use cryptorun_core::wire::{HotStream, HotTrade};
+use cryptorun_core::wire::{HotStream, HotTrade, IdSpan};
 use futures_util::StreamExt;
 use std::str::FromStr;
 use std::time::Duration;
@@ -69,6 +69,11 @@ pub async fn run(args: Tail, context: &mut Context) -> Ended {
     loop {
         let mut events = worker.events(&format!("/v1/hot/stream?{of}{}", behind(last))).await?;
         while let Some(Ok(event)) = events.next().await {
+            if let Ok(IdSpan { first, last }) = serde_json::from_str(&event.data) {
+                context.screen.say(format_args!(
+                    "trades {first} to {last} are not in this region's event log"
+                ));
+            }
             let Ok(row) = serde_json::from_str::<HotTrade>(&event.data) else { continue };
             last = Some(row.id);
             show_next(&row, context)?;

@@ -149,7 +149,7 @@ fn kept(text: &mut String, status: &PromotionStatus) {
     if !p.unsealed.is_empty() {
         field(text, "unsealed", list(&p.unsealed));
     }
-    field(text, "loss", &p.loss);
+    field(text, "loss", p.loss.describe(p.scope.tier));
     if let Some(lost) = lost(p) {
         field(text, "lost", lost);
     }

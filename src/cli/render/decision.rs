@@ -69,7 +69,7 @@ pub fn explanation(answer: &Explanation) -> String {
     let mut text = format!("{} → {}: {}\n", d.scope, d.to, verdict(d));
     text.push_str(&predicates(&d.predicates));
     if d.loss.records > 0 || !d.loss.known {
-        text.push_str(&format!("loss: {}\n", d.loss));
+        text.push_str(&format!("loss: {}\n", d.loss.describe(d.scope.tier)));
     }
     for change in &d.changes {
         text.push_str(&format!("to go: {change}\n"));
@@ -105,7 +105,7 @@ pub fn dry_run(run: &DryRun, again: &str) -> String {
     ));
     text.push_str(&format!(
         "loss {} · write pause about {} · needs {} sealed of {} sinks · needs {}\n",
-        d.loss,
+        d.loss.describe(d.scope.tier),
         run.write_pause,
         run.plan.sinks_needed,
         run.plan.sinks.len(),

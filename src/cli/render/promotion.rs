@@ -3,6 +3,7 @@
 use super::table::Table;
 use super::text::{list, measured, moment, one_line, or_none};
 use crate::screen::TerminalInfo;
+use cryptorun_core::decide::rows_of;
 use cryptorun_core::notify::Receipt;
 use cryptorun_core::people::more_people;
 use cryptorun_core::promotion::{Kind, Outcome, Promotion, State, StepRecord, StepState};
@@ -62,7 +63,7 @@ pub fn waiting(promotions: &[PromotionStatus], facts: &TerminalInfo) -> String {
             p.to.to_string().into(),
             p.requester.to_string().into(),
             people_missing.into(),
-            p.loss.to_string().into(),
+            p.loss.describe(p.scope.tier).into(),
             moment(p.expires_wall).into(),
             reason(p).into(),
         ]);
@@ -141,8 +142,9 @@ fn figures(p: &Promotion) -> String {
         text.push_str(&format!(" · write pause {}", measured(ms)));
     }
     match p.measured.lost_rows {
-        Some(rows) => text.push_str(&format!(" · lost {rows}")),
-        None => text.push_str(&format!(" · loss {}", p.loss)),
+        Some(0) => text.push_str(" · lost 0"),
+        Some(rows) => text.push_str(&format!(" · lost {}", rows_of(p.scope.tier, rows))),
+        None => text.push_str(&format!(" · loss {}", p.loss.describe(p.scope.tier))),
     }
     text
 }
@@ -150,7 +152,7 @@ fn figures(p: &Promotion) -> String {
 /// What it cost in truth, or who must be back for that to be known; nothing before its grant.
 pub fn lost(p: &Promotion) -> Option<String> {
     if let Some((rows, records)) = p.measured.lost_rows.zip(p.measured.lost_records) {
-        return Some(format!("{rows} rows in {records} records, settled"));
+        return Some(format!("{} in {records} records, settled", rows_of(p.scope.tier, rows)));
     }
     let waits = p.is_past_grant() && !p.unsealed.is_empty();
     waits.then(|| format!("not settled until {} is back", list(&p.unsealed)))
@@ -244,7 +246,7 @@ pub fn details(status: &PromotionStatus) -> String {
     field("barrier", p.barrier.map(|b| b.to_string()));
     field("start", p.start.map(|s| s.to_string()));
     field("unsealed", (!p.unsealed.is_empty()).then(|| list(&p.unsealed)));
-    field("loss", Some(p.loss.to_string()));
+    field("loss", Some(p.loss.describe(p.scope.tier)));
     field("lost", lost(p));
     field("pause", p.measured.write_pause_ms.map(|ms| format!("{} without writes", measured(ms))));
     field("moved in", p.measured.move_ms.map(measured));

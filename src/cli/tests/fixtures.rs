@@ -69,6 +69,7 @@ pub fn read_at() -> ReadAt {
 
 pub fn sink(role: Role, age: u64, level: Level) -> SinkStatus {
     SinkStatus {
+        checks: Vec::new(),
         role,
         end: Position { seq: 812, hash: Hash::ZERO },
         age: Some(Millis::secs(age)),

@@ -18,6 +18,8 @@ use std::sync::{Arc, Mutex};
 
 fn row(trades: u64) -> CandleRow {
     CandleRow {
+        complete: true,
+        clock: None,
         venue: "kraken".to_owned(),
         symbol: "BTC/USD".to_owned(),
         open_time: WallTime(NOW),

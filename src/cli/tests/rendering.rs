@@ -433,12 +433,15 @@ pub fn sessions() -> Vec<SessionStatus> {
 async fn candles_come_from_the_holder_or_from_the_region_that_is_named() {
     let worker = |authority: &str| {
         let candles = Candles {
+            withheld: Vec::new(),
             authority: authority.to_owned(),
             token: Token { incarnation: 0, epoch: 3 },
             position: Position { seq: 812, hash: Hash::ZERO },
             staleness: Millis::secs(8),
             watermark: WallTime(fixtures::NOW),
             rows: vec![CandleRow {
+                complete: true,
+                clock: None,
                 venue: "kraken".to_owned(),
                 symbol: "BTC/USD".to_owned(),
                 open_time: WallTime(fixtures::NOW),

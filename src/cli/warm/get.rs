@@ -93,6 +93,12 @@ fn table(candles: &Candles, facts: &TerminalInfo) -> String {
         candles.staleness,
         moment(candles.watermark)
     );
+    if let Some((first, last)) = candles.withheld.first().zip(candles.withheld.last()) {
+        let (count, first, last) = (candles.withheld.len(), moment(*first), moment(*last));
+        text.push_str(&format!(
+            "{count} damaged or quarantined candles are withheld, {first} to {last}\n"
+        ));
+    }
     if candles.rows.is_empty() {
         return text + "no rows\n";
     }
@@ -102,10 +108,14 @@ fn table(candles: &Candles, facts: &TerminalInfo) -> String {
     }
     table = table.column("STATE");
     for row in &candles.rows {
-        let state = match row.revision {
+        let mut state = match row.revision {
             0 => row.state.clone(),
             n => format!("{} ({n})", row.state),
         };
+        if row.state != "open" && !row.complete {
+            state.push_str(", incomplete");
+        }
+        row.clock.iter().for_each(|clock| state.push_str(&format!(", clock {clock}")));
         table.row(vec![
             moment(row.open_time).into(),
             (&row.venue).into(),

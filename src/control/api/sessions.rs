@@ -6,7 +6,8 @@ use crate::caller::{Caller, Permission};
 use crate::log::{read_machine, wait_applied};
 use crate::problem::ApiError;
 use cryptorun_core::command::{
-    Command, CompareTrades, EndSession, Handover, OpenSession, Outcome, Release, Renew, Renewed,
+    AuditDataAct, Command, CompareTrades, EndSession, Handover, OpenSession, Outcome, Release,
+    Renew, Renewed,
 };
 use cryptorun_core::config::ClusterConfig;
 use cryptorun_core::directive::{Directive, for_session};
@@ -18,8 +19,8 @@ use cryptorun_core::session::SessionKey;
 use cryptorun_core::time::Millis;
 use cryptorun_core::trade_comparison::ComparedTrades;
 use cryptorun_core::wire::{
-    Accepted, HandoverRequest, OpenSessionRequest, ReleaseRequest, RenewAnswer, RenewRequest,
-    SessionOpened,
+    Accepted, DataAct, HandoverRequest, OpenSessionRequest, ReleaseRequest, RenewAnswer,
+    RenewRequest, SessionOpened,
 };
 use std::sync::Arc;
 use std::time::Duration;
@@ -176,6 +177,18 @@ impl Api {
     ) -> Result<Accepted, ApiError> {
         let command = Command::CompareTrades(CompareTrades { session, found });
         self.submit_accepted(caller, key, command).await
+    }
+
+    /// `POST /v1/sessions/{id}/acts`.
+    pub async fn audit_data_act(
+        &self,
+        caller: &Caller,
+        key: Option<&str>,
+        session: SessionKey,
+        act: DataAct,
+    ) -> Result<Accepted, ApiError> {
+        self.submit_accepted(caller, key, Command::AuditDataAct(AuditDataAct { session, act }))
+            .await
     }
 
     /// `GET /v1/sessions/{id}/directives`: what to be now, and again whenever that changes. Ends with

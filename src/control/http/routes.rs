@@ -97,6 +97,8 @@ routes! {
     post "/v1/sessions/{id}/handover" WORKER => sessions::handover;
     "What came of comparing a region's trades with others'"
     post "/v1/sessions/{id}/comparisons" WORKER => sessions::compared;
+    "Audit a destructive request before a worker carries it out"
+    post "/v1/sessions/{id}/acts" WORKER => sessions::act;
     "A stopped worker gives everything back"
     delete "/v1/sessions/{id}" WORKER => sessions::end;
     "What to be, as events"

@@ -10,8 +10,8 @@ use axum::response::sse::{Event, KeepAlive, Sse};
 use cryptorun_core::session::SessionKey;
 use cryptorun_core::trade_comparison::ComparedTrades;
 use cryptorun_core::wire::{
-    Accepted, HandoverRequest, OpenSessionRequest, ReleaseRequest, RenewAnswer, RenewRequest,
-    SessionOpened, SessionStatus,
+    Accepted, DataAct, HandoverRequest, OpenSessionRequest, ReleaseRequest, RenewAnswer,
+    RenewRequest, SessionOpened, SessionStatus,
 };
 use futures_util::{Stream, StreamExt};
 use serde::Deserialize;
@@ -90,6 +90,16 @@ pub(super) async fn compared(
     Body(found): Body<ComparedTrades>,
 ) -> Answer<Accepted> {
     web.api.compared_trades(&caller, key.as_deref(), session, found).await.map(Json)
+}
+
+pub(super) async fn act(
+    State(web): State<HttpState>,
+    Authorized(caller): Authorized,
+    key: IdempotencyKey,
+    PathParam(session): PathParam<SessionKey>,
+    Body(act): Body<DataAct>,
+) -> Answer<Accepted> {
+    web.api.audit_data_act(&caller, key.as_deref(), session, act).await.map(Json)
 }
 
 pub(super) async fn end(

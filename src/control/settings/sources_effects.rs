@@ -83,19 +83,19 @@ impl DataSources {
                 }
             }
         }
+        let applied = |effect: &str| format!("{effect} (read by workers that have this file)");
         if let Some(rule) = &self.conflict_resolution {
-            let effect = "overridden by leases: the higher token counts, and what was written without it \
-                          waits under cryptorun reviews";
-            found.add(&key("conflict_resolution"), rule, effect.to_owned(), false);
+            let effect = "chooses between two payloads of one trade id when the venue cannot; see cryptorun data conflicts";
+            found.add(&key("conflict_resolution"), rule, applied(effect), false);
         }
-        if let Some(lag) = self.lag_active_active {
-            let effect = "overridden by leases: one region writes a scope at a time".to_owned();
-            found.add(&key("policies.active_active.lag_threshold_ms"), lag.0, effect, false);
-        }
-        if let Some(lag) = self.lag_active_passive {
-            let holds = exact(cluster.limits.behind_max);
-            let effect = format!("overridden by limits.behind_max: {holds}");
-            found.add(&key("policies.active_passive.lag_threshold_ms"), lag.0, effect, false);
+        for (policy, lag, link) in [
+            ("active_active", self.lag_active_active, "a hot link"),
+            ("active_passive", self.lag_active_passive, "a warm or cold replica's link"),
+        ] {
+            let Some(lag) = lag else { continue };
+            let effect =
+                applied(&format!("{link} with a longer delivery delay is reported as lagging"));
+            found.add(&key(&format!("policies.{policy}.lag_threshold_ms")), lag.0, effect, false);
         }
     }
 

@@ -10,7 +10,14 @@ const ALERTS: &str = include_str!("../../../config/prometheus/alerts.yaml");
 const ALERT_TESTS: &str = include_str!("../../../config/prometheus/alerts.test.yaml");
 
 /// Counted by listeners and workers, which this world has none of. They are exported from the start too.
-const COUNTED_ELSEWHERE: [&str; 2] = ["cryptorun_tls_refused_total", "cryptorun_trades_lost_total"];
+const COUNTED_ELSEWHERE: [&str; 6] = [
+    "cryptorun_data_consistency_errors_total",
+    "cryptorun_quarantine_total",
+    "cryptorun_history_files_total",
+    "cryptorun_event_log_skipped_bytes_total",
+    "cryptorun_tls_refused_total",
+    "cryptorun_trades_lost_total",
+];
 
 #[tokio::test(start_paused = true)]
 async fn counters_that_alerts_watch_begin_at_zero_as_the_alerts_tests_do() {
@@ -22,7 +29,7 @@ async fn counters_that_alerts_watch_begin_at_zero_as_the_alerts_tests_do() {
         .filter_map(|line| line.split_once("series: '")?.1.split_once("', values: '"))
         .filter(|(series, _)| series.contains("_total"))
         .collect();
-    let watched = ALERTS.split("increase(").skip(1).filter_map(|rest| rest.split_once('['));
+    let watched = ALERTS.split("increase(").skip(1).filter_map(|rest| rest.split_once(['[', '{']));
     for (counter, _) in watched {
         let (series, values) = tested
             .iter()

@@ -128,6 +128,7 @@ fn shape(method: &str, path: &str) -> Option<Shape> {
             Shape { query: RENEW, answer: of::<wire::RenewAnswer>, ..change }
         }
         ("post", "/v1/sessions/{id}/comparisons") => change(Some(of::<ComparedTrades>)),
+        ("post", "/v1/sessions/{id}/acts") => change(Some(of::<wire::DataAct>)),
         ("post", "/v1/sessions/{id}/release") => change(Some(of::<wire::ReleaseRequest>)),
         ("post", "/v1/sessions/{id}/handover") => change(Some(of::<wire::HandoverRequest>)),
         ("delete", "/v1/sessions/{id}") => change(None),

@@ -43,6 +43,14 @@ fn remedy(class: &Class) -> Option<String> {
             "read the log of the worker in {region} and restart it; to move the scope: \
              cryptorun replication explain --tier {scope} --target REGION"
         ),
+        Class::HolderDegraded { scope, region } => format!(
+            "remove the cause in {region}, or move the scope now: \
+             cryptorun replication failover --tier {scope} --target REGION"
+        ),
+        Class::CheckFailed { region, .. } => format!(
+            "{region} repairs its copy by itself; watch it with: cryptorun data checks, \
+             cryptorun data coverage"
+        ),
         Class::SlowDisk { region } => {
             format!(
                 "check the disks in {region}; to move its scopes: cryptorun region drain {region}"

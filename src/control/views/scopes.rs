@@ -1,11 +1,12 @@
 //! One line of the table that tells the truth: a scope, its holder, its sinks, where it could go.
 
+use cryptorun_core::checks::CheckStatus;
 use cryptorun_core::decide::{Loss, MoveRequest, Predicate, age, behind, decide, fitting_kind};
 use cryptorun_core::machine::Machine;
 use cryptorun_core::people::OperatorId;
 use cryptorun_core::region::RegionName;
 use cryptorun_core::report::ScopeReport;
-use cryptorun_core::scope::{Scope, ScopeId, Tier};
+use cryptorun_core::scope::{Phase, Scope, ScopeId, Tier};
 use cryptorun_core::session::{Session, SessionKey};
 use cryptorun_core::time::{Millis, WallTime};
 use cryptorun_core::wire::{Candidate, ForkStatus, Level, ScopeStatus, SinkStatus};
@@ -27,7 +28,10 @@ pub fn scope_status(
     ScopeStatus {
         scope: scope.id.clone(),
         mode: scope.mode,
-        phase: scope.phase.clone(),
+        phase: match holder.and_then(|it| it.report.scopes.get(&scope.id)?.read_only()) {
+            Some(why) if scope.phase == Phase::Active => Phase::Degraded { why },
+            _ => scope.phase.clone(),
+        },
         holder: holder.map(|session| session.region.clone()),
         assigned: scope.assigned.clone(),
         token: scope.epoch().map(|epoch| epoch.token).unwrap_or_default(),
@@ -92,6 +96,7 @@ pub fn sinks(machine: &Machine, scope: &Scope, wall: WallTime) -> BTreeMap<Regio
                     reported: None,
                     fenced: 0,
                     uncovered: Vec::new(),
+                    checks: Vec::new(),
                 },
             };
             (region.clone(), status)
@@ -120,6 +125,11 @@ fn sink(
     let uncovered: Vec<String> = report.uncovered().map(str::to_owned).collect();
     let holds = holder == Some(&session.key);
     let level = level.max(level_of_feeds(holds, &uncovered));
+    let level = match report.failures().any(|(check, _)| check.is_about_integrity()) {
+        _ if holds && report.read_only().is_some() => Level::Crit,
+        true => level.max(Level::Warn),
+        false => level,
+    };
     SinkStatus {
         role: report.role,
         end: report.end,
@@ -132,6 +142,7 @@ fn sink(
         reported: Some(reported),
         fenced: session.report.fenced.get(&scope.id).copied().unwrap_or(0),
         uncovered,
+        checks: report.results().map(|(check, result)| CheckStatus::new(check, &result)).collect(),
     }
 }
 

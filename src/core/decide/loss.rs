@@ -7,7 +7,7 @@
 use crate::machine::Machine;
 use crate::region::RegionName;
 use crate::report::ScopeReport;
-use crate::scope::Scope;
+use crate::scope::{Scope, Tier};
 use crate::time::{Millis, WallTime};
 use serde::{Deserialize, Serialize};
 use std::fmt;
@@ -20,7 +20,7 @@ pub struct Loss {
     pub known: bool,
     /// Records missing.
     pub records: u64,
-    /// Rows in them.
+    /// Rows in them: candles of a warm scope, trades of a cold one.
     pub rows: u64,
     /// Seconds of data.
     pub span: Millis,
@@ -55,6 +55,29 @@ impl Loss {
     }
 }
 
+impl Loss {
+    /// Describes the loss in the unit that a tier's users count in: trades or candles.
+    pub fn describe(&self, tier: Tier) -> String {
+        let known = match (self.known, self.records, tier) {
+            (false, ..) => return "unknown".to_owned(),
+            (true, 0, _) => "0".to_owned(),
+            (true, _, Tier::Hot) => "0 trades".to_owned(),
+            (true, ..) => format!("at most {}, over {}", rows_of(tier, self.rows), self.span),
+        };
+        match self.unreported {
+            Millis::ZERO => known,
+            span => format!("{known}, and what was written in the {span} after its last report"),
+        }
+    }
+}
+
+/// Names a number of a tier's rows, such as `12 candles`.
+pub fn rows_of(tier: Tier, rows: u64) -> String {
+    let unit = if tier == Tier::Warm { "candle" } else { "trade" };
+    format!("{rows} {unit}{}", if rows == 1 { "" } else { "s" })
+}
+
+/// This text is hashed into the audit chain.
 impl fmt::Display for Loss {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match (self.known, self.records) {

@@ -1,11 +1,12 @@
 //! The predicates, each with what is known of it and what would turn it.
 
 use super::change::{Change, Ways};
-use super::loss::{Loss, age, behind};
+use super::loss::{Loss, age, behind, rows_of};
 use super::{
     MoveRequest, Predicate, PredicateName, Requester, Verdict, holder_answers, is_in_place,
 };
-use crate::diagnose::{self, CLOCK_CRITICAL_MS, CLOCK_TARGET_MS, Diagnosis};
+use crate::checks::CHECKS_SINCE;
+use crate::diagnose::{self, CLOCK_CRITICAL_MS, CLOCK_TARGET_MS, Class, Diagnosis};
 use crate::machine::Machine;
 use crate::people::Actor;
 use crate::promotion::Kind;
@@ -27,7 +28,7 @@ pub(super) struct View<'a> {
     target: Option<(&'a crate::session::Session, &'a ScopeReport)>,
     /// That the holder is gone, for how long, and who says so.
     gone: Option<Diagnosis>,
-    /// Of an emergency: that the holder is there and does nothing, instead.
+    /// That the holder is there and cannot write or, for an emergency, makes no progress.
     unwell: Option<Diagnosis>,
     /// A vacant scope is to be granted where it is assigned.
     in_place: bool,
@@ -37,7 +38,9 @@ impl<'a> View<'a> {
     pub(super) fn new(machine: &'a Machine, scope: &'a Scope, ask: &'a MoveRequest) -> Self {
         let gone = diagnose::gone(machine, scope);
         let unwell = match (&gone, ask.kind) {
-            (None, Kind::Emergency) => diagnose::stalled_holder(machine, scope),
+            (None, Kind::Emergency) => diagnose::degraded_holder(machine, scope)
+                .or_else(|| diagnose::stalled_holder(machine, scope)),
+            (None, Kind::Failover) => diagnose::degraded_holder(machine, scope),
             _ => None,
         };
         let (target, in_place) =
@@ -104,8 +107,13 @@ impl<'a> View<'a> {
         let limits = self.machine.limits();
         if self.ask.kind == Kind::Switchover {
             let answers = holder_answers(self.machine, self.scope);
+            let value = match diagnose::degraded_holder(self.machine, self.scope) {
+                Some(_) => "cannot write",
+                None if answers => "answers",
+                None => "does not answer",
+            };
             return Predicate {
-                value: if answers { "answers" } else { "does not answer" }.to_owned(),
+                value: value.to_owned(),
                 threshold: "answers".to_owned(),
                 source: format!("renewals of {}", self.scope.assigned),
                 turned_by: either(!answers, [self.holder_back()]),
@@ -121,7 +129,11 @@ impl<'a> View<'a> {
                 ..self.predicate(PredicateName::Primary, is_vacant)
             };
         }
-        let word = if self.gone.is_some() { "gone" } else { "idle" };
+        let word = match self.unwell.as_ref().map(|found| &found.class) {
+            Some(Class::HolderDegraded { .. }) => "read-only",
+            _ if self.gone.is_some() => "gone",
+            _ => "idle",
+        };
         let cause = self.gone.as_ref().or(self.unwell.as_ref());
         let (value, source, ok) = match cause {
             Some(found) => {
@@ -294,6 +306,9 @@ impl<'a> View<'a> {
         };
         Predicate {
             value: match shown.known {
+                true if self.machine.has_cluster_version(4) => {
+                    format!("{}, {}", shown.span, rows_of(self.scope.id.tier, shown.rows))
+                }
                 true => format!("{}, {} rows", shown.span, shown.rows),
                 false => "unknown".to_owned(),
             },
@@ -349,25 +364,15 @@ impl<'a> View<'a> {
     }
 
     pub(super) fn checks(&self) -> Predicate {
-        let checks = self.target.map(|(_, report)| &report.checks);
-        let by_symbol = self.machine.has_cluster_version(3);
-        let with = |wanted: Verdict| -> Vec<String> {
-            let all = checks.into_iter().flatten();
-            all.filter(|(name, _)| !by_symbol || !name.starts_with(COVERS))
-                .filter(|(_, verdict)| **verdict == wanted)
-                .map(|(name, _)| name.clone())
-                .collect()
+        let (mut value, mut failing) = match self.target {
+            Some((_, report)) if self.machine.has_cluster_version(CHECKS_SINCE) => {
+                let blocking = report.failures().filter(|(check, _)| check.blocks(self.ask.kind));
+                (report.summary(), blocking.map(|(check, _)| check.to_string()).collect())
+            }
+            _ => self.released_checks(),
         };
-        let (mut failing, unsure) = (with(Verdict::No), with(Verdict::Inconclusive));
-        let passing = with(Verdict::Yes).len();
-        let mut value = match failing.is_empty() {
-            true => format!("{passing} pass"),
-            false => format!("{} fail", failing.join(", ")),
-        };
-        if !unsure.is_empty() {
-            value.push_str(&format!(" ({} inconclusive)", unsure.join(", ")));
-        }
-        let stopping = if by_symbol { self.stopping() } else { Vec::new() };
+        let stopping =
+            if self.machine.has_cluster_version(3) { self.stopping() } else { Vec::new() };
         if !stopping.is_empty() {
             value.push_str(&format!(", no feed of {}", stopping.join(", ")));
         }
@@ -387,6 +392,29 @@ impl<'a> View<'a> {
             ..self.predicate(PredicateName::Checks, failing.is_empty())
         }
         .of_the_target(self)
+    }
+
+    /// Returns the summary and the blocking checks as older nodes hash them into the audit chain.
+    fn released_checks(&self) -> (String, Vec<String>) {
+        let checks = self.target.map(|(_, report)| &report.checks);
+        let by_symbol = self.machine.has_cluster_version(3);
+        let with = |wanted: Verdict| -> Vec<String> {
+            let all = checks.into_iter().flatten();
+            all.filter(|(name, _)| !by_symbol || !name.starts_with(COVERS))
+                .filter(|(_, verdict)| **verdict == wanted)
+                .map(|(name, _)| name.clone())
+                .collect()
+        };
+        let (failing, unsure) = (with(Verdict::No), with(Verdict::Inconclusive));
+        let passing = with(Verdict::Yes).len();
+        let mut value = match failing.is_empty() {
+            true => format!("{passing} pass"),
+            false => format!("{} fail", failing.join(", ")),
+        };
+        if !unsure.is_empty() {
+            value.push_str(&format!(" ({} inconclusive)", unsure.join(", ")));
+        }
+        (value, failing)
     }
 
     /// Symbols whose candles would end with the move: the target gets no trades of them, the holder does.

@@ -56,7 +56,7 @@ pub fn offset(machine: &Machine, region: &RegionName) -> Option<Offset> {
 }
 
 /// A region's clocks, node and workers: the one that is off the most, and whose it is.
-pub(super) fn worst(machine: &Machine, region: &RegionName) -> Option<(Offset, String)> {
+pub fn worst(machine: &Machine, region: &RegionName) -> Option<(Offset, String)> {
     let node = offset(machine, region);
     let node_ms = node.map_or(0, |offset| offset.ms);
     let workers = machine.live_sessions().filter(|session| session.region == *region);

@@ -230,7 +230,9 @@ pub fn stalled_holder(machine: &Machine, scope: &Scope) -> Option<Diagnosis> {
 
 /// What the controller asks people for a move by: the holder is gone, or does nothing.
 pub fn cause(machine: &Machine, scope: &Scope) -> Option<Diagnosis> {
-    super::gone(machine, scope).or_else(|| stalled_holder(machine, scope))
+    super::gone(machine, scope)
+        .or_else(|| super::degraded_holder(machine, scope))
+        .or_else(|| stalled_holder(machine, scope))
 }
 
 fn stands(machine: &Machine, session: &Session, scope: &ScopeId) -> Option<Diagnosis> {

@@ -3,6 +3,7 @@
 use super::leases::finish;
 use super::{ApplyContext, Machine};
 use crate::audit::sentence;
+use crate::checks::{self, CHECKS_SINCE};
 use crate::command::{
     Answer, Cancel, Deny, Done, Outcome, RequestPromotion, StepDone, StepFailed, StepStarted,
 };
@@ -283,6 +284,11 @@ impl Machine {
             }
             _ => return Err(wrong()),
         };
+        let is_validation = checks::round(promotion.id, done.step).is_some();
+        if is_validation && self.has_cluster_version(CHECKS_SINCE) {
+            let detail = format!("{}: {note}", done.step);
+            self.note(context, "validated", &promotion.id.to_string(), &detail);
+        }
         let measured = self.measure(&promotion, done.step, context);
         self.change_promotion(context, promotion.id, |promotion| {
             finish(promotion, done.step, at, note);
@@ -316,6 +322,9 @@ impl Machine {
         if !promotion.is_past_grant() {
             let why = format!("{} failed: {}", failed.step, failed.why);
             self.undo(context, failed.promotion, &why);
+        } else if failed.step == Step::Validate && self.has_cluster_version(CHECKS_SINCE) {
+            let detail = format!("{} failed: {}", failed.step, failed.why);
+            self.note(context, "validated", &promotion.id.to_string(), &detail);
         }
         Ok(Outcome::Done)
     }

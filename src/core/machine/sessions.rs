@@ -120,6 +120,10 @@ impl Machine {
         let kept = std::mem::replace(&mut session.report, renew.report.clone()).scopes;
         session.renew_seq = renew.seq;
         context.touch(RecordKey::Session(renew.session.clone()));
+        let region = session.region.clone();
+        for (id, after) in &renew.report.scopes {
+            self.audit_checks(context, (id, &region), kept.get(id), after);
+        }
         let keeps_others = || !kept.keys().eq(renew.report.scopes.keys());
         if is_shared && (passed_on || keeps_others() || self.passes_on(&renew.report)) {
             context.direct();

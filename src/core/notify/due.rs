@@ -158,7 +158,7 @@ fn of_promotion(now: Stamp, p: &Promotion) -> Vec<Notice> {
             let reason = p.reason.as_deref().unwrap_or("no reason given");
             let people = more_people(missing);
             let waits = Notice {
-                loss: Some(p.loss.to_string()),
+                loss: Some(p.loss.describe(p.scope.tier)),
                 command: Some(format!("cryptorun replication approve {}", p.id)),
                 until: Some(p.expires_wall),
                 ..make(Event::Asked, p.opened, String::new())

@@ -86,6 +86,9 @@ pub struct SinkStatus {
     /// Symbols of the scope for which no trades arrive there.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub uncovered: Vec<String>,
+    /// The latest result of each validation check of this copy.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub checks: Vec<crate::checks::CheckStatus>,
 }
 
 /// A region the scope could move to.

@@ -90,6 +90,13 @@ pub struct CandleRow {
     pub state: String,
     /// How often it was revised.
     pub revision: u32,
+    /// Whether it holds every trade of its interval: it is closed, and its trade ids continue those of its
+    /// neighbours or the venue confirms that no trade followed.
+    #[serde(default)]
+    pub complete: bool,
+    /// `drift` or `quarantined` if the writer's clock was off when it wrote this row.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub clock: Option<String>,
 }
 
 /// `GET /v1/warm/cache` of a worker: questions about candles in the last five minutes.
@@ -175,6 +182,9 @@ pub struct Candles {
     pub watermark: WallTime,
     /// The rows.
     pub rows: Vec<CandleRow>,
+    /// The open times of rows that are left out because they are damaged or quarantined.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub withheld: Vec<WallTime>,
 }
 
 /// `GET /v1/hot/trades`: a source as one region has it; `GET /v1/hot/streams`: all of them, without rows.
@@ -389,6 +399,9 @@ pub struct ColdTable {
     pub copying_bytes: u64,
     /// Files that nobody gave.
     pub missing: u64,
+    /// Files that were recently found damaged or gone, whether or not they have been repaired since.
+    #[serde(default)]
+    pub damaged: u64,
     /// The first of them.
     pub named: Vec<String>,
     /// The first version that does not follow from the one before it.

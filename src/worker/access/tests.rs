@@ -3,7 +3,7 @@ use cryptorun_core::command::Renewed;
 use cryptorun_core::config::{ClusterId, Limits};
 use cryptorun_core::directive::{Directive, Want};
 use cryptorun_core::people::{Grant, PeopleTable, Person};
-use cryptorun_core::scope::{PartitionWrites, Tier};
+use cryptorun_core::scope::Tier;
 use cryptorun_core::session::SessionKey;
 use cryptorun_core::time::{LogTime, Profile, Timing, WallTime};
 use cryptorun_platform::clock::ManualClock;
@@ -39,18 +39,8 @@ pub(crate) fn table(version: u64, readers: &[(&str, Option<Tier>)]) -> KnownPeop
 }
 
 pub(crate) fn directive(residency: Option<&str>) -> Directive {
-    Directive {
-        scope: warm(),
-        rev: 1,
-        want: Want::Idle,
-        epochs: Vec::new(),
-        peers: Vec::new(),
-        reconcile: None,
-        partition_writes: PartitionWrites::Stop,
-        quarantined: Vec::new(),
-        residency: residency.map(RegionName::from),
-        cluster_version: 3,
-    }
+    let residency = residency.map(RegionName::from);
+    Directive { residency, cluster_version: 3, ..Directive::new(warm(), 1, Want::Idle) }
 }
 
 fn access(session: &Arc<SessionState>, home: Option<&str>) -> Arc<Access> {

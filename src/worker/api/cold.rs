@@ -2,19 +2,22 @@
 
 use super::{Api, Refusal, Rows, ScopeHandle, problem};
 use crate::cold::import::BatchImportError;
-use crate::cold::replica::{Inventory, ScanOptions, TableReplica};
+use crate::cold::replica::{Inventory, ReplicaError, ScanOptions, TableReplica};
 use axum::Json;
 use axum::extract::{ConnectInfo, Query, State};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
-use cryptorun_archive::import::batch;
-use cryptorun_core::people::Role;
+use cryptorun_archive::import::batch::{self, Group};
+use cryptorun_core::checks::CHECKS_SINCE;
 use cryptorun_core::scope::{ScopeId, Tier};
 use cryptorun_core::time::WallTime;
-use cryptorun_core::wire::{ColdTable, ImportedRows, LostFile};
+use cryptorun_core::wire::{ColdTable, DataAct, ImportedRows, LostFile};
 use cryptorun_platform::net::Peer;
 use serde::Deserialize;
 use std::collections::BTreeMap;
+
+/// Sources that the audit entry of one batch names.
+const SOURCES_AUDITED: usize = 10;
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -51,19 +54,23 @@ pub(super) async fn lost(
     Query(q): Query<LostQuery>,
 ) -> Response {
     let answer = async {
-        let (handle, replica) = written_here(&api, &peer, &q.scope)?;
+        let (handle, replica) = written_here(&api, &q.scope)?;
         let scope = handle.sink.scope();
-        let (table, file) = replica.mark_lost(&q.file).await.map_err(|why| {
+        let (table, file) = replica.confirm_lost(&q.file).await.map_err(|why| {
             problem(409, "not_lost", &format!("{} is not given up: {why}", q.file))
         })?;
+        let (first, last) = (WallTime(file.first_us / 1000), WallTime(file.last_us / 1000));
+        let detail = format!("{table}/{}, {} rows from {first} to {last}", file.path(), file.rows);
+        audit(&api, &peer, scope, "mark_lost", detail).await?;
+        replica.copier.given_up.add(&table, file.clone());
         tracing::warn!(%scope, table, file = file.path(), rows = file.rows, by = %peer.id, "given up");
         Ok(Json(LostFile {
             scope: scope.clone(),
             table,
             file: file.path(),
             rows: file.rows,
-            first: WallTime(file.first_us / 1000),
-            last: WallTime(file.last_us / 1000),
+            first,
+            last,
         }))
     };
     answer.await.map_or_else(Refusal::into_response, Json::into_response)
@@ -77,13 +84,28 @@ pub(super) async fn import(
     body: Bytes,
 ) -> Response {
     let answer = async {
-        let (handle, replica) = written_here(&api, &peer, &q.scope)?;
+        let (handle, replica) = written_here(&api, &q.scope)?;
         let groups = batch::decode(&body).map_err(|why| {
             problem(400, "malformed", &format!("the body is no batch of trades: {why}"))
         })?;
-        let told = replica.copier.import(&handle.sink, &api.session, groups, q.dry_run).await;
+        let scope = handle.sink.scope();
+        groups.iter().try_for_each(|group| admit(&api, scope, group))?;
+        let audit = async |told: &[ImportedRows]| {
+            let new = || told.iter().filter(|it| it.new > 0);
+            let named: Vec<String> = new()
+                .take(SOURCES_AUDITED)
+                .map(|it| format!("{} of {}", it.new, it.source))
+                .collect();
+            let (trades, sources) = (new().map(|it| it.new).sum::<u64>(), new().count());
+            let detail = format!("{trades} new trades of {sources} sources ({})", named.join(", "));
+            record(&api, &peer, scope, "import", detail).await
+        };
+        let told =
+            replica.copier.import(&handle.sink, &api.session, groups, q.dry_run, audit).await;
         let told = told.map_err(|why| match why {
             BatchImportError::Busy => problem(503, "busy", &why.to_string()),
+            BatchImportError::Unaudited(_) => problem(503, "not_audited", &why.to_string()),
+            BatchImportError::OneCopy => problem(503, "one_copy", &why.to_string()),
             BatchImportError::NotWriter => problem(409, "not_the_writer", &why.to_string()),
             BatchImportError::OtherTrade { .. } => problem(409, "other_trade", &why.to_string()),
             BatchImportError::Store(_) | BatchImportError::File(_) => {
@@ -98,15 +120,96 @@ pub(super) async fn import(
     answer.await.map_or_else(Refusal::into_response, Json::into_response)
 }
 
-/// A scope's tables, for an admin and where they are written.
+/// Refuses rows of a resident symbol in a scope that may leave its region, and ids that contradict the live ones.
+fn admit(api: &Api, scope: &ScopeId, group: &Group) -> Result<(), Refusal> {
+    let name = group.source();
+    let live = api.hot.sources().iter().find(|source| source.to_string() == name);
+    let home = match live {
+        Some(source) => api.hot.home_of(source),
+        None => api.hot.ledger().resident_elsewhere(&name),
+    };
+    if let Some(home) = home.filter(|home| api.access.home(scope).as_ref() != Some(home)) {
+        let text = format!(
+            "{name} must stay in {home}, and {scope} does not: name its own scope with --group"
+        );
+        return Err(problem(403, "residency", &text));
+    }
+    let numbered =
+        group.trades.iter().filter(|_| group.covers.is_empty()).map(|it| (it.id, it.at_us));
+    match live.and_then(|source| api.hot.ledger().contradiction(source, numbered)) {
+        Some(why) => Err(problem(
+            409,
+            "other_trade",
+            &format!("{name}: {why}; are these rows of another venue?"),
+        )),
+        None => Ok(()),
+    }
+}
+
+/// Discards the table versions that this worker's state does not know.
+pub(super) async fn roll_back(
+    State(api): State<Api>,
+    ConnectInfo(peer): ConnectInfo<Peer>,
+    Query(q): Query<ImportQuery>,
+) -> Result<Json<BTreeMap<&'static str, u64>>, Refusal> {
+    let (handle, replica) = tables_of(&api, &q.scope)?;
+    let failed = |error: ReplicaError| problem(500, "store", &error.to_string());
+    let ahead = replica.versions_ahead().await.map_err(failed)?;
+    if !q.dry_run && !ahead.is_empty() {
+        let named =
+            ahead.iter().map(|(table, it)| format!("{table} {} to {}", it.start, it.end - 1));
+        let detail = format!(
+            "discards in {} the versions {}",
+            api.region,
+            named.collect::<Vec<_>>().join(", ")
+        );
+        audit(&api, &peer, handle.sink.scope(), "roll_back", detail).await?;
+        replica.roll_back().await.map_err(failed)?;
+    }
+    Ok(Json(
+        ahead.into_iter().map(|(table, versions)| (table, versions.end - versions.start)).collect(),
+    ))
+}
+
+/// Commits the audit entry that a destructive request needs before it takes effect.
+async fn audit(
+    api: &Api,
+    peer: &Peer,
+    scope: &ScopeId,
+    action: &str,
+    detail: String,
+) -> Result<(), Refusal> {
+    let recorded = record(api, peer, scope, action, detail).await;
+    recorded
+        .map_err(|why| problem(503, "not_audited", &BatchImportError::Unaudited(why).to_string()))
+}
+
+async fn record(
+    api: &Api,
+    peer: &Peer,
+    scope: &ScopeId,
+    action: &str,
+    detail: String,
+) -> Result<(), String> {
+    // Until an upgrade is finished the nodes cannot take the entry, and only this worker's log has it.
+    if api
+        .session
+        .directive(scope)
+        .is_some_and(|directive| directive.cluster_version < CHECKS_SINCE)
+    {
+        return Ok(());
+    }
+    let (scope, action, by) = (scope.clone(), action.to_owned(), peer.id.id.clone());
+    api.client.audit(&DataAct { scope, action, by, detail }).await
+}
+
+/// Returns a scope's tables if they are written here.
 fn written_here<'a>(
     api: &'a Api,
-    peer: &Peer,
     scope: &str,
 ) -> Result<(&'a ScopeHandle, &'a TableReplica), Refusal> {
     let (handle, replica) = tables_of(api, scope)?;
     let scope = handle.sink.scope();
-    api.access.may(&peer.id, Role::Admin, Some(scope))?;
     if api.session.holds(scope).is_none() {
         let text = format!("{} does not write {scope}: ask the worker that does", api.region);
         return Err(problem(409, "not_the_writer", &text));
@@ -143,33 +246,23 @@ pub(super) async fn tables(
 }
 
 /// Looks for every file, and brings what is missing.
-pub(super) async fn backfill(
-    state: State<Api>,
-    peer: ConnectInfo<Peer>,
-    query: Query<TablesQuery>,
-) -> Response {
-    look(state, peer, query, false).await.unwrap_or_else(Refusal::into_response)
+pub(super) async fn backfill(state: State<Api>, query: Query<TablesQuery>) -> Response {
+    look(state, query, false).await.unwrap_or_else(Refusal::into_response)
 }
 
 /// The same, and reads each to its end.
-pub(super) async fn verify(
-    state: State<Api>,
-    peer: ConnectInfo<Peer>,
-    query: Query<TablesQuery>,
-) -> Response {
-    look(state, peer, query, true).await.unwrap_or_else(Refusal::into_response)
+pub(super) async fn verify(state: State<Api>, query: Query<TablesQuery>) -> Response {
+    look(state, query, true).await.unwrap_or_else(Refusal::into_response)
 }
 
 async fn look(
     State(api): State<Api>,
-    ConnectInfo(peer): ConnectInfo<Peer>,
     Query(q): Query<TablesQuery>,
     read: bool,
 ) -> Result<Response, Refusal> {
     let named = q.scope.unwrap_or_else(|| ScopeId::new(Tier::Cold, "global").to_string());
     let (handle, replica) = tables_of(&api, &named)?;
     let scope = handle.sink.scope();
-    api.access.may(&peer.id, Role::Operator, Some(scope))?;
     let at = q.at.as_deref().map(WallTime::parse).transpose();
     let at = at.map_err(|why| problem(400, "malformed_time", &why))?;
     let from = q.from.map(|day| (q.table.unwrap_or_default(), day));
@@ -201,6 +294,7 @@ fn shown(
         next: seen.next,
         fetched: seen.fetched,
         missing: seen.missing,
+        damaged: seen.damaged,
         named: seen.named,
         breaks_at: seen.breaks_at,
     };

@@ -31,7 +31,7 @@ pub(super) async fn feeds(
             state,
             why,
             connections: report.connections,
-            rest_paused: (report.rest_paused_until - api.clock.boot()).into(),
+            rest_paused: (report.rest_paused_until - api.platform.clock.boot()).into(),
             pairs: pairs().count() as u64,
             checksums_passed: pairs().map(|(_, pair)| pair.checksums_passed).sum(),
             checksums_failed: pairs().map(|(_, pair)| pair.checksums_failed).sum(),

@@ -2,7 +2,7 @@
 
 use super::{Api, ROWS, ROWS_MAX, Refusal, asked, problem, source};
 use crate::hot::{
-    self, Changes, CompareProgress, Comparison, ReceivedTrade, SourcedQuote, StreamView, Traffic,
+    self, CompareProgress, Comparison, ReceivedTrade, SourcedQuote, StreamView, Traffic,
     UNCERTAIN_US,
 };
 use crate::ingest::decimal::render;
@@ -10,29 +10,23 @@ use crate::ingest::model::{IdRange, Level, Source, Symbol, VenueId};
 use axum::Json;
 use axum::extract::rejection::QueryRejection;
 use axum::extract::{ConnectInfo, Query, State};
-use axum::http::HeaderMap;
-use axum::response::sse::{Event, KeepAlive, Sse};
 use axum::response::{IntoResponse, Response};
-use cryptorun_core::people::Role;
-use cryptorun_core::scope::{ScopeId, Tier};
 use cryptorun_core::time::{Millis, WallTime};
 use cryptorun_core::wire::{
     BestPrices, HotComparison, HotPairs, HotQuote, HotReconciliation, HotStream, HotTrade,
     HotTraffic, IdSpan,
 };
 use cryptorun_platform::net::Peer;
-use futures_util::{StreamExt, stream};
 use serde::Deserialize;
 use std::collections::BTreeSet;
-use std::convert::Infallible;
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct TradesQuery {
-    venue: Option<String>,
-    symbol: String,
+    pub venue: Option<String>,
+    pub symbol: String,
     /// Behind this id, instead of the latest.
-    after: Option<u64>,
+    pub after: Option<u64>,
     limit: Option<usize>,
 }
 
@@ -58,7 +52,12 @@ pub(super) async fn trades(
 }
 
 /// What there is of a source, where it is followed here and may be shown to whoever asks.
-fn known(api: &Api, peer: &Peer, source: Source, limit: usize) -> Result<StreamView, Refusal> {
+pub(super) fn known(
+    api: &Api,
+    peer: &Peer,
+    source: Source,
+    limit: usize,
+) -> Result<StreamView, Refusal> {
     let view = api.hot.read(&source, None, limit);
     let view = view.ok_or_else(|| unknown(api, peer, &source))?;
     api.hot.leaves(&source, &peer.id.region)?;
@@ -113,7 +112,7 @@ fn spans(ranges: &[IdRange]) -> Vec<IdSpan> {
     ranges.iter().map(|ids| IdSpan { first: ids.first, last: ids.last }).collect()
 }
 
-fn row(ReceivedTrade { trade, via, .. }: ReceivedTrade) -> HotTrade {
+pub(super) fn row(ReceivedTrade { trade, via, .. }: ReceivedTrade) -> HotTrade {
     hot::shown(&trade, &via)
 }
 
@@ -174,14 +173,9 @@ pub(super) async fn reconciliation(State(api): State<Api>) -> Json<HotReconcilia
 }
 
 /// Begins one.
-pub(super) async fn reconcile(
-    State(api): State<Api>,
-    ConnectInfo(peer): ConnectInfo<Peer>,
-) -> Result<Json<HotReconciliation>, Refusal> {
-    let scope = ScopeId::new(Tier::Hot, api.region.as_str());
-    api.access.may(&peer.id, Role::Operator, Some(&scope))?;
+pub(super) async fn reconcile(State(api): State<Api>) -> Json<HotReconciliation> {
     api.hot.begin_comparing();
-    Ok(reconciliation(State(api)).await)
+    reconciliation(State(api)).await
 }
 
 #[derive(Deserialize)]
@@ -227,7 +221,7 @@ fn sources(api: &Api, peer: &Peer) -> Vec<Source> {
     followed(api, peer).into_iter().map(|view| view.source).collect()
 }
 
-fn quote(api: &Api, source: &Source) -> HotQuote {
+pub(super) fn quote(api: &Api, source: &Source) -> HotQuote {
     shown_quote(api, source, api.hot.offer(source))
 }
 
@@ -254,66 +248,4 @@ fn shown_quote(api: &Api, source: &Source, offer: Option<SourcedQuote>) -> HotQu
     let (venue, symbol) = (source.venue.to_string(), source.symbol.to_string());
     let (region, stale) = (api.region.clone(), why.is_some());
     HotQuote { region, venue, symbol, best, stale, why, doubted, delay, timing_uncertain }
-}
-
-/// What a stream goes on with.
-struct Following {
-    api: Api,
-    peer: Peer,
-    source: Source,
-    next: u64,
-    quote: Option<HotQuote>,
-    changes: Changes,
-}
-
-/// Trades as they come here, each an event under its id, and each change of the best bid and ask. A trade that
-/// came late comes when it does.
-pub(super) async fn stream(
-    State(api): State<Api>,
-    ConnectInfo(peer): ConnectInfo<Peer>,
-    headers: HeaderMap,
-    query: Result<Query<TradesQuery>, QueryRejection>,
-) -> Response {
-    let begin = || {
-        let q = asked(query)?;
-        let source = api.hot.resolve(source(q.venue.as_deref(), &q.symbol)?);
-        let source = known(&api, &peer, source, 0)?.source;
-        // A browser that lost its connection says what it had.
-        let last = headers.get("last-event-id").and_then(|id| id.to_str().ok()?.parse().ok());
-        let (next, changes) =
-            (api.hot.behind(&source, last.or(q.after)), api.hot.changes(source.venue));
-        Ok::<_, Refusal>(Following { api, peer, source, next, quote: None, changes })
-    };
-    match begin() {
-        Err(refusal) => refusal.into_response(),
-        Ok(following) => {
-            let events = stream::unfold(following, next).flat_map(stream::iter);
-            Sse::new(events).keep_alive(KeepAlive::default()).into_response()
-        }
-    }
-}
-
-/// Waits for news; ends where they may be read no longer.
-async fn next(mut at: Following) -> Option<(Vec<Result<Event, Infallible>>, Following)> {
-    loop {
-        at.api.access.reads(&at.peer.id, None).ok()?;
-        at.api.hot.leaves(&at.source, &at.peer.id.region).ok()?;
-        let (trades, next) = at.api.hot.arrived(&at.source, at.next);
-        at.next = next;
-        let trade = |heard: ReceivedTrade| {
-            let id = heard.trade.id.to_string();
-            Event::default().event("trade").id(id).json_data(row(heard)).unwrap_or_default()
-        };
-        let mut events: Vec<Event> = trades.into_iter().map(trade).collect();
-        let quote = Some(quote(&at.api, &at.source));
-        if at.quote != quote {
-            let event = Event::default().event("quote").json_data(&quote).unwrap_or_default();
-            events.push(event);
-            at.quote = quote;
-        }
-        if !events.is_empty() {
-            return Some((events.into_iter().map(Ok).collect(), at));
-        }
-        at.changes.next(true).await?;
-    }
 }

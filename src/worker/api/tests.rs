@@ -1,10 +1,8 @@
 use super::warm::unknown_symbol;
 use super::*;
-use crate::access::tests::{directive, id, session, table};
-use crate::fenced_log::fence::tests::{Host, Kept};
-use crate::hot::COMPARE_EVERY;
+use crate::access::tests::{directive, id, table};
+use crate::assembly::testkit::{Lab, cold};
 use crate::ingest::feed::{FeedEvent, Via};
-use crate::ingest::history::Histories;
 use crate::ingest::test_util::trade;
 use crate::warm::batch::tests::row;
 use axum::body::Body;
@@ -13,10 +11,8 @@ use cryptorun_core::people::PeopleTable;
 use cryptorun_core::wire::{HotStream, IdSpan};
 use cryptorun_platform::identity::{Class, SpiffeId};
 use cryptorun_platform::listener::{Limits, PlainListener};
-use cryptorun_platform::net::NoPeers;
 use cryptorun_platform::pki::{Authority, Validity};
 use cryptorun_platform::tls::TlsFiles;
-use std::collections::BTreeSet;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tower::ServiceExt as _;
@@ -32,56 +28,28 @@ const ABOUT_DATA: [&str; 5] = [
 
 /// A worker in the east that keeps `warm/global` and let ana and ben read.
 async fn worker() -> (Api, tempfile::TempDir) {
-    let (folder, host) = (tempfile::tempdir().unwrap(), Host::new(EAST));
+    let folder = tempfile::tempdir().unwrap();
     let authority = Authority::new("test.example", "trial").unwrap();
     let hour = Validity::lasting(Duration::from_secs(3600));
     let leaf = authority.issue_for(&id(Class::Worker, "w"), &["localhost"], hour).unwrap();
     leaf.write(&authority, folder.path()).unwrap();
 
-    let (Kept { sink, candles }, session) = (host.open().unwrap(), session());
-    session.set_people(table(1, &[("ana", None), ("ben", None)]));
-    session.direct(vec![directive(None)]);
-    let status = watch::Sender::new(Status::default()).subscribe();
-    let regions =
-        Regions::new(Arc::new(NoPeers), host.clock.clone(), BTreeMap::new(), Box::new(|_, _| {}));
-    let access = Access::new(Arc::clone(&session), EAST.into(), BTreeMap::new());
-    let heard = [1, 2, 4].map(|id| FeedEvent::Trade(trade(id), Via::Feed));
-    let hot = Hot::empty(crate::hot::HotParts {
-        symbol_map: Arc::default(),
-        region: EAST.into(),
-        platform: host.platform(),
-        regions: Arc::clone(&regions),
-        session: Arc::clone(&session),
-        access: Arc::clone(&access),
-        scopes: BTreeMap::from([(sink.scope().clone(), BTreeSet::from([trade(1).source]))]),
-        feeds: BTreeMap::new(),
-        history: Arc::new(Histories(BTreeMap::new())),
-        compare_every: COMPARE_EVERY,
-        compared: tokio::sync::mpsc::unbounded_channel().0,
-    });
-    hot.on_stored(&heard);
-    let api = Api {
-        region: EAST.into(),
-        clock: host.clock.clone(),
-        access,
-        hot,
-        session,
-        regions,
-        handles: Arc::new(BTreeMap::from([(
-            sink.scope().clone(),
-            ScopeHandle { sink, rows: Rows::Candles(candles), status },
-        )])),
-        metrics: Metrics::new(),
-        tls: TlsStore::load(TlsFiles::in_folder(folder.path())).unwrap(),
-    };
-    (api, folder)
+    let worker = Lab::new().open(EAST, "BTC/USD").shared;
+    worker.session.set_people(table(1, &[("ana", None), ("ben", None)]));
+    let cold = Directive { scope: cold(), ..directive(None) };
+    worker.session.direct(vec![directive(None), cold]);
+    worker.hot.on_stored(&[1, 2, 4].map(|id| FeedEvent::Trade(trade(id), Via::Feed)));
+    (Api { worker, tls: TlsStore::load(TlsFiles::in_folder(folder.path())).unwrap() }, folder)
+}
+
+async fn send(api: &Api, who: SpiffeId, method: hyper::Method, path: &str) -> Response {
+    let peer = Peer::named(([127, 0, 0, 1], 1).into(), who);
+    let request = hyper::Request::builder().method(method).uri(path).extension(ConnectInfo(peer));
+    super::api(api.clone()).oneshot(request.body(Body::empty()).unwrap()).await.unwrap()
 }
 
 async fn ask(api: &Api, who: SpiffeId, path: &str) -> (u16, String) {
-    let peer = Peer::named(([127, 0, 0, 1], 1).into(), who);
-    let request = hyper::Request::builder().uri(path).extension(ConnectInfo(peer));
-    let request = request.body(Body::empty()).unwrap();
-    let answer = super::api(api.clone()).oneshot(request).await.unwrap();
+    let answer = send(api, who, hyper::Method::GET, path).await;
     let status = answer.status().as_u16();
     let body = axum::body::to_bytes(answer.into_body(), 1 << 20).await.unwrap();
     (status, String::from_utf8_lossy(&body).into_owned())
@@ -113,7 +81,7 @@ async fn every_route_about_data_turns_away_whom_the_people_table_does_not_name()
 async fn data_that_may_not_leave_its_region_leaves_by_no_route() {
     let (api, _folder) = worker().await;
     let told = Directive { rev: 2, ..directive(Some(EAST)) };
-    api.session.direct(vec![told]);
+    api.session.direct(vec![Directive { scope: cold(), ..told.clone() }, told]);
     let west = SpiffeId::new("test.example", "trial", Class::Person, "us-west-2", "ana").unwrap();
     for path in ABOUT_DATA {
         assert_eq!(ask(&api, id(Class::Person, "ana"), path).await.0, 200, "{path}");
@@ -192,4 +160,84 @@ fn a_symbol_that_nobody_keeps_lists_those_there_are() {
     for written in ["btc/usd", "XBT/USD", "BTC-USD"] {
         assert_eq!(source(Some("Kraken"), written).ok(), source(None, "BTC/USD").ok(), "{written}");
     }
+}
+
+#[tokio::test]
+async fn every_route_applies_the_role_tier_and_region_of_a_grant() {
+    use cryptorun_core::people::{Grant, Person, Role};
+    let (api, _folder) = worker().await;
+    let grants = [
+        ("reader", Role::Reader, None, None),
+        ("warm-reader", Role::Reader, Some(Tier::Warm), None),
+        ("operator", Role::Operator, None, None),
+        ("west-admin", Role::Admin, None, Some("us-west-2".into())),
+        ("east-admin", Role::Admin, None, Some(EAST.into())),
+    ];
+    let mut known = table(2, &[]);
+    for (name, role, tier, region) in grants {
+        known
+            .table
+            .people
+            .insert(name.into(), Person { grants: vec![Grant { role, tier, region }] });
+    }
+    api.session.set_people(known);
+    for route in routes::table() {
+        let (reads, is_warm) =
+            (route.role == Role::Reader, route.tier.is_none_or(|tier| tier == Tier::Warm));
+        for (who, is_allowed) in [
+            (id(Class::Node, "1"), reads),
+            (id(Class::Worker, "w2"), reads),
+            (id(Class::Person, "eve"), false),
+            (id(Class::Person, "reader"), reads),
+            (id(Class::Person, "warm-reader"), reads && is_warm),
+            (id(Class::Person, "operator"), route.role < Role::Admin),
+            (id(Class::Person, "west-admin"), reads),
+            (id(Class::Person, "east-admin"), true),
+        ] {
+            let status = send(&api, who.clone(), route.method.clone(), route.path).await.status();
+            assert_eq!(
+                status != 403,
+                is_allowed,
+                "{who} {} {}: {status}",
+                route.method,
+                route.path
+            );
+        }
+    }
+    let changes = routes::table().into_iter().filter(|route| route.method != hyper::Method::GET);
+    assert!(changes.into_iter().all(|route| route.role > Role::Reader));
+}
+
+#[tokio::test]
+async fn a_stream_that_resumes_before_memory_replays_from_the_log_and_announces_gaps() {
+    let (api, _folder) = worker().await;
+    let resumed = send(
+        &api,
+        id(Class::Person, "ana"),
+        hyper::Method::GET,
+        "/v1/hot/stream?symbol=BTC/USD&after=0",
+    )
+    .await;
+    let mut body = resumed.into_body().into_data_stream();
+    let mut events = Vec::new();
+    while let Some(Ok(event)) = futures_util::StreamExt::next(&mut body).await {
+        let event = String::from_utf8_lossy(&event).into_owned();
+        if event.contains("event: quote") {
+            break;
+        }
+        events.push(event.lines().take(2).collect::<Vec<_>>().join(" "));
+    }
+    let gap = r#"event: gap data: {"first":3,"last":3}"#;
+    assert_eq!(events, ["event: trade id: 1", "event: trade id: 2", gap, "event: trade id: 4"]);
+}
+
+#[tokio::test]
+async fn ids_that_contradict_the_live_sequence_cannot_be_imported() {
+    let (api, _folder) = worker().await;
+    let contradiction =
+        |id, at_us| api.hot.ledger().contradiction(&trade(1).source, [(id, at_us)].into_iter());
+    assert_eq!(contradiction(3, trade(3).at_us), None);
+    assert_eq!(contradiction(0, 0), None);
+    assert_eq!(contradiction(5, 0).unwrap(), "id 5 is above the newest live trade, 4");
+    assert!(contradiction(0, trade(4).at_us + 3_600_000_000).unwrap().contains("out of order"));
 }

@@ -4,8 +4,9 @@ use super::{Api, ROWS, ROWS_MAX, Refusal, Rows, ScopeQuery, WAIT_MAX, asked, pro
 use crate::fenced_log::fence::Sink;
 use crate::ingest::decimal::render;
 use crate::ingest::model::{Source, Symbol};
+use crate::session::state::ClockState;
 use crate::warm::batch::state_word;
-use crate::warm::candle::Candle;
+use crate::warm::candle::{Candle, CandleState};
 use crate::warm::candles::CandlesAt;
 use crate::warm::store::Digest;
 use axum::Json;
@@ -86,7 +87,9 @@ pub(super) async fn candles(
                 format!("the data is {} old, asked for at most {}", facts.staleness, Millis(max));
             return Err(problem(409, "too_stale", &text));
         }
+        let (rows, withheld) = candles.for_reader(rows, &source, from..to, limit);
         let answer = CandlesAnswer {
+            withheld: withheld.into_iter().map(|open_us| WallTime(open_us / 1000)).collect(),
             authority: facts.authority.to_owned(),
             token: facts.token,
             position,
@@ -183,5 +186,11 @@ pub(super) fn shown(candle: &Candle) -> CandleRow {
         trades: candle.trades,
         state: state_word(candle.state).to_owned(),
         revision: candle.revision,
+        complete: candle.complete && candle.state != CandleState::Open,
+        clock: match candle.clock {
+            ClockState::Ok => None,
+            ClockState::Drift => Some("drift".to_owned()),
+            ClockState::Quarantined => Some("quarantined".to_owned()),
+        },
     }
 }

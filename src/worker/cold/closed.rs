@@ -9,7 +9,7 @@ use crate::fenced_log::record::decode_header;
 use crate::fenced_log::store::{Store as _, StoreError};
 use crate::ingest::ids::IdSet;
 use crate::ingest::model::Source;
-use crate::session::state::SessionState;
+use crate::session::state::{ClockState, SessionState};
 use crate::warm::batch::Batch;
 use crate::warm::candle::{Candle, CandleSettings, CandleState};
 use crate::warm::candles::Candles;
@@ -93,6 +93,7 @@ impl ClosedCandles {
             }
             let rows = rows
                 .into_iter()
+                .filter(|row| row.clock != ClockState::Quarantined)
                 .filter(|row| row.state != CandleState::Open && self.sources.contains(&row.source));
             closed.extend(rows.map(|row| ((row.source.clone(), row.open_us), row)));
         }

@@ -123,6 +123,8 @@ pub struct Copier {
     pub progress: CopyProgress,
     pub imports: Imports,
     throttle: Throttle,
+    /// Returns why the tables may not lie where they do.
+    veto: Box<dyn Fn() -> Option<String> + Send + Sync>,
 }
 
 #[async_trait]
@@ -148,7 +150,29 @@ impl Copier {
         regions: Arc<Regions>,
     ) -> Self {
         let (given_up, progress, imports, throttle) = Default::default();
-        Self { scope, folder, versions, regions, given_up, progress, imports, throttle }
+        Self {
+            scope,
+            folder,
+            versions,
+            regions,
+            given_up,
+            progress,
+            imports,
+            throttle,
+            veto: Box::new(|| None),
+        }
+    }
+
+    /// Leaves the tables untouched while `veto` returns a reason.
+    pub fn unless(self, veto: impl Fn() -> Option<String> + Send + Sync + 'static) -> Self {
+        Self { veto: Box::new(veto), ..self }
+    }
+
+    /// # Errors
+    /// Why the tables may not lie where they do.
+    pub fn ensure_allowed(&self) -> io::Result<()> {
+        (self.veto)()
+            .map_or(Ok(()), |why| Err(io::Error::new(io::ErrorKind::PermissionDenied, why)))
     }
 
     /// With so many bytes a second at most, if any.
@@ -403,6 +427,7 @@ impl Copier {
         &self,
         act: impl FnOnce(&Folder) -> io::Result<T> + Send + 'static,
     ) -> io::Result<T> {
+        self.ensure_allowed()?;
         let folder = Arc::clone(&self.folder);
         let done = self.versions.run(move || act(&folder)).await;
         done.unwrap_or_else(|| Err(io::Error::other("the worker is stopping")))

@@ -492,7 +492,17 @@ mod tests {
         let (at, token) = (WallTime(at), Token { incarnation: 0, epoch: 1 });
         Entry::new(
             "trades",
-            Version { number, at, token, previous, settings, files, replaced, ids },
+            Version {
+                notes: Default::default(),
+                number,
+                at,
+                token,
+                previous,
+                settings,
+                files,
+                replaced,
+                ids,
+            },
         )
     }
 
@@ -601,7 +611,9 @@ mod tests {
             let number = KEPT_EVERY;
             let point = |bytes: &[u8]| {
                 folder.put_checkpoint("trades", number, bytes).unwrap();
-                folder.point_to("trades", number, &checkpoint::pointer(number, bytes, 1)).unwrap();
+                folder
+                    .point_to("trades", number, &checkpoint::pointer(number, bytes, 1, 0))
+                    .unwrap();
             };
             assert!(!folder.has_checkpoint("trades", number));
             for bytes in [&b"before"[..], b"after it"] {

@@ -18,6 +18,7 @@ use cryptorun_archive::import::batch::{Group, by_time, is_timed};
 use cryptorun_archive::import::lookup::{StoredTrade, oldest};
 use cryptorun_archive::trades::Trade;
 use cryptorun_archive::version::DataFile;
+use cryptorun_core::directive::DirectivePeer;
 use cryptorun_core::position::Hash;
 use cryptorun_core::time::WallTime;
 use cryptorun_core::wire::ImportedRows;
@@ -27,12 +28,14 @@ use std::ops::RangeInclusive;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::sync::{Notify, oneshot};
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 /// Batches that wait for the writer.
 const WAITING_MAX: usize = 4;
 /// Looked at even if nobody says that something changed: a lease may have run out.
 const LOOK_EVERY: Duration = Duration::from_millis(200);
+/// Within the time that the API allows a request.
+const SECOND_COPY_WITHIN: Duration = Duration::from_secs(90);
 /// Times in files may be no finer.
 const SECOND_US: u64 = 1_000_000;
 
@@ -41,6 +44,13 @@ const SECOND_US: u64 = 1_000_000;
 pub enum BatchImportError {
     #[error("other imports are under way")]
     Busy,
+    #[error("nothing was changed, because the audit entry could not be written: {0}")]
+    Unaudited(String),
+    #[error(
+        "no second region has confirmed these rows, so a failover could lose them: bring another region's worker \
+         back and import again; rows that are stored are not stored twice"
+    )]
+    OneCopy,
     #[error("somebody else writes now")]
     NotWriter,
     #[error("{source_name} {id} is another trade in the table: are these of another venue?")]
@@ -177,6 +187,7 @@ impl Copier {
         session: &SessionState,
         groups: Vec<Group>,
         is_dry: bool,
+        audit: impl AsyncFnOnce(&[ImportedRows]) -> Result<(), String>,
     ) -> Result<Vec<ImportedRows>, BatchImportError> {
         let token = session.holds(&self.scope).map(|held| held.token);
         let writes =
@@ -194,8 +205,19 @@ impl Copier {
                 numbered_from.insert(source, at);
             }
         }
+        let expected = MissingRows::of(groups.clone(), &numbered_from, &mut known).told;
         if is_dry {
-            return Ok(MissingRows::of(groups, &numbered_from, &mut known).told);
+            return Ok(expected);
+        }
+        let (own, directive) = (sink.region(), session.directive(&self.scope));
+        let reaches = |peer: &DirectivePeer| {
+            peer.region != *own && self.regions.reaches(&self.scope, &peer.region)
+        };
+        if directive.is_some_and(|it| it.has_other_members(own) && !it.peers.iter().any(reaches)) {
+            return Err(BatchImportError::OneCopy);
+        }
+        if expected.iter().any(|rows| rows.new > 0) {
+            audit(&expected).await.map_err(BatchImportError::Unaudited)?;
         }
         let (answer, mut answered) = oneshot::channel();
         self.imports.add(Import { groups, numbered_from, answer })?;
@@ -207,7 +229,11 @@ impl Copier {
             }
         };
         let (end, mut views) = (sink.view().end.seq, sink.watch());
+        let deadline = Instant::now() + SECOND_COPY_WITHIN;
         while settled(sink, session) < end {
+            if Instant::now() > deadline {
+                return Err(BatchImportError::OneCopy);
+            }
             if !writes() {
                 return Err(BatchImportError::NotWriter);
             }

@@ -40,7 +40,7 @@ pub enum MarkLostError {
 pub struct PendingLosses(Mutex<BTreeMap<String, BTreeSet<DataFile>>>);
 
 impl PendingLosses {
-    fn add(&self, table: &str, file: DataFile) {
+    pub fn add(&self, table: &str, file: DataFile) {
         self.all().entry(table.to_owned()).or_default().insert(file);
     }
 
@@ -67,11 +67,11 @@ impl PendingLosses {
 }
 
 impl TableReplica {
-    /// Takes a person's word that a file, named by its path in its table, is gone for good.
+    /// Confirms that no region has a file, named by its path in its table. [`PendingLosses::add`] then gives it up.
     ///
     /// # Errors
     /// Somebody has it, or may have it.
-    pub async fn mark_lost(&self, path: &str) -> Result<(String, DataFile), MarkLostError> {
+    pub async fn confirm_lost(&self, path: &str) -> Result<(String, DataFile), MarkLostError> {
         let copier = &self.copier;
         let of = path.to_owned();
         let found = copier.versions.ask(move |store| {
@@ -97,7 +97,6 @@ impl TableReplica {
                 Err(_) => return Err(MarkLostError::Unheard(region)),
             }
         }
-        copier.given_up.add(&table, file.clone());
         Ok((table, file))
     }
 

@@ -11,6 +11,7 @@
 //! Next: `replica/publish.rs` for what readers see of it, `replica/cleaner.rs` for what is deleted and when.
 
 mod cleaner;
+pub mod damage;
 mod publish;
 
 use crate::cold::copier::{Copier, CopyError, MissingFile};
@@ -25,7 +26,8 @@ use cryptorun_archive::version::DataFile;
 use cryptorun_core::position::Hash;
 use cryptorun_core::time::WallTime;
 use cryptorun_platform::clock::Clock;
-use std::collections::BTreeMap;
+use damage::DamageLog;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -84,6 +86,10 @@ pub struct Inventory {
     pub fetched: u64,
     /// Not here, and nobody gave them.
     pub missing: u64,
+    /// Recently found damaged or gone, whether or not they are repaired.
+    pub damaged: u64,
+    /// Readers see this many versions beyond those that this worker's state knows.
+    pub ahead: u64,
     pub named: Vec<String>,
     /// The first version that does not follow from the one before it.
     pub breaks_at: Option<u64>,
@@ -117,6 +123,7 @@ pub struct TableReplica {
     /// One at a time shows versions, and one looks for files: new versions do not wait for a long look.
     showing: tokio::sync::Mutex<()>,
     looking: tokio::sync::Mutex<()>,
+    pub damage: DamageLog,
 }
 
 impl TableReplica {
@@ -128,7 +135,18 @@ impl TableReplica {
         every: Duration,
     ) -> Self {
         let (showing, looking) = Default::default();
-        Self { sink, copier, session, clock, every, seen: Mutex::default(), showing, looking }
+        let damage = DamageLog::new(sink.scope().clone(), Arc::clone(&clock), every);
+        Self {
+            sink,
+            copier,
+            session,
+            clock,
+            every,
+            seen: Mutex::default(),
+            showing,
+            looking,
+            damage,
+        }
     }
 
     pub async fn run(self: Arc<Self>, stop: CancellationToken) {
@@ -139,12 +157,16 @@ impl TableReplica {
             let done = tokio::select! {
                 () = tokio::time::sleep_until(next) => {
                     let found = self.scan(ScanOptions::default()).await;
-                    let lacks = self.inventory().values().any(|table| table.missing > 0);
+                    let lacks = self.inventory().values().any(|table| table.missing + table.ahead > 0);
                     next = Instant::now() + if lacks { self.every.min(AGAIN) } else { self.every };
                     match found {
                         Ok(_) if !lacks => self.clean().await,
                         found => found.map(drop),
                     }
+                }
+                () = self.damage.rescan_wanted() => {
+                    next = Instant::now();
+                    Ok(())
                 }
                 _ = changes.changed() => self.show().await.map(|has_gaps| {
                     if has_gaps {
@@ -161,7 +183,11 @@ impl TableReplica {
 
     /// What there was when it was last looked at, by table.
     pub fn inventory(&self) -> BTreeMap<String, Inventory> {
-        self.seen().clone()
+        let mut tables = self.seen().clone();
+        for (table, inventory) in &mut tables {
+            inventory.damaged = self.damage.recent(table);
+        }
+        tables
     }
 
     /// Looks for every file, and brings what is missing.
@@ -232,6 +258,7 @@ impl TableReplica {
                 let (scope, missing) = (self.sink.scope(), now.missing);
                 tracing::error!(%scope, table, missing, files = ?now.named, "files that nobody has");
             }
+            (now.damaged, now.ahead) = (self.damage.recent(&table), seen.ahead);
             let is_part = now.next.is_some();
             if until.is_none() && is_first && !is_part {
                 self.keep_found(&table, &now);
@@ -355,15 +382,42 @@ impl TableReplica {
 
     /// Brings files that are missing here, and counts what came of it.
     async fn bring(&self, table: &str, files: Vec<DataFile>, now: &mut Inventory) {
-        let files: Vec<MissingFile> =
-            files.into_iter().map(|it| MissingFile::new(table, it)).collect();
-        now.fetched += files.len() as u64;
-        let Err(CopyError(missing)) = self.copier.fetch_missing(files, None).await else { return };
-        now.fetched -= missing.len() as u64;
-        for missing in missing {
-            tracing::warn!(scope = %self.sink.scope(), why = missing.why(), "a file is missing");
-            now.lacks(missing.file.path());
+        let (asked, missing) = (files.len(), self.repair(table, files).await);
+        now.fetched += (asked - missing.len()) as u64;
+        missing.into_iter().for_each(|file| now.lacks(file.path()));
+    }
+
+    /// Fetches files that readers could see and that are gone or were set aside; returns those that nobody gave.
+    pub async fn repair(&self, table: &str, files: Vec<DataFile>) -> Vec<DataFile> {
+        if files.is_empty() {
+            return files;
         }
+        // A replaced file may never have been here: a region that was far behind fetches those last.
+        let of = table.to_owned();
+        let live =
+            self.copier.versions.ask(move |store| store.live_files(&of)).await.unwrap_or_default();
+        let live: BTreeSet<DataFile> = live.into_iter().map(|kept| kept.file).collect();
+        files
+            .iter()
+            .filter(|file| live.contains(file))
+            .for_each(|file| self.damage.found(table, file));
+        let wanted = files.iter().map(|file| MissingFile::new(table, file.clone())).collect();
+        let missing = self
+            .copier
+            .fetch_missing(wanted, None)
+            .await
+            .err()
+            .map(|CopyError(it)| it)
+            .unwrap_or_default();
+        for missing in &missing {
+            tracing::warn!(scope = %self.sink.scope(), why = missing.why(), "a file is missing");
+        }
+        let missing: Vec<DataFile> = missing.into_iter().map(|it| it.file).collect();
+        files
+            .iter()
+            .filter(|file| !missing.contains(file))
+            .for_each(|file| self.damage.repaired(table, file));
+        missing
     }
 
     async fn page(&self, table: &str, from: u64, upto: u64) -> Result<Vec<Entry>, ReplicaError> {

@@ -19,11 +19,11 @@ use crate::ingest::ids::IdSet;
 use crate::ingest::model::IdRange;
 use cryptorun_archive::candles::{self, Candle};
 use cryptorun_archive::intervals::Interval;
+use cryptorun_archive::merge::InputFile;
 use cryptorun_archive::version::DataFile;
 use cryptorun_core::time::WallTime;
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs::File;
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -81,7 +81,7 @@ impl Rollup {
             let needed = files.iter().map(|file| MissingFile::new(CANDLES, file.clone()));
             copier.fetch_missing(needed.collect(), None).await?;
             let folder = Arc::clone(&copier.folder);
-            let sum = move || work.sum(folder.open_all(CANDLES, &files)?);
+            let sum = move || work.sum(folder.open_verified(CANDLES, &files)?);
             let done = copier.versions.run(sum).await.ok_or(WriterError::Stopped)?;
             let done = done?;
             summed.minutes.extend(done.minutes);
@@ -195,7 +195,7 @@ impl Work {
     }
 
     /// The new minutes, and the candles that were due.
-    fn sum(self, files: Vec<File>) -> Result<RollupOutput, WriterError> {
+    fn sum(self, files: Vec<InputFile>) -> Result<RollupOutput, WriterError> {
         let Self { mut new, due, read } = self;
         new.sort_by(in_order);
         let (mut new, mut sums) = (new.into_iter().peekable(), Sums { due, ..Sums::default() });

@@ -1,5 +1,6 @@
 //! Two regions with a table, without a network between them.
 
+mod assembled;
 mod datasets;
 mod imports;
 mod steps;
@@ -25,7 +26,7 @@ use crate::replication::follower::{Blobs, Follower, Step};
 use crate::replication::peers::Regions;
 use crate::replication::peers::tests::peer;
 use crate::replication::server::DataService;
-use crate::scope::tier::{PendingWrite, Tier as _};
+use crate::scope::tier::{EventReader as _, PendingWrite, Tier as _, Upkeep as _};
 use crate::session::state::SessionState;
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -182,6 +183,18 @@ fn replica(
 ) -> Arc<TableReplica> {
     let every = Duration::from_secs(300);
     Arc::new(TableReplica::new(sink.clone(), copier.clone(), session.clone(), clock.clone(), every))
+}
+
+impl TableReplica {
+    /// As the API does, without the audit entry in between.
+    async fn give_up(
+        &self,
+        path: &str,
+    ) -> Result<(String, cryptorun_archive::version::DataFile), super::lost::MarkLostError> {
+        let (table, file) = self.confirm_lost(path).await?;
+        self.copier.given_up.add(&table, file.clone());
+        Ok((table, file))
+    }
 }
 
 impl Site {
@@ -413,15 +426,15 @@ async fn a_file_that_nobody_has_is_left_out_once_somebody_says_so() {
     };
     let path =
         of(&east).strip_prefix(east.folder.path().join(TRADES)).unwrap().display().to_string();
-    assert!(matches!(east.replica.mark_lost("x").await, Err(MarkLostError::Unknown(_))));
-    assert!(matches!(east.replica.mark_lost(&path).await, Err(MarkLostError::Here)));
+    assert!(matches!(east.replica.give_up("x").await, Err(MarkLostError::Unknown(_))));
+    assert!(matches!(east.replica.give_up(&path).await, Err(MarkLostError::Here)));
     std::fs::remove_file(of(&east)).unwrap();
-    assert!(matches!(east.replica.mark_lost(&path).await, Err(MarkLostError::There(_))));
+    assert!(matches!(east.replica.give_up(&path).await, Err(MarkLostError::There(_))));
     std::fs::remove_file(of(&west)).unwrap();
     assert_eq!(east.look(false).await, (1, 0, 1));
     assert_eq!(west.look(false).await, (0, 0, 1), "no reader there has seen the version yet");
 
-    let (table, file) = east.replica.mark_lost(&path).await.unwrap();
+    let (table, file) = east.replica.give_up(&path).await.unwrap();
     assert_eq!((table.as_str(), file.path()), (TRADES, path));
     // Looking at a time before the table changes nothing of what is known of it.
     let before = ScanOptions { until: Some(WallTime(1)), ..ScanOptions::default() };
@@ -579,7 +592,17 @@ async fn an_old_table_is_whole_after_one_look_and_shows_what_may_still_be_read()
         let (files, replaced, ids, token) = (Vec::new(), Vec::new(), BTreeMap::new(), token(1));
         let settings = TableSettings { created: at, keep_s: KEEP.as_secs() };
         let settings = (number == 0).then_some(settings);
-        let version = Version { number, at, token, previous, settings, files, replaced, ids };
+        let version = Version {
+            notes: Default::default(),
+            number,
+            at,
+            token,
+            previous,
+            settings,
+            files,
+            replaced,
+            ids,
+        };
         let entry = Entry::new(TRADES, version);
         previous = entry.head();
         entry

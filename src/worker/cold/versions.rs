@@ -4,6 +4,7 @@
 //! Next: `versions/files.rs` for the files, `fenced_log/sqlite.rs` for the store beneath.
 
 mod files;
+mod ids;
 mod regions;
 
 pub use files::{RetainedRange, TableFile};
@@ -23,6 +24,8 @@ use std::collections::BTreeMap;
 
 /// Longer names are nobody's.
 const NAME_MAX: usize = 64;
+/// Before a source's name in the table `ids`: the record released these ids. It sorts before any name.
+const RELEASED: char = '-';
 
 /// A version with the bytes of its entry, which are the same everywhere.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -119,7 +122,7 @@ macro_rules! tables {
 
 impl Table for VersionTable {
     type Row = Entry;
-    type Observer = ();
+    type Observer = ids::TradeTotals;
 
     const SCHEMA: &'static str = concat!(tables!(""), regions!());
     const STAGE: &'static str = concat!(tables!("staged_"), files!("staged_"));
@@ -164,8 +167,9 @@ impl Table for VersionTable {
     }
 
     fn settle(tx: &Transaction<'_>, seq: u64) -> rusqlite::Result<()> {
-        let mut old =
-            tx.prepare_cached("SELECT name, source, ids FROM ids WHERE seq > 0 AND seq <= ?1")?;
+        let mut old = tx.prepare_cached(
+            "SELECT name, source, ids FROM ids WHERE seq > 0 AND seq <= ?1 ORDER BY seq, source",
+        )?;
         let row = |row: &rusqlite::Row<'_>| Ok((row.get(0)?, row.get(1)?, row.get(2)?));
         let old: rusqlite::Result<Vec<(String, String, Vec<u8>)>> =
             old.query_map([seq.cast_signed()], row)?.collect();
@@ -215,9 +219,12 @@ fn put(tx: &Transaction<'_>, before: &str, seq: u64, row: &Entry) -> rusqlite::R
     ))?
     .execute(params![table, version.number.cast_signed(), seq.cast_signed(), bytes])?;
     files::put(tx, before, row)?;
-    for (source, ids) in &version.ids {
-        let ids = ids.iter().map(|ids| IdRange { first: ids.first, last: ids.last });
-        add_ids(tx, before, seq, (table, source), ids)?;
+    let released =
+        version.notes.released.iter().map(|(source, ids)| (format!("{RELEASED}{source}"), ids));
+    for (source, ids) in
+        released.chain(version.ids.iter().map(|(source, ids)| (source.clone(), ids)))
+    {
+        add_ids(tx, before, seq, (table, &source), ids::ranges(ids))?;
     }
     Ok(())
 }
@@ -229,14 +236,19 @@ fn add_ids(
     (name, source): (&str, &str),
     more: impl Iterator<Item = IdRange>,
 ) -> rusqlite::Result<()> {
+    // Row 0 has the sum of all that is settled, so released ids leave it.
+    let released = source.strip_prefix(RELEASED).filter(|_| seq == 0);
+    let source = released.unwrap_or(source);
     let known: Option<Vec<u8>> = tx
         .prepare_cached(&format!(
             "SELECT ids FROM {before}ids WHERE seq = ?1 AND name = ?2 AND source = ?3"
         ))?
         .query_row(params![seq.cast_signed(), name, source], |row| row.get(0))
         .optional()?;
-    let mut ids = IdSet::new();
-    decode_ids(&known.unwrap_or_default()).chain(more).for_each(|range| ids.insert_range(range));
+    let mut ids: IdSet = decode_ids(&known.unwrap_or_default()).collect();
+    more.for_each(|range| {
+        if released.is_some() { ids.remove_range(range) } else { ids.insert_range(range) }
+    });
     let bytes: Vec<u8> =
         ids.ranges().flat_map(|ids| [ids.first, ids.last]).flat_map(u64::to_le_bytes).collect();
     tx.prepare_cached(&format!(
@@ -344,22 +356,6 @@ impl SqliteStore<VersionTable> {
         read().map_err(|source| self.failed(source))
     }
 
-    /// The ids of the trades that a table has, by source.
-    pub fn ids(&self, table: &str) -> Result<BTreeMap<String, IdSet>, StoreError> {
-        let read = || -> rusqlite::Result<_> {
-            let mut query =
-                self.connection().prepare_cached("SELECT source, ids FROM ids WHERE name = ?1")?;
-            let mut rows = query.query([table])?;
-            let mut all: BTreeMap<String, IdSet> = BTreeMap::new();
-            while let Some(row) = rows.next()? {
-                let ids = all.entry(row.get(0)?).or_default();
-                decode_ids(row.get_ref(1)?.as_blob()?).for_each(|range| ids.insert_range(range));
-            }
-            Ok(all)
-        };
-        read().map_err(|source| self.failed(source))
-    }
-
     fn select(&self, sql: &str, with: impl rusqlite::Params) -> Result<Vec<Entry>, StoreError> {
         let read = || -> rusqlite::Result<Vec<Entry>> {
             let mut query = self.connection().prepare_cached(sql)?;
@@ -401,7 +397,17 @@ pub(crate) mod tests {
         let replaced = replaced.map(file).collect();
         let settings = (number == 0).then_some(TableSettings { created: at, keep_s: 9 });
         let token = TOKEN;
-        let version = Version { number, at, token, previous, settings, files, replaced, ids };
+        let version = Version {
+            notes: Default::default(),
+            number,
+            at,
+            token,
+            previous,
+            settings,
+            files,
+            replaced,
+            ids,
+        };
         Entry::new("trades", version)
     }
 

@@ -3,10 +3,12 @@
 //! Trades that came since the last version go into one file for each day, and a version that names them. Ids
 //! decide what is new, so a trade that is read again, or that an earlier holder wrote, is not written twice.
 //!
-//! Next: `writer/datasets.rs` for the other tables, `writer/imported.rs` for rows that people bring.
+//! Next: `writer/datasets.rs` for the other tables, `writer/imported.rs` for imports, `writer/repairs.rs` for lost
+//! files and corrections.
 
 mod datasets;
 mod imported;
+mod repairs;
 
 use crate::cold::closed::ClosedCandles;
 use crate::cold::copier::{Copier, CopyError, MissingFile};
@@ -16,21 +18,26 @@ use crate::cold::quotes::NewQuotes;
 use crate::cold::rollup::Rollup;
 use crate::cold::versions::{Entry, Versions, entries};
 use crate::cold::{TABLES, TRADES, day, in_tables};
-use crate::events::{Consumer, EventLogError, LoggedEvent};
+use crate::coverage::{Conflict, Refill, StoredIds};
+use crate::events::{Consumer, EventLogError, LoggedEvent, trades_of};
 use crate::fenced_log::store::StoreError;
 use crate::ingest::feed::FeedEvent;
 use crate::ingest::ids::IdSet;
 use crate::ingest::model::{self, IdRange, Side, Source};
 use crate::replication::forks;
 use crate::scope::ScopeParts;
-use crate::scope::tier::{ForkMergeResult, PendingWrite, Tier, TierError};
+use crate::scope::tier::{
+    EventReader, ForkMergeResult, ForkMerger, Input, PendingWrite, Tier, TierError, Upkeep,
+};
+use crate::session::state::SessionState;
 use async_trait::async_trait;
 use bytes::Bytes;
 use cryptorun_archive::file::FileError;
 use cryptorun_archive::import::batch::is_timed;
 use cryptorun_archive::schema;
 use cryptorun_archive::trades::{self, Taker, Trade};
-use cryptorun_archive::version::{DataFile, Ids, TableSettings, Version};
+use cryptorun_archive::version::{DataFile, Ids, TableSettings, Version, VersionNotes};
+use cryptorun_core::diagnose::CLOCK_WARN_MS;
 use cryptorun_core::position::Hash;
 use cryptorun_core::region::RegionName;
 use cryptorun_core::time::WallTime;
@@ -38,14 +45,13 @@ use cryptorun_core::token::Token;
 use cryptorun_core::wire::IdSpan;
 use cryptorun_platform::clock::Clock;
 use cryptorun_platform::segments::Position;
-use futures_util::future::BoxFuture;
+use futures_util::future::{BoxFuture, OptionFuture};
 use imported::PendingImport;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::Notify;
-use tokio_util::sync::CancellationToken;
+use tokio::sync::{Notify, mpsc};
 
 /// Read from the event log at once.
 const READ_BYTES: usize = 256 << 10;
@@ -64,6 +70,11 @@ pub enum WriterError {
     Folder(#[from] io::Error),
     #[error(transparent)]
     Missing(#[from] CopyError),
+    #[error(
+        "table {table} shows {shown} versions and this worker's state knows {known}: restore its newer state, or \
+         discard those versions with: cryptorun cold rollback"
+    )]
+    Ahead { table: &'static str, shown: u64, known: u64 },
     #[error("the worker is stopping")]
     Stopped,
 }
@@ -92,7 +103,11 @@ pub struct TableWriter {
     /// Of the import that is being written.
     asked: Option<PendingImport>,
     watermarks: BTreeMap<Source, u64>,
-    newest_us: u64,
+    refills: Option<mpsc::Receiver<Refill>>,
+    /// Payloads that count, whose rows are still to be compared.
+    corrections: Vec<Conflict>,
+    /// Tells about the cluster's version and this host's clock.
+    session: Option<Arc<SessionState>>,
 }
 
 #[derive(Default)]
@@ -142,7 +157,6 @@ impl TableWriter {
         keep: Duration,
     ) -> Self {
         let (merger, writing, asked) = (Merger::new(Arc::clone(&copier)), None, None);
-        let (watermarks, newest_us) = (BTreeMap::new(), 0);
         Self {
             consumer,
             sources,
@@ -155,9 +169,30 @@ impl TableWriter {
             keep,
             writing,
             asked,
-            watermarks,
-            newest_us,
+            watermarks: BTreeMap::new(),
+            refills: None,
+            corrections: Vec::new(),
+            session: None,
         }
+    }
+
+    /// Takes refills and corrections as well, and flags versions that are written under clock drift.
+    #[must_use]
+    pub fn with_repairs(self, refills: mpsc::Receiver<Refill>, session: Arc<SessionState>) -> Self {
+        Self { refills: Some(refills), session: Some(session), ..self }
+    }
+
+    /// Refuses to write where readers see versions that this worker's state does not know.
+    async fn ensure_not_behind_tables(&self) -> Result<(), WriterError> {
+        for table in TABLES {
+            let last = self.versions().ask(move |store| store.last(table)).await?;
+            let known = last.map_or(0, |last| last.version.number + 1);
+            let shown = self.copier.in_folder(move |folder| folder.shown(table, known)).await?;
+            if shown > known {
+                return Err(WriterError::Ahead { table, shown, known });
+            }
+        }
+        Ok(())
     }
 
     fn versions(&self) -> &Versions {
@@ -165,10 +200,12 @@ impl TableWriter {
     }
 
     fn read_in(&mut self, events: Vec<LoggedEvent>) {
+        if self.writing.is_none() {
+            self.consumer.await_trades(trades_of(&events, &self.sources));
+        }
         for LoggedEvent { event, .. } in events {
             match event {
                 FeedEvent::Trade(trade, _) if self.sources.contains(&trade.source) => {
-                    self.newest_us = self.newest_us.max(trade.at_us);
                     if let Some(writing) = &mut self.writing {
                         writing.add(&trade.source.to_string(), row(&trade));
                     }
@@ -179,9 +216,6 @@ impl TableWriter {
                 }
                 _ => {}
             }
-        }
-        if self.writing.is_none() {
-            self.consumer.mark(self.newest_us);
         }
     }
 
@@ -205,6 +239,20 @@ impl TableWriter {
         replaced: Vec<DataFile>,
         write: impl FnOnce(&Folder) -> Result<Vec<DataFile>, WriterError> + Send + 'static,
     ) -> Result<Entry, WriterError> {
+        self.make_noted(table, token, (ids, VersionNotes::default()), replaced, write).await
+    }
+
+    async fn make_noted(
+        &self,
+        table: &'static str,
+        token: Token,
+        (ids, mut notes): (BTreeMap<String, IdSet>, VersionNotes),
+        replaced: Vec<DataFile>,
+        write: impl FnOnce(&Folder) -> Result<Vec<DataFile>, WriterError> + Send + 'static,
+    ) -> Result<Entry, WriterError> {
+        self.copier.ensure_allowed()?;
+        let offset = self.session.as_ref().map(|session| session.clock_offset());
+        notes.clock_offset_ms = offset.filter(|it| it.certain_ms() > CLOCK_WARN_MS).map(|it| it.ms);
         let told = self.versions().ask(move |store| {
             let now = WallTime(u64::MAX);
             Ok((store.last(table)?, store.settings(table, now)?, store.schema(table, now)?))
@@ -228,7 +276,8 @@ impl TableWriter {
         let folder = Arc::clone(&self.copier.folder);
         let write = move || {
             let (files, ids) = (write(&folder)?, spans(ids));
-            let version = Version { number, at, token, previous, settings, files, replaced, ids };
+            let version =
+                Version { number, at, token, previous, settings, files, replaced, ids, notes };
             Ok(Entry::with_schema(table, version, &schema))
         };
         self.versions().run(write).await.unwrap_or(Err(WriterError::Stopped))
@@ -253,18 +302,6 @@ impl TableWriter {
             days(folder, TRADES, trades, |trade| trade.at_us, trades::write)
         };
         self.make(TRADES, token, ids, Vec::new(), write).await
-    }
-
-    /// The version that leaves out what is lost, where somebody said so.
-    async fn without_lost(&self, token: Token) -> Result<Option<Entry>, WriterError> {
-        for table in TABLES {
-            let lost = self.copier.lost(table).await?;
-            if !lost.is_empty() {
-                let made = self.make(table, token, BTreeMap::new(), lost, |_| Ok(Vec::new()));
-                return made.await.map(Some);
-            }
-        }
-        Ok(None)
     }
 
     /// The version that names merged files, where some are ready.
@@ -339,11 +376,11 @@ fn row(trade: &model::Trade) -> Trade {
 
 #[async_trait]
 impl Tier for TableWriter {
-    type Input = Vec<LoggedEvent>;
     /// The trades of each version that was cut off, where the table lacks some.
     type Forked = Vec<Vec<Trade>>;
 
     async fn begin(&mut self) -> Result<(), TierError> {
+        self.ensure_not_behind_tables().await?;
         let ids = self.versions().ask(|store| store.ids(TRADES)).await;
         let ids = ids.map_err(WriterError::from)?;
         self.writing = Some(Writing { ids, ..Writing::default() });
@@ -358,29 +395,6 @@ impl Tier for TableWriter {
         self.copier.given_up.clear();
         self.copier.imports.clear();
         self.consumer.rewind();
-    }
-
-    async fn next(&mut self) -> Result<Vec<LoggedEvent>, TierError> {
-        if self.is_full() {
-            return std::future::pending().await; // The next version makes room.
-        }
-        Ok(self.consumer.next(READ_BYTES).await.map_err(WriterError::from)?)
-    }
-
-    async fn take(&mut self, events: Vec<LoggedEvent>) -> Result<(), TierError> {
-        self.read_in(events);
-        Ok(())
-    }
-
-    async fn take_all(&mut self) -> Result<(), TierError> {
-        while !self.is_full() {
-            let events = self.consumer.poll(READ_BYTES).map_err(WriterError::from)?;
-            if events.is_empty() {
-                break;
-            }
-            self.read_in(events);
-        }
-        Ok(())
     }
 
     async fn drain(&mut self, before: WallTime, token: Token) -> Result<PendingWrite, TierError> {
@@ -401,30 +415,66 @@ impl Tier for TableWriter {
         Ok(ready)
     }
 
-    async fn tidy(&mut self, token: Token) -> Result<PendingWrite, TierError> {
-        let made = match self.without_lost(token).await? {
-            Some(entry) => Some(entry),
-            None => self.merged(token).await?,
-        };
-        let rows = made.iter().flat_map(Entry::encode).collect();
-        Ok(PendingWrite { rows, count: u32::from(made.is_some()), ..PendingWrite::default() })
+    fn reader(&mut self) -> Option<&mut dyn EventReader> {
+        Some(self)
     }
 
-    fn brought(&self) -> Arc<Notify> {
-        Arc::clone(&self.copier.imports.come)
+    fn forks(&mut self) -> Option<&mut dyn ForkMerger<Self::Forked>> {
+        Some(self)
     }
 
-    async fn take_brought(&mut self, token: Token) -> Result<PendingWrite, TierError> {
-        Ok(self.import_next(token).await?)
+    fn upkeep(&mut self) -> Option<&mut dyn Upkeep> {
+        Some(self)
+    }
+}
+
+#[async_trait]
+impl EventReader for TableWriter {
+    async fn next(&mut self) -> Result<Input, TierError> {
+        if self.is_full() {
+            return std::future::pending().await; // The next version makes room.
+        }
+        let refill = OptionFuture::from(self.refills.as_mut().map(mpsc::Receiver::recv));
+        tokio::select! {
+            events = self.consumer.next(READ_BYTES) => Ok(Input::Events(events.map_err(WriterError::from)?)),
+            Some(Some(refill)) = refill => Ok(Input::Refill(refill)),
+        }
+    }
+
+    async fn take(&mut self, input: Input) -> Result<(), TierError> {
+        match (input, &mut self.writing) {
+            (Input::Events(events), _) => self.read_in(events),
+            (Input::Refill(Refill::Missing(trades)), Some(writing)) => {
+                trades
+                    .iter()
+                    .for_each(|trade| _ = writing.add(&trade.source.to_string(), row(trade)));
+            }
+            (Input::Refill(Refill::Corrected { conflict, .. }), Some(_)) => {
+                self.corrections.push(*conflict)
+            }
+            (Input::Refill(_), None) => {}
+        }
+        Ok(())
+    }
+
+    async fn take_all(&mut self) -> Result<(), TierError> {
+        while !self.is_full() {
+            let events = self.consumer.poll(READ_BYTES).map_err(WriterError::from)?;
+            if events.is_empty() {
+                break;
+            }
+            self.read_in(events);
+        }
+        Ok(())
+    }
+
+    fn has_backlog(&self) -> bool {
+        self.is_full()
     }
 
     /// The event logs of all regions have those trades.
-    fn in_flight(&mut self, _: WallTime) -> PendingWrite {
-        PendingWrite::default()
-    }
-
-    fn owes(&self) -> bool {
-        self.is_full()
+    fn in_flight(&mut self, _: WallTime) -> Option<PendingWrite> {
+        None
     }
 
     fn written(&mut self, upto: Position) {
@@ -432,15 +482,38 @@ impl Tier for TableWriter {
         self.consumer.acknowledge(upto);
     }
 
-    fn followed(&mut self, watermark: WallTime) {
-        self.consumer.followed(watermark);
+    async fn followed(&mut self) -> Result<(), TierError> {
+        let stored = self.versions().stored_ids().await.map_err(WriterError::from)?;
+        self.consumer.confirm(&stored);
+        Ok(())
+    }
+}
+
+#[async_trait]
+impl Upkeep for TableWriter {
+    async fn tidy(&mut self, token: Token) -> Result<PendingWrite, TierError> {
+        let mut made = self.without_lost(token).await?;
+        if made.is_none() {
+            made = self.corrected(token).await?;
+        }
+        if made.is_none() {
+            made = self.merged(token).await?;
+        }
+        let rows = made.iter().flat_map(Entry::encode).collect();
+        Ok(PendingWrite { rows, count: u32::from(made.is_some()), ..PendingWrite::default() })
     }
 
-    fn has_room(&self) -> bool {
-        self.consumer.has_room()
+    fn import_waiting(&self) -> Arc<Notify> {
+        Arc::clone(&self.copier.imports.come)
     }
 
-    /// What is not in a version yet is no work undone: it waits for the next one.
+    async fn import(&mut self, token: Token) -> Result<PendingWrite, TierError> {
+        Ok(self.import_next(token).await?)
+    }
+}
+
+#[async_trait]
+impl ForkMerger<Vec<Vec<Trade>>> for TableWriter {
     fn gather(
         &self,
         parts: &ScopeParts,
@@ -474,7 +547,7 @@ impl Tier for TableWriter {
         })
     }
 
-    async fn take_in(&mut self, forked: &Vec<Vec<Trade>>) -> Result<ForkMergeResult, TierError> {
+    async fn merge_fork(&mut self, forked: &Vec<Vec<Trade>>) -> Result<ForkMergeResult, TierError> {
         let Some(writing) = &mut self.writing else { return Ok(ForkMergeResult::default()) };
         let mut taken = ForkMergeResult::default();
         for trades in forked {
@@ -488,11 +561,6 @@ impl Tier for TableWriter {
             taken.add(gained);
         }
         Ok(taken)
-    }
-
-    /// The event log keeps what comes until somebody may write again.
-    async fn go_on_isolated(&mut self, parts: &ScopeParts, stop: &CancellationToken) {
-        stop.run_until_cancelled(parts.session.heard()).await;
     }
 }
 

@@ -7,8 +7,10 @@ use cryptorun_platform::spawn::TokioSpawn;
 use proptest::prelude::*;
 
 use super::*;
+use crate::ingest::feed::Gap;
 use crate::ingest::feed::{BookGap, Via};
 use crate::ingest::model::IdRange;
+use crate::ingest::sequence::{MissingIds, TradeMark};
 use crate::ingest::test_util::{source, symbol, trade};
 
 const ALL: usize = 1 << 30;

@@ -28,6 +28,7 @@ use crate::fenced_log::log::{ChainError, Draft, Entry, LogError, Origin, RecordL
 use crate::fenced_log::record::{Header, Record, RecordError, decode_header, position_after};
 use crate::fenced_log::start::LogStart;
 use crate::fenced_log::store::{Store, StoreError};
+use crate::watchdog;
 use bytes::Bytes;
 use catch_up::{CatchUpError, catch_up};
 use cryptorun_core::position::Position;
@@ -80,6 +81,8 @@ pub enum SinkError {
     Sealed { token: Token },
     #[error("this sink takes nothing more: {0}")]
     Full(NoSpace),
+    #[error("the folder {0} is gone, so nothing written there would last")]
+    Vanished(PathBuf),
     #[error(transparent)]
     Chain(#[from] ChainError),
     #[error(transparent)]
@@ -128,6 +131,7 @@ struct Inner {
     region: RegionName,
     platform: Platform,
     log: RecordLog,
+    log_dir: PathBuf,
     store: Arc<Mutex<dyn Store>>,
     check: RecordValidator,
     /// The critical section of invariant 1.
@@ -221,6 +225,7 @@ impl Sink {
             region: region.clone(),
             platform: platform.clone(),
             log,
+            log_dir: place.dir.join("log"),
             store,
             check,
             gate: tokio::sync::Mutex::new(Guarded { forks, unseen: None }),
@@ -650,6 +655,10 @@ impl Inner {
     /// A full disk takes fences, cuts and notes in what is left of the segment, and no records: a
     /// seal must not wait behind one that finds no room.
     fn has_space(&self) -> Result<(), SinkError> {
+        // Writes to an open file succeed after the file was deleted.
+        if watchdog::is_gone(self.platform.disk.as_ref(), &self.log_dir) {
+            return Err(SinkError::Vanished(self.platform.disk.show(&self.log_dir)));
+        }
         self.log.no_space().map_or(Ok(()), |short| Err(SinkError::Full(short)))
     }
 

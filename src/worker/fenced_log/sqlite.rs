@@ -15,6 +15,7 @@ use crate::fenced_log::store::{Applied, Page, Rows, Store, StoreError};
 use bytes::Bytes;
 use cryptorun_core::position::{Hash, Position};
 use cryptorun_core::time::WallTime;
+use cryptorun_core::token::Token;
 use cryptorun_platform::disk::private;
 use cryptorun_platform::spawn::Spawn;
 use rusqlite::config::DbConfig;
@@ -78,6 +79,11 @@ pub trait Table: Send + 'static {
     /// Nothing up to `seq` will be taken back any more.
     fn settle(tx: &Transaction<'_>, seq: u64) -> rusqlite::Result<()>;
 
+    /// Notes the store's new position, in the same transaction.
+    fn positioned(_: &Transaction<'_>, _: Position) -> rusqlite::Result<()> {
+        Ok(())
+    }
+
     /// All rows behind a cursor, about `bytes_max` of them.
     fn page(db: &Connection, after: Option<&str>, bytes_max: usize) -> rusqlite::Result<Page>;
 }
@@ -85,7 +91,7 @@ pub trait Table: Send + 'static {
 /// Keeps something of the rows beside the store. Clones share it.
 pub trait RowObserver<Row>: Clone + Default + Send + Sync + 'static {
     /// A record's rows are in their place.
-    fn applied(&self, rows: &[Row], at: Position);
+    fn applied(&self, rows: &[Row], at: Position, token: Token);
 
     /// Any row may be another one now.
     fn replaced(&self);
@@ -93,7 +99,7 @@ pub trait RowObserver<Row>: Clone + Default + Send + Sync + 'static {
 
 /// Nobody.
 impl<Row> RowObserver<Row> for () {
-    fn applied(&self, _: &[Row], _: Position) {}
+    fn applied(&self, _: &[Row], _: Position, _: Token) {}
 
     fn replaced(&self) {}
 }
@@ -189,12 +195,12 @@ impl<T: Table> Store for SqliteStore<T> {
             if end.seq.is_multiple_of(PRUNE_EVERY) {
                 prune(&tx, header.sealed_at)?;
             }
-            set_position(&tx, end)?;
+            set_position::<T>(&tx, end)?;
             tx.commit()
         };
         commit(&mut self.db).map_err(|source| at(&self.path, source))?;
         self.position = end;
-        self.watch.applied(&rows, end);
+        self.watch.applied(&rows, end, header.token);
         Ok(Applied::New)
     }
 
@@ -215,7 +221,7 @@ impl<T: Table> Store for SqliteStore<T> {
             let tx = db.transaction()?;
             T::undo(&tx, to)?;
             tx.execute("DELETE FROM batch WHERE seq > ?1", [to.cast_signed()])?;
-            set_position(&tx, end)?;
+            set_position::<T>(&tx, end)?;
             tx.commit()
         };
         commit(&mut self.db).map_err(|source| at(&self.path, source))?;
@@ -330,7 +336,7 @@ impl<T: Table> Store for SqliteStore<T> {
                 Some(stands) => {
                     tx.execute_batch(T::TAKE_STAGED)?;
                     tx.execute_batch("DELETE FROM batch; DELETE FROM staged_position;")?;
-                    set_position(&tx, stands)?;
+                    set_position::<T>(&tx, stands)?;
                 }
                 None => drop_staged::<T>(&tx)?,
             }
@@ -374,10 +380,10 @@ fn prune(tx: &Transaction<'_>, now: WallTime) -> rusqlite::Result<()> {
     }
 }
 
-fn set_position(tx: &Transaction<'_>, end: Position) -> rusqlite::Result<()> {
+fn set_position<T: Table>(tx: &Transaction<'_>, end: Position) -> rusqlite::Result<()> {
     tx.prepare_cached("INSERT OR REPLACE INTO position (one, seq, hash) VALUES (1, ?1, ?2)")?
         .execute(params![end.seq.cast_signed(), end.hash.0])?;
-    Ok(())
+    T::positioned(tx, end)
 }
 
 pub(crate) fn position(db: &Connection) -> rusqlite::Result<Position> {

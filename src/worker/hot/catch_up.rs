@@ -2,15 +2,17 @@
 
 use super::Hot;
 use super::recent::ReceivedTrade;
+use crate::coverage::SourceIds;
 use crate::events::{EventLog, EventLogError};
 use crate::ingest::feed::{FeedEvent, Via};
 use crate::ingest::ids::IdSet;
 use crate::ingest::model::{IdRange, Source, Trade};
 use cryptorun_platform::segments::Position;
 use std::collections::BTreeMap;
+use std::sync::atomic::Ordering;
 
-/// Read for one question, at most: trades that came late stand further on.
-const ASKED_MAX: usize = 100_000;
+/// Events read beyond a full page, for trades that came late and stand further on.
+const LOOK_AHEAD: usize = 100_000;
 
 /// A way through the event log for a region that lacks much.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -58,6 +60,38 @@ impl Hot {
         found.unwrap_or_default().into_iter().map(heard).collect()
     }
 
+    /// Reads the next part of the log that may hold `wanted` trades. Returns all its trades and the position to
+    /// continue at, or `None` if the log cannot be read.
+    pub(crate) async fn search_log(
+        &self,
+        wanted: &SourceIds,
+        from: Option<Position>,
+    ) -> Option<(Vec<Trade>, Option<Position>)> {
+        let first = |(source, ids): (&Source, &IdSet)| Some((source.clone(), ids.first()?));
+        let lacking: Vec<_> = wanted.iter().filter_map(first).collect();
+        let Some(start) = self.catch_up_cursor(&lacking) else { return Some((Vec::new(), None)) };
+        let (trades, rest) = self
+            .pass(CatchUpCursor { at: start.at.max(from.unwrap_or_default()), ..start })
+            .await?;
+        Some((trades, rest.map(|rest| rest.at)))
+    }
+
+    /// Returns, by source, the last id in deleted segments, if segments were deleted since the last call.
+    pub(crate) async fn newly_deleted(&self) -> Option<BTreeMap<Source, u64>> {
+        let first = self.log.as_ref()?.first_segment();
+        if self.first_segment.swap(first, Ordering::Relaxed) == first {
+            return None;
+        }
+        self.with_log(|log| log.complete_after()).await
+    }
+
+    /// Returns the ids that the feed knows to be missing and fetches by itself.
+    pub(crate) fn gaps_of_feed(&self, source: &Source) -> IdSet {
+        let resume =
+            self.log.as_ref().and_then(|log| log.resume(source.venue).remove(&source.symbol));
+        resume.into_iter().flat_map(|resume| resume.missing).map(|missing| missing.ids).collect()
+    }
+
     pub(super) async fn with_log<T: Send + 'static>(
         &self,
         read: impl FnOnce(&EventLog) -> Result<T, EventLogError> + Send + 'static,
@@ -85,12 +119,13 @@ fn find(
 ) -> Result<Vec<(Trade, Via)>, EventLogError> {
     let Some(first) = ids.first() else { return Ok(Vec::new()) };
     let (mut at, mut found, mut read) = (log.holding(source, first), BTreeMap::new(), 0);
-    while read < ASKED_MAX {
+    while read < LOOK_AHEAD {
         let (events, next) = log.read(at)?;
         if next == at {
             break;
         }
-        (at, read) = (next, read + events.len());
+        let is_full = found.len() >= limit || ids.last().is_some_and(|id| found.contains_key(&id));
+        (at, read) = (next, if is_full { read + events.len() } else { 0 });
         for event in events {
             if let FeedEvent::Trade(trade, via) = event
                 && trade.source == *source

@@ -1,7 +1,7 @@
 //! How long trades are on their way: from the moment another region says that it has one until it is here.
 
 use crate::hot::recent::RecentTrades;
-use crate::ingest::model::{IdRange, Source};
+use crate::ingest::model::{IdRange, Source, VenueId};
 use cryptorun_platform::clock::BootTime;
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -17,9 +17,18 @@ pub struct LagTracker {
     waiting: VecDeque<(BootTime, Source, IdRange)>,
     /// What has come, by when, and how long that took: each longer than those after it.
     came: BTreeMap<Source, VecDeque<(BootTime, Duration)>>,
+    /// By venue, since when nothing can arrive. No announcement can either, so the wait itself is the lag.
+    silent_since: BTreeMap<VenueId, BootTime>,
 }
 
 impl LagTracker {
+    pub fn set_silent(&mut self, venue: VenueId, is_silent: bool, now: BootTime) {
+        match is_silent {
+            true => drop(self.silent_since.entry(venue).or_insert(now)),
+            false => drop(self.silent_since.remove(&venue)),
+        }
+    }
+
     /// Another region has these now.
     pub fn announced(
         &mut self,
@@ -37,7 +46,7 @@ impl LagTracker {
 
     /// Something has come.
     pub fn update(&mut self, recent: &RecentTrades, now: BootTime) {
-        let Self { waiting, came } = self;
+        let Self { waiting, came, .. } = self;
         waiting.retain(|(since, source, ids)| {
             let is_here = recent.missing(source, *ids).is_empty();
             if is_here {
@@ -54,6 +63,7 @@ impl LagTracker {
         let came = self.came.get(source).into_iter().flatten();
         let came = came.filter(|(at, _)| now - *at < WITHIN).map(|(_, took)| *took).max();
         let waiting = self.waiting.iter().filter(|(_, of, _)| of == source);
-        came.max(waiting.map(|(since, ..)| now - *since).max()).unwrap_or_default()
+        let since = waiting.map(|(since, ..)| since).chain(self.silent_since.get(&source.venue));
+        came.max(since.map(|since| now - *since).max()).unwrap_or_default()
     }
 }

@@ -67,8 +67,7 @@ pub type PeerQuotes = BTreeMap<Source, (BootTime, RegionName, Quote)>;
 impl Hot {
     /// What a source is bid and asked now, and who says so.
     pub fn quote(&self, source: &Source) -> Option<(Quote, Via)> {
-        let feed = self.parts.feeds.get(&source.venue);
-        let own = feed.and_then(|feed| quoted(&feed.report.borrow(), source));
+        let own = self.report_on(source).and_then(|report| quoted(&report, source));
         let own = own.map(|quote| (quote, Via::Feed));
         let served_by = self.served_by();
         let told = self.told_quotes();
@@ -109,16 +108,24 @@ impl Hot {
 
     /// Returns why the venue supplies no book of a source now, if that is known.
     pub fn unavailable(&self, source: &Source) -> Option<String> {
-        let feed = self.parts.feeds.get(&source.venue)?.report.borrow();
+        let feed = self.report_on(source)?;
         if let Some(status) = &feed.maintenance {
             return Some(format!("{} is in maintenance (status {status})", source.venue));
         }
         Some(feed.symbols.get(&source.symbol)?.set_aside.as_ref()?.reason.clone())
     }
 
+    /// Returns whether the venue answers and does not trade a source at present.
+    pub(crate) fn is_untraded(&self, source: &Source) -> bool {
+        self.report_on(source).is_some_and(|feed| {
+            let aside = feed.symbols.get(&source.symbol).and_then(|it| it.set_aside.as_ref());
+            feed.live && aside.is_some_and(|aside| aside.cause.is_venue_wide())
+        })
+    }
+
     /// How long what the venue says takes, and what this region's feed says of a source.
     fn told_by_feed(&self, source: &Source) -> Option<(Option<i64>, SymbolReport)> {
-        let feed = self.parts.feeds.get(&source.venue)?.report.borrow();
+        let feed = self.report_on(source)?;
         Some((feed.delay_us, feed.symbols.get(&source.symbol)?.clone()))
     }
 

@@ -34,8 +34,6 @@ struct Stream {
     ids: IdSet,
     /// Those that are at hand no longer.
     gone: IdSet,
-    /// Ids that the venue itself cannot supply.
-    lost: IdSet,
     /// Where the trades at hand are, by id.
     offsets: BTreeMap<u64, u64>,
     watermark_us: u64,
@@ -64,7 +62,6 @@ impl RecentTrades {
                     None => {
                         stream.ids.insert(trade.id);
                         stream.gone.remove(trade.id);
-                        stream.lost.remove(trade.id);
                         self.push(ReceivedTrade {
                             trade: trade.clone(),
                             via: via.clone(),
@@ -77,10 +74,9 @@ impl RecentTrades {
                 let stream = self.streams.entry(source.clone()).or_default();
                 stream.watermark_us = stream.watermark_us.max(*at_us);
             }
-            FeedEvent::GapLost { source, ids } => {
-                self.streams.entry(source.clone()).or_default().lost.insert_range(*ids);
-            }
-            FeedEvent::GapOpened { .. } | FeedEvent::GapClosed { .. } => {}
+            FeedEvent::GapLost { .. }
+            | FeedEvent::GapOpened { .. }
+            | FeedEvent::GapClosed { .. } => {}
         }
     }
 
@@ -171,6 +167,7 @@ impl RecentTrades {
         self.streams.get(source).map_or(0, |stream| stream.watermark_us)
     }
 
+    /// Returns what memory holds of a source; the caller adds the missing ids from the ledger.
     pub fn read(&self, source: &Source, after: Option<u64>, limit: usize) -> StreamView {
         let never_traded = Stream::default();
         let stream = self.streams.get(source).unwrap_or(&never_traded);
@@ -186,13 +183,9 @@ impl RecentTrades {
                 latest
             }
         };
-        let missing = match (stream.ids.first(), stream.ids.last()) {
-            (Some(first), Some(last)) => stream.ids.missing_in(IdRange { first, last }),
-            _ => Vec::new(),
-        };
         let (source, watermark_us) = (source.clone(), stream.watermark_us);
         let (last, count) = (stream.ids.last(), stream.offsets.len());
-        let lost = stream.lost.ranges().collect();
+        let (missing, lost) = Default::default();
         StreamView { source, last, watermark_us, missing, lost, count, trades }
     }
 }

@@ -25,6 +25,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
+pub use conflict::ConflictPolicy;
 pub use session::CompareProgress;
 
 /// Between two comparisons with the same region, whichever of the two began.

@@ -1,24 +1,19 @@
 //! The scope `hot/<region>`: whose feed that region is served. Its lease says it; its chain has no rows, since
 //! every region has the trades anyway, and each record tells how far its writer had heard them.
 
+use crate::assembly::{AssembledScope, ScopeContext, scope_job};
 use crate::fenced_log::record::{RecordError, decode_header};
 use crate::fenced_log::sqlite::{SharedStore, Table};
 use crate::fenced_log::store::Page;
 use crate::ingest::feed::FeedReport;
-use crate::scope::ScopeParts;
-use crate::scope::tier::{ForkMergeResult, PendingWrite, Tier, TierError};
+use crate::scope::handle::Rows;
+use crate::scope::tier::{PendingWrite, Tier, TierError};
 use async_trait::async_trait;
-use cryptorun_core::position::Hash;
-use cryptorun_core::region::RegionName;
 use cryptorun_core::time::WallTime;
 use cryptorun_core::token::Token;
-use cryptorun_platform::segments::Position;
-use futures_util::future::BoxFuture;
 use rusqlite::{Connection, Transaction};
-use std::future::pending;
 use std::sync::Arc;
 use tokio::sync::watch;
-use tokio_util::sync::CancellationToken;
 
 /// What is behind such a chain.
 pub struct NoRows;
@@ -85,61 +80,17 @@ impl ServedFeed {
 
 #[async_trait]
 impl Tier for ServedFeed {
-    type Input = ();
     type Forked = ();
-
-    async fn begin(&mut self) -> Result<(), TierError> {
-        Ok(())
-    }
-
-    fn end(&mut self) {}
-
-    async fn next(&mut self) -> Result<(), TierError> {
-        pending().await
-    }
-
-    async fn take(&mut self, (): ()) -> Result<(), TierError> {
-        Ok(())
-    }
-
-    async fn take_all(&mut self) -> Result<(), TierError> {
-        Ok(())
-    }
 
     async fn drain(&mut self, before: WallTime, _: Token) -> Result<PendingWrite, TierError> {
         Ok(PendingWrite { watermark: before.max(self.heard_to()), ..PendingWrite::default() })
     }
+}
 
-    fn in_flight(&mut self, _: WallTime) -> PendingWrite {
-        PendingWrite::default()
-    }
-
-    fn owes(&self) -> bool {
-        false
-    }
-
-    fn written(&mut self, _: Position) {}
-
-    fn followed(&mut self, _: WallTime) {}
-
-    fn has_room(&self) -> bool {
-        false
-    }
-
-    fn gather(
-        &self,
-        _: &ScopeParts,
-        _: Vec<RegionName>,
-        _: Hash,
-    ) -> BoxFuture<'static, Result<(), String>> {
-        Box::pin(async { Ok(()) })
-    }
-
-    async fn take_in(&mut self, (): &()) -> Result<ForkMergeResult, TierError> {
-        Ok(ForkMergeResult::default())
-    }
-
-    async fn go_on_isolated(&mut self, parts: &ScopeParts, stop: &CancellationToken) {
-        stop.run_until_cancelled(parts.session.heard()).await;
-    }
+/// Assembles a hot scope.
+pub(crate) fn assemble(context: &ScopeContext<'_>) -> AssembledScope {
+    let reports = context.hot.parts.feeds.values().map(|feed| feed.report.clone());
+    let scope =
+        scope_job(context.parts(context.settings.seal_every, None), ServedFeed(reports.collect()));
+    AssembledScope { scope, rows: Rows::None, validator: None, coverage: None, jobs: Vec::new() }
 }

@@ -62,6 +62,7 @@ pub(super) fn parts(
     let (nobody, locate) = (Arc::new(NoPeers), Box::new(|_, _| {}));
     let regions = Regions::new(nobody, clock.clone(), BTreeMap::new(), locate);
     HotParts {
+        conflicts: ConflictPolicy::default(),
         symbol_map: Arc::default(),
         region: region.into(),
         platform,

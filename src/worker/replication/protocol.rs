@@ -1,6 +1,6 @@
 //! What sinks of one scope say to each other over the data port.
 //!
-//! Six calls: *ping* (is the data path open), *position* (where do you stand), *fetch* (what
+//! The calls about a chain are *ping* (is the data path open), *position* (where do you stand), *fetch* (what
 //! follows this position; waits a while for it), *tail* (the same from a sink that is sealed), *forks*
 //! (what was cut off there), *rows* (all rows as they stand there, page by page: for a sink that lacks
 //! records which are gone everywhere). Files that records name come in streams (`cold/transfer.rs`).
@@ -22,6 +22,12 @@ pub const FETCH: u8 = 3;
 pub const TAIL: u8 = 4;
 pub const FORKS: u8 = 5;
 pub const ROWS: u8 = 6;
+/// Exchanges coverage summaries (`coverage/exchange.rs`).
+pub const COVERAGE: u8 = 9;
+/// Searches the event log for trades by id.
+pub const TRADES: u8 = 10;
+/// Compares a part of a scope's rows (`validation.rs`).
+pub const COMPARE_ROWS: u8 = 11;
 
 /// Records in one answer; the frame is 16 MiB.
 pub const ANSWER_BYTES_MAX: usize = 4 << 20;

@@ -6,14 +6,16 @@
 use crate::access::Access;
 use crate::cold::copier::Copier;
 use crate::cold::transfer::{FILES, FilesRequest, Part};
+use crate::coverage::Coverage;
 use crate::fenced_log::fence::{Sink, SinkError, SinkView};
-use crate::hot::Hot;
+use crate::hot::{Hot, message};
 use crate::replication::copies::Copies;
 use crate::replication::protocol::{
-    self, ANSWER_BYTES_MAX, FETCH, FORKS, FetchRequest, ForksRequest, PING, POSITION,
-    PositionRequest, ROWS, RowsRequest, SinkHead, TAIL, TailRequest, WAIT_MS_MAX,
+    self, ANSWER_BYTES_MAX, COMPARE_ROWS, COVERAGE, FETCH, FORKS, FetchRequest, ForksRequest, PING,
+    POSITION, PositionRequest, ROWS, RowsRequest, SinkHead, TAIL, TRADES, TailRequest, WAIT_MS_MAX,
 };
 use crate::session::state::SessionState;
+use crate::validation::Validator;
 use async_trait::async_trait;
 use bytes::Bytes;
 use cryptorun_core::scope::ScopeId;
@@ -32,7 +34,8 @@ pub struct DataService {
     clock: Arc<dyn Clock>,
     copies: Copies,
     files: BTreeMap<ScopeId, Arc<Copier>>,
-    hot: Option<Arc<Hot>>,
+    validators: BTreeMap<ScopeId, Arc<dyn Validator>>,
+    hot: Option<(Arc<Hot>, Arc<Coverage>)>,
     stop: CancellationToken,
 }
 
@@ -45,7 +48,17 @@ impl DataService {
     ) -> Self {
         let (copies, files) = (Copies::default(), BTreeMap::new());
         let stop = CancellationToken::new();
-        Self { sinks, session, access, clock, copies, files, hot: None, stop }
+        Self {
+            sinks,
+            session,
+            access,
+            clock,
+            copies,
+            files,
+            validators: BTreeMap::new(),
+            hot: None,
+            stop,
+        }
     }
 
     /// Until then: nobody who waits for something new, and no stream, holds up the worker's end.
@@ -59,8 +72,13 @@ impl DataService {
     }
 
     /// Speaks about trades as well.
-    pub fn with_trades(self, hot: Arc<Hot>) -> Self {
-        Self { hot: Some(hot), ..self }
+    pub fn with_trades(self, hot: Arc<Hot>, coverage: Arc<Coverage>) -> Self {
+        Self { hot: Some((hot, coverage)), ..self }
+    }
+
+    /// Compares rows as well.
+    pub fn with_validators(self, validators: BTreeMap<ScopeId, Arc<dyn Validator>>) -> Self {
+        Self { validators, ..self }
     }
 
     fn sink(&self, from: &Peer, scope: &ScopeId) -> Result<&Sink, ServiceError> {
@@ -179,6 +197,18 @@ impl Service for DataService {
                 let (head, copy, rows) = self.copies.page(sink, copy, now).await?;
                 Ok(protocol::page(&self.head(sink, &sink.view()), &head, &copy.last, rows))
             }
+            COMPARE_ROWS => {
+                let (scope, request): (ScopeId, Vec<u8>) = message::decode(&body)?;
+                self.sink(from, &scope)?;
+                let validator =
+                    self.validators.get(&scope).ok_or_else(|| format!("{scope} has no rows"))?;
+                Ok(validator.answer(&request).await?)
+            }
+            COVERAGE | TRADES => {
+                let (_, coverage) =
+                    self.hot.as_ref().ok_or_else(|| "this worker shares no trades".to_owned())?;
+                Ok(coverage.answer(&from.id.region.as_str().into(), kind, &body).await?)
+            }
             other => Err(format!("no call {other} on the data port").into()),
         }
     }
@@ -190,7 +220,9 @@ impl Service for DataService {
         let answer = async {
             match (kind, &self.hot) {
                 (FILES, _) => self.send_files(from, duplex).await,
-                (_, Some(hot)) => hot.answer(kind, &from.id.region.as_str().into(), duplex).await,
+                (_, Some((hot, _))) => {
+                    hot.answer(kind, &from.id.region.as_str().into(), duplex).await
+                }
                 (_, None) => {}
             }
         };

@@ -15,9 +15,10 @@
 
 use crate::fenced_log::fence::SinkError;
 use crate::fenced_log::record::{Header, Kind, Record};
-use crate::scope::tier::{ForkMergeResult, PendingWrite, Tier, TierError};
+use crate::scope::tier::{ForkMergeResult, PendingWrite, Tier, TierError, next_input, take_input};
 use crate::scope::{ScopeParts, Status};
 use crate::session::client::ReleaseOutcome;
+use crate::session::state::ClockState;
 use cryptorun_core::directive::{Directive, HandOver, Want};
 use cryptorun_core::position::Position;
 use cryptorun_core::promotion::PromotionId;
@@ -26,6 +27,7 @@ use cryptorun_core::scope::Role;
 use cryptorun_core::time::{Millis, WallTime};
 use cryptorun_core::token::Token;
 use cryptorun_platform::clock::BootTime;
+use futures_util::future::OptionFuture;
 use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, MissedTickBehavior};
@@ -66,7 +68,7 @@ pub struct PrimaryWriter<'a, T: Tier> {
 }
 
 /// An order, and what is fetched for it beside everything else.
-type Gathering<F> = (Order, oneshot::Receiver<Result<F, String>>);
+type Gathering<F> = (Order, oneshot::Receiver<Result<Option<F>, String>>);
 
 struct Drained {
     barrier: Position,
@@ -94,7 +96,9 @@ impl<'a, T: Tier> PrimaryWriter<'a, T> {
             self.parts.status.send_modify(|status| status.due = None);
         }
         let scope = self.parts.sink.scope();
-        tracing::warn!(%scope, token = %self.token, ?end, "writing ended");
+        if !matches!(end, EpochEnd::Failed(_)) {
+            tracing::warn!(%scope, token = %self.token, ?end, "writing ended");
+        }
         end
     }
 
@@ -117,34 +121,42 @@ impl<'a, T: Tier> PrimaryWriter<'a, T> {
                 promotion: None,
             });
         }
-        tracing::info!(%scope, %token, "writing begins");
+        if self.parts.status.borrow().failing.is_none() {
+            tracing::info!(%scope, %token, "writing begins");
+        }
         self.say(Role::Primary);
         self.tier.begin().await?;
-        self.tier.take_all().await?;
-        let mut tick =
-            tokio::time::interval_at(Instant::now() + self.parts.seal_every, self.parts.seal_every);
+        self.take_all().await?;
+        // After a failure the next attempt is made at once: the cause may have passed.
+        let is_retry = self.parts.status.borrow().failing.is_some();
+        let first = if is_retry { Duration::ZERO } else { self.parts.seal_every };
+        let mut tick = tokio::time::interval_at(Instant::now() + first, self.parts.seal_every);
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let brought = self.tier.brought();
+        let import_waiting = self.tier.upkeep().map(|it| it.import_waiting()).unwrap_or_default();
         loop {
             if let Some(end) = self.look().await? {
                 return Ok(end);
             }
             tokio::select! {
                 () = stop.cancelled() => return self.release().await,
-                input = self.tier.next(), if self.drained.is_none() => {
-                    self.tier.take(input?).await?;
+                input = next_input(self.tier), if self.drained.is_none() => {
+                    take_input(self.tier, input?).await?;
                 }
                 _ = tick.tick() => {
                     self.seal_batch().await?;
                     self.tidy().await?;
+                    if self.parts.status.send_if_modified(|it| it.failing.take().is_some()) {
+                        tracing::info!(%scope, "writing works again");
+                    }
                 }
-                () = brought.notified(), if self.drained.is_none() => {
-                    let ready = self.tier.take_brought(token).await?;
+                () = import_waiting.notified(), if self.drained.is_none() => {
+                    let Some(upkeep) = self.tier.upkeep() else { continue };
+                    let ready = upkeep.import(token).await?;
                     self.write_beside(ready).await?;
                 }
                 (order, found) = gathered(&mut self.gathering), if self.drained.is_none() => {
                     self.gathering = None;
-                    self.take_in(order, found).await?;
+                    self.merge_forks(order, found).await?;
                 }
                 _ = directives.changed() => {}
                 _ = changes.changed() => {}
@@ -208,25 +220,29 @@ impl<'a, T: Tier> PrimaryWriter<'a, T> {
             return;
         }
         let others = directive.peers.iter().map(|peer| peer.region.clone()).collect();
-        let found = self.tier.gather(self.parts, others, order.forks);
+        let found = self.tier.forks().map(|forks| forks.gather(self.parts, others, order.forks));
         let (tell, told) = oneshot::channel();
         let gather = Box::pin(async move {
-            let _ = tell.send(found.await);
+            let _ = tell.send(OptionFuture::from(found).await.transpose());
         });
         drop(self.parts.platform.spawn.spawn("forks", gather));
         self.gathering = Some((order, told));
     }
 
     /// Writes what the forks have and the chain lacks, then says what came of it.
-    async fn take_in(
+    async fn merge_forks(
         &mut self,
         order: Order,
-        found: Result<T::Forked, String>,
+        found: Result<Option<T::Forked>, String>,
     ) -> Result<(), TierError> {
         let end = match found {
             Err(why) => ReconcileEnd::Failed { why },
             Ok(forked) => {
-                let ForkMergeResult { fates, gained: trades } = self.tier.take_in(&forked).await?;
+                let ForkMergeResult { fates, gained: trades } = match self.tier.forks().zip(forked)
+                {
+                    Some((forks, forked)) => forks.merge_fork(&forked).await?,
+                    None => ForkMergeResult::default(),
+                };
                 self.seal_batch().await?;
                 let at = self.parts.sink.view().end;
                 ReconcileEnd::Settled { fates, trades, at }
@@ -244,21 +260,32 @@ impl<'a, T: Tier> PrimaryWriter<'a, T> {
             return Ok(());
         }
         loop {
-            self.tier.take_all().await?;
+            self.take_all().await?;
             let ready = self.tier.drain(self.watermark(), self.token).await?;
             let kind = if ready.count == 0 { Kind::Heartbeat } else { Kind::Data };
             self.write(kind, ready).await?;
-            if !self.tier.owes() {
+            if !self.has_backlog() {
                 return Ok(());
             }
         }
     }
 
-    async fn tidy(&mut self) -> Result<(), TierError> {
-        if self.drained.is_some() {
-            return Ok(());
+    async fn take_all(&mut self) -> Result<(), TierError> {
+        match self.tier.reader() {
+            Some(reader) => reader.take_all().await,
+            None => Ok(()),
         }
-        let ready = self.tier.tidy(self.token).await?;
+    }
+
+    fn has_backlog(&mut self) -> bool {
+        self.tier.reader().is_some_and(|reader| reader.has_backlog())
+    }
+
+    async fn tidy(&mut self) -> Result<(), TierError> {
+        let Some(upkeep) = self.tier.upkeep().filter(|_| self.drained.is_none()) else {
+            return Ok(());
+        };
+        let ready = upkeep.tidy(self.token).await?;
         self.write_beside(ready).await
     }
 
@@ -277,8 +304,8 @@ impl<'a, T: Tier> PrimaryWriter<'a, T> {
         promotion: Option<PromotionId>,
         deadline: Millis,
     ) -> Result<(), TierError> {
-        self.tier.take_all().await?;
-        while self.tier.owes() {
+        self.take_all().await?;
+        while self.has_backlog() {
             self.seal_batch().await?;
         }
         let ready = self.tier.drain(self.watermark(), self.token).await?;
@@ -316,7 +343,8 @@ impl<'a, T: Tier> PrimaryWriter<'a, T> {
     /// What was admitted under a lease that is over goes into a fork: counted, never visible. The
     /// event log still has what they were made of.
     async fn keep_in_flight(&mut self) {
-        let ready = self.tier.in_flight(self.watermark());
+        let before = self.watermark();
+        let ready = self.tier.reader().and_then(|it| it.in_flight(before)).unwrap_or_default();
         if ready.count == 0 || self.drained.is_some() {
             return;
         }
@@ -332,10 +360,11 @@ impl<'a, T: Tier> PrimaryWriter<'a, T> {
         let lives = parts.session.lease_check(parts.sink.scope(), self.token);
         let (upto, count) = (ready.upto, u64::from(ready.count));
         parts.sink.write(self.token, self.record(kind, ready), lives).await?;
-        if count > 0 {
-            self.tier.written(upto);
+        if let Some(reader) = self.tier.reader().filter(|_| count > 0) {
+            reader.written(upto);
         }
-        let misdated = parts.session.is_quarantined(parts.sink.scope(), parts.sink.region());
+        let clock = parts.session.clock_state(parts.sink.scope(), parts.sink.region());
+        let misdated = clock == ClockState::Quarantined;
         self.opened_at = parts.platform.clock.wall();
         let due = (kind != Kind::Barrier).then(|| self.next_due());
         parts.status.send_modify(|status| {
@@ -394,7 +423,7 @@ async fn hand_over(parts: &ScopeParts, over: &HandOver) -> EpochEnd {
 }
 
 /// What was fetched, once it was; for ever where nothing is.
-async fn gathered<F>(gathering: &mut Option<Gathering<F>>) -> (Order, Result<F, String>) {
+async fn gathered<F>(gathering: &mut Option<Gathering<F>>) -> (Order, Result<Option<F>, String>) {
     match gathering {
         Some((order, found)) => {
             (*order, found.await.unwrap_or_else(|_| Err("the worker is stopping".to_owned())))

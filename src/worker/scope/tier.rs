@@ -1,6 +1,8 @@
 //! What a tier adds to a scope: the rows that are written while its lease is held here, and what it does with
 //! its input while it is not.
 
+use crate::coverage::Refill;
+use crate::events::LoggedEvent;
 use crate::fenced_log::fence::SinkError;
 use crate::scope::ScopeParts;
 use async_trait::async_trait;
@@ -56,72 +58,112 @@ impl ForkMergeResult {
     }
 }
 
+/// What every tier does while it holds a lease. Optional abilities are traits of their own.
 #[async_trait]
 pub trait Tier: Send + 'static {
-    /// What comes in.
-    type Input: Send;
-    /// What forks have, fetched and read.
+    /// What [`ForkMerger::gather`] fetches.
     type Forked: Send + 'static;
 
-    /// Begins an epoch: what is stored is known, everything not acknowledged is read again.
-    async fn begin(&mut self) -> Result<(), TierError>;
+    /// Begins an epoch: loads what is stored, and rewinds to the events that are not acknowledged.
+    async fn begin(&mut self) -> Result<(), TierError> {
+        Ok(())
+    }
 
     /// Ends an epoch.
-    fn end(&mut self);
+    fn end(&mut self) {}
 
-    /// What has come; waits while there is nothing. Safe to drop while it waits; what it gave must be taken in.
-    async fn next(&mut self) -> Result<Self::Input, TierError>;
-
-    async fn take(&mut self, input: Self::Input) -> Result<(), TierError>;
-
-    /// Takes in all that there is now.
-    async fn take_all(&mut self) -> Result<(), TierError>;
-
-    /// What changed since the last time, to be written under `token`; `before` was the watermark then.
+    /// Returns what changed since the last call, to be written under `token`; `before` was the watermark then.
     async fn drain(&mut self, before: WallTime, token: Token) -> Result<PendingWrite, TierError>;
 
-    /// What is to be written as well, and brings nothing new. In a record of its own, and never at a barrier: other
-    /// regions may take long to copy what it names.
-    async fn tidy(&mut self, _: Token) -> Result<PendingWrite, TierError> {
-        Ok(PendingWrite::default())
+    /// Serves this region's readers without a lease, until the cluster answers again.
+    async fn go_on_isolated(&mut self, parts: &ScopeParts, stop: &CancellationToken) {
+        stop.run_until_cancelled(parts.session.heard()).await;
     }
 
-    /// Told of what people bring, which [`Tier::take_brought`] takes.
-    fn brought(&self) -> Arc<Notify> {
-        Arc::default()
+    fn reader(&mut self) -> Option<&mut dyn EventReader> {
+        None
     }
 
-    /// What is to be written of it, one part at a time and in a record of its own.
-    async fn take_brought(&mut self, _: Token) -> Result<PendingWrite, TierError> {
-        Ok(PendingWrite::default())
+    fn forks(&mut self) -> Option<&mut dyn ForkMerger<Self::Forked>> {
+        None
     }
 
-    /// What a lease that is over leaves behind; nothing where the event log is enough.
-    fn in_flight(&mut self, before: WallTime) -> PendingWrite;
+    fn upkeep(&mut self) -> Option<&mut dyn Upkeep> {
+        None
+    }
+}
 
-    /// Whether there is more than fitted into one record.
-    fn owes(&self) -> bool;
+/// What a tier makes its rows of.
+pub enum Input {
+    Events(Vec<LoggedEvent>),
+    Refill(Refill),
+}
 
-    /// What was drained up to there is visible.
+/// A tier whose rows are made of the event log's trades.
+#[async_trait]
+pub trait EventReader: Send {
+    /// Waits for input. Safe to drop while it waits; what it returns must be passed to [`EventReader::take`].
+    async fn next(&mut self) -> Result<Input, TierError>;
+
+    async fn take(&mut self, input: Input) -> Result<(), TierError>;
+
+    /// Takes all events that the log has now.
+    async fn take_all(&mut self) -> Result<(), TierError>;
+
+    /// Returns whether more has changed than fitted into one record.
+    fn has_backlog(&self) -> bool;
+
+    /// Returns the rows that an expired lease leaves unwritten, unless the event log is enough to restore them.
+    fn in_flight(&mut self, before: WallTime) -> Option<PendingWrite>;
+
+    /// Acknowledges the events up to `upto`, whose rows are now visible.
     fn written(&mut self, upto: Position);
 
-    /// Another region's records are applied here, up to this watermark.
-    fn followed(&mut self, watermark: WallTime);
+    /// Acknowledges the events whose trades the followed chain now holds.
+    async fn followed(&mut self) -> Result<(), TierError>;
+}
 
-    /// Whether more may be taken in while another region writes.
-    fn has_room(&self) -> bool;
-
-    /// Fetches the forks of these regions and its own, if they are still those that were looked at.
+/// A tier whose forks hold rows that can be merged back.
+#[async_trait]
+pub trait ForkMerger<F>: Send {
+    /// Fetches the forks of these regions and its own, if they are still those that `looked_at` names.
     fn gather(
         &self,
         parts: &ScopeParts,
         others: Vec<RegionName>,
         looked_at: Hash,
-    ) -> BoxFuture<'static, Result<Self::Forked, String>>;
+    ) -> BoxFuture<'static, Result<F, String>>;
 
-    /// Takes in what the chain lacks of it: [`Tier::drain`] hands that out next.
-    async fn take_in(&mut self, forked: &Self::Forked) -> Result<ForkMergeResult, TierError>;
+    /// Takes what the chain lacks of them; [`Tier::drain`] returns it next.
+    async fn merge_fork(&mut self, forked: &F) -> Result<ForkMergeResult, TierError>;
+}
 
-    /// Goes on for this region's readers, without any lease, until the cluster is heard again.
-    async fn go_on_isolated(&mut self, parts: &ScopeParts, stop: &CancellationToken);
+/// A tier that also writes records which no event causes. They are never part of a barrier, because other regions
+/// may take long to copy the files that they name.
+#[async_trait]
+pub trait Upkeep: Send {
+    /// Returns the next compaction, correction or removal of a lost file.
+    async fn tidy(&mut self, token: Token) -> Result<PendingWrite, TierError>;
+
+    /// Returns what is notified when an import waits.
+    fn import_waiting(&self) -> Arc<Notify>;
+
+    /// Returns the next batch of an import.
+    async fn import(&mut self, token: Token) -> Result<PendingWrite, TierError>;
+}
+
+/// Waits for a tier's input; forever where it reads no events.
+pub async fn next_input(tier: &mut impl Tier) -> Result<Input, TierError> {
+    match tier.reader() {
+        Some(reader) => reader.next().await,
+        None => std::future::pending().await,
+    }
+}
+
+/// Passes on what [`next_input`] returned.
+pub async fn take_input(tier: &mut impl Tier, input: Input) -> Result<(), TierError> {
+    match tier.reader() {
+        Some(reader) => reader.take(input).await,
+        None => Ok(()),
+    }
 }

@@ -29,8 +29,8 @@ use cryptorun_core::time::{Millis, Profile, Timing};
 use cryptorun_core::token::Token;
 use cryptorun_core::trade_comparison::ComparedTrades;
 use cryptorun_core::wire::{
-    Accepted, HandoverRequest, OpenSessionRequest, ReleaseRequest, RenewAnswer, RenewRequest,
-    SessionOpened,
+    Accepted, DataAct, HandoverRequest, OpenSessionRequest, ReleaseRequest, RenewAnswer,
+    RenewRequest, SessionOpened,
 };
 use cryptorun_platform::Platform;
 use cryptorun_platform::boxed;
@@ -444,6 +444,25 @@ impl SessionClient {
                 true
             }
             Answer::NoAnswer(_) => false,
+        }
+    }
+
+    /// Commits an audit entry for a destructive request, which may proceed only afterwards.
+    ///
+    /// # Errors
+    /// Why the entry is not known to be committed.
+    #[boxed]
+    pub async fn audit(&self, act: &DataAct) -> Result<(), String> {
+        let session = self.current().ok_or("this worker has no session with the cluster")?;
+        let key = format!("act-{:016x}", self.platform.random.next_u64());
+        let call = Call {
+            idempotency: Some(key),
+            ..post(format!("/v1/sessions/{}/acts", session.key), act)
+        };
+        match self.caller.ask::<Accepted>(call, session.timing.renew_timeout.to_duration()).await {
+            Answer::Done(_) => Ok(()),
+            Answer::Refused(problem) => Err(problem.detail),
+            Answer::NoAnswer(failed) => Err(failed.to_string()),
         }
     }
 

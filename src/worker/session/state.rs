@@ -14,13 +14,14 @@
 use crate::session::lease_history::{LeaseHistory, LeaseSpan};
 use cryptorun_core::command::Renewed;
 use cryptorun_core::config::{ClusterId, Limits};
+use cryptorun_core::diagnose::{CLOCK_QUARANTINE_MS, CLOCK_WARN_MS};
 use cryptorun_core::directive::{Directive, Want};
 use cryptorun_core::held_leases::{HeldLease, HeldLeases};
 use cryptorun_core::offset::{Offset, OffsetFilter};
 use cryptorun_core::people::PeopleTable;
 use cryptorun_core::region::RegionName;
 use cryptorun_core::scope::ScopeId;
-use cryptorun_core::time::{Timing, WallTime};
+use cryptorun_core::time::{Millis, Timing, WallTime};
 use cryptorun_core::token::Token;
 use cryptorun_platform::clock::{BootTime, Clock};
 use serde::{Deserialize, Serialize};
@@ -40,6 +41,18 @@ const CAUSES_MAX: usize = 16;
 pub struct KnownPeople {
     pub cluster: ClusterId,
     pub table: PeopleTable,
+}
+
+/// The writer's wall clock when it wrote a row.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum ClockState {
+    #[default]
+    Ok,
+    /// Off by more than the warning level; the row is served with a flag.
+    Drift,
+    /// Off by more than 10 s; the row is withheld until a writer with a good clock confirms it.
+    Quarantined,
 }
 
 pub struct SessionState {
@@ -74,6 +87,8 @@ struct LeaseTable {
     limits: Option<Limits>,
     /// The clock of the nodes it renews with, against its own.
     clock: OffsetFilter,
+    /// A node's wall clock at its last answer, and when that was here.
+    node_time: Option<(WallTime, BootTime)>,
     answered_at: Option<BootTime>,
     /// Why there is no session now.
     trouble: Option<String>,
@@ -224,7 +239,29 @@ impl SessionState {
         let took = u64::try_from(round_trip.as_millis()).unwrap_or(u64::MAX);
         let rtt_us = u64::try_from(round_trip.as_micros()).unwrap_or(u64::MAX);
         let asked = answered.saturating_sub(took);
-        self.book().clock.take(node.0, (asked, answered), rtt_us);
+        let mut book = self.book();
+        book.clock.take(node.0, (asked, answered), rtt_us);
+        book.node_time = Some((WallTime(node.0 + took / 2), self.clock.boot()));
+    }
+
+    /// Returns the time by the nodes' clock, which a step of this host's wall clock does not move. Before the first
+    /// renewal it is this host's time.
+    pub fn cluster_time(&self) -> WallTime {
+        let Some((wall, at)) = self.book().node_time else { return self.clock.wall() };
+        WallTime(wall.0 + Millis::from(self.clock.boot() - at).0)
+    }
+
+    /// Returns how trustworthy this host's wall clock is at this moment.
+    pub fn clock_state(&self, scope: &ScopeId, region: &RegionName) -> ClockState {
+        let off = self.clock.wall().0.abs_diff(self.cluster_time().0);
+        match off.saturating_sub(self.clock_offset().within_ms) {
+            off if off > CLOCK_QUARANTINE_MS || self.is_quarantined(scope, region) => {
+                ClockState::Quarantined
+            }
+            // One slow answer moves `cluster_time` too; the filtered offset must agree.
+            off if off.min(self.clock_offset().certain_ms()) > CLOCK_WARN_MS => ClockState::Drift,
+            _ => ClockState::Ok,
+        }
     }
 
     /// When this process believed that it might write.

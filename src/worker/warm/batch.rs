@@ -9,6 +9,7 @@
 
 use crate::fenced_log::record::{FieldReader, Header, Record, RecordError, take_header};
 use crate::ingest::model::{IdRange, Source, Symbol, VenueId};
+use crate::session::state::ClockState;
 use crate::warm::candle::{Candle, CandleState};
 
 /// Runs of missing ids one candle may list; a feed with more than this is not a feed.
@@ -93,7 +94,12 @@ fn put_row(out: &mut Vec<u8>, row: &Candle) {
         out.extend(hole.first.to_le_bytes());
         out.extend(hole.last.to_le_bytes());
     }
-    out.push(u8::from(row.complete));
+    let clock = match row.clock {
+        ClockState::Ok => 0,
+        ClockState::Drift => 2,
+        ClockState::Quarantined => 4,
+    };
+    out.push(u8::from(row.complete) | clock);
     out.push(state_code(row.state));
     out.extend(row.revision.to_le_bytes());
 }
@@ -136,10 +142,13 @@ fn take_row(take: &mut FieldReader<'_>) -> Result<Candle, RecordError> {
     for _ in 0..u16::from_le_bytes(take.array("holes")?) {
         holes.push(IdRange { first: take.u64("holes")?, last: take.u64("holes")? });
     }
-    let complete = match take.u8("completeness")? {
-        0 => false,
-        1 => true,
-        value => return Err(RecordError::Unknown { field: "completeness", value }),
+    let flags = take.u8("completeness")?;
+    let complete = flags & 1 == 1;
+    let clock = match flags >> 1 {
+        0 => ClockState::Ok,
+        1 => ClockState::Drift,
+        2 => ClockState::Quarantined,
+        _ => return Err(RecordError::Unknown { field: "completeness", value: flags }),
     };
     let code = take.u8("state")?;
     let state = [CandleState::Open, CandleState::Closed, CandleState::Revised]
@@ -164,6 +173,7 @@ fn take_row(take: &mut FieldReader<'_>) -> Result<Candle, RecordError> {
         last_trade_id,
         holes,
         complete,
+        clock,
         state,
         revision,
     })
@@ -196,6 +206,7 @@ pub(crate) mod tests {
             last_trade_id: minute * 10 + 2,
             holes: vec![IdRange { first: minute * 10 + 1, last: minute * 10 + 1 }],
             complete: false,
+            clock: ClockState::Ok,
             state: CandleState::Open,
             revision: 0,
         }

@@ -8,6 +8,7 @@ use crate::fenced_log::sqlite::RowObserver;
 use crate::ingest::model::Source;
 use crate::warm::candle::Candle;
 use cryptorun_core::position::Position;
+use cryptorun_core::token::Token;
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -43,6 +44,8 @@ pub struct Cache(Arc<Mutex<Cached>>);
 #[derive(Default)]
 struct Cached {
     at: Position,
+    /// Of the last record applied. Nothing that was cached under an earlier token is kept.
+    token: Option<Token>,
     series: BTreeMap<Source, Series>,
     reads: Reads,
     lately: VecDeque<(Instant, Reads)>,
@@ -110,6 +113,20 @@ impl Cache {
         cached.make_room(source);
     }
 
+    /// Returns the token of the last record that was applied since the start.
+    pub fn token(&self) -> Option<Token> {
+        self.cached().token
+    }
+
+    /// Returns the cached candles of up to `count` sources, beginning with the `turn`th.
+    pub fn sample(&self, turn: usize, count: usize) -> Vec<Vec<Candle>> {
+        let cached = self.cached();
+        let all = cached.series.values().cycle().skip(turn % cached.series.len().max(1));
+        all.take(count.min(cached.series.len()))
+            .map(|it| it.candles.values().cloned().collect())
+            .collect()
+    }
+
     pub fn has(&self, source: &Source) -> bool {
         self.cached().series.contains_key(source)
     }
@@ -154,8 +171,11 @@ impl Cached {
 }
 
 impl RowObserver<Candle> for Cache {
-    fn applied(&self, rows: &[Candle], at: Position) {
+    fn applied(&self, rows: &[Candle], at: Position, token: Token) {
         let mut cached = self.cached();
+        if cached.token.replace(token).is_some_and(|before| before != token) {
+            cached.series.clear();
+        }
         cached.at = at;
         for candle in rows {
             if let Some(series) = cached.series.get_mut(&candle.source) {
@@ -176,7 +196,6 @@ mod tests {
     use crate::fenced_log::store::Store as _;
     use crate::warm::batch::tests::{batch, row};
     use crate::warm::candles::Candles;
-    use cryptorun_core::token::Token;
     use cryptorun_platform::spawn::{Spawn, TokioSpawn};
     use proptest::prelude::*;
 

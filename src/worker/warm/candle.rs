@@ -25,6 +25,7 @@ use crate::ingest::decimal::rescale;
 use crate::ingest::ids::IdSet;
 use crate::ingest::model::{IdRange, Source, Trade};
 use crate::ingest::sequence::{MissingIds, ResumePoint, TradeMark};
+use crate::session::state::ClockState;
 
 pub use union::{UnionResult, of_trades, settle};
 
@@ -69,6 +70,8 @@ pub struct Candle {
     pub holes: Vec<IdRange>,
     /// Whether every id up to its neighbours is accounted for.
     pub complete: bool,
+    #[serde(default)]
+    pub clock: ClockState,
     pub state: CandleState,
     pub revision: u32,
 }
@@ -109,8 +112,7 @@ pub enum Outcome {
     /// Added to a candle that was closed: it will be published again under the next revision.
     Revises,
     Duplicate,
-    /// Its candle is no longer in memory. Nothing was changed: seed that candle from the store, and
-    /// apply the trade again.
+    /// Its candle is no longer in memory. Nothing was changed: the caller revises the stored candle.
     Forgotten {
         open_us: u64,
     },
@@ -146,6 +148,11 @@ pub struct Aggregator {
 struct Series {
     /// Every id counted in any candle since the start or the seed.
     seen: IdSet,
+    /// The highest id that this region's feed has delivered. Its watermark confirms that nothing followed only that
+    /// trade: a feed that began later says nothing about the trades before its first.
+    feed_last: Option<u64>,
+    /// Candles from this time on may have become complete through a neighbour.
+    recheck_from_us: Option<u64>,
     watermark_us: u64,
     /// Candles that open before this are in the store, not here.
     floor_us: u64,
@@ -225,6 +232,8 @@ impl Aggregator {
         let open_us = trade.at_us - trade.at_us % self.interval_us;
         let closes_at = open_us.saturating_add(self.interval_us).saturating_add(self.lateness_us);
         let series = self.series.entry(trade.source.clone()).or_default();
+        series.feed_last = series.feed_last.max(Some(trade.id));
+        series.recheck(open_us);
         if series.seen.contains(trade.id) {
             return Ok(Outcome::Duplicate);
         }
@@ -254,6 +263,41 @@ impl Aggregator {
         Ok(if bucket.published { Outcome::Revises } else { Outcome::Added })
     }
 
+    /// Applies a trade that the store was found to lack, even if it was counted before.
+    pub fn restore(&mut self, trade: &Trade) -> Result<Outcome, ApplyError> {
+        let series = self.series.entry(trade.source.clone()).or_default();
+        let open_us = trade.at_us - trade.at_us % self.interval_us;
+        let mut near = series.buckets.range_mut(open_us.saturating_sub(self.interval_us)..);
+        if let Some((_, bucket)) = near.find(|(_, bucket)| bucket.ids.contains(trade.id)) {
+            bucket.dirty = true;
+            return Ok(Outcome::Duplicate);
+        }
+        series.seen.remove(trade.id);
+        let feed_last = series.feed_last;
+        let outcome = self.apply(trade);
+        self.series.entry(trade.source.clone()).or_default().feed_last = feed_last;
+        outcome
+    }
+
+    /// Takes the highest id that this region's feed had delivered before the first call of [`Self::apply`].
+    pub fn resume_feed(&mut self, source: &Source, last: u64) {
+        self.series.entry(source.clone()).or_default().feed_last = Some(last);
+    }
+
+    /// Takes ids that older candles hold, and returns all that are known.
+    pub fn extend_ids(&mut self, source: &Source, ids: &IdSet) -> IdSet {
+        let series = self.series.entry(source.clone()).or_default();
+        series.seen.insert_all(ids);
+        series.recheck(0);
+        series.seen.clone()
+    }
+
+    /// Has a candle handed out again; returns whether it is in memory.
+    pub fn touch(&mut self, source: &Source, open_us: u64) -> bool {
+        let bucket = self.series.get_mut(source).and_then(|it| it.buckets.get_mut(&open_us));
+        bucket.map(|bucket| bucket.dirty = true).is_some()
+    }
+
     /// Everything of this source at or below `at_us` has arrived. Never goes back.
     pub fn advance(&mut self, source: &Source, at_us: u64) {
         let series = self.series.entry(source.clone()).or_default();
@@ -273,6 +317,7 @@ impl Aggregator {
     pub fn drain(&mut self, with_open: bool) -> Vec<Candle> {
         let mut changed = Vec::new();
         for series in self.series.values_mut() {
+            series.complete_neighbours();
             for bucket in series.buckets.values_mut().filter(|bucket| bucket.dirty) {
                 let open = bucket.candle.state == CandleState::Open && !bucket.published;
                 if open && !with_open {
@@ -284,7 +329,7 @@ impl Aggregator {
                 }
                 bucket.published = !open;
                 bucket.dirty = false;
-                bucket.describe(&series.seen);
+                bucket.describe(&series.seen, series.feed_last);
                 changed.push(bucket.candle.clone());
             }
             series.forget(self.keep, self.interval_us);
@@ -310,7 +355,8 @@ impl Aggregator {
         if known.is_none() && open_us < series.floor_us {
             return Ok(Some(candle));
         }
-        ids.ranges().for_each(|range| series.seen.insert_range(range));
+        series.seen.insert_all(&ids);
+        series.recheck_from_us = Some(0);
         let closes_at = open_us.saturating_add(self.interval_us).saturating_add(self.lateness_us);
         let closed = series.watermark_us >= closes_at;
         let state = if closed { CandleState::Closed } else { CandleState::Open };
@@ -362,6 +408,20 @@ impl Aggregator {
 }
 
 impl Series {
+    fn recheck(&mut self, open_us: u64) {
+        self.recheck_from_us = Some(self.recheck_from_us.map_or(open_us, |from| from.min(open_us)));
+    }
+
+    /// Hands out again the candles that a filled gap has made complete.
+    fn complete_neighbours(&mut self) {
+        let Some(from) = self.recheck_from_us.take() else { return };
+        let from = self.buckets.range(..from).next_back().map_or(from, |(open_us, _)| *open_us);
+        for bucket in self.buckets.range_mut(from..).map(|(_, bucket)| bucket) {
+            bucket.dirty |=
+                !bucket.candle.complete && bucket.is_complete(&self.seen, self.feed_last);
+        }
+    }
+
     /// The ids of the candles in memory.
     fn held(&self) -> IdSet {
         let mut held = IdSet::new();
@@ -387,20 +447,79 @@ impl Series {
 
 impl Bucket {
     /// Fills in what follows from the ids.
-    fn describe(&mut self, seen: &IdSet) {
-        let candle = &mut self.candle;
-        let whole = IdRange { first: candle.first_trade_id, last: candle.last_trade_id };
-        candle.holes = self.ids.missing_in(whole);
+    fn describe(&mut self, seen: &IdSet, feed_last: Option<u64>) {
+        self.candle.holes = self.ids.missing_in(self.candle.whole());
+        self.candle.complete = self.is_complete(seen, feed_last);
+    }
+
+    fn is_complete(&self, seen: &IdSet, feed_last: Option<u64>) -> bool {
+        let whole = self.candle.whole();
         let head = self.sure_from == Some(whole.first)
             || whole.first == 0
             || seen.contains(whole.first - 1);
-        let tail = seen.last() == Some(whole.last)
+        let tail = (seen.last(), feed_last) == (Some(whole.last), Some(whole.last))
             || whole.last.checked_add(1).is_none_or(|next| seen.contains(next));
-        candle.complete = head && tail && seen.contains_all(whole);
+        head && tail && seen.contains_all(whole)
     }
 }
 
 impl Candle {
+    /// Returns the ids of its trades.
+    pub fn ids(&self) -> IdSet {
+        IdSet::span(self.first_trade_id, self.last_trade_id).without(&self.holes.clone().into())
+    }
+
+    /// Returns whether `ids` run without a gap from the trade before it to the trade after it.
+    pub fn is_enclosed_by(&self, ids: &IdSet) -> bool {
+        let (first, last) =
+            (self.first_trade_id.saturating_sub(1), self.last_trade_id.saturating_add(1));
+        ids.contains_all(IdRange { first, last })
+    }
+
+    /// Returns whether both have the same trade ids, prices and volumes, at whatever scales.
+    pub fn has_same_numbers(&self, other: &Self) -> bool {
+        let scales = (self.price_scale.max(other.price_scale), self.qty_scale.max(other.qty_scale));
+        let numbers = |candle: &Self| {
+            let it = candle.at_scales(scales.0, scales.1)?;
+            Some((it.ids(), [it.open, it.high, it.low, it.close], it.volume, it.quote_volume))
+        };
+        numbers(self) == numbers(other)
+    }
+
+    /// Returns a candle with these trades added, except those that it has; they must be of its interval.
+    pub fn with_trades(
+        base: Option<Self>,
+        trades: &[Trade],
+        interval_us: u64,
+    ) -> Result<Option<Self>, ApplyError> {
+        let (mut ids, mut candle) = (base.as_ref().map(Self::ids).unwrap_or_default(), base);
+        for trade in trades.iter().filter(|trade| ids.insert(trade.id)).collect::<Vec<_>>() {
+            match &mut candle {
+                Some(candle) => candle.add(trade)?,
+                None => {
+                    candle = Some(Self::begin(
+                        trade,
+                        trade.at_us - trade.at_us % interval_us,
+                        interval_us,
+                    )?)
+                }
+            }
+        }
+        Ok(candle.map(|candle| Self { holes: ids.missing_in(candle.whole()), ..candle }))
+    }
+
+    /// Checks that its numbers can be those of a candle.
+    pub fn check_structure(&self) -> Result<(), SeedError> {
+        if self.volume < 0 || self.quote_volume < 0 {
+            return Err(SeedError::Malformed { name: name_of(self), what: "a negative volume" });
+        }
+        self.checked_ids(self.interval_us).map(drop)
+    }
+
+    fn whole(&self) -> IdRange {
+        IdRange { first: self.first_trade_id, last: self.last_trade_id }
+    }
+
     fn begin(trade: &Trade, open_us: u64, interval_us: u64) -> Result<Self, ApplyError> {
         let mut candle = Self {
             source: trade.source.clone(),
@@ -419,6 +538,7 @@ impl Candle {
             last_trade_id: trade.id,
             holes: Vec::new(),
             complete: false,
+            clock: ClockState::Ok,
             state: CandleState::Open,
             revision: 0,
         };

@@ -1,10 +1,14 @@
 //! The candles of one scope, for everybody on the runtime who reads them or computes further ones.
 
+use crate::coverage::{Conflict, SourceIds, StoredIds};
 use crate::fenced_log::sqlite::SharedStore;
 use crate::fenced_log::store::{Store, StoreError};
-use crate::ingest::model::Source;
+use crate::ingest::ids::IdSet;
+use crate::ingest::model::{IdRange, Source};
+use crate::session::state::ClockState;
 use crate::warm::cache::{self, Cache};
-use crate::warm::candle::Candle;
+use crate::warm::candle::{Candle, CandleState};
+use crate::warm::damage::Damage;
 use crate::warm::isolated_writer::IsolatedRows;
 use crate::warm::store::{CandleStore, CandleTable, Digest};
 use cryptorun_core::position::Position;
@@ -48,7 +52,38 @@ impl Candles {
 
     /// What readers had lately, in memory.
     pub fn cache(&self) -> &Cache {
-        self.shared.watch()
+        &self.shared.watch().cache
+    }
+
+    pub fn damage(&self) -> &Damage {
+        &self.shared.watch().damage
+    }
+
+    /// Prepares rows of [`Candles::latest`] for a reader. Returns those that may be served, where `complete` also
+    /// requires that the candle is closed and continues its neighbours, and the open times of the others.
+    pub fn for_reader(
+        &self,
+        mut rows: Vec<Candle>,
+        source: &Source,
+        times: Range<u64>,
+        limit: usize,
+    ) -> (Vec<Candle>, Vec<u64>) {
+        let held: IdSet = rows.iter().flat_map(|row| Vec::from(row.ids())).collect();
+        let (lowest, highest) = (held.first().unwrap_or(0), held.last().unwrap_or(0));
+        for row in &mut rows {
+            let first = row.first_trade_id.saturating_sub(1).max(lowest);
+            let last = row.last_trade_id.saturating_add(1).min(highest);
+            row.complete &=
+                row.state != CandleState::Open && held.contains_all(IdRange { first, last });
+        }
+        let from =
+            rows.first().filter(|_| rows.len() >= limit).map_or(times.start, |row| row.open_us);
+        let mut withheld = self.damage().of(source, &(from..times.end));
+        withheld.extend(
+            rows.extract_if(.., |row| row.clock == ClockState::Quarantined).map(|row| row.open_us),
+        );
+        withheld.sort_unstable();
+        (rows, withheld)
     }
 
     /// The latest `limit` candles of a source that open in `times`.
@@ -65,13 +100,16 @@ impl Candles {
         let of = source.clone();
         self.ask(move |store| {
             let at = store.position();
-            if !store.watch().has(&of) {
+            if !store.watch().cache.has(&of) {
                 let newest = store.candles_latest(&of, 0, u64::MAX, cache::OF_ONE)?;
-                if newest.is_empty() {
+                if newest.is_empty() && store.watch().damage.of(&of, &(0..u64::MAX)).is_empty() {
                     let others = store.newest(1)?.into_iter().map(|candle| candle.source);
                     return Ok(CandlesAt { at, others: others.collect(), ..CandlesAt::default() });
                 }
-                store.watch().fill(&of, &newest, at);
+                // With a damaged row left out, the cache would take these for all that there are.
+                if store.watch().damage.of(&of, &(0..u64::MAX)).is_empty() {
+                    store.watch().cache.fill(&of, &newest, at);
+                }
             }
             let rows = store.candles_latest(&of, times.start, times.end, limit)?;
             Ok(CandlesAt { rows, at, others: Vec::new() })
@@ -97,5 +135,19 @@ impl Candles {
             }
             None => self.ask(|store| store.digest()).await,
         }
+    }
+}
+
+#[async_trait::async_trait]
+impl StoredIds for Candles {
+    async fn stored_ids(&self) -> Result<SourceIds, StoreError> {
+        self.ask(|store| store.ids()).await
+    }
+
+    /// A candle's high and low cannot be corrected without its other trades.
+    async fn needed_to_correct(&self, conflict: &Conflict) -> Result<Option<IdSet>, StoreError> {
+        let conflict = conflict.clone();
+        let found = self.ask(move |store| store.holding(&conflict)).await?;
+        Ok(found.filter(|candle| candle.state != CandleState::Open).map(|candle| candle.ids()))
     }
 }

@@ -2,9 +2,12 @@
 //!
 //! A holder seeds its candles from the store, reads its events again from what was acknowledged, and
 //! lets trade ids decide what is new: nothing is counted twice, whoever counted it first. Others
-//! only watch the events: once the chain they follow is past a trade's minute, it is safe elsewhere.
+//! keep their events until the chain that they follow holds those trades.
 
-use crate::events::{Consumer, EventLogError, LoggedEvent};
+mod revisions;
+
+use crate::coverage::{Refill, StoredIds};
+use crate::events::{Consumer, EventLogError, LoggedEvent, trades_of};
 use crate::fenced_log::record::ROWS_MAX;
 use crate::fenced_log::store::StoreError;
 use crate::ingest::feed::FeedEvent;
@@ -12,7 +15,10 @@ use crate::ingest::history::History;
 use crate::ingest::model::Source;
 use crate::replication::forks;
 use crate::scope::ScopeParts;
-use crate::scope::tier::{ForkMergeResult, PendingWrite, Tier, TierError};
+use crate::scope::tier::{
+    EventReader, ForkMergeResult, ForkMerger, Input, PendingWrite, Tier, TierError,
+};
+use crate::session::state::ClockState;
 use crate::warm::batch::encode_rows;
 use crate::warm::candle::{
     Aggregator, ApplyError, Candle, CandleSettings, CandleState, Outcome, SeedError,
@@ -20,7 +26,6 @@ use crate::warm::candle::{
 use crate::warm::candles::Candles;
 use crate::warm::isolated_writer;
 use crate::warm::reconcile::{self, Minute, Prepared};
-use crate::warm::store::CandleStore;
 use async_trait::async_trait;
 use cryptorun_core::position::Hash;
 use cryptorun_core::region::RegionName;
@@ -28,8 +33,9 @@ use cryptorun_core::time::WallTime;
 use cryptorun_core::token::Token;
 use cryptorun_platform::segments::Position;
 use futures_util::future::BoxFuture;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
 /// Read from the queue at once.
@@ -64,8 +70,10 @@ pub struct Feeder {
     /// While it writes.
     candles: Option<Aggregator>,
     /// Changed, and too old to be kept among the candles.
-    past: Vec<Candle>,
-    newest_us: u64,
+    past: BTreeMap<(Source, u64), Candle>,
+    refills: mpsc::Receiver<Refill>,
+    /// Tells what to record about this host's clock in each row.
+    clock: Box<dyn Fn() -> ClockState + Send + Sync>,
 }
 
 /// Candles that are ready to be written.
@@ -83,9 +91,20 @@ impl Feeder {
         settings: CandleSettings,
         stored: Candles,
         history: Arc<dyn History>,
+        refills: mpsc::Receiver<Refill>,
+        clock: Box<dyn Fn() -> ClockState + Send + Sync>,
     ) -> Self {
-        let (candles, past, newest_us) = (None, Vec::new(), 0);
-        Self { consumer, sources, settings, stored, history, candles, past, newest_us }
+        Self {
+            consumer,
+            sources,
+            settings,
+            stored,
+            history,
+            candles: None,
+            past: BTreeMap::new(),
+            refills,
+            clock,
+        }
     }
 
     /// What this region's readers get.
@@ -94,36 +113,25 @@ impl Feeder {
     }
 
     async fn read_in(&mut self, events: Vec<LoggedEvent>) -> Result<(), FeederError> {
+        let Some(candles) = &mut self.candles else {
+            self.consumer.await_trades(trades_of(&events, &self.sources));
+            return Ok(());
+        };
+        let mut old = Vec::new();
         for LoggedEvent { event, .. } in events {
             match event {
                 FeedEvent::Trade(trade, _) if self.sources.contains(&trade.source) => {
-                    self.newest_us = self.newest_us.max(trade.at_us);
-                    let Some(candles) = &mut self.candles else { continue };
-                    if let Outcome::Forgotten { open_us } = candles.apply(&trade)? {
-                        let source = trade.source.clone();
-                        let minute = move |store: &mut CandleStore| {
-                            store.candles(&source, open_us, open_us + 1, 1)
-                        };
-                        let stored = self.stored.ask(minute).await?;
-                        // A minute before anything stored is history that nobody has; it stays so.
-                        if !stored.is_empty() {
-                            candles.seed(stored)?;
-                            candles.apply(&trade)?;
-                        }
+                    if let Outcome::Forgotten { .. } = candles.apply(&trade)? {
+                        old.push(trade);
                     }
                 }
                 FeedEvent::Watermark { source, at_us } if self.sources.contains(&source) => {
-                    if let Some(candles) = &mut self.candles {
-                        candles.advance(&source, at_us);
-                    }
+                    candles.advance(&source, at_us);
                 }
                 _ => {}
             }
         }
-        if self.candles.is_none() {
-            self.consumer.mark(self.newest_us);
-        }
-        Ok(())
+        self.add_old(old).await
     }
 
     async fn compare(&mut self, forked: &Prepared) -> Result<ForkMergeResult, FeederError> {
@@ -139,7 +147,8 @@ impl Feeder {
                     Some(leads) => (CandleState::Revised, leads.revision + 1),
                     None => (CandleState::Closed, 0),
                 };
-                self.past.push(Candle { state, revision, ..old });
+                self.past
+                    .insert((old.source.clone(), old.open_us), Candle { state, revision, ..old });
             }
         }
         Ok(taken)
@@ -152,8 +161,10 @@ impl Feeder {
             return Drained { rows: Vec::new(), watermark: before, upto };
         };
         let mut rows = candles.drain(true);
-        let room = ROWS_MAX.saturating_sub(rows.len()).min(self.past.len());
-        rows.extend(self.past.drain(..room));
+        let room = ROWS_MAX.saturating_sub(rows.len());
+        rows.extend(std::iter::from_fn(|| self.past.pop_first()).take(room).map(|(_, row)| row));
+        let clock = (self.clock)();
+        rows.iter_mut().for_each(|row| row.clock = clock);
         let marks: Option<Vec<u64>> =
             self.sources.iter().map(|source| candles.watermark(source)).collect();
         let watermark = marks.and_then(|marks| marks.into_iter().min()).unwrap_or(0) / 1000;
@@ -163,7 +174,6 @@ impl Feeder {
 
 #[async_trait]
 impl Tier for Feeder {
-    type Input = Vec<LoggedEvent>;
     type Forked = Prepared;
 
     async fn begin(&mut self) -> Result<(), TierError> {
@@ -171,6 +181,9 @@ impl Tier for Feeder {
         let stored = self.stored.ask(move |store| store.newest(keep)).await;
         let mut candles = Aggregator::new(self.settings);
         candles.seed(stored.map_err(FeederError::from)?).map_err(FeederError::from)?;
+        for (source, last) in self.consumer.last_ids() {
+            candles.resume_feed(&source, last);
+        }
         self.candles = Some(candles);
         self.consumer.rewind();
         Ok(())
@@ -182,12 +195,41 @@ impl Tier for Feeder {
         self.consumer.rewind();
     }
 
-    async fn next(&mut self) -> Result<Vec<LoggedEvent>, TierError> {
-        Ok(self.consumer.next(READ_BYTES).await.map_err(FeederError::from)?)
+    async fn drain(&mut self, before: WallTime, _: Token) -> Result<PendingWrite, TierError> {
+        self.release_quarantined().await?;
+        Ok(self.in_flight(before).unwrap_or_default())
     }
 
-    async fn take(&mut self, events: Vec<LoggedEvent>) -> Result<(), TierError> {
-        Ok(self.read_in(events).await?)
+    async fn go_on_isolated(&mut self, parts: &ScopeParts, stop: &CancellationToken) {
+        isolated_writer::run(parts, self, stop).await;
+    }
+
+    fn reader(&mut self) -> Option<&mut dyn EventReader> {
+        Some(self)
+    }
+
+    fn forks(&mut self) -> Option<&mut dyn ForkMerger<Prepared>> {
+        Some(self)
+    }
+}
+
+#[async_trait]
+impl EventReader for Feeder {
+    async fn next(&mut self) -> Result<Input, TierError> {
+        tokio::select! {
+            events = self.consumer.next(READ_BYTES) => Ok(Input::Events(events.map_err(FeederError::from)?)),
+            Some(refill) = self.refills.recv() => Ok(Input::Refill(refill)),
+        }
+    }
+
+    async fn take(&mut self, input: Input) -> Result<(), TierError> {
+        Ok(match input {
+            Input::Events(events) => self.read_in(events).await,
+            Input::Refill(Refill::Missing(trades)) => self.restore(trades).await,
+            Input::Refill(Refill::Corrected { conflict, neighbours }) => {
+                self.correct(*conflict, neighbours).await
+            }
+        }?)
     }
 
     async fn take_all(&mut self) -> Result<(), TierError> {
@@ -200,33 +242,31 @@ impl Tier for Feeder {
         }
     }
 
-    async fn drain(&mut self, before: WallTime, _: Token) -> Result<PendingWrite, TierError> {
-        Ok(self.in_flight(before))
-    }
-
-    fn in_flight(&mut self, before: WallTime) -> PendingWrite {
-        let Drained { rows, watermark, upto } = self.drain_candles(before);
-        let count = u32::try_from(rows.len()).unwrap_or(u32::MAX);
-        PendingWrite { rows: encode_rows(&rows), count, watermark, upto }
-    }
-
-    fn owes(&self) -> bool {
+    fn has_backlog(&self) -> bool {
         !self.past.is_empty()
     }
 
+    fn in_flight(&mut self, before: WallTime) -> Option<PendingWrite> {
+        let Drained { rows, watermark, upto } = self.drain_candles(before);
+        let count = u32::try_from(rows.len()).unwrap_or(u32::MAX);
+        Some(PendingWrite { rows: encode_rows(&rows), count, watermark, upto })
+    }
+
     fn written(&mut self, upto: Position) {
-        self.consumer.acknowledge(upto);
+        if !self.has_backlog() {
+            self.consumer.acknowledge(upto);
+        }
     }
 
-    /// What is well before the watermark is safe elsewhere.
-    fn followed(&mut self, watermark: WallTime) {
-        self.consumer.followed(watermark);
+    async fn followed(&mut self) -> Result<(), TierError> {
+        let stored = self.stored.stored_ids().await.map_err(FeederError::from)?;
+        self.consumer.confirm(&stored);
+        Ok(())
     }
+}
 
-    fn has_room(&self) -> bool {
-        self.consumer.has_room()
-    }
-
+#[async_trait]
+impl ForkMerger<Prepared> for Feeder {
     fn gather(
         &self,
         parts: &ScopeParts,
@@ -242,11 +282,7 @@ impl Tier for Feeder {
         })
     }
 
-    async fn take_in(&mut self, forked: &Prepared) -> Result<ForkMergeResult, TierError> {
+    async fn merge_fork(&mut self, forked: &Prepared) -> Result<ForkMergeResult, TierError> {
         Ok(self.compare(forked).await?)
-    }
-
-    async fn go_on_isolated(&mut self, parts: &ScopeParts, stop: &CancellationToken) {
-        isolated_writer::run(parts, self, stop).await;
     }
 }

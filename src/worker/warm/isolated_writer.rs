@@ -13,7 +13,7 @@
 use crate::fenced_log::record::{Header, Kind, ROWS_MAX};
 use crate::ingest::model::Source;
 use crate::scope::ScopeParts;
-use crate::scope::tier::{Tier, TierError};
+use crate::scope::tier::{EventReader, Tier, TierError};
 use crate::warm::batch::Batch;
 use crate::warm::candle::Candle;
 use crate::warm::candles::Candles;

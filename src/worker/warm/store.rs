@@ -3,17 +3,30 @@
 //! What a row replaced is kept beside it, so that the store can be taken back when records are cut into a
 //! fork.
 //!
-//! Next: `fenced_log/sqlite.rs` for the store beneath, `candles.rs` for those who ask from the runtime.
+//! Each row has a checksum, and reads leave out a row that fails it.
+//!
+//! Next: `store/ids.rs` for the trade ids that it holds, `store/scan.rs` for validation and repair,
+//! `fenced_log/sqlite.rs` for the store beneath, `candles.rs` for those who ask from the runtime.
 
+mod ids;
+pub mod scan;
+
+use crate::coverage::Conflict;
 use crate::fenced_log::record::RecordError;
-use crate::fenced_log::sqlite::{self, Snapshot, SqliteStore, Table};
+use crate::fenced_log::sqlite::{self, RowObserver, Snapshot, SqliteStore, Table};
 use crate::fenced_log::store::{Page, StoreError};
-use crate::ingest::model::Source;
+use crate::ingest::ids::IdSet;
+use crate::ingest::model::{Source, Symbol, VenueId};
+use crate::session::state::ClockState;
 use crate::warm::batch::{self, Batch};
 use crate::warm::cache::Cache;
 use crate::warm::candle::Candle;
+use crate::warm::damage::{Damage, DamagedRow, Flaw};
 use cryptorun_core::position::{Hash, Position};
+use cryptorun_core::token::Token;
+use ids::ids_table;
 use rusqlite::{Connection, OptionalExtension, Transaction, params};
+use std::ops::Range;
 use std::path::Path;
 
 /// A table of candles: those that are served, and a copy that may take their place.
@@ -24,7 +37,8 @@ macro_rules! table {
             $name,
             " (venue INTEGER NOT NULL, symbol TEXT NOT NULL, open_us INTEGER NOT NULL,
                revision INTEGER NOT NULL, state INTEGER NOT NULL, seq INTEGER NOT NULL,
-               row BLOB NOT NULL, PRIMARY KEY (venue, symbol, open_us)) WITHOUT ROWID;"
+               row BLOB NOT NULL, sum INTEGER, quarantined INTEGER,
+               PRIMARY KEY (venue, symbol, open_us)) WITHOUT ROWID;"
         )
     };
 }
@@ -33,17 +47,30 @@ macro_rules! put_into {
         concat!(
             "INSERT OR REPLACE INTO ",
             $name,
-            " (venue, symbol, open_us, revision, state, seq, row)
-             VALUES (?1, ?2, ?3, ?4, ?5, ?6, ?7)"
+            " (venue, symbol, open_us, revision, state, seq, row, sum, quarantined)
+             VALUES (?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8, ?9)"
         )
     };
 }
+/// An index keeps its name when its table is renamed, so it is made after that.
+macro_rules! quarantined_index {
+    () => {
+        "CREATE INDEX IF NOT EXISTS candle_quarantined ON candle (quarantined) WHERE quarantined = 1;"
+    };
+}
+/// The columns that [`verified`] reads.
+macro_rules! select {
+    ($rest:literal) => {
+        concat!("SELECT venue, symbol, open_us, row, sum FROM candle ", $rest)
+    };
+}
+use select;
 const PUT: &str = put_into!("candle");
 const PUT_STAGED: &str = put_into!("staged");
 
 /// By the whole primary key: one seek, and then row after row.
-const PAGE: &str = "SELECT venue, symbol, open_us, row FROM candle
-  WHERE (venue, symbol, open_us) > (?1, ?2, ?3) ORDER BY venue, symbol, open_us";
+const PAGE: &str =
+    select!("WHERE (venue, symbol, open_us) > (?1, ?2, ?3) ORDER BY venue, symbol, open_us");
 
 /// The source after one, by the primary key: a seek each, however many candles there are. In one
 /// query, with both columns compared at once, SQLite would read all candles of the source before.
@@ -51,8 +78,13 @@ const NEXT_SYMBOL: &str =
     "SELECT venue, symbol FROM candle WHERE venue = ?1 AND symbol > ?2 ORDER BY symbol LIMIT 1";
 const NEXT_VENUE: &str =
     "SELECT venue, symbol FROM candle WHERE venue > ?1 ORDER BY venue, symbol LIMIT 1";
-const NEWEST_OF: &str =
-    "SELECT row FROM candle WHERE venue = ?1 AND symbol = ?2 ORDER BY open_us DESC LIMIT ?3";
+const NEWEST_OF: &str = select!("WHERE venue = ?1 AND symbol = ?2 ORDER BY open_us DESC LIMIT ?3");
+const EARLIEST: &str = select!(
+    "WHERE venue = ?1 AND symbol = ?2 AND open_us >= ?3 AND open_us < ?4 ORDER BY open_us LIMIT ?5"
+);
+const LATEST: &str = select!(
+    "WHERE venue = ?1 AND symbol = ?2 AND open_us >= ?3 AND open_us < ?4 ORDER BY open_us DESC LIMIT ?5"
+);
 
 /// One hash over all candles in key order, with their number: equal at equal positions in every
 /// region.
@@ -97,12 +129,7 @@ impl SqliteStore<CandleTable> {
         to_us: u64,
         limit: usize,
     ) -> Result<Vec<Candle>, StoreError> {
-        let sql = "SELECT row FROM candle WHERE venue = ?1 AND symbol = ?2 AND open_us >= ?3
-                   AND open_us < ?4 ORDER BY open_us LIMIT ?5";
-        let clamp = |us: u64| i64::try_from(us).unwrap_or(i64::MAX);
-        let limit = i64::try_from(limit).unwrap_or(i64::MAX);
-        let (venue, symbol) = (source.venue.code(), source.symbol.as_str());
-        self.read(sql, params![venue, symbol, clamp(from_us), clamp(to_us), limit])
+        Ok(self.sound(self.range(EARLIEST, source, from_us..to_us, limit)?))
     }
 
     /// As [`CandleStore::candles`], of more than `limit` the latest.
@@ -113,14 +140,29 @@ impl SqliteStore<CandleTable> {
         to_us: u64,
         limit: usize,
     ) -> Result<Vec<Candle>, StoreError> {
-        let sql =
-            "SELECT row FROM (SELECT row, open_us FROM candle WHERE venue = ?1 AND symbol = ?2
-                   AND open_us >= ?3 AND open_us < ?4 ORDER BY open_us DESC LIMIT ?5)
-                   ORDER BY open_us";
-        let clamp = |us: u64| i64::try_from(us).unwrap_or(i64::MAX);
+        let mut rows = self.sound(self.range(LATEST, source, from_us..to_us, limit)?);
+        rows.reverse();
+        Ok(rows)
+    }
+
+    /// Returns the candle that holds a conflict's trade, at the time of either payload.
+    pub fn holding(
+        &self,
+        Conflict { kept, other, .. }: &Conflict,
+    ) -> Result<Option<Candle>, StoreError> {
+        for at_us in [kept.at_us, other.at_us] {
+            let found = self.candles_latest(&kept.source, 0, at_us.saturating_add(1), 1)?.pop();
+            if let Some(candle) = found.filter(|candle| candle.ids().contains(kept.id)) {
+                return Ok(Some(candle));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Returns some candles that were written under a clock in quarantine.
+    pub fn quarantined(&self, limit: usize) -> Result<Vec<Candle>, StoreError> {
         let limit = i64::try_from(limit).unwrap_or(i64::MAX);
-        let (venue, symbol) = (source.venue.code(), source.symbol.as_str());
-        self.read(sql, params![venue, symbol, clamp(from_us), clamp(to_us), limit])
+        Ok(self.sound(self.read(select!("WHERE quarantined = 1 LIMIT ?1"), [limit])?))
     }
 
     /// The newest `keep` candles of each source: what an aggregator is seeded with.
@@ -129,7 +171,7 @@ impl SqliteStore<CandleTable> {
         let mut found = Vec::new();
         let mut source = (-1, String::new());
         while let Some(next) = self.source_after(&source)? {
-            found.extend(self.read(NEWEST_OF, params![next.0, next.1, keep])?);
+            found.extend(self.sound(self.read(NEWEST_OF, params![next.0, next.1, keep])?));
             source = next;
         }
         Ok(found)
@@ -155,20 +197,88 @@ impl SqliteStore<CandleTable> {
         digest(self.connection()).map_err(|source| self.failed(source))
     }
 
-    fn read(&self, sql: &str, with: impl rusqlite::Params) -> Result<Vec<Candle>, StoreError> {
-        let read = || -> rusqlite::Result<Vec<Vec<u8>>> {
-            self.connection().prepare_cached(sql)?.query_map(with, |row| row.get(0))?.collect()
-        };
-        let rows = read().map_err(|source| self.failed(source))?;
-        rows.iter()
-            .map(|bytes| batch::decode_row(bytes).map_err(|source| self.damaged(source)))
-            .collect()
+    fn range(
+        &self,
+        sql: &str,
+        source: &Source,
+        times: Range<u64>,
+        limit: usize,
+    ) -> Result<Vec<StoredRow>, StoreError> {
+        let clamp = |number: u64| i64::try_from(number).unwrap_or(i64::MAX);
+        let (venue, symbol) = (source.venue.code(), source.symbol.as_str());
+        self.read(
+            sql,
+            params![venue, symbol, clamp(times.start), clamp(times.end), clamp(limit as u64)],
+        )
+    }
+
+    fn read(&self, sql: &str, with: impl rusqlite::Params) -> Result<Vec<StoredRow>, StoreError> {
+        let read = || self.connection().prepare_cached(sql)?.query_map(with, verified)?.collect();
+        let rows: rusqlite::Result<Vec<StoredRow>> = read();
+        rows.map_err(|source| self.failed(source))
+    }
+
+    /// Leaves out the damaged rows, and has them repaired.
+    fn sound(&self, rows: Vec<StoredRow>) -> Vec<Candle> {
+        let sound = |row: StoredRow| row.map_err(|damaged| self.watch().damage.add(damaged)).ok();
+        rows.into_iter().filter_map(sound).map(|(candle, _)| candle).collect()
+    }
+}
+
+/// A candle with its checksum, or why it is not served.
+type StoredRow = Result<(Candle, i64), DamagedRow>;
+
+/// Decodes a row of [`select`]. A row that an earlier program stored has no checksum; its structure is checked.
+fn verified(row: &rusqlite::Row<'_>) -> rusqlite::Result<StoredRow> {
+    let source = source_of(row.get(0)?, row.get_ref(1)?.as_str().unwrap_or_default());
+    let open_us = row.get::<_, i64>(2)?.cast_unsigned();
+    let (bytes, stored) = (
+        row.get_ref(3)?.as_blob().unwrap_or_default(),
+        row.get_ref(4)?.as_i64_or_null().unwrap_or(Some(0)),
+    );
+    let sum = checksum(bytes);
+    let flaw = match batch::decode_row(bytes) {
+        Err(_) => Flaw::Undecodable,
+        Ok(_) if stored.is_some_and(|stored| stored != sum) => Flaw::Checksum,
+        Ok(candle) if Some(&candle.source) != source.as_ref() || candle.open_us != open_us => {
+            Flaw::Malformed
+        }
+        Ok(candle) if stored.is_none() && candle.check_structure().is_err() => Flaw::Malformed,
+        Ok(candle) => return Ok(Ok((candle, sum))),
+    };
+    Ok(Err(DamagedRow { source, open_us, flaw }))
+}
+
+fn source_of(venue: i64, symbol: &str) -> Option<Source> {
+    let venue = VenueId::from_code(venue.try_into().ok()?)?;
+    Some(Source { venue, symbol: Symbol::exact(symbol).ok()? })
+}
+
+fn checksum(bytes: &[u8]) -> i64 {
+    blake3::hash(bytes).as_bytes().first_chunk().map_or(0, |bytes| i64::from_le_bytes(*bytes))
+}
+
+/// What is kept in memory beside the rows.
+#[derive(Clone, Default)]
+pub struct Observers {
+    pub cache: Cache,
+    pub damage: Damage,
+}
+
+impl RowObserver<Candle> for Observers {
+    fn applied(&self, rows: &[Candle], at: Position, token: Token) {
+        self.cache.applied(rows, at, token);
+        rows.iter().for_each(|row| self.damage.clear(&row.source, row.open_us..row.open_us + 1));
+    }
+
+    fn replaced(&self) {
+        self.cache.replaced();
     }
 }
 
 impl Table for CandleTable {
     type Row = Candle;
-    type Observer = Cache;
+    type Observer = Observers;
 
     const SCHEMA: &'static str = concat!(
         table!("candle"),
@@ -176,10 +286,33 @@ impl Table for CandleTable {
            seq INTEGER NOT NULL, venue INTEGER NOT NULL, symbol TEXT NOT NULL, open_us INTEGER NOT NULL,
            old_seq INTEGER, old BLOB, PRIMARY KEY (seq, venue, symbol, open_us)) WITHOUT ROWID;"
     );
-    const STAGE: &'static str = table!("staged");
-    const DROP_STAGED: &'static str = "DROP TABLE IF EXISTS staged;";
-    const TAKE_STAGED: &'static str =
-        "DROP TABLE candle; ALTER TABLE staged RENAME TO candle; DELETE FROM undo;";
+    const STAGE: &'static str = concat!(table!("staged"), ids_table!("staged_ids"));
+    const DROP_STAGED: &'static str =
+        "DROP TABLE IF EXISTS staged; DROP TABLE IF EXISTS staged_ids;";
+    const TAKE_STAGED: &'static str = concat!(
+        "DROP TABLE candle; ALTER TABLE staged RENAME TO candle; DELETE FROM undo;
+         DROP TABLE ids; ALTER TABLE staged_ids RENAME TO ids;",
+        quarantined_index!()
+    );
+
+    /// Earlier programs neither have these columns and ids nor keep them current, and ignore them.
+    fn set_up(db: &mut Connection) -> rusqlite::Result<()> {
+        let tx = db.transaction()?;
+        for table in ["candle", "staged"] {
+            if tx.table_exists(None, table)? && !tx.column_exists(None, table, "sum")? {
+                tx.execute_batch(&format!(
+                    "ALTER TABLE {table} ADD COLUMN sum INTEGER; ALTER TABLE {table} ADD COLUMN quarantined INTEGER;"
+                ))?;
+            }
+        }
+        tx.execute_batch(quarantined_index!())?;
+        ids::set_up(&tx)?;
+        tx.commit()
+    }
+
+    fn positioned(tx: &Transaction<'_>, at: Position) -> rusqlite::Result<()> {
+        ids::positioned(tx, at)
+    }
 
     fn rows(record: &[u8]) -> Result<Vec<Candle>, RecordError> {
         Ok(Batch::decode(record)?.rows)
@@ -198,10 +331,11 @@ impl Table for CandleTable {
          ON c.venue = ?1 AND c.symbol = ?2 AND c.open_us = ?3",
         )?
         .execute(params![key.0, key.1, key.2, seq.cast_signed()])?;
-        insert(tx, PUT, seq, row)
+        replace(tx, &row.source, row.open_us, Some((seq, row)))
     }
 
     fn put_staged(tx: &Transaction<'_>, row: &Candle) -> rusqlite::Result<()> {
+        ids::change(tx, ids::STAGED, &row.source, &IdSet::new(), &row.ids())?;
         insert(tx, PUT_STAGED, 0, row)
     }
 
@@ -212,17 +346,16 @@ impl Table for CandleTable {
     )?;
         let mut rows = query.query([to.cast_signed()])?;
         while let Some(row) = rows.next()? {
-            let key: (u8, String, i64) = (row.get(0)?, row.get(1)?, row.get(2)?);
-            let old: Option<Vec<u8>> = row.get(4)?;
-            match old.as_deref().map(batch::decode_row).and_then(Result::ok) {
-                Some(candle) => insert(tx, PUT, row.get::<_, i64>(3)?.cast_unsigned(), &candle)?,
-                None => {
-                    tx.prepare_cached(
-                        "DELETE FROM candle WHERE venue = ?1 AND symbol = ?2 AND open_us = ?3",
-                    )?
-                    .execute(params![key.0, key.1, key.2])?;
-                }
-            }
+            let Some(source) = source_of(row.get(0)?, &row.get::<_, String>(1)?) else { continue };
+            let seq = row.get::<_, Option<i64>>(3)?.unwrap_or(0).cast_unsigned();
+            let old =
+                row.get::<_, Option<Vec<u8>>>(4)?.and_then(|old| batch::decode_row(&old).ok());
+            replace(
+                tx,
+                &source,
+                row.get::<_, i64>(2)?.cast_unsigned(),
+                old.as_ref().map(|old| (seq, old)),
+            )?;
         }
         tx.execute("DELETE FROM undo WHERE seq > ?1", [to.cast_signed()])?;
         Ok(())
@@ -246,9 +379,12 @@ impl Table for CandleTable {
             if size >= bytes_max {
                 return Ok(Page { rows, next: last });
             }
-            let bytes: Vec<u8> = row.get(3)?;
-            size += bytes.len();
-            rows.push(bytes);
+            // The copy would give a damaged row a new checksum. Its validation fetches the row later.
+            if verified(row)?.is_ok() {
+                let bytes: Vec<u8> = row.get(3)?;
+                size += bytes.len();
+                rows.push(bytes);
+            }
             let key: (i64, String, i64) = (row.get(0)?, row.get(1)?, row.get(2)?);
             last = Some(format!("{} {} {}", key.0, key.1, key.2));
         }
@@ -256,7 +392,30 @@ impl Table for CandleTable {
     }
 }
 
+/// Puts a row of record `seq` in a minute's place, or none, and keeps the ids current.
+fn replace(
+    tx: &Transaction<'_>,
+    source: &Source,
+    open_us: u64,
+    new: Option<(u64, &Candle)>,
+) -> rusqlite::Result<()> {
+    let key = params![source.venue.code(), source.symbol.as_str(), open_us.cast_signed()];
+    let mut old =
+        tx.prepare_cached(select!("WHERE venue = ?1 AND symbol = ?2 AND open_us = ?3"))?;
+    let old = old.query_row(key, verified).optional()?.and_then(Result::ok);
+    let (gone, came) = (old.map(|(old, _)| old.ids()), new.map(|(_, new)| new.ids()));
+    ids::change(tx, ids::CURRENT, source, &gone.unwrap_or_default(), &came.unwrap_or_default())?;
+    match new {
+        Some((seq, row)) => insert(tx, PUT, seq, row),
+        None => {
+            let delete = "DELETE FROM candle WHERE venue = ?1 AND symbol = ?2 AND open_us = ?3";
+            tx.prepare_cached(delete)?.execute(key).map(drop)
+        }
+    }
+}
+
 fn insert(tx: &Transaction<'_>, put: &str, seq: u64, row: &Candle) -> rusqlite::Result<()> {
+    let bytes = batch::encode_row(row);
     tx.prepare_cached(put)?.execute(params![
         row.source.venue.code(),
         row.source.symbol.as_str(),
@@ -264,7 +423,9 @@ fn insert(tx: &Transaction<'_>, put: &str, seq: u64, row: &Candle) -> rusqlite::
         row.revision,
         batch::state_code(row.state),
         seq.cast_signed(),
-        batch::encode_row(row)
+        bytes,
+        checksum(&bytes),
+        (row.clock == ClockState::Quarantined).then_some(1)
     ])?;
     Ok(())
 }
@@ -275,7 +436,6 @@ mod tests {
     use crate::fenced_log::record::{Kind, position_after};
     use crate::fenced_log::store::{Applied, Store as _};
     use crate::warm::batch::tests::{batch, row};
-    use cryptorun_core::token::Token;
 
     fn token() -> Token {
         Token { incarnation: 0, epoch: 1 }

@@ -165,7 +165,7 @@ impl Lab {
                 format!("  cold/global: {{ symbols: [{symbols}]{from}, quotes: true }}\n"),
                 // Often, so that a minute has what else takes a day: merged files, checkpoints, clean-up.
                 format!(
-                    "cold: {{ commit_every: {}ms, look_every: {every}ms, keep: {}ms }}\n",
+                    "cold: {{ commit_every: {}ms, look_every: {every}ms, keep: {}ms }}\nscrub_every: {every}ms\n",
                     every / 2,
                     every * 10,
                 ),

@@ -5,11 +5,13 @@ use super::{Inventory, ReplicaError, TOGETHER, TableReplica};
 use crate::cold::checkpoints;
 use crate::cold::copier::{CopyError, MissingFile};
 use crate::cold::folder::Folder;
-use crate::cold::settled;
-use crate::cold::versions::Entry;
+use crate::cold::versions::{Entry, entries};
+use crate::cold::{TABLES, settled};
 use cryptorun_archive::checkpoint;
 use cryptorun_archive::version::DataFile;
 use cryptorun_core::time::WallTime;
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 
 impl TableReplica {
     /// Shows what may be seen now and is not yet; takes away what left the chain. Whether versions in between
@@ -29,18 +31,21 @@ impl TableReplica {
                 Some(shown) => shown,
                 None => self.copier.in_folder(move |folder| folder.shown(&of, count)).await?,
             };
-            while shown > count {
+            while shown > count && self.was_cut(&table, shown - 1).await {
                 let (of, number) = (table.clone(), shown - 1);
                 self.copier.in_folder(move |folder| folder.hide(&of, number)).await?;
                 tracing::warn!(scope = %self.sink.scope(), table, number, "a version left the chain");
                 shown = number;
                 self.seen().entry(table.clone()).or_default().followed = None;
             }
+            self.set_ahead(&table, shown.saturating_sub(count));
             let done = match settled.filter(|last| *last >= shown) {
                 Some(last) => self.show_new(&table, &mut shown, last, upto).await,
                 None => Ok(false),
             };
-            if known != Some(shown) {
+            let is_uncounted =
+                self.seen().get(&table).is_some_and(|seen| seen.at == WallTime::default());
+            if known != Some(shown) || is_uncounted {
                 self.count(&table, shown).await?;
             }
             has_gaps |= done?;
@@ -53,6 +58,54 @@ impl TableReplica {
             }
         }
         Ok(has_gaps)
+    }
+
+    /// Returns whether a version left the chain as part of a fork. Any other version that this worker's state does
+    /// not know is newer than that state, and stays.
+    async fn was_cut(&self, table: &str, number: u64) -> bool {
+        let forked =
+            self.sink.cut_off().await.into_iter().filter_map(|record| entries(&record).ok());
+        forked
+            .flat_map(|(_, entries)| entries)
+            .any(|it| it.table == table && it.version.number == number)
+    }
+
+    fn set_ahead(&self, table: &str, versions: u64) {
+        let mut seen = self.seen();
+        if versions > 0 || seen.contains_key(table) {
+            let before =
+                std::mem::replace(&mut seen.entry(table.to_owned()).or_default().ahead, versions);
+            if before == 0 && versions > 0 {
+                let scope = self.sink.scope();
+                tracing::warn!(%scope, table, versions, "the table is newer than this worker's state; it stays as it is");
+            }
+        }
+    }
+
+    /// Returns, by table, the versions that readers see beyond those that this worker's state knows.
+    pub async fn versions_ahead(&self) -> Result<BTreeMap<&'static str, Range<u64>>, ReplicaError> {
+        let mut ahead = BTreeMap::new();
+        for table in TABLES {
+            let last = self.copier.versions.ask(move |store| store.last(table)).await?;
+            let known = last.map_or(0, |last| last.version.number + 1);
+            let shown = self.copier.in_folder(move |folder| folder.shown(table, known)).await?;
+            ahead.extend((shown > known).then_some((table, known..shown)));
+        }
+        Ok(ahead)
+    }
+
+    /// Takes those versions from readers. Their entries are kept under `.stage`.
+    pub async fn roll_back(&self) -> Result<(), ReplicaError> {
+        let one = self.showing.lock().await;
+        for (table, versions) in self.versions_ahead().await? {
+            let hide = move |folder: &Folder| {
+                versions.rev().try_for_each(|number| folder.hide(table, number))
+            };
+            self.copier.in_folder(hide).await?;
+            self.seen().remove(table);
+        }
+        drop(one);
+        self.show().await.map(drop)
     }
 
     async fn show_new(
@@ -172,12 +225,26 @@ impl TableReplica {
             .versions
             .ask(move |store| Ok(store.settings(&of, at)?.zip(store.schema(&of, at)?)));
         let Some((settings, schema)) = told.await? else { return Ok(()) };
-        let bytes = checkpoint::write(table, settings, &schema, &files)?;
-        let (of, count) = (table.to_owned(), files.len());
+        let (of, since) =
+            (table.to_owned(), WallTime(at.0.saturating_sub(settings.keep_s.saturating_mul(1000))));
+        let kept = self.copier.versions.ask(move |store| store.files(&of, since)).await?;
+        let live: BTreeSet<&DataFile> = files.iter().map(|(file, _)| file).collect();
+        let removed = kept
+            .into_iter()
+            .filter_map(|it| Some((it.file, it.until.filter(|until| *until <= at)?)));
+        let removed: BTreeMap<DataFile, WallTime> =
+            removed.filter(|(file, _)| !live.contains(file)).collect();
+        let removed: Vec<_> = removed.into_iter().collect();
+        let bytes = checkpoint::write(table, settings, &schema, &files, &removed)?;
+        let (of, count, removed) = (table.to_owned(), files.len(), removed.len());
         let write = move |folder: &Folder| {
             folder.put_checkpoint(&of, number, &bytes)?;
             match is_last {
-                true => folder.point_to(&of, number, &checkpoint::pointer(number, &bytes, count)),
+                true => folder.point_to(
+                    &of,
+                    number,
+                    &checkpoint::pointer(number, &bytes, count, removed),
+                ),
                 false => Ok(()),
             }
         };

@@ -292,7 +292,7 @@ async fn candles_wait_for_a_lost_file_until_it_is_given_up_and_say_that_minutes_
             let path = files[0].file.path();
             std::fs::remove_file(site.folder.path().join(CANDLES).join(&path)).unwrap();
             assert_eq!(site.commit(&mut writer).await, 0, "they wait");
-            site.replica.mark_lost(&path).await.unwrap();
+            site.replica.give_up(&path).await.unwrap();
             let ready = writer.tidy(token(1)).await.unwrap();
             assert_eq!(site.write(ready).await, 1);
         }
@@ -313,7 +313,17 @@ async fn a_table_of_another_program_keeps_its_columns_and_gets_those_that_it_lac
     let settings = Some(TableSettings { created: at, keep_s: KEEP.as_secs() });
     let (files, replaced, ids) = Default::default();
     let (token, previous) = (token(1), Hash::ZERO);
-    let version = Version { number: 0, at, token, previous, settings, files, replaced, ids };
+    let version = Version {
+        notes: Default::default(),
+        number: 0,
+        at,
+        token,
+        previous,
+        settings,
+        files,
+        replaced,
+        ids,
+    };
     let rows = Entry::with_schema(TRADES, version, &old).encode();
     site.write(PendingWrite { rows, count: 1, ..PendingWrite::default() }).await;
 

@@ -10,7 +10,7 @@ use cryptorun_platform::segments;
 use tokio::sync::oneshot;
 
 /// The trades that `Site::hear` brings, as a download has them.
-fn numbered(ids: std::ops::Range<u64>) -> Group {
+pub(super) fn numbered(ids: std::ops::Range<u64>) -> Group {
     let row = |id: u64| Row {
         venue: "kraken".into(),
         symbol: source().symbol,
@@ -48,7 +48,7 @@ async fn bring(site: &Site, writer: &mut TableWriter, by: Token, group: Group) -
         BTreeMap::from([("kraken:BTC/USD".to_owned(), 1_766_015_990_000_000 + 100_000_000)]);
     let (answer, mut answered) = oneshot::channel();
     site.copier.imports.add(Import { groups: vec![group], numbered_from, answer }).ok().unwrap();
-    let ready = writer.take_brought(by).await.unwrap();
+    let ready = writer.import(by).await.unwrap();
     if ready.count > 0 {
         assert!(answered.try_recv().is_err(), "nothing is told before it is written");
         site.write_as(by, ready).await;
@@ -103,7 +103,8 @@ async fn rows_with_and_without_numbers_never_tell_of_the_same_time() {
     // Now the first number is that of 30: what is older may come without, and nothing else.
     let dry = async |group| {
         let session = session();
-        let told = east.copier.import(&east.sink, &session, vec![group], true).await;
+        let told =
+            east.copier.import(&east.sink, &session, vec![group], true, async |_| Ok(())).await;
         told.map(|told| (counts(&told), told[0].overlapping_from))
     };
     let from = Some(WallTime(1_766_015_990_000 + 30_000));

@@ -1,17 +1,29 @@
 //! Two regions have different trades under one id: which of them counts.
 
+use crate::coverage::{self, Decider};
 use crate::hot::Hot;
 use crate::ingest::decimal::render;
-use crate::ingest::model::Trade;
+use crate::ingest::model::{IdRange, Trade};
 use cryptorun_core::region::RegionName;
 use cryptorun_core::time::WallTime;
-use std::collections::BTreeSet;
 
 /// What was found, in words that may be told everywhere that the trades may be.
 pub type Conflict = String;
 
+/// Chooses between two payloads of one trade id when the venue's history cannot.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub enum ConflictPolicy {
+    #[default]
+    TimestampWins,
+    /// That region's payload wins; between two other regions, the later one.
+    PrimaryRegionWins(RegionName),
+    /// Neither wins.
+    ManualReview,
+}
+
 pub struct Resolution {
-    pub leads: Trade,
+    /// `None` where each region keeps its own.
+    pub leads: Option<Trade>,
     pub conflict: Conflict,
 }
 
@@ -30,29 +42,46 @@ pub fn is_same(a: &Trade, b: &Trade) -> bool {
 }
 
 impl Hot {
-    /// What the venue lists counts; where it lists neither, the later one.
+    /// Chooses the payload that the venue lists, or else by the policy, and records the conflict.
     pub(super) async fn settle(&self, own: Trade, other: Trade, region: &RegionName) -> Resolution {
-        let mut listed = None;
-        for at_us in BTreeSet::from([own.at_us, other.at_us]) {
-            let found =
-                self.parts.history.trades(&own.source, at_us, at_us.saturating_add(1)).await;
-            match found {
-                Ok(found) => listed = listed.or(found.into_iter().find(|it| it.id == own.id)),
-                Err(why) => {
-                    tracing::warn!(source = %own.source, id = own.id, why, "the venue does not say which trade it was");
-                }
-            }
-        }
-        let by = if listed.is_some() { "the venue lists" } else { "the later one counts:" };
-        let later = if is_later(&other, &own) { &other } else { &own };
-        let leads = listed.unwrap_or_else(|| later.clone());
         let (source, id, here) = (&own.source, own.id, &self.parts.region);
+        let times_us = own.at_us.min(other.at_us)..=own.at_us.max(other.at_us);
+        let listed = self
+            .parts
+            .history
+            .trades_by_id(source, IdRange { first: id, last: id }, times_us)
+            .await;
+        let listed = listed.map(|listed| listed.trades.into_iter().next()).unwrap_or_else(|why| {
+            tracing::warn!(%source, id, why, "the venue does not say which trade it was");
+            None
+        });
+        let (decided_by, kept, by) = match (listed, &self.parts.conflicts) {
+            (Some(listed), _) => (Decider::Venue, listed, "the venue lists"),
+            (None, ConflictPolicy::ManualReview) => (Decider::ManualReview, own.clone(), ""),
+            (None, ConflictPolicy::PrimaryRegionWins(primary))
+                if [here, region].contains(&primary) =>
+            {
+                let kept = if primary == here { &own } else { &other };
+                (Decider::PrimaryRegion, kept.clone(), "the primary region's counts:")
+            }
+            (None, _) => {
+                let later = if is_later(&other, &own) { &other } else { &own };
+                (Decider::Timestamp, later.clone(), "the later one counts:")
+            }
+        };
+        let leads = Some(kept.clone()).filter(|_| decided_by != Decider::ManualReview);
+        let outcome = leads
+            .as_ref()
+            .map_or("both are kept for review".to_owned(), |it| format!("{by} {}", shown(it)));
         let conflict = format!(
-            "{source} {id} is {} in {here} and {} in {region}; {by} {}",
+            "{source} {id} is {} in {here} and {} in {region}; {outcome}",
             shown(&own),
-            shown(&other),
-            shown(&leads)
+            shown(&other)
         );
+        let other = if is_same(&kept, &other) { own } else { other };
+        let found_at = self.parts.session.cluster_time();
+        self.ledger.add_conflict(coverage::Conflict { kept, other, decided_by, found_at });
+        self.conflict_found.notify_one();
         Resolution { leads, conflict }
     }
 }

@@ -165,15 +165,10 @@ impl<'a> CompareSession<'a> {
         if theirs.len() != self.spans.len() {
             return Err(CompareError::OutOfTurn);
         }
-        let owed =
-            |(own, theirs): (&Digest, &Vec<IdRange>)| without(own.ids(), theirs.iter().copied());
-        let owed = self.digests.iter().zip(&theirs).map(owed).collect();
-        let lacks = |(own, theirs): (&Digest, Vec<IdRange>)| {
-            let mut all = IdSet::new();
-            theirs.into_iter().for_each(|ids| all.insert_range(ids));
-            without(&all, own.ids().ranges())
-        };
-        let lacks: Vec<IdSet> = self.digests.iter().zip(theirs).map(lacks).collect();
+        let theirs: Vec<IdSet> = theirs.into_iter().map(IdSet::from).collect();
+        let pairs = || self.digests.iter().map(Digest::ids).zip(&theirs);
+        let owed = pairs().map(|(own, theirs)| own.without(theirs)).collect();
+        let lacks: Vec<IdSet> = pairs().map(|(own, theirs)| theirs.without(own)).collect();
         let stored_again: Vec<IdSet> =
             self.digests.iter().map(|digest| digest.again().clone()).collect();
         let Self { hot, region, tally, says, hears, spans, digests, again } = self;
@@ -243,8 +238,8 @@ impl<'a> CompareSession<'a> {
             let Resolution { leads, conflict } =
                 self.hot.settle(own.clone(), other.clone(), self.region).await;
             self.tally.send_modify(|tally| tally.conflicts.push(conflict));
-            ours.extend(Some(leads.clone()).filter(|leads| leads != own));
-            for_them.extend(Some(leads).filter(|leads| *leads != other));
+            ours.extend(leads.clone().filter(|leads| leads != own));
+            for_them.extend(leads.filter(|leads| *leads != other));
         }
         self.hot.repair(self.region, ours).await?;
         self.says.all(for_them).await
@@ -366,16 +361,8 @@ fn keyed(trade: Trade) -> ((Source, u64), Trade) {
     ((trade.source.clone(), trade.id), trade)
 }
 
-fn without(all: &IdSet, some: impl Iterator<Item = IdRange>) -> IdSet {
-    let mut rest = all.clone();
-    some.for_each(|ids| rest.remove_range(ids));
-    rest
-}
-
 fn whole((_, ids): &(Source, IdRange)) -> IdSet {
-    let mut all = IdSet::new();
-    all.insert_range(*ids);
-    all
+    IdSet::span(ids.first, ids.last)
 }
 
 /// A way through the event log for some ids of each span.

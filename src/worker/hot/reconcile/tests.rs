@@ -6,6 +6,7 @@ use crate::hot::HotParts;
 use crate::hot::tests::{parts, scope, source, trade};
 use crate::ingest::feed::{FeedEvent, Via};
 use crate::ingest::history::History;
+use crate::ingest::history::ListedTrades;
 use crate::ingest::model::{Trade, VenueId};
 use crate::ingest::region_updates::{RegionUpdate, Update};
 use crate::ingest::session::Feed;
@@ -18,6 +19,7 @@ use cryptorun_platform::disk::SimDisk;
 use cryptorun_platform::net::{CallError, Peers};
 use cryptorun_platform::segments::{Driver, Owner};
 use cryptorun_platform::spawn::TokioSpawn;
+use std::ops::RangeInclusive;
 use std::sync::OnceLock;
 use tokio::sync::mpsc;
 
@@ -53,6 +55,16 @@ impl History for Listed {
     async fn trades(&self, _: &Source, from_us: u64, to_us: u64) -> Result<Vec<Trade>, String> {
         let within = |trade: &&Trade| (from_us..to_us).contains(&trade.at_us);
         Ok(self.0.iter().filter(within).cloned().collect())
+    }
+
+    async fn trades_by_id(
+        &self,
+        _: &Source,
+        ids: IdRange,
+        _: RangeInclusive<u64>,
+    ) -> Result<ListedTrades, String> {
+        let trades = self.0.iter().filter(|trade| ids.contains(trade.id)).cloned().collect();
+        Ok(ListedTrades { trades, answered_to: ids.last })
     }
 }
 

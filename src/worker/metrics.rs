@@ -1,8 +1,9 @@
 //! What the metrics page says of a worker's data.
 
-use super::{Api, Rows};
+use crate::assembly::Shared;
 use crate::ingest::feed::SetAsideCause;
-use crate::ingest::model::IdRange;
+use crate::scope::handle::Rows;
+use crate::service_levels::missing_trades;
 use cryptorun_core::scope::{ScopeId, Tier};
 use cryptorun_core::time::Millis;
 use cryptorun_platform::metrics::Metrics;
@@ -11,9 +12,9 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 /// Keeps the figures of the metrics page current.
-pub fn export(api: &Api) {
-    let known = api.clone();
-    let metrics = api.metrics.clone();
+pub fn export(worker: &Shared) {
+    let known = worker.clone();
+    let metrics = worker.metrics.clone();
     metrics.on_render(move |page| {
         let own = known.region.as_str();
         // The source of a series changes with the primary; the old series must not linger.
@@ -38,15 +39,13 @@ pub fn export(api: &Api) {
             page.authority_epoch.set([tier, group], facts.token.epoch as f64);
             match known.session.holds(scope) {
                 Some(held) => {
-                    let left = held.deadline.saturating_sub(known.clock.boot().0);
+                    let left = held.deadline.saturating_sub(known.platform.clock.boot().0);
                     let left = Duration::from_nanos(left).as_secs_f64();
                     page.lease_remaining_seconds.set([tier, group], left);
                 }
                 None => page.lease_remaining_seconds.remove([tier, group]),
             }
-            if view.degraded.is_some() {
-                page.data_consistency_errors_total.record(["chain"], 1);
-            }
+            handle.refresh_checks(&known.session, known.platform.clock.boot());
             match &handle.rows {
                 Rows::Candles(candles) => {
                     let (reads, _) = candles.cache().reads();
@@ -55,8 +54,11 @@ pub fn export(api: &Api) {
                 }
                 Rows::Tables(replica) => {
                     for table in replica.inventory().values() {
-                        lacking(scope.tier, table.missing, table.files);
+                        lacking(scope.tier, table.missing.max(table.damaged), table.files);
                     }
+                    let totals = replica.damage.totals();
+                    page.history_files_total.record([group, own, "damaged"], totals.damaged);
+                    page.history_files_total.record([group, own, "repaired"], totals.repaired);
                 }
                 Rows::None => {}
             }
@@ -65,16 +67,16 @@ pub fn export(api: &Api) {
             page.replication_lag_seconds.set([tier, own, &source], seconds(age));
         }
         feeds(&known, page);
+        event_log(&known, page);
+        service_levels(&known, page);
         for view in known.hot.streams() {
             let venue = view.source.venue.as_str();
             let lag = known.hot.lag(&view.source);
             lags.entry(venue)
                 .and_modify(|longest: &mut Duration| *longest = lag.max(*longest))
                 .or_insert(lag);
-            // Lost trades are counted separately: nothing can bring them, so this ratio would never recover.
-            let count = |ranges: &[IdRange]| ranges.iter().map(IdRange::count).sum::<u64>();
-            let missing = count(&view.missing).saturating_sub(count(&view.lost));
-            lacking(Tier::Hot, missing, missing + view.count as u64);
+            let (missing, all) = missing_trades(&view);
+            lacking(Tier::Hot, missing, all);
         }
         for (venue, lag) in lags {
             page.replication_lag_seconds.set([Tier::Hot.as_str(), own, venue], lag.as_secs_f64());
@@ -100,15 +102,42 @@ pub fn export(api: &Api) {
     });
 }
 
-fn feeds(api: &Api, page: &Metrics) {
-    let region = api.region.as_str();
-    for (venue, report) in api.hot.feeds() {
+fn event_log(worker: &Shared, page: &Metrics) {
+    let (region, status, skipped) =
+        (worker.region.as_str(), worker.log.status(), worker.log.skipped_bytes());
+    page.event_log_fill_ratio.set([region], ratio(status.waiting_bytes, status.bytes_max));
+    for (consumer, bytes) in worker.log.needs() {
+        page.event_log_backlog_bytes.set([region, &consumer], ratio(bytes, 1));
+        page.event_log_skipped_bytes_total
+            .record([region, &consumer], skipped.get(&consumer).copied().unwrap_or(0));
+    }
+}
+
+fn service_levels(worker: &Shared, page: &Metrics) {
+    let region = worker.region.as_str();
+    for sample in worker.service_levels.sample(worker) {
+        let labels = [sample.objective.as_str(), region];
+        page.slo_breach_seconds.set(labels, seconds(sample.breached_for.unwrap_or_default()));
+        sample.last_recovery.inspect(|took| page.slo_recovery_seconds.set(labels, seconds(*took)));
+    }
+    page.link_lagging.clear();
+    for ((tier, source), is_lagging) in worker.links() {
+        page.link_lagging.set([tier.as_str(), region, &source], f64::from(u8::from(is_lagging)));
+    }
+}
+
+fn feeds(worker: &Shared, page: &Metrics) {
+    let region = worker.region.as_str();
+    for (venue, report) in worker.hot.feeds() {
         let labels = [region, venue.as_str()];
         page.venue_maintenance.set(labels, f64::from(u8::from(report.maintenance.is_some())));
-        let paused = report.rest_paused_until - api.clock.boot();
+        let paused = report.rest_paused_until - worker.platform.clock.boot();
         page.venue_rest_paused_seconds.set(labels, paused.as_secs_f64());
         let pairs = || report.symbols.values();
-        page.trades_lost_total.record(labels, pairs().map(|pair| pair.ids_lost).sum());
+        page.trades_lost_total.record(
+            labels,
+            pairs().map(|pair| pair.ids_lost).sum::<u64>() + worker.hot.lost(venue),
+        );
         // A count that rose from zero at every start would look like newly halted pairs.
         if pairs().next().is_none() || !pairs().all(|pair| pair.is_listing_known) {
             continue;
@@ -132,9 +161,27 @@ fn ratio(part: u64, all: u64) -> f64 {
     part as f64 / all.max(1) as f64
 }
 
-impl Api {
+impl Shared {
+    /// Returns, by tier and source, whether a link's delivery delay is above its `lag_threshold_ms`. The source is a
+    /// venue for the hot tier, and the holder's region for the others.
+    pub(crate) fn links(&self) -> BTreeMap<(Tier, String), bool> {
+        let (mut links, (active_active, active_passive)) = (BTreeMap::new(), self.lag_thresholds);
+        for source in self.hot.sources() {
+            *links.entry((Tier::Hot, source.venue.to_string())).or_default() |=
+                Millis::from(self.hot.lag(source)) > active_active;
+        }
+        for (scope, handle) in self.handles.iter().filter(|(scope, _)| scope.tier != Tier::Hot) {
+            let (source, delivery) = (self.primary_region(scope), handle.status.borrow().delivery);
+            if source != self.region.as_str() {
+                *links.entry((scope.tier, source)).or_default() |=
+                    delivery.is_some_and(|delay| delay > active_passive);
+            }
+        }
+        links
+    }
+
     /// The region whose epoch is the last known one.
-    fn primary_region(&self, scope: &ScopeId) -> String {
+    pub(crate) fn primary_region(&self, scope: &ScopeId) -> String {
         self.session
             .directive(scope)
             .and_then(|directive| Some(directive.epochs.last()?.region.to_string()))

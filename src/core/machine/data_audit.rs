@@ -1,0 +1,60 @@
+//! Audit entries about the data plane: validation results, and destructive requests to workers.
+
+use super::{ApplyContext, Machine};
+use crate::checks::{CHECKS_SINCE, Check};
+use crate::command::{Answer, AuditDataAct, Outcome};
+use crate::refusal::Refusal;
+use crate::region::RegionName;
+use crate::report::ScopeReport;
+use crate::scope::ScopeId;
+use crate::wire::DataAct;
+
+const ACTIONS: [&str; 3] = ["import", "mark_lost", "roll_back"];
+const TEXT_BYTES_MAX: usize = 2_000;
+
+impl Machine {
+    pub(super) fn audit_data_act(
+        &mut self,
+        context: &mut ApplyContext,
+        asked: &AuditDataAct,
+    ) -> Answer {
+        self.worker_itself(context, &asked.session)?;
+        let DataAct { scope, action, by, detail } = &asked.act;
+        self.scope(scope)?;
+        let fits = |text: &String| text.len() <= TEXT_BYTES_MAX && !text.contains(char::is_control);
+        if !ACTIONS.contains(&action.as_str()) || !fits(by) || !fits(detail) {
+            let why =
+                format!("must be one of {}, in at most {TEXT_BYTES_MAX} bytes", ACTIONS.join(", "));
+            return Err(Refusal::Invalid { what: "the act".to_owned(), why });
+        }
+        self.note(context, action, &scope.to_string(), &format!("by {by}: {detail}"));
+        Ok(Outcome::Done)
+    }
+
+    /// Notes each check that begins to fail or stops failing.
+    pub(super) fn audit_checks(
+        &mut self,
+        context: &mut ApplyContext,
+        (scope, region): (&ScopeId, &RegionName),
+        before: Option<&ScopeReport>,
+        after: &ScopeReport,
+    ) {
+        let is_unchanged = before.is_some_and(|before| before.checks == after.checks);
+        if is_unchanged || !self.has_cluster_version(CHECKS_SINCE) {
+            return;
+        }
+        let is_audited = |check: Check| check.is_about_integrity() || check == Check::Writable;
+        for (check, result) in after.results().filter(|(check, _)| is_audited(*check)) {
+            let failed = before.and_then(|it| it.check(check)).is_some_and(|it| it.is_failure());
+            let (action, detail) = match (failed, result.is_failure(), result.cause()) {
+                (false, true, cause) => ("check_failed", format!("{check} in {region}: {cause}")),
+                (true, false, "") => ("check_cleared", format!("{check} in {region} passes")),
+                (true, false, cause) => {
+                    ("check_cleared", format!("{check} in {region} is inconclusive: {cause}"))
+                }
+                _ => continue,
+            };
+            self.note(context, action, &scope.to_string(), &detail);
+        }
+    }
+}

@@ -1,0 +1,135 @@
+//! Coverage, validation and service levels, as a worker reports them.
+
+use super::{HotTrade, IdSpan};
+use crate::checks::CheckStatus;
+use crate::region::RegionName;
+use crate::scope::ScopeId;
+use crate::slo::Objective;
+use crate::time::{Millis, WallTime};
+use serde::{Deserialize, Serialize};
+use std::fmt;
+
+/// `GET /v1/data/coverage`: which trades of one venue and symbol a region holds in one scope.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct SourceCoverage {
+    /// The region that answers.
+    pub region: RegionName,
+    /// The scope; `hot/REGION` stands for the region's event log.
+    pub scope: ScopeId,
+    /// The venue.
+    pub venue: String,
+    /// The symbol.
+    pub symbol: String,
+    /// The summary of the fields below.
+    pub state: CoverageState,
+    /// The trade ids that should be stored by now; absent before the first trade.
+    pub expected: Option<IdSpan>,
+    /// Expected trades that are not stored and may still be recovered.
+    pub holes: Vec<MissingTrades>,
+    /// Trades that no region and no venue could supply.
+    pub lost: Vec<MissingTrades>,
+    /// The time up to which the venue has confirmed that it issued no further trade.
+    pub confirmed_to: WallTime,
+}
+
+/// The state of one source in one scope, from best to worst.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub enum CoverageState {
+    /// Every expected trade is stored.
+    Complete,
+    /// Complete, and the venue confirms that there was no recent trade.
+    Quiet,
+    /// Some trades are lost for good; all others are stored.
+    Lost,
+    /// The region has no recent confirmation from the venue or from another region.
+    Unknown,
+    /// Some trades are missing and are being fetched.
+    Repairing,
+}
+
+impl fmt::Display for CoverageState {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.pad(match self {
+            Self::Complete => "complete",
+            Self::Quiet => "quiet",
+            Self::Lost => "lost",
+            Self::Unknown => "unknown",
+            Self::Repairing => "repairing",
+        })
+    }
+}
+
+/// Consecutive trades that are not stored.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct MissingTrades {
+    /// Their ids.
+    pub ids: IdSpan,
+    /// They happened at or after this time.
+    pub from: WallTime,
+    /// They happened at or before this time.
+    pub to: WallTime,
+}
+
+/// `GET /v1/data/conflicts`: two regions had different trades under one id.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct TradeConflict {
+    /// The venue.
+    pub venue: String,
+    /// The symbol.
+    pub symbol: String,
+    /// The trade that counts.
+    pub kept: HotTrade,
+    /// The other one.
+    pub other: HotTrade,
+    /// `venue`, `timestamp_wins` or `primary_region_wins`; `manual_review` where both remain.
+    pub decided_by: String,
+}
+
+/// `GET /v1/data/checks`: the validation results of one region's copy of a scope.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct ScopeChecks {
+    /// The region that answers.
+    pub region: RegionName,
+    /// The scope.
+    pub scope: ScopeId,
+    /// The latest result of each check.
+    pub checks: Vec<CheckStatus>,
+}
+
+/// `GET /v1/slo`: one service level as a worker measures it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct SloSample {
+    /// The region that answers.
+    pub region: RegionName,
+    /// The objective.
+    pub objective: Objective,
+    /// The worst value, in milliseconds or parts per million; absent where there is too little to measure.
+    pub value: Option<u64>,
+    /// The symbol, scope or table with that value.
+    pub subject: String,
+    /// How long the current breach has lasted.
+    pub breached_for: Option<Millis>,
+    /// How long the last finished breach lasted.
+    pub last_recovery: Option<Millis>,
+}
+
+/// `POST /v1/sessions/{id}/acts`: a destructive request that a worker is about to carry out.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct DataAct {
+    /// The scope whose data changes.
+    pub scope: ScopeId,
+    /// The audit action, such as `import` or `mark_lost`.
+    pub action: String,
+    /// The person or service that asked the worker.
+    pub by: String,
+    /// What will change.
+    pub detail: String,
+}

@@ -1,0 +1,64 @@
+//! Coverage, validation results, conflicts and service levels of this region.
+
+use super::{Api, Refusal, problem};
+use crate::coverage::Conflict;
+use axum::Json;
+use axum::extract::{ConnectInfo, State};
+use cryptorun_core::checks::CheckStatus;
+use cryptorun_core::scope::{ScopeId, Tier};
+use cryptorun_core::wire::{ScopeChecks, SloSample, SourceCoverage, TradeConflict};
+use cryptorun_platform::net::Peer;
+
+/// Ids and times may leave a region, as counts and hashes may; the names of resident symbols may not.
+pub(super) async fn coverage(
+    State(api): State<Api>,
+    ConnectInfo(peer): ConnectInfo<Peer>,
+) -> Result<Json<Vec<SourceCoverage>>, Refusal> {
+    let rows =
+        api.coverage.report().await.map_err(|error| problem(500, "store", &error.to_string()))?;
+    let shown =
+        rows.into_iter().filter(|(_, row)| api.access.reads(&peer.id, Some(&row.scope)).is_ok());
+    let shown = shown.map(|(source, row)| match api.hot.leaves(&source, &peer.id.region) {
+        Ok(()) => row,
+        Err(_) => SourceCoverage { symbol: "(resident)".to_owned(), ..row },
+    });
+    Ok(Json(shown.collect()))
+}
+
+pub(super) async fn checks(
+    State(api): State<Api>,
+    ConnectInfo(peer): ConnectInfo<Peer>,
+) -> Json<Vec<ScopeChecks>> {
+    let readable =
+        api.handles.iter().filter(|(scope, _)| api.access.reads(&peer.id, Some(scope)).is_ok());
+    let scopes = readable.map(|(scope, handle)| {
+        handle.refresh_checks(&api.session, api.platform.clock.boot());
+        let checks = handle
+            .results
+            .latest()
+            .into_iter()
+            .map(|(check, result)| CheckStatus::new(check, &result));
+        ScopeChecks { region: api.region.clone(), scope: scope.clone(), checks: checks.collect() }
+    });
+    Json(scopes.collect())
+}
+
+pub(super) async fn conflicts(
+    State(api): State<Api>,
+    ConnectInfo(peer): ConnectInfo<Peer>,
+) -> Json<Vec<TradeConflict>> {
+    let may_leave =
+        |conflict: &&Conflict| api.hot.leaves(&conflict.kept.source, &peer.id.region).is_ok();
+    Json(api.coverage.conflicts().iter().filter(may_leave).map(Conflict::shown).collect())
+}
+
+pub(super) async fn service_levels(
+    State(api): State<Api>,
+    ConnectInfo(peer): ConnectInfo<Peer>,
+) -> Json<Vec<SloSample>> {
+    let readable =
+        |tier: Tier| api.access.reads(&peer.id, Some(&ScopeId::new(tier, "global"))).is_ok();
+    let mut samples = api.service_levels.sample(&api);
+    samples.retain(|sample| sample.objective.thresholds().tier.is_none_or(readable));
+    Json(samples)
+}

@@ -1,0 +1,94 @@
+//! The table of the worker's routes: each with the role that it needs, and the tier that the role must cover.
+//!
+//! The rules are those of the nodes (`Access::may`). A route that names no tier serves several, and its handler
+//! checks each scope.
+
+use super::{Api, Refusal, cold, data, feeds, hot, problem, stream, warm};
+use axum::Router;
+use axum::extract::{ConnectInfo, DefaultBodyLimit, Request, State};
+use axum::http::Method;
+use axum::middleware::{self, Next};
+use axum::response::{IntoResponse, Response};
+use axum::routing::{MethodRouter, get, post};
+use cryptorun_archive::import::batch::BYTES_MAX;
+use cryptorun_core::people::Role::{self, Admin, Operator, Reader};
+use cryptorun_core::scope::ScopeId;
+use cryptorun_core::scope::Tier::{self, Cold, Hot, Warm};
+use cryptorun_platform::net::Peer;
+use std::time::Duration;
+
+/// Longer than a digest of the largest table takes.
+const ANSWER_WITHIN: Duration = Duration::from_secs(120);
+
+pub(super) struct Route {
+    pub method: Method,
+    pub path: &'static str,
+    pub role: Role,
+    pub tier: Option<Tier>,
+    handler: MethodRouter<Api>,
+}
+
+pub(super) fn table() -> Vec<Route> {
+    macro_rules! routes {
+        ($($method:ident $verb:ident $path:literal $role:ident $tier:expr => $handler:path;)*) => {
+            vec![$(Route { method: Method::$method, path: $path, role: $role, tier: $tier, handler: $verb($handler) }),*]
+        };
+    }
+    routes! {
+        GET get "/v1/hot/trades" Reader Some(Hot) => hot::trades;
+        GET get "/v1/hot/quotes" Reader Some(Hot) => hot::quotes;
+        GET get "/v1/hot/traffic" Reader Some(Hot) => hot::traffic;
+        GET get "/v1/hot/feeds" Reader Some(Hot) => feeds::feeds;
+        GET get "/v1/hot/pairs" Reader Some(Hot) => hot::pairs;
+        GET get "/v1/hot/stream" Reader Some(Hot) => stream::stream;
+        GET get "/v1/hot/streams" Reader Some(Hot) => hot::streams;
+        GET get "/v1/hot/reconciliation" Reader Some(Hot) => hot::reconciliation;
+        POST post "/v1/hot/reconciliation" Operator Some(Hot) => hot::reconcile;
+        GET get "/v1/warm/candles" Reader Some(Warm) => warm::candles;
+        GET get "/v1/warm/digest" Reader Some(Warm) => warm::digest;
+        GET get "/v1/warm/cache" Reader Some(Warm) => warm::cache;
+        GET get "/v1/warm/forks" Reader None => super::forks;
+        GET get "/v1/warm/reconciliation" Reader None => super::reconciliation;
+        GET get "/v1/cold/tables" Reader Some(Cold) => cold::tables;
+        POST post "/v1/cold/backfill" Operator Some(Cold) => cold::backfill;
+        POST post "/v1/cold/verify" Operator Some(Cold) => cold::verify;
+        POST post "/v1/cold/lost" Admin Some(Cold) => cold::lost;
+        POST post "/v1/cold/import" Admin Some(Cold) => cold::import;
+        POST post "/v1/cold/rollback" Admin Some(Cold) => cold::roll_back;
+        GET get "/v1/data/coverage" Reader None => data::coverage;
+        GET get "/v1/data/checks" Reader None => data::checks;
+        GET get "/v1/data/conflicts" Reader Some(Hot) => data::conflicts;
+        GET get "/v1/slo" Reader None => data::service_levels;
+        GET get "/v1/journal" Reader None => super::journal;
+        GET get "/v1/beliefs" Reader None => super::beliefs;
+        GET get "/v1/certs" Reader None => super::certs;
+    }
+}
+
+pub(super) fn router(api: &Api) -> Router<Api> {
+    let add = |router: Router<Api>, Route { method, path, role, tier, handler }| {
+        let guard = middleware::from_fn_with_state((api.clone(), role, tier), guard);
+        let body_max = if method == Method::POST && role == Admin { BYTES_MAX } else { 0 };
+        router.route(path, handler.layer(DefaultBodyLimit::max(body_max)).route_layer(guard))
+    };
+    table().into_iter().fold(Router::new(), add)
+}
+
+/// Rejects a caller without the role, and ends a request that takes too long.
+async fn guard(
+    State((api, role, tier)): State<(Api, Role, Option<Tier>)>,
+    ConnectInfo(peer): ConnectInfo<Peer>,
+    request: Request,
+    next: Next,
+) -> Response {
+    // Grants name tiers, not groups.
+    let scope = tier.map(|tier| ScopeId::new(tier, "global"));
+    if let Err(denied) = api.access.may(&peer.id, role, scope.as_ref()) {
+        tracing::debug!(who = %peer.id, path = request.uri().path(), why = %denied, "request rejected");
+        return Refusal::from(denied).into_response();
+    }
+    tokio::time::timeout(ANSWER_WITHIN, next.run(request)).await.unwrap_or_else(|_| {
+        let text = format!("no answer within {} s", ANSWER_WITHIN.as_secs());
+        problem(503, "too_slow", &text).into_response()
+    })
+}

@@ -1,0 +1,107 @@
+//! History files that were found damaged or gone, and their repair: logged, counted, and kept for the SLO.
+
+use cryptorun_archive::version::DataFile;
+use cryptorun_core::scope::ScopeId;
+use cryptorun_platform::clock::{BootTime, Clock};
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+use tokio::sync::Notify;
+
+/// Damage counts against the integrity SLO for this many looks at the files: an hour with the shipped interval.
+const LOOKS_COUNTED: u32 = 12;
+
+pub struct DamageLog {
+    scope: ScopeId,
+    clock: Arc<dyn Clock>,
+    counted_for: Duration,
+    state: Mutex<State>,
+    changed: Notify,
+    rescan: Notify,
+}
+
+#[derive(Default)]
+struct State {
+    /// By table and path: when it was found, and whether it is repaired.
+    files: BTreeMap<(String, String), (BootTime, bool)>,
+    totals: DamageTotals,
+    /// The newest finding that validation has not seen.
+    unreported: Option<String>,
+}
+
+/// Files since the start.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct DamageTotals {
+    pub damaged: u64,
+    pub repaired: u64,
+}
+
+impl DamageLog {
+    pub fn new(scope: ScopeId, clock: Arc<dyn Clock>, look_every: Duration) -> Self {
+        let (state, changed, rescan) = Default::default();
+        Self {
+            scope,
+            clock,
+            counted_for: look_every.saturating_mul(LOOKS_COUNTED),
+            state,
+            changed,
+            rescan,
+        }
+    }
+
+    /// Records damage, unless the file is known to be still unrepaired.
+    pub fn found(&self, table: &str, file: &DataFile) {
+        let (mut state, path) = (self.state(), file.path());
+        let known =
+            state.files.insert((table.to_owned(), path.clone()), (self.clock.boot(), false));
+        if known.is_none_or(|(_, is_repaired)| is_repaired) {
+            tracing::warn!(scope = %self.scope, table, file = path, rows = file.rows, "history file is damaged or gone");
+            state.totals.damaged += 1;
+            state.unreported = Some(format!("{table}/{path} was damaged or gone"));
+            self.changed.notify_one();
+        }
+    }
+
+    pub fn repaired(&self, table: &str, file: &DataFile) {
+        let (mut state, path) = (self.state(), file.path());
+        let known = state.files.get_mut(&(table.to_owned(), path.clone()));
+        if known.is_some_and(|(_, is_repaired)| !std::mem::replace(is_repaired, true)) {
+            tracing::info!(scope = %self.scope, table, file = path, "history file repaired from another region");
+            state.totals.repaired += 1;
+        }
+    }
+
+    /// Returns how many files of a table were recently found damaged.
+    pub fn recent(&self, table: &str) -> u64 {
+        let (mut state, now) = (self.state(), self.clock.boot());
+        state.files.retain(|_, (at, _)| now - *at < self.counted_for);
+        state.files.keys().filter(|(of, _)| of == table).count() as u64
+    }
+
+    pub fn totals(&self) -> DamageTotals {
+        self.state().totals
+    }
+
+    /// Returns a description of damage found since the last call.
+    pub fn take_unreported(&self) -> Option<String> {
+        self.state().unreported.take()
+    }
+
+    /// Returns once further damage has been found.
+    pub async fn changed(&self) {
+        self.changed.notified().await;
+    }
+
+    /// Has all files looked for now, so that the inventory shows what is missing.
+    pub fn rescan(&self) {
+        self.rescan.notify_one();
+    }
+
+    pub(super) async fn rescan_wanted(&self) {
+        self.rescan.notified().await;
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}

@@ -1,0 +1,49 @@
+//! Two payloads under one trade id, and which of them counts.
+
+use crate::hot;
+use crate::ingest::feed::Via;
+use crate::ingest::model::Trade;
+use cryptorun_core::time::WallTime;
+use cryptorun_core::wire::TradeConflict;
+use serde::{Deserialize, Serialize};
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Conflict {
+    pub kept: Trade,
+    pub other: Trade,
+    pub decided_by: Decider,
+    pub found_at: WallTime,
+}
+
+/// What chose between the payloads; a later variant overrules an earlier one. Variants are sent by number.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum Decider {
+    /// Nothing was chosen: each region keeps its payload, and users review the conflict.
+    ManualReview,
+    Timestamp,
+    PrimaryRegion,
+    Venue,
+}
+
+impl Conflict {
+    /// Returns whether `kept` replaces the other payload everywhere.
+    pub fn is_decided(&self) -> bool {
+        self.decided_by != Decider::ManualReview
+    }
+
+    pub fn shown(&self) -> TradeConflict {
+        let decided_by = match self.decided_by {
+            Decider::ManualReview => "manual_review",
+            Decider::Timestamp => "timestamp_wins",
+            Decider::PrimaryRegion => "primary_region_wins",
+            Decider::Venue => "venue",
+        };
+        TradeConflict {
+            venue: self.kept.source.venue.to_string(),
+            symbol: self.kept.source.symbol.to_string(),
+            kept: hot::shown(&self.kept, &Via::Log),
+            other: hot::shown(&self.other, &Via::Log),
+            decided_by: decided_by.to_owned(),
+        }
+    }
+}

@@ -1,0 +1,435 @@
+//! What a worker remembers about trade ids: those that its event log received, those that are lost, and what
+//! other regions hold.
+//!
+//! Invariant: an id is recorded as received only after its trade is on the disk, so the saved ledger never
+//! claims more than the log had. The file is derived state: without it, coverage begins at the oldest event.
+
+use super::exchange::{SourceSummary, Summary};
+use super::{Conflict, SourceIds, lock};
+use crate::events::{EventLog, EventLogError};
+use crate::ingest::feed::FeedEvent;
+use crate::ingest::ids::IdSet;
+use crate::ingest::model::{IdRange, Source, Trade};
+use cryptorun_core::position::Hash;
+use cryptorun_core::region::RegionName;
+use cryptorun_core::scope::ScopeId;
+use cryptorun_core::time::{Millis, WallTime};
+use cryptorun_platform::disk::{self, Disk};
+use cryptorun_platform::segments::Position;
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::ops::RangeInclusive;
+use std::path::Path;
+use std::sync::Mutex;
+
+/// In the data folder.
+const FILE: &str = "coverage.json";
+/// Every summary carries the conflicts, so only the newest are kept; the audit has all.
+const CONFLICTS_MAX: usize = 256;
+/// A worker that has been silent for this long has left the cluster.
+const PEER_KEPT: Millis = Millis::days(7);
+
+#[derive(Default)]
+pub struct Ledger(Mutex<State>);
+
+#[derive(Default)]
+struct State {
+    sources: BTreeMap<Source, SourceRecord>,
+    peers: Vec<PeerRecord>,
+    conflicts: Vec<Conflict>,
+}
+
+/// [`State`] as JSON has it, whose keys are text.
+#[derive(Serialize, Deserialize)]
+struct Saved {
+    sources: Vec<(Source, SourceRecord)>,
+    peers: Vec<PeerRecord>,
+    conflicts: Vec<Conflict>,
+}
+
+#[derive(Clone, Default, Serialize, Deserialize)]
+struct SourceRecord {
+    received: IdSet,
+    /// Ids that neither a region nor the venue had when they were asked.
+    lost: IdSet,
+    /// The times of some trades by id: the first that any region received, and the ends of each interval.
+    times_us: BTreeMap<u64, u64>,
+    /// The lowest live id that each scope has ever held.
+    tier_starts: BTreeMap<ScopeId, u64>,
+    /// The log has deleted the segments with ids up to this one.
+    #[serde(skip)]
+    deleted_to: Option<u64>,
+    #[serde(skip)]
+    confirmed_us: u64,
+}
+
+#[derive(Clone, Serialize, Deserialize)]
+struct PeerRecord {
+    region: RegionName,
+    worker: String,
+    heard_at: WallTime,
+    follows: BTreeSet<Source>,
+    resident: Vec<(Hash, RegionName)>,
+    /// The ids in its event log; unknown after a restart until it answers.
+    #[serde(skip)]
+    available: SourceIds,
+}
+
+impl Ledger {
+    /// Reads the saved ledger, or derives one from the log. The caller adds the log's newest events. Blocks.
+    pub fn open(disk: &dyn Disk, log: &EventLog) -> Result<Self, EventLogError> {
+        let mut state = read(disk).unwrap_or_else(|error| {
+            tracing::warn!(%error, file = FILE, "cannot read the coverage record; it is rebuilt");
+            State::default()
+        });
+        let resume = log.resume_all();
+        for (source, record) in &mut state.sources {
+            // The log may have been replaced by an older one, or by none.
+            let reached = resume.get(source).map(|it| IdSet::span(0, it.last.id));
+            record.received = record.received.within(&reached.unwrap_or_default());
+        }
+        let is_new =
+            |source: &&Source| state.sources.get(*source).is_none_or(|it| it.received.is_empty());
+        let unrecorded = resume.keys().filter(is_new).cloned().collect();
+        let oldest = oldest_trades(log, unrecorded)?;
+        for (source, resume) in resume {
+            let record = state.sources.entry(source.clone()).or_default();
+            if record.received.is_empty() {
+                let (first, first_us) =
+                    oldest.get(&source).copied().unwrap_or((resume.last.id, resume.last.at_us));
+                let gaps = resume.missing.iter().map(|it| it.ids).collect();
+                record.received = IdSet::span(first, resume.last.id).without(&gaps);
+                record.times_us.extend([(first, first_us), (resume.last.id, resume.last.at_us)]);
+            }
+        }
+        let ledger = Self(Mutex::new(state));
+        ledger.set_deleted(log.complete_after()?);
+        Ok(ledger)
+    }
+
+    /// Writes the ledger. Blocks.
+    pub fn save(&self, disk: &dyn Disk) -> io::Result<()> {
+        let saved = {
+            let state = lock(&self.0);
+            let sources = state.sources.clone().into_iter().collect();
+            Saved { sources, peers: state.peers.clone(), conflicts: state.conflicts.clone() }
+        };
+        disk::replace(disk, Path::new(FILE), &serde_json::to_vec(&saved)?)
+    }
+
+    /// Takes events that are on the disk.
+    pub fn take(&self, events: &[FeedEvent]) {
+        let mut state = lock(&self.0);
+        for event in events {
+            match event {
+                FeedEvent::Trade(trade, _) => state.record(&trade.source).receive(trade),
+                FeedEvent::Watermark { source, at_us } => {
+                    let record = state.record(source);
+                    record.confirmed_us = record.confirmed_us.max(*at_us);
+                }
+                FeedEvent::GapLost { source, ids } => state.record(source).lost.insert_range(*ids),
+                FeedEvent::GapOpened { .. } | FeedEvent::GapClosed { .. } => {}
+            }
+        }
+    }
+
+    /// Records, by source, the last id in segments that the log has deleted.
+    pub fn set_deleted(&self, deleted_to: BTreeMap<Source, u64>) {
+        let mut state = lock(&self.0);
+        for (source, id) in deleted_to {
+            state.record(&source).deleted_to = Some(id);
+        }
+    }
+
+    /// Withdraws the claim to ids that a search of the log did not find.
+    pub fn forget(&self, absent: &SourceIds) {
+        let mut state = lock(&self.0);
+        for (source, ids) in absent {
+            let record = state.record(source);
+            record.received = record.received.without(ids);
+        }
+    }
+
+    pub fn mark_lost(&self, source: &Source, ids: &IdSet) {
+        lock(&self.0).record(source).lost.insert_all(ids);
+    }
+
+    /// Returns the ids that the log has ever received.
+    pub fn received(&self, source: &Source) -> IdSet {
+        lock(&self.0).sources.get(source).map(|it| it.received.clone()).unwrap_or_default()
+    }
+
+    /// Returns the ids that the log still holds.
+    pub fn retained(&self, source: &Source) -> IdSet {
+        lock(&self.0).sources.get(source).map(SourceRecord::retained).unwrap_or_default()
+    }
+
+    /// Returns the ids below the last received one that the log should have and lacks, lost ones included.
+    pub fn missing(&self, source: &Source) -> IdSet {
+        let (first, received) = (self.first_in_log(source), self.received(source));
+        let expected = first.zip(received.last()).map(|(first, last)| IdSet::span(first, last));
+        expected.unwrap_or_default().without(&received)
+    }
+
+    /// Returns the ids that are given up. An id that some event log holds is not.
+    pub fn lost(&self, source: &Source) -> IdSet {
+        let state = lock(&self.0);
+        let lost = state.sources.get(source).map(|it| &it.lost).filter(|it| !it.is_empty());
+        lost.map(|lost| lost.without(&state.available(source))).unwrap_or_default()
+    }
+
+    /// Returns the ids that a region's event logs hold, as last reported.
+    pub fn available_in(&self, region: &RegionName, source: &Source) -> IdSet {
+        let state = lock(&self.0);
+        let peers = state.peers.iter().filter(|peer| peer.region == *region);
+        peers.filter_map(|peer| peer.available.get(source)).flat_map(IdSet::ranges).collect()
+    }
+
+    /// Returns the first id that the log should have: its own first, or an earlier one that another log holds.
+    pub fn first_in_log(&self, source: &Source) -> Option<u64> {
+        let state = lock(&self.0);
+        let own = state.sources.get(source).and_then(|it| it.received.first());
+        let others = state.peers.iter().filter_map(|peer| peer.available.get(source)?.first());
+        others.chain(own).min()
+    }
+
+    /// Returns the first id that a scope should have: the first live trade that it ever held, or an earlier one
+    /// that some event log holds. Imported history before the first live trade is not expected to be contiguous.
+    pub fn first_in_tier(&self, scope: &ScopeId, source: &Source, stored: &IdSet) -> Option<u64> {
+        let mut state = lock(&self.0);
+        let available = state.available(source).first();
+        let record = state.sources.get_mut(source)?;
+        let live = IdSet::span(*record.times_us.first_key_value()?.0, u64::MAX);
+        let known = record.tier_starts.get(scope).copied();
+        let first = [known, stored.within(&live).first(), available].into_iter().flatten().min()?;
+        record.tier_starts.insert(scope.clone(), first);
+        Some(first)
+    }
+
+    /// Returns the highest id of each source that any region is known to have received.
+    pub fn highest(&self) -> BTreeMap<Source, u64> {
+        let state = lock(&self.0);
+        let highest = |(source, record): (&Source, &SourceRecord)| {
+            let others = state.peers.iter().filter_map(|peer| peer.available.get(source)?.last());
+            Some((source.clone(), others.chain(record.received.last()).max()?))
+        };
+        state.sources.iter().filter_map(highest).collect()
+    }
+
+    /// Returns times between which these trades must have happened.
+    pub fn times_around(&self, source: &Source, ids: IdRange) -> RangeInclusive<u64> {
+        let state = lock(&self.0);
+        let times = state.sources.get(source).map(|it| &it.times_us);
+        let from = times.and_then(|it| it.range(..=ids.first).next_back());
+        let to = times.and_then(|it| it.range(ids.last..).next());
+        from.map_or(0, |it| *it.1)..=to.map_or(u64::MAX, |it| *it.1)
+    }
+
+    /// Returns why trades with these ids and times cannot belong to the live sequence, if they cannot.
+    pub fn contradiction(
+        &self,
+        source: &Source,
+        mut trades: impl Iterator<Item = (u64, u64)>,
+    ) -> Option<String> {
+        /// Files may round times, and a venue's times may step back a little.
+        const TOLERANCE_US: u64 = 60_000_000;
+        let times = lock(&self.0).sources.get(source)?.times_us.clone();
+        let newest = *times.last_key_value()?.0;
+        trades.find_map(|(id, at_us)| {
+            let Some((_, after_us)) = times.range(id..).next() else {
+                return Some(format!("id {id} is above the newest live trade, {newest}"));
+            };
+            let before_us = times.range(..=id).next_back().map_or(0, |(_, at_us)| *at_us);
+            let fits = before_us.saturating_sub(TOLERANCE_US) <= at_us
+                && at_us <= after_us.saturating_add(TOLERANCE_US);
+            (!fits).then(|| {
+                format!(
+                    "id {id} at {} is out of order with the live trades",
+                    WallTime(at_us / 1000)
+                )
+            })
+        })
+    }
+
+    /// Returns the time up to which the source is confirmed, and the time of its last trade.
+    pub fn freshness(&self, source: &Source) -> (WallTime, WallTime) {
+        let state = lock(&self.0);
+        let Some(record) = state.sources.get(source) else { return Default::default() };
+        let last_us = record.times_us.last_key_value().map_or(0, |it| *it.1);
+        (WallTime(record.confirmed_us / 1000), WallTime(last_us / 1000))
+    }
+
+    /// Returns the newest trade of a source that any region has reported, as id and time.
+    pub fn last_trade(&self, source: &Source) -> Option<(u64, u64)> {
+        let state = lock(&self.0);
+        state.sources.get(source)?.times_us.last_key_value().map(|(id, at_us)| (*id, *at_us))
+    }
+
+    /// Returns the sources that a region's workers follow and may share with this region.
+    pub fn followed_in(&self, region: &RegionName) -> BTreeSet<Source> {
+        let state = lock(&self.0);
+        let peers = state.peers.iter().filter(|peer| peer.region == *region);
+        peers.flat_map(|peer| peer.follows.iter().cloned()).collect()
+    }
+
+    /// Returns the region that another worker keeps a source in, by the source's name.
+    pub fn resident_elsewhere(&self, source: &str) -> Option<RegionName> {
+        let (state, hash) = (lock(&self.0), Hash::of(source.as_bytes()));
+        let mut resident = state.peers.iter().flat_map(|peer| &peer.resident);
+        resident.find(|(known, _)| *known == hash).map(|(_, home)| home.clone())
+    }
+
+    pub(super) fn summary_of(&self, source: &Source) -> SourceSummary {
+        let record = lock(&self.0).sources.get(source).cloned().unwrap_or_default();
+        let mark = |(id, at_us): (&u64, &u64)| (*id, *at_us);
+        let (first, last) = (record.times_us.first_key_value(), record.times_us.last_key_value());
+        let ends = first.map(mark).zip(last.map(mark));
+        SourceSummary {
+            source: source.clone(),
+            available: record.retained(),
+            lost: record.lost,
+            ends,
+        }
+    }
+
+    /// Takes another worker's summary.
+    pub(super) fn learn(&self, region: &RegionName, summary: Summary, now: WallTime) {
+        let Summary { worker, sources, conflicts, resident } = summary;
+        conflicts.into_iter().for_each(|conflict| self.add_conflict(conflict));
+        let mut state = lock(&self.0);
+        let (mut follows, mut available) = (BTreeSet::new(), SourceIds::new());
+        for SourceSummary { source, available: ids, lost, ends } in sources {
+            let record = state.record(&source);
+            record.lost.insert_all(&lost);
+            if let Some((first, last)) = ends {
+                record.extend_times(first, last);
+            }
+            follows.insert(source.clone());
+            available.insert(source, ids);
+        }
+        state.peers.retain(|peer| {
+            (&peer.region, &peer.worker) != (region, &worker)
+                && now.since(peer.heard_at) < PEER_KEPT
+        });
+        let region = region.clone();
+        state.peers.push(PeerRecord {
+            region,
+            worker,
+            heard_at: now,
+            follows,
+            resident,
+            available,
+        });
+    }
+
+    /// Records a conflict, unless a better decision about the same trade is known.
+    pub fn add_conflict(&self, conflict: Conflict) {
+        let conflicts = &mut lock(&self.0).conflicts;
+        let rank = |it: &Conflict| (it.decided_by, it.found_at);
+        match conflicts.iter_mut().find(|known| is_same_id(&known.kept, &conflict.kept)) {
+            Some(known) if rank(known) < rank(&conflict) => *known = conflict,
+            Some(_) => {}
+            None => conflicts.push(conflict),
+        }
+        conflicts.sort_by_key(|it| std::cmp::Reverse(it.found_at));
+        conflicts.truncate(CONFLICTS_MAX);
+    }
+
+    pub fn conflicts(&self) -> Vec<Conflict> {
+        lock(&self.0).conflicts.clone()
+    }
+
+    /// Replaces each payload that lost a conflict: a search of the log finds the first one stored.
+    pub fn correct(&self, trades: &mut [Trade]) {
+        for conflict in lock(&self.0).conflicts.iter().filter(|it| it.is_decided()) {
+            let wrong = trades.iter_mut().filter(|trade| is_same_id(trade, &conflict.kept));
+            wrong.for_each(|trade| trade.clone_from(&conflict.kept));
+        }
+    }
+}
+
+impl State {
+    fn record(&mut self, source: &Source) -> &mut SourceRecord {
+        self.sources.entry(source.clone()).or_default()
+    }
+
+    /// Returns the ids that this or another event log holds.
+    fn available(&self, source: &Source) -> IdSet {
+        let mut ids = self.sources.get(source).map(SourceRecord::retained).unwrap_or_default();
+        self.peers
+            .iter()
+            .filter_map(|peer| peer.available.get(source))
+            .for_each(|it| ids.insert_all(it));
+        ids
+    }
+}
+
+impl SourceRecord {
+    fn receive(&mut self, trade: &Trade) {
+        if !self.received.insert(trade.id) {
+            return;
+        }
+        self.times_us.insert(trade.id, trade.at_us);
+        for id in trade.id.saturating_sub(1).max(1)..=trade.id.saturating_add(1) {
+            if self.received.contains_all(IdRange { first: id - 1, last: id.saturating_add(1) }) {
+                self.times_us.remove(&id);
+            }
+        }
+    }
+
+    fn retained(&self) -> IdSet {
+        self.received.without(&self.deleted_to.map(|id| IdSet::span(0, id)).unwrap_or_default())
+    }
+
+    /// Takes the first and the last trade that another region knows of.
+    fn extend_times(&mut self, first: (u64, u64), last: (u64, u64)) {
+        if self.times_us.first_key_value().is_none_or(|(id, _)| first.0 < *id) {
+            self.times_us.insert(first.0, first.1);
+        }
+        let known = self.times_us.last_key_value().map(|(id, _)| *id);
+        if known.is_none_or(|id| id < last.0) {
+            // Keep one such mark, not one for every summary.
+            if self.times_us.len() > 1 && known.is_some_and(|id| !self.received.contains(id)) {
+                self.times_us.pop_last();
+            }
+            self.times_us.insert(last.0, last.1);
+        }
+    }
+}
+
+fn is_same_id(a: &Trade, b: &Trade) -> bool {
+    a.id == b.id && a.source == b.source
+}
+
+fn read(disk: &dyn Disk) -> io::Result<State> {
+    if !disk.exists(Path::new(FILE))? {
+        return Ok(State::default());
+    }
+    let Saved { sources, peers, conflicts } = serde_json::from_slice(&disk.read(Path::new(FILE))?)?;
+    Ok(State { sources: sources.into_iter().collect(), peers, conflicts })
+}
+
+/// Returns the id and time of the oldest trade that the log holds of each source.
+fn oldest_trades(
+    log: &EventLog,
+    mut sources: BTreeSet<Source>,
+) -> Result<BTreeMap<Source, (u64, u64)>, EventLogError> {
+    let (mut found, mut at) = (BTreeMap::new(), Position::default());
+    while let Some(start) = sources.iter().map(|source| log.holding(source, 0)).min() {
+        let from = at.max(start);
+        let (events, next) = log.read(from)?;
+        for event in events {
+            if let FeedEvent::Trade(trade, _) = event
+                && sources.remove(&trade.source)
+            {
+                found.insert(trade.source, (trade.id, trade.at_us));
+            }
+        }
+        if next == from {
+            break;
+        }
+        at = next;
+    }
+    Ok(found)
+}

@@ -1,0 +1,87 @@
+//! Which segments of the event log are deleted, and when.
+
+use super::{Inner, codec, lock};
+use cryptorun_platform::segments::{Log, Position};
+use std::time::Duration;
+
+impl Inner {
+    /// Bytes that some consumer still needs, and the end of the log.
+    pub(super) fn waiting(&self) -> (u64, Position) {
+        let log = self.log();
+        let end = log.end();
+        let oldest = lock(&self.small).acknowledged.values().min().copied().unwrap_or_default();
+        (self.bytes_from(oldest, &log), end)
+    }
+
+    pub(super) fn bytes_from(&self, at: Position, log: &Log) -> u64 {
+        let (end, first) = (log.end(), Position { segment: log.first_segment(), offset: 0 });
+        let at = at.max(first);
+        let segments = end.segment.saturating_sub(at.segment);
+        let whole = segments.saturating_mul(self.settings.segment_bytes).saturating_add(end.offset);
+        whole.saturating_sub(at.offset)
+    }
+
+    /// Makes room where some consumers keep up and others hold them back; whether it did.
+    pub(super) fn pass_over(&self) -> bool {
+        let log = self.log();
+        let (end, half) = (log.end(), self.settings.bytes_max / 2);
+        let segments = half.saturating_sub(end.offset) / self.settings.segment_bytes.max(1);
+        let from = Position { segment: end.segment.saturating_sub(segments), offset: 0 };
+        let behind: Vec<String> = {
+            let small = lock(&self.small);
+            let behind =
+                small.acknowledged.iter().filter(|(_, at)| self.bytes_from(**at, &log) > half);
+            let behind: Vec<_> = behind.map(|(name, _)| name.clone()).collect();
+            if behind.len() == small.acknowledged.len() {
+                return false;
+            }
+            behind
+        };
+        for name in &behind {
+            self.record_skip(name, from);
+            if let Some(at) = lock(&self.small).acknowledged.get_mut(name) {
+                *at = from.max(*at);
+            }
+            let fill = |to: &mut Vec<u8>| codec::write_acknowledged(name, from, to);
+            log.append(codec::ACKNOWLEDGED, fill, None);
+        }
+        self.delete_acknowledged(Duration::ZERO);
+        !behind.is_empty()
+    }
+
+    /// Deletes what all have acknowledged and is that old; older ones go first.
+    pub(super) fn delete_acknowledged(&self, keep: Duration) {
+        let Some(done) = lock(&self.small).acknowledged.values().min().copied() else { return };
+        let log = self.log();
+        let (first, end) = (log.first_segment(), log.current_segment());
+        let most = self.settings.bytes_max / 2 / self.settings.segment_bytes.max(1);
+        let now = self.clock.wall();
+        let kept = lock(&self.starts).first_kept(first, done.segment, end, most, keep, now);
+        if kept > first {
+            match log.remove_segments_below(kept) {
+                Ok(_) => lock(&self.starts).forget_below(kept),
+                // They stay until the next acknowledgement; nothing depends on their going.
+                Err(error) => {
+                    tracing::warn!(
+                        error = &error as &dyn std::error::Error,
+                        "segments not deleted"
+                    );
+                }
+            }
+        }
+        self.shrunk.notify_waiters();
+    }
+
+    /// Counts and logs that a consumer is about to be moved to `to` without being done.
+    pub(super) fn record_skip(&self, name: &str, to: Position) {
+        let (log, at) = (self.log(), lock(&self.small).acknowledged.get(name).copied());
+        let needed = self.bytes_from(at.unwrap_or(to), &log);
+        let bytes = needed.saturating_sub(self.bytes_from(to, &log));
+        *lock(&self.status).skipped_bytes.entry(name.to_owned()).or_default() += bytes;
+        tracing::error!(
+            consumer = name,
+            bytes,
+            "consumer is too far behind; the event log skips its oldest events"
+        );
+    }
+}

@@ -1,0 +1,88 @@
+//! The event log's own state: consumers' positions and where each feed resumes.
+
+use super::codec::{self, CodecError};
+use crate::ingest::feed::{FeedEvent, Gap};
+use crate::ingest::model::Source;
+use crate::ingest::sequence::{MissingIds, ResumePoint, TradeMark};
+use cryptorun_platform::segments::{Position, Record};
+use std::collections::BTreeMap;
+
+/// What has to survive the deletion of old segments.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(super) struct Small {
+    /// By consumer: everything before it is done.
+    pub acknowledged: BTreeMap<String, Position>,
+    pub resume: BTreeMap<Source, ResumePoint>,
+}
+
+impl Small {
+    /// What a stored record says.
+    pub(super) fn take(&mut self, record: &Record) -> Result<(), CodecError> {
+        if let Some(event) = codec::read_event(record.kind, record.version, &record.body)? {
+            self.note(&event);
+            return Ok(());
+        }
+        match record.kind {
+            codec::SMALL => self.merge(codec::read_small(&record.body)?),
+            codec::ACKNOWLEDGED => {
+                let (consumer, position) = codec::read_acknowledged(&record.body)?;
+                self.acknowledged.insert(consumer, position);
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+
+    /// What every consumer acknowledged is deleted at once, and the acknowledgements ride with the next
+    /// sync: a crash in between takes them back to where nothing is any more.
+    pub(super) fn skip_deleted(&mut self, first: u64) {
+        let oldest = Position { segment: first, offset: 0 };
+        for at in self.acknowledged.values_mut() {
+            *at = oldest.max(*at);
+        }
+    }
+
+    /// Acknowledgements are restated as they stand. What is known of a source may be older in the
+    /// restatement than in the records before it (they are noted after their sync), so the one that
+    /// has seen more counts.
+    fn merge(&mut self, restated: Self) {
+        self.acknowledged = restated.acknowledged;
+        for (source, resume) in restated.resume {
+            let known = self.resume.get(&source).map(|known| known.last.id);
+            if known.is_none_or(|id| id <= resume.last.id) {
+                self.resume.insert(source, resume);
+            }
+        }
+    }
+
+    pub(super) fn note(&mut self, event: &FeedEvent) {
+        match event {
+            FeedEvent::Trade(trade, _) => {
+                let seen = TradeMark { id: trade.id, at_us: trade.at_us };
+                let resume = self
+                    .resume
+                    .entry(trade.source.clone())
+                    .or_insert(ResumePoint { last: seen, missing: Vec::new() });
+                if seen.id > resume.last.id {
+                    resume.last = seen;
+                }
+            }
+            FeedEvent::GapOpened { source, gap: Gap::Trades(ids) } => {
+                if let Some(resume) = self.resume.get_mut(source) {
+                    let missing = MissingIds { ids: *ids, since_us: resume.last.at_us };
+                    resume.missing.retain(|known| known.ids != *ids);
+                    resume.missing.push(missing);
+                }
+            }
+            FeedEvent::GapClosed { source, gap: Gap::Trades(ids) } => {
+                if let Some(resume) = self.resume.get_mut(source) {
+                    resume.missing.retain(|missing| missing.ids != *ids);
+                }
+            }
+            FeedEvent::GapOpened { gap: Gap::Book(_), .. }
+            | FeedEvent::GapClosed { gap: Gap::Book(_), .. }
+            | FeedEvent::GapLost { .. }
+            | FeedEvent::Watermark { .. } => {}
+        }
+    }
+}

@@ -1,0 +1,152 @@
+//! How full the event log is and how its disk behaves, for reports, metrics and the log.
+
+use super::{EventLog, Inner, lock};
+use cryptorun_core::report::DiskState;
+use cryptorun_platform::clock::BootTime;
+use cryptorun_platform::segments::Position;
+use std::collections::BTreeMap;
+use std::io;
+use std::time::Duration;
+
+/// A sync slower than this is a disk in trouble.
+const SLOW_SYNC: Duration = Duration::from_secs(1);
+
+/// How full the queue is, by the bytes that some consumer still needs.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum FillLevel {
+    Ok,
+    Above70,
+    Above90,
+    /// Appends wait.
+    Full,
+}
+
+impl FillLevel {
+    pub(super) fn of(waiting: u64, bytes_max: u64) -> Self {
+        let percent = u128::from(waiting) * 100 / u128::from(bytes_max.max(1));
+        match percent {
+            0..70 => Self::Ok,
+            70..90 => Self::Above70,
+            90..100 => Self::Above90,
+            _ => Self::Full,
+        }
+    }
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct QueueStatus {
+    pub waiting_bytes: u64,
+    pub bytes_max: u64,
+    pub level: FillLevel,
+    pub disk: DiskState,
+    /// Syncs that succeeded since start.
+    pub syncs: u64,
+    pub synced_at: Option<BootTime>,
+    pub end: Position,
+}
+
+#[derive(Debug, Clone)]
+pub(super) struct Status {
+    pub disk: DiskState,
+    pub syncs: u64,
+    pub synced_at: Option<BootTime>,
+    /// When the oldest sync that has not come back was asked for.
+    pub syncing: Option<BootTime>,
+    /// As last said in the log.
+    pub level: FillLevel,
+    /// By consumer, the bytes that it was moved past without being done with them.
+    pub skipped_bytes: BTreeMap<String, u64>,
+}
+
+impl EventLog {
+    pub fn status(&self) -> QueueStatus {
+        let (waiting_bytes, end) = self.inner.waiting();
+        let status = lock(&self.inner.status).clone();
+        // One that hangs has no end to be timed by.
+        let hangs = |since| self.inner.clock.boot() - since > SLOW_SYNC;
+        let disk = match status.disk {
+            DiskState::Ok if status.syncing.is_some_and(hangs) => DiskState::Slow,
+            known => known,
+        };
+        let bytes_max = self.inner.settings.bytes_max;
+        QueueStatus {
+            waiting_bytes,
+            bytes_max,
+            level: FillLevel::of(waiting_bytes, bytes_max),
+            disk,
+            syncs: status.syncs,
+            synced_at: status.synced_at,
+            end,
+        }
+    }
+
+    /// Returns, by consumer, the bytes that were skipped since the start because it was too far behind.
+    pub fn skipped_bytes(&self) -> BTreeMap<String, u64> {
+        lock(&self.inner.status).skipped_bytes.clone()
+    }
+}
+
+impl Inner {
+    /// A sync is asked for now.
+    pub(super) fn syncing(&self) -> BootTime {
+        let now = self.clock.boot();
+        lock(&self.status).syncing.get_or_insert(now);
+        now
+    }
+
+    pub(super) fn synced(&self, begun: BootTime) {
+        let now = self.clock.boot();
+        let state = if now - begun > SLOW_SYNC { DiskState::Slow } else { DiskState::Ok };
+        {
+            let mut status = lock(&self.status);
+            status.syncs += 1;
+            status.synced_at = Some(now);
+            status.syncing = None;
+        }
+        self.disk_is(state, None);
+    }
+
+    pub(super) fn disk_is(&self, state: DiskState, error: Option<&io::Error>) {
+        let before = std::mem::replace(&mut lock(&self.status).disk, state);
+        if before == state {
+            return;
+        }
+        let error = error.map(|error| error as &dyn std::error::Error);
+        match state {
+            DiskState::Ok => tracing::info!("the queue's disk takes writes again"),
+            DiskState::Slow => tracing::warn!("the queue's disk is slow"),
+            DiskState::Full => {
+                tracing::error!(error, "no space for the queue: it keeps what it has and waits");
+            }
+            DiskState::Failed => tracing::error!(error, "the queue's disk failed"),
+        }
+    }
+
+    pub(super) fn say_level(&self) {
+        let (waiting_bytes, _) = self.waiting();
+        let level = FillLevel::of(waiting_bytes, self.settings.bytes_max);
+        let before = std::mem::replace(&mut lock(&self.status).level, level);
+        if before == level {
+            return;
+        }
+        let bytes_max = self.settings.bytes_max;
+        // Whoever is furthest behind: nothing is deleted before it is done.
+        let small = lock(&self.small);
+        let last = small.acknowledged.iter().min_by_key(|(_, at)| **at);
+        let held_by = last.map(|(name, _)| name.as_str());
+        match level {
+            FillLevel::Ok => {
+                tracing::info!(waiting_bytes, bytes_max, "the queue is below 70 % again")
+            }
+            FillLevel::Above70 => {
+                tracing::warn!(waiting_bytes, bytes_max, held_by, "the queue is above 70 %")
+            }
+            FillLevel::Above90 => {
+                tracing::error!(waiting_bytes, bytes_max, held_by, "the queue is above 90 %")
+            }
+            FillLevel::Full => {
+                tracing::error!(waiting_bytes, bytes_max, held_by, "the queue is full: it waits")
+            }
+        }
+    }
+}

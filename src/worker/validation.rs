@@ -1,0 +1,262 @@
+//! Validation of a scope's copy: when checks run, and their latest results.
+//!
+//! A tier's [`Validator`] checks recent data at the start, when a promotion asks for it, after a partition and on a
+//! schedule, and more often while a check fails. Its scrub covers older data at a bounded share of a core.
+
+use crate::hot::message::{decode, encode};
+use crate::replication::peers::Regions;
+use crate::replication::protocol::COMPARE_ROWS;
+use crate::session::state::SessionState;
+use async_trait::async_trait;
+use bytes::Bytes;
+use cryptorun_core::checks::{Check, CheckResult, Validated};
+use cryptorun_core::position::Position;
+use cryptorun_core::region::RegionName;
+use cryptorun_core::report::ScopeReport;
+use cryptorun_core::scope::ScopeId;
+use cryptorun_platform::boxed;
+use cryptorun_platform::metrics::Metrics;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+use tokio::time::{Instant, sleep, sleep_until};
+use tokio_util::sync::CancellationToken;
+
+/// The interval while a check of integrity fails, and after a partition until the copy is verified.
+const RETRY_INTERVAL: Duration = Duration::from_secs(2);
+/// A fault that a minute of retries has not cleared is retried this often.
+const RETRY_INTERVAL_MAX: Duration = Duration::from_secs(30);
+const QUICK_RETRIES: u32 = 30;
+/// A scrub rests this many times as long as it worked: half a percent of a core.
+const SCRUB_REST: u32 = 200;
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The checks of one tier's copy.
+#[async_trait]
+pub trait Validator: Send + Sync + 'static {
+    /// Checks recent data and unresolved findings, repairs what it can, and records the results. Returns false
+    /// if a reachable region could not be compared with yet.
+    async fn validate(&self) -> bool;
+
+    /// Checks all stored data once, resting with [`rest_after`].
+    async fn scrub(&self);
+
+    /// Returns once a read or a scan has met damage.
+    async fn damage_found(&self);
+
+    /// Answers another region's [`Others::ask`].
+    async fn answer(&self, request: &[u8]) -> Result<Bytes, String>;
+
+    /// Adds what only the tier knows to a report.
+    async fn amend(&self, report: &mut ScopeReport);
+}
+
+/// The latest results of one scope's checks.
+pub struct CheckResults {
+    scope: ScopeId,
+    region: RegionName,
+    metrics: Metrics,
+    state: Mutex<Results>,
+}
+
+#[derive(Default)]
+struct Results {
+    latest: BTreeMap<Check, CheckResult>,
+    /// Failures that no report has carried yet. One that is repaired at once must still reach the audit.
+    unreported: BTreeMap<Check, CheckResult>,
+    validated: Option<Validated>,
+}
+
+impl CheckResults {
+    pub fn new(scope: ScopeId, region: RegionName, metrics: Metrics) -> Arc<Self> {
+        // A counter that first appears at 1 shows no increase.
+        for label in Check::ALL.into_iter().filter_map(error_label) {
+            metrics.data_consistency_errors_total.add([label], 0);
+        }
+        Arc::new(Self { scope, region, metrics, state: Mutex::default() })
+    }
+
+    /// Records a result; logs and counts the beginning of a failure.
+    pub fn set(&self, check: Check, result: CheckResult) {
+        let (scope, fails) = (&self.scope, result.is_failure());
+        let mut state = self.state();
+        let failed = state.latest.insert(check, result.clone()).is_some_and(|it| it.is_failure());
+        if fails && !failed {
+            tracing::warn!(%scope, %check, cause = result.cause(), "check failed");
+            error_label(check)
+                .inspect(|label| self.metrics.data_consistency_errors_total.inc([label]));
+            state.unreported.insert(check, result);
+        } else if failed && !fails {
+            tracing::info!(%scope, %check, "check no longer fails");
+        }
+        let labels =
+            [scope.tier.as_str(), scope.group.as_str(), self.region.as_str(), check.as_str()];
+        self.metrics.check_failing.set(labels, f64::from(u8::from(fails)));
+    }
+
+    pub fn latest(&self) -> BTreeMap<Check, CheckResult> {
+        self.state().latest.clone()
+    }
+
+    /// Writes the results into a report to the cluster.
+    pub fn report(&self, report: &mut ScopeReport) {
+        let mut state = self.state();
+        let mut results = std::mem::take(&mut state.unreported);
+        for (check, result) in &state.latest {
+            if result.is_failure() || !results.contains_key(check) {
+                results.insert(*check, result.clone());
+            }
+        }
+        results.iter().for_each(|(check, result)| report.set_check(*check, result));
+        state.validated.inspect(|validated| report.set_validated(*validated));
+    }
+
+    fn has_damage(&self) -> bool {
+        let is_own = |check: &Check| check.is_about_integrity() && *check != Check::Coverage;
+        self.state().latest.iter().any(|(check, result)| is_own(check) && result.is_failure())
+    }
+
+    fn state(&self) -> MutexGuard<'_, Results> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Returns the `check` label under which failures are counted.
+fn error_label(check: Check) -> Option<&'static str> {
+    match check {
+        Check::Writable => None,
+        Check::Structure | Check::Files => Some("corrupt"),
+        other => Some(other.as_str()),
+    }
+}
+
+/// Runs a validator until told to stop.
+pub struct Schedule {
+    pub validator: Arc<dyn Validator>,
+    pub results: Arc<CheckResults>,
+    pub session: Arc<SessionState>,
+    pub validate_every: Duration,
+    /// From the start of one scrub to the start of the next, if it takes less.
+    pub scrub_every: Duration,
+}
+
+impl Schedule {
+    #[boxed]
+    pub async fn run(self, stop: CancellationToken) {
+        self.results.state().validated = Some(Validated::default());
+        let scrub = async {
+            loop {
+                let next = Instant::now() + self.scrub_every;
+                self.validator.scrub().await;
+                sleep_until(next).await;
+            }
+        };
+        stop.run_until_cancelled(async { tokio::join!(self.keep_validating(), scrub) }).await;
+    }
+
+    async fn keep_validating(&self) {
+        let (mut validated, mut retries) = (Validated::default(), 0);
+        let mut directives = self.session.watch_directives();
+        let asked =
+            || self.session.directive(&self.results.scope).and_then(|it| it.validate).unwrap_or(0);
+        loop {
+            let round = asked().max(validated.round);
+            let is_compared = self.validator.validate().await;
+            let is_current = !self.session.is_cut_off() && (validated.is_current || is_compared);
+            let before = std::mem::replace(&mut validated, Validated { round, is_current });
+            self.results.state().validated = Some(validated);
+            if validated != before {
+                self.session.renew_now();
+            }
+            retries = if is_current && !self.results.has_damage() { 0 } else { retries + 1 };
+            let due = Instant::now() + self.interval(retries);
+            while asked() <= round && Instant::now() < due {
+                tokio::select! {
+                    _ = directives.changed() => {}
+                    () = sleep_until(due.min(Instant::now() + RETRY_INTERVAL)) => {}
+                    () = self.validator.damage_found() => break,
+                }
+                // The first report after a partition must not claim that the copy is verified.
+                if self.session.is_cut_off() {
+                    (validated.is_current, retries) = (false, 0);
+                    self.results.state().validated = Some(validated);
+                } else if !validated.is_current && retries == 0 {
+                    break;
+                }
+            }
+        }
+    }
+
+    fn interval(&self, retries: u32) -> Duration {
+        self.validate_every.min(match retries {
+            0 => Duration::MAX,
+            1..=QUICK_RETRIES => RETRY_INTERVAL,
+            _ => RETRY_INTERVAL_MAX,
+        })
+    }
+}
+
+/// Rests in proportion to the work that a scrub has just done.
+pub async fn rest_after(work: Duration) {
+    sleep((work * SCRUB_REST).max(Duration::from_millis(10))).await;
+}
+
+/// The other regions that keep a scope.
+pub struct Others {
+    pub scope: ScopeId,
+    pub region: RegionName,
+    pub regions: Arc<Regions>,
+    pub session: Arc<SessionState>,
+}
+
+/// Another region's answer about its rows.
+pub enum Answer<T> {
+    /// It stands at the same record, so its rows should be equal.
+    Comparable(T),
+    OtherPosition,
+    Silent,
+}
+
+impl Others {
+    /// Returns the regions that answer at present, nearest first.
+    pub fn reachable(&self) -> Vec<RegionName> {
+        let mut regions = self.regions.nearest(&self.scope);
+        regions
+            .retain(|region| *region != self.region && self.regions.reaches(&self.scope, region));
+        regions
+    }
+
+    /// Returns how many other regions keep the scope, or `None` before the cluster has said so.
+    pub fn count(&self) -> Option<usize> {
+        let directive = self.session.directive(&self.scope)?;
+        Some(directive.members.len().saturating_sub(1).max(directive.peers.len()))
+    }
+
+    /// Returns the result of a comparison that no region took part in.
+    pub fn inconclusive(&self, is_catching_up: bool) -> CheckResult {
+        CheckResult::Inconclusive(String::from(match self.count() {
+            Some(0) => "no other region keeps this scope",
+            _ if is_catching_up => "no other region is at the same record",
+            _ => "no other region answers",
+        }))
+    }
+
+    /// Asks a region's [`Validator::answer`], which returns its position and a `T`.
+    pub async fn ask<T: DeserializeOwned>(
+        &self,
+        region: &RegionName,
+        request: &impl Serialize,
+        at: Position,
+    ) -> Answer<T> {
+        let body = encode(&(&self.scope, encode(request).to_vec()));
+        let answer =
+            self.regions.ask(&self.scope, region, COMPARE_ROWS, body, ANSWER_TIMEOUT).await;
+        match answer.ok().and_then(|body| decode::<(Position, T)>(&body).ok()) {
+            Some((position, answer)) if position == at => Answer::Comparable(answer),
+            Some(_) => Answer::OtherPosition,
+            None => Answer::Silent,
+        }
+    }
+}

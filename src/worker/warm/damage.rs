@@ -1,0 +1,77 @@
+//! Stored candles that reads have found damaged and leave out, until they are repaired.
+
+use crate::ingest::model::Source;
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+use std::ops::Range;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use tokio::sync::Notify;
+
+/// What is wrong with a stored row.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Flaw {
+    Undecodable,
+    Checksum,
+    Malformed,
+    Gone,
+}
+
+impl fmt::Display for Flaw {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Undecodable => "cannot be decoded",
+            Self::Checksum => "does not match its checksum",
+            Self::Malformed => "is not a possible candle",
+            Self::Gone => "is gone",
+        })
+    }
+}
+
+#[derive(Clone, Debug)]
+pub struct DamagedRow {
+    /// `None` where the key itself is unreadable.
+    pub source: Option<Source>,
+    pub open_us: u64,
+    pub flaw: Flaw,
+}
+
+/// A handle; clones share the list.
+#[derive(Clone, Default)]
+pub struct Damage {
+    rows: Arc<Mutex<BTreeMap<Source, BTreeSet<u64>>>>,
+    found: Arc<Notify>,
+}
+
+impl Damage {
+    pub fn add(&self, DamagedRow { source, open_us, .. }: DamagedRow) {
+        if source.is_some_and(|source| self.rows().entry(source).or_default().insert(open_us)) {
+            self.found.notify_one();
+        }
+    }
+
+    pub fn clear(&self, source: &Source, times: Range<u64>) {
+        if let Some(rows) = self.rows().get_mut(source) {
+            rows.retain(|open_us| !times.contains(open_us));
+        }
+    }
+
+    /// Returns the open times of a source's damaged rows.
+    pub fn of(&self, source: &Source, times: &Range<u64>) -> Vec<u64> {
+        let rows = self.rows();
+        rows.get(source).into_iter().flatten().filter(|it| times.contains(it)).copied().collect()
+    }
+
+    /// Returns the open times of all damaged rows.
+    pub fn times(&self) -> BTreeSet<u64> {
+        self.rows().values().flatten().copied().collect()
+    }
+
+    /// Returns once a further row has been found damaged.
+    pub async fn found(&self) {
+        self.found.notified().await;
+    }
+
+    fn rows(&self) -> MutexGuard<'_, BTreeMap<Source, BTreeSet<u64>>> {
+        self.rows.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
