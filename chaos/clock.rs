@@ -26,8 +26,9 @@ struct Hands {
     wall_offset_ms: i64,
 }
 
-/// The wall clock at the beginning of a run.
-pub(crate) const EPOCH_MS: i64 = 1_735_689_600_000;
+/// The wall clock at the beginning of a run: ten seconds before midnight, so that tables span two days and one
+/// whole candle falls into the faults.
+pub(crate) const EPOCH_MS: i64 = 1_735_689_590_000;
 /// Rates that the protocol tolerates on every machine: half of ρ, above which a process notices.
 pub(crate) const RATE_WITHIN_PPM: u64 = 4000;
 

@@ -1,9 +1,9 @@
 //! Three regions and the story of a run: found, disturb, heal, converge.
 
 use crate::clock::SimClock;
-use crate::invariants::Event;
+use crate::invariants::{Event, data_complete};
 use crate::labelled::{self, Label};
-use crate::nemesis::Nemesis;
+use crate::nemesis::{self, Nemesis};
 use crate::net::spawn;
 use crate::network::{PERSON, WORKER};
 use crate::stories::{self, Story};
@@ -32,7 +32,7 @@ pub(crate) const REGIONS: [&str; 3] = ["us-east-1", "us-west-2", "eu-west-1"];
 /// Whoever may approve.
 pub(crate) const APPROVERS: [&str; 3] = ["ana", "ben", "eve"];
 /// The scopes that serve as registers for the linearizability checks: nobody holds them.
-pub(crate) const REGISTERS: [&str; 3] = ["r1", "r2", "r3"];
+pub(crate) const REGISTERS: [&str; 3] = ["register-1", "register-2", "register-3"];
 
 /// Short leases, so that much happens in little time.
 pub(crate) fn timing() -> Timing {
@@ -46,6 +46,19 @@ pub(crate) fn region(place: u64) -> &'static str {
 /// The scope that everybody fights for.
 pub(crate) fn warm() -> ScopeId {
     ScopeId::new(Tier::Warm, "global")
+}
+
+pub(crate) fn cold() -> ScopeId {
+    ScopeId::new(Tier::Cold, "global")
+}
+
+/// Returns the scopes that workers keep. A directed run follows one promotion, so it has only the warm scope;
+/// workers exchange trades in every run.
+pub(crate) fn scopes(theme: Theme, seed: u64) -> Vec<ScopeId> {
+    match theme.is_directed() {
+        true => vec![warm()],
+        false => vec![warm(), cold(), ScopeId::new(Tier::Hot, region(1 + seed % 3))],
+    }
 }
 
 /// What a holder does that is cut off.
@@ -89,8 +102,20 @@ fn config(world: &World) -> ClusterConfig {
     let quiet = matches!(world.theme, Theme::OneLink | Theme::ControlOnly);
     let people_needed = if world.below(4) == 0 && !directed { 1 } else { 2 };
     let mut scopes = BTreeMap::from([(warm(), policy(&REGIONS, mode, people_needed))]);
+    for id in world.scopes.iter().filter(|id| **id != warm()) {
+        let (primary, mode, people) = match id.tier {
+            Tier::Hot => (id.group.as_str(), Mode::Auto, 1),
+            Tier::Warm | Tier::Cold => (*world.pick(&REGIONS), mode, people_needed),
+        };
+        let (partition_writes, on_silence) = (PartitionWrites::Stop, None);
+        let shared = policy(&REGIONS, mode, people);
+        scopes.insert(
+            id.clone(),
+            ScopePolicy { primary: primary.into(), partition_writes, on_silence, ..shared },
+        );
+    }
     for (group, home) in REGISTERS.iter().zip(REGIONS) {
-        let id = ScopeId::new(Tier::Cold, group);
+        let id = nemesis::register(group);
         scopes.insert(id, policy(&[home], Mode::Observe, 2));
     }
     let hasty = world.below(3) == 0 && !directed;
@@ -157,7 +182,9 @@ impl Cluster {
             let remains = worker::Remains {
                 disk: SimDisk::new(),
                 clock: Arc::new(SimClock::draw(&world)),
-                acknowledged: Arc::default(),
+                acknowledged: BTreeMap::new(),
+                disks_lost: 0,
+                omitted: BTreeSet::new(),
             };
             (place, remains)
         });
@@ -255,8 +282,23 @@ impl Cluster {
             world.tally(if keep == Keep::Everything { "worker_killed" } else { "worker_crash" });
         }
         handle.tasks.end();
+        remains.acknowledged = handle.acknowledged();
         remains.disk.crash(keep);
         world.show(&Event::Died { worker: end });
+    }
+
+    /// Ends a worker and replaces its disk with an empty one.
+    pub fn wipe_worker(&mut self, place: u64) {
+        self.crash_worker(place, Keep::Nothing);
+        let Some(remains) = self.workers.get_mut(&place) else { return };
+        if !remains.disk.files().is_empty() {
+            self.world.tally("disk_wiped");
+        }
+        (remains.disk, remains.acknowledged) = Default::default();
+        remains.disks_lost += 1;
+        self.world.event(format_args!("disk of {} is wiped", WORKER + place));
+        self.world.state().flipped.retain(|(end, _)| *end != WORKER + place);
+        self.world.show(&Event::Wiped { worker: WORKER + place });
     }
 
     pub fn nodes_up(&self) -> Vec<u64> {
@@ -367,12 +409,15 @@ impl Cluster {
                 node.leadership().borrow().leader == leader
                     && node.applied_index().abs_diff(index) < 10
             });
-        let held = first.with_machine(is_settled);
-        let ends: Vec<u64> =
-            state.workers.values().map(|worker| worker.sink.view().end.seq).collect();
-        let near = ends.iter().max().zip(ends.iter().min()).is_some_and(|(a, b)| a - b <= 2);
-        let sound = state.workers.values().all(|w| w.sink.view().degraded.is_none());
-        agreed && held && near && sound && state.workers.len() == NODES.len()
+        let is_level = |scope: &ScopeId| {
+            let handles = state.workers.values().filter_map(|it| it.shared.handles.get(scope));
+            let views: Vec<_> = handles.map(|handle| handle.sink.view()).collect();
+            let ends = || views.iter().map(|view| view.end.seq);
+            first.with_machine(|machine| is_settled(machine, scope))
+                && ends().max().zip(ends().min()).is_some_and(|(a, b)| a - b <= 2)
+                && views.iter().all(|view| view.degraded.is_none())
+        };
+        agreed && self.world.scopes.iter().all(is_level) && state.workers.len() == NODES.len()
     }
 
     fn standing(&self) -> String {
@@ -382,33 +427,35 @@ impl Cluster {
             .values()
             .map(|n| (n.id, *n.node.leadership().borrow(), n.node.applied_index()))
             .collect();
-        let workers: Vec<_> = state
-            .workers
-            .values()
-            .map(|w| {
-                let (view, status) = (w.sink.view(), w.status.borrow().clone());
-                (w.end, status.role, view.end.seq, view.highest, view.sealed, view.degraded)
-            })
-            .collect();
-        let scope = state.nodes.values().next().map(|n| {
-            n.node.with_machine(|m| {
-                let scope = m.scopes().get(&warm());
-                let open: Vec<_> = (m.promotions().values())
-                    .filter(|p| p.is_open())
-                    .map(|p| (p.id, p.kind, p.state.clone(), p.current().map(|c| c.step)))
-                    .collect();
-                format!("{:?} {:?} {open:?}", scope.map(|s| &s.phase), scope.map(|s| &s.lease))
-            })
-        });
-        format!("not level 90 s after healing: {nodes:?} {workers:?} {scope:?}")
+        let mut text = format!("not level 90 s after healing: {nodes:?}");
+        for id in &self.world.scopes {
+            let sink = |worker: &worker::WorkerHandle| {
+                let handle = worker.shared.handles.get(id)?;
+                let (view, role) = (handle.sink.view(), handle.status.borrow().role);
+                Some((worker.end, role, view.end.seq, view.highest, view.sealed, view.degraded))
+            };
+            let sinks: Vec<_> = state.workers.values().filter_map(sink).collect();
+            let scope = state.nodes.values().next().map(|n| {
+                n.node.with_machine(|m| {
+                    let scope = m.scopes().get(id);
+                    let open: Vec<_> = (m.promotions().values())
+                        .filter(|p| p.is_open() && p.scope == *id)
+                        .map(|p| (p.id, p.kind, p.state.clone(), p.current().map(|c| c.step)))
+                        .collect();
+                    format!("{:?} {:?} {open:?}", scope.map(|s| &s.phase), scope.map(|s| &s.lease))
+                })
+            });
+            text.push_str(&format!("\n    {id}: {sinks:?} {}", scope.unwrap_or_default()));
+        }
+        text
     }
 }
 
 /// The scope is held by a live session, and nothing is under way.
-fn is_settled(machine: &Machine) -> bool {
-    let Some(scope) = machine.scopes().get(&warm()) else { return false };
+fn is_settled(machine: &Machine, id: &ScopeId) -> bool {
+    let Some(scope) = machine.scopes().get(id) else { return false };
     scope.phase == Phase::Active
-        && machine.live_lease(&warm()).is_some()
+        && machine.live_lease(id).is_some()
         && machine.promotions().values().all(|promotion| !promotion.is_open())
 }
 
@@ -422,10 +469,11 @@ pub(crate) async fn story(world: Arc<World>) {
         world.violation("founds: the cluster could not be founded in peace".to_owned());
         return;
     }
-    for place in NODES {
+    let mut nemesis = Nemesis::new(world.clone());
+    let late = nemesis.late_joiner();
+    for place in NODES.into_iter().filter(|place| Some(*place) != late) {
         cluster.start_worker(place);
     }
-    let mut nemesis = Nemesis::new(world.clone());
     let mut clients = Vec::new();
     match world.theme {
         Theme::Label(label) => labelled::run(&world, &mut cluster, label).await,
@@ -446,6 +494,9 @@ pub(crate) async fn story(world: Arc<World>) {
     }
     if !world.is_bad() && matches!(world.theme, Theme::Boundary(_) | Theme::Story(_)) {
         boundaries::at_the_end(&world, &cluster).await;
+    }
+    if !world.is_bad() && !world.theme.is_directed() {
+        data_complete::after_healing(&world).await;
     }
     if !world.is_bad() {
         finish(&world).await;

@@ -8,6 +8,7 @@ mod answers_kept;
 mod audit_chain;
 mod carried_out_once;
 mod conservation;
+pub(crate) mod data_complete;
 mod deadlines_honest;
 mod directives_newest;
 pub(crate) mod durable_at_send;
@@ -33,6 +34,7 @@ use cryptorun_control::log::Committed;
 use cryptorun_core::command::{Command, Entry};
 use cryptorun_core::machine::Machine;
 use cryptorun_core::position::{Hash, Position};
+use cryptorun_core::scope::{ScopeId, Tier};
 use cryptorun_core::token::Token;
 use cryptorun_histories::history::Operation;
 use cryptorun_raft::probe::AppliedEntry;
@@ -121,6 +123,11 @@ pub enum Event<'a> {
         /// The worker's end.
         worker: u64,
     },
+    /// A dead worker's disk was replaced with an empty one.
+    Wiped {
+        /// The worker's end.
+        worker: u64,
+    },
     /// A sink as it shows itself, at each change.
     Sink {
         /// The worker's end.
@@ -151,6 +158,11 @@ pub trait Invariant: Send {
     /// As its file is called.
     fn name(&self) -> &'static str;
 
+    /// Returns the one scope whose leases, sinks and writes it is shown, or `None` for those of all scopes.
+    fn scope(&self) -> Option<&ScopeId> {
+        None
+    }
+
     /// Judges an event at a moment of true time.
     ///
     /// # Errors
@@ -164,7 +176,7 @@ pub trait Invariant: Send {
 }
 
 /// All of them that a theme allows to judge, fresh.
-pub fn all(theme: Theme) -> Vec<Box<dyn Invariant>> {
+pub fn all(theme: Theme, scopes: &[ScopeId]) -> Vec<Box<dyn Invariant>> {
     let in_time = theme != Theme::Wild;
     let mut all: Vec<Box<dyn Invariant>> = vec![
         Box::<one_leader::OneLeader>::default(),
@@ -174,11 +186,6 @@ pub fn all(theme: Theme) -> Vec<Box<dyn Invariant>> {
         Box::<reads_fresh::ReadsFresh>::default(),
         Box::<linearizable::Linearizable>::default(),
         Box::new(tokens_grow::TokensGrow::new(in_time)),
-        Box::new(one_holder::OneHolder::new(in_time)),
-        Box::new(visible_once::VisibleOnce::new(in_time)),
-        Box::<accepted_in_range::AcceptedInRange>::default(),
-        Box::<fence_holds::FenceHolds>::default(),
-        Box::<grants_sealed::GrantsSealed>::default(),
         Box::<people_agree::PeopleAgree>::default(),
         Box::<promotions_end::PromotionsEnd>::default(),
         Box::<audit_chain::AuditChain>::default(),
@@ -189,11 +196,21 @@ pub fn all(theme: Theme) -> Vec<Box<dyn Invariant>> {
     ];
     if in_time {
         all.push(Box::<deadlines_honest::DeadlinesHonest>::default());
-        all.push(Box::<no_false_failover::NoFalseFailover>::default());
         all.push(Box::<steps_in_time::StepsInTime>::default());
     }
-    if matches!(theme, Theme::OneLink | Theme::ControlOnly) {
-        all.push(Box::<leases_stay::LeasesStay>::default());
+    for scope in scopes {
+        all.push(Box::new(one_holder::OneHolder::new(scope.clone(), in_time)));
+        all.push(Box::new(visible_once::VisibleOnce::new(scope.clone(), in_time)));
+        all.push(Box::new(accepted_in_range::AcceptedInRange::new(scope.clone())));
+        all.push(Box::new(fence_holds::FenceHolds::new(scope.clone())));
+        all.push(Box::new(grants_sealed::GrantsSealed::new(scope.clone())));
+        // A hot scope moves away from a live holder whose feed is down.
+        if in_time && scope.tier != Tier::Hot {
+            all.push(Box::new(no_false_failover::NoFalseFailover::new(scope.clone())));
+        }
+        if matches!(theme, Theme::OneLink | Theme::ControlOnly) {
+            all.push(Box::new(leases_stay::LeasesStay::new(scope.clone())));
+        }
     }
     all
 }

@@ -1,5 +1,5 @@
 //! The cluster in one thread, from one seed: real nodes, API, detector and controller, real workers
-//! with their sessions, event logs and sinks; simulated time, network, disks and clocks; faults more
+//! with their hot, warm and cold tiers; simulated time, network, disks and clocks; faults more
 //! frequent than nature's.
 //!
 //! What always holds: a seed decides everything, so the line a failure prints replays it. Processes
@@ -8,7 +8,7 @@
 //! ([`mutants`]).
 //!
 //! Reading order: [`world`], `cluster` (the story), `nemesis` (what goes wrong), `node` and `worker`
-//! (the processes), `people` (who asks), [`invariants`], [`tally`] (what was reached); [`labelled`],
+//! (the processes), `market` and `venue` (what is traded), `people` and `reader` (who asks), [`invariants`], [`tally`] (what was reached); [`labelled`],
 //! [`boundaries`] and [`stories`] are about one thing each on purpose.
 //!
 //! Deliberately absent: sockets, TLS, HTTP, real fsync, threads. Process chaos covers those.
@@ -26,6 +26,7 @@ pub mod invariants;
 pub mod labelled;
 mod line;
 mod log;
+mod market;
 pub mod mutants;
 mod nemesis;
 mod net;
@@ -34,9 +35,11 @@ mod node;
 mod pager;
 mod people;
 mod rare;
+mod reader;
 mod spawn;
 pub mod stories;
 pub mod tally;
+mod venue;
 mod worker;
 pub mod world;
 

@@ -161,6 +161,12 @@ async fn route(api: &Api, end: u64, name: &str, call: &Call) -> Result<Bytes, Ap
         ("POST", ["v1", "sessions", key, "release"]) => {
             written(&api.release(&caller, session(key)?, read(call)?).await?)
         }
+        ("POST", ["v1", "sessions", key, "comparisons"]) => {
+            let (session, found) = (session(key)?, read(call)?);
+            written(
+                &api.compared_trades(&caller, call.idempotency.as_deref(), session, found).await?,
+            )
+        }
         ("DELETE", ["v1", "sessions", key]) => {
             written(&api.end_session(&caller, session(key)?).await?)
         }

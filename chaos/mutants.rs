@@ -122,6 +122,16 @@ pub const ALL: &[Mutant] = &[
         "holder_back_unnoticed",
         "neither renewals nor a live lease keep the controller from asking",
     ),
+    // Hot and cold data.
+    seeded("gap_counted_as_received", "the coverage record takes the ids of a gap for received"),
+    seeded("log_begins_at_own_first", "a region does not fetch trades from before its own first"),
+    seeded(
+        "pushed_trade_rounded",
+        "a trade that is pushed to another region loses its microseconds",
+    ),
+    seeded("trade_written_twice", "a cold holder writes trades that the table already has"),
+    seeded("file_judged_by_length", "a table file of the right length passes as intact"),
+    seeded("table_file_not_synced", "a table file gets its name before it is synced"),
     // Audit, machine, API.
     seeded("audit_entry_skipped", "approvals leave no audit entry"),
     seeded("audit_entry_edited", "an audit entry is changed after it was hashed"),
@@ -167,7 +177,7 @@ pub(crate) fn disk(disk: Arc<SimDisk>, whose: Whose) -> Arc<dyn Disk> {
     let about = match (whose, ASKED.get()) {
         (Whose::Node, "append_before_sync") => About::Frames([17, 1, 0]),
         (Whose::Node, "vote_before_sync") => About::Frames([16, 1, 0]),
-        (Whose::Worker, "warm_log_lies") => About::Folder("warm/log"),
+        (Whose::Worker, "warm_log_lies") => About::Folder("warm-global/log"),
         (Whose::Worker, "queue_before_sync") => About::Folder("queue"),
         _ => return disk,
     };

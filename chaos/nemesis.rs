@@ -3,6 +3,8 @@
 //! Faults are more frequent than nature's and overlap; each that lasts has its end on a timeline.
 //! Crashes are aimed: one that loses nothing tests little. The theme of a seed narrows the choice.
 
+mod data;
+
 use crate::clock::RATE_WITHIN_PPM;
 use crate::cluster::{Cluster, NODES};
 use crate::line;
@@ -38,6 +40,9 @@ enum Undo {
     /// Whose, and from which change on it failed for want of room.
     Disk(u64, Option<u64>),
     Hear(u64),
+    History,
+    /// Restarts a worker with all symbols.
+    Symbols(u64),
     Wall(u64),
     Rate(u64),
     FlapOn(u64, u64, u64),
@@ -120,7 +125,16 @@ impl Nemesis {
                 }
                 heal_disk(cluster, end);
             }
-            Undo::Hear(place) => drop(world.state().deaf.remove(&place)),
+            Undo::Hear(place) => drop(world.state().venue.deaf.remove(&place)),
+            Undo::History => world.state().venue.is_history_down = false,
+            Undo::Symbols(place) => {
+                world.event(format_args!("w{place} is configured with all symbols"));
+                if let Some(remains) = cluster.workers.get_mut(&place) {
+                    remains.omitted.clear();
+                }
+                cluster.crash_worker(place, Keep::Everything);
+                self.later(Duration::ZERO, Undo::StartWorker(place));
+            }
             Undo::Wall(end) => {
                 if let Some(clock) = clock_of(cluster, end) {
                     clock.set_wall(0);
@@ -152,7 +166,7 @@ impl Nemesis {
     pub async fn heal(&mut self, cluster: &mut Cluster) {
         let world = self.world.clone();
         for undo in std::mem::take(&mut self.timeline).into_values() {
-            if matches!(undo, Undo::Thaw(_)) {
+            if matches!(undo, Undo::Thaw(_) | Undo::Symbols(_)) {
                 self.undo(cluster, undo).await;
             }
         }
@@ -160,7 +174,8 @@ impl Nemesis {
             let mut state = world.state();
             state.network.heal();
             state.slow_disks.clear();
-            state.deaf.clear();
+            state.venue.deaf.clear();
+            state.venue.is_history_down = false;
         }
         for place in NODES {
             for end in [place, WORKER + place] {
@@ -205,7 +220,7 @@ impl Nemesis {
                 _ => self.leave_behind(),
             },
             Theme::Label(_) | Theme::Boundary(_) | Theme::Story(_) => {}
-            Theme::All | Theme::Wild => match self.world.below(100) {
+            Theme::All | Theme::Wild => match self.world.below(114) {
                 0..16 => self.crash_node(cluster).await,
                 16..26 => self.crash_worker(cluster).await,
                 26..31 => self.lose_region(cluster).await,
@@ -218,7 +233,8 @@ impl Nemesis {
                 91..94 => snapshot(cluster),
                 94..97 => self.deafen(),
                 97 => self.hurry(cluster),
-                _ => self.show_old_token(cluster),
+                98 | 99 => self.show_old_token(cluster),
+                _ => self.disturb_data(cluster),
             },
         }
     }
@@ -408,11 +424,14 @@ impl Nemesis {
         self.later(after, Undo::StartWorker(place));
     }
 
-    /// Whose worker believes that it holds the scope.
+    /// Returns the region whose worker believes that it holds the warm scope.
     fn holder(&self) -> Option<u64> {
+        self.holder_of(&crate::cluster::warm())
+    }
+
+    fn holder_of(&self, scope: &ScopeId) -> Option<u64> {
         let state = self.world.state();
-        let holds =
-            |w: &&crate::worker::WorkerHandle| w.state.holds(&crate::cluster::warm()).is_some();
+        let holds = |w: &&crate::worker::WorkerHandle| w.state.holds(scope).is_some();
         state.workers.values().find(holds).map(|worker| worker.end - WORKER)
     }
 
@@ -603,7 +622,7 @@ impl Nemesis {
     fn deafen(&mut self) {
         let place = 1 + self.world.below(3);
         self.world.event(format_args!("region {place} hears nothing from the venue"));
-        self.world.state().deaf.insert(place);
+        self.world.state().venue.deaf.insert(place);
         let after = self.world.span_ms(2000, 12_000);
         self.later(after, Undo::Hear(place));
     }
@@ -781,5 +800,5 @@ fn snapshot(cluster: &mut Cluster) {
 
 /// The registers' scopes.
 pub(crate) fn register(group: &str) -> ScopeId {
-    ScopeId::new(cryptorun_core::scope::Tier::Cold, group)
+    ScopeId::new(cryptorun_core::scope::Tier::Warm, group)
 }

@@ -5,14 +5,17 @@
 
 use crate::invariants::durable_at_send;
 use crate::network::{PERSON, WORKER, place};
+use crate::spawn::SimSpawn;
 use crate::world::World;
 use async_trait::async_trait;
 use bytes::Bytes;
 use cryptorun_platform::identity::{Class, SpiffeId};
 use cryptorun_platform::net::{CallError, Duplex, Peer, Peers};
+use cryptorun_platform::spawn::Spawn;
 use cryptorun_raft::network::lane;
 use cryptorun_raft::probe;
 use cryptorun_raft::runtime::seeded;
+use cryptorun_worker::replication::protocol;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -20,6 +23,8 @@ use tokio::sync::{mpsc, oneshot};
 
 /// Messages a stream holds in each direction, on each side of the link.
 const STREAM_BOUND: usize = 64;
+/// The kind of the stream that compares event logs; each venue's stream has a higher one.
+const FIRST_HOT_STREAM: u8 = 14;
 
 /// One life of one process, as a caller.
 pub(crate) struct SimPeers {
@@ -119,12 +124,18 @@ impl World {
 }
 
 impl SimPeers {
-    fn end_of(&self, number: u64) -> Option<u64> {
+    fn end_of(&self, number: u64, kind: u8) -> Option<u64> {
         match &self.ends {
             None => Some(number),
+            Some(_) if carries_trades(kind) && self.world.state().venue.are_repairs_blocked => None,
             Some(ends) => ends.lock().unwrap_or_else(PoisonError::into_inner).get(&number).copied(),
         }
     }
+}
+
+/// Returns whether a call or stream between workers belongs to the hot tier or to the coverage repair.
+fn carries_trades(kind: u8) -> bool {
+    matches!(kind, protocol::COVERAGE | protocol::TRADES) || kind >= FIRST_HOT_STREAM
 }
 
 /// Carries one call there and its answer back.
@@ -171,7 +182,7 @@ impl Peers for SimPeers {
         body: Bytes,
         ttl: Duration,
     ) -> Result<Bytes, CallError> {
-        let Some(to) = self.end_of(to) else { return Err(CallError::Unreachable) };
+        let Some(to) = self.end_of(to, kind) else { return Err(CallError::Unreachable) };
         let (tell, told) = oneshot::channel();
         let errand =
             |body| Errand { world: self.world.clone(), from: (self.me, self.life), to, kind, body };
@@ -202,6 +213,7 @@ impl Peers for SimPeers {
     }
 
     async fn stream(&self, to: u64, kind: u8) -> Result<Duplex, CallError> {
+        let Some(to) = self.end_of(to, kind) else { return Err(CallError::Unreachable) };
         let found = {
             let state = self.world.state();
             state.services.get(&to).cloned().zip(state.alive.get(&to).copied())
@@ -217,7 +229,13 @@ impl Peers for SimPeers {
         let back = Link { world: self.world.clone(), from: (to, target_life), to: (me, mine) };
         spawn(&self.world, there.carry(near_far.rx, far_near.tx, false));
         spawn(&self.world, back.carry(far_near.rx, near_far.tx, true));
-        spawn(&self.world, async move { service.stream(&peer(me), kind, far).await });
+        let serve = async move { service.stream(&peer(me), kind, far).await };
+        // A worker's end of a stream freezes and dies with the worker.
+        let tasks = self.world.state().workers.get(&to).map(|worker| worker.tasks.clone());
+        match tasks {
+            Some(tasks) => drop(SimSpawn(tasks).spawn("stream", Box::pin(serve))),
+            None => drop(spawn(&self.world, serve)),
+        }
         Ok(near)
     }
 }

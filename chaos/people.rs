@@ -149,7 +149,7 @@ async fn write(
     count: u64,
 ) -> Said<Accepted> {
     let request = PauseRequest {
-        tier: Tier::Cold,
+        tier: Tier::Warm,
         group: REGISTERS[register].to_owned(),
         reason: value.to_owned(),
         for_ms: LONG_MS,
@@ -268,7 +268,8 @@ async fn request(world: &Arc<World>, me: u64, caller: Caller, key: String) {
         _ => None,
     };
     let to: &&str = world.pick(&REGIONS);
-    let request = request_for(kind, to);
+    let tier = if world.below(4) == 0 { Tier::Cold } else { Tier::Warm };
+    let request = PromotionRequest { tier, ..request_for(kind, to) };
     if let Some(Outcome::Promotion { id, people_missing }) =
         ask_for(world, me, &caller, key, request).await
         && people_missing > 0

@@ -12,9 +12,11 @@ use cryptorun_core::reconcile::{End, Reconciliation};
 use cryptorun_core::record::RequestKey;
 use cryptorun_core::region::Link;
 use cryptorun_core::report::Fork;
+use cryptorun_core::scope::ScopeId;
 use cryptorun_core::scope::{Lease, Withheld};
 use cryptorun_core::token::Token;
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::LazyLock;
 use std::time::Duration;
 
 /// See the module.
@@ -39,6 +41,11 @@ pub struct RareStates {
 impl Invariant for RareStates {
     fn name(&self) -> &'static str {
         "rare_states"
+    }
+
+    fn scope(&self) -> Option<&ScopeId> {
+        static WARM: LazyLock<ScopeId> = LazyLock::new(warm);
+        Some(&WARM)
     }
 
     fn see(&mut self, _now: Duration, event: &Event<'_>) -> Result<(), String> {

@@ -50,6 +50,13 @@ pub const FAULTS: &[(&str, &str)] = &[
     ("disk_full", "a write failed for want of room"),
     ("disk_broken", "a process stopped since its disk failed"),
     ("venue_silent", "a region heard nothing from the venue"),
+    ("history_down", "a request to the venue's history failed"),
+    ("history_forgotten", "the venue stopped listing its older trades"),
+    ("disk_wiped", "a worker's disk was replaced with an empty one"),
+    ("symbol_omitted", "a worker was configured without a symbol that the others have"),
+    ("late_joiner", "a worker first started long after the others"),
+    ("bit_flip", "one bit of a table file was flipped"),
+    ("clock_jump", "a worker's wall clock jumped by two days"),
     ("pager_failed", "a call to a person failed"),
     ("pager_answer_lost", "a call was taken and its answer lost"),
     ("old_token_shown", "a stopped holder's write was shown to a sink"),
@@ -100,6 +107,9 @@ pub const RARE: &[(&str, &str)] = &[
     ("unknown_outcome", "an operation's outcome was unknown to its client"),
     ("forwarded", "a command travelled through another node to the leader"),
     ("barred_session", "a worker's new boot barred its older one"),
+    ("trades_lost", "trades that no region and no venue had were recorded as lost"),
+    ("complete_candles", "a candle served as complete was compared with the venue's list"),
+    ("complete_table_candles", "a complete candle in a table was compared with the venue's list"),
     ("lease_dropped_by_clock", "a worker dropped its leases since its clock ran off"),
 ];
 

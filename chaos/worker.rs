@@ -1,112 +1,88 @@
-//! One life of one worker: session, events, sink, scope: everything of `cryptorun worker`
-//! but sockets, with a venue that trades once a second.
+//! One life of one worker: the assembly of `cryptorun worker`, on a simulated disk, network and venue.
 
 use crate::clock::SimClock;
 use crate::cluster::{NAME, REGIONS, region, warm};
-use crate::invariants::Event;
+use crate::invariants::{Event, data_complete};
 use crate::line::{Line, caller};
+use crate::market;
 use crate::net::{SimPeers, spawn};
 use crate::network::{WORKER, place};
+use crate::reader::{Reader, SourceIds};
 use crate::spawn::{Life, SimSpawn};
+use crate::venue::SimVenue;
 use crate::world::World;
-use async_trait::async_trait;
 use cryptorun_core::position::Hash;
-use cryptorun_core::region::RegionName;
-use cryptorun_core::session::WorkerAddresses;
+use cryptorun_core::scope::{ScopeId, Tier};
 use cryptorun_core::wire::Fate;
 use cryptorun_platform::Platform;
-use cryptorun_platform::clock::BootTime;
 use cryptorun_platform::disk::SimDisk;
 use cryptorun_platform::framed::Target;
 use cryptorun_platform::metrics::Metrics;
 use cryptorun_platform::random::SeededRandom;
 use cryptorun_platform::segments::{Driver, Owner};
-use cryptorun_platform::spawn::{Spawn, Task};
-use cryptorun_worker::access::Access;
-use cryptorun_worker::events::{EventLog, EventLogSettings};
-use cryptorun_worker::fenced_log::fence::{Sink, SinkLocation};
-use cryptorun_worker::ingest::feed::{
-    FeedEvent, FeedReport, Phase, SymbolReport, SymbolState, Via,
-};
-use cryptorun_worker::ingest::history::History;
-use cryptorun_worker::ingest::model::{Side, Source, Symbol, Trade, VenueId};
-use cryptorun_worker::replication::peers::Regions;
-use cryptorun_worker::replication::server::DataService;
-use cryptorun_worker::report::Sources;
-use cryptorun_worker::scope::{ScopeParts, ScopeWorker, Status};
+use cryptorun_platform::tls::error_chain;
+use cryptorun_worker::assembly::{Environment, Running, Shared, Worker};
+use cryptorun_worker::fenced_log::fence::Sink;
+use cryptorun_worker::ingest::model::Source;
+use cryptorun_worker::scope::Status;
+use cryptorun_worker::scope::handle::{Rows, ScopeHandle};
+use cryptorun_worker::scope::tier_store::StoreOptions;
 use cryptorun_worker::session::client::SessionClient;
 use cryptorun_worker::session::control::Caller;
 use cryptorun_worker::session::state::SessionState;
-use cryptorun_worker::warm::batch;
-use cryptorun_worker::warm::candle::CandleSettings;
+use cryptorun_worker::settings::{WorkerSettings, read_worker_text};
 use cryptorun_worker::warm::candles::Candles;
-use cryptorun_worker::warm::feeder::Feeder;
+use futures_util::FutureExt;
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::Path;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
-use tokio::sync::{mpsc, watch};
-use tokio_util::sync::CancellationToken;
+use tokio::sync::watch;
 
-/// A batch is sealed so often: often enough that a run of a minute has many.
-const SEAL_EVERY: Duration = Duration::from_millis(1500);
-/// The venue is never silent for longer.
-const VENUE_SILENCE_MAX: Duration = Duration::from_secs(5);
-/// One trade so often.
-const TRADE_EVERY: Duration = Duration::from_secs(1);
+/// Intervals are short, so that a run of a minute has many batches, versions, scans and comparisons.
+const SETTINGS: &str = "
+data: unused
+tls: {cert: unused, key: unused, ca: unused}
+control: ['node:7400']
+seal_every: 1500ms
+scrub_every: 20s
+cold: {commit_every: 4s, look_every: 10s}
+hot: {compare_every: 45s}
+";
+/// Small, so that logs roll over within a run.
+const SEGMENT_BYTES: u64 = 64 << 10;
 
-/// A worker that runs.
+/// A worker that runs. `sink`, `candles` and `status` are those of the warm scope.
 #[derive(Clone)]
 pub(crate) struct WorkerHandle {
     pub end: u64,
     pub life: u64,
     pub tasks: Arc<Life>,
     pub disk: SimDisk,
+    pub shared: Shared,
     pub sink: Sink,
     pub candles: Candles,
-    pub queue: EventLog,
     pub state: Arc<SessionState>,
     pub client: Arc<SessionClient>,
     pub status: watch::Receiver<Status>,
     pub clock: Arc<SimClock>,
-    pub work: CancellationToken,
-    pub session: CancellationToken,
-    scope: Arc<Mutex<Option<Task>>>,
-    failed: Arc<Mutex<mpsc::Receiver<String>>>,
+    running: Arc<Mutex<Option<Running>>>,
 }
 
 /// What is left of a worker between two lives.
 pub(crate) struct Remains {
     pub disk: SimDisk,
     pub clock: Arc<SimClock>,
-    /// The newest trade the queue said that it had, in any life.
-    pub acknowledged: Arc<Mutex<u64>>,
+    /// The trades that the event log on this disk has acknowledged.
+    pub acknowledged: SourceIds,
+    /// How often the disk was replaced with an empty one.
+    pub disks_lost: u32,
+    /// Symbols that the worker's settings leave out of a scope.
+    pub omitted: BTreeSet<(ScopeId, Source)>,
 }
 
 /// A worker's id.
 pub(crate) fn name(end: u64) -> String {
     format!("w-{}", region(place(end)))
-}
-
-fn source() -> Option<Source> {
-    let symbol: Symbol = "BTC/USD".parse().ok()?;
-    Some(Source { venue: VenueId::Kraken, symbol })
-}
-
-/// What the venue itself says was traded, while it does.
-struct VenueList(Arc<World>);
-
-#[async_trait]
-impl History for VenueList {
-    async fn trades(&self, source: &Source, from: u64, to: u64) -> Result<Vec<Trade>, String> {
-        let state = self.0.state();
-        if !state.venue_has_list {
-            return Err("the venue has no list".to_owned());
-        }
-        let all = (1..).zip(state.trades.iter().copied());
-        let within = all.filter(|(_, at_us)| (from..to).contains(at_us));
-        Ok(within.map(|(id, at_us)| trade(source, id, at_us)).collect())
-    }
 }
 
 fn owner(end: u64) -> Owner {
@@ -120,7 +96,7 @@ fn owner(end: u64) -> Owner {
 pub(crate) fn start(world: &Arc<World>, place: u64, remains: &mut Remains) -> Result<(), String> {
     let (end, life) = (WORKER + place, world.next_life());
     remains.disk = remains.disk.restarted();
-    let own = RegionName::from(region(place));
+    remains.disk.set_clock(remains.clock.clone());
     let tasks = Arc::new(Life::default());
     let platform = Platform {
         clock: remains.clock.clone(),
@@ -128,6 +104,76 @@ pub(crate) fn start(world: &Arc<World>, place: u64, remains: &mut Remains) -> Re
         spawn: Arc::new(SimSpawn(tasks.clone())),
         disk: crate::mutants::disk(Arc::new(remains.disk.clone()), crate::mutants::Whose::Worker),
     };
+    world.event(format_args!("w{place} starts, life {life}"));
+    let environment = environment(world, &platform, (end, life), remains.disks_lost);
+    let opened = Worker::open(&settings(world, place, remains)?, &platform, environment);
+    let mut worker = opened.map_err(|error| {
+        tasks.end();
+        error_chain(&error)
+    })?;
+    let shared = worker.shared.clone();
+    let Some(ScopeHandle { sink, rows: Rows::Candles(candles), status, .. }) =
+        shared.handles.get(&warm()).cloned()
+    else {
+        return Err("the warm scope has no candles".to_owned());
+    };
+    let handle = WorkerHandle {
+        end,
+        life,
+        tasks,
+        disk: remains.disk.clone(),
+        sink,
+        candles,
+        state: shared.session.clone(),
+        client: shared.client.clone(),
+        status,
+        clock: remains.clock.clone(),
+        shared,
+        running: Arc::new(Mutex::new(Some(worker.start()))),
+    };
+    if let Err(why) = has_kept(world, &handle, &remains.acknowledged) {
+        world.violation(format!("queue_kept: worker {end}: {why}"));
+    }
+    {
+        let mut state = world.state();
+        state.alive.insert(end, life);
+        state.services.insert(end, Arc::new(worker.data_service()));
+        state.workers.insert(end, handle.clone());
+    }
+    for (id, scope) in handle.shared.handles.iter() {
+        spawn(world, watch_sink(world.clone(), handle.clone(), scope.sink.clone()));
+        spawn(world, watch_leases(world.clone(), handle.clone(), id.clone()));
+    }
+    if !world.theme.is_directed() {
+        platform
+            .spawn
+            .spawn("reader", Box::pin(data_complete::watch(world.clone(), handle.clone())));
+    }
+    spawn(world, push(world.clone(), handle));
+    Ok(())
+}
+
+fn settings(world: &World, place: u64, remains: &Remains) -> Result<WorkerSettings, String> {
+    let scope = |id: &ScopeId| {
+        let mut sources = market::sources();
+        sources.retain(|source| !remains.omitted.contains(&(id.clone(), source.clone())));
+        let symbols: Vec<&str> = sources.iter().map(|source| source.symbol.as_str()).collect();
+        match id.tier {
+            Tier::Hot => format!("{id}: {{}}"),
+            Tier::Warm | Tier::Cold => format!("{id}: {{symbols: [{}]}}", symbols.join(", ")),
+        }
+    };
+    let scopes = world.scopes.iter().map(scope).collect::<Vec<_>>().join(", ");
+    let text = format!("region: {}\nscopes: {{{scopes}}}{SETTINGS}", region(place));
+    read_worker_text("worker.yaml", &text).map_err(|problems| problems.to_string())
+}
+
+fn environment(
+    world: &Arc<World>,
+    platform: &Platform,
+    (end, life): (u64, u64),
+    instance: u32,
+) -> Environment {
     let driver = {
         let (spawn, world) = (platform.spawn.clone(), world.clone());
         move || {
@@ -136,292 +182,108 @@ pub(crate) fn start(world: &Arc<World>, place: u64, remains: &mut Remains) -> Re
             Driver::Task { spawn: spawn.clone(), sync_delay }
         }
     };
-    world.event(format_args!("w{place} starts, life {life}"));
-    let mut settings = EventLogSettings::new("queue", owner(end));
-    settings.segment_bytes = 64 << 10;
-    let queue = EventLog::open(
-        platform.clock.clone(),
-        platform.disk.clone(),
-        settings,
-        Arc::new(driver.clone()),
-    )
-    .map_err(|error| format!("queue: {error}: {:?}", std::error::Error::source(&error)))?;
-    platform.disk.create_dir_all(Path::new("warm")).map_err(|error| error.to_string())?;
-    let candles = Candles::open(&platform.spawn, None).map_err(|error| error.to_string())?;
-    let at = SinkLocation {
-        dir: Path::new("warm"),
-        store: candles.store(),
-        check: batch::check,
-        owner: owner(end),
-        segment_bytes: 64 << 10,
-    };
-    let sink = Sink::open(&platform, at, &warm(), &own, driver())
-        .map_err(|error| format!("{error}: {:?}", std::error::Error::source(&error)))?;
-    let state = SessionState::new(platform.clock.clone());
     let ends: Arc<Mutex<BTreeMap<u64, u64>>> = Arc::default();
-    let peers =
-        Arc::new(SimPeers { me: end, life, world: world.clone(), ends: Some(ends.clone()) });
-    let locate = Box::new(move |number: u64, target: Option<Target>| {
+    let peers = SimPeers { me: end, life, world: world.clone(), ends: Some(ends.clone()) };
+    let locate = move |number: u64, target: Option<Target>| {
         let region = target.and_then(|target| target.region);
-        let at = REGIONS.iter().position(|name| region.as_deref() == Some(name)).unwrap_or(0);
-        let end = WORKER + 1 + u64::try_from(at).unwrap_or(0);
-        ends.lock().unwrap_or_else(PoisonError::into_inner).insert(number, end);
-    });
-    let regions = Regions::new(peers, platform.clock.clone(), BTreeMap::new(), locate);
-    let status = watch::Sender::new(Status::default());
-    let watched = status.subscribe();
-    let heard = watch::Sender::new(Arc::new(FeedReport::default()));
-    let reporter = Arc::new(Sources {
-        clock: platform.clock.clone(),
-        spawn: platform.spawn.clone(),
-        session: state.clone(),
-        regions: regions.clone(),
-        queue: queue.clone(),
-        scopes: BTreeMap::from([(warm(), (sink.clone(), status.subscribe()))]),
-        feeds: BTreeMap::from([(VenueId::Kraken.to_string(), heard.subscribe())]),
-        coverage: BTreeMap::new(),
-        replicas: BTreeMap::new(),
-        proving: Arc::default(),
-    });
-    let line = Arc::new(Line { world: world.clone(), end, life });
-    let client = SessionClient::new(
-        platform.clone(),
-        Caller::new(line),
-        state.clone(),
-        reporter,
-        WorkerAddresses::default(),
-        0,
-    );
-    let consumer = queue.consumer("warm/global").map_err(|error| error.to_string())?;
-    let sources: BTreeSet<Source> = source().into_iter().collect();
-    let (settings, history) = (CandleSettings::default(), Arc::new(VenueList(world.clone())));
-    let feeder = Feeder::new(consumer, sources, settings, candles.clone(), history);
-    let parts = ScopeParts {
-        platform: platform.clone(),
-        sink: sink.clone(),
-        session: state.clone(),
-        client: client.clone(),
-        regions: regions.clone(),
-        status,
-        seal_every: SEAL_EVERY,
-        blobs: None,
+        let found = (1..).zip(REGIONS).find(|(_, name)| region.as_deref() == Some(name));
+        let mut ends = ends.lock().unwrap_or_else(PoisonError::into_inner);
+        match found {
+            Some((place, _)) => ends.insert(number, WORKER + place),
+            None => ends.remove(&number),
+        };
     };
-    let service = DataService::new(
-        BTreeMap::from([(warm(), sink.clone())]),
-        state.clone(),
-        Access::new(state.clone(), own.clone(), BTreeMap::new()),
-        platform.clock.clone(),
-    );
-    let (work, session) = (CancellationToken::new(), CancellationToken::new());
-    let spawner = SimSpawn(tasks.clone());
-    let scope = ScopeWorker::new(parts, feeder);
-    let scope = spawner.spawn("scope", Box::pin(scope.run(work.clone())));
-    spawner.spawn("session", Box::pin(client.clone().run(session.clone())));
-    let (told, failed) = mpsc::channel(4);
-    spawner.spawn(
-        "probe",
-        Box::pin(cryptorun_worker::probe::run(
-            platform.clone(),
-            regions,
-            own,
-            Metrics::new(),
-            session.clone(),
-        )),
-    );
-    spawner.spawn(
-        "clocks",
-        Box::pin(cryptorun_worker::run::watch_clocks(
-            platform.clone(),
-            state.clone(),
-            session.clone(),
-        )),
-    );
-    let handle = WorkerHandle {
-        end,
-        life,
-        tasks,
-        disk: remains.disk.clone(),
-        sink,
-        candles,
-        queue,
-        state,
-        client,
-        status: watched,
-        clock: remains.clock.clone(),
-        work,
-        session,
-        scope: Arc::new(Mutex::new(Some(scope))),
-        failed: Arc::new(Mutex::new(failed)),
-    };
-    resumes_where_it_was(world, &handle, &remains.acknowledged);
-    {
-        let mut state = world.state();
-        state.alive.insert(end, life);
-        state.services.insert(end, Arc::new(service));
-        state.workers.insert(end, handle.clone());
+    Environment {
+        id: name(end),
+        instance,
+        stores: StoreOptions {
+            owner: owner(end),
+            driver: Arc::new(driver),
+            segment_bytes: Some(SEGMENT_BYTES),
+            data: None,
+            bucket: None,
+        },
+        peers: Arc::new(peers),
+        locate: Box::new(locate),
+        control: Caller::new(Arc::new(Line { world: world.clone(), end, life })),
+        venues: Arc::new(SimVenue {
+            world: world.clone(),
+            place: place(end),
+            clock: platform.clock.clone(),
+        }),
+        metrics: Metrics::new(),
     }
-    handle.feed(world, &spawner, told.clone(), heard, remains.acknowledged.clone());
-    let sink = handle.sink.clone();
-    spawner.spawn("failed", Box::pin(async move { drop(told.send(sink.failed().await).await) }));
-    spawn(world, watch_sink(world.clone(), handle.clone()));
-    spawn(world, watch_leases(world.clone(), handle.clone()));
-    spawn(world, push(world.clone(), handle));
+}
+
+/// Checks that the event log still has every trade that it acknowledged.
+fn has_kept(
+    world: &Arc<World>,
+    worker: &WorkerHandle,
+    acknowledged: &SourceIds,
+) -> Result<(), String> {
+    let logged = Reader::new(world.clone(), worker.clone()).event_log()?;
+    for (source, ids) in acknowledged {
+        let gone = logged.get(source).map_or_else(|| ids.clone(), |logged| ids.without(logged));
+        if !gone.is_empty() {
+            return Err(format!("acknowledged trades {gone:?} of {source} are gone"));
+        }
+    }
     Ok(())
 }
 
-/// Acknowledged queue records survive.
-fn resumes_where_it_was(world: &World, worker: &WorkerHandle, acknowledged: &Mutex<u64>) {
-    let known = *acknowledged.lock().unwrap_or_else(PoisonError::into_inner);
-    let has = worker.last_trade();
-    if has < known {
-        world.violation(format!(
-            "queue_kept: worker {} had acknowledged trade {known} and starts from {has}",
-            worker.end
-        ));
-    }
-}
-
 impl WorkerHandle {
-    fn last_trade(&self) -> u64 {
-        let resume = self.queue.resume(VenueId::Kraken);
-        resume.values().map(|resume| resume.last.id).max().unwrap_or(0)
+    /// Returns the trades that the event log has acknowledged so far.
+    pub fn acknowledged(&self) -> SourceIds {
+        let received = |source| {
+            let ids = self.shared.hot.ledger().received(&source);
+            (source, ids)
+        };
+        market::sources().into_iter().map(received).collect()
     }
 
-    /// Why it had to stop, if its disk failed.
+    /// Returns why the process would exit, if it would.
     pub fn failure(&self) -> Option<String> {
-        self.failed.lock().unwrap_or_else(PoisonError::into_inner).try_recv().ok()
+        let mut running = self.running.lock().unwrap_or_else(PoisonError::into_inner);
+        running.as_mut()?.failure().now_or_never().map(|error| error.to_string())
     }
 
     /// A planned stop: scopes stop first, then the session ends.
     pub async fn stop(&self) {
-        self.work.cancel();
-        let scope = self.scope.lock().unwrap_or_else(PoisonError::into_inner).take();
-        let in_order = async {
-            if let Some(scope) = scope {
-                scope.join().await;
-            }
-            self.client.end().await;
-        };
-        let _ = tokio::time::timeout(Duration::from_secs(10), in_order).await;
-        self.session.cancel();
-    }
-
-    /// The venue: a feed that comes late fetches what it missed.
-    fn feed(
-        &self,
-        world: &Arc<World>,
-        spawner: &SimSpawn,
-        failed: mpsc::Sender<String>,
-        heard: watch::Sender<Arc<FeedReport>>,
-        acknowledged: Arc<Mutex<u64>>,
-    ) {
-        let (queue, world, end) = (self.queue.clone(), world.clone(), self.end);
-        let clock = self.clock.clone();
-        let mut last = None;
-        let mut sent = self.last_trade();
-        let task = async move {
-            let Some(source) = source() else { return };
-            loop {
-                tokio::time::sleep(TRADE_EVERY).await;
-                let (new, deaf, newest): (Vec<(u64, u64)>, bool, u64) = {
-                    let mut state = world.state();
-                    let at_us = venue_now_us(&world);
-                    if state.trades.last().is_none_or(|last| at_us >= last + 900_000) {
-                        state.trades.push(at_us);
-                        let id = state.trades.len() as u64;
-                        let only_in = state.heard_only_in.map(|place| (id, place));
-                        state.heard_once.extend(only_in);
-                    }
-                    let skip = usize::try_from(sent).unwrap_or(0);
-                    let new = (sent + 1..).zip(state.trades.iter().skip(skip).copied());
-                    let here = |id| state.heard_once.get(&id).is_none_or(|at| *at == place(end));
-                    let new = new.filter(|(id, _)| here(*id));
-                    (new.collect(), state.deaf.contains(&place(end)), at_us)
-                };
-                let now = cryptorun_platform::clock::Clock::boot(&*clock);
-                last = if deaf { last } else { Some(now) };
-                heard.send_replace(Arc::new(feed_report(&source, now, last)));
-                if deaf {
-                    if !new.is_empty() {
-                        world.tally("venue_silent");
-                    }
-                    continue;
-                }
-                let mut events: Vec<FeedEvent> = new
-                    .iter()
-                    .map(|(id, at_us)| FeedEvent::Trade(trade(&source, *id, *at_us), Via::Feed))
-                    .collect();
-                sent = new.last().map_or(sent, |(id, _)| *id);
-                events.push(FeedEvent::Watermark { source: source.clone(), at_us: newest - 1 });
-                if let Err(error) = queue.append(&events).await {
-                    drop(failed.send(error.to_string()).await);
-                    return;
-                }
-                *acknowledged.lock().unwrap_or_else(PoisonError::into_inner) = sent;
-            }
-        };
-        spawner.spawn("feed", Box::pin(task));
-    }
-}
-
-/// As a session has it: silent for longer than its venue ever is, it connects anew.
-fn feed_report(source: &Source, now: BootTime, last: Option<BootTime>) -> FeedReport {
-    let lives = last.is_some_and(|at| now - at < VENUE_SILENCE_MAX);
-    let state = if lives { SymbolState::Live } else { SymbolState::Waiting };
-    let symbol = SymbolReport { state, ..SymbolReport::default() };
-    FeedReport {
-        venue: Some(source.venue),
-        phase: if lives { Phase::Live } else { Phase::Disconnected },
-        live: lives,
-        last_data: last,
-        symbols: BTreeMap::from([(source.symbol.clone(), symbol)]),
-        ..FeedReport::default()
-    }
-}
-
-fn venue_now_us(world: &World) -> u64 {
-    let epoch = u64::try_from(crate::clock::EPOCH_MS).unwrap_or(0) * 1000;
-    epoch + u64::try_from(world.now().as_micros()).unwrap_or(0)
-}
-
-fn trade(source: &Source, id: u64, at_us: u64) -> Trade {
-    Trade {
-        source: source.clone(),
-        id,
-        price: 1_000 + i64::try_from(id % 17).unwrap_or(0),
-        qty: 5,
-        price_scale: 1,
-        qty_scale: 8,
-        taker: Side::Buy,
-        at_us,
+        let running = self.running.lock().unwrap_or_else(PoisonError::into_inner).take();
+        if let Some(running) = running {
+            let _ = tokio::time::timeout(Duration::from_secs(10), running.stop()).await;
+        }
     }
 }
 
 /// Shows what the sink says of itself, and each write that became visible, as they come.
-async fn watch_sink(world: Arc<World>, worker: WorkerHandle) {
-    let mut views = worker.sink.watch();
-    let mut seen = visible(&worker.sink);
+async fn watch_sink(world: Arc<World>, worker: WorkerHandle, sink: Sink) {
+    let (scope, mut views) = (sink.scope(), sink.watch());
+    let mut seen = visible(&sink);
     let mut fenced = views.borrow().fenced;
     loop {
         let view = views.borrow_and_update().clone();
         if !world.is_alive(worker.end, worker.life) {
             return;
         }
-        world.show(&Event::Sink { worker: worker.end, life: worker.life, view: &view });
+        world.show_in(scope, &Event::Sink { worker: worker.end, life: worker.life, view: &view });
         if view.fenced > fenced {
             fenced = view.fenced;
             world.tally("late_write");
         }
-        let now = visible(&worker.sink);
+        let now = visible(&sink);
         if now != seen
             && let Some((token, seq)) = now
         {
             seen = now;
             if view.end.seq == seq {
                 let at = view.end;
-                world.event(format_args!("w{} wrote {at} under {token}", place(worker.end)));
+                world.event(format_args!(
+                    "w{} wrote {at} of {scope} under {token}",
+                    place(worker.end)
+                ));
                 world.tally("visible_writes");
-                world.show(&Event::Visible { worker: worker.end, token, at });
+                world.show_in(scope, &Event::Visible { worker: worker.end, token, at });
             }
         }
         if views.changed().await.is_err() {
@@ -438,7 +300,7 @@ fn visible(sink: &Sink) -> Option<(cryptorun_core::token::Token, u64)> {
 }
 
 /// Shows what the worker believes that it holds, in true time.
-async fn watch_leases(world: Arc<World>, worker: WorkerHandle) {
+async fn watch_leases(world: Arc<World>, worker: WorkerHandle, scope: ScopeId) {
     let mut changes = worker.state.watch_changes();
     let mut held = false;
     let mut barred = false;
@@ -447,15 +309,18 @@ async fn watch_leases(world: Arc<World>, worker: WorkerHandle) {
         if !world.is_alive(worker.end, worker.life) {
             return;
         }
-        match worker.state.holds(&warm()) {
+        match worker.state.holds(&scope) {
             Some(lease) => {
                 held = true;
                 let until = worker.clock.true_time(lease.deadline);
-                world.show(&Event::Holds { worker: worker.end, token: lease.token, until });
+                world.show_in(
+                    &scope,
+                    &Event::Holds { worker: worker.end, token: lease.token, until },
+                );
             }
             None if held => {
                 held = false;
-                world.show(&Event::Stopped { worker: worker.end });
+                world.show_in(&scope, &Event::Stopped { worker: worker.end });
             }
             None => {}
         }

@@ -5,6 +5,7 @@ use crate::boundaries::{Boundary, Reached, Trap};
 use crate::cluster;
 use crate::invariants::{Event, Invariant};
 use crate::labelled::{Called, Label};
+use crate::market::VenueState;
 use crate::mutants::Mutant;
 use crate::network::Network;
 use crate::node::NodeHandle;
@@ -12,10 +13,12 @@ use crate::pager::Taken;
 use crate::stories::{Story, Told};
 use crate::tally::Tally;
 use crate::worker::WorkerHandle;
+use cryptorun_core::scope::ScopeId;
 use cryptorun_platform::net::Service;
 use std::cell::RefCell;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::{self, Write as _};
+use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, Once, PoisonError};
 use std::time::Duration;
 
@@ -116,6 +119,8 @@ pub(crate) struct World {
     start: tokio::time::Instant,
     pub options: Options,
     pub theme: Theme,
+    /// The scopes that every worker keeps.
+    pub scopes: Vec<ScopeId>,
     /// Where a leader shall die, if the run is about that.
     pub trap: Option<Arc<Trap>>,
 }
@@ -135,20 +140,13 @@ pub(crate) struct State {
     pub slow_disks: BTreeMap<u64, (Duration, Duration)>,
     /// Processes that stand still, by end, until then.
     pub frozen: BTreeMap<u64, Duration>,
-    /// What the venue traded, by id, with its time.
-    pub trades: Vec<u64>,
-    /// While set, what is traded is heard in that region alone.
-    pub heard_only_in: Option<u64>,
-    /// Trades that one region alone heard, and which.
-    pub heard_once: BTreeMap<u64, u64>,
-    /// Whether the venue can be asked what was traded.
-    pub venue_has_list: bool,
+    pub venue: VenueState,
+    /// Table files that a fault has damaged, by end.
+    pub flipped: BTreeSet<(u64, PathBuf)>,
     /// What notified people and was taken.
     pub taken: Vec<Taken>,
     /// Drivers that reach nobody.
-    pub silent_drivers: std::collections::BTreeSet<String>,
-    /// Regions that hear nothing from the venue.
-    pub deaf: std::collections::BTreeSet<u64>,
+    pub silent_drivers: BTreeSet<String>,
     pub stopping: bool,
     lives: u64,
     invariants: Vec<Box<dyn Invariant>>,
@@ -234,6 +232,7 @@ pub fn run(seed: u64, options: Options) -> Outcome {
 impl World {
     fn new(seed: u64, options: Options) -> Self {
         let theme = options.theme.unwrap_or_else(|| Theme::of(seed));
+        let scopes = cluster::scopes(theme, seed);
         let mut state = State {
             random: seed,
             keep: options.keep_trace,
@@ -245,16 +244,13 @@ impl World {
             network: Network::default(),
             slow_disks: BTreeMap::new(),
             frozen: BTreeMap::new(),
-            trades: Vec::new(),
-            heard_only_in: None,
-            heard_once: BTreeMap::new(),
-            venue_has_list: false,
+            venue: VenueState::default(),
+            flipped: BTreeSet::new(),
             taken: Vec::new(),
             silent_drivers: Default::default(),
-            deaf: Default::default(),
             stopping: false,
             lives: 0,
-            invariants: crate::invariants::all(theme),
+            invariants: crate::invariants::all(theme, &scopes),
         };
         let (base, jitter) = (2 + state.below(40), 1 + state.below(20));
         state.network = Network::new(base, jitter);
@@ -262,7 +258,14 @@ impl World {
             Theme::Boundary(boundary) => Some(Trap::new(boundary.kind)),
             _ => None,
         };
-        Self { state: Mutex::new(state), start: tokio::time::Instant::now(), options, theme, trap }
+        Self {
+            state: Mutex::new(state),
+            start: tokio::time::Instant::now(),
+            options,
+            theme,
+            scopes,
+            trap,
+        }
     }
 
     pub fn state(&self) -> MutexGuard<'_, State> {
@@ -315,13 +318,23 @@ impl World {
 
     /// Shows an event to every invariant.
     pub fn show(&self, event: &Event<'_>) {
+        self.show_to(event, |_| true);
+    }
+
+    /// Shows an event of one scope to the invariants of that scope and of the whole cluster.
+    pub fn show_in(&self, scope: &ScopeId, event: &Event<'_>) {
+        self.show_to(event, |invariant| invariant.scope().is_none_or(|own| own == scope));
+    }
+
+    fn show_to(&self, event: &Event<'_>, is_concerned: impl Fn(&dyn Invariant) -> bool) {
         let now = self.now();
         let mut state = self.state();
         let mut invariants = std::mem::take(&mut state.invariants);
         let mut wrong = Vec::new();
-        for invariant in &mut invariants {
+        for invariant in invariants.iter_mut().filter(|it| is_concerned(it.as_ref())) {
             if let Err(why) = invariant.see(now, event) {
-                wrong.push(format!("{}: {why}", invariant.name()));
+                let scope = invariant.scope().map(|scope| format!("{scope}: ")).unwrap_or_default();
+                wrong.push(format!("{}: {scope}{why}", invariant.name()));
             }
             invariant.reached(&mut state.outcome.tally);
         }

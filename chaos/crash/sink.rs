@@ -16,6 +16,7 @@ use cryptorun_worker::fenced_log::fence::{LeaseCheck, OpenError, Sink, SinkError
 use cryptorun_worker::fenced_log::record::{Header, Kind, position_after};
 use cryptorun_worker::fenced_log::store::Store as _;
 use cryptorun_worker::ingest::model::{Source, Symbol, VenueId};
+use cryptorun_worker::session::state::ClockState;
 use cryptorun_worker::warm::batch::{self, Batch};
 use cryptorun_worker::warm::candle::{Candle, CandleState};
 use cryptorun_worker::warm::candles::Candles;
@@ -228,5 +229,6 @@ fn row(minute: u64) -> Candle {
         complete: true,
         state: CandleState::Open,
         revision: 0,
+        clock: ClockState::Ok,
     }
 }

@@ -2,16 +2,15 @@
 //! an older token from behind where that epoch starts, wherever the record came from.
 
 use super::{Event, Invariant, Once};
-use crate::cluster::warm;
-use cryptorun_core::scope::Epoch;
+use cryptorun_core::scope::{Epoch, ScopeId};
 use cryptorun_core::token::Token;
 use cryptorun_worker::fenced_log::fence::SinkView;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// See the module.
-#[derive(Default)]
 pub struct AcceptedInRange {
+    scope: ScopeId,
     once: Once,
     epochs: Vec<Epoch>,
     /// By sink and life: the highest token it knew and where it ended when it was last seen.
@@ -19,6 +18,11 @@ pub struct AcceptedInRange {
 }
 
 impl AcceptedInRange {
+    pub fn new(scope: ScopeId) -> Self {
+        let (once, epochs, known) = Default::default();
+        Self { scope, once, epochs, known }
+    }
+
     /// A record behind the start of an epoch that the sink knew of before it took it.
     fn beyond(&self, view: &SinkView, knew: Token) -> Option<&Epoch> {
         let last = view.last?;
@@ -33,10 +37,14 @@ impl Invariant for AcceptedInRange {
         "accepted_in_range"
     }
 
+    fn scope(&self) -> Option<&ScopeId> {
+        Some(&self.scope)
+    }
+
     fn see(&mut self, _now: Duration, event: &Event<'_>) -> Result<(), String> {
         match event {
             Event::Applied { seen, .. } if self.once.is_new(seen) => {
-                if let Some(scope) = seen.machine.scopes().get(&warm())
+                if let Some(scope) = seen.machine.scopes().get(&self.scope)
                     && self.epochs.len() != scope.history.len()
                 {
                     self.epochs.clone_from(&scope.history);

@@ -2,17 +2,17 @@
 //! nothing of an older token lands behind it, but what the candidate fetches.
 
 use super::{Event, Invariant, Once};
-use crate::cluster::warm;
 use crate::network::place;
 use cryptorun_core::position::Position;
 use cryptorun_core::region::RegionName;
+use cryptorun_core::scope::ScopeId;
 use cryptorun_core::token::Token;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// See the module.
-#[derive(Default)]
 pub struct FenceHolds {
+    scope: ScopeId,
     once: Once,
     highest: BTreeMap<u64, Token>,
     /// What each sink last answered to a seal.
@@ -23,19 +23,36 @@ pub struct FenceHolds {
     fetches: BTreeMap<(Token, RegionName), Position>,
 }
 
+impl FenceHolds {
+    pub fn new(scope: ScopeId) -> Self {
+        let (once, highest, sealed, granted, fetches) = Default::default();
+        Self { scope, once, highest, sealed, granted, fetches }
+    }
+}
+
 impl Invariant for FenceHolds {
     fn name(&self) -> &'static str {
         "fence_holds"
     }
 
+    fn scope(&self) -> Option<&ScopeId> {
+        Some(&self.scope)
+    }
+
     fn see(&mut self, _now: Duration, event: &Event<'_>) -> Result<(), String> {
         match event {
             Event::Applied { seen, .. } if self.once.is_new(seen) => {
-                let Some(scope) = seen.machine.scopes().get(&warm()) else { return Ok(()) };
+                let Some(scope) = seen.machine.scopes().get(&self.scope) else { return Ok(()) };
                 self.granted = scope.epoch().map_or(Token::NONE, |epoch| epoch.token);
                 if let Some(r) = &scope.reservation {
                     self.fetches.insert((r.token, r.region.clone()), r.tail());
                 }
+                Ok(())
+            }
+            // The fence was on the disk; only what the new disk has seen can be demanded of it.
+            Event::Wiped { worker } => {
+                self.highest.remove(worker);
+                self.sealed.remove(worker);
                 Ok(())
             }
             Event::Sink { worker, view, .. } => {

@@ -2,27 +2,41 @@
 //! behind everything any of them held. What sinks did is seen at the sinks, not in reports.
 
 use super::{Event, Invariant, Once, entry_of};
-use crate::cluster::{region, warm};
+use crate::cluster::region;
 use crate::network::place;
 use cryptorun_core::position::Position;
+use cryptorun_core::scope::ScopeId;
 use cryptorun_core::token::Token;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 /// See the module.
-#[derive(Default)]
 pub struct GrantsSealed {
+    scope: ScopeId,
     once: Once,
     /// By token and sink: where it ended when it began to refuse.
     sealed: BTreeMap<(Token, u64), Position>,
+    /// Seals of a disk that was wiped since. Each counts until the new disk is sealed under the same token.
+    wiped: BTreeSet<(Token, u64)>,
     granted: Token,
     /// Regions whose seals the machine went by, as of the entry before.
     counted: (Token, BTreeSet<String>),
 }
 
+impl GrantsSealed {
+    pub fn new(scope: ScopeId) -> Self {
+        let (once, sealed, wiped, granted, counted) = Default::default();
+        Self { scope, once, sealed, wiped, granted, counted }
+    }
+}
+
 impl Invariant for GrantsSealed {
     fn name(&self) -> &'static str {
         "grants_sealed"
+    }
+
+    fn scope(&self) -> Option<&ScopeId> {
+        Some(&self.scope)
     }
 
     fn see(&mut self, _now: Duration, event: &Event<'_>) -> Result<(), String> {
@@ -31,12 +45,20 @@ impl Invariant for GrantsSealed {
                 if let Some(sealed) = view.sealed
                     && view.highest >= sealed.token
                 {
-                    self.sealed.entry((sealed.token, *worker)).or_insert(view.end);
+                    let key = (sealed.token, *worker);
+                    if self.wiped.remove(&key) {
+                        self.sealed.remove(&key);
+                    }
+                    self.sealed.entry(key).or_insert(view.end);
                 }
                 Ok(())
             }
+            Event::Wiped { worker } => {
+                self.wiped.extend(self.sealed.keys().filter(|(_, of)| of == worker));
+                Ok(())
+            }
             Event::Applied { seen, .. } if self.once.is_new(seen) => {
-                let Some(scope) = seen.machine.scopes().get(&warm()) else { return Ok(()) };
+                let Some(scope) = seen.machine.scopes().get(&self.scope) else { return Ok(()) };
                 let counted = std::mem::take(&mut self.counted);
                 if let Some(r) = &scope.reservation {
                     self.counted = (r.token, r.sealed.keys().map(ToString::to_string).collect());

@@ -2,15 +2,22 @@
 //! healthy holder loses its lease. Only in seeds that are about nothing else.
 
 use super::{Event, Invariant, Once};
-use crate::cluster::warm;
+use cryptorun_core::scope::ScopeId;
 use cryptorun_core::token::Token;
 use std::time::Duration;
 
 /// See the module.
-#[derive(Default)]
 pub struct LeasesStay {
+    scope: ScopeId,
     once: Once,
     first: Option<Token>,
+}
+
+impl LeasesStay {
+    pub fn new(scope: ScopeId) -> Self {
+        let (once, first) = Default::default();
+        Self { scope, once, first }
+    }
 }
 
 impl Invariant for LeasesStay {
@@ -18,12 +25,16 @@ impl Invariant for LeasesStay {
         "leases_stay"
     }
 
+    fn scope(&self) -> Option<&ScopeId> {
+        Some(&self.scope)
+    }
+
     fn see(&mut self, now: Duration, event: &Event<'_>) -> Result<(), String> {
         let Event::Applied { seen, .. } = event else { return Ok(()) };
         if !self.once.is_new(seen) {
             return Ok(());
         }
-        let Some(scope) = seen.machine.scopes().get(&warm()) else { return Ok(()) };
+        let Some(scope) = seen.machine.scopes().get(&self.scope) else { return Ok(()) };
         let lease = scope.lease.as_ref().map(|lease| lease.token);
         match (self.first, lease) {
             (None, token) => {

@@ -3,12 +3,12 @@
 //! region lost whose holder has renewed since the loss is said to have begun.
 
 use super::{Event, Invariant, Once, entry_of};
-use crate::cluster::warm;
 use cryptorun_core::command::{Command, SetLink};
 use cryptorun_core::people::Actor;
 use cryptorun_core::position::Position;
 use cryptorun_core::promotion::Kind;
 use cryptorun_core::region::Link;
+use cryptorun_core::scope::ScopeId;
 use cryptorun_raft::probe::AppliedEntry;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -17,8 +17,8 @@ use std::time::Duration;
 const SLACK: Duration = Duration::from_millis(500);
 
 /// See the module.
-#[derive(Default)]
 pub struct NoFalseFailover {
+    scope: ScopeId,
     once: Once,
     promotions: usize,
     /// Workers that may write, and until when.
@@ -37,6 +37,10 @@ struct End {
 impl Invariant for NoFalseFailover {
     fn name(&self) -> &'static str {
         "no_false_failover"
+    }
+
+    fn scope(&self) -> Option<&ScopeId> {
+        Some(&self.scope)
     }
 
     fn see(&mut self, now: Duration, event: &Event<'_>) -> Result<(), String> {
@@ -67,6 +71,7 @@ impl Invariant for NoFalseFailover {
                 let holder = self.holds.iter().find(|(_, until)| **until > now);
                 let Some((worker, until)) = holder else { return Ok(()) };
                 match &entry.command {
+                    Command::RequestPromotion(asked) if asked.scope != self.scope => Ok(()),
                     Command::RequestPromotion(asked)
                         if asked.kind == Kind::Emergency && self.is_idle(*worker, now, seen) =>
                     {
@@ -81,7 +86,7 @@ impl Invariant for NoFalseFailover {
                         let machine = seen.machine;
                         let holds = machine
                             .scopes()
-                            .get(&warm())
+                            .get(&self.scope)
                             .is_some_and(|scope| scope.assigned == *region);
                         let span = machine
                             .timing()
@@ -105,6 +110,11 @@ impl Invariant for NoFalseFailover {
 }
 
 impl NoFalseFailover {
+    pub fn new(scope: ScopeId) -> Self {
+        let (once, promotions, holds, ends) = Default::default();
+        Self { scope, once, promotions, holds, ends }
+    }
+
     /// Whether a holder has written nothing for as long as must be watched, or had until a moment ago:
     /// that it writes again is known from its next renewal on.
     fn is_idle(&self, worker: u64, now: Duration, seen: &AppliedEntry<'_>) -> bool {

@@ -5,7 +5,7 @@
 //! of their own. Beyond tolerated rates beliefs may overlap, and only writes count ([`super::visible_once`]).
 
 use super::{Event, Invariant, Once, entry_of};
-use crate::cluster::{timing, warm};
+use crate::cluster::timing;
 use crate::tally::Tally;
 use cryptorun_core::command::Command;
 use cryptorun_core::scope::{Lease, ScopeId};
@@ -20,6 +20,7 @@ const SLACK: Duration = Duration::from_millis(45);
 
 /// See the module.
 pub struct OneHolder {
+    scope: ScopeId,
     in_time: bool,
     once: Once,
     beliefs: BTreeMap<u64, (Token, Duration)>,
@@ -34,8 +35,9 @@ pub struct OneHolder {
 }
 
 impl OneHolder {
-    pub fn new(in_time: bool) -> Self {
+    pub fn new(scope: ScopeId, in_time: bool) -> Self {
         Self {
+            scope,
             in_time,
             once: Once::default(),
             beliefs: BTreeMap::new(),
@@ -100,6 +102,10 @@ impl Invariant for OneHolder {
         "one_holder"
     }
 
+    fn scope(&self) -> Option<&ScopeId> {
+        Some(&self.scope)
+    }
+
     fn see(&mut self, now: Duration, event: &Event<'_>) -> Result<(), String> {
         match event {
             Event::Holds { worker, token, until } => {
@@ -131,7 +137,7 @@ impl Invariant for OneHolder {
                 let Some(entry) = entry_of(seen) else { return Ok(()) };
                 let at = seen.machine.now().log;
                 let mut wrong = Ok(());
-                for scope in seen.machine.scopes().values() {
+                if let Some(scope) = seen.machine.scopes().get(&self.scope) {
                     let lease = scope.lease.as_ref();
                     if let Err(why) = self.replaced(&scope.id, lease, at, &entry.command) {
                         wrong = Err(why);
@@ -147,7 +153,7 @@ impl Invariant for OneHolder {
                         _ => drop(self.leases.remove(&scope.id)),
                     }
                 }
-                let epoch = seen.machine.scopes().get(&warm()).and_then(|s| s.epoch());
+                let epoch = seen.machine.scopes().get(&self.scope).and_then(|s| s.epoch());
                 if let Some(token) = epoch.map(|epoch| epoch.token).filter(|t| *t > self.granted) {
                     self.granted = token;
                     if self.in_time {

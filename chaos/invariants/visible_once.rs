@@ -3,7 +3,7 @@
 //! holder's own deadline. Beyond tolerated clock rates: at no sink that knows of a later one.
 
 use super::{Event, Invariant, Once};
-use crate::cluster::warm;
+use cryptorun_core::scope::ScopeId;
 use cryptorun_core::token::Token;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -13,6 +13,7 @@ const LATE: Duration = Duration::from_millis(45);
 
 /// See the module.
 pub struct VisibleOnce {
+    scope: ScopeId,
     in_time: bool,
     once: Once,
     granted: (Token, Duration),
@@ -23,9 +24,10 @@ pub struct VisibleOnce {
 }
 
 impl VisibleOnce {
-    pub fn new(in_time: bool) -> Self {
+    pub fn new(scope: ScopeId, in_time: bool) -> Self {
         let granted = (Token::NONE, Duration::ZERO);
         Self {
+            scope,
             in_time,
             once: Once::default(),
             granted,
@@ -40,14 +42,22 @@ impl Invariant for VisibleOnce {
         "visible_once"
     }
 
+    fn scope(&self) -> Option<&ScopeId> {
+        Some(&self.scope)
+    }
+
     fn see(&mut self, now: Duration, event: &Event<'_>) -> Result<(), String> {
         match event {
             Event::Applied { seen, .. } if self.once.is_new(seen) => {
-                let epoch = seen.machine.scopes().get(&warm()).and_then(|scope| scope.epoch());
+                let epoch = seen.machine.scopes().get(&self.scope).and_then(|scope| scope.epoch());
                 if let Some(token) = epoch.map(|epoch| epoch.token).filter(|t| *t > self.granted.0)
                 {
                     self.granted = (token, now);
                 }
+                Ok(())
+            }
+            Event::Wiped { worker } => {
+                self.highest.remove(worker);
                 Ok(())
             }
             Event::Sink { worker, view, .. } => {

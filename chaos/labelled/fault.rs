@@ -189,7 +189,7 @@ impl Fault {
             What::Deafen => {
                 let all = [self.place, self.other, 6 - self.place - self.other];
                 let many = usize::try_from(self.size.0).unwrap_or(1);
-                world.state().deaf.extend(&all[..many.min(all.len())]);
+                world.state().venue.deaf.extend(&all[..many.min(all.len())]);
             }
             What::CutLink => {
                 world.state().network.cut_both(&ends_of(node), &ends_of(self.other), WHY);

@@ -1,20 +1,22 @@
 //! What a sink has and others lack, counted from the sink itself and from nothing that the product says
 //! about it.
 
+use crate::market::{self, MINUTE_US};
+use crate::reader::Reader;
 use crate::worker::WorkerHandle;
 use crate::world::World;
 use bytes::Bytes;
 use cryptorun_core::position::Position;
 use cryptorun_core::token::Token;
 use cryptorun_worker::fenced_log::record::decode_header;
-use std::collections::BTreeMap;
+use cryptorun_worker::ingest::ids::IdSet;
 use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
 
 /// A minute is over for so long before its trades must all be counted.
 const COUNTED_AFTER: Duration = Duration::from_secs(20);
 const MINUTE: Duration = Duration::from_secs(60);
-const MINUTE_US: u64 = 60_000_000;
 
 /// The records of a chain behind a position.
 #[derive(Debug, Default)]
@@ -60,7 +62,7 @@ impl Tail {
             let (own, rows) = ((self.from_seq, self.to_seq), self.rows);
             return Err(format!("the fork has less than {own:?}, {rows} rows: {fork:?}"));
         }
-        let path = Path::new("warm/forks").join(format!("{}.fork", fork.name));
+        let path = Path::new("warm-global/forks").join(format!("{}.fork", fork.name));
         let disk: &dyn cryptorun_platform::disk::Disk = &worker.disk;
         let kept = disk.read(&path).map_err(|error| format!("{}: {error}", path.display()))?;
         let lost = self
@@ -84,27 +86,19 @@ pub(super) async fn minute_ends() {
     tokio::time::sleep(MINUTE + COUNTED_AFTER).await;
 }
 
-/// Every trade of every minute that is over is counted there, once.
-pub(super) async fn counts_all(world: &World, worker: &WorkerHandle) -> Result<(), String> {
-    let mut wanted: BTreeMap<u64, u64> = BTreeMap::new();
-    for at in &world.state().trades {
-        *wanted.entry(at - at % MINUTE_US).or_default() += 1;
+/// Checks that every trade of every past minute is counted once, from the first trade that the worker received.
+pub(super) async fn counts_all(world: &Arc<World>, worker: &WorkerHandle) -> Result<(), String> {
+    let mut reader = Reader::new(world.clone(), worker.clone());
+    let (logged, counted) = (reader.event_log()?, reader.candles().await?);
+    let settled_us = market::now_us(world) - u64::try_from(COUNTED_AFTER.as_micros()).unwrap_or(0);
+    for source in market::sources() {
+        let first = logged.get(&source).and_then(IdSet::first).unwrap_or(1);
+        let from_us = market::trade(&source, first).at_us;
+        let wanted = market::ids_within(&source, from_us..settled_us - settled_us % MINUTE_US);
+        let missing = wanted.without(&counted.get(&source).cloned().unwrap_or_default());
+        if !missing.is_empty() {
+            return Err(format!("{} does not count trades {missing:?} of {source}", worker.end));
+        }
     }
-    let newest = world.state().trades.last().copied().unwrap_or(0);
-    let settled = u64::try_from(COUNTED_AFTER.as_micros()).unwrap_or(0) + MINUTE_US;
-    wanted.retain(|open, _| open + settled <= newest);
-    let stored = worker.candles.ask(|store| store.newest(1000)).await;
-    let stored = stored.map_err(|error| error.to_string())?;
-    let counted = |open: u64| {
-        let own = stored.iter().filter(|c| c.interval_us == MINUTE_US && c.open_us == open);
-        own.map(|candle| candle.trades).sum::<u64>()
-    };
-    match wanted.iter().find(|(open, there_were)| counted(**open) != **there_were) {
-        Some((open, there_were)) => Err(format!(
-            "{} counts {} trades in the minute from {open} that had {there_were}",
-            worker.end,
-            counted(*open)
-        )),
-        None => Ok(()),
-    }
+    Ok(())
 }

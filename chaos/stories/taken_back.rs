@@ -2,6 +2,8 @@
 //! had counted is on nobody else's disk, and a fork once it is back. A person has that taken in: every trade
 //! is counted in every region, once, and a second time changes nothing.
 //!
+//! Repairs by id are blocked, since they would bring the trades without the fork.
+//!
 //! In half of the clusters the region goes on for its own readers meanwhile. Where the venue has forgotten
 //! what was traded, what nobody can tell is left to people.
 
@@ -39,7 +41,8 @@ pub(super) async fn run(run: &mut Run<'_>) {
     let far: Vec<u64> = others(old).into_iter().flat_map(ends_of).collect();
     {
         let mut state = world.state();
-        state.heard_only_in = Some(old);
+        state.venue.heard_only_in = Some(old);
+        state.venue.are_repairs_blocked = true;
         state.network.cut_both(&ends_of(old), &far, WHY);
     }
     world.event(format_args!("{old} alone hears what is traded, and is cut off"));
@@ -70,13 +73,13 @@ pub(super) async fn run(run: &mut Run<'_>) {
 
 async fn others_hear_again(run: &Run<'_>, at: Duration) {
     tokio::time::sleep(at.saturating_sub(run.world.now())).await;
-    run.world.state().heard_only_in = None;
+    run.world.state().venue.heard_only_in = None;
 }
 
 /// What was cut off is taken in, twice, and then everybody has everything.
 async fn take_in(run: &mut Run<'_>) {
     let venue_knows = run.world.below(4) > 0;
-    run.world.state().venue_has_list = venue_knows;
+    run.world.state().venue.is_history_down = !venue_knows;
     let Some((fates, trades)) = taken_in(run).await else { return };
     run.told.came_about |= trades > 0;
     run.count("trades taken in", trades);

@@ -1,0 +1,180 @@
+//! Data that a reader is given as complete equals the venue's own list. After healing, every region has every
+//! trade that any region or the venue still has, from the first trade that any region received.
+//!
+//! Unlike the other invariants this one reads: [`watch`] samples each worker during the faults, and
+//! [`after_healing`] waits for all of them.
+
+use crate::cluster::{cold, warm};
+use crate::market::{self, MINUTE_US};
+use crate::reader::{Reader, SourceIds, Tables, minute};
+use crate::worker::WorkerHandle;
+use crate::world::World;
+use cryptorun_core::scope::{ScopeId, Tier};
+use cryptorun_core::wire::{CoverageState, IdSpan, SourceCoverage};
+use cryptorun_worker::ingest::ids::IdSet;
+use cryptorun_worker::ingest::model::Source;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::sleep;
+
+const SAMPLE_INTERVAL: Duration = Duration::from_secs(2);
+/// A table version is committed before its log entry is written, and a failed write is repeated at the next
+/// scan. The coverage record may be ahead of the files for this many samples in a row.
+const TABLE_SAMPLES_BEHIND_MAX: u32 = 8;
+/// Covers a repair's longest backoff, followed by the answers that it needs to declare a trade lost.
+const REPAIRED_WITHIN: Duration = Duration::from_secs(240);
+
+/// Samples a worker for as long as it lives.
+pub(crate) async fn watch(world: Arc<World>, worker: WorkerHandle) {
+    let mut reader = Reader::new(world.clone(), worker);
+    let mut samples_behind = 0;
+    let why = loop {
+        sleep(SAMPLE_INTERVAL).await;
+        let sample = match Sample::take(&mut reader).await {
+            Ok(sample) => sample,
+            Err(why) => break why,
+        };
+        match sample.overstated() {
+            None => samples_behind = 0,
+            Some((Tier::Cold, _)) if samples_behind < TABLE_SAMPLES_BEHIND_MAX => {
+                samples_behind += 1
+            }
+            Some((_, why)) => break why,
+        }
+    };
+    world.violation(format!("data_complete: {}: {why}", reader.worker.end));
+}
+
+/// Waits until every region has all that was traded up to now and can still be had.
+pub(crate) async fn after_healing(world: &Arc<World>) {
+    let (until_us, deadline) = (market::now_us(world), world.now() + REPAIRED_WITHIN);
+    let workers: Vec<WorkerHandle> = world.state().workers.values().cloned().collect();
+    let mut readers: Vec<Reader> =
+        workers.into_iter().map(|it| Reader::new(world.clone(), it)).collect();
+    while !world.is_bad() {
+        sleep(SAMPLE_INTERVAL).await;
+        match find_lack(world, &mut readers, until_us).await {
+            Ok(None) => return,
+            Ok(Some(_)) if world.now() < deadline => {}
+            Ok(Some(why)) => {
+                world.violation(format!("data_repaired: {REPAIRED_WITHIN:?} after healing, {why}"))
+            }
+            Err(why) => world.violation(format!("data_complete: {why}")),
+        }
+    }
+}
+
+async fn find_lack(
+    world: &World,
+    readers: &mut [Reader],
+    until_us: u64,
+) -> Result<Option<String>, String> {
+    let mut samples = BTreeMap::new();
+    for reader in readers {
+        let end = reader.worker.end;
+        samples.insert(end, Sample::take(reader).await.map_err(|why| format!("{end}: {why}"))?);
+    }
+    for source in market::sources() {
+        let mut available = IdSet::new();
+        samples
+            .values()
+            .filter_map(|it| it.logged.get(&source))
+            .for_each(|ids| available.insert_all(ids));
+        let Some(first) = available.first() else {
+            return Ok(Some(format!("no region has a trade of {source}")));
+        };
+        available.insert_all(&world.state().venue.listed(&source, until_us));
+        let expected =
+            available.within(&IdSet::span(first, market::last_id(&source, until_us).max(first)));
+        for (end, sample) in &samples {
+            if let Some(lack) = sample.lack(&source, &expected, until_us) {
+                return Ok(Some(format!("{end}: {source}: {lack}")));
+            }
+        }
+    }
+    if samples.values().flat_map(|it| &it.coverage).any(|(_, row)| !row.lost.is_empty()) {
+        world.tally("trades_lost");
+    }
+    Ok(None)
+}
+
+/// What one worker holds, and what it claims to hold.
+struct Sample {
+    coverage: Vec<(Source, SourceCoverage)>,
+    logged: SourceIds,
+    counted: SourceIds,
+    tables: Tables,
+}
+
+impl Sample {
+    /// The simulator runs blocking work in place, so no other task runs between these reads.
+    async fn take(reader: &mut Reader) -> Result<Self, String> {
+        let coverage = reader.worker.shared.coverage.report().await;
+        Ok(Self {
+            coverage: coverage.map_err(|error| format!("cannot report coverage: {error}"))?,
+            logged: reader.event_log()?,
+            counted: reader.candles().await?,
+            tables: reader.tables()?,
+        })
+    }
+
+    /// Returns the ids of `ids` that a scope does not hold.
+    fn absent(&self, scope: &ScopeId, source: &Source, ids: &IdSet) -> IdSet {
+        let held = match scope.tier {
+            Tier::Hot => &self.logged,
+            Tier::Warm => &self.counted,
+            Tier::Cold => &self.tables.trades,
+        };
+        held.get(source).map_or_else(|| ids.clone(), |held| ids.without(held))
+    }
+
+    /// Describes the first coverage row that claims trades which a reader does not find.
+    fn overstated(&self) -> Option<(Tier, String)> {
+        let span = |ids: IdSpan| IdSet::span(ids.first, ids.last);
+        let overstates = |(source, row): &(Source, SourceCoverage)| {
+            let mut claimed = span(row.expected?);
+            if !matches!(row.state, CoverageState::Complete | CoverageState::Quiet) {
+                let declared = row.holes.iter().chain(&row.lost);
+                declared.for_each(|missing| claimed = claimed.without(&span(missing.ids)));
+            }
+            let absent = self.absent(&row.scope, source, &claimed);
+            // A flipped bit is unknown to the worker until the scrub reaches the file.
+            let is_partial = self.tables.has_gap || !self.tables.damaged.is_empty();
+            let is_excused = row.scope.tier == Tier::Cold && is_partial;
+            (!absent.is_empty() && !is_excused)
+                .then(|| (row.scope.tier, format!("a reader does not find {absent:?} of {row:?}")))
+        };
+        self.coverage.iter().filter_map(overstates).min()
+    }
+
+    /// Describes what the worker still lacks of a source's `expected` trades.
+    fn lack(&self, source: &Source, expected: &IdSet, until_us: u64) -> Option<String> {
+        if let Some(path) = self.tables.damaged.first() {
+            return Some(format!("{} is not repaired", path.display()));
+        }
+        for scope in [ScopeId::new(Tier::Hot, "log"), warm(), cold()] {
+            let absent = self.absent(&scope, source, expected);
+            if !absent.is_empty() {
+                return Some(format!("the {} tier lacks {absent:?}", scope.tier));
+            }
+        }
+        let first_us = market::trade(source, expected.first()?).at_us;
+        for open_us in (first_us / MINUTE_US..until_us / MINUTE_US).map(|minute| minute * MINUTE_US)
+        {
+            let wanted = expected.within(&minute(source, open_us)).count();
+            let (_, stored) =
+                self.tables.candles.get(&(source.clone(), open_us)).copied().unwrap_or_default();
+            if stored < wanted {
+                return Some(format!(
+                    "the table's candle at {open_us} has {stored} of {wanted} trades"
+                ));
+            }
+        }
+        let is_open = |row: &SourceCoverage| {
+            matches!(row.state, CoverageState::Repairing | CoverageState::Unknown)
+        };
+        let open = self.coverage.iter().find(|(of, row)| of == source && is_open(row));
+        open.map(|(_, row)| format!("coverage is {row:?}"))
+    }
+}

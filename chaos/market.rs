@@ -1,0 +1,93 @@
+//! The venue's own list of trades: the source of truth for every check of stored data.
+//!
+//! A trade is a function of its symbol and id, so the list does not depend on who asks or when.
+
+use crate::clock::EPOCH_MS;
+use crate::world::World;
+use cryptorun_worker::ingest::ids::IdSet;
+use cryptorun_worker::ingest::model::{Side, Source, Trade, VenueId};
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+
+pub(crate) const MINUTE_US: u64 = 60_000_000;
+pub(crate) const PRICE_SCALE: u8 = 1;
+pub(crate) const QTY_SCALE: u8 = 8;
+
+/// The symbols, each with the mean time between its trades. The last one is quiet.
+const SYMBOLS: [(&str, u64); 3] =
+    [("BTC/USD", 1_000_000), ("ETH/USD", 3_000_000), ("XMR/USD", 27_000_000)];
+
+/// What faults and stories have done to the venue.
+#[derive(Default)]
+pub(crate) struct VenueState {
+    /// Regions that reach neither the stream nor the history.
+    pub deaf: BTreeSet<u64>,
+    /// While set, the streams of all other regions silently omit trades.
+    pub heard_only_in: Option<u64>,
+    pub is_history_down: bool,
+    /// Neither the venue nor another region supplies missing trades by id.
+    pub are_repairs_blocked: bool,
+    /// The history no longer lists ids up to these.
+    pub forgotten_to: BTreeMap<Source, u64>,
+}
+
+impl VenueState {
+    /// Returns the ids that the history lists at `now_us`.
+    pub fn listed(&self, source: &Source, now_us: u64) -> IdSet {
+        let forgotten_to = self.forgotten_to.get(source).copied().unwrap_or(0);
+        IdSet::span(0, last_id(source, now_us)).without(&IdSet::span(0, forgotten_to))
+    }
+}
+
+/// Returns every source, busiest first.
+pub(crate) fn sources() -> Vec<Source> {
+    let symbols = SYMBOLS.iter().filter_map(|(symbol, _)| symbol.parse().ok());
+    symbols.map(|symbol| Source { venue: VenueId::Kraken, symbol }).collect()
+}
+
+/// Returns true time as the venue's clock shows it.
+pub(crate) fn now_us(world: &World) -> u64 {
+    epoch_us() + u64::try_from(world.now().as_micros()).unwrap_or(0)
+}
+
+/// Returns the trade with this id. Ids start at 1, and trade `n` falls into the `n`th period of its symbol.
+pub(crate) fn trade(source: &Source, id: u64) -> Trade {
+    let period_us = period_us(source);
+    let noise = (id ^ period_us).wrapping_mul(0x9E37_79B9_7F4A_7C15) >> 32;
+    Trade {
+        source: source.clone(),
+        id,
+        price: 1_000 + (noise % 17).cast_signed(),
+        qty: 1 + (noise % 1_000).cast_signed(),
+        price_scale: PRICE_SCALE,
+        qty_scale: QTY_SCALE,
+        taker: if noise.is_multiple_of(3) { Side::Sell } else { Side::Buy },
+        at_us: epoch_us() + id.saturating_sub(1) * period_us + noise % (period_us / 2),
+    }
+}
+
+pub(crate) fn trades(source: &Source, ids: &IdSet) -> Vec<Trade> {
+    ids.ranges().flat_map(|ids| ids.first..=ids.last).map(|id| trade(source, id)).collect()
+}
+
+/// Returns the id of the last trade at or before `at_us`, or 0.
+pub(crate) fn last_id(source: &Source, at_us: u64) -> u64 {
+    let Some(elapsed_us) = at_us.checked_sub(epoch_us()) else { return 0 };
+    let id = 1 + elapsed_us / period_us(source);
+    id - u64::from(trade(source, id).at_us > at_us)
+}
+
+/// Returns the ids of the trades within `times_us`, including future ones.
+pub(crate) fn ids_within(source: &Source, times_us: Range<u64>) -> IdSet {
+    let before = |at_us: u64| IdSet::span(0, last_id(source, at_us.saturating_sub(1)));
+    before(times_us.end).without(&before(times_us.start))
+}
+
+fn period_us(source: &Source) -> u64 {
+    let known = SYMBOLS.iter().find(|(symbol, _)| *symbol == source.symbol.as_str());
+    known.map_or(MINUTE_US, |(_, period_us)| *period_us)
+}
+
+fn epoch_us() -> u64 {
+    EPOCH_MS.cast_unsigned() * 1000
+}

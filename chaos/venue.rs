@@ -1,0 +1,264 @@
+//! One region's connection to the simulated venue: a stream and a history over [`crate::market`].
+//!
+//! Sequencing, gap repair, confirmation and watermarks are the product's own [`Stream`]. This file stands in for
+//! sockets and frames.
+
+use crate::market::{self, PRICE_SCALE, QTY_SCALE};
+use crate::world::World;
+use async_trait::async_trait;
+use cryptorun_platform::clock::{BootTime, Clock};
+use cryptorun_worker::ingest::book::Book;
+use cryptorun_worker::ingest::feed::{
+    FeedEvent, FeedReport, Phase, SymbolReport, SymbolState, Via,
+};
+use cryptorun_worker::ingest::history::{History, ListedTrades};
+use cryptorun_worker::ingest::ids::IdSet;
+use cryptorun_worker::ingest::intake::{Action, FetchKind};
+use cryptorun_worker::ingest::model::{IdRange, Instrument, PairStatus, Source, Symbol, Trade};
+use cryptorun_worker::ingest::region_updates::{RegionUpdate, UPDATES_MAX, Update};
+use cryptorun_worker::ingest::sequence::ResumePoints;
+use cryptorun_worker::ingest::session::Feed;
+use cryptorun_worker::ingest::settings::VenueSettings;
+use cryptorun_worker::ingest::stream::{SnapshotSource, Stream};
+use cryptorun_worker::ingest::venue::{Channel, TradePage, Venue};
+use cryptorun_worker::venues::{OpenedVenue, Venues};
+use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::{mpsc, watch};
+use tokio::time::{Instant, sleep, sleep_until};
+
+/// The stream delivers its trades in bursts, so regions receive a trade at different times.
+const BURST_INTERVAL: Duration = Duration::from_secs(1);
+/// A feed is reported as down after this long without data.
+const SILENCE_MAX: Duration = Duration::from_secs(5);
+const HISTORY_DELAY: Duration = Duration::from_millis(80);
+
+/// The venue as one region reaches it.
+#[derive(Clone)]
+pub(crate) struct SimVenue {
+    pub world: Arc<World>,
+    pub place: u64,
+    pub clock: Arc<dyn Clock>,
+}
+
+impl Venues for SimVenue {
+    fn open(
+        &self,
+        settings: &VenueSettings,
+        resume: &ResumePoints,
+        events: mpsc::Sender<FeedEvent>,
+    ) -> Result<OpenedVenue, String> {
+        let stream = |symbol: &Symbol| {
+            let source = Source { venue: settings.venue, symbol: symbol.clone() };
+            let (book, resume) = (Book::new(1), resume.get(symbol));
+            let stream =
+                Stream::new(source, &[Channel::Trade], book, SnapshotSource::Stream, resume);
+            (symbol.clone(), stream)
+        };
+        let (report, reports) = watch::channel(Arc::default());
+        let (updates, received) = mpsc::channel(UPDATES_MAX);
+        let connection = Connection {
+            venue: self.clone(),
+            adapter: settings.adapter(),
+            streams: settings.symbols.iter().map(stream).collect(),
+            streamed_to_us: None,
+            last_data: None,
+            report,
+        };
+        Ok(OpenedVenue {
+            feed: Feed { report: reports, updates },
+            history: Arc::new(self.clone()),
+            run: Box::new(|stop| {
+                Box::pin(async move {
+                    stop.run_until_cancelled(connection.run(received, events)).await;
+                })
+            }),
+        })
+    }
+}
+
+#[async_trait]
+impl History for SimVenue {
+    async fn trades(&self, source: &Source, from: u64, to: u64) -> Result<Vec<Trade>, String> {
+        sleep(HISTORY_DELAY).await;
+        let to = to.min(market::now_us(&self.world) + 1);
+        let ids = self.listed(source)?.within(&market::ids_within(source, from..to));
+        Ok(market::trades(source, &ids))
+    }
+
+    async fn trades_by_id(
+        &self,
+        source: &Source,
+        ids: IdRange,
+        times_us: RangeInclusive<u64>,
+    ) -> Result<ListedTrades, String> {
+        sleep(HISTORY_DELAY).await;
+        let listed = self.listed_for_repair(source)?;
+        let mut trades = market::trades(source, &listed.within(&IdSet::span(ids.first, ids.last)));
+        // A venue that lists by time is searched from the start of this range.
+        trades.retain(|trade| trade.at_us >= *times_us.start());
+        Ok(ListedTrades { trades, answered_to: ids.last.min(listed.last().unwrap_or(0)) })
+    }
+}
+
+impl SimVenue {
+    fn listed(&self, source: &Source) -> Result<IdSet, String> {
+        let now_us = market::now_us(&self.world);
+        let mut state = self.world.state();
+        if state.venue.is_history_down {
+            state.outcome.tally.add("history_down", 1);
+            return Err("the venue's history is down".to_owned());
+        }
+        if state.venue.deaf.contains(&self.place) {
+            return Err("the venue is unreachable".to_owned());
+        }
+        Ok(state.venue.listed(source, now_us))
+    }
+
+    fn listed_for_repair(&self, source: &Source) -> Result<IdSet, String> {
+        if self.world.state().venue.are_repairs_blocked {
+            return Err("the venue does not list trades by id".to_owned());
+        }
+        self.listed(source)
+    }
+}
+
+struct Connection {
+    venue: SimVenue,
+    adapter: Box<dyn Venue>,
+    streams: BTreeMap<Symbol, Stream>,
+    /// The time of the last burst; `None` while disconnected. A new connection does not replay older trades.
+    streamed_to_us: Option<u64>,
+    last_data: Option<BootTime>,
+    report: watch::Sender<Arc<FeedReport>>,
+}
+
+impl Connection {
+    async fn run(
+        mut self,
+        mut updates: mpsc::Receiver<RegionUpdate>,
+        events: mpsc::Sender<FeedEvent>,
+    ) {
+        let mut next_burst = Instant::now();
+        loop {
+            let mut actions = Vec::new();
+            tokio::select! {
+                biased;
+                () = sleep_until(next_burst) => {
+                    next_burst = Instant::now() + BURST_INTERVAL;
+                    self.burst(&mut actions);
+                    self.publish_report();
+                }
+                Some(update) = updates.recv() => self.apply(update, &mut actions),
+            }
+            for action in actions {
+                if let Action::Emit(event) = action
+                    && events.send(event).await.is_err()
+                {
+                    return;
+                }
+            }
+        }
+    }
+
+    fn burst(&mut self, out: &mut Vec<Action>) {
+        let SimVenue { world, place, clock } = self.venue.clone();
+        let (now, now_us) = (clock.boot(), market::now_us(&world));
+        if world.state().venue.deaf.contains(&place) {
+            world.tally("venue_silent");
+            if self.streamed_to_us.take().is_some() {
+                self.streams.values_mut().for_each(|stream| stream.disconnected(now));
+            }
+            return;
+        }
+        self.last_data = Some(now);
+        let Some(from_us) = self.streamed_to_us.replace(now_us) else {
+            return self.streams.values_mut().for_each(|stream| subscribe(stream, now));
+        };
+        let is_heard = world.state().venue.heard_only_in.is_none_or(|only| only == place);
+        for stream in self.streams.values_mut() {
+            if is_heard {
+                let ids = market::ids_within(&stream.source, from_us + 1..now_us + 1);
+                for trade in market::trades(&stream.source, &ids) {
+                    stream.take_trade(now, trade, out);
+                }
+            }
+            let mut requests = Vec::new();
+            stream.repair(now, self.adapter.as_ref(), &mut requests);
+            if stream.confirmation_due(now).is_some() {
+                stream.confirm(self.adapter.as_ref(), &mut requests);
+            }
+            for request in requests {
+                let Action::Fetch(fetch) = request else { continue };
+                let page = |ids: &IdSet| TradePage {
+                    trades: market::trades(&stream.source, ids),
+                    next: None,
+                    unreadable: 0,
+                };
+                match (fetch.kind, self.venue.listed_for_repair(&stream.source)) {
+                    (FetchKind::Trades, Ok(ids)) => {
+                        stream.take_page(now, page(&ids), self.adapter.as_ref(), out);
+                    }
+                    (FetchKind::Trades, Err(_)) => stream.page_failed(now),
+                    (_, Ok(ids)) => {
+                        let latest = ids.last().map(|id| IdSet::span(id, id)).unwrap_or_default();
+                        stream.take_latest(now, page(&latest), now_us, true, out);
+                    }
+                    (_, Err(_)) => stream.confirmation_failed(now),
+                }
+            }
+            stream.advance(now, now_us, 0, out);
+        }
+    }
+
+    fn apply(&mut self, RegionUpdate { region, update }: RegionUpdate, out: &mut Vec<Action>) {
+        let now = self.venue.clock.boot();
+        let is_repair = matches!(update, Update::Repaired(_));
+        match update {
+            Update::Trades(trades) | Update::Repaired(trades) => {
+                for trade in trades {
+                    let Some(stream) = self.streams.get_mut(&trade.source.symbol) else { continue };
+                    match is_repair {
+                        true => stream.take_repaired(now, trade, &region, out),
+                        false => stream.backfill(now, trade, Via::Region(region.clone()), out),
+                    }
+                }
+            }
+            Update::Complete { source, at_us } => {
+                if let Some(stream) = self.streams.get_mut(&source.symbol) {
+                    stream.complete_from_region(now, at_us, out);
+                }
+            }
+        }
+    }
+
+    fn publish_report(&self) {
+        let now = self.venue.clock.boot();
+        let live = self.last_data.is_some_and(|at| now - at < SILENCE_MAX);
+        let state = if live { SymbolState::Live } else { SymbolState::Waiting };
+        let symbol = |(symbol, stream): (&Symbol, &Stream)| {
+            (symbol.clone(), SymbolReport { state, ..stream.report(now) })
+        };
+        self.report.send_replace(Arc::new(FeedReport {
+            venue: self.streams.values().next().map(|stream| stream.source.venue),
+            phase: if live { Phase::Live } else { Phase::Disconnected },
+            live,
+            last_data: self.last_data,
+            symbols: self.streams.iter().map(symbol).collect(),
+            ..FeedReport::default()
+        }));
+    }
+}
+
+fn subscribe(stream: &mut Stream, now: BootTime) {
+    let (symbol, status) = (stream.source.symbol.clone(), PairStatus::Trading);
+    stream.connected(now);
+    stream.listed(
+        now,
+        Some(Instrument { symbol, price_scale: PRICE_SCALE, qty_scale: QTY_SCALE, status }),
+    );
+    stream.request_sent(now, Channel::Trade);
+    stream.acknowledged(now, Channel::Trade);
+}
