@@ -15,7 +15,6 @@ use cryptorun_core::position::Hash;
 use cryptorun_core::time::WallTime;
 use cryptorun_platform::disk::{self, Disk, FileStream, Open};
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs::File;
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -171,18 +170,6 @@ impl Folder {
         let opened = self.each(files, |file| self.open_whole(table, file))?;
         let whole = opened.into_iter().zip(files);
         whole.map(|(part, file)| part.ok_or(FileError::Damaged { hash: file.hash })).collect()
-    }
-
-    /// Copies verified files into unnamed files of the host's file system. Prefer [`Folder::open_verified`].
-    pub fn open_all(&self, table: &str, files: &[DataFile]) -> Result<Vec<File>, FileError> {
-        let copy = |mut input: InputFile| {
-            let path = self.new_merging();
-            let copied = io::copy(&mut input, &mut self.create_staged(&path)?);
-            let opened = copied.and_then(|_| File::open(self.disk.show(&path)));
-            self.disk.remove(&path)?;
-            Ok(opened?)
-        };
-        self.open_verified(table, files)?.into_iter().map(copy).collect()
     }
 
     /// Some bytes of a file that another region asks for; none behind its end.
