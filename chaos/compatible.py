@@ -22,7 +22,7 @@ ana cluster status --local
 ana cluster nodes
 ana cluster nodes --check
 ana cluster certs
-ana cluster certs --check 7d
+ana cluster certs --check 7d  # the demo's certificates last 30 days now
 ana cluster transfer-leader --to us-west-2
 ana cluster prefer-leader us-east-1 us-west-2
 ana cluster upgrade

@@ -90,6 +90,8 @@ def main(program, seconds):
         rows = rows.sort("id")
         ours = [tuple(map(text, row)) for row in rows.select("id", "price", "quantity").iter_rows()]
         theirs = listed(venue["addresses"]["control"], name, symbol, rows["time"][0], rows["time"][-1])
+        # Trades of one order share a time, and the table may begin or end among them.
+        theirs = [row for row in theirs if int(ours[0][0]) <= int(row[0]) <= int(ours[-1][0])]
         if ours != theirs:
             wrong.append(f"{name} {symbol}: {len(ours)} trades, {len(theirs)} in the venue's list")
     print(f"{trades.height} trades compared with the venues' lists")

@@ -57,6 +57,8 @@ cold:
   # copy_rate: 50MiB         # a second, of files from other regions; by default as fast as they come
   # In a bucket instead of the data folder, where the program is built for it: docs/history-on-s3.md
   # s3: { bucket: example-history, prefix: prod/us-east-1 }
+scrub_every: 1h              # stored candles and history files are read and verified; 7d with a bucket
+# data_sources: data_sources.yaml   # conflict_resolution and lag thresholds; by default the file beside this one
 hot:
   compare_every: 4h          # what is on the disks, with every other region; what one lacks it gets
 # What came from venues. Full, the feed waits; what is done stays as long, within half of the bytes.

@@ -5,7 +5,7 @@
 
 mod control;
 mod history;
-mod worker;
+pub mod worker;
 
 use crate::ours::Place;
 use crate::{BenchError, machine};

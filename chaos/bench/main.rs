@@ -16,6 +16,7 @@ mod machine;
 mod ours;
 mod report;
 mod streams;
+mod validation;
 mod wire;
 
 use clap::{Parser, Subcommand};
@@ -48,6 +49,8 @@ enum Verb {
     Feed(feed::Options),
     /// Files of history between two regions, beside rsync, and across an ocean.
     Copying(copying::Options),
+    /// What validation adds to a switchover and to a worker's CPU time.
+    Validation(validation::Options),
     /// Measure how punctual the lab's simulated links are.
     Links,
 }
@@ -91,6 +94,7 @@ fn main() -> ExitCode {
             Verb::Events(options) => events::run(options).await,
             Verb::Feed(options) => feed::run(options).await,
             Verb::Copying(options) => copying::run(options).await,
+            Verb::Validation(options) => validation::run(options).await,
             Verb::Links => links::run().await,
         }
     });

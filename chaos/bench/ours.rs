@@ -268,7 +268,8 @@ pub async fn at_work(options: DemoOptions) -> Result<Lab, BenchError> {
     }
 }
 
-async fn begin_work(lab: &Lab) -> Result<(), BenchError> {
+/// Starts a prepared lab, and waits until the first region writes and the others follow.
+pub async fn begin_work(lab: &Lab) -> Result<(), BenchError> {
     lab.start("venue").await?;
     lab.start("node").await?;
     let ana = Admin::new(lab)?;

@@ -247,7 +247,7 @@ mod tests {
         assert!(paths.eq(files.iter().map(|(file, _)| file.path())));
         let read = SerializedFileReader::new(bytes).unwrap();
         let rows: Vec<_> = read.get_row_iter(None).unwrap().map(|row| row.unwrap()).collect();
-        assert_eq!(rows.len(), HEAD + files.len());
+        assert_eq!(rows.len(), HEAD + files.len() + 1, "one row is the removed file");
         let text = |row: usize| rows[row].to_string();
         assert!(text(0).contains("\"cryptorun\"") && text(0).contains("add: null"), "{}", text(0));
         let says = |part: &str| text(1).contains(part);

@@ -8,7 +8,7 @@
 //! is proposed as soon as it is appended ([`ahead`]).
 
 use crate::log::{Committed, Log, Proposal, ProposeError, read_machine};
-use cryptorun_core::checks::Check;
+use cryptorun_core::checks::is_verified;
 use cryptorun_core::command::{Command, SetLink};
 use cryptorun_core::diagnose::region_lost;
 use cryptorun_core::machine::Machine;
@@ -219,15 +219,6 @@ fn links(machine: &Machine) -> Vec<Command> {
         commands.push(Command::SetLink(SetLink { region: name.clone(), link }));
     }
     commands
-}
-
-/// Returns whether a region's copies have been validated since its partition and match another region's.
-fn is_verified(machine: &Machine, region: &RegionName) -> bool {
-    let sessions = machine.live_sessions().filter(|session| session.region == *region);
-    sessions.flat_map(|session| session.report.scopes.values()).all(|report| {
-        report.validated().is_none_or(|validated| validated.is_current)
-            && report.failures().all(|(check, _)| check != Check::Digest)
-    })
 }
 
 /// What is on its way, and what was refused a moment ago.

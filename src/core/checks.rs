@@ -4,8 +4,10 @@
 //! released format, and older nodes display its keys as they are.
 
 use crate::decide::Verdict;
+use crate::machine::Machine;
 use crate::plan::Step;
 use crate::promotion::{Kind, PromotionId};
+use crate::region::RegionName;
 use crate::report::ScopeReport;
 use crate::token::Token;
 use serde::{Deserialize, Serialize};
@@ -169,6 +171,15 @@ pub fn round(promotion: PromotionId, step: Step) -> Option<u64> {
         Step::Validate => Some(promotion.0 * 2 + 2),
         _ => None,
     }
+}
+
+/// Returns whether a region's copies have been validated since its partition and match another region's.
+pub fn is_verified(machine: &Machine, region: &RegionName) -> bool {
+    let sessions = machine.live_sessions().filter(|session| session.region == *region);
+    sessions.flat_map(|session| session.report.scopes.values()).all(|report| {
+        report.validated().is_none_or(|validated| validated.is_current)
+            && report.failures().all(|(check, _)| check != Check::Digest)
+    })
 }
 
 /// How far a worker has validated its copy.

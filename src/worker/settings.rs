@@ -479,6 +479,18 @@ seal_every: 500ms
     }
 
     #[test]
+    fn a_resident_scope_cannot_use_a_bucket_in_another_region() {
+        let scope = "scopes:\n  cold/eu: {symbols: [BTC/EUR], residency: eu-west-1}\n";
+        let is_refused = |region: &str| {
+            let bucket = format!("cold: {{s3: {{bucket: history, region: {region}}}}}\n");
+            let read =
+                read_worker_text("worker.yaml", &(GOOD.replace("scopes:\n", scope) + &bucket));
+            read.is_err_and(|error| error.to_string().contains("cold/eu must stay in eu-west-1"))
+        };
+        assert!(is_refused("us-east-1") && !is_refused("eu-west-1"));
+    }
+
+    #[test]
     fn tables_go_into_a_bucket_where_one_is_named() {
         let with =
             |s3: &str| read_worker_text("worker.yaml", &format!("{GOOD}cold: {{s3: {{{s3}}}}}\n"));

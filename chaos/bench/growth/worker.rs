@@ -27,7 +27,7 @@ use serde::{Deserialize, Serialize};
 use std::path::Path;
 use std::sync::Arc;
 
-const MINUTE_US: u64 = 60_000_000;
+pub const MINUTE_US: u64 = 60_000_000;
 
 /// What one look at a worker's folder costs.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
@@ -231,7 +231,7 @@ fn minute(symbols: usize, minute: u64) -> Vec<Candle> {
     (0..symbols).filter_map(|number| candle(number, minute)).collect()
 }
 
-fn candle(number: usize, minute: u64) -> Option<Candle> {
+pub fn candle(number: usize, minute: u64) -> Option<Candle> {
     let Hash(noise) = Hash::of(&minute.to_le_bytes());
     let price = 1_000_000 + i64::from(noise[0]) * 100;
     Some(Candle {

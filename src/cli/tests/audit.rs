@@ -173,7 +173,7 @@ async fn a_promotion_that_is_still_kept_is_told_with_its_steps_and_what_was_boun
     let (entries, head) = story();
     let cluster = node(entries, head, Some(done()));
     let ran = run(&cluster, "cryptorun audit report P-3").await;
-    for part in ["bound     primary yes", "✓ drain 0.06 s", "lost      0 rows", "0.39 s without"]
+    for part in ["bound     primary yes", "✓ drain 0.06 s", "lost      0 candles", "0.39 s without"]
     {
         assert!(ran.out.contains(part), "{part} is not in\n{}", ran.out);
     }

@@ -188,7 +188,7 @@ async fn explain_says_what_to_type() {
       ✓ behind   9 s, 14 rows   needs < 90 s
       ! checks   C7             needs all     us-west-2
       ✗ people   1 of 2         needs 2       ben
-    loss: at most 14 rows, 9.0 s (records 813–814, 2)
+    loss: at most 14 candles, over 9.0 s
     to go: 1 more person
     waiting: P-2
     do: cryptorun replication approve P-2
@@ -203,7 +203,7 @@ async fn a_dry_run_prints_the_line_that_does_it() {
     assert_snapshot!(out(&Cluster::of(router), line).await, @r"
     dry run: nothing was changed
     plan b7993dee: switchover warm/global us-east-1 → us-west-2 · preflight PASS · drain · reserve · seal · fetch_tail · grant · activate · invalidate_caches · redirect · validate · report
-    loss at most 14 rows, 9.0 s (records 813–814, 2) · write pause about 520 ms · needs 2 sealed of 3 sinks · needs 2 people, you are one
+    loss at most 14 candles, over 9.0 s · write pause about 520 ms · needs 2 sealed of 3 sinks · needs 2 people, you are one
       ✓ primary  lost for 63 s  needs > 60 s  us-west-2, eu-west-1 agree
       ✓ behind   9 s, 14 rows   needs < 90 s
       ! checks   C7             needs all     us-west-2
@@ -253,7 +253,7 @@ async fn history_lists_and_shows_one_whole() {
       start     820
       unsealed  eu-west-1
       loss      0
-      lost      0 rows in 0 records, settled
+      lost      0 candles in 0 records, settled
       pause     0.39 s without writes
       moved in  0.71 s
       ended     2026-01-02T14:02:40.710Z

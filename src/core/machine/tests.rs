@@ -15,4 +15,5 @@ mod schedule;
 mod scripts;
 mod sentences;
 mod several_workers;
+mod validation;
 pub(crate) mod world;

@@ -4,6 +4,7 @@ mod binance;
 mod coinbase;
 mod containment;
 mod desk;
+mod history;
 mod mutation;
 mod okx;
 mod region_updates;

@@ -121,7 +121,7 @@ pub(super) async fn import(
 }
 
 /// Refuses rows of a resident symbol in a scope that may leave its region, and ids that contradict the live ones.
-fn admit(api: &Api, scope: &ScopeId, group: &Group) -> Result<(), Refusal> {
+pub(super) fn admit(api: &Api, scope: &ScopeId, group: &Group) -> Result<(), Refusal> {
     let name = group.source();
     let live = api.hot.sources().iter().find(|source| source.to_string() == name);
     let home = match live {

@@ -6,6 +6,7 @@ use crate::ingest::feed::{FeedEvent, Via};
 use crate::ingest::test_util::trade;
 use crate::warm::batch::tests::row;
 use axum::body::Body;
+use cryptorun_archive::import::batch::Group;
 use cryptorun_core::directive::Directive;
 use cryptorun_core::people::PeopleTable;
 use cryptorun_core::wire::{HotStream, IdSpan};
@@ -240,4 +241,18 @@ async fn ids_that_contradict_the_live_sequence_cannot_be_imported() {
     assert_eq!(contradiction(0, 0), None);
     assert_eq!(contradiction(5, 0).unwrap(), "id 5 is above the newest live trade, 4");
     assert!(contradiction(0, trade(4).at_us + 3_600_000_000).unwrap().contains("out of order"));
+}
+
+#[tokio::test]
+async fn a_resident_symbol_cannot_be_imported_into_a_scope_that_leaves_its_region() {
+    let (api, _folder) = worker().await;
+    let told = Directive { rev: 2, ..directive(Some(EAST)) };
+    api.session.direct(vec![Directive { scope: cold(), ..told.clone() }, told]);
+    let (venue, symbol) = ("kraken".parse().unwrap(), "BTC/USD".parse().unwrap());
+    let rows = Group { venue, symbol, covers: Vec::new(), trades: Vec::new() };
+    let status = |scope: &str| {
+        let admitted = super::cold::admit(&api, &scope.parse().unwrap(), &rows);
+        admitted.err().map(|refusal| refusal.into_response().status().as_u16())
+    };
+    assert_eq!((status("cold/global"), status("cold/elsewhere")), (None, Some(403)));
 }

@@ -142,7 +142,7 @@ impl Lab {
     pub fn open(&self, region: &'static str, symbols: &str) -> Worker {
         let yaml = format!(
             "region: {region}\ndata: data\ntls: {{ cert: c, key: k, ca: a }}\ncontrol: ['127.0.0.1:1']\n\
-             warm: {{ seal_every: 2s }}\ncold: {{ commit_every: 5s, look_every: 10s }}\nscrub_every: 10s\n\
+             seal_every: 2s\ncold: {{ commit_every: 5s, look_every: 10s }}\nscrub_every: 10s\n\
              scopes:\n  warm/global: {{ symbols: [{symbols}] }}\n  cold/global: {{ symbols: [{symbols}] }}\n{}",
             self.state().yaml
         );

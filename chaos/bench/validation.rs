@@ -1,0 +1,175 @@
+//! The cost of validation: the same three regions with empty candle stores, and with a month of candles in each.
+//!
+//! Checks of an empty store have nothing to read, so the difference between the two runs is what validating
+//! and scrubbing the month costs, together with everything else that depends on the size of the store.
+
+use crate::BenchError;
+use crate::growth::worker::{MINUTE_US, candle};
+use crate::machine::{cpu_us, load};
+use crate::ours::{self, Place};
+use crate::report::{Floor, median};
+use clap::Args;
+use cryptorun_core::promotion::{Outcome, State};
+use cryptorun_core::wire::PromotionStatus;
+use cryptorun_lab::demo::operator::Operator;
+use cryptorun_lab::demo::{DemoOptions, Lab, REGIONS};
+use cryptorun_platform::clock::{Clock, SystemClock};
+use cryptorun_worker::fenced_log::store::Store as _;
+use cryptorun_worker::warm::store::CandleStore;
+use std::error::Error;
+use std::time::Duration;
+use tokio::time::{sleep, timeout};
+
+const PROMOTION_TIMEOUT: Duration = Duration::from_secs(90);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// Lets the work of a worker's start end before its CPU time is measured.
+const SETTLE: Duration = Duration::from_secs(20);
+
+/// The size of the store, and how long to measure.
+#[derive(Clone, Debug, Args)]
+pub struct Options {
+    /// Days of one-minute candles in each region
+    #[arg(long, default_value_t = 30)]
+    days: u64,
+    /// Symbols with a candle in every minute
+    #[arg(long, default_value_t = 300)]
+    symbols: usize,
+    /// Switchovers in each run; the median is shown
+    #[arg(long, default_value_t = 6)]
+    rounds: usize,
+    /// Seconds over which CPU time is measured; 300 include one scheduled validation
+    #[arg(long, default_value_t = 300)]
+    secs: u64,
+    #[command(flatten)]
+    place: Place,
+}
+
+struct Figures {
+    pause_ms: f64,
+    /// From the last approval to the end of the promotion, with both validation rounds.
+    total_ms: f64,
+    /// Per worker.
+    cores: f64,
+}
+
+/// Measures and prints. Returns false if an aim is missed.
+///
+/// # Errors
+/// What prevented the measurement.
+pub async fn run(options: Options) -> Result<bool, BenchError> {
+    let before = load();
+    let empty = measure(&options, 0).await?;
+    let full = measure(&options, options.days).await?;
+    let Options { days, symbols, .. } = options;
+    println!("| what | empty store | {days} days of {symbols} symbols |\n|---|---|---|");
+    println!("| write pause of a switchover, ms | {:.0} | {:.0} |", empty.pause_ms, full.pause_ms);
+    println!("| the whole switchover, ms | {:.0} | {:.0} |", empty.total_ms, full.total_ms);
+    let percent = [empty.cores * 100.0, full.cores * 100.0];
+    println!("| CPU of a worker, % of a core | {:.2} | {:.2} |", percent[0], percent[1]);
+    println!("load {before:.1} before and {:.1} after", load());
+    let aims = [
+        Floor::at_most("added write pause ≤ 100 ms", 100.0, full.pause_ms - empty.pause_ms),
+        Floor::at_most("added CPU ≤ 2 % of a core", 2.0, percent[1] - percent[0]),
+    ];
+    for aim in aims.iter().filter(|aim| !aim.holds) {
+        println!("missed: {}: {:.2}", aim.text, aim.reached);
+    }
+    Ok(aims.iter().all(|aim| aim.holds))
+}
+
+async fn measure(options: &Options, days: u64) -> Result<Figures, BenchError> {
+    let settings = options.place.lab("validation");
+    let lab = Lab::prepare(&DemoOptions { fast: false, shipped_timers: true, ..settings }).await?;
+    let measured = async {
+        fill(&lab, days, options.symbols).map_err(|e| BenchError::cannot("the candles", e))?;
+        ours::begin_work(&lab).await?;
+        observe(&lab, options).await
+    };
+    let measured = measured.await;
+    lab.stop().await;
+    if measured.is_ok() {
+        drop(std::fs::remove_dir_all(&lab.folder)); // Gigabytes.
+    }
+    measured
+}
+
+/// Gives every region the same candles, up to the present minute.
+fn fill(lab: &Lab, days: u64, symbols: usize) -> Result<(), Box<dyn Error>> {
+    let mut files = Vec::new();
+    for site in &lab.sites {
+        let folder = lab.folder.join(site.worker_process()).join("warm-global");
+        std::fs::create_dir_all(&folder)?;
+        files.push(folder.join("candles.sqlite"));
+    }
+    let now = SystemClock.wall().0 * 1000 / MINUTE_US;
+    let store = CandleStore::open(&files[0])?;
+    for symbol in 0..symbols {
+        let rows = (now - days * 24 * 60..now).filter_map(|minute| candle(symbol, minute));
+        let patch = rows.map(|row| ((row.source.clone(), row.open_us), Some(row))).collect();
+        store.repair(store.position(), &patch, None)?;
+    }
+    drop(store);
+    for copy in &files[1..] {
+        std::fs::copy(&files[0], copy)?;
+    }
+    // Otherwise the workers' first writes would wait for these.
+    std::process::Command::new("sync").status()?;
+    Ok(())
+}
+
+async fn observe(lab: &Lab, options: &Options) -> Result<Figures, BenchError> {
+    let children = lab.supervisor.status().into_iter();
+    let workers: Vec<i32> =
+        children.filter(|it| it.role == "worker").filter_map(|it| it.pid).collect();
+    sleep(SETTLE).await;
+    let used = cpu_us(&workers);
+    sleep(Duration::from_secs(options.secs)).await;
+    let seconds = (cpu_us(&workers) - used) as f64 / 1e6;
+    let cores = seconds / options.secs as f64 / workers.len() as f64;
+
+    let (ana, ben) = (Operator::new(lab, "ana")?, Operator::new(lab, "ben")?);
+    let (mut pauses, mut totals) = (Vec::new(), Vec::new());
+    for to in [REGIONS[1], REGIONS[0]].into_iter().cycle().take(options.rounds) {
+        let moved = timeout(PROMOTION_TIMEOUT, switch_over(&ana, &ben, to)).await;
+        let moved = moved.unwrap_or_else(|_| Err("it did not end in time".into()));
+        let (pause_ms, total_ms) = moved.map_err(|e| BenchError::answer("a switchover", e))?;
+        pauses.push(pause_ms as f64);
+        totals.push(total_ms as f64);
+        sleep(Duration::from_secs(5)).await;
+    }
+    Ok(Figures { pause_ms: median(pauses), total_ms: median(totals), cores })
+}
+
+/// Returns the write pause and the time from the approval to the end, in milliseconds.
+async fn switch_over(
+    ana: &Operator,
+    ben: &Operator,
+    to: &str,
+) -> Result<(u64, u64), Box<dyn Error>> {
+    let newest = async || -> Result<PromotionStatus, Box<dyn Error>> {
+        let all = ana.promotions().await?.into_iter();
+        Ok(all.max_by_key(|it| it.promotion.id).ok_or("no promotion was opened")?)
+    };
+    let target = ["--tier", "warm", "--to", to, "--execute", "--reason", "benchmark"];
+    let asked = ana.types(&[&["replication", "switchover"], &target[..]].concat()).await?;
+    if asked.code != 6 {
+        return Err(format!("{}{}", asked.out, asked.err).into());
+    }
+    let id = newest().await?.promotion.id.to_string();
+    ben.types(&["replication", "approve", &id, "--yes", "--reason", "benchmark"]).await?;
+    loop {
+        let promotion = newest().await?.promotion;
+        match (
+            &promotion.state,
+            promotion.measured.write_pause_ms,
+            promotion.agreed,
+            promotion.ended,
+        ) {
+            (State::Ended(Outcome::Done), Some(pause), Some(agreed), Some(ended)) => {
+                return Ok((pause, ended.log.since(agreed.log).0));
+            }
+            (State::Ended(outcome), ..) => return Err(format!("{id} ended: {outcome:?}").into()),
+            _ => sleep(POLL_INTERVAL).await,
+        }
+    }
+}

@@ -1,0 +1,204 @@
+//! What the results of workers' checks do to promotions, diagnoses and the audit log.
+
+use super::world::{World, warm};
+use crate::checks::{Check, CheckResult, Validated, is_verified};
+use crate::command::{AuditDataAct, Command, Outcome};
+use crate::decide::{Choice, MoveRequest, decide};
+use crate::diagnose::{Class, diagnose};
+use crate::people::Actor;
+use crate::promotion::{self, Kind, PromotionId, State};
+use crate::report::{ScopeReport, WorkerReport};
+use crate::scope::Mode;
+use crate::time::Millis;
+use crate::wire::DataAct;
+
+const EAST: &str = "us-east-1";
+const WEST: &str = "us-west-2";
+
+fn scope_report(report: &mut WorkerReport) -> &mut ScopeReport {
+    report.scopes.get_mut(&warm()).unwrap()
+}
+
+fn report(report: &mut WorkerReport, check: Check, result: CheckResult) {
+    let scope = scope_report(report);
+    scope.set_check(check, &result);
+    scope.set_validated(Validated { round: u64::MAX, is_current: true });
+    scope.set_cache_token(scope.token);
+}
+
+fn passes(it: &mut WorkerReport) {
+    report(it, Check::Digest, CheckResult::Pass);
+}
+
+fn differs(it: &mut WorkerReport) {
+    report(it, Check::Digest, CheckResult::Fail("BTC/USD differs".into()));
+}
+
+fn cannot_compare(it: &mut WorkerReport) {
+    report(it, Check::Digest, CheckResult::Inconclusive("no region answers".into()));
+}
+
+fn sees_an_anomaly(it: &mut WorkerReport) {
+    report(it, Check::Anomaly, CheckResult::Fail("okx is 9 % away".into()));
+}
+
+fn cannot_write(it: &mut WorkerReport) {
+    report(it, Check::Writable, CheckResult::Fail("the disk is full".into()));
+}
+
+fn never_finishes_a_round(it: &mut WorkerReport) {
+    passes(it);
+    scope_report(it).set_validated(Validated { round: 0, is_current: true });
+}
+
+fn keeps_its_cache(it: &mut WorkerReport) {
+    passes(it);
+    scope_report(it).set_cache_token("0.0".parse().unwrap());
+}
+
+/// Returns a healthy world in which the worker of `region` reports `says`.
+fn world_where(mode: Mode, region: &str, says: fn(&mut WorkerReport)) -> World {
+    let mut world = World::current(mode);
+    for name in world.workers.keys() {
+        world.worker_says.insert(name.clone(), passes);
+    }
+    world.worker_says.insert(region.into(), says);
+    world.advance(Millis::secs(5));
+    world
+}
+
+fn choice(world: &World, kind: Kind) -> Choice {
+    let by = Some("ana".into()).into();
+    let request = MoveRequest { kind, scope: warm(), to: WEST.into(), by, promotion: None };
+    decide(&world.machine, &request).unwrap().choice
+}
+
+fn audited(world: &World, action: &str) -> Vec<String> {
+    let entries = world.machine.audit().values().filter(|entry| entry.action == action);
+    entries.map(|entry| entry.detail.clone()).collect()
+}
+
+fn start_switchover(world: &mut World) -> PromotionId {
+    let id = world.switchover(WEST);
+    for person in ["ben", "eve"] {
+        if world.machine.promotions()[&id].people_missing() > 0 {
+            world.approve(person, id).unwrap();
+        }
+    }
+    id
+}
+
+fn is_done(world: &World, id: PromotionId) -> bool {
+    world.machine.promotions()[&id].state == State::Ended(promotion::Outcome::Done)
+}
+
+#[test]
+fn a_damaged_copy_cannot_become_the_holder() {
+    let world = world_where(Mode::Approve, WEST, differs);
+    assert_eq!(choice(&world, Kind::Switchover), Choice::Refuse);
+    let failed = Class::CheckFailed { scope: warm(), region: WEST.into() };
+    assert!(diagnose(&world.machine).iter().any(|found| found.class == failed));
+}
+
+#[test]
+fn a_market_anomaly_or_missing_evidence_blocks_nothing_and_is_never_recorded_as_a_pass() {
+    let cases: [(fn(&mut WorkerReport), &str); 2] = [
+        (sees_an_anomaly, "0 pass; anomaly fails (okx is 9 % away)"),
+        (cannot_compare, "0 pass; digest inconclusive (no region answers)"),
+    ];
+    for (says, summary) in cases {
+        let mut world = world_where(Mode::Approve, WEST, says);
+        let id = start_switchover(&mut world);
+        world.advance(Millis::secs(10));
+        assert!(is_done(&world, id));
+        let notes = audited(&world, "validated");
+        let expected = format!("{WEST}: {summary}");
+        assert_eq!(notes.iter().filter(|note| note.contains(&expected)).count(), 2, "{notes:?}");
+    }
+}
+
+#[test]
+fn damage_found_by_the_round_before_the_drain_leaves_the_holder_in_place() {
+    let mut world = world_where(Mode::Approve, WEST, never_finishes_a_round);
+    let id = start_switchover(&mut world);
+    world.advance(Millis::secs(2));
+    world.worker_says.insert(WEST.into(), differs);
+    world.advance(Millis::secs(60));
+    let promotion = &world.machine.promotions()[&id];
+    assert!(!promotion.is_open() && promotion.barrier.is_none(), "{promotion:?}");
+    assert_eq!(world.holder(), Some(EAST.into()));
+}
+
+#[test]
+fn a_round_that_never_finishes_is_recorded_as_inconclusive() {
+    let mut world = world_where(Mode::Approve, WEST, never_finishes_a_round);
+    let id = start_switchover(&mut world);
+    world.advance(Millis::secs(60));
+    assert!(is_done(&world, id));
+    let notes = audited(&world, "validated");
+    assert_eq!(notes.iter().filter(|note| note.contains("inconclusive")).count(), 2, "{notes:?}");
+}
+
+#[test]
+fn a_promotion_waits_until_the_caches_are_dropped() {
+    let mut world = world_where(Mode::Approve, EAST, keeps_its_cache);
+    let id = start_switchover(&mut world);
+    world.advance(Millis::secs(10));
+    let step = world.machine.promotions()[&id].current().map(|record| record.step);
+    assert_eq!(step, Some(crate::plan::Step::InvalidateCaches));
+    assert_eq!(world.holder(), Some(WEST.into()), "writes do not wait");
+    world.worker_says.insert(EAST.into(), passes);
+    world.advance(Millis::secs(3));
+    assert!(is_done(&world, id));
+}
+
+#[test]
+fn a_check_is_audited_when_it_fails_and_when_it_clears() {
+    let mut world = world_where(Mode::Approve, WEST, differs);
+    world.advance(Millis::secs(20));
+    assert_eq!(audited(&world, "check_failed"), ["digest in us-west-2: BTC/USD differs"]);
+    world.worker_says.insert(WEST.into(), passes);
+    world.advance(Millis::secs(20));
+    assert_eq!(audited(&world, "check_cleared"), ["digest in us-west-2 passes"]);
+}
+
+#[test]
+fn a_holder_that_cannot_write_is_named_and_can_be_left_at_once() {
+    let healthy = world_where(Mode::Approve, EAST, passes);
+    assert_eq!(choice(&healthy, Kind::Failover), Choice::Refuse);
+
+    let world = world_where(Mode::Approve, EAST, cannot_write);
+    let degraded = Class::HolderDegraded { scope: warm(), region: EAST.into() };
+    let found = diagnose(&world.machine).into_iter().find(|found| found.class == degraded);
+    assert_eq!(found.unwrap().evidence, ["w-us-east-1 cannot write: the disk is full"]);
+    assert_ne!(choice(&world, Kind::Failover), Choice::Refuse);
+}
+
+#[test]
+fn only_the_worker_itself_can_audit_a_known_act() {
+    let mut world = world_where(Mode::Approve, EAST, passes);
+    let session = world.machine.live_lease(&warm()).unwrap().holder.clone();
+    let act = |action: &str, detail: &str| {
+        let (action, by, detail) = (action.to_owned(), "ana".to_owned(), detail.to_owned());
+        let act = DataAct { scope: warm(), action, by, detail };
+        Command::AuditDataAct(AuditDataAct { session: session.clone(), act })
+    };
+    let worker = Actor::Worker(session.worker.to_string());
+    let other = Actor::Worker("w-us-west-2".to_owned());
+    assert!(world.propose(other, act("mark_lost", "one file")).answer.is_err());
+    assert!(world.propose(worker.clone(), act("grant", "one file")).answer.is_err());
+    assert!(world.propose(worker.clone(), act("mark_lost", "two\nlines")).answer.is_err());
+    assert_eq!(world.propose(worker, act("mark_lost", "one file")).answer, Ok(Outcome::Done));
+    assert_eq!(audited(&world, "mark_lost"), ["by ana: one file"]);
+}
+
+#[test]
+fn a_region_is_verified_only_by_a_current_validation_without_a_difference() {
+    fn was_cut_off(it: &mut WorkerReport) {
+        passes(it);
+        scope_report(it).set_validated(Validated { round: 0, is_current: false });
+    }
+    let verified =
+        |says| is_verified(&world_where(Mode::Approve, WEST, says).machine, &WEST.into());
+    assert_eq!([verified(passes), verified(was_cut_off), verified(differs)], [true, false, false]);
+}
