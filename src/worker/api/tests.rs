@@ -92,12 +92,12 @@ async fn data_that_may_not_leave_its_region_leaves_by_no_route() {
             continue;
         }
         assert_eq!(status, 403, "{path}: {text}");
-        assert!(text.contains("warm/global stays in us-east-1; you are in us-west-2"), "{text}");
+        assert!(text.contains("/global stays in us-east-1; you are in us-west-2"), "{text}");
     }
     assert_eq!(ask(&api, west, "/v1/warm/forks").await, (200, "[]".to_owned()));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn trades_are_read_with_how_they_came_and_what_is_missing() {
     let (api, _folder) = worker().await;
     let ana = || id(Class::Person, "ana");

@@ -262,8 +262,18 @@ impl Lab {
             for (scope, epochs) in &state.epochs {
                 let Epoch { token, start, region: holder, .. } = epochs[epochs.len() - 1].clone();
                 let holds = holder.as_str() == *region;
-                extended.extend(holds.then(|| Extended { scope: scope.clone(), token, start }));
-                let want = if holds {
+                let end = site.shared.handles.get(scope).map(|it| it.sink.view().end);
+                let is_behind = end.is_some_and(|end| end.seq < start.seq);
+                let lease = Extended { scope: scope.clone(), token, start };
+                extended.extend((holds && !is_behind).then_some(lease));
+                let want = if holds && is_behind {
+                    let others = state.sites.keys().filter(|other| *other != region);
+                    Want::FetchTail {
+                        token,
+                        to: start,
+                        from: others.map(|it| (*it).into()).collect(),
+                    }
+                } else if holds {
                     Want::Primary { token, start }
                 } else {
                     Want::Replica { upstream: Some(holder), token }

@@ -15,6 +15,7 @@ use crate::warm::candle::{Candle, CandleSettings, CandleState};
 use crate::warm::candles::Candles;
 use crate::warm::store::CandleStore;
 use cryptorun_archive::candles;
+use cryptorun_core::scope::{ScopeId, Tier};
 use cryptorun_core::time::WallTime;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -86,6 +87,7 @@ impl ClosedCandles {
         let (Some(first), Some(last)) = (batches.first(), batches.last()) else { return Ok(None) };
         self.follows &= first.header.seq() == after + 1;
         let to = closed_to(last.header.watermark);
+        let keeps_all = self.keeps_every_symbol();
         let mut closed: BTreeMap<(Source, u64), Candle> = BTreeMap::new();
         for Batch { header, rows } in batches {
             for records in [&mut self.known, &mut self.read] {
@@ -94,7 +96,8 @@ impl ClosedCandles {
             let rows = rows
                 .into_iter()
                 .filter(|row| row.clock != ClockState::Quarantined)
-                .filter(|row| row.state != CandleState::Open && self.sources.contains(&row.source));
+                .filter(|row| row.state != CandleState::Open)
+                .filter(|row| keeps_all || self.sources.contains(&row.source));
             closed.extend(rows.map(|row| ((row.source.clone(), row.open_us), row)));
         }
         let rows: Vec<_> = closed.values().map(row).collect();
@@ -103,6 +106,17 @@ impl ClosedCandles {
             let reach = ChainEnd { follows: std::mem::replace(&mut self.follows, true), to };
             Closed { rows, records, reach }
         }))
+    }
+
+    /// Records are read once, so a symbol that this worker's cold scope omits would be missing for good. It is
+    /// left out only where keeping it could take it out of its region.
+    fn keeps_every_symbol(&self) -> bool {
+        let warm = self.sink.scope();
+        let cold = ScopeId::new(Tier::Cold, warm.group.as_str());
+        let directives = self.session.directive(warm).zip(self.session.directive(&cold));
+        directives.is_some_and(|(warm, cold)| {
+            warm.residency.is_none() || warm.residency == cold.residency
+        })
     }
 }
 

@@ -79,23 +79,23 @@ struct PeerRecord {
 impl Ledger {
     /// Reads the saved ledger, or derives one from the log. The caller adds the log's newest events. Blocks.
     pub fn open(disk: &dyn Disk, log: &EventLog) -> Result<Self, EventLogError> {
-        let mut state = read(disk).unwrap_or_else(|error| {
+        let saved = read(disk).unwrap_or_else(|error| {
             tracing::warn!(%error, file = FILE, "cannot read the coverage record; it is rebuilt");
-            State::default()
+            None
         });
+        // The log's resume points lack the holes that the repair left, so they count only without a saved ledger.
+        let is_derived = saved.is_none();
+        let mut state = saved.unwrap_or_default();
         let resume = log.resume_all();
         for (source, record) in &mut state.sources {
             // The log may have been replaced by an older one, or by none.
             let reached = resume.get(source).map(|it| IdSet::span(0, it.last.id));
             record.received = record.received.within(&reached.unwrap_or_default());
         }
-        let is_new =
-            |source: &&Source| state.sources.get(*source).is_none_or(|it| it.received.is_empty());
-        let unrecorded = resume.keys().filter(is_new).cloned().collect();
-        let oldest = oldest_trades(log, unrecorded)?;
-        for (source, resume) in resume {
-            let record = state.sources.entry(source.clone()).or_default();
-            if record.received.is_empty() {
+        if is_derived {
+            let oldest = oldest_trades(log, resume.keys().cloned().collect())?;
+            for (source, resume) in resume {
+                let record = state.sources.entry(source.clone()).or_default();
                 let (first, first_us) =
                     oldest.get(&source).copied().unwrap_or((resume.last.id, resume.last.at_us));
                 let gaps = resume.missing.iter().map(|it| it.ids).collect();
@@ -105,6 +105,9 @@ impl Ledger {
         }
         let ledger = Self(Mutex::new(state));
         ledger.set_deleted(log.complete_after()?);
+        if is_derived && let Err(error) = ledger.save(disk) {
+            tracing::warn!(%error, "cannot save the coverage record; it is tried again");
+        }
         Ok(ledger)
     }
 
@@ -402,12 +405,12 @@ fn is_same_id(a: &Trade, b: &Trade) -> bool {
     a.id == b.id && a.source == b.source
 }
 
-fn read(disk: &dyn Disk) -> io::Result<State> {
+fn read(disk: &dyn Disk) -> io::Result<Option<State>> {
     if !disk.exists(Path::new(FILE))? {
-        return Ok(State::default());
+        return Ok(None);
     }
     let Saved { sources, peers, conflicts } = serde_json::from_slice(&disk.read(Path::new(FILE))?)?;
-    Ok(State { sources: sources.into_iter().collect(), peers, conflicts })
+    Ok(Some(State { sources: sources.into_iter().collect(), peers, conflicts }))
 }
 
 /// Returns the id and time of the oldest trade that the log holds of each source.

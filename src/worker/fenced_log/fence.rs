@@ -438,8 +438,9 @@ impl Sink {
         self.0.may_shorten.store(true, Ordering::Relaxed);
     }
 
-    /// Marks the data as not to be trusted, or as good again.
+    /// Marks the data as not to be trusted, or as good again. A store that rejects records stays marked.
     pub fn set_degraded(&self, why: Option<String>) {
+        let why = why.or_else(|| self.0.behind());
         self.0.view.send_if_modified(|view| {
             let changed = view.degraded != why;
             view.degraded = why;
@@ -683,6 +684,9 @@ impl Inner {
         self.show(None);
         // Readers are told; the next record tries again, and a restart replays the log.
         let now = applied.err().map(|error| error.to_string());
+        if let (Some(error), None) = (&now, &behind) {
+            tracing::warn!(error, "the store rejects a record; it is tried again with the next");
+        }
         self.view.send_if_modified(|view| {
             if now.is_some() || view.degraded == behind {
                 let changed = view.degraded != now;
