@@ -13,6 +13,7 @@ use cryptorun_control::api::ReadQuery;
 use cryptorun_core::config::{ClusterConfig, Limits, RegionConfig};
 use cryptorun_core::machine::Machine;
 use cryptorun_core::people::{Grant, OperatorId, Person, Role};
+use cryptorun_core::promotion::State;
 use cryptorun_core::region::RegionName;
 use cryptorun_core::scope::{Mode, PartitionWrites, Phase, ScopeId, ScopePolicy, Tier};
 use cryptorun_core::time::{Millis, Profile, Timing};
@@ -389,12 +390,23 @@ impl Cluster {
                     _ => drop(self.start_worker(end - WORKER)),
                 }
             }
+            // A holder that lost its disk is not granted its scope again: the controller asks approvers.
+            if self.workers.values().any(|remains| remains.disks_lost > 0) && self.awaits_approval()
+            {
+                people::settle(&world).await;
+            }
             if round % 5 == 0 && self.is_level() {
                 world.event(format_args!("level"));
                 return;
             }
         }
         world.violation(format!("converges: {}", self.standing()));
+    }
+
+    fn awaits_approval(&self) -> bool {
+        let is_waiting =
+            |machine: &Machine| machine.promotions().values().any(|it| it.state == State::Waiting);
+        self.leader().is_some_and(|leader| leader.node.with_machine(is_waiting))
     }
 
     fn is_level(&self) -> bool {

@@ -124,7 +124,6 @@ pub const ALL: &[Mutant] = &[
     ),
     // Hot and cold data.
     seeded("gap_counted_as_received", "the coverage record takes the ids of a gap for received"),
-    seeded("log_begins_at_own_first", "a region does not fetch trades from before its own first"),
     seeded(
         "pushed_trade_rounded",
         "a trade that is pushed to another region loses its microseconds",

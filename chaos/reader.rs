@@ -17,6 +17,7 @@ use cryptorun_worker::ingest::feed::FeedEvent;
 use cryptorun_worker::ingest::ids::IdSet;
 use cryptorun_worker::ingest::model::{Source, Symbol, Trade, VenueId};
 use cryptorun_worker::removed_scopes;
+use cryptorun_worker::scope::handle::{Rows, ScopeHandle};
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -113,6 +114,29 @@ impl Reader {
             }
         }
         Ok(counted)
+    }
+
+    /// Returns the trades in the intact files of the cold scope's chain, if it has records that no second region
+    /// holds. Such versions are stored, but are not published before they are replicated.
+    pub async fn unreplicated_trades(&self) -> Result<SourceIds, String> {
+        let mut found = Tables::default();
+        let Some(ScopeHandle { sink, rows: Rows::Tables(replica), .. }) =
+            self.worker.shared.handles.get(&cold())
+        else {
+            return Ok(found.trades);
+        };
+        if sink.view().replicated >= sink.view().end.seq {
+            return Ok(found.trades);
+        }
+        let files = replica.copier.versions.ask(|store| store.live_files(trades::TABLE)).await;
+        let root = removed_scopes::folder(&cold()).join(trades::TABLE);
+        for file in files.map_err(|error| error.to_string())?.into_iter().map(|it| it.file) {
+            let bytes = self.worker.disk.read(&root.join(file.path())).ok();
+            if let Some(bytes) = bytes.filter(|bytes| Hash::of(bytes) == file.hash) {
+                found.add(&verified_trades(bytes.into(), file.hash)?)?;
+            }
+        }
+        Ok(found.trades)
     }
 
     pub fn tables(&mut self) -> Result<Tables, String> {

@@ -105,6 +105,7 @@ struct Sample {
     logged: SourceIds,
     counted: SourceIds,
     tables: Tables,
+    unreplicated: SourceIds,
 }
 
 impl Sample {
@@ -116,6 +117,7 @@ impl Sample {
             logged: reader.event_log()?,
             counted: reader.candles().await?,
             tables: reader.tables()?,
+            unreplicated: reader.unreplicated_trades().await?,
         })
     }
 
@@ -137,6 +139,9 @@ impl Sample {
             if !matches!(row.state, CoverageState::Complete | CoverageState::Quiet) {
                 let declared = row.holes.iter().chain(&row.lost);
                 declared.for_each(|missing| claimed = claimed.without(&span(missing.ids)));
+            }
+            if let (Tier::Cold, Some(stored)) = (row.scope.tier, self.unreplicated.get(source)) {
+                claimed = claimed.without(stored);
             }
             let absent = self.absent(&row.scope, source, &claimed);
             // A flipped bit is unknown to the worker until the scrub reaches the file.
