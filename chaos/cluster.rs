@@ -376,6 +376,11 @@ impl Cluster {
             world.violation("converges: a client is still waiting for an answer".to_owned());
         }
         people::settle(&world).await;
+        self.converge().await;
+    }
+
+    async fn converge(&mut self) {
+        let world = self.world.clone();
         let mut stopped = 0;
         for round in 0..450 {
             tokio::time::sleep(Duration::from_millis(200)).await;
@@ -509,6 +514,8 @@ pub(crate) async fn story(world: Arc<World>) {
     }
     if !world.is_bad() && !world.theme.is_directed() {
         data_complete::after_healing(&world).await;
+        // A hot scope may have begun to move home meanwhile.
+        cluster.converge().await;
     }
     if !world.is_bad() {
         finish(&world).await;
