@@ -401,3 +401,472 @@ tests:
       - { eval_time: 10m, alertname: CryptorunPairSetAside, exp_alerts: [] }
       - { eval_time: 10m, alertname: CryptorunVenueRateLimit, exp_alerts: [] }
       - { eval_time: 10m, alertname: CryptorunTradesLost, exp_alerts: [] }
+
+  # Life cycles: one fault each. No alert fires before it, exactly the listed alerts fire during it, and none is left
+  # afterwards. A test in `chaos/scenarios/tests` fails if a shipped alert has no such case.
+  - name: a pending approval
+    interval: 1m
+    input_series:
+      - { series: 'cryptorun_people_missing{tier="warm",group="global"}', values: '0x9 2x39 0x99' }
+    promql_expr_test:
+      - &silent { eval_time: 9m, expr: &firing 'count by (alertname) (ALERTS{alertstate="firing"})', exp_samples: [] }
+      - { eval_time: 47m, expr: *firing, exp_samples: [{ labels: '{alertname="CryptorunDecisionWaits"}', value: 1 }] }
+      - &cleared { eval_time: 140m, expr: *firing, exp_samples: [] }
+  - name: a paging diagnosis
+    interval: 1m
+    input_series:
+      - { series: 'cryptorun_diagnoses{class="holder_lost",severity="page"}', values: '_x10 1x39 stale' }
+    promql_expr_test:
+      - *silent
+      - { eval_time: 47m, expr: *firing, exp_samples: [{ labels: '{alertname="CryptorunPageDiagnosis"}', value: 1 }] }
+      - *cleared
+  - name: a ticket diagnosis
+    interval: 1m
+    input_series:
+      - { series: 'cryptorun_diagnoses{class="slow_disk",severity="ticket"}', values: '_x10 1x39 stale' }
+    promql_expr_test:
+      - *silent
+      - { eval_time: 47m, expr: *firing, exp_samples: [{ labels: '{alertname="CryptorunTicketDiagnosis"}', value: 1 }] }
+      - *cleared
+  - name: an expired lease
+    interval: 1m
+    input_series:
+      - { series: 'cryptorun_lease_remaining_seconds{tier="warm",group="global"}', values: '4x9 0x39 4x99' }
+    promql_expr_test:
+      - *silent
+      - { eval_time: 47m, expr: *firing, exp_samples: [{ labels: '{alertname="CryptorunNoHolder"}', value: 1 }] }
+      - *cleared
+  - name: a long partition
+    interval: 1m
+    input_series:
+      - { series: 'cryptorun_partition_mode{region="us-east-1"}', values: '0x9 1x39 0x99' }
+    promql_expr_test:
+      - *silent
+      - eval_time: 47m
+        expr: *firing
+        exp_samples:
+          - { labels: '{alertname="CryptorunPartition"}', value: 1 }
+          - { labels: '{alertname="CryptorunPartitionLong"}', value: 1 }
+      - *cleared
+  - name: hot lag
+    interval: 1m
+    input_series:
+      - { series: 'cryptorun_replication_lag_seconds{tier="hot",region="us-east-1",source="us-west-2"}', values: '0.4x9 2x39 0.4x99' }
+    promql_expr_test:
+      - *silent
+      - { eval_time: 47m, expr: *firing, exp_samples: [{ labels: '{alertname="CryptorunHotLag"}', value: 1 }] }
+      - *cleared
+  - name: critical hot lag
+    interval: 1m
+    input_series:
+      - { series: 'cryptorun_replication_lag_seconds{tier="hot",region="us-east-1",source="us-west-2"}', values: '0.4x9 6x39 0.4x99' }
+    promql_expr_test:
+      - *silent
+      - eval_time: 47m
+        expr: *firing
+        exp_samples:
+          - { labels: '{alertname="CryptorunHotLag"}', value: 1 }
+          - { labels: '{alertname="CryptorunHotLagCritical"}', value: 1 }
+      - *cleared
+  - name: warm lag
+    interval: 1m
+    input_series:
+      - { series: 'cryptorun_replication_lag_seconds{tier="warm",region="us-east-1",source="us-west-2"}', values: '60x9 100x39 60x99' }
+    promql_expr_test:
+      - *silent
+      - { eval_time: 47m, expr: *firing, exp_samples: [{ labels: '{alertname="CryptorunWarmLag"}', value: 1 }] }
+      - *cleared
+  - name: critical warm lag
+    interval: 1m
+    input_series:
+      - { series: 'cryptorun_replication_lag_seconds{tier="warm",region="us-east-1",source="us-west-2"}', values: '60x9 400x39 60x99' }
+    promql_expr_test:
+      - *silent
+      - eval_time: 47m
+        expr: *firing
+        exp_samples:
+          - { labels: '{alertname="CryptorunWarmLag"}', value: 1 }
+          - { labels: '{alertname="CryptorunWarmLagCritical"}', value: 1 }
+      - *cleared
+  - name: cold lag
+    interval: 1m
+    input_series:
+      - { series: 'cryptorun_replication_lag_seconds{tier="cold",region="us-east-1",source="us-west-2"}', values: '300x9 700x39 300x99' }
+    promql_expr_test:
+      - *silent
+      - { eval_time: 47m, expr: *firing, exp_samples: [{ labels: '{alertname="CryptorunColdLag"}', value: 1 }] }
+      - *cleared
+  - name: critical cold lag
+    interval: 1m
+    input_series:
+      - { series: 'cryptorun_replication_lag_seconds{tier="cold",region="us-east-1",source="us-west-2"}', values: '300x9 1900x39 300x99' }
+    promql_expr_test:
+      - *silent
+      - eval_time: 47m
+        expr: *firing
+        exp_samples:
+          - { labels: '{alertname="CryptorunColdLag"}', value: 1 }
+          - { labels: '{alertname="CryptorunColdLagCritical"}', value: 1 }
+      - *cleared
+  - name: a high share of missing trades
+    interval: 1m
+    input_series:
+      - { series: 'cryptorun_missing_ratio{tier="hot",region="us-east-1"}', values: '0x9 0.002x39 0x99' }
+    promql_expr_test:
+      - *silent
+      - { eval_time: 47m, expr: *firing, exp_samples: [{ labels: '{alertname="CryptorunGaps"}', value: 1 }] }
+      - *cleared
+  - name: a critical share of missing trades
+    interval: 1m
+    input_series:
+      - { series: 'cryptorun_missing_ratio{tier="hot",region="us-east-1"}', values: '0x9 0.02x39 0x99' }
+    promql_expr_test:
+      - *silent
+      - eval_time: 47m
+        expr: *firing
+        exp_samples:
+          - { labels: '{alertname="CryptorunGaps"}', value: 1 }
+          - { labels: '{alertname="CryptorunGapsCritical"}', value: 1 }
+      - *cleared
+  - name: a high share of missing files
+    interval: 1m
+    input_series:
+      - { series: 'cryptorun_missing_ratio{tier="cold",region="us-east-1"}', values: '0x9 0.0002x39 0x99' }
+    promql_expr_test:
+      - *silent
+      - { eval_time: 47m, expr: *firing, exp_samples: [{ labels: '{alertname="CryptorunFilesMissing"}', value: 1 }] }
+      - *cleared
+  - name: a critical share of missing files
+    interval: 1m
+    input_series:
+      - { series: 'cryptorun_missing_ratio{tier="cold",region="us-east-1"}', values: '0x9 0.002x39 0x99' }
+    promql_expr_test:
+      - *silent
+      - eval_time: 47m
+        expr: *firing
+        exp_samples:
+          - { labels: '{alertname="CryptorunFilesMissing"}', value: 1 }
+          - { labels: '{alertname="CryptorunFilesMissingCritical"}', value: 1 }
+      - *cleared
+  - name: a high round trip
+    interval: 1m
+    input_series:
+      - { series: 'cryptorun_cross_region_rtt_seconds{from="us-east-1",to="us-west-2"}', values: '0.14x9 0.3x39 0.14x99' }
+    promql_expr_test:
+      - *silent
+      - { eval_time: 47m, expr: *firing, exp_samples: [{ labels: '{alertname="CryptorunRoundTrip"}', value: 1 }] }
+      - *cleared
+  - name: a critical round trip
+    interval: 1m
+    input_series:
+      - { series: 'cryptorun_cross_region_rtt_seconds{from="us-east-1",to="us-west-2"}', values: '0.14x9 0.6x39 0.14x99' }
+    promql_expr_test:
+      - *silent
+      - eval_time: 47m
+        expr: *firing
+        exp_samples:
+          - { labels: '{alertname="CryptorunRoundTrip"}', value: 1 }
+          - { labels: '{alertname="CryptorunRoundTripCritical"}', value: 1 }
+      - *cleared
+  - name: a high clock offset
+    interval: 1m
+    input_series:
+      - { series: 'cryptorun_clock_offset_seconds{region="us-east-1"}', values: '0.1x9 0.6x39 0.1x99' }
+    promql_expr_test:
+      - *silent
+      - { eval_time: 47m, expr: *firing, exp_samples: [{ labels: '{alertname="CryptorunClock"}', value: 1 }] }
+      - *cleared
+  - name: a critical clock offset
+    interval: 1m
+    input_series:
+      - { series: 'cryptorun_clock_offset_seconds{region="us-east-1"}', values: '0.1x9 2x39 0.1x99' }
+    promql_expr_test:
+      - *silent
+      - eval_time: 47m
+        expr: *firing
+        exp_samples:
+          - { labels: '{alertname="CryptorunClock"}', value: 1 }
+          - { labels: '{alertname="CryptorunClockCritical"}', value: 1 }
+      - *cleared
+  - name: a high broker lag
+    interval: 1m
+    input_series:
+      - { series: 'cryptorun_fanout_lag_seconds{region="us-east-1",broker="nats"}', values: '60x9 180x39 60x99' }
+    promql_expr_test:
+      - *silent
+      - { eval_time: 47m, expr: *firing, exp_samples: [{ labels: '{alertname="CryptorunBrokerLag"}', value: 1 }] }
+      - *cleared
+  - name: a critical broker lag
+    interval: 1m
+    input_series:
+      - { series: 'cryptorun_fanout_lag_seconds{region="us-east-1",broker="nats"}', values: '60x9 1900x39 60x99' }
+    promql_expr_test:
+      - *silent
+      - eval_time: 47m
+        expr: *firing
+        exp_samples:
+          - { labels: '{alertname="CryptorunBrokerLag"}', value: 1 }
+          - { labels: '{alertname="CryptorunBrokerLagCritical"}', value: 1 }
+      - *cleared
+  - name: cache misses
+    interval: 1m
+    input_series:
+      - { series: 'cryptorun_cache_reads_total{region="us-east-1",outcome="miss"}', values: '0x9 50+50x39 2000x99' }
+      - { series: 'cryptorun_cache_reads_total{region="us-east-1",outcome="hit"}', values: '0+50x149' }
+    promql_expr_test:
+      - *silent
+      - { eval_time: 47m, expr: *firing, exp_samples: [{ labels: '{alertname="CryptorunCacheMisses"}', value: 1 }] }
+      - *cleared
+  - name: slow recovery of hot_lag
+    interval: 1m
+    input_series:
+      - { series: 'cryptorun_slo_breach_seconds{objective="hot_lag",region="us-east-1"}', values: '30x9 31x39 0x99' }
+    promql_expr_test:
+      - *silent
+      - { eval_time: 47m, expr: *firing, exp_samples: [{ labels: '{alertname="CryptorunRecoveryOverdue"}', value: 1 }] }
+      - *cleared
+  - name: slow recovery of hot_gaps
+    interval: 1m
+    input_series:
+      - { series: 'cryptorun_slo_breach_seconds{objective="hot_gaps",region="us-east-1"}', values: '60x9 61x39 0x99' }
+    promql_expr_test:
+      - *silent
+      - { eval_time: 47m, expr: *firing, exp_samples: [{ labels: '{alertname="CryptorunRecoveryOverdue"}', value: 1 }] }
+      - *cleared
+  - name: slow recovery of warm_lag
+    interval: 1m
+    input_series:
+      - { series: 'cryptorun_slo_breach_seconds{objective="warm_lag",region="us-east-1"}', values: '120x9 121x39 0x99' }
+    promql_expr_test:
+      - *silent
+      - { eval_time: 47m, expr: *firing, exp_samples: [{ labels: '{alertname="CryptorunRecoveryOverdue"}', value: 1 }] }
+      - *cleared
+  - name: slow recovery of cache_hits
+    interval: 1m
+    input_series:
+      - { series: 'cryptorun_slo_breach_seconds{objective="cache_hits",region="us-east-1"}', values: '300x9 301x39 0x99' }
+    promql_expr_test:
+      - *silent
+      - { eval_time: 47m, expr: *firing, exp_samples: [{ labels: '{alertname="CryptorunRecoveryOverdue"}', value: 1 }] }
+      - *cleared
+  - name: slow recovery of cold_lag
+    interval: 1m
+    input_series:
+      - { series: 'cryptorun_slo_breach_seconds{objective="cold_lag",region="us-east-1"}', values: '3600x9 3601x39 0x99' }
+    promql_expr_test:
+      - *silent
+      - { eval_time: 47m, expr: *firing, exp_samples: [{ labels: '{alertname="CryptorunRecoveryOverdue"}', value: 1 }] }
+      - *cleared
+  - name: slow recovery of integrity
+    interval: 1m
+    input_series:
+      - { series: 'cryptorun_slo_breach_seconds{objective="integrity",region="us-east-1"}', values: '86400x9 86401x39 0x99' }
+    promql_expr_test:
+      - *silent
+      - { eval_time: 47m, expr: *firing, exp_samples: [{ labels: '{alertname="CryptorunRecoveryOverdue"}', value: 1 }] }
+      - *cleared
+  - name: slow recovery of clock_skew
+    interval: 1m
+    input_series:
+      - { series: 'cryptorun_slo_breach_seconds{objective="clock_skew",region="us-east-1"}', values: '60x9 61x39 0x99' }
+    promql_expr_test:
+      - *silent
+      - { eval_time: 47m, expr: *firing, exp_samples: [{ labels: '{alertname="CryptorunRecoveryOverdue"}', value: 1 }] }
+      - *cleared
+  - name: a lagging link
+    interval: 1m
+    input_series:
+      - { series: 'cryptorun_link_lagging{tier="hot",region="us-east-1",source="us-west-2"}', values: '0x9 1x39 0x99' }
+    promql_expr_test:
+      - *silent
+      - { eval_time: 47m, expr: *firing, exp_samples: [{ labels: '{alertname="CryptorunLinkLagging"}', value: 1 }] }
+      - *cleared
+  - name: a failing check
+    interval: 1m
+    input_series:
+      - { series: 'cryptorun_check_failing{tier="warm",group="global",region="us-east-1",check="digest"}', values: '0x9 1x39 0x99' }
+      - { series: 'cryptorun_check_failing{tier="warm",group="global",region="us-east-1",check="staleness"}', values: '1x149' }
+    promql_expr_test:
+      - *silent
+      - { eval_time: 47m, expr: *firing, exp_samples: [{ labels: '{alertname="CryptorunCheckFailing"}', value: 1 }] }
+      - *cleared
+  - name: a damaged copy
+    interval: 1m
+    input_series:
+      - { series: 'cryptorun_data_consistency_errors_total{check="corrupt",instance="a"}', values: '0x44 1x104' }
+      - { series: 'cryptorun_event_log_fill_ratio{region="us-east-1",instance="a"}', values: '0x149' }
+      - { series: 'cryptorun_data_consistency_errors_total{check="staleness",instance="a"}', values: '0+1x149' }
+    promql_expr_test:
+      - *silent
+      - { eval_time: 47m, expr: *firing, exp_samples: [{ labels: '{alertname="CryptorunCopyDamaged"}', value: 1 }] }
+      - *cleared
+  - name: a damaged history file
+    interval: 1m
+    input_series:
+      - { series: 'cryptorun_history_files_total{group="global",region="us-east-1",outcome="damaged"}', values: '0x44 1x104' }
+      - { series: 'cryptorun_history_files_total{group="global",region="us-east-1",outcome="repaired"}', values: '0x129 1x19' }
+    promql_expr_test:
+      - *silent
+      - { eval_time: 47m, expr: *firing, exp_samples: [{ labels: '{alertname="CryptorunHistoryDamaged"}', value: 1 }] }
+      - *cleared
+  - name: many wrong checksums
+    interval: 1m
+    input_series:
+      - { series: 'cryptorun_data_consistency_errors_total{check="corrupt",instance="node"}', values: '0x4 1+1x4 25+20x39 805+1x99' }
+      - { series: 'cryptorun_event_log_fill_ratio{region="us-east-1",instance="a"}', values: '0x149' }
+    promql_expr_test:
+      - *silent
+      - { eval_time: 47m, expr: *firing, exp_samples: [{ labels: '{alertname="CryptorunCorruptBooks"}', value: 1 }] }
+      - *cleared
+  - name: misdated rows
+    interval: 1m
+    input_series:
+      - { series: 'cryptorun_quarantine_total{tier="warm",region="us-east-1",kind="timestamp_skew"}', values: '0x44 1x104' }
+    promql_expr_test:
+      - *silent
+      - { eval_time: 47m, expr: *firing, exp_samples: [{ labels: '{alertname="CryptorunRowsQuarantined"}', value: 1 }] }
+      - *cleared
+  - name: a stream of undecodable frames
+    interval: 1m
+    input_series:
+      - { series: 'cryptorun_quarantine_total{tier="hot",region="us-east-1",kind="undecodable"}', values: '0x7 1 1 2+1x39 41x99' }
+    promql_expr_test:
+      - *silent
+      - { eval_time: 47m, expr: *firing, exp_samples: [{ labels: '{alertname="CryptorunUndecodableFrames"}', value: 1 }] }
+      - *cleared
+  - name: a filling event log
+    interval: 1m
+    input_series:
+      - { series: 'cryptorun_event_log_fill_ratio{region="us-east-1"}', values: '0.1x9 0.45x39 0.1x99' }
+    promql_expr_test:
+      - *silent
+      - { eval_time: 47m, expr: *firing, exp_samples: [{ labels: '{alertname="CryptorunEventLogFilling"}', value: 1 }] }
+      - *cleared
+  - name: a full event log
+    interval: 1m
+    input_series:
+      - { series: 'cryptorun_event_log_fill_ratio{region="us-east-1"}', values: '0.1x9 0.95x39 0.1x99' }
+    promql_expr_test:
+      - *silent
+      - eval_time: 47m
+        expr: *firing
+        exp_samples:
+          - { labels: '{alertname="CryptorunEventLogFilling"}', value: 1 }
+          - { labels: '{alertname="CryptorunEventLogFull"}', value: 1 }
+      - *cleared
+  - name: skipped events
+    interval: 1m
+    input_series:
+      - { series: 'cryptorun_event_log_skipped_bytes_total{region="us-east-1",consumer="nats"}', values: '0x44 1x104' }
+    promql_expr_test:
+      - *silent
+      - { eval_time: 47m, expr: *firing, exp_samples: [{ labels: '{alertname="CryptorunEventsSkipped"}', value: 1 }] }
+      - *cleared
+  - name: a refused pair
+    interval: 1m
+    input_series:
+      - { series: 'cryptorun_pairs_set_aside{region="us-east-1",venue="okx",cause="refused"}', values: '0x9 1x39 0x99' }
+    promql_expr_test:
+      - *silent
+      - { eval_time: 47m, expr: *firing, exp_samples: [{ labels: '{alertname="CryptorunPairSetAside"}', value: 1 }] }
+      - *cleared
+  - name: a suspended pair
+    interval: 1m
+    input_series:
+      - { series: 'cryptorun_pairs_set_aside{region="us-east-1",venue="okx",cause="suspended"}', values: '1x39 2x109' }
+    promql_expr_test:
+      - *silent
+      - { eval_time: 47m, expr: *firing, exp_samples: [{ labels: '{alertname="CryptorunPairHalted"}', value: 1 }] }
+      - *cleared
+  - name: a rate limit
+    interval: 1m
+    input_series:
+      - { series: 'cryptorun_venue_rest_paused_seconds{region="us-east-1",venue="okx"}', values: '0x9 30x39 0x99' }
+    promql_expr_test:
+      - *silent
+      - { eval_time: 47m, expr: *firing, exp_samples: [{ labels: '{alertname="CryptorunVenueRateLimit"}', value: 1 }] }
+      - *cleared
+  - name: a lost trade
+    interval: 1m
+    input_series:
+      - { series: 'cryptorun_trades_lost_total{region="us-east-1",venue="okx"}', values: '0x44 1x104' }
+    promql_expr_test:
+      - *silent
+      - { eval_time: 47m, expr: *firing, exp_samples: [{ labels: '{alertname="CryptorunTradesLost"}', value: 1 }] }
+      - *cleared
+  - name: failing notifications
+    interval: 1m
+    input_series:
+      - { series: 'cryptorun_calls_failing{driver="pager"}', values: '0x9 1x39 0x99' }
+    promql_expr_test:
+      - *silent
+      - { eval_time: 47m, expr: *firing, exp_samples: [{ labels: '{alertname="CryptorunNobodyIsRung"}', value: 1 }] }
+      - *cleared
+  - name: diverged state
+    interval: 1m
+    input_series:
+      - { series: 'cryptorun_state_divergence_total', values: '0x44 1x104' }
+    promql_expr_test:
+      - *silent
+      - { eval_time: 47m, expr: *firing, exp_samples: [{ labels: '{alertname="CryptorunStateDiverged"}', value: 1 }] }
+      - *cleared
+  - name: a refused forward
+    interval: 1m
+    input_series:
+      - { series: 'cryptorun_forwards_refused_total{reason="leader_only"}', values: '0x44 1x104' }
+    promql_expr_test:
+      - *silent
+      - { eval_time: 47m, expr: *firing, exp_samples: [{ labels: '{alertname="CryptorunForwardRefused"}', value: 1 }] }
+      - *cleared
+  - name: a revoked certificate
+    interval: 1m
+    input_series:
+      - { series: 'cryptorun_tls_refused_total{reason="revoked"}', values: '0x44 1x104' }
+    promql_expr_test:
+      - *silent
+      - { eval_time: 47m, expr: *firing, exp_samples: [{ labels: '{alertname="CryptorunStrangers"}', value: 1 }] }
+      - *cleared
+  - name: a fenced write
+    interval: 1m
+    input_series:
+      - { series: 'cryptorun_fenced_writes_total{tier="warm",region="us-east-1"}', values: '0x44 1x104' }
+    promql_expr_test:
+      - *silent
+      - { eval_time: 47m, expr: *firing, exp_samples: [{ labels: '{alertname="CryptorunFencedWrites"}', value: 1 }] }
+      - *cleared
+  - name: an old review
+    interval: 1m
+    input_series:
+      - { series: 'cryptorun_review_age_seconds{tier="warm",group="global"}', values: '86000x9 90000x39 0x99' }
+    promql_expr_test:
+      - *silent
+      - { eval_time: 47m, expr: *firing, exp_samples: [{ labels: '{alertname="CryptorunReviewWaits"}', value: 1 }] }
+      - *cleared
+  - name: a failed step
+    interval: 1m
+    input_series:
+      - { series: 'cryptorun_replication_step_failures_total{tier="warm",from="us-east-1",to="us-west-2",reason="seal"}', values: '0x44 1x104' }
+    promql_expr_test:
+      - *silent
+      - { eval_time: 47m, expr: *firing, exp_samples: [{ labels: '{alertname="CryptorunStepFailed"}', value: 1 }] }
+      - *cleared
+  - name: dropped series
+    interval: 1m
+    input_series:
+      - { series: 'cryptorun_metric_series_dropped_total', values: '0x44 1x104' }
+    promql_expr_test:
+      - *silent
+      - { eval_time: 47m, expr: *firing, exp_samples: [{ labels: '{alertname="CryptorunSeriesDropped"}', value: 1 }] }
+      - *cleared
+  - name: an expiring certificate
+    interval: 1m
+    input_series:
+      - { series: 'cryptorun_certificate_expiry_seconds{class="node"}', values: '9000000x9 80000x79 9000000x59' }
+    promql_expr_test:
+      - *silent
+      - eval_time: 80m
+        expr: *firing
+        exp_samples:
+          - { labels: '{alertname="CryptorunCertificateEnds"}', value: 1 }
+          - { labels: '{alertname="CryptorunCertificateEndsSoon"}', value: 1 }
+      - *cleared

@@ -177,6 +177,138 @@ groups:
         labels: { severity: page }
         annotations: *clock
 
+      - alert: CryptorunRecoveryOverdue
+        # The recovery limits of `cryptorun slo`. A round trip has none.
+        expr: >-
+          max by (objective, region) (
+            cryptorun_slo_breach_seconds{objective="hot_lag"} > 30
+            or cryptorun_slo_breach_seconds{objective="hot_gaps"} > 60
+            or cryptorun_slo_breach_seconds{objective="warm_lag"} > 120
+            or cryptorun_slo_breach_seconds{objective="cache_hits"} > 300
+            or cryptorun_slo_breach_seconds{objective="cold_lag"} > 3600
+            or cryptorun_slo_breach_seconds{objective="integrity"} > 86400
+            or cryptorun_slo_breach_seconds{objective="clock_skew"} > 60
+          ) unless on (region) cryptorun_region_drained == 1
+        labels: { severity: ticket }
+        annotations:
+          summary: "{{ $labels.objective }} in {{ $labels.region }} has missed its target for {{ $value | humanizeDuration }}"
+          do: "cryptorun slo shows the value and its subject"
+          runbook: docs/metrics.md
+
+      - alert: CryptorunLinkLagging
+        expr: >-
+          max by (tier, region, source) (cryptorun_link_lagging) == 1
+          unless on (region) cryptorun_region_drained == 1
+          unless on () max(cryptorun_diagnoses{class=~"link_cut|one_way_link|flapping"}) > 0
+        for: 5m
+        labels: { severity: ticket }
+        annotations:
+          summary: "{{ $labels.tier }} data from {{ $labels.source }} reaches {{ $labels.region }} later than lag_threshold_ms allows"
+          do: "cryptorun replication status shows the round trips; check the link and the receiving worker's load"
+          runbook: docs/runbooks/link-cut.md
+
+  # Damage repairs itself where another region has a good copy, so these are tickets. A holder that cannot write
+  # pages through its diagnosis.
+  - name: cryptorun-data
+    rules:
+      - alert: CryptorunCheckFailing
+        # Staleness has the lag alerts.
+        expr: >-
+          max by (tier, group, region, check) (cryptorun_check_failing{check!="staleness"}) == 1
+          unless on (region) cryptorun_region_drained == 1
+        for: 5m
+        labels: { severity: ticket }
+        annotations:
+          summary: "{{ $labels.tier }}/{{ $labels.group }} in {{ $labels.region }} keeps failing the {{ $labels.check }} check"
+          do: "cryptorun data checks shows the cause; cryptorun data coverage shows the missing trades"
+          runbook: docs/runbooks/lost-copy.md
+
+      - alert: CryptorunCopyDamaged
+        # Also reports damage that was repaired between two scrapes. Only workers have an event log: on nodes,
+        # `corrupt` counts order books.
+        expr: >-
+          sum by (instance, check) (
+            increase(cryptorun_data_consistency_errors_total{check=~"chain|schema|corrupt|digest|recompute|cache"}[10m])
+            and on (instance) cryptorun_event_log_fill_ratio
+          ) > 0
+        labels: { severity: ticket }
+        annotations:
+          summary: "the {{ $labels.check }} check found damage on {{ $labels.instance }}"
+          do: "cryptorun data checks shows whether it is repaired; find the cause in the worker's log and check its disk"
+          runbook: docs/runbooks/lost-copy.md
+
+      - alert: CryptorunHistoryDamaged
+        expr: sum by (group, region) (increase(cryptorun_history_files_total{outcome!="repaired"}[1h])) > 0
+        labels: { severity: ticket }
+        annotations:
+          summary: "history files of cold/{{ $labels.group }} in {{ $labels.region }} were damaged or missing"
+          do: "cryptorun cold verify shows whether all are repaired; check the disk or bucket"
+          runbook: docs/runbooks/lost-history.md
+
+      - alert: CryptorunCorruptBooks
+        # An order book with a wrong checksum is fetched again, and a few of those are normal.
+        expr: max(increase(cryptorun_data_consistency_errors_total{check="corrupt"}[10m])) > 100
+        labels: { severity: ticket }
+        annotations:
+          summary: "{{ $value | humanize }} order book checksums were wrong in ten minutes"
+          do: "cryptorun hot feeds shows the venue and pair"
+          runbook: docs/runbooks/feed-fails.md
+
+      - alert: CryptorunRowsQuarantined
+        expr: max by (tier, region, kind) (increase(cryptorun_quarantine_total{kind!="undecodable"}[10m])) > 0
+        labels: { severity: ticket }
+        annotations:
+          summary: "{{ $labels.tier }} rows in {{ $labels.region }} are quarantined: {{ $labels.kind }}"
+          do: "correct the host's clock; cryptorun replication status shows its offset"
+          runbook: docs/runbooks/clock-drift.md
+
+      - alert: CryptorunUndecodableFrames
+        # The trades of a single bad frame are refetched. A steady stream means that a venue changed its format.
+        expr: max by (region) (increase(cryptorun_quarantine_total{kind="undecodable"}[5m])) > 0
+        for: 15m
+        labels: { severity: ticket }
+        annotations:
+          summary: "{{ $labels.region }} keeps receiving frames that it cannot decode"
+          do: "cryptorun hot feeds shows the venue"
+          runbook: docs/runbooks/feed-fails.md
+
+  - name: cryptorun-event-log
+    rules:
+      - alert: CryptorunEventLogFilling
+        # Warns before one half, where the log skips the backlog of a consumer that is alone in being behind.
+        expr: max by (region) (cryptorun_event_log_fill_ratio) > 0.4
+        for: 5m
+        labels: { severity: ticket }
+        annotations: &fill
+          summary: "the event log in {{ $labels.region }} is {{ $value | humanizePercentage }} full"
+          do: "cryptorun_event_log_backlog_bytes names the scope or broker that is behind"
+          runbook: docs/runbooks/full-disk.md
+      - alert: CryptorunEventLogFull
+        expr: max by (region) (cryptorun_event_log_fill_ratio) > 0.9
+        for: 1m
+        labels: { severity: page }
+        annotations: *fill
+
+      - alert: CryptorunEventsSkipped
+        expr: sum by (region, consumer) (increase(cryptorun_event_log_skipped_bytes_total[10m])) > 0
+        labels: { severity: page }
+        annotations:
+          summary: "{{ $labels.consumer }} in {{ $labels.region }} fell too far behind and skipped events"
+          do: "cryptorun data coverage shows what a scope is refilling; a broker is not sent the skipped trades again"
+          runbook: docs/runbooks/full-disk.md
+
+      - alert: CryptorunBrokerLag
+        expr: max by (region, broker) (cryptorun_fanout_lag_seconds) > 120 unless on (region) cryptorun_region_drained == 1
+        labels: { severity: ticket }
+        annotations: &broker
+          summary: "{{ $labels.broker }} has been behind {{ $labels.region }} for {{ $value | humanizeDuration }}"
+          do: "the worker's log has the cause: search for `cannot publish trades`"
+          runbook: docs/brokers.md
+      - alert: CryptorunBrokerLagCritical
+        expr: max by (region, broker) (cryptorun_fanout_lag_seconds) > 1800 unless on (region) cryptorun_region_drained == 1
+        labels: { severity: page }
+        annotations: *broker
+
   # Faults of single pairs and of a venue's REST API. A whole venue that fails is the diagnosis
   # `provider_outage`.
   - name: cryptorun-venues
