@@ -18,6 +18,7 @@ mod diagnosis;
 mod drain;
 mod feeds;
 mod history;
+mod indicators;
 mod judge;
 mod killed_nodes;
 mod minutes;
@@ -32,6 +33,7 @@ mod runbook;
 mod shares;
 mod soak;
 mod stopped_primary;
+mod stored;
 mod stranger;
 mod strangers;
 mod traffic;
@@ -80,7 +82,7 @@ pub struct Arguments {
         value_name = "DIR"
     )]
     samples: PathBuf,
-    /// Only cases whose name contains this
+    /// Only cases whose name contains this, or one of several texts separated by `|`
     #[arg(long, value_name = "TEXT")]
     only: Option<String>,
     /// Shorter cuts and stops; fewer rounds
@@ -135,6 +137,8 @@ enum Scenario {
     Apart,
     /// One fault after the other, and what each is called
     Diagnosis,
+    /// Each SLO row, validation check and error label fires under its fault and clears afterwards
+    Indicators,
     /// Those who may not come in
     Strangers,
     /// Upgrade, certificates, replacement, restore and lost quorum, each by its runbook
@@ -151,7 +155,7 @@ enum Scenario {
     SoakFaults,
     /// The soak with the primary region killed: it fails over by itself and loses no trade
     SoakFailover,
-    /// One after the other, without `chaos`, `recorded` and the soaks
+    /// One after the other, without `chaos`, `indicators`, `recorded` and the soaks
     All,
 }
 
@@ -184,6 +188,7 @@ impl Scenario {
             Self::StoppedPrimary => stopped_primary::run(arguments, verdicts).await,
             Self::Apart => apart::run(arguments, verdicts).await,
             Self::Diagnosis => diagnosis::run(arguments, verdicts).await,
+            Self::Indicators => indicators::run(arguments, verdicts).await,
             Self::Strangers => strangers::run(arguments, verdicts).await,
             Self::BackAndForth => back_and_forth::run(arguments, verdicts).await,
             Self::Drain => drain::run(arguments, verdicts).await,
@@ -213,7 +218,7 @@ impl Scenario {
 impl Arguments {
     /// Whether a case was asked for.
     pub fn wants(&self, case: &str) -> bool {
-        self.only.as_ref().is_none_or(|only| case.contains(only.as_str()))
+        self.only.as_ref().is_none_or(|only| only.split('|').any(|text| case.contains(text)))
     }
 }
 

@@ -4,10 +4,10 @@
 pub mod failover;
 pub mod faults;
 mod prometheus;
-mod stored;
 pub mod watch;
 
 use crate::Arguments;
+use crate::stored;
 use crate::venue::Venue;
 use crate::verdict::Verdicts;
 use crate::world::{Trouble, Wish, World};
@@ -27,7 +27,7 @@ pub async fn quiet(arguments: &Arguments, verdicts: &mut Verdicts) -> Result<(),
         let mut watch = soak.watch().await?;
         watch.during(span).await;
         watch.judge_silence(verdicts);
-        stored::judge_event_logs(soak, &(soak.begun..SystemClock.wall()), verdicts).await
+        stored::judge_event_logs(&soak.world, &(soak.begun..SystemClock.wall()), verdicts).await
     })
     .await
 }

@@ -5,7 +5,7 @@ use crate::verdict::Verdicts;
 use cryptorun_core::position::Position;
 use cryptorun_core::promotion::{PromotionId, State};
 use cryptorun_core::scope::{ScopeId, Tier};
-use cryptorun_core::time::Millis;
+use cryptorun_core::time::{Millis, WallTime};
 use cryptorun_core::token::Token;
 use cryptorun_core::wire::{Consistency, Journal, PartitionState, PromotionStatus, Status};
 use cryptorun_lab::demo::layout::{Lab, RELEASED_PAIRS, Site};
@@ -107,6 +107,8 @@ pub struct World {
     pub lab: Lab,
     pub people: People,
     pub options: DemoOptions,
+    /// When every region was in sync for the first time.
+    pub ready_at: WallTime,
     keep: bool,
 }
 
@@ -193,7 +195,13 @@ impl World {
         }
         let mut teller = StagePrinter::new(true, String::new(), Vec::new());
         match stages::bring_up(&lab, &options, &mut teller).await {
-            Ok(people) => Ok(Self { lab, people, options, keep: arguments.keep }),
+            Ok(people) => Ok(Self {
+                lab,
+                people,
+                options,
+                ready_at: SystemClock.wall(),
+                keep: arguments.keep,
+            }),
             Err(error) => {
                 let logs = lab.folder.join("logs");
                 lab.stop().await;

@@ -1,8 +1,9 @@
 //! The soak with the primary region killed: warm and cold fail over without an operator, and no trade is
 //! lost or doubled.
 
-use super::{Soak, stored};
+use super::Soak;
 use crate::Arguments;
+use crate::stored;
 use crate::verdict::Verdicts;
 use crate::world::{Trouble, cold};
 use cryptorun_core::people::Actor;
@@ -40,8 +41,8 @@ pub async fn run(arguments: &Arguments, verdicts: &mut Verdicts) -> Result<(), T
         verdicts.check("every alert and diagnosis ends", is_calm, evidence);
 
         let span = soak.begun..SystemClock.wall();
-        stored::judge_event_logs(soak, &span, verdicts).await?;
-        stored::judge_tables(soak, &span, verdicts).await?;
+        stored::judge_event_logs(&soak.world, &span, verdicts).await?;
+        stored::judge_tables(&soak.world, &span, verdicts).await?;
         let promotions = world.promotions().await?.into_iter().map(|it| it.promotion);
         let promotions: Vec<Promotion> = promotions.collect();
         let limit = Millis(world.options.detection().0 + MARGIN.0);

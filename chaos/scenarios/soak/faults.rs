@@ -1,9 +1,10 @@
 //! The soak with each venue fault in turn. A fault raises its own alert and no other, the alert ends, no
 //! lease moves, and other pairs miss nothing.
 
+use super::Soak;
 use super::watch::{Sightings, listed};
-use super::{Soak, stored};
 use crate::Arguments;
+use crate::stored;
 use crate::verdict::Verdicts;
 use crate::world::Trouble;
 use cryptorun_core::time::Millis;
@@ -36,7 +37,7 @@ pub async fn run(arguments: &Arguments, verdicts: &mut Verdicts) -> Result<(), T
             play(soak, case, verdicts).await?;
         }
         verdicts.part("all faults");
-        stored::judge_tables(soak, &(soak.begun..SystemClock.wall()), verdicts).await
+        stored::judge_tables(&soak.world, &(soak.begun..SystemClock.wall()), verdicts).await
     })
     .await
 }
@@ -179,7 +180,7 @@ async fn play(soak: &Soak, case: &Case, verdicts: &mut Verdicts) -> Result<(), T
     let moved = listed(&watch.moved, |scope| !scope.starts_with("hot/"));
     verdicts.none("no warm or cold lease moves", moved, &samples);
     verdicts.none("other pairs keep their quotes", listed(&stale, |_| true), &samples);
-    stored::judge_event_logs(soak, &(begun..SystemClock.wall()), verdicts).await
+    stored::judge_event_logs(&soak.world, &(begun..SystemClock.wall()), verdicts).await
 }
 
 /// Returns the venues and symbols whose quote is stale in some region.

@@ -1,9 +1,8 @@
 //! Compares what each region has stored with the venues' own lists.
 
-use super::Soak;
-use crate::venue::units;
+use crate::venue::{Venue, units};
 use crate::verdict::Verdicts;
-use crate::world::{Trouble, now, since};
+use crate::world::{Trouble, World, now, since};
 use cryptorun_archive::trades;
 use cryptorun_core::time::{Millis, WallTime};
 use cryptorun_core::wire::HotStream;
@@ -29,38 +28,39 @@ type Trades = BTreeMap<(String, String), Vec<Row>>;
 
 /// Checks that every listed trade of the span is in each region's event log exactly once.
 pub async fn judge_event_logs(
-    soak: &Soak,
+    world: &World,
     span: &Range<WallTime>,
     verdicts: &mut Verdicts,
 ) -> Result<(), Trouble> {
-    let listed = listed(soak, span).await?;
-    let read = async |site: &Site| event_log(soak, site, &listed).await;
-    judge("event log", soak, &listed, REPAIRED_WITHIN, read, verdicts).await;
+    let listed = listed(world, span).await?;
+    let read = async |site: &Site| event_log(world, site, &listed).await;
+    judge("event log", world, &listed, REPAIRED_WITHIN, read, verdicts).await;
     Ok(())
 }
 
 /// Checks the same of each region's `trades` table, read from its files.
 pub async fn judge_tables(
-    soak: &Soak,
+    world: &World,
     span: &Range<WallTime>,
     verdicts: &mut Verdicts,
 ) -> Result<(), Trouble> {
-    let listed = listed(soak, span).await?;
-    let read = async |site: &Site| table(soak, site).await;
-    judge("trades table", soak, &listed, COMMITTED_WITHIN, read, verdicts).await;
+    let listed = listed(world, span).await?;
+    let read = async |site: &Site| table(world, site).await;
+    let within = if world.options.shipped_timers { COMMITTED_WITHIN } else { REPAIRED_WITHIN };
+    judge("trades table", world, &listed, within, read, verdicts).await;
     Ok(())
 }
 
 async fn judge(
     store: &str,
-    soak: &Soak,
+    world: &World,
     listed: &Trades,
     within: Millis,
     read: impl AsyncFn(&Site) -> Result<Trades, Trouble>,
     verdicts: &mut Verdicts,
 ) {
     let (begun, count) = (now(), listed.values().map(Vec::len).sum::<usize>());
-    for site in &soak.world.lab.sites {
+    for site in &world.lab.sites {
         let problems = loop {
             let problems = match read(site).await {
                 Ok(_) if count == 0 => vec!["the venues list no trade".to_owned()],
@@ -97,12 +97,14 @@ fn differences(listed: &Trades, stored: &Trades) -> Vec<String> {
 }
 
 /// Leaves out the rows that a fault has made unreadable, and sources without a trade.
-async fn listed(soak: &Soak, span: &Range<WallTime>) -> Result<Trades, Trouble> {
+async fn listed(world: &World, span: &Range<WallTime>) -> Result<Trades, Trouble> {
     tokio::time::sleep(Duration::from_secs(1)).await; // Venues publish with a delay.
     let mut all = Trades::new();
-    for venue in Exchange::ALL.map(Exchange::name) {
-        for symbol in soak.world.options.symbols() {
-            for trade in soak.venue.listed((venue, symbol), span).await? {
+    let lists = Venue::of(world)?;
+    let venues = if world.options.all_venues { &Exchange::ALL[..] } else { &[Exchange::Kraken] };
+    for venue in venues.iter().map(|venue| venue.name()) {
+        for symbol in world.options.symbols() {
+            for trade in lists.listed((venue, symbol), span).await? {
                 let row = row(trade.id, &trade.price, &trade.quantity)?;
                 let rows = all.entry((venue.to_owned(), symbol.to_owned())).or_default();
                 rows.extend((!trade.unreadable).then_some(row));
@@ -116,7 +118,7 @@ fn row(id: u64, price: &str, quantity: &str) -> Result<Row, Trouble> {
     Ok((id, units(price).map_err(Trouble::new)?, units(quantity).map_err(Trouble::new)?))
 }
 
-async fn event_log(soak: &Soak, site: &Site, listed: &Trades) -> Result<Trades, Trouble> {
+async fn event_log(world: &World, site: &Site, listed: &Trades) -> Result<Trades, Trouble> {
     let (worker, mut all) = (site.worker_api.to_string(), Trades::new());
     for ((venue, symbol), wanted) in listed {
         let (Some(first), Some(last)) = (wanted.first(), wanted.last()) else { continue };
@@ -126,7 +128,7 @@ async fn event_log(soak: &Soak, site: &Site, listed: &Trades) -> Result<Trades, 
             let path =
                 format!("/v1/hot/trades?venue={venue}&symbol={symbol}&after={after}&limit=5000");
             let page: HotStream =
-                soak.world.ana().of_worker(&worker, &path).await.map_err(Trouble::new)?;
+                world.ana().of_worker(&worker, &path).await.map_err(Trouble::new)?;
             for trade in &page.rows {
                 rows.push(row(trade.id, &trade.price, &trade.quantity)?);
             }
@@ -136,8 +138,8 @@ async fn event_log(soak: &Soak, site: &Site, listed: &Trades) -> Result<Trades, 
     Ok(all)
 }
 
-async fn table(soak: &Soak, site: &Site) -> Result<Trades, Trouble> {
-    let tables = tiers::tables_of_trades(&soak.world.lab, soak.world.ana()).await;
+async fn table(world: &World, site: &Site) -> Result<Trades, Trouble> {
+    let tables = tiers::tables_of_trades(&world.lab, world.ana()).await;
     let mut tables = tables.map_err(Trouble::new)?.into_iter();
     let table = tables.find(|table| table.region.as_str() == site.name);
     let mut all = Trades::new();

@@ -1,0 +1,160 @@
+//! The indicators, read as an operator reads them: from commands, the audit and metrics pages.
+
+use super::trial::Trial;
+use crate::world::page;
+use cryptorun_core::checks::Check;
+use cryptorun_core::decide::Verdict;
+use cryptorun_core::slo::Objective;
+use cryptorun_core::wire::ScopeChecks;
+use serde_json::Value;
+use std::collections::BTreeMap;
+use std::fmt;
+
+const ERRORS_TOTAL: &str = "cryptorun_data_consistency_errors_total";
+/// The values of its `check` label. Each row compares them with a worker's page.
+const ERROR_LABELS: [&str; 9] = [
+    "anomaly",
+    "cache",
+    "chain",
+    "corrupt",
+    "coverage",
+    "digest",
+    "recompute",
+    "schema",
+    "staleness",
+];
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Indicator {
+    /// A row of `cryptorun slo` is past its warning.
+    Slo(Objective),
+    /// A validation check fails in the watched region.
+    Fails(Check),
+    /// The watched worker counts an error with this `check` label.
+    Errors(&'static str),
+    /// A command exits with code 1.
+    Command(&'static [&'static str]),
+}
+
+/// What an indicator shows, with the evidence.
+pub enum Reading {
+    Green(String),
+    Red(String),
+    /// Inconclusive or not measured.
+    Unknown(String),
+}
+
+/// Returns the indicators that must have a row.
+pub fn required() -> Vec<Indicator> {
+    let objectives = Objective::ALL.map(Indicator::Slo).into_iter();
+    objectives
+        .chain(Check::ALL.map(Indicator::Fails))
+        .chain(ERROR_LABELS.map(Indicator::Errors))
+        .collect()
+}
+
+impl Indicator {
+    pub async fn read(self, trial: &Trial<'_>) -> Result<Reading, String> {
+        match self {
+            Self::Slo(objective) => read_slo(trial, objective).await,
+            Self::Fails(check) => read_check(trial, check).await,
+            Self::Errors(label) => {
+                let count =
+                    |counts: &BTreeMap<String, u64>| counts.get(label).copied().unwrap_or(0);
+                let (before, now) =
+                    (count(&trial.error_counts), count(&error_counts(trial).await?));
+                let evidence = format!("{before}, then {now}");
+                Ok(if now > before { Reading::Red(evidence) } else { Reading::Green(evidence) })
+            }
+            Self::Command(words) => {
+                let output = trial.world.ana().types(words).await.map_err(|it| it.to_string())?;
+                let text = format!("{}{}", output.out, output.err);
+                let last = text.lines().last().unwrap_or_default();
+                match output.code {
+                    0 => Ok(Reading::Green("exit 0".to_owned())),
+                    1 => Ok(Reading::Red(format!("exit 1: {last}"))),
+                    code => Err(format!("exit {code}: {last}")),
+                }
+            }
+        }
+    }
+
+    /// Returns evidence that the indicator is red, or has been since the row began.
+    pub async fn has_fired(self, trial: &Trial<'_>) -> Result<String, String> {
+        let evidence = match self.read(trial).await? {
+            Reading::Red(evidence) => return Ok(evidence),
+            Reading::Green(evidence) | Reading::Unknown(evidence) => evidence,
+        };
+        // Damage that is repaired at once shows only in the audit.
+        let Self::Fails(check) = self else { return Err(evidence) };
+        let prefix = format!("{check} in {}:", trial.watched.name);
+        trial.audited("check_failed", &prefix).await.map_err(|_| evidence)
+    }
+}
+
+impl fmt::Display for Indicator {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Slo(objective) => write!(f, "slo {}", objective.as_str()),
+            Self::Fails(check) => write!(f, "check {check}"),
+            Self::Errors(label) => write!(f, "check=\"{label}\""),
+            Self::Command(words) => write!(f, "`{}`", words.join(" ")),
+        }
+    }
+}
+
+/// Returns the watched worker's error counts by label. A label that the table does not know is an error.
+pub async fn error_counts(trial: &Trial<'_>) -> Result<BTreeMap<String, u64>, String> {
+    let page = page(trial.watched.worker_health, "/metrics").await?;
+    let sample = |line: &str| {
+        let (label, count) =
+            line.strip_prefix(ERRORS_TOTAL)?.strip_prefix("{check=\"")?.split_once("\"} ")?;
+        Some((label.to_owned(), count.parse().ok()?))
+    };
+    let counts: BTreeMap<String, u64> = page.lines().filter_map(sample).collect();
+    match counts.keys().eq(ERROR_LABELS) {
+        true => Ok(counts),
+        false => {
+            Err(format!("{ERRORS_TOTAL} has the labels {:?}, not {ERROR_LABELS:?}", counts.keys()))
+        }
+    }
+}
+
+async fn read_slo(trial: &Trial<'_>, objective: Objective) -> Result<Reading, String> {
+    let output =
+        trial.world.ana().types(&["slo", "-o", "json"]).await.map_err(|it| it.to_string())?;
+    let rows: Vec<Value> = serde_json::from_str(&output.out).map_err(|_| output.err)?;
+    let row =
+        rows.iter().find(|row| row["objective"] == objective.as_str()).ok_or("no such row")?;
+    let (value, unit) =
+        if row["now_ppm"].is_null() { (&row["now_ms"], "ms") } else { (&row["now_ppm"], "ppm") };
+    let evidence = format!("{} at {value} {unit} in {}", row["level"], row["at"]);
+    Ok(match row["level"].as_str() {
+        Some("ok") => Reading::Green(evidence),
+        Some("warn" | "crit") => Reading::Red(evidence),
+        _ => Reading::Unknown(evidence),
+    })
+}
+
+async fn read_check(trial: &Trial<'_>, check: Check) -> Result<Reading, String> {
+    let (scope, site) = (&trial.scope, trial.watched);
+    let copies: Vec<ScopeChecks> =
+        trial.world.ana().of_worker(&site.worker_api.to_string(), "/v1/data/checks").await?;
+    let mut statuses =
+        copies.into_iter().filter(|copy| copy.scope == *scope).flat_map(|copy| copy.checks);
+    let status =
+        statuses.find(|status| status.check == check.as_str()).ok_or("it has not run yet")?;
+    let (tier, group, region) = (scope.tier.as_str(), scope.group.as_str(), site.name);
+    let gauge = format!(
+        "cryptorun_check_failing{{tier=\"{tier}\",group=\"{group}\",region=\"{region}\",check=\"{check}\"}} {}",
+        u8::from(status.verdict == Verdict::No)
+    );
+    if !page(site.worker_health, "/metrics").await?.lines().any(|line| line == gauge) {
+        return Err(format!("the metrics page lacks {gauge}"));
+    }
+    Ok(match status.verdict {
+        Verdict::Yes => Reading::Green("passes".to_owned()),
+        Verdict::No => Reading::Red(status.cause),
+        Verdict::Inconclusive => Reading::Unknown(status.cause),
+    })
+}

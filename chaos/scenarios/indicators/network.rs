@@ -1,0 +1,69 @@
+//! Faults of links, clocks and the venue.
+
+use super::trial::Trial;
+use crate::venue::Venue;
+use crate::world::Trouble;
+use cryptorun_lab::protocol::{Direction, Exchange, LinkAct, VenueChannel, VenueFault};
+
+/// Past the warning of 200 ms, and within what the lab's leases tolerate.
+const SLOW_RTT_US: u64 = 260_000;
+const CLOCK_AHEAD_MS: i64 = 2_000;
+const RATE_LIMIT_MS: u64 = 25_000;
+const DROPPED_FRAMES: u32 = 15;
+/// Outlasts the warm tier's warning of 90 s. A stall cannot be ended early.
+const STALL_MS: u64 = 105_000;
+
+pub async fn slow_link(trial: &mut Trial<'_>) -> Result<(), Trouble> {
+    set_round_trip(trial, SLOW_RTT_US)
+}
+
+pub async fn restore_link(trial: &mut Trial<'_>) -> Result<(), Trouble> {
+    let usual = trial.world.options.links().0[2];
+    set_round_trip(trial, u64::try_from(usual.as_micros())?)
+}
+
+/// Only the worker's clock is wrong; the nodes' clocks agree.
+pub async fn advance_clock(trial: &mut Trial<'_>) -> Result<(), Trouble> {
+    trial.bends.clock(&trial.replica.worker_process(), 0, CLOCK_AHEAD_MS)
+}
+
+pub async fn restore_clock(trial: &mut Trial<'_>) -> Result<(), Trouble> {
+    trial.bends.clock(&trial.replica.worker_process(), 0, 0)
+}
+
+/// All regions lose the same trades, and cannot fetch them until the rate limit ends.
+pub async fn drop_frames(trial: &mut Trial<'_>) -> Result<(), Trouble> {
+    let venue = Venue::of(trial.world)?;
+    venue
+        .fault(&VenueFault::RateLimit { venue: Exchange::Kraken, ms: RATE_LIMIT_MS, ban: false })
+        .await?;
+    venue
+        .fault(&VenueFault::Drop {
+            channel: VenueChannel::Trade,
+            frames: DROPPED_FRAMES,
+            client: None,
+        })
+        .await
+}
+
+pub async fn isolate(trial: &mut Trial<'_>) -> Result<(), Trouble> {
+    let client = Some(trial.replica.name.to_owned());
+    Venue::of(trial.world)?.fault(&VenueFault::Stall { ms: STALL_MS, client }).await?;
+    cut_links(trial).await
+}
+
+pub async fn cut_links(trial: &mut Trial<'_>) -> Result<(), Trouble> {
+    let cut =
+        LinkAct::Cut { a: trial.replica.name.to_owned(), b: None, direction: Direction::Both };
+    Ok(trial.world.lab.links.act(&cut).map(drop)?)
+}
+
+pub async fn heal_links(trial: &mut Trial<'_>) -> Result<(), Trouble> {
+    let heal = LinkAct::Heal { a: None, b: None, direction: Direction::Both };
+    Ok(trial.world.lab.links.act(&heal).map(drop)?)
+}
+
+fn set_round_trip(trial: &Trial<'_>, rtt_us: u64) -> Result<(), Trouble> {
+    let [a, b] = [1, 2].map(|index| trial.world.lab.sites[index].name.to_owned());
+    Ok(trial.world.lab.links.act(&LinkAct::Delay { a, b: Some(b), rtt_us }).map(drop)?)
+}

@@ -1,0 +1,197 @@
+//! The faults, and the indicators that each must raise.
+
+use super::indicator::Indicator::{self, Command, Errors, Fails, Slo};
+use super::trial::Trial;
+use super::{candles, network, tables};
+use crate::world::Trouble;
+use cryptorun_core::checks::Check;
+use cryptorun_core::scope::Tier;
+use cryptorun_core::slo::Objective;
+use cryptorun_core::time::Millis;
+use futures_util::future::LocalBoxFuture;
+
+pub type Step = for<'a, 'b> fn(&'a mut Trial<'b>) -> LocalBoxFuture<'a, Result<(), Trouble>>;
+
+macro_rules! step {
+    ($function:path) => {
+        Some(|trial| Box::pin($function(trial)))
+    };
+}
+
+pub struct Row {
+    pub name: &'static str,
+    /// The tier of the global scope that is damaged.
+    pub tier: Tier,
+    /// The region whose indicators are watched.
+    pub watched: Role,
+    pub indicators: &'static [Indicator],
+    pub inject: Option<Step>,
+    pub fires_within: Millis,
+    /// `None` where the product repairs the damage by itself.
+    pub remove: Option<Step>,
+    /// Runs once the indicators have cleared, before the comparison with the venue.
+    pub verify: Option<Step>,
+    pub all_venues: bool,
+    /// Left out by `--quick`.
+    pub is_slow: bool,
+}
+
+/// A region's role in the row's scope when the row begins.
+#[derive(Clone, Copy)]
+pub enum Role {
+    Holder,
+    Replica,
+}
+
+const WARM: Row = Row {
+    name: "",
+    tier: Tier::Warm,
+    watched: Role::Replica,
+    indicators: &[],
+    inject: None,
+    fires_within: Millis::secs(60),
+    remove: None,
+    verify: None,
+    all_venues: false,
+    is_slow: false,
+};
+const COLD: Row = Row { tier: Tier::Cold, ..WARM };
+const HOT: Row = Row { tier: Tier::Hot, ..WARM };
+
+pub const ROWS: &[Row] = &[
+    Row {
+        name: "slow link",
+        indicators: &[Slo(Objective::RoundTrip)],
+        inject: step!(network::slow_link),
+        remove: step!(network::restore_link),
+        ..HOT
+    },
+    Row {
+        name: "worker clock ahead",
+        indicators: &[Slo(Objective::ClockSkew)],
+        inject: step!(network::advance_clock),
+        remove: step!(network::restore_clock),
+        ..HOT
+    },
+    Row {
+        name: "frames lost while the venue refuses repairs",
+        indicators: &[Slo(Objective::HotGaps), Command(&["data", "coverage"])],
+        inject: step!(network::drop_frames),
+        ..HOT
+    },
+    Row {
+        name: "symbol left out of the holder's cold scope",
+        indicators: &[Fails(Check::Coverage), Errors("coverage"), Command(&["data", "coverage"])],
+        inject: step!(tables::omit_symbol),
+        remove: step!(tables::restore_symbol),
+        ..COLD
+    },
+    Row {
+        name: "import while the followers are down",
+        inject: step!(tables::import_without_followers),
+        verify: step!(tables::import_survives_failover),
+        ..COLD
+    },
+    Row {
+        name: "read-only holder",
+        watched: Role::Holder,
+        indicators: &[Fails(Check::Writable), Command(&["replication", "status", "--check"])],
+        inject: step!(tables::block_writes),
+        remove: step!(tables::fail_over_and_unblock),
+        ..COLD
+    },
+    Row {
+        name: "flipped bit in a Parquet file",
+        indicators: &[Fails(Check::Files), Errors("corrupt"), Slo(Objective::Integrity)],
+        inject: step!(tables::flip_bit),
+        ..COLD
+    },
+    Row {
+        name: "file lost everywhere and marked lost",
+        indicators: &[Fails(Check::Files), Slo(Objective::Integrity), Command(&["cold", "ls"])],
+        inject: step!(tables::delete_everywhere),
+        remove: step!(tables::mark_lost),
+        ..COLD
+    },
+    Row {
+        name: "edited replica, then a switchover to it",
+        indicators: &[Fails(Check::Structure), Errors("corrupt")],
+        inject: step!(candles::edit_and_switch_over),
+        verify: step!(candles::is_restored),
+        ..WARM
+    },
+    Row {
+        name: "truncated row",
+        indicators: &[Fails(Check::Schema), Errors("schema")],
+        inject: step!(candles::truncate),
+        verify: step!(candles::is_restored),
+        ..WARM
+    },
+    Row {
+        name: "plausible wrong row in one copy",
+        indicators: &[Fails(Check::Digest), Errors("digest")],
+        inject: step!(candles::forge_in_replica),
+        verify: step!(candles::is_restored),
+        ..WARM
+    },
+    Row {
+        name: "store rejects records",
+        indicators: &[Fails(Check::Chain), Errors("chain"), Command(&["data", "checks"])],
+        inject: step!(candles::reject_inserts),
+        remove: step!(candles::accept_inserts),
+        ..WARM
+    },
+    Row {
+        name: "readers miss the cache",
+        indicators: &[Slo(Objective::CacheHits)],
+        inject: step!(candles::read_absent_symbol),
+        remove: step!(candles::read_recent),
+        ..WARM
+    },
+    Row { name: "data folder emptied", inject: step!(candles::empty_data_folder), ..WARM },
+    Row {
+        name: "primary restarted with an empty disk",
+        inject: step!(candles::wipe_holder),
+        ..WARM
+    },
+    Row {
+        name: "region and its feeds cut off",
+        indicators: &[
+            Slo(Objective::HotLag),
+            Command(&["hot", "gaps"]),
+            Command(&["data", "coverage"]),
+            Slo(Objective::WarmLag),
+            Fails(Check::Staleness),
+            Errors("staleness"),
+        ],
+        inject: step!(network::isolate),
+        fires_within: Millis::secs(150),
+        remove: step!(network::heal_links),
+        ..WARM
+    },
+    Row {
+        name: "region cut off for ten minutes",
+        indicators: &[Slo(Objective::ColdLag), Fails(Check::Staleness)],
+        inject: step!(network::cut_links),
+        fires_within: Millis::mins(12),
+        remove: step!(network::heal_links),
+        is_slow: true,
+        ..COLD
+    },
+    Row {
+        name: "same wrong prices in every copy",
+        indicators: &[
+            Fails(Check::Recompute),
+            Fails(Check::Cache),
+            Fails(Check::Anomaly),
+            Errors("recompute"),
+            Errors("cache"),
+            Errors("anomaly"),
+        ],
+        inject: step!(candles::forge_everywhere),
+        remove: step!(candles::undo_everywhere),
+        verify: step!(candles::is_restored),
+        all_venues: true,
+        ..WARM
+    },
+];

@@ -1,0 +1,192 @@
+//! Faults of the cold tier.
+
+use super::trial::{PATIENCE, Trial};
+use crate::world::{Trouble, page};
+use cryptorun_archive::trades;
+use cryptorun_lab::demo::layout::Site;
+use cryptorun_lab::demo::stages::scope_of;
+use cryptorun_lab::demo::tiers;
+use cryptorun_lab::protocol::KillSignal;
+use std::fs;
+use std::path::PathBuf;
+
+const ALL_SYMBOLS: &str = "cold/global: { symbols: [BTC/USD, ETH/USD]";
+const FEWER_SYMBOLS: &str = "cold/global: { symbols: [BTC/USD]";
+const IMPORTED_TRADES: u64 = 1_000;
+const IMPORTED_SOURCE: &str = "kraken:SOL/USD";
+
+pub async fn omit_symbol(trial: &mut Trial<'_>) -> Result<(), Trouble> {
+    reconfigure_holder(trial, ALL_SYMBOLS, FEWER_SYMBOLS).await
+}
+
+pub async fn restore_symbol(trial: &mut Trial<'_>) -> Result<(), Trouble> {
+    reconfigure_holder(trial, FEWER_SYMBOLS, ALL_SYMBOLS).await
+}
+
+pub async fn import_without_followers(trial: &mut Trial<'_>) -> Result<(), Trouble> {
+    let (world, holder) = (trial.world, trial.holder.name);
+    let followers = || world.lab.sites.iter().filter(|site| site.name != holder);
+    for site in followers() {
+        trial.stop_worker(site, KillSignal::Kill).await?;
+    }
+    // Once their sessions have expired, the holder has no peer in its directive.
+    let alone = world.until("the followers' sessions expired", PATIENCE, async |world| {
+        let status =
+            world.ana().types(&["replication", "status"]).await.map_err(|it| it.to_string())?.out;
+        let is_down = |site: &Site| status.contains(&format!("worker_down {}", site.name));
+        followers().all(is_down).then_some(Some(())).ok_or(status)
+    });
+    alone.await?;
+    let file = world.recorded_trades(IMPORTED_TRADES)?.display().to_string();
+    let output = world.ana().types(&["cold", "import", &file, "--source", IMPORTED_SOURCE]).await?;
+    let evidence = format!("exit {}: {}", output.code, output.err.trim());
+    trial.verdicts.check("an import with one copy is not acknowledged", output.code != 0, evidence);
+    followers().try_for_each(|site| trial.start_worker(site))
+}
+
+pub async fn import_survives_failover(trial: &mut Trial<'_>) -> Result<(), Trouble> {
+    let world = trial.world;
+    let file = world.recorded_trades(IMPORTED_TRADES)?.display().to_string();
+    world.types(world.ana(), &["cold", "import", &file, "--source", IMPORTED_SOURCE], &[0]).await?;
+    trial.stop_worker(trial.holder, KillSignal::Kill).await?;
+    expect_audited(trial, "import", "SOL/USD").await;
+    // A request made while the lease lasts would begin by draining the dead holder.
+    let vacant = world.until("the lease expired", PATIENCE, async |world| {
+        let status = world.ana().status().await?;
+        Ok(scope_of(&status, &trial.scope).filter(|scope| scope.holder.is_none()).map(drop))
+    });
+    vacant.await?;
+    trial.promote_replica("failover").await?;
+    trial.start_worker(trial.holder)?;
+    trial.settle().await?;
+    for site in &world.lab.sites {
+        let table = trades_table(trial, site);
+        let found = world.until("the imported trades", PATIENCE, async |_| {
+            let mut ids = Vec::new();
+            for (file, hash) in tiers::files(&table).map_err(|it| it.to_string())? {
+                let bytes = fs::read(file).map_err(|it| it.to_string())?;
+                let rows = trades::read(bytes.into(), hash).map_err(|it| it.to_string())?;
+                ids.extend(
+                    rows.iter().filter(|row| row.symbol.as_str() == "SOL/USD").map(|row| row.id),
+                );
+            }
+            ids.sort_unstable();
+            let count = ids.len();
+            ids.into_iter()
+                .eq(1..=IMPORTED_TRADES)
+                .then_some(Some(count))
+                .ok_or(format!("{count} trades"))
+        });
+        let count = found.await?;
+        trial.verdicts.check(
+            "the acknowledged import is kept",
+            true,
+            format!("{count} in {}", site.name),
+        );
+    }
+    Ok(())
+}
+
+/// Puts a file in the place of the staging folder. Unlike permissions, that also stops a process run by root.
+pub async fn block_writes(trial: &mut Trial<'_>) -> Result<(), Trouble> {
+    let stage = trial.scope_folder(trial.holder).join(".stage");
+    frozen(trial, trial.holder, || {
+        fs::rename(&stage, stage.with_extension("aside"))?;
+        fs::write(&stage, "")
+    })
+}
+
+pub async fn fail_over_and_unblock(trial: &mut Trial<'_>) -> Result<(), Trouble> {
+    let health = page(trial.holder.worker_health, "/health").await.map_err(Trouble::new)?;
+    let status = trial.world.ana().types(&["replication", "status"]).await?.out;
+    for (name, text) in [("/health", health), ("status", status)] {
+        let cause = "Not a directory";
+        let evidence = if text.contains(cause) { cause } else { &text };
+        trial.verdicts.check(&format!("{name} names the cause"), text.contains(cause), evidence);
+    }
+    trial.promote_replica("failover").await?;
+    let stage = trial.scope_folder(trial.holder).join(".stage");
+    frozen(trial, trial.holder, || {
+        fs::remove_file(&stage)?;
+        fs::rename(stage.with_extension("aside"), &stage)
+    })
+}
+
+pub async fn flip_bit(trial: &mut Trial<'_>) -> Result<(), Trouble> {
+    // Every file, because compaction may replace any one of them before the scrub reaches it.
+    let table = trades_table(trial, trial.replica);
+    frozen(trial, trial.replica, || {
+        for (file, _) in tiers::files(&table)? {
+            let mut bytes = fs::read(&file)?;
+            let middle = bytes.len() / 2;
+            bytes[middle] ^= 1;
+            fs::write(file, bytes)?;
+        }
+        Ok(())
+    })
+}
+
+/// Deletes the largest file of live trades from every region.
+pub async fn delete_everywhere(trial: &mut Trial<'_>) -> Result<(), Trouble> {
+    let (world, table) = (trial.world, trades_table(trial, trial.holder));
+    let tables: Vec<PathBuf> =
+        world.lab.sites.iter().map(|site| trades_table(trial, site)).collect();
+    let common = world.until("a file in every region", PATIENCE, async |_| {
+        let files = tiers::files(&table).map_err(|it| it.to_string())?;
+        let names = files.iter().filter_map(|(file, _)| file.strip_prefix(&table).ok());
+        let names = names.filter(|name| tables.iter().all(|table| table.join(name).exists()));
+        let day_and_size = |name: &&std::path::Path| {
+            (
+                name.parent().map(PathBuf::from),
+                fs::metadata(table.join(name)).map_or(0, |it| it.len()),
+            )
+        };
+        Ok(names.max_by_key(day_and_size).map(PathBuf::from))
+    });
+    trial.file = common.await?;
+    Ok(tables.iter().try_for_each(|table| fs::remove_file(table.join(&trial.file)))?)
+}
+
+pub async fn mark_lost(trial: &mut Trial<'_>) -> Result<(), Trouble> {
+    let file = trial.file.display().to_string();
+    trial.world.types(trial.world.ana(), &["cold", "mark-lost", &file, "--yes"], &[0]).await?;
+    expect_audited(trial, "mark_lost", "").await;
+    Ok(())
+}
+
+async fn expect_audited(trial: &mut Trial<'_>, action: &str, text: &str) {
+    let entry = trial.audited(action, text).await.unwrap_or_else(|missing| missing);
+    trial.verdicts.check(
+        &format!("the audit names who asked for the {action}"),
+        entry.contains("ana"),
+        entry,
+    );
+}
+
+async fn reconfigure_holder(trial: &Trial<'_>, from: &str, to: &str) -> Result<(), Trouble> {
+    let path = trial.world.lab.folder.join(format!("{}.yaml", trial.holder.worker_process()));
+    let text = fs::read_to_string(&path)?;
+    if !text.contains(from) {
+        return Err(Trouble::new(format!("{} lacks `{from}`", path.display())));
+    }
+    fs::write(path, text.replace(from, to))?;
+    trial.stop_worker(trial.holder, KillSignal::Term).await?;
+    trial.start_worker(trial.holder)
+}
+
+/// Changes a worker's files while it cannot touch them.
+fn frozen(
+    trial: &Trial<'_>,
+    site: &Site,
+    change: impl FnOnce() -> std::io::Result<()>,
+) -> Result<(), Trouble> {
+    let (supervisor, process) = (&trial.world.lab.supervisor, site.worker_process());
+    supervisor.freeze(&process)?;
+    let changed = change();
+    supervisor.thaw(&process)?;
+    Ok(changed?)
+}
+
+fn trades_table(trial: &Trial<'_>, site: &Site) -> PathBuf {
+    trial.scope_folder(site).join(trades::TABLE)
+}
