@@ -260,23 +260,24 @@ impl Lab {
             let (session, mut directives, mut extended) =
                 (&site.shared.session, Vec::new(), Vec::new());
             for (scope, epochs) in &state.epochs {
+                // As in a cluster, an epoch begins only when its holder has every earlier record.
+                let last = &epochs[epochs.len() - 1];
+                let sink = state
+                    .sites
+                    .get(last.region.as_str())
+                    .and_then(|it| it.shared.handles.get(scope));
+                let is_vacant = sink.is_some_and(|it| it.sink.view().end.seq < last.start.seq);
+                let epochs = &epochs[..epochs.len() - usize::from(is_vacant)];
                 let Epoch { token, start, region: holder, .. } = epochs[epochs.len() - 1].clone();
-                let holds = holder.as_str() == *region;
-                let end = site.shared.handles.get(scope).map(|it| it.sink.view().end);
-                let is_behind = end.is_some_and(|end| end.seq < start.seq);
-                let lease = Extended { scope: scope.clone(), token, start };
-                extended.extend((holds && !is_behind).then_some(lease));
-                let want = if holds && is_behind {
-                    let others = state.sites.keys().filter(|other| *other != region);
-                    Want::FetchTail {
-                        token,
-                        to: start,
-                        from: others.map(|it| (*it).into()).collect(),
+                let holds = holder.as_str() == *region && !is_vacant;
+                extended.extend(holds.then(|| Extended { scope: scope.clone(), token, start }));
+                let want = match holds {
+                    true => Want::Primary { token, start },
+                    false if is_vacant => {
+                        let other = state.sites.keys().find(|other| *other != region);
+                        Want::Replica { upstream: other.map(|it| (*it).into()), token }
                     }
-                } else if holds {
-                    Want::Primary { token, start }
-                } else {
-                    Want::Replica { upstream: Some(holder), token }
+                    false => Want::Replica { upstream: Some(holder), token },
                 };
                 let peer = |other: &&str| DirectivePeer {
                     region: (*other).into(),
@@ -284,7 +285,7 @@ impl Lab {
                     addresses: WorkerAddresses::default(),
                 };
                 directives.push(Directive {
-                    epochs: epochs.clone(),
+                    epochs: epochs.to_vec(),
                     peers: state.sites.keys().filter(|other| *other != region).map(peer).collect(),
                     members: REGIONS.map(Into::into).into(),
                     cluster_version: 4,
@@ -498,6 +499,10 @@ impl Lab {
                 );
             }
             stored.sort_unstable();
+            let state = |scope| {
+                (site.handle(&scope).status.borrow().clone(), site.handle(&scope).results.latest())
+            };
+            assert_eq!(stored.len(), listed.len(), "{region}: {:?}", state(cold()));
             assert_eq!(stored, listed, "{region}");
         }
     }

@@ -197,6 +197,9 @@ async fn a_saved_ledger_keeps_lost_trades_and_claims_no_more_than_its_log() {
     lab.run(10, &[BTC]).await;
     let east = lab.site(EAST);
     east.shared.hot.ledger().mark_lost(&source(BTC), &IdSet::span(50, 60));
+    let unsaved = Ledger::open(&east.disk, &east.shared.log).unwrap();
+    assert!(unsaved.received(&source(BTC)).is_empty(), "a saved ledger is never guessed at");
+    east.disk.remove("coverage.json".as_ref()).unwrap();
     let derived = Ledger::open(&east.disk, &east.shared.log).unwrap();
     assert_eq!(
         derived.received(&source(BTC)),

@@ -106,15 +106,16 @@ async fn tables_that_are_newer_than_the_state_make_the_holder_read_only_until_an
     [EAST, WEST].iter().for_each(|region| lab.start(region, BTC));
     let (old, east) = (before.site(EAST).disk, lab.site(EAST));
     east.disk.create_dir_all(log).unwrap();
-    for name in old.list(log).unwrap() {
-        disk::replace(&east.disk, &log.join(&name), &old.read(&log.join(&name)).unwrap()).unwrap();
+    let newer = old.list(log).unwrap();
+    for name in &newer {
+        disk::replace(&east.disk, &log.join(name), &old.read(&log.join(name)).unwrap()).unwrap();
     }
     lab.grant(&cold(), EAST);
     lab.run(20, &[BTC]).await;
     let read_only = || east.handle(&cold()).read_only(east.shared.platform.clock.boot());
     assert!(read_only().unwrap().contains("table trades shows 3 versions"), "{:?}", read_only());
     assert_eq!(east.shared.facts(east.handle(&cold())).authority, "degraded");
-    assert_eq!(east.disk.list(log).unwrap(), old.list(log).unwrap());
+    assert_eq!(east.disk.list(log).unwrap(), newer);
 
     east.tables().roll_back().await.unwrap();
     lab.run(10, &[]).await;
