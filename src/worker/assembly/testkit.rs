@@ -231,24 +231,27 @@ impl Lab {
     pub async fn run(&self, seconds: u64, symbols: &[&str]) {
         for _ in 0..seconds {
             self.direct();
-            let (at_us, mut sent) = (self.now().0 * 1000, Vec::new());
-            let mut state = self.state();
-            let new: Vec<Trade> =
-                symbols.iter().map(|symbol| state.issue(source(symbol), at_us)).collect();
-            for (_, sources, events) in
-                state.feeds.iter().filter(|(region, ..)| !state.cut_off.contains(region))
             {
-                let trades = new.iter().filter(|trade| sources.contains(&trade.source));
-                sent.extend(
-                    trades
-                        .map(|trade| (events.clone(), FeedEvent::Trade(trade.clone(), Via::Feed))),
-                );
-                sent.extend(sources.iter().map(|it| {
-                    (events.clone(), FeedEvent::Watermark { source: it.clone(), at_us })
-                }));
+                let (at_us, mut sent) = (self.now().0 * 1000, Vec::new());
+                let mut state = self.state();
+                let new: Vec<Trade> =
+                    symbols.iter().map(|symbol| state.issue(source(symbol), at_us)).collect();
+                for (_, sources, events) in
+                    state.feeds.iter().filter(|(region, ..)| !state.cut_off.contains(region))
+                {
+                    let trades = new.iter().filter(|trade| sources.contains(&trade.source));
+                    sent.extend(
+                        trades.map(|trade| {
+                            (events.clone(), FeedEvent::Trade(trade.clone(), Via::Feed))
+                        }),
+                    );
+                    sent.extend(sources.iter().map(|it| {
+                        (events.clone(), FeedEvent::Watermark { source: it.clone(), at_us })
+                    }));
+                }
+                drop(state);
+                sent.into_iter().for_each(|(events, event)| drop(events.try_send(event)));
             }
-            drop(state);
-            sent.into_iter().for_each(|(events, event)| drop(events.try_send(event)));
             sleep(Duration::from_secs(1)).await;
         }
     }

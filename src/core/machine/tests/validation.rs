@@ -102,8 +102,8 @@ fn a_damaged_copy_cannot_become_the_holder() {
 
 #[test]
 fn a_market_anomaly_or_missing_evidence_blocks_nothing_and_is_never_recorded_as_a_pass() {
-    let cases: [(fn(&mut WorkerReport), &str); 2] = [
-        (sees_an_anomaly, "0 pass; anomaly fails (okx is 9 % away)"),
+    let cases = [
+        (sees_an_anomaly as fn(&mut WorkerReport), "0 pass; anomaly fails (okx is 9 % away)"),
         (cannot_compare, "0 pass; digest inconclusive (no region answers)"),
     ];
     for (says, summary) in cases {
