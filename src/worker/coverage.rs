@@ -25,6 +25,7 @@ use crate::ingest::feed::FeedEvent;
 use crate::ingest::history::History;
 use crate::ingest::ids::IdSet;
 use crate::ingest::model::{IdRange, Source, Trade};
+use crate::lock;
 use crate::replication::peers::Regions;
 use crate::session::state::SessionState;
 use crate::validation::CheckResults;
@@ -39,7 +40,7 @@ use cryptorun_platform::Platform;
 use cryptorun_platform::boxed;
 use cryptorun_platform::clock::BootTime;
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::sync::{Notify, mpsc};
 use tokio::time::sleep;
@@ -115,12 +116,12 @@ pub struct Coverage {
     exchange_now: Notify,
 }
 
-/// The highest id of each source that a scope should hold by now.
+/// The ids of each source that a scope should hold by now.
 #[derive(Default)]
 struct DueIds {
-    due: BTreeMap<Source, u64>,
-    /// The highest ids at an earlier moment, which become due after the grace period.
-    next: Option<(BootTime, BTreeMap<Source, u64>)>,
+    due: BTreeMap<Source, IdRange>,
+    /// The ids known at an earlier moment, which become due after the grace period.
+    next: Option<(BootTime, BTreeMap<Source, IdRange>)>,
 }
 
 /// One source in one scope.
@@ -183,10 +184,11 @@ impl Coverage {
         let interval = graces.fold(CHECK_INTERVAL_MAX, Duration::min);
         let mut checked = None;
         loop {
-            let (now, highest) = (self.parts.platform.clock.boot(), self.ledger.highest());
-            self.advance(&self.hot_scope(), HOT_GRACE, now, &highest);
+            let now = self.parts.platform.clock.boot();
+            let known = self.ledger.advance(now);
+            self.advance(&self.hot_scope(), HOT_GRACE, now, &known);
             for (id, scope) in &self.parts.scopes {
-                self.advance(id, scope.grace, now, &highest);
+                self.advance(id, scope.grace, now, &known);
             }
             if checked.is_none_or(|at| now - at >= interval) {
                 checked = Some(now);
@@ -203,14 +205,14 @@ impl Coverage {
         id: &ScopeId,
         grace: Duration,
         now: BootTime,
-        highest: &BTreeMap<Source, u64>,
+        known: &BTreeMap<Source, IdRange>,
     ) {
         let mut all = lock(&self.due);
         let ids = all.entry(id.clone()).or_default();
         if let Some((_, due)) = ids.next.take_if(|(at, _)| now - *at >= grace) {
             ids.due = due;
         }
-        ids.next.get_or_insert_with(|| (now, highest.clone()));
+        ids.next.get_or_insert_with(|| (now, known.clone()));
     }
 
     /// Holes that the event log shares are the hot tier's to report.
@@ -231,14 +233,15 @@ impl Coverage {
         }
     }
 
-    fn due_id(&self, id: &ScopeId, source: &Source) -> Option<u64> {
+    fn due_ids(&self, id: &ScopeId, source: &Source) -> Option<IdRange> {
         lock(&self.due).get(id)?.due.get(source).copied()
     }
 
     fn log_standings(&self) -> Vec<Standing> {
         let scope = self.hot_scope();
         let standing = |source: &Source| {
-            let (first, last) = (self.ledger.first_in_log(source), self.due_id(&scope, source));
+            let first = self.ledger.first_in_log(source);
+            let last = self.due_ids(&scope, source).map(|due| due.last);
             self.standing(source, first.zip(last), &self.ledger.received(source))
         };
         self.parts.hot.sources().iter().map(standing).collect()
@@ -252,8 +255,10 @@ impl Coverage {
         let (stored, none) = (scope.store.stored_ids().await?, IdSet::new());
         let standing = |source: &Source| {
             let stored = stored.get(source).unwrap_or(&none);
-            let first = self.ledger.first_in_tier(id, source, stored);
-            self.standing(source, first.zip(self.due_id(id, source)), stored)
+            let expected = self.due_ids(id, source).and_then(|due| {
+                Some((self.ledger.first_in_tier(id, source, stored, due.first)?, due.last))
+            });
+            self.standing(source, expected, stored)
         };
         Ok(scope.sources.iter().map(standing).collect())
     }
@@ -321,8 +326,4 @@ impl Coverage {
 
 fn span(ids: IdRange) -> IdSpan {
     IdSpan { first: ids.first, last: ids.last }
-}
-
-fn lock<T>(of: &Mutex<T>) -> MutexGuard<'_, T> {
-    of.lock().unwrap_or_else(PoisonError::into_inner)
 }

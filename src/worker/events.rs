@@ -35,7 +35,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use cryptorun_core::report::DiskState;
@@ -56,6 +56,7 @@ pub use self::status::{FillLevel, QueueStatus};
 use crate::ingest::feed::FeedEvent;
 use crate::ingest::model::{Source, Trade, VenueId};
 use crate::ingest::sequence::{ResumePoint, ResumePoints};
+use crate::lock;
 
 /// Hours of every market this is meant for, and no disk worth the name is smaller.
 pub const BYTES_MAX: u64 = 8 << 30;
@@ -533,8 +534,4 @@ pub(crate) fn decode_any(bytes: &[u8]) {
         codec::write_small(&small, &mut again);
         assert_eq!(codec::read_small(&again), Ok(small));
     }
-}
-
-fn lock<T>(of: &Mutex<T>) -> MutexGuard<'_, T> {
-    of.lock().unwrap_or_else(PoisonError::into_inner)
 }

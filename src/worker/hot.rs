@@ -45,6 +45,7 @@ use crate::ingest::history::History;
 use crate::ingest::model::{IdRange, Source, Symbol, Trade, VenueId};
 use crate::ingest::region_updates::{RegionUpdate, Update};
 use crate::ingest::session::Feed;
+use crate::lock;
 use crate::replication::peers::Regions;
 use crate::session::state::SessionState;
 use crate::symbol_map::SymbolMap;
@@ -252,7 +253,7 @@ impl Hot {
     }
 
     fn view(&self, source: &Source, after: Option<u64>, limit: usize) -> StreamView {
-        let missing = self.ledger.missing(source);
+        let missing = self.ledger.overdue(source);
         let lost = missing.within(&self.ledger.lost(source));
         StreamView {
             missing: missing.into(),
@@ -514,8 +515,4 @@ impl Hot {
     fn now(&self) -> BootTime {
         self.parts.platform.clock.boot()
     }
-}
-
-fn lock<T>(of: &Mutex<T>) -> MutexGuard<'_, T> {
-    of.lock().unwrap_or_else(PoisonError::into_inner)
 }

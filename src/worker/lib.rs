@@ -50,3 +50,8 @@ mod watchdog;
 
 pub use cryptorun_ingest as ingest;
 pub use run::{StartError, run};
+
+/// Locks a mutex, also after a holder has panicked.
+fn lock<T: ?Sized>(mutex: &std::sync::Mutex<T>) -> std::sync::MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
+}

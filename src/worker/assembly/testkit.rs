@@ -303,7 +303,7 @@ impl Lab {
 }
 
 impl State {
-    fn issue(&mut self, source: Source, at_us: u64) -> Trade {
+    pub fn issue(&mut self, source: Source, at_us: u64) -> Trade {
         let id = 101
             + self
                 .listed

@@ -12,6 +12,7 @@ use crate::fenced_log::fence::Sink;
 use crate::fenced_log::store::StoreError;
 use crate::ingest::ids::IdSet;
 use crate::ingest::model::IdRange;
+use crate::lock;
 use crate::session::state::SessionState;
 use bytes::Bytes;
 use cryptorun_archive::import::batch::{Group, by_time, is_timed};
@@ -25,7 +26,7 @@ use cryptorun_core::wire::ImportedRows;
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
 use std::ops::RangeInclusive;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::sync::{Notify, oneshot};
 use tokio::time::{Instant, timeout};
@@ -111,10 +112,6 @@ impl Imports {
     pub fn clear(&self) {
         lock(&self.waiting).clear();
     }
-}
-
-fn lock<T>(of: &Mutex<T>) -> MutexGuard<'_, T> {
-    of.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// What a table lacks of a batch.

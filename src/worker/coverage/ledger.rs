@@ -14,6 +14,7 @@ use cryptorun_core::position::Hash;
 use cryptorun_core::region::RegionName;
 use cryptorun_core::scope::ScopeId;
 use cryptorun_core::time::{Millis, WallTime};
+use cryptorun_platform::clock::BootTime;
 use cryptorun_platform::disk::{self, Disk};
 use cryptorun_platform::segments::Position;
 use serde::{Deserialize, Serialize};
@@ -22,6 +23,7 @@ use std::io;
 use std::ops::RangeInclusive;
 use std::path::Path;
 use std::sync::Mutex;
+use std::time::Duration;
 
 /// In the data folder.
 const FILE: &str = "coverage.json";
@@ -29,6 +31,9 @@ const FILE: &str = "coverage.json";
 const CONFLICTS_MAX: usize = 256;
 /// A worker that has been silent for this long has left the cluster.
 const PEER_KEPT: Millis = Millis::days(7);
+/// How long a region may take to fetch trades from before its own first one. Regions subscribe at different
+/// moments, so one of them always has earlier trades than the others.
+const BACKFILL_GRACE: Duration = Duration::from_secs(15);
 
 #[derive(Default)]
 pub struct Ledger(Mutex<State>);
@@ -62,6 +67,12 @@ struct SourceRecord {
     deleted_to: Option<u64>,
     #[serde(skip)]
     confirmed_us: u64,
+    /// The first id that the log should have by now.
+    #[serde(skip)]
+    due_from: Option<u64>,
+    /// An earlier id, and when it became known.
+    #[serde(skip)]
+    due_next: Option<(BootTime, u64)>,
 }
 
 #[derive(Clone, Serialize, Deserialize)]
@@ -170,7 +181,17 @@ impl Ledger {
 
     /// Returns the ids below the last received one that the log should have and lacks, lost ones included.
     pub fn missing(&self, source: &Source) -> IdSet {
-        let (first, received) = (self.first_in_log(source), self.received(source));
+        self.missing_from(source, self.first_in_log(source))
+    }
+
+    /// Returns the missing ids, except earlier trades that a backfill still has time to fetch.
+    pub fn overdue(&self, source: &Source) -> IdSet {
+        let first = lock(&self.0).sources.get(source).and_then(SourceRecord::first_due);
+        self.missing_from(source, first.max(self.first_in_log(source)))
+    }
+
+    fn missing_from(&self, source: &Source, first: Option<u64>) -> IdSet {
+        let received = self.received(source);
         let expected = first.zip(received.last()).map(|(first, last)| IdSet::span(first, last));
         expected.unwrap_or_default().without(&received)
     }
@@ -191,17 +212,21 @@ impl Ledger {
 
     /// Returns the first id that the log should have: its own first, or an earlier one that another log holds.
     pub fn first_in_log(&self, source: &Source) -> Option<u64> {
-        let state = lock(&self.0);
-        let own = state.sources.get(source).and_then(|it| it.received.first());
-        let others = state.peers.iter().filter_map(|peer| peer.available.get(source)?.first());
-        others.chain(own).min()
+        lock(&self.0).first_in_log(source)
     }
 
     /// Returns the first id that a scope should have: the first live trade that it ever held, or an earlier one
-    /// that some event log holds. Imported history before the first live trade is not expected to be contiguous.
-    pub fn first_in_tier(&self, scope: &ScopeId, source: &Source, stored: &IdSet) -> Option<u64> {
+    /// that some event log holds, if that is not below `due_from`. Imported history before the first live trade is
+    /// not expected to be contiguous.
+    pub fn first_in_tier(
+        &self,
+        scope: &ScopeId,
+        source: &Source,
+        stored: &IdSet,
+        due_from: u64,
+    ) -> Option<u64> {
         let mut state = lock(&self.0);
-        let available = state.available(source).first();
+        let available = state.available(source).first().map(|first| first.max(due_from));
         let record = state.sources.get_mut(source)?;
         let live = IdSet::span(*record.times_us.first_key_value()?.0, u64::MAX);
         let known = record.tier_starts.get(scope).copied();
@@ -210,14 +235,21 @@ impl Ledger {
         Some(first)
     }
 
-    /// Returns the highest id of each source that any region is known to have received.
-    pub fn highest(&self) -> BTreeMap<Source, u64> {
-        let state = lock(&self.0);
-        let highest = |(source, record): (&Source, &SourceRecord)| {
-            let others = state.peers.iter().filter_map(|peer| peer.available.get(source)?.last());
-            Some((source.clone(), others.chain(record.received.last()).max()?))
-        };
-        state.sources.iter().filter_map(highest).collect()
+    /// Returns, by source, the first id that is due in the log and the highest that any region has received.
+    /// Earlier ids become due only through this call.
+    pub fn advance(&self, now: BootTime) -> BTreeMap<Source, IdRange> {
+        let mut state = lock(&self.0);
+        let mut known = BTreeMap::new();
+        for source in state.sources.keys().cloned().collect::<Vec<_>>() {
+            let Some(lowest) = state.first_in_log(&source) else { continue };
+            let others = state.peers.iter().filter_map(|peer| peer.available.get(&source)?.last());
+            let others = others.max();
+            let record = state.record(&source);
+            let first = record.advance_start(lowest, now);
+            let last = others.max(record.received.last());
+            known.extend(last.map(|last| (source, IdRange { first: first.min(last), last })));
+        }
+        known
     }
 
     /// Returns times between which these trades must have happened.
@@ -357,6 +389,12 @@ impl State {
         self.sources.entry(source.clone()).or_default()
     }
 
+    fn first_in_log(&self, source: &Source) -> Option<u64> {
+        let own = self.sources.get(source).and_then(|it| it.received.first());
+        let others = self.peers.iter().filter_map(|peer| peer.available.get(source)?.first());
+        others.chain(own).min()
+    }
+
     /// Returns the ids that this or another event log holds.
     fn available(&self, source: &Source) -> IdSet {
         let mut ids = self.sources.get(source).map(SourceRecord::retained).unwrap_or_default();
@@ -379,6 +417,20 @@ impl SourceRecord {
                 self.times_us.remove(&id);
             }
         }
+    }
+
+    fn first_due(&self) -> Option<u64> {
+        self.due_from.or(self.received.first())
+    }
+
+    /// Makes `lowest` the first due id once it has been known for the grace period; returns the first due id.
+    fn advance_start(&mut self, lowest: u64, now: BootTime) -> u64 {
+        let aged = self.due_next.take_if(|(since, _)| now - *since >= BACKFILL_GRACE);
+        self.due_from = self.first_due().into_iter().chain(aged.map(|(_, id)| id)).min();
+        if self.due_from.is_none_or(|first| lowest < first) {
+            self.due_next.get_or_insert((now, lowest));
+        }
+        self.due_from.unwrap_or(lowest)
     }
 
     fn retained(&self) -> IdSet {

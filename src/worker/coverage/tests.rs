@@ -36,6 +36,45 @@ async fn a_holder_that_returns_with_an_empty_disk_refills_from_other_regions() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_backfill_of_earlier_trades_is_no_gap_of_the_feed() {
+    let lab = Lab::three([BTC; 3]);
+    lab.run(60, &[BTC]).await;
+    lab.start(EU, BTC);
+    let watch = async {
+        let mut was_behind = false;
+        for _ in 0..3_000 {
+            let hot = lab.site(EU).shared.hot;
+            was_behind |= !hot.ledger().missing(&source(BTC)).is_empty();
+            assert_eq!(hot.read(&source(BTC), None, 1).unwrap().missing, []);
+            sleep(Duration::from_millis(10)).await;
+        }
+        was_behind
+    };
+    assert!(tokio::join!(watch, lab.run(30, &[BTC])).0, "no backfill was needed");
+    assert_eq!(lab.site(EU).shared.hot.ledger().received(&source(BTC)).count(), 90);
+}
+
+#[test]
+fn earlier_trades_that_no_backfill_brings_become_overdue() {
+    let (ledger, btc) = (Ledger::default(), source(BTC));
+    let trade =
+        Trade { id: 50, ..crate::assembly::testkit::State::default().issue(btc.clone(), 1) };
+    ledger.take(&[FeedEvent::Trade(trade, Via::Feed)]);
+    let theirs = exchange::SourceSummary {
+        source: btc.clone(),
+        available: IdSet::span(10, 50),
+        lost: IdSet::new(),
+        ends: None,
+    };
+    let (worker, conflicts, resident) = Default::default();
+    let summary = exchange::Summary { worker, sources: vec![theirs], conflicts, resident };
+    ledger.learn(&WEST.into(), summary, WallTime(0));
+    let at = |seconds| ledger.advance(BootTime(0) + Duration::from_secs(seconds))[&btc].first;
+    assert_eq!((at(0), at(14), ledger.overdue(&btc).count()), (50, 50, 0));
+    assert_eq!((at(15), ledger.overdue(&btc)), (10, IdSet::span(10, 49)));
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_symbol_that_the_holder_leaves_out_is_a_hole_and_is_not_acknowledged() {
     let lab = Lab::three([BTC, BOTH, BOTH]);
     lab.run(400, &[BTC, ETH]).await;

@@ -28,6 +28,7 @@ use crate::fenced_log::log::{ChainError, Draft, Entry, LogError, Origin, RecordL
 use crate::fenced_log::record::{Header, Record, RecordError, decode_header, position_after};
 use crate::fenced_log::start::LogStart;
 use crate::fenced_log::store::{Store, StoreError};
+use crate::lock;
 use crate::watchdog;
 use bytes::Bytes;
 use catch_up::{CatchUpError, catch_up};
@@ -44,7 +45,7 @@ use std::future::Future;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError};
 use tokio::sync::{oneshot, watch};
 
 /// A day of batches; zeroing one takes milliseconds.
@@ -832,10 +833,6 @@ impl Inner {
         self.platform.spawn.blocking(Box::new(move || drop(reply.send(work())))).await;
         answer.await.map_err(|_| SinkError::Stopped)
     }
-}
-
-fn lock<S: Store + ?Sized>(store: &Mutex<S>) -> MutexGuard<'_, S> {
-    store.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]

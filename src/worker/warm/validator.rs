@@ -11,6 +11,7 @@ mod tests;
 use crate::fenced_log::store::StoreError;
 use crate::hot::Hot;
 use crate::hot::message::{decode, encode};
+use crate::lock;
 use crate::validation::{CheckResults, Others, Validator, rest_after};
 use crate::warm::candles::Candles;
 use crate::warm::followed_symbols::FollowedSymbols;
@@ -22,7 +23,7 @@ use cryptorun_platform::Platform;
 use rows::BucketResult;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::AtomicUsize;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 
 /// Reading one holds the store's lock: some 15 ms with 300 symbols.
 const BUCKET_US: u64 = 3_600_000_000;
@@ -154,8 +155,4 @@ impl Validator for CandleValidator {
 
 fn bucket(at_us: u64) -> u64 {
     at_us - at_us % BUCKET_US
-}
-
-fn lock<T>(of: &Mutex<T>) -> MutexGuard<'_, T> {
-    of.lock().unwrap_or_else(PoisonError::into_inner)
 }
