@@ -121,7 +121,8 @@ pub struct TableReplica {
     every: Duration,
     seen: Mutex<BTreeMap<String, Inventory>>,
     /// One at a time shows versions, and one looks for files: new versions do not wait for a long look.
-    showing: tokio::sync::Mutex<()>,
+    /// The flag says whether the folder has been searched for tables that the state does not know.
+    showing: tokio::sync::Mutex<bool>,
     looking: tokio::sync::Mutex<()>,
     pub damage: DamageLog,
 }

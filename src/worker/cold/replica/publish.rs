@@ -17,9 +17,15 @@ impl TableReplica {
     /// Shows what may be seen now and is not yet; takes away what left the chain. Whether versions in between
     /// are still to be shown, which [`TableReplica::scan`] does.
     pub(super) async fn show(&self) -> Result<bool, ReplicaError> {
-        let _one = self.showing.lock().await;
+        let mut has_read_folder = self.showing.lock().await;
         let (upto, mut has_gaps) = (settled(&self.sink, &self.session), false);
-        for table in self.copier.versions.ask(|store| store.tables()).await? {
+        // A fork can take every version of a table from the state, while readers still see them.
+        let mut tables: BTreeSet<String> = self.seen().keys().cloned().collect();
+        tables.extend(self.copier.versions.ask(|store| store.tables()).await?);
+        if !*has_read_folder {
+            tables.extend(self.versions_ahead().await?.into_keys().map(str::to_owned));
+        }
+        for table in tables {
             let of = table.clone();
             let ends = self.copier.versions.ask(move |store| {
                 Ok((store.last(&of)?, store.last_of(&of, upto)?.map(|last| last.version.number)))
@@ -57,6 +63,7 @@ impl TableReplica {
                 }
             }
         }
+        *has_read_folder = true;
         Ok(has_gaps)
     }
 
