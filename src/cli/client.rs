@@ -122,7 +122,13 @@ impl Client {
     pub async fn send<T: DeserializeOwned>(&self, path: &str, body: Bytes) -> Result<T, Failure> {
         let request = Request::new(Method::Post, path);
         let request = request.header("content-type", "application/octet-stream");
-        self.read(Request { body, ..request }).await
+        self.read(Request { body, ..request }).await.map_err(|failure| match failure {
+            Failure::Unreachable { tried, .. } => Failure::Unreachable {
+                tried,
+                hint: Some("the request may have taken effect; it is safe to repeat".to_owned()),
+            },
+            other => other,
+        })
     }
 
     async fn read<T: DeserializeOwned>(&self, request: Request) -> Result<T, Failure> {
