@@ -18,6 +18,7 @@ use cryptorun_core::wire::{
     ColdTable, HotStream, IdSpan, Level, RegionStatus, SloSample, Status, WarmCache,
 };
 use serde::Serialize;
+use std::collections::BTreeSet;
 
 /// In five minutes; fewer say nothing about a cache.
 const READS_MIN: u64 = 100;
@@ -116,10 +117,12 @@ fn evaluate(objective: Objective, seen: &Observations) -> SloStatus {
     if objective == Objective::CacheHits && value.is_none() && !seen.caches.is_empty() {
         (level, at) = (Some(Level::Ok), Some(format!("fewer than {READS_MIN} reads")));
     }
-    // The nodes measure the others, also of a region that does not answer.
-    let needs_workers =
-        !matches!(objective, Objective::WarmLag | Objective::ColdLag | Objective::RoundTrip);
-    let unmeasured = if needs_workers { seen.silent.clone() } else { Vec::new() };
+    let unmeasured = match objective {
+        Objective::WarmLag => unreported(seen, Tier::Warm),
+        Objective::ColdLag => unreported(seen, Tier::Cold),
+        Objective::RoundTrip => Vec::new(),
+        _ => seen.silent.clone(),
+    };
     let samples = || seen.samples.iter().filter(|sample| sample.objective == objective);
     let is_time = thresholds.unit == Unit::Millis;
     let text = |value: u64| if is_time { Millis(value).to_string() } else { percent(value) };
@@ -241,6 +244,15 @@ fn oldest(seen: &Observations, tier: Tier) -> Found {
     copies.max()
 }
 
+/// Returns the regions with a copy whose age the nodes do not know, because no live worker reports it.
+fn unreported(seen: &Observations, tier: Tier) -> Vec<RegionName> {
+    let scopes = seen.status.scopes.iter().filter(|scope| scope.scope.tier == tier);
+    let copies =
+        scopes.flat_map(|scope| &scope.regions).filter(|(_, sink)| sink.reported.is_none());
+    let regions: BTreeSet<&RegionName> = copies.map(|(region, _)| region).collect();
+    regions.into_iter().cloned().collect()
+}
+
 /// The slowest link between two nodes.
 fn longest_way(seen: &Observations) -> Found {
     let ways = seen.regions.iter().flat_map(|region| {
@@ -277,6 +289,27 @@ mod tests {
     use super::*;
     use crate::tests::fixtures;
     use cryptorun_core::scope::ScopeId;
+
+    #[test]
+    fn lag_is_not_ok_while_a_copy_is_unreported() {
+        let mut seen = Observations {
+            status: fixtures::status(),
+            regions: vec![],
+            streams: vec![],
+            tables: vec![],
+            caches: vec![],
+            samples: vec![],
+            silent: vec![],
+        };
+        assert_eq!(evaluate(Objective::WarmLag, &seen).level, Some(Level::Ok));
+
+        let warm = seen.status.scopes.iter_mut().find(|it| it.scope.tier == Tier::Warm).unwrap();
+        let (region, sink) = warm.regions.iter_mut().next().unwrap();
+        (sink.age, sink.reported) = (None, None);
+        let region = region.clone();
+        let standing = evaluate(Objective::WarmLag, &seen);
+        assert_eq!((standing.level, standing.unmeasured), (None, vec![region]));
+    }
 
     #[test]
     fn of_cache_hits_fewer_are_worse_and_a_handful_of_reads_is_none() {

@@ -28,6 +28,8 @@ const ERROR_LABELS: [&str; 9] = [
 pub enum Indicator {
     /// A row of `cryptorun slo` is past its warning.
     Slo(Objective),
+    /// The watched worker times a breach of this objective. Readable while its region is cut off.
+    Breach(Objective),
     /// A validation check fails in the watched region.
     Fails(Check),
     /// The watched worker counts an error with this `check` label.
@@ -57,6 +59,7 @@ impl Indicator {
     pub async fn read(self, trial: &Trial<'_>) -> Result<Reading, String> {
         match self {
             Self::Slo(objective) => read_slo(trial, objective).await,
+            Self::Breach(objective) => read_breach(trial, objective).await,
             Self::Fails(check) => read_check(trial, check).await,
             Self::Errors(label) => {
                 let count =
@@ -96,6 +99,7 @@ impl fmt::Display for Indicator {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Slo(objective) => write!(f, "slo {}", objective.as_str()),
+            Self::Breach(objective) => write!(f, "breach of {}", objective.as_str()),
             Self::Fails(check) => write!(f, "check {check}"),
             Self::Errors(label) => write!(f, "check=\"{label}\""),
             Self::Command(words) => write!(f, "`{}`", words.join(" ")),
@@ -134,6 +138,14 @@ async fn read_slo(trial: &Trial<'_>, objective: Objective) -> Result<Reading, St
         Some("warn" | "crit") => Reading::Red(evidence),
         _ => Reading::Unknown(evidence),
     })
+}
+
+async fn read_breach(trial: &Trial<'_>, objective: Objective) -> Result<Reading, String> {
+    let page = page(trial.watched.worker_health, "/metrics").await?;
+    let series = format!("cryptorun_slo_breach_seconds{{objective=\"{}\",", objective.as_str());
+    let sample =
+        page.lines().find(|line| line.starts_with(&series)).ok_or("no such series")?.to_owned();
+    Ok(if sample.ends_with(" 0") { Reading::Green(sample) } else { Reading::Red(sample) })
 }
 
 async fn read_check(trial: &Trial<'_>, check: Check) -> Result<Reading, String> {

@@ -1,13 +1,14 @@
-//! Faults of links, clocks and the venue.
+//! Faults of links, clocks, processes and the venue.
 
 use super::trial::Trial;
 use crate::venue::Venue;
 use crate::world::Trouble;
-use cryptorun_lab::protocol::{Direction, Exchange, LinkAct, VenueChannel, VenueFault};
+use cryptorun_lab::protocol::{Direction, Exchange, KillSignal, LinkAct, VenueChannel, VenueFault};
 
 /// Past the warning of 200 ms, and within what the lab's leases tolerate.
 const SLOW_RTT_US: u64 = 260_000;
 const CLOCK_AHEAD_MS: i64 = 2_000;
+const SILENCE_MS: u64 = 20_000;
 const RATE_LIMIT_MS: u64 = 25_000;
 const DROPPED_FRAMES: u32 = 15;
 /// Outlasts the warm tier's warning of 90 s. A stall cannot be ended early.
@@ -46,13 +47,22 @@ pub async fn drop_frames(trial: &mut Trial<'_>) -> Result<(), Trouble> {
         .await
 }
 
+pub async fn silence_venue(trial: &mut Trial<'_>) -> Result<(), Trouble> {
+    Venue::of(trial.world)?.fault(&VenueFault::Stall { ms: SILENCE_MS, client: None }).await
+}
+
+/// Nobody approves the failover until the fault is removed.
+pub async fn stop_holder(trial: &mut Trial<'_>) -> Result<(), Trouble> {
+    trial.stop_worker(trial.holder, KillSignal::Kill).await
+}
+
+pub async fn start_holder(trial: &mut Trial<'_>) -> Result<(), Trouble> {
+    trial.start_worker(trial.holder)
+}
+
 pub async fn isolate(trial: &mut Trial<'_>) -> Result<(), Trouble> {
     let client = Some(trial.replica.name.to_owned());
     Venue::of(trial.world)?.fault(&VenueFault::Stall { ms: STALL_MS, client }).await?;
-    cut_links(trial).await
-}
-
-pub async fn cut_links(trial: &mut Trial<'_>) -> Result<(), Trouble> {
     let cut =
         LinkAct::Cut { a: trial.replica.name.to_owned(), b: None, direction: Direction::Both };
     Ok(trial.world.lab.links.act(&cut).map(drop)?)

@@ -1,6 +1,6 @@
 //! The faults, and the indicators that each must raise.
 
-use super::indicator::Indicator::{self, Command, Errors, Fails, Slo};
+use super::indicator::Indicator::{self, Breach, Command, Errors, Fails, Slo};
 use super::trial::Trial;
 use super::{candles, network, tables};
 use crate::world::Trouble;
@@ -71,6 +71,12 @@ pub const ROWS: &[Row] = &[
         indicators: &[Slo(Objective::ClockSkew)],
         inject: step!(network::advance_clock),
         remove: step!(network::restore_clock),
+        ..HOT
+    },
+    Row {
+        name: "venue silent in every region",
+        indicators: &[Slo(Objective::HotLag)],
+        inject: step!(network::silence_venue),
         ..HOT
     },
     Row {
@@ -157,10 +163,11 @@ pub const ROWS: &[Row] = &[
     Row {
         name: "region and its feeds cut off",
         indicators: &[
-            Slo(Objective::HotLag),
+            Breach(Objective::HotLag),
+            Command(&["slo", "--check"]),
             Command(&["hot", "gaps"]),
             Command(&["data", "coverage"]),
-            Slo(Objective::WarmLag),
+            Breach(Objective::WarmLag),
             Fails(Check::Staleness),
             Errors("staleness"),
         ],
@@ -170,11 +177,19 @@ pub const ROWS: &[Row] = &[
         ..WARM
     },
     Row {
-        name: "region cut off for ten minutes",
+        name: "warm holder stopped",
+        indicators: &[Slo(Objective::WarmLag)],
+        inject: step!(network::stop_holder),
+        fires_within: Millis::secs(150),
+        remove: step!(network::start_holder),
+        ..WARM
+    },
+    Row {
+        name: "cold holder stopped for ten minutes",
         indicators: &[Slo(Objective::ColdLag), Fails(Check::Staleness)],
-        inject: step!(network::cut_links),
+        inject: step!(network::stop_holder),
         fires_within: Millis::mins(12),
-        remove: step!(network::heal_links),
+        remove: step!(network::start_holder),
         is_slow: true,
         ..COLD
     },
