@@ -182,8 +182,14 @@ impl Coverage {
     async fn keep_checking(&self) {
         let graces = self.parts.scopes.values().map(|scope| scope.grace / 2);
         let interval = graces.fold(CHECK_INTERVAL_MAX, Duration::min);
-        let mut checked = None;
+        let (mut checked, mut starts) = (None, BTreeMap::new());
         loop {
+            // Regions push each other only later trades. Earlier ones must reach the holder within a tier's grace.
+            let current = self.ledger.first_received();
+            if current != starts {
+                starts = current;
+                self.exchange_now.notify_one();
+            }
             let now = self.parts.platform.clock.boot();
             let known = self.ledger.advance(now);
             self.advance(&self.hot_scope(), HOT_GRACE, now, &known);

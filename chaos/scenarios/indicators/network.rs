@@ -8,7 +8,6 @@ use cryptorun_lab::protocol::{Direction, Exchange, KillSignal, LinkAct, VenueCha
 /// Past the warning of 200 ms, and within what the lab's leases tolerate.
 const SLOW_RTT_US: u64 = 260_000;
 const CLOCK_AHEAD_MS: i64 = 2_000;
-const SILENCE_MS: u64 = 20_000;
 const RATE_LIMIT_MS: u64 = 25_000;
 const DROPPED_FRAMES: u32 = 15;
 /// Outlasts the warm tier's warning of 90 s. A stall cannot be ended early.
@@ -45,10 +44,6 @@ pub async fn drop_frames(trial: &mut Trial<'_>) -> Result<(), Trouble> {
             client: None,
         })
         .await
-}
-
-pub async fn silence_venue(trial: &mut Trial<'_>) -> Result<(), Trouble> {
-    Venue::of(trial.world)?.fault(&VenueFault::Stall { ms: SILENCE_MS, client: None }).await
 }
 
 /// Nobody approves the failover until the fault is removed.

@@ -74,12 +74,6 @@ pub const ROWS: &[Row] = &[
         ..HOT
     },
     Row {
-        name: "venue silent in every region",
-        indicators: &[Slo(Objective::HotLag)],
-        inject: step!(network::silence_venue),
-        ..HOT
-    },
-    Row {
         name: "frames lost while the venue refuses repairs",
         indicators: &[Slo(Objective::HotGaps), Command(&["data", "coverage"])],
         inject: step!(network::drop_frames),

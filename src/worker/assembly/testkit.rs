@@ -325,6 +325,14 @@ impl State {
         self.listed.push(trade.clone());
         trade
     }
+
+    /// Delivers trades to one region only.
+    pub fn deliver(&self, region: &str, trades: &[Trade]) {
+        let (_, _, events) = self.feeds.iter().find(|(own, ..)| *own == region).unwrap();
+        for trade in trades {
+            events.try_send(FeedEvent::Trade(trade.clone(), Via::History)).unwrap();
+        }
+    }
 }
 
 fn renewed(seq: u64, extended: Vec<Extended>) -> Renewed {

@@ -174,6 +174,15 @@ impl Ledger {
         lock(&self.0).sources.get(source).map(|it| it.received.clone()).unwrap_or_default()
     }
 
+    /// Returns the lowest id that the log has ever received of each source.
+    pub fn first_received(&self) -> BTreeMap<Source, u64> {
+        let state = lock(&self.0);
+        let first = |(source, record): (&Source, &SourceRecord)| {
+            Some((source.clone(), record.received.first()?))
+        };
+        state.sources.iter().filter_map(first).collect()
+    }
+
     /// Returns the ids that the log still holds.
     pub fn retained(&self, source: &Source) -> IdSet {
         lock(&self.0).sources.get(source).map(SourceRecord::retained).unwrap_or_default()

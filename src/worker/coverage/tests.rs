@@ -54,6 +54,23 @@ async fn a_backfill_of_earlier_trades_is_no_gap_of_the_feed() {
     assert_eq!(lab.site(EU).shared.hot.ledger().received(&source(BTC)).count(), 90);
 }
 
+#[tokio::test(start_paused = true)]
+async fn earlier_trades_of_a_quiet_pair_reach_the_holder_before_they_are_due() {
+    let lab = Lab::three(["BTC/USD, ETH/USD"; 3]);
+    lab.run(5, &[BTC]).await;
+    let long_ago_us = lab.now().0 * 1000 - 3_600_000_000;
+    let trades: Vec<Trade> =
+        (0..5).map(|n| lab.state().issue(source(ETH), long_ago_us + n)).collect();
+    REGIONS.iter().for_each(|region| lab.state().deliver(region, &trades[4..]));
+    lab.run(5, &[BTC]).await;
+    lab.state().deliver(EU, &trades[..4]);
+    lab.run(10, &[BTC]).await;
+    assert_eq!(lab.site(EAST).shared.hot.ledger().received(&source(ETH)).count(), 5);
+    lab.run(200, &[BTC]).await;
+    assert_eq!(REGIONS.map(|region| lab.errors(region, "coverage")), [0; 3]);
+    lab.assert_whole(ETH).await;
+}
+
 #[test]
 fn earlier_trades_that_no_backfill_brings_become_overdue() {
     let (ledger, btc) = (Ledger::default(), source(BTC));
