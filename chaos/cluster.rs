@@ -156,6 +156,7 @@ fn config(world: &World) -> ClusterConfig {
         },
         notify: pager::notify(world),
         traffic: BTreeMap::new(),
+        market: Default::default(),
     }
 }
 

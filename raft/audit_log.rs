@@ -191,7 +191,7 @@ impl AuditLog {
     fn append(&self, state: &mut State, entry: &AuditEntry) {
         let seq = entry.seq;
         let Ok(body) = encode(entry) else {
-            unreachable!("an audit entry does not encode");
+            unreachable!("cannot encode an audit entry");
         };
         let fill = |out: &mut Vec<u8>| out.extend_from_slice(&body);
         if seq.is_multiple_of(STRIDE) {

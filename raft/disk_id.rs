@@ -59,14 +59,14 @@ pub(crate) struct MemberDisks {
 /// Why a message is turned away.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum WrongDisk {
-    #[error("the message does not say between which disks it goes")]
+    #[error("the message has no disk ids")]
     NoEnvelope,
     #[error(
-        "node {node} comes with disk {shown} and joined with {joined}: a node that lost its disk \
-         joins again under another number"
+        "node {node} has disk {shown} but joined with {joined}; a node that lost its disk must join under \
+         a new number"
     )]
     Sender { node: u64, shown: DiskId, joined: DiskId },
-    #[error("this is disk {own}, not {meant}: whoever was meant is gone from here")]
+    #[error("the message is for disk {meant}, but this node has disk {own}")]
     Receiver { own: DiskId, meant: DiskId },
 }
 

@@ -15,7 +15,8 @@ pub enum StartError {
     Log(#[from] segments::OpenError),
     /// A record of the log passed its checksum and still means nothing: written by a newer program.
     #[error(
-        "{path}: segment {segment}, offset {offset} does not decode; start the program that wrote it, or a newer one"
+        "{path}: cannot decode segment {segment} at offset {offset}; start the program that wrote it, or \
+         a newer one"
     )]
     Undecodable { path: PathBuf, segment: u64, offset: u64, source: crate::codec::CodecError },
     /// The log lacks entries that it should hold.
@@ -23,12 +24,14 @@ pub enum StartError {
     Hole { path: PathBuf, index: u64 },
     /// The log starts behind every snapshot that can be read.
     #[error(
-        "{path}: no readable snapshot reaches entry {needed}, where the log starts; wipe this disk and add the node anew under a new id"
+        "{path}: no readable snapshot reaches entry {needed}, where the log starts; wipe this disk and \
+         add the node under a new number"
     )]
     NoSnapshot { path: PathBuf, needed: u64 },
     /// The snapshot or the log came from another disk than this log's.
     #[error(
-        "node {node} joined with disk {joined} and this log is on disk {own}: its parts belong to different disks; wipe them and add the node anew under another number"
+        "node {node} joined with disk {joined}, but this log is from disk {own}; wipe the data folder and \
+         add the node under a new number"
     )]
     OtherDisk { node: u64, own: crate::disk_id::DiskId, joined: crate::disk_id::DiskId },
     /// The cluster has left this program behind.
@@ -38,18 +41,18 @@ pub enum StartError {
     #[error("cannot {action} {path}")]
     Disk { action: &'static str, path: PathBuf, source: std::io::Error },
     /// Timings that openraft refuses.
-    #[error("timing does not fit: {0}")]
+    #[error("invalid timing: {0}")]
     Timing(String),
     /// openraft did not come up.
-    #[error("raft does not start: {0}")]
+    #[error("cannot start Raft: {0}")]
     Raft(String),
 }
 
 /// The upgrade was finished: what this program would make of an entry is not what the others do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "the cluster is at cluster version {cluster}, and this program takes part up to {program}: \
-     install the newer one"
+    "the cluster is at cluster version {cluster}, and this program supports up to {program}; install the \
+     newer program"
 )]
 pub struct Outdated {
     /// The cluster's.
@@ -120,13 +123,15 @@ pub enum ProposeError {
     #[error("too many proposals in flight; try again")]
     Overloaded,
     /// The command is too large for the log.
-    #[error("the command does not fit a log entry: {0}")]
+    #[error("the command is too large for a log entry: {0}")]
     TooLarge(String),
     /// This node leads and its disk is full. Nothing was appended.
-    #[error("this node takes nothing more: {0}")]
+    #[error("this node cannot write: {0}")]
     NoSpace(NoSpace),
     /// It was appended; whether it commits is not known.
-    #[error("outcome unknown: it was appended and no commit was seen; ask by its idempotency key")]
+    #[error(
+        "outcome unknown: the entry was appended but no commit was seen; look it up by its idempotency key"
+    )]
     OutcomeUnknown,
     /// This node is shutting down or its disk failed.
     #[error("this node has stopped")]
@@ -143,7 +148,7 @@ pub enum ReadError {
     #[error("no quorum confirmed the leader; a stale read is possible")]
     NoQuorum,
     /// The index was not applied here in time.
-    #[error("entry {index} was not applied here in time, {applied} was")]
+    #[error("timed out waiting for index {index} (last applied: {applied})")]
     TooSlow {
         /// What was waited for.
         index: u64,
@@ -159,16 +164,16 @@ pub enum ReadError {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum MemberError {
     /// Ask there.
-    #[error("this node does not lead")]
+    #[error("this node is not the leader")]
     NotLeader {
         /// Who does, as far as known.
         leader: Option<u64>,
     },
     /// It was founded before.
-    #[error("this cluster has members already")]
+    #[error("this cluster already has members")]
     AlreadyInitialized,
     /// No such member.
-    #[error("node {id} is no member")]
+    #[error("node {id} is not a member")]
     NoMember {
         /// As asked.
         id: u64,
@@ -177,7 +182,7 @@ pub enum MemberError {
     #[error("membership change refused: {0}")]
     Refused(String),
     /// It took too long; it may still happen.
-    #[error("membership change not seen to finish; look at the members")]
+    #[error("the membership change was not confirmed; check with: cryptorun cluster status")]
     OutcomeUnknown,
     /// This node is shutting down or its disk failed.
     #[error("this node has stopped")]

@@ -373,7 +373,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
 /// Every record the log writes encodes: entries were measured when proposed, the rest is fixed.
 fn write(out: &mut Vec<u8>, record: &LogRecord) {
     if let Err(error) = put_record(out, record) {
-        unreachable!("a log record does not encode: {error}");
+        unreachable!("cannot encode a log record: {error}");
     }
 }
 

@@ -437,7 +437,7 @@ impl Node {
         {
             match self.transfer_leader(to).await {
                 Ok(()) | Err(MemberError::NotLeader { .. }) => {}
-                Err(error) => tracing::warn!(%error, to, "leadership was not handed over"),
+                Err(error) => tracing::warn!(%error, to, "leadership transfer failed"),
             }
         }
         self.0.stop_tasks();
@@ -491,8 +491,8 @@ impl Inner {
             return;
         }
         self.outdated.send_replace(Some(format!(
-            "node {from} sent what this program does not know ({error}); this program takes part \
-             up to cluster version {CLUSTER_VERSION}: install the newer one"
+            "cannot decode a message from node {from} ({error}); this program supports up to cluster \
+             version {CLUSTER_VERSION}; install the newer program"
         )));
     }
 

@@ -47,17 +47,17 @@ impl PeerService {
     fn bind(&self, peer: &Peer, lane: u8) -> Result<u64, ServiceError> {
         let id = &peer.id;
         if id.class != Class::Node || id.cluster != self.node.cluster {
-            return Err(ServiceError(format!("{id} is no node of {}", self.node.cluster)));
+            return Err(ServiceError(format!("{id} is not a node of {}", self.node.cluster)));
         }
         self.node
             .member_by_certificate(&id.region, &id.id, lane)
-            .ok_or_else(|| ServiceError(format!("{id} is no member")))
+            .ok_or_else(|| ServiceError(format!("{id} is not a member")))
     }
 
     /// What a member sent, if it comes from the disk that joined and was meant for this one.
     fn open(&self, from: u64, message: Bytes) -> Result<Bytes, ServiceError> {
         self.node.disks.open(from, message).map_err(|error| {
-            tracing::warn!(from, %error, "a message was turned away");
+            tracing::warn!(from, %error, "message rejected");
             to_service(error)
         })
     }
@@ -67,7 +67,7 @@ impl PeerService {
         if vote.leader_id.node_id == from {
             return Ok(());
         }
-        Err(ServiceError(format!("node {from} speaks for node {}", vote.leader_id.node_id)))
+        Err(ServiceError(format!("node {from} sent a message as node {}", vote.leader_id.node_id)))
     }
 
     async fn take_chunk(&self, from: u64, piece: Chunk) -> Result<ChunkReply, ServiceError> {
@@ -122,7 +122,7 @@ impl Service for PeerService {
                 let request = rpc::read_ask_vote(&body).map_err(to_service)?;
                 Self::speaks_for_itself(from, &request.vote)?;
                 if self.node.promise.forbids(&request) {
-                    let why = "it was just started, and may have promised its vote to who leads";
+                    let why = "it has just started and may have promised its vote to the leader";
                     return Err(ServiceError(why.to_owned()));
                 }
                 let voted = if kind == lane::VOTE {
@@ -140,7 +140,7 @@ impl Service for PeerService {
             lane::TRANSFER => {
                 let request = rpc::read_transfer(&body).map_err(to_service)?;
                 if let Some(short) = self.node.no_space() {
-                    return Err(ServiceError(format!("it does not take the lead: {short}")));
+                    return Err(ServiceError(format!("it declined leadership: {short}")));
                 }
                 Self::speaks_for_itself(from, request.from_leader())?;
                 let answer = raft.handle_transfer_leader(request).await.map_err(to_service)?;
@@ -160,7 +160,9 @@ impl Service for PeerService {
             lane::FORWARD => {
                 let request = rpc::read_opaque(&body, Kind::Forward).map_err(to_service)?;
                 let Some(handler) = self.node.forward_handler().await else {
-                    return Err(ServiceError("nothing answers forwarded requests here".to_owned()));
+                    return Err(ServiceError(
+                        "this node does not handle forwarded requests yet".to_owned(),
+                    ));
                 };
                 let answer = handler.handle(from, Bytes::copy_from_slice(request)).await;
                 rpc::opaque(Kind::Forwarded, &answer)

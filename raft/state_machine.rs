@@ -161,7 +161,7 @@ impl StateMachine {
             probe,
         } = parts;
         let stored = stored.unwrap_or_else(|error| {
-            tracing::warn!(%error, "state store is rebuilt");
+            tracing::warn!(%error, "rebuilding the state store");
             None
         });
         let newest = snapshots.newest(read_where)?;
@@ -405,7 +405,7 @@ impl Inner {
             Ok(())
         });
         if let Err(error) = saved.await {
-            tracing::warn!(%error, "state store was not written");
+            tracing::warn!(%error, "cannot write the state store");
         }
     }
 
@@ -436,7 +436,7 @@ impl Inner {
     fn stored(&self, result: Result<(), StoreError>) {
         self.store_failed.store(result.is_err(), Ordering::Relaxed);
         if let Err(error) = result {
-            tracing::warn!(%error, "state store fails; it is rebuilt at the next start");
+            tracing::warn!(%error, "state store failed; it is rebuilt at the next start");
         }
     }
 }
@@ -552,7 +552,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     ) -> Result<(), io::Error> {
         let (applied_state, machine) = decode(&bytes).map_err(io::Error::other)?;
         if applied_state.meta != *meta {
-            return Err(io::Error::other("a snapshot is not the one it was announced as"));
+            return Err(io::Error::other("a snapshot does not match its metadata"));
         }
         Outdated::check(&machine).map_err(io::Error::other)?;
         let inner = self.0.clone();
@@ -605,7 +605,7 @@ impl Inner {
                     let short = self.snapshots.no_space(bytes.len());
                     self.space.send_modify(|space| {
                         if space.short.replace(short).is_none() {
-                            tracing::error!(%error, "no space for a snapshot: it waits");
+                            tracing::error!(%error, "no space for a snapshot; waiting");
                         }
                     });
                     drop(tokio::time::timeout(SPACE_RETRY, space.wait_for(|s| s.given_up)).await);

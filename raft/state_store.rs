@@ -24,7 +24,7 @@ pub enum StoreError {
     #[error("state store: {0}")]
     Engine(String),
     /// A record does not decode.
-    #[error("state store holds what does not decode")]
+    #[error("cannot decode the state store")]
     Codec(#[from] CodecError),
     /// The directory could not be moved aside.
     #[error("cannot move {path} aside")]

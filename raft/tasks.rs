@@ -103,14 +103,14 @@ async fn tick(node: Arc<Inner>) {
         if rate.is_some_and(|rate| rate.abs() > tolerated)
             && let Some(to) = node.best_successor()
         {
-            tracing::error!(rate_ppm = rate, "this clock's rate is off; handing leadership over");
+            tracing::error!(rate_ppm = rate, "clock rate is off; transferring leadership");
             drop(node.raft.trigger().transfer_leader(to).await);
             continue;
         }
         if let Some(short) = node.no_space()
             && let Some(to) = node.best_successor()
         {
-            tracing::error!(%short, to, "this node's disk is full; handing leadership over");
+            tracing::error!(%short, to, "disk is full; transferring leadership");
             drop(node.raft.trigger().transfer_leader(to).await);
         }
         if node.machine.inner().with_machine(waits_for_time) {
@@ -188,14 +188,14 @@ async fn keep_audit(node: Arc<Inner>) {
         let removed = node.machine.inner().blocking().run(move || audit.remove_given_up()).await;
         match removed {
             Ok(0) => {}
-            Ok(segments) => tracing::info!(segments, "audit entries are older than they are kept"),
-            Err(error) => tracing::warn!(%error, "old audit entries are not removed"),
+            Ok(segments) => tracing::info!(segments, "pruning audit entries past their retention"),
+            Err(error) => tracing::warn!(%error, "cannot prune old audit entries"),
         }
         for peer in node.other_members() {
             while let Some(missing) = missing(&node) {
                 let before = missing.start;
                 if let Err(why) = fetch_from(&node, peer, missing.start, missing.end).await {
-                    tracing::debug!(peer, why, "audit bodies not fetched");
+                    tracing::debug!(peer, why, "cannot fetch audit entries");
                     break;
                 }
                 if node.machine.inner().audit().last() < before {

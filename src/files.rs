@@ -1,7 +1,8 @@
-//! The files that an operator writes, for `cryptorun config`: which kind each is, whether it is right, and
-//! what two of them say against each other.
+//! Recognizes and checks the settings files, for `config check` and `doctor`.
 
+use crate::{deploy, inspect};
 use cryptorun_cli::Checker;
+use cryptorun_cli::doctor::Finding;
 use cryptorun_control::api::simulate_elsewhere;
 use cryptorun_control::settings::{
     DataSources, cluster_of, node_of, read_cluster, read_sources, sources_beside, sources_of,
@@ -12,13 +13,15 @@ use cryptorun_core::config::sources::SourceKey;
 use cryptorun_core::wire::{Simulation, SimulationRequest};
 use cryptorun_platform::settings::{Reader, SettingsError};
 use cryptorun_worker::settings::worker_of;
+use futures_util::future::LocalBoxFuture;
 use std::path::{Path, PathBuf};
 
 /// Readers of them all.
 pub struct Files;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Kind {
+pub enum Kind {
+    Deployment,
     Node,
     Worker,
     Cluster,
@@ -26,7 +29,9 @@ enum Kind {
 }
 
 /// Keys that one kind alone has, in the order in which they decide.
-const SIGNS: [(&str, Kind); 14] = [
+const SIGNS: [(&str, Kind); 16] = [
+    ("hosts", Kind::Deployment),
+    ("users", Kind::Deployment),
     ("cluster", Kind::Cluster),
     ("regions", Kind::Cluster),
     ("people", Kind::Cluster),
@@ -45,11 +50,12 @@ const SIGNS: [(&str, Kind); 14] = [
 
 impl Kind {
     /// By what stands in it; by its name where that says nothing.
-    fn of(file: &Reader, path: &Path) -> Self {
+    pub fn of(file: &Reader, path: &Path) -> Self {
         let has = |key: &str| file.raw().is_some_and(|value| value.get(key).is_some());
         let name = path.file_name().unwrap_or_default().to_string_lossy().to_lowercase();
         match SIGNS.iter().find(|(key, _)| has(key)) {
             Some((_, kind)) => *kind,
+            None if name.contains("deploy") => Self::Deployment,
             None if name.contains("node") => Self::Node,
             None if name.contains("worker") => Self::Worker,
             None if name.contains("sources") => Self::Sources,
@@ -59,6 +65,7 @@ impl Kind {
 
     fn name(self) -> &'static str {
         match self {
+            Self::Deployment => deploy::FILE,
             Self::Node => "node.yaml",
             Self::Worker => "worker.yaml",
             Self::Cluster => "cluster.yaml",
@@ -72,6 +79,7 @@ impl Checker for Files {
         let file = Reader::open(path)?;
         let kind = Kind::of(&file, path);
         match kind {
+            Kind::Deployment => deploy::check(file, path)?,
             Kind::Node => drop(node_of(file, path)?),
             Kind::Worker => drop(worker_of(file, path)?),
             Kind::Sources => drop(sources_of(file)?),
@@ -108,6 +116,14 @@ impl Checker for Files {
             );
         }
         found
+    }
+
+    fn cross_check(&self, paths: &[PathBuf]) -> Vec<Finding> {
+        inspect::files(paths)
+    }
+
+    fn inspect_host<'a>(&'a self, paths: &'a [PathBuf]) -> LocalBoxFuture<'a, Vec<Finding>> {
+        Box::pin(inspect::host(paths))
     }
 
     fn sources(

@@ -1,7 +1,11 @@
-//! The one binary: reads arguments, picks a role (operator, node, worker, demo, lab), exits with a
-//! number that scripts may branch on (`docs/cli.md`).
+//! The `cryptorun` binary: parses the arguments and runs a node, a worker, the demo or a client command.
+//!
+//! Exit codes are listed in `docs/cli.md`.
 
+mod deploy;
 mod files;
+mod inspect;
+mod manual;
 mod pki;
 mod roles;
 
@@ -12,28 +16,33 @@ use std::process::ExitCode;
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// Decides which region may write which data tier, and proves it afterwards
+/// Ingests and replicates market data across regions, and decides which region may write
 #[derive(Parser)]
 #[command(name = "cryptorun", version, max_term_width = 110)]
 struct Program {
     #[command(subcommand)]
-    word: Word,
+    command: Command,
 }
 
 #[derive(Subcommand)]
-enum Word {
-    /// Run one control-plane node
-    Node(roles::RoleArgs),
-    /// Run one data-plane worker
-    Worker(roles::RoleArgs),
-    /// Run three regions on this machine: switchover, lost region, cut link, proof
-    Demo(cryptorun_lab::cli::DemoArgs),
-    /// Act on a held demo: cut links, kill and freeze processes
-    Lab(Box<cryptorun_lab::cli::LabArgs>),
-    /// Certificates for trials, and a check of real ones
-    Pki(pki::PkiArgs),
+enum Command {
     #[command(flatten)]
     Client(Box<cryptorun_cli::Verb>),
+    /// Describe a deployment in one file and render its settings and certificates
+    Deploy(deploy::DeployArgs),
+    /// Issue, renew, revoke and check certificates
+    Pki(pki::PkiArgs),
+    /// Run a control-plane node
+    Node(roles::RoleArgs),
+    /// Run a worker
+    Worker(roles::RoleArgs),
+    /// Run three regions on this machine and demonstrate a switchover, a failover and a cut link
+    Demo(cryptorun_lab::cli::DemoArgs),
+    /// Inject faults into a running demo
+    Lab(Box<cryptorun_lab::cli::LabArgs>),
+    /// Print the command reference, or write man pages
+    #[command(hide = true)]
+    Manual(manual::ManualArgs),
 }
 
 fn main() -> ExitCode {
@@ -42,13 +51,15 @@ fn main() -> ExitCode {
         eprintln!("error: {error}");
         return ExitCode::from(8);
     }
-    match Program::parse().word {
-        Word::Node(args) => roles::node(&args),
-        Word::Worker(args) => roles::worker(&args),
-        Word::Demo(args) => roles::on_runtime(args.run()),
-        Word::Lab(args) => roles::on_runtime(args.run()),
-        Word::Pki(args) => pki::run(&args),
-        Word::Client(verb) => {
+    match Program::parse().command {
+        Command::Node(args) => roles::node(&args),
+        Command::Worker(args) => roles::worker(&args),
+        Command::Demo(args) => roles::on_runtime(args.run()),
+        Command::Lab(args) => roles::on_runtime(args.run()),
+        Command::Deploy(args) => deploy::run(&args),
+        Command::Manual(args) => manual::run(&args, Program::command()),
+        Command::Pki(args) => pki::run(&args),
+        Command::Client(verb) => {
             let host = Host { grammar: Program::command(), checker: Box::new(files::Files) };
             cryptorun_cli::run(*verb, &host).into()
         }

@@ -1,15 +1,21 @@
-//! `cryptorun pki`: an authority and certificates for trials, and a check of real ones.
+//! `cryptorun pki`: creates a CA, and issues, renews, revokes and checks certificates.
 
+use crate::deploy::{self, Location};
 use crate::roles::{CANNOT_START, fail};
 use clap::{Args, Subcommand};
+use cryptorun_cli::Exit;
+use cryptorun_core::time::WallTime;
 use cryptorun_platform::identity::SpiffeId;
-use cryptorun_platform::pki::{self, Authority, PkiError, Validity};
+use cryptorun_platform::pki::{self, Authority, CA_LIFETIME, CRL_LIFETIME, PkiError, Validity};
 use cryptorun_platform::tls::{TlsFiles, TlsStore};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
 
-/// Certificates for trials, and a check of real ones.
+const DAY_SECONDS: u64 = 86_400;
+const CA_DAYS: u64 = CA_LIFETIME.as_secs() / DAY_SECONDS;
+const DAYS_MAX: u64 = 36_500;
+
 #[derive(Clone, Debug, Args)]
 pub struct PkiArgs {
     #[command(subcommand)]
@@ -18,103 +24,157 @@ pub struct PkiArgs {
 
 #[derive(Clone, Debug, Subcommand)]
 enum PkiVerb {
-    /// Make an authority
+    /// Renew every certificate and the revocation list of a deployment, and extend its CA if needed
+    Renew {
+        #[command(flatten)]
+        deployment: Location,
+        /// Renew only the revocation list of the CA in this folder, for a setup without deploy.yaml
+        #[arg(long, value_name = "DIR", conflicts_with_all = ["file", "out"])]
+        ca: Option<PathBuf>,
+        /// With --ca: also extend the CA to this many days from now, keeping its key
+        #[arg(long, requires = "ca", value_parser = clap::value_parser!(u64).range(1..=DAYS_MAX))]
+        days: Option<u64>,
+    },
+    /// Create a CA
     Init {
-        /// Folder for ca.pem, ca.key and crl.pem; none may be there yet
+        /// Folder for ca.pem, ca.key and crl.pem, which must not exist yet
         folder: PathBuf,
-        /// Trust domain in every name
+        /// Trust domain of all identities
         #[arg(long, default_value = "trial.cryptorun")]
         trust_domain: String,
-        /// Cluster in every name
+        /// Cluster name of all identities
         #[arg(long)]
         cluster: String,
+        /// Lifetime of the CA in days
+        #[arg(long, default_value_t = CA_DAYS, value_parser = clap::value_parser!(u64).range(1..=DAYS_MAX))]
+        days: u64,
     },
-    /// Issue a certificate for a name: spiffe://DOMAIN/cryptorun/CLUSTER/CLASS/REGION/ID
+    /// Issue a key and a certificate
     Issue {
-        /// Folder of the authority
+        /// Folder of the CA
         authority: PathBuf,
-        /// The name
+        /// Identity: spiffe://DOMAIN/cryptorun/CLUSTER/CLASS/REGION/ID
         id: SpiffeId,
-        /// Folder for cert.pem, key.pem and ca.pem; none may be there yet
+        /// Folder for cert.pem, key.pem and ca.pem, which must not exist yet
         folder: PathBuf,
-        /// For how many days
-        #[arg(long, default_value_t = 30, value_parser = clap::value_parser!(u64).range(1..=365))]
-        days: u64,
+        #[command(flatten)]
+        hosts: HostNames,
+        #[command(flatten)]
+        lifetime: Lifetime,
     },
-    /// Make a key and a request for a certificate, so that the key never leaves this machine
+    /// Create a key and a signing request, so that the key never leaves this machine
     Request {
-        /// The name
+        /// Identity: spiffe://DOMAIN/cryptorun/CLUSTER/CLASS/REGION/ID
         id: SpiffeId,
-        /// Folder for key.pem and request.pem; none may be there yet
+        /// Folder for key.pem and request.pem, which must not exist yet
         folder: PathBuf,
+        #[command(flatten)]
+        hosts: HostNames,
     },
-    /// Answer a request with a certificate, if it asks for exactly this name
+    /// Sign a request, if it is for exactly this identity
     Sign {
-        /// Folder of the authority
+        /// Folder of the CA
         authority: PathBuf,
-        /// The name
+        /// Expected identity
         id: SpiffeId,
-        /// The request
+        /// Signing request
         request: PathBuf,
-        /// File for the certificate, not there yet
+        /// File for the certificate, which must not exist yet
         cert: PathBuf,
-        /// For how many days
-        #[arg(long, default_value_t = 30, value_parser = clap::value_parser!(u64).range(1..=365))]
-        days: u64,
+        #[command(flatten)]
+        lifetime: Lifetime,
     },
-    /// Take a certificate back: put it on the authority's list, crl.pem, which processes read
+    /// Add a certificate to the CA's revocation list, crl.pem
     Revoke {
-        /// Folder of the authority
+        /// Folder of the CA
         authority: PathBuf,
-        /// The certificate
+        /// Certificate to revoke
         cert: PathBuf,
     },
-    /// Check that a certificate, its key and its root fit, and say whose it is
+    /// Check that a certificate, its key and its CA match, and print its identity
     Check {
         /// Folder with cert.pem, key.pem and ca.pem
         folder: PathBuf,
     },
 }
 
-/// Answered: no. Nothing was changed.
-const REFUSED: u8 = 3;
+#[derive(Clone, Debug, Args)]
+struct HostNames {
+    /// DNS name or IP address of a server, for clients such as curl; can be repeated
+    #[arg(long = "host", value_name = "NAME")]
+    names: Vec<String>,
+}
 
-/// Does it; 0, 1 for a certificate that does not hold, 3 where a file would take another's place, 8 for
-/// one that cannot be written.
+#[derive(Clone, Debug, Args)]
+struct Lifetime {
+    /// Lifetime of the certificate in days
+    #[arg(long, default_value_t = 30, value_parser = clap::value_parser!(u64).range(1..=DAYS_MAX))]
+    days: u64,
+}
+
+/// Exits 1 for an invalid certificate, 3 if a file would be overwritten, and 8 if one cannot be written.
 pub fn run(args: &PkiArgs) -> ExitCode {
-    let made = match &args.verb {
-        PkiVerb::Init { folder, trust_domain, cluster } => init(folder, trust_domain, cluster),
-        PkiVerb::Issue { authority, id, folder, days } => issue(authority, id, folder, *days),
-        PkiVerb::Request { id, folder } => request(id, folder),
-        PkiVerb::Sign { authority, id, request, cert, days } => {
-            sign(authority, id, request, cert, *days)
+    let done = match &args.verb {
+        PkiVerb::Renew { deployment, ca: None, .. } => return deploy::renew(deployment),
+        PkiVerb::Renew { ca: Some(folder), days, .. } => renew_ca(folder, *days),
+        PkiVerb::Init { folder, trust_domain, cluster, days } => {
+            init(folder, trust_domain, cluster, *days)
+        }
+        PkiVerb::Issue { authority, id, folder, hosts, lifetime } => {
+            issue(authority, id, folder, hosts, lifetime)
+        }
+        PkiVerb::Request { id, folder, hosts } => request(id, folder, hosts),
+        PkiVerb::Sign { authority, id, request, cert, lifetime } => {
+            sign(authority, id, request, cert, lifetime)
         }
         PkiVerb::Revoke { authority, cert } => revoke(authority, cert),
         PkiVerb::Check { folder } => return check(folder),
     };
-    match made {
+    match done {
         Ok(()) => ExitCode::SUCCESS,
-        Err(error @ PkiError::Exists { .. }) => fail(&error, REFUSED),
+        Err(error @ PkiError::Exists { .. }) => fail(&error, Exit::Refused.code()),
         Err(error) => fail(&error, CANNOT_START),
     }
 }
 
-fn init(folder: &Path, trust_domain: &str, cluster: &str) -> Result<(), PkiError> {
-    Authority::new(trust_domain, cluster)?.write(folder)?;
-    println!("authority of {cluster} in {}", folder.display());
+/// Converts a certificate's time.
+pub fn wall_time(unix_s: u64) -> WallTime {
+    WallTime(unix_s.saturating_mul(1000))
+}
+
+fn init(folder: &Path, trust_domain: &str, cluster: &str, days: u64) -> Result<(), PkiError> {
+    Authority::lasting(trust_domain, cluster, in_days(days))?.write(folder)?;
+    println!("CA of {cluster} in {}, valid for {days} days", folder.display());
     Ok(())
 }
 
-fn issue(authority: &Path, id: &SpiffeId, folder: &Path, days: u64) -> Result<(), PkiError> {
-    let authority = Authority::load(authority)?;
-    let leaf = authority.issue(id, lasting(days))?;
-    leaf.write(&authority, folder)?;
-    println!("{id} in {}", folder.display());
+fn renew_ca(folder: &Path, days: Option<u64>) -> Result<(), PkiError> {
+    let mut authority = Authority::load(folder)?;
+    if let Some(days) = days {
+        authority.extend(folder, Validity::lasting(in_days(days)))?;
+        println!("extended {}; copy it to every host and user", folder.join("ca.pem").display());
+    }
+    authority.update_crl(folder, &[], CRL_LIFETIME)?;
+    println!("renewed {}; copy it to every host", folder.join("crl.pem").display());
     Ok(())
 }
 
-fn request(id: &SpiffeId, folder: &Path) -> Result<(), PkiError> {
-    pki::request(id, &[])?.write(folder)?;
+fn issue(
+    authority: &Path,
+    id: &SpiffeId,
+    folder: &Path,
+    hosts: &HostNames,
+    lifetime: &Lifetime,
+) -> Result<(), PkiError> {
+    let (authority, validity) =
+        (Authority::load(authority)?, Validity::lasting(in_days(lifetime.days)));
+    authority.issue_for(id, &hosts.list(), validity)?.write(&authority, folder)?;
+    println!("{id} in {}, valid until {}", folder.display(), wall_time(validity.to_unix_s));
+    Ok(())
+}
+
+fn request(id: &SpiffeId, folder: &Path, hosts: &HostNames) -> Result<(), PkiError> {
+    pki::request(id, &hosts.list())?.write(folder)?;
     println!("request for {id} in {}", folder.join("request.pem").display());
     Ok(())
 }
@@ -124,13 +184,14 @@ fn sign(
     id: &SpiffeId,
     request: &Path,
     cert: &Path,
-    days: u64,
+    lifetime: &Lifetime,
 ) -> Result<(), PkiError> {
     let asked = std::fs::read(request)
         .map_err(|source| PkiError::File { path: request.to_owned(), source })?;
-    let signed = Authority::load(authority)?.sign(&asked, id, lasting(days))?;
+    let validity = Validity::lasting(in_days(lifetime.days));
+    let signed = Authority::load(authority)?.sign(&asked, id, validity)?;
     pki::write_new(Path::new(""), &[(cert, &signed, 0o644)])?;
-    println!("{id} in {}", cert.display());
+    println!("{id} in {}, valid until {}", cert.display(), wall_time(validity.to_unix_s));
     Ok(())
 }
 
@@ -140,17 +201,23 @@ fn revoke(folder: &Path, cert: &Path) -> Result<(), PkiError> {
     Ok(())
 }
 
-fn lasting(days: u64) -> Validity {
-    Validity::lasting(Duration::from_secs(days * 86_400))
-}
-
 fn check(folder: &Path) -> ExitCode {
     match TlsStore::load(TlsFiles::in_folder(folder)) {
         Ok(store) => {
-            let until = cryptorun_core::time::WallTime(store.not_after().saturating_mul(1000));
-            println!("{} until {until}", store.id());
+            println!("{} until {}", store.id(), wall_time(store.not_after()));
+            store.expiry_warnings().iter().for_each(|warning| eprintln!("warning: the {warning}"));
             ExitCode::SUCCESS
         }
-        Err(error) => fail(&error, 1),
+        Err(error) => fail(&error, Exit::CheckFailed.code()),
+    }
+}
+
+fn in_days(days: u64) -> Duration {
+    Duration::from_secs(days * DAY_SECONDS)
+}
+
+impl HostNames {
+    fn list(&self) -> Vec<&str> {
+        self.names.iter().map(String::as_str).collect()
     }
 }

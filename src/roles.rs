@@ -5,19 +5,21 @@ use cryptorun_control::settings::read_node;
 use cryptorun_platform::Platform;
 use cryptorun_platform::shutdown::Shutdown;
 use cryptorun_platform::telemetry::{self, Format};
+use cryptorun_worker::Stopped;
 use cryptorun_worker::settings::read_worker;
+use std::os::unix::process::CommandExt;
 use std::path::PathBuf;
-use std::process::ExitCode;
+use std::process::{Command, ExitCode};
 
 /// Arguments or configuration that make no sense.
-const USAGE: u8 = 2;
+pub const USAGE: u8 = 2;
 /// Something on this machine prevents the start.
 pub const CANNOT_START: u8 = 8;
 
-/// What a long-running role needs.
+/// The options of `node` and `worker`.
 #[derive(Clone, Debug, Args)]
 pub struct RoleArgs {
-    /// Its settings
+    /// Settings file
     #[arg(long, short, value_name = "FILE")]
     config: PathBuf,
 }
@@ -47,35 +49,25 @@ pub fn on_runtime(role: impl Future<Output = u8>) -> ExitCode {
 }
 
 /// Runs a role until it is told to stop.
-fn serve<R, E>(
+fn serve<R, T, E>(
     log: &str,
     json: bool,
     code: impl FnOnce(&E) -> u8,
     role: impl FnOnce(Shutdown) -> R,
-) -> ExitCode
+) -> Result<T, ExitCode>
 where
-    R: Future<Output = Result<(), E>>,
+    R: Future<Output = Result<T, E>>,
     E: std::error::Error + 'static,
 {
     let format = if json { Format::Json } else { Format::Text };
-    if let Err(error) = telemetry::start(format, log) {
-        return fail(&error, USAGE);
-    }
+    telemetry::start(format, log).map_err(|error| fail(&error, USAGE))?;
     // With huge pages a process holds half as much memory again, and is no faster. Where they cannot be turned
     // off it works all the same.
     let _ = rustix::thread::disable_transparent_huge_pages(true);
-    let runtime = match runtime() {
-        Ok(runtime) => runtime,
-        Err(error) => return fail(&error, CANNOT_START),
-    };
-    let ended = runtime.block_on(async {
+    runtime().map_err(|error| fail(&error, CANNOT_START))?.block_on(async {
         let shutdown = Shutdown::on_signals().map_err(|error| fail(&error, CANNOT_START))?;
         role(shutdown).await.map_err(|error| fail(&error, code(&error)))
-    });
-    match ended {
-        Ok(()) => ExitCode::SUCCESS,
-        Err(code) => code,
-    }
+    })
 }
 
 /// `cryptorun node`.
@@ -85,9 +77,10 @@ pub fn node(args: &RoleArgs) -> ExitCode {
         Err(error) => return fail(&error, USAGE),
     };
     let (log, json) = (settings.log.clone(), settings.log_json);
-    serve(&log, json, cryptorun_control::StartError::exit_code, |shutdown| {
+    let ended = serve(&log, json, cryptorun_control::StartError::exit_code, |shutdown| {
         cryptorun_control::run(settings, shutdown)
-    })
+    });
+    ended.err().unwrap_or(ExitCode::SUCCESS)
 }
 
 /// `cryptorun worker`.
@@ -98,7 +91,21 @@ pub fn worker(args: &RoleArgs) -> ExitCode {
     };
     let (log, json) = (settings.log.clone(), settings.log_json);
     let platform = Platform::real(settings.data.clone());
-    serve(&log, json, cryptorun_worker::StartError::exit_code, |shutdown| {
-        cryptorun_worker::run(settings, platform, shutdown)
-    })
+    let ended = serve(&log, json, cryptorun_worker::StartError::exit_code, |shutdown| {
+        cryptorun_worker::run(args.config.clone(), settings, platform, shutdown)
+    });
+    match ended {
+        Ok(Stopped::ForGood) => ExitCode::SUCCESS,
+        Ok(Stopped::ForReload) => fail(&reload(), CANNOT_START),
+        Err(code) => code,
+    }
+}
+
+/// Runs this program again in the same process. Returns only if that fails.
+fn reload() -> std::io::Error {
+    // If an upgrade has replaced the file, the running version is kept.
+    let program = std::env::current_exe().ok().filter(|path| path.exists());
+    let mut arguments = std::env::args_os();
+    let mut command = Command::new(program.unwrap_or_else(|| "/proc/self/exe".into()));
+    command.arg0(arguments.next().unwrap_or_default()).args(arguments).exec()
 }

@@ -209,7 +209,8 @@ impl Held {
         self.sessions[n].directed = directed;
         let index = self.index;
         let (wall, people) = (WallTime(0), None);
-        let answer = RenewAnswer { index, wall, renewed, directed, directives, people };
+        let answer =
+            RenewAnswer { index, wall, renewed, directed, directives, people, assignment: None };
         let written = serde_json::to_vec(&answer);
         written.map(drop).map_err(|error| BenchError::cannot("an answer", error))
     }

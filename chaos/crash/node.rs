@@ -188,5 +188,6 @@ fn config() -> ClusterConfig {
         limits: Limits::default(),
         notify: Notify::default(),
         traffic: Default::default(),
+        market: Default::default(),
     }
 }

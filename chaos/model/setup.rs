@@ -60,6 +60,7 @@ pub fn config(timing: Timing, limits: Limits, count: usize, mode: Mode) -> Clust
         limits,
         notify: Notify::default(),
         traffic: Default::default(),
+        market: Default::default(),
     }
 }
 

@@ -858,6 +858,14 @@ tests:
       - *silent
       - { eval_time: 47m, expr: *firing, exp_samples: [{ labels: '{alertname="CryptorunSeriesDropped"}', value: 1 }] }
       - *cleared
+  - name: a CA that is due for renewal
+    interval: 1m
+    input_series:
+      - { series: 'cryptorun_credential_renewal_due{kind="ca"}', values: '0x44 1x29 0x74' }
+    promql_expr_test:
+      - *silent
+      - { eval_time: 60m, expr: *firing, exp_samples: [{ labels: '{alertname="CryptorunRenewalDue"}', value: 1 }] }
+      - *cleared
   - name: an expiring certificate
     interval: 1m
     input_series:

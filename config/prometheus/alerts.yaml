@@ -413,6 +413,15 @@ groups:
           do: "cryptorun replication history P-n has the sentence"
           runbook: docs/runbooks/switchover.md
 
+      - alert: CryptorunRenewalDue
+        expr: max by (instance, kind) (cryptorun_credential_renewal_due) == 1
+        for: 10m
+        labels: { severity: ticket }
+        annotations:
+          summary: "the {{ $labels.kind }} of {{ $labels.instance }} is due for renewal"
+          do: "cryptorun pki renew, then install the bundles"
+          runbook: docs/runbooks/rotate-certificates.md
+
       - alert: CryptorunCertificateEnds
         expr: min by (instance, class) (cryptorun_certificate_expiry_seconds) - time() < 7 * 86400
         for: 1h

@@ -60,7 +60,7 @@ pub enum Kind {
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CodecError {
-    #[error("frame is cut short: {have} of {need} bytes")]
+    #[error("frame is truncated: {have} of {need} bytes")]
     Short { need: usize, have: usize },
     #[error("{bytes} bytes after the end")]
     Trailing { bytes: usize },
@@ -75,11 +75,11 @@ pub enum CodecError {
     /// It passed its checksum: somebody newer wrote it.
     #[error("{what} {tag} is not known to this program; it was written by a newer one")]
     Newer { what: &'static str, tag: u16 },
-    #[error("{bytes} bytes are more than the limit of {limit}")]
+    #[error("{bytes} bytes exceed the limit of {limit}")]
     TooLarge { bytes: usize, limit: usize },
-    #[error("body does not decode: {why}")]
+    #[error("cannot decode the body: {why}")]
     Body { why: String },
-    #[error("value does not encode: {why}")]
+    #[error("cannot encode the value: {why}")]
     Encode { why: String },
 }
 

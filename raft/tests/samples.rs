@@ -96,6 +96,7 @@ pub fn config() -> ClusterConfig {
         limits: Limits::default(),
         notify: notify(),
         traffic: notify().drivers,
+        market: Default::default(),
     }
 }
 

@@ -25,15 +25,15 @@ pub enum FileError {
     Parquet(#[from] ParquetError),
     #[error(transparent)]
     Disk(#[from] std::io::Error),
-    #[error("row {row} has a {column} that cannot be one")]
+    #[error("row {row} has an invalid {column}")]
     Malformed { row: usize, column: &'static str },
-    #[error("it is not what was written as {hash}")]
+    #[error("its content does not match the hash {hash}")]
     Damaged { hash: Hash },
     #[error("its columns have different numbers of rows")]
     Ragged,
     #[error("its columns are not those of the table")]
     OtherColumns,
-    #[error("merging was called off")]
+    #[error("compaction was cancelled")]
     CalledOff,
 }
 

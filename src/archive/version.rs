@@ -176,9 +176,9 @@ impl DataFile {
 pub enum VersionError {
     #[error("line {line} of a table's log cannot be read: {why}")]
     Line { line: usize, why: String },
-    #[error("a table's log names the file {path}, which is none of this program's")]
+    #[error("a table's log names the file {path}, which cryptorun did not write")]
     Path { path: String },
-    #[error("an entry of a table's log does not say who wrote it")]
+    #[error("an entry of a table's log has no writer")]
     Anonymous,
 }
 

@@ -11,10 +11,19 @@ use std::path::PathBuf;
 use std::str::FromStr;
 use std::time::Duration;
 
-/// How to reach the cluster and how to print.
+/// Connection and output options.
 #[derive(Clone, Debug, Default, Args)]
 pub struct ClientArgs {
-    /// Nodes to ask, in this order
+    /// Named context to use instead of the current one
+    #[arg(
+        long,
+        global = true,
+        env = "CRYPTORUN_CONTEXT",
+        value_name = "NAME",
+        help_heading = "Client"
+    )]
+    pub context: Option<String>,
+    /// Admin API addresses of the nodes, tried in this order
     #[arg(
         long,
         global = true,
@@ -24,10 +33,10 @@ pub struct ClientArgs {
         help_heading = "Client"
     )]
     pub endpoints: Vec<String>,
-    /// Certificates of the authorities to trust
+    /// CA certificates to trust
     #[arg(long, global = true, env = "CRYPTORUN_CA", value_name = "FILE", help_heading = "Client")]
     pub ca: Option<PathBuf>,
-    /// Their revocation lists: a node whose certificate was taken back is not believed
+    /// Revocation lists; nodes with revoked certificates are rejected
     #[arg(
         long,
         global = true,
@@ -36,7 +45,7 @@ pub struct ClientArgs {
         help_heading = "Client"
     )]
     pub crl: Option<PathBuf>,
-    /// My certificate
+    /// Your certificate
     #[arg(
         long,
         global = true,
@@ -45,7 +54,7 @@ pub struct ClientArgs {
         help_heading = "Client"
     )]
     pub cert: Option<PathBuf>,
-    /// My certificate's key
+    /// Your private key
     #[arg(
         long,
         global = true,
@@ -54,7 +63,7 @@ pub struct ClientArgs {
         help_heading = "Client"
     )]
     pub key: Option<PathBuf>,
-    /// How to print results
+    /// Output format
     #[arg(
         long,
         short,
@@ -65,7 +74,7 @@ pub struct ClientArgs {
         help_heading = "Client"
     )]
     pub output: Format,
-    /// Send the change under this idempotency key, as an earlier try did
+    /// Idempotency key of an earlier attempt, to retry a change safely
     #[arg(long, global = true, value_name = "KEY", value_parser = request_key, help_heading = "Client")]
     pub request: Option<String>,
 }
@@ -76,6 +85,7 @@ impl ClientArgs {
         let path = |path: &Option<PathBuf>| path.as_ref().map(|path| path.display().to_string());
         let endpoints = (!self.endpoints.is_empty()).then(|| self.endpoints.join(","));
         let settings = [
+            ("--context", "CRYPTORUN_CONTEXT", self.context.clone()),
             ("--endpoints", "CRYPTORUN_ENDPOINTS", endpoints),
             ("--ca", "CRYPTORUN_CA", path(&self.ca)),
             ("--cert", "CRYPTORUN_CERT", path(&self.cert)),
@@ -98,15 +108,15 @@ fn quoted(word: &str) -> String {
     }
 }
 
-/// How results are printed.
+/// The output format.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
 pub enum Format {
-    /// For people.
+    /// Text for people.
     #[default]
     Table,
-    /// For programs; the shapes of the HTTP API.
+    /// JSON, with the shapes of the HTTP API.
     Json,
-    /// The same as YAML.
+    /// YAML, with the same shapes.
     Yaml,
 }
 
@@ -122,10 +132,10 @@ pub struct ScopeArgs {
 /// [`ScopeArgs`] as typed.
 #[derive(Clone, Debug, Args)]
 struct TypedScope {
-    /// The tier: hot, warm or cold; or the scope, as warm/global
+    /// Tier (hot, warm or cold) or scope, such as warm/global
     #[arg(long, value_parser = TierOrScope::from_str)]
     tier: TierOrScope,
-    /// The group inside it; global unless given
+    /// Group within the tier [default: global]
     #[arg(long)]
     group: Option<String>,
 }
@@ -187,10 +197,10 @@ impl FromStr for TierOrScope {
     }
 }
 
-/// Lets some scopes through.
+/// Filters scopes.
 #[derive(Clone, Debug, Default, Args)]
 pub struct ScopeFilter {
-    /// Only this tier, or this scope, as warm/global
+    /// Only this tier, or this scope, such as warm/global
     #[arg(long, value_parser = TierOrScope::from_str)]
     pub tier: Option<TierOrScope>,
     /// Only this group
@@ -226,7 +236,7 @@ impl ScopeFilter {
         let group = self.group.as_ref().map(|group| format!(" --group {group}"));
         let asked = tier.unwrap_or_default() + &group.unwrap_or_default();
         let known: Vec<String> = scopes.map(ToString::to_string).collect();
-        Err(Failure::usage(format!("no scope fits{asked}; known: {}", known.join(", "))))
+        Err(Failure::usage(format!("no scope matches{asked}; known: {}", known.join(", "))))
     }
 }
 
@@ -238,7 +248,7 @@ pub fn warm_group(text: &str) -> Result<String, String> {
     };
     match tier {
         Tier::Warm => Ok(group.unwrap_or_default()),
-        other => Err(format!("'{text}' is {other}, and this reads the warm tier")),
+        other => Err(format!("'{text}' is in tier {other}, but this command reads the warm tier")),
     }
 }
 
@@ -254,16 +264,16 @@ impl ScopeArgs {
     }
 }
 
-/// Whether to stay until it is over.
+/// Whether to wait for a promotion's end.
 #[derive(Clone, Debug, Default, Args)]
 pub struct WaitArgs {
-    /// Stay until the promotion is over; on a terminal this is the default
+    /// Wait until the promotion has ended; the default on a terminal
     #[arg(long, overrides_with = "no_wait")]
     pub wait: bool,
-    /// Return as soon as the request stands
+    /// Return as soon as the request is committed
     #[arg(long)]
     pub no_wait: bool,
-    /// Stop waiting after this long; the promotion goes on
+    /// Stop waiting after this long; the promotion continues
     #[arg(long, value_name = "SPAN", value_parser = span)]
     pub timeout: Option<Duration>,
 }

@@ -25,22 +25,22 @@ use source::Gap;
 /// Entries that a node hands out at once.
 const PAGE_MAX: u64 = 1000;
 
-/// The verbs.
+/// The subcommands.
 #[derive(Clone, Debug, Subcommand)]
 pub enum Verb {
     /// List entries, oldest first
     List(list::List),
-    /// Follow the hash chain, the cluster's or an export's; exits 1 where it breaks
+    /// Verify the hash chain of the cluster's log or of an export; exits 1 if it is broken
     Verify(verify::Verify),
-    /// Tell one promotion from request to outcome
+    /// Show one promotion from request to outcome
     Report(report::ReportArgs),
-    /// Show everything an identity did or was refused
+    /// Show the actions and refusals of one identity
     Who(who::Who),
-    /// Write a range of the audit into a file that proves itself
+    /// Export a range of the audit log to a verifiable file
     Export(export::Export),
-    /// Prove that an entry is in the audit, to whoever has neither it nor the cluster
+    /// Prove that an entry is in the audit log; the proof can be checked offline
     Prove(prove::Prove),
-    /// Show how far the audit goes, signed by a node: something to keep elsewhere
+    /// Print the signed end of the audit log, to store elsewhere
     Checkpoint,
 }
 
@@ -86,9 +86,8 @@ pub fn offline(verb: Verb, client: &ClientArgs, screen: &mut Screen) -> Ended {
 /// Says what is missing from an answer that should be everything; whether something is.
 fn report_gaps(gaps: &[Gap], screen: &mut Screen) -> bool {
     for gap in gaps {
-        screen.say(format_args!(
-            "gap: {gap} not to be had from the node that was asked; this is not everything"
-        ));
+        screen
+            .say(format_args!("gap: {gap} not available from this node; the output is incomplete"));
     }
     if !gaps.is_empty() {
         screen.say("hint: ask another node: --endpoints HOST:PORT");

@@ -139,7 +139,7 @@ impl Client {
                     Ok(value) => return Ok(value),
                     Err(e) => tried.push(FailedEndpoint {
                         endpoint: endpoint.clone(),
-                        cause: format!("its answer is not what this version reads: {e}"),
+                        cause: format!("cannot decode its response: {e}"),
                     }),
                 },
                 Heard::No(problem) => return Err(Failure::Refused(problem)),
@@ -252,7 +252,7 @@ impl Client {
         }
         Heard::Later(FailedEndpoint {
             endpoint: endpoint.to_owned(),
-            cause: format!("sent on more than {REDIRECTS_MAX} times; the last was {at}"),
+            cause: format!("redirected more than {REDIRECTS_MAX} times, last to {at}"),
         })
     }
 }
@@ -261,8 +261,8 @@ fn unreachable(tried: Vec<FailedEndpoint>) -> Failure {
     Failure::Unreachable {
         tried,
         hint: Some(
-            "nothing was changed, it is safe to try again; one process alone answers: \
-             cryptorun replication status --local"
+            "nothing was changed, and it is safe to retry; to query one node without a quorum: cryptorun \
+             status --local"
                 .to_owned(),
         ),
     }
@@ -276,7 +276,7 @@ fn accepted(reply: &Reply, key: &str) -> Result<Accepted, Failure> {
         key: key.to_owned(),
         tried: vec![FailedEndpoint {
             endpoint: "answer".to_owned(),
-            cause: format!("accepted, but not in a form that this version reads: {e}"),
+            cause: format!("accepted, but the response cannot be decoded: {e}"),
         }],
     })
 }
@@ -302,7 +302,7 @@ fn problem_of(reply: &Reply) -> Problem {
         Problem {
             status: reply.status,
             detail: match text.is_empty() {
-                true => format!("it answered {} and nothing else", reply.status),
+                true => format!("status {} with an empty body", reply.status),
                 false => format!("it answered {}: {text}", reply.status),
             },
             ..Problem::default()

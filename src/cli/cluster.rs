@@ -1,8 +1,9 @@
 //! `cryptorun cluster`: founding the control plane and looking after it.
 
 mod add;
+mod adopt;
 pub(crate) mod backup;
-mod certs;
+pub(crate) mod certs;
 mod init;
 mod nodes;
 mod prefer_leader;
@@ -18,34 +19,36 @@ use crate::Ended;
 use crate::context::{Context, Host};
 use clap::Subcommand;
 
-/// The verbs.
+/// The subcommands.
 #[derive(Clone, Debug, Subcommand)]
 pub enum Verb {
-    /// Found the cluster, once, through any node
+    /// Initialize a new cluster
     Init(init::Init),
-    /// Show members, who leads and how far each has come
+    /// Show the members, the leader and replication progress
     Status(status::Status),
-    /// Hand leadership to another region's node
+    /// Transfer Raft leadership to another region's node
     TransferLeader(transfer_leader::TransferLeader),
-    /// Let a node with an empty disk join: it learns first and votes once it is level
+    /// Add a node with an empty disk; it votes once it has caught up
     Add(add::Add),
-    /// Put another node, with an empty disk, in the place of one that is gone or wiped
+    /// Replace a lost or wiped node with a new one
     Replace(replace::Replace),
-    /// Take a member out for good
+    /// Remove a node permanently
     Remove(remove::Remove),
-    /// Show what each node says of itself, and whether their states agree
+    /// Show each node's version and progress, and whether their states agree
     Nodes(nodes::Nodes),
-    /// Show which certificates and authorities are in use, and who does not trust whom
+    /// Show the certificates and CAs in use, and trust problems
     Certs(certs::Certs),
-    /// Say which regions' nodes shall lead
+    /// Set the regions that are preferred as Raft leader
     PreferLeader(prefer_leader::PreferLeader),
-    /// Write the state down: a backup in a file, or a snapshot on the node's own disk
+    /// Write a backup to a file, or a snapshot to the node's own disk
     Snapshot(backup::Snapshot),
-    /// Make a cluster from a backup, once, through any of its new nodes
+    /// Create a new cluster from a backup
     Restore(restore::Restore),
-    /// Two of three nodes are gone for good: write down what is left, to restore from
+    /// Save the surviving node's state as a backup after a quorum is lost permanently
     Recover(recover::Recover),
-    /// Show how far an upgrade has come, or finish it
+    /// Take over the workers' data after all nodes were lost without a backup
+    Adopt(adopt::Adopt),
+    /// Show the progress of an upgrade, or finalize it
     Upgrade(upgrade::Upgrade),
 }
 
@@ -63,6 +66,7 @@ pub async fn run(verb: Verb, host: &Host, context: &mut Context) -> Ended {
         Verb::Snapshot(args) => backup::run(args, context).await,
         Verb::Restore(args) => restore::run(args, context).await,
         Verb::Recover(args) => recover::run(args, context).await,
+        Verb::Adopt(args) => adopt::run(args, context).await,
         Verb::Upgrade(args) => upgrade::run(args, context).await,
     }
 }

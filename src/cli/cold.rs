@@ -23,25 +23,25 @@ use std::time::Duration;
 /// As long as a worker takes to answer at all.
 const READ_WITHIN: Duration = Duration::from_secs(120);
 
-/// The verbs.
+/// The subcommands.
 #[derive(Clone, Debug, Subcommand)]
 pub enum Verb {
-    /// List the tables of each region; exits 1 where files are missing or histories differ
+    /// List each region's tables; exits 1 if files are missing or histories differ
     #[command(visible_alias = "status")]
     Ls(RegionArgs),
-    /// Read every file to its end and compare the regions; exits 1 where something is not whole
+    /// Read every file and compare the regions; exits 1 on damage or a difference
     Verify(Verify),
-    /// Look for every file now, and bring what is missing from other regions
+    /// Check for missing files now and copy them from other regions
     Backfill(TableArgs),
-    /// Leave files out for good that no region has any more
+    /// Permanently remove files that no region has from their table
     MarkLost(MarkLost),
-    /// Take in trades that you have as CSV or Parquet; each stands in the table once
+    /// Import trades from CSV or Parquet files; each trade is stored once
     Import(Box<import::Import>),
     /// Discard table versions that are newer than a worker's restored state
     Rollback(rollback::Rollback),
 }
 
-/// Which regions.
+/// A region filter.
 #[derive(Clone, Debug, Args)]
 pub struct RegionArgs {
     /// Only this region
@@ -49,12 +49,12 @@ pub struct RegionArgs {
     region: Option<RegionName>,
 }
 
-/// Which tables.
+/// A table filter.
 #[derive(Clone, Debug, Args)]
 pub struct TableArgs {
     #[command(flatten)]
     which: RegionArgs,
-    /// The group whose tables are meant
+    /// Group of the scope
     #[arg(long, default_value = "global")]
     group: String,
 }
@@ -63,20 +63,20 @@ pub struct TableArgs {
 pub struct Verify {
     #[command(flatten)]
     of: TableArgs,
-    /// As the tables stood at this moment
+    /// Verify the tables as of this time
     #[arg(long, value_name = "TIME", value_parser = WallTime::parse)]
     at: Option<WallTime>,
 }
 
 #[derive(Clone, Debug, Args)]
 pub struct MarkLost {
-    /// Which, as `cold ls` names them: date=2026-01-10/….parquet
+    /// Files as `cold ls` prints them, such as date=2026-01-10/….parquet
     #[arg(required = true, value_name = "FILE")]
     files: Vec<String>,
-    /// The group whose tables are meant
+    /// Group of the scope
     #[arg(long, default_value = "global")]
     group: String,
-    /// Do not ask
+    /// Do not ask for confirmation
     #[arg(long, short)]
     yes: bool,
 }
@@ -85,11 +85,12 @@ pub struct MarkLost {
 async fn mark_lost(args: MarkLost, context: &mut Context) -> Ended {
     let count = args.files.len();
     if !args.yes && !context.screen.facts.interactive {
-        let hint = "look at them first: cryptorun cold backfill".to_owned();
-        let text = "giving up files in a script needs --yes".to_owned();
+        let hint = "check them first: cryptorun cold backfill".to_owned();
+        let text = "marking files as lost in a script needs --yes".to_owned();
         return Err(Failure::usage_hint(text, hint));
     }
-    if !args.yes && !context.screen.confirm(&format!("give up the rows of {count} files for good?"))
+    if !args.yes
+        && !context.screen.confirm(&format!("permanently remove the rows of {count} files?"))
     {
         context.screen.say("nothing was changed");
         return Ok(Exit::Done);
@@ -115,7 +116,7 @@ async fn mark_lost(args: MarkLost, context: &mut Context) -> Ended {
                 moment(it.last).into(),
             ]);
         }
-        table.draw(&screen.facts) + "the next version leaves them out\n"
+        table.draw(&screen.facts) + "the next table version omits them\n"
     })?;
     Ok(Exit::Done)
 }
@@ -225,7 +226,7 @@ fn draw(tables: &[ColdTable], differ: &[String]) -> Table {
             0 => missing,
             files => {
                 let left = it.copying_bytes as f64 / 1e6;
-                format!("{missing}; {files} on their way, {left:.1} MB left")
+                format!("{missing}; {files} being copied, {left:.1} MB left")
             }
         };
         let head = match differ.contains(&name) {

@@ -9,7 +9,7 @@ use clap_complete::Shell;
 
 #[derive(Clone, Debug, Args)]
 pub struct Completions {
-    /// Which shell
+    /// Shell to generate the script for
     #[arg(value_enum)]
     shell: Shell,
 }

@@ -11,10 +11,10 @@ use cryptorun_core::scope::ScopeId;
 use cryptorun_core::wire::{ScopeStatus, SessionStatus, Status};
 use serde::Serialize;
 
-/// The verbs.
+/// The subcommands.
 #[derive(Clone, Debug, Subcommand)]
 pub enum Verb {
-    /// List every copy of data that may not leave a region; exits 1 where one is elsewhere
+    /// List every copy of resident data; exits 1 if one is outside its region
     Residency,
 }
 
@@ -38,7 +38,7 @@ pub async fn run(verb: Verb, context: &mut Context) -> Ended {
         status.scopes.iter().flat_map(|scope| copies(scope, &sessions)).collect();
     context.show(&copies, |copies, screen| {
         if copies.is_empty() {
-            return "no scope has data that may not leave a region\n".to_owned();
+            return "no scope has a residency\n".to_owned();
         }
         let mut table = Table::default();
         for title in ["SCOPE", "MAY BE IN", "IS IN", "WORKER", ""] {

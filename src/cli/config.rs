@@ -22,22 +22,22 @@ use cryptorun_platform::settings::SettingsError;
 use std::error::Error;
 use std::path::Path;
 
-/// The verbs.
+/// The subcommands.
 #[derive(Clone, Debug, Subcommand)]
 pub enum Verb {
-    /// Check node.yaml, worker.yaml, cluster.yaml or data_sources.yaml; names every problem
+    /// Check settings files, each by itself and against each other
     Check(check::Check),
-    /// What the cluster agreed on, as a file to edit
+    /// Print the replicated configuration as an editable file
     Show,
-    /// What a file would change; exit 1 where it would
+    /// Compare a file with the replicated configuration; exits 1 if they differ
     Diff(diff::Diff),
-    /// Ask for what a file changes
+    /// Request the changes in a file
     Apply(apply::Apply),
-    /// Who changed what, newest first
+    /// List configuration changes, newest first
     History,
-    /// Ask for a change to be taken back
+    /// Request that a change be reverted
     Revert(revert::Revert),
-    /// What follows when a scope's holder is gone, and when
+    /// Show the timeline that follows the loss of a scope's holder
     Explain(explain::Explain),
 }
 
@@ -71,10 +71,10 @@ async fn edits(file: &Path, host: &Host, context: &Context) -> Result<Vec<Edit>,
         let lines = fixed.iter().map(|line| format!("\n  {line}")).collect::<String>();
         Failure::usage_hint(
             format!(
-                "{} asks for what cannot change while the cluster lives{lines}",
+                "{} changes settings that are fixed for the life of the cluster{lines}",
                 file.display()
             ),
-            "begin with a copy of: cryptorun config show",
+            "start from a copy of: cryptorun config show",
         )
     })?;
     if config.hidden().is_none() {
@@ -102,8 +102,8 @@ async fn ask(
         let people = fetch(context).await?.people_for_rules();
         context.show(&edits, |edits, _| {
             format!(
-                "dry run: nothing was changed\n{}needs {people} people, you are one\n\
-                 to do it:  {again} --execute --reason \"…\"\n",
+                "dry run: nothing was changed\n{}needs {people} approvals, including yours\nto do it:  \
+                 {again} --execute --reason \"…\"\n",
                 lines(edits)
             )
         })?;

@@ -2,12 +2,14 @@
 
 use crate::args::Format;
 use crate::client::Client;
+use crate::doctor::Finding;
 use crate::failure::Failure;
 use crate::screen::Screen;
 use cryptorun_core::config::ClusterConfig;
 use cryptorun_core::config::sources::SourceKey;
 use cryptorun_core::wire::{Simulation, SimulationRequest};
 use cryptorun_platform::settings::SettingsError;
+use futures_util::future::LocalBoxFuture;
 use serde::Serialize;
 use std::path::{Path, PathBuf};
 
@@ -21,6 +23,16 @@ pub trait Checker: Send + Sync {
     /// another one says.
     fn compare(&self, _files: &[PathBuf]) -> Vec<(PathBuf, String)> {
         Vec::new()
+    }
+
+    /// Checks valid files against each other and against their certificates. A finding's subject is a path.
+    fn cross_check(&self, _files: &[PathBuf]) -> Vec<Finding> {
+        Vec::new()
+    }
+
+    /// Checks the processes that these files describe on this machine; without paths, the installed ones.
+    fn inspect_host<'a>(&'a self, _paths: &'a [PathBuf]) -> LocalBoxFuture<'a, Vec<Finding>> {
+        Box::pin(async { Vec::new() })
     }
 
     /// What each key of a `data_sources.yaml` does in a cluster.
@@ -79,7 +91,7 @@ impl Context {
     pub fn reason(&mut self, given: Option<String>) -> Option<String> {
         given
             .filter(|reason| !reason.trim().is_empty())
-            .or_else(|| self.screen.ask("why? (none: marked as none given)"))
+            .or_else(|| self.screen.ask("reason (optional):"))
     }
 }
 

@@ -9,18 +9,18 @@ use crate::context::Context;
 use clap::{Args, Subcommand};
 use cryptorun_core::region::RegionName;
 
-/// The verbs.
+/// The subcommands.
 #[derive(Clone, Debug, Subcommand)]
 pub enum Verb {
-    /// Show which trades each region and tier holds; exits 1 on a hole or where nothing is known
+    /// Show which trades each region and tier holds; exits 1 on a hole or unknown coverage
     Coverage(coverage::Coverage),
-    /// Show the latest validation results of every copy; exits 1 where a check fails
+    /// Show the latest validation results of every copy; exits 1 if a check fails
     Checks(RegionArgs),
-    /// List trades for which two regions had different values, and which value counts
+    /// List trades for which two regions had different values, and the value that was kept
     Conflicts(RegionArgs),
 }
 
-/// Which regions.
+/// A region filter.
 #[derive(Clone, Debug, Args)]
 pub struct RegionArgs {
     /// Only this region

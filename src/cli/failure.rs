@@ -39,7 +39,7 @@ pub enum Failure {
         hint: Option<String>,
     },
     /// It was sent, and whether it took effect could not be learnt.
-    #[error("outcome unknown: request {key} was sent and no answer came back")]
+    #[error("outcome unknown: request {key} was sent and no response arrived")]
     Unknown {
         /// The idempotency key it carried.
         key: String,
@@ -55,7 +55,7 @@ pub enum Failure {
         hint: Option<String>,
     },
     /// Whoever read the output has stopped reading.
-    #[error("nobody reads the output any more")]
+    #[error("the output was closed")]
     BrokenPipe,
     /// The output cannot be written.
     #[error("cannot write the output")]
@@ -110,8 +110,8 @@ impl Failure {
             Self::Unknown { key, tried } => {
                 list(&mut text, tried);
                 hint = Some(format!(
-                    "it may have taken effect; look with: cryptorun replication history\n\
-                     \x20     the same line with --request {key} takes effect at most once"
+                    "it may have taken effect; check with: cryptorun replication history\n\x20     the \
+                     same command with --request {key} takes effect at most once"
                 ));
             }
             Self::Output(cause) => text.push_str(&format!("  {cause}\n")),

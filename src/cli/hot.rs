@@ -11,20 +11,20 @@ use crate::Ended;
 use crate::context::Context;
 use clap::Subcommand;
 
-/// The verbs.
+/// The subcommands.
 #[derive(Clone, Debug, Subcommand)]
 pub enum Verb {
-    /// Print a symbol's latest trades, with how each came to that region
+    /// Print a symbol's latest trades and how each reached the region
     Tail(tail::Tail),
-    /// Show what each symbol is bid and asked now
+    /// Show the current best bid and ask of each symbol
     Quotes(quotes::Quotes),
     /// Show the state of each venue's connections, and pairs that are set aside
     Feeds(feeds::Feeds),
-    /// List what venues trade now, to choose what to follow
+    /// List the pairs that each venue trades
     Pairs(pairs::Pairs),
-    /// Show how far each region's trades are complete; exits 1 where some are missing
+    /// Show gaps in each region's live trades; exits 1 if there are any
     Gaps(gaps::Gaps),
-    /// Compare a region's trades on the disk with every other's, and fill what either lacks
+    /// Compare a region's stored trades with the other regions' and fill the gaps on both sides
     Reconcile(reconcile::Reconcile),
 }
 

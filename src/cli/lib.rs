@@ -31,8 +31,10 @@ mod completions;
 mod compliance;
 mod config;
 pub mod context;
+pub mod contexts;
 mod data;
 pub mod decoders;
+pub mod doctor;
 pub mod exit;
 pub mod failure;
 mod hot;
@@ -93,6 +95,14 @@ async fn dispatch(verb: Verb, host: &Host, mut screen: Screen, connect: Connect<
             let ended = completions::run(&args, host, &mut screen);
             return told(ended, &mut screen);
         }
+        Verb::Context(Family { verb, client }) => {
+            let ended = contexts::run(verb, &client, &mut screen);
+            return told(ended, &mut screen);
+        }
+        Verb::Doctor(args) => return doctor::run(args, host, screen, connect).await,
+        Verb::Status { client, args } => {
+            (client, Remote::Replication(replication::Verb::Status(args)))
+        }
         Verb::Replication(family) if family.verb.offline().is_some() => {
             let ended = family.verb.offline().map_or(Ok(Exit::Done), |args| {
                 replication::simulate::offline(args, host, family.client.output, &mut screen)
@@ -100,7 +110,8 @@ async fn dispatch(verb: Verb, host: &Host, mut screen: Screen, connect: Connect<
             return told(ended, &mut screen);
         }
         Verb::Audit(family) if family.verb.is_offline() => {
-            let ended = audit::offline(family.verb, &family.client, &mut screen);
+            let ended = contexts::resolve(&family.client)
+                .and_then(|client| audit::offline(family.verb, &client, &mut screen));
             return told(ended, &mut screen);
         }
         Verb::Replication(family) => (family.client, Remote::Replication(family.verb)),
@@ -126,8 +137,8 @@ async fn dispatch(verb: Verb, host: &Host, mut screen: Screen, connect: Connect<
         Err(failure) => told(Err(failure), &mut screen),
         Ok(way) => {
             screen.track_committed(way.changed());
-            let mut context =
-                Context { client: way, screen, format: client.output, ca: client.ca.clone() };
+            let ca = contexts::resolve(&client).ok().and_then(|resolved| resolved.ca);
+            let mut context = Context { client: way, screen, format: client.output, ca };
             let ended = verb.run(host, &mut context).await;
             told(ended, &mut context.screen)
         }

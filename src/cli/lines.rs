@@ -106,8 +106,8 @@ fn is_free(path: &Path) -> Result<(), Failure> {
     match path.symlink_metadata() {
         Err(_) => Ok(()), // Whatever else is wrong with it shows when it is opened.
         Ok(_) => Err(Failure::usage_hint(
-            format!("{} is there already", path.display()),
-            "a file never takes another's place: choose another name",
+            format!("{} already exists", path.display()),
+            "choose another name; files are never overwritten",
         )),
     }
 }

@@ -7,18 +7,18 @@ use crate::render::notify as render;
 use clap::{Args, Subcommand};
 use cryptorun_core::wire::{DriverTried, NotifyStatus, NotifyTestRequest};
 
-/// The verbs.
+/// The subcommands.
 #[derive(Clone, Debug, Subcommand)]
 pub enum Verb {
-    /// List the drivers, what nobody has taken yet and what was notified lately
+    /// List the drivers, undelivered notifications and recent deliveries
     List,
-    /// Notify through every driver, and say how each did
+    /// Send a test notification through every driver
     Test(Test),
 }
 
 #[derive(Clone, Debug, Args)]
 pub struct Test {
-    /// Only this one
+    /// Only this driver
     #[arg(long, value_name = "NAME")]
     driver: Option<String>,
 }

@@ -16,14 +16,14 @@ use cryptorun_core::wire::{
 };
 use std::time::{Duration, Instant};
 
-/// The verbs.
+/// The subcommands.
 #[derive(Clone, Debug, Subcommand)]
 pub enum Verb {
-    /// Say what taking forks back in would change; nothing is changed
+    /// Show what merging the forks would change
     Plan(Plan),
-    /// Take them back in: what leads gains the trades that it lacks
+    /// Merge the forks: the current data gains the trades that it lacks
     Apply(Apply),
-    /// Tell what came of it the last time, for each scope
+    /// Show the result of each scope's last merge
     Report,
 }
 
@@ -37,16 +37,16 @@ pub struct Plan {
 pub struct Apply {
     #[command(flatten)]
     scope: ScopeArgs,
-    /// The forks that were looked at, as `plan` names them
+    /// Hash of the forks, from `reconcile plan`
     #[arg(long, value_name = "DIGITS")]
     forks: Option<String>,
-    /// Do not ask: whatever forks there are
+    /// Merge all current forks without confirmation
     #[arg(long, short, conflicts_with = "forks")]
     yes: bool,
-    /// Why
+    /// Reason, for the audit log
     #[arg(long, value_name = "TEXT")]
     reason: Option<String>,
-    /// Stop waiting after this long; it goes on
+    /// Stop waiting after this long; the merge continues
     #[arg(long, value_name = "SPAN", default_value = "2m", value_parser = crate::args::span)]
     timeout: Duration,
 }
@@ -88,20 +88,20 @@ async fn apply(args: Apply, context: &mut Context) -> Ended {
         Some(named) => {
             return Err(Failure::usage_hint(
                 format!("the forks are {}, not '{named}'", plan.digest.short()),
-                format!("look at them: cryptorun reconcile plan --tier {}", scope.tier),
+                format!("review them: cryptorun reconcile plan --tier {}", scope.tier),
             ));
         }
         None if args.yes => {}
         None if !context.screen.facts.interactive => {
             return Err(Failure::usage_hint(
-                "a script says which forks it looked at: --forks DIGITS, or --yes",
-                format!("they are named by: cryptorun reconcile plan --tier {}", scope.tier),
+                "a script must name the forks that it reviewed with --forks DIGITS, or pass --yes",
+                format!("their hash is printed by: cryptorun reconcile plan --tier {}", scope.tier),
             ));
         }
         None => {
             let text = told(&plan, &context.screen.facts);
             context.screen.say(text.trim_end());
-            if !context.screen.confirm("take them in?") {
+            if !context.screen.confirm("merge them?") {
                 context.screen.say("nothing was changed");
                 return Ok(Exit::Pending);
             }
@@ -117,7 +117,7 @@ async fn apply(args: Apply, context: &mut Context) -> Ended {
         let all: Vec<Reconciliation> = context.client.get("/v1/reconciliations").await?;
         let own = |it: &Reconciliation| it.scope == scope.id() && it.order.id >= accepted.index;
         let Some(known) = all.into_iter().find(|it| own(it)) else {
-            return Err(Failure::usage("it is not there any more: the cluster was restored"));
+            return Err(Failure::usage("the request no longer exists: the cluster was restored"));
         };
         if let Some((end, _)) = &known.ended {
             let exit = match end {
@@ -128,7 +128,7 @@ async fn apply(args: Apply, context: &mut Context) -> Ended {
             return Ok(exit);
         }
         if begun.elapsed() >= args.timeout {
-            context.screen.say("the holder has not said so far; see: cryptorun reconcile report");
+            context.screen.say("the holder has not reported yet; see: cryptorun reconcile report");
             return Ok(Exit::Pending);
         }
         tokio::time::sleep(LOOK).await;
@@ -138,7 +138,7 @@ async fn apply(args: Apply, context: &mut Context) -> Ended {
 async fn report(context: &mut Context) -> Ended {
     let all: Vec<Reconciliation> = context.client.get("/v1/reconciliations").await?;
     context.show(&all, |all, _| match all.is_empty() {
-        true => "no forks were taken back in so far\n".to_owned(),
+        true => "no forks have been merged yet\n".to_owned(),
         false => all.iter().map(line).collect(),
     })?;
     Ok(Exit::Done)
@@ -148,9 +148,7 @@ fn line(known: &Reconciliation) -> String {
     let Reconciliation { scope, by, reason, at, ended, .. } = known;
     let end = match ended {
         Some((end @ End::Settled { fates, .. }, _)) if fates.quarantined > 0 => {
-            format!(
-                "{end}\n  what is quarantined is kept and left to people: cryptorun reviews list"
-            )
+            format!("{end}\n  quarantined rows are kept for review: cryptorun reviews list")
         }
         Some((end, _)) => end.to_string(),
         None => "waits for the scope's holder".to_owned(),
@@ -162,12 +160,12 @@ fn told(plan: &ReconciliationPlan, facts: &TerminalInfo) -> String {
     let mut text = String::new();
     if !plan.unheard.is_empty() {
         text.push_str(&format!(
-            "NOT HEARD: {}: what they keep is not in this\n",
+            "NO RESPONSE from {}: their forks are not included\n",
             list(&plan.unheard)
         ));
     }
     if plan.forks.is_empty() {
-        return text + "nothing was cut off\n";
+        return text + "there are no forks\n";
     }
     text.push_str(&format!(
         "forks {}: {} in {}, compared with {} at record {}\n",
@@ -179,7 +177,9 @@ fn told(plan: &ReconciliationPlan, facts: &TerminalInfo) -> String {
     ));
     text.push_str(&format!("{}; {} trades that are missing\n", plan.fates, plan.trades));
     if plan.fates.quarantined > 0 {
-        text.push_str("the venue's history is asked about what is quarantined when it is done\n");
+        text.push_str(
+            "quarantined rows are checked against the venue's history during the merge\n",
+        );
     }
     if !plan.rows.is_empty() {
         let mut table = Table::default();

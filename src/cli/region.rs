@@ -1,6 +1,7 @@
 //! `cryptorun region`: a region out of use for a while, and back.
 
 mod drain;
+mod failover;
 mod restore;
 
 use crate::Ended;
@@ -12,17 +13,20 @@ use cryptorun_core::region::RegionName;
 use cryptorun_core::wire::DrainStatus;
 use std::time::Duration;
 
-/// The verbs.
+/// The subcommands.
 #[derive(Clone, Debug, Subcommand)]
 pub enum Verb {
-    /// Move everything that may move out of a region, and wake nobody about it for a while
+    /// Request or approve the failover of all scopes of a lost region
+    Failover(failover::Failover),
+    /// Move all movable scopes out of a region and silence its alerts for a while
     Drain(drain::Drain),
-    /// Take a drained region back into use: what had left it comes back
+    /// End a drain and move the region's scopes back
     Restore(restore::Restore),
 }
 
 pub async fn run(verb: Verb, context: &mut Context) -> Ended {
     match verb {
+        Verb::Failover(args) => failover::run(args, context).await,
         Verb::Drain(args) => drain::run(args, context).await,
         Verb::Restore(args) => restore::run(args, context).await,
     }

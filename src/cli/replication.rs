@@ -17,7 +17,7 @@ mod resume;
 mod review;
 pub mod rules;
 pub(crate) mod simulate;
-mod status;
+pub(crate) mod status;
 mod switchover;
 mod watch;
 
@@ -25,42 +25,42 @@ use crate::Ended;
 use crate::context::{Context, Host};
 use clap::Subcommand;
 
-/// The verbs.
+/// The subcommands.
 #[derive(Clone, Debug, Subcommand)]
 pub enum Verb {
-    /// Show who writes what, how old each copy is, and what I must do
+    /// Show the holder of each scope, the age of each copy, and what to do next
     Status(status::Status),
-    /// Replay recorded reports: what would have been decided in a window of the past
+    /// Replay recorded reports and show the decisions for a past time window
     Simulate(simulate::Simulate),
-    /// Move a scope in the way its state calls for; says which kind that is
+    /// Move a scope by switchover, failover or emergency promotion, as its state requires
     Failover(failover::Failover),
-    /// Move a scope whose primary answers, losing nothing
+    /// Move a scope from a healthy primary without loss
     Switchover(switchover::Switchover),
-    /// Move a scope whose primary is gone and whose gap is large, old or unknown
+    /// Move a scope from a lost primary when the possible loss is large, old or unknown
     Emergency(emergency::Emergency),
-    /// Stand behind a promotion or a rule change; without an id, list what waits for me
+    /// Approve a promotion or a rule change; without an id, list pending approvals
     Approve(approve::Approve),
-    /// Say no to a promotion or a rule change
+    /// Deny a promotion or a rule change
     Deny(deny::Deny),
-    /// Withdraw a promotion or a rule change that I asked for or approved
+    /// Cancel a promotion or a rule change that you requested or approved
     Cancel(cancel::Cancel),
-    /// Look at what one person moved alone
+    /// Review a break-glass promotion
     Review(review::Review),
-    /// List promotions, or show one or a rule change whole
+    /// List promotions, or show one promotion or rule change in detail
     History(history::History),
-    /// Say why a scope can or cannot move, and what would change that
+    /// Explain why a scope can or cannot move, and what would allow it
     Explain(explain::Explain),
-    /// Write a stretch of recorded time into a folder, to replay it without the cluster
+    /// Export a recorded time window to a folder, for offline replay
     Incident(incident::Incident),
-    /// Say why a scope that was not well did not move, from what was recorded
+    /// Explain from the recorded history why an unhealthy scope did not move
     Refusals(refusals::Refusals),
-    /// Keep the controller's hands off a scope for a while
+    /// Pause automatic failover of a scope
     Pause(pause::Pause),
     /// End a pause
     Resume(resume::Resume),
-    /// Follow changes of leases as they happen
+    /// Stream lease changes
     Watch(watch::Watch),
-    /// Look at records that were cut off and kept
+    /// Inspect records that diverged during a failover
     #[command(subcommand)]
     Forks(forks::Forks),
 }
@@ -109,7 +109,7 @@ pub(crate) fn reason_needed(
         .ok_or_else(|| {
             crate::failure::Failure::usage_hint(
                 format!("{what} needs a reason"),
-                "say why with --reason \"…\"",
+                "give a reason with --reason \"…\"",
             )
         })
 }

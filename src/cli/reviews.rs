@@ -10,34 +10,34 @@ use clap::{Args, Subcommand};
 use cryptorun_core::record::Review;
 use cryptorun_core::wire::{Accepted, WordRequest};
 
-/// The verbs.
+/// The subcommands.
 #[derive(Clone, Debug, Subcommand)]
 pub enum Verb {
-    /// List what was cut off when a scope moved, newest first
+    /// List reviews of diverged writes, newest first
     List(List),
-    /// Say that you look at it, so that nobody else need
+    /// Assign a review to yourself
     Claim(Claim),
-    /// Say what came of looking at it
+    /// Record the decision of a review
     Decide(Decide),
 }
 
 #[derive(Clone, Debug, Args)]
 pub struct List {
-    /// Only this one
+    /// Only this review
     id: Option<u64>,
 }
 
 #[derive(Clone, Debug, Args)]
 pub struct Claim {
-    /// Which, by its number
+    /// Number of the review
     id: u64,
 }
 
 #[derive(Clone, Debug, Args)]
 pub struct Decide {
-    /// Which, by its number
+    /// Number of the review
     id: u64,
-    /// What was decided, in a sentence for the audit
+    /// Decision, for the audit log
     #[arg(long, value_name = "TEXT")]
     reason: String,
 }
@@ -67,9 +67,10 @@ fn told(review: &Review) -> String {
     let Review { id, scope, what, at, claimed, decided } = review;
     let next = match (decided, claimed) {
         (Some((who, decision, at)), _) => format!("{who}, {}: {decision}", moment(at.wall)),
-        (None, Some((who, since))) => format!("{who} looks at it since {}", moment(since.wall)),
+        (None, Some((who, since))) => format!("claimed by {who} since {}", moment(since.wall)),
         (None, None) => format!(
-            "look:    cryptorun reconcile plan --tier {} --group {}\n  decide:  cryptorun reviews decide {id} --reason \"…\"",
+            "inspect: cryptorun reconcile plan --tier {} --group {}\n  decide:  cryptorun reviews decide \
+             {id} --reason \"…\"",
             scope.tier, scope.group
         ),
     };

@@ -15,7 +15,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 /// Verbs that take the client's settings behind their family's name.
-const FAMILIES: [&str; 11] = [
+const FAMILIES: [&str; 13] = [
+    "data",
+    "status",
     "replication",
     "audit",
     "cluster",
@@ -141,7 +143,7 @@ impl Screen {
         // A command that failed here would be typed again, and the change stands.
         if let Err(failure) = written {
             self.astray |= !matches!(failure, Failure::BrokenPipe);
-            self.say(format_args!("{failure}; this was done:\n{}", text.trim_end()));
+            self.say(format_args!("{failure}; the change was made:\n{}", text.trim_end()));
         }
         Ok(())
     }

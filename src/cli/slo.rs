@@ -27,7 +27,7 @@ const READS_MIN: u64 = 100;
 pub struct Slo {
     #[command(flatten)]
     pub client: ClientArgs,
-    /// Exit 1 where one is past its warning, or a region does not answer
+    /// Exit 1 if an objective is past its warning level or a region does not respond
     #[arg(long)]
     check: bool,
 }

@@ -6,37 +6,50 @@ use clap::{Args, Subcommand};
 /// What an operator can ask the cluster; the program's other processes stand beside these.
 #[derive(Clone, Debug, Subcommand)]
 pub enum Verb {
-    /// Look at, ask for, approve and follow changes of authority
+    /// Show the holder of each scope, the age of each copy, and what to do next
+    Status {
+        /// The filters.
+        #[command(flatten)]
+        args: crate::replication::status::Status,
+        /// The client's settings.
+        #[command(flatten)]
+        client: ClientArgs,
+    },
+    /// Check settings, certificates, ports, clocks, disks, peers and venues
+    Doctor(crate::doctor::Doctor),
+    /// Request, approve and follow changes of a scope's holder
     Replication(Family<crate::replication::Verb>),
-    /// Read, report, export and prove the audit
-    Audit(Family<crate::audit::Verb>),
-    /// Found and look after the control plane
-    Cluster(Family<crate::cluster::Verb>),
-    /// Take a region out of use for a while, and back
+    /// Fail over, drain or restore a whole region
     Region(Family<crate::region::Verb>),
-    /// Take back in what was cut off when a scope moved
-    Reconcile(Family<crate::reconcile::Verb>),
-    /// What was cut off when a scope moved, and what people say of it
-    Reviews(Family<crate::reviews::Verb>),
-    /// Read live trades, as each region has them
+    /// Initialize and manage the cluster
+    Cluster(Family<crate::cluster::Verb>),
+    /// Check settings files, and show or change the replicated configuration
+    Config(Family<crate::config::Verb>),
+    /// Read live trades and quotes
     Hot(Family<crate::hot::Verb>),
-    /// Read warm data
+    /// Read candles
     Warm(Family<crate::warm::Verb>),
-    /// History as tables: what each region has, and whether it is whole
+    /// Inspect, verify and import history tables
     Cold(Family<crate::cold::Verb>),
     /// Check that the data of every region is complete and valid
     Data(Family<crate::data::Verb>),
-    /// Answer what an auditor asks
+    /// Merge writes that diverged during a failover
+    Reconcile(Family<crate::reconcile::Verb>),
+    /// List and decide reviews of diverged writes
+    Reviews(Family<crate::reviews::Verb>),
+    /// Read, export and verify the audit log
+    Audit(Family<crate::audit::Verb>),
+    /// Produce compliance reports
     Compliance(Family<crate::compliance::Verb>),
-    /// Whom the cluster notifies, and trying it
+    /// List and test notification targets
     Notify(Family<crate::notify::Verb>),
-    /// What the cluster agreed on, and changing it; checks files, too
-    Config(Family<crate::config::Verb>),
-    /// Show the service levels: what each is now, and where that is worst
+    /// Show each service level objective and its current value
     Slo(crate::slo::Slo),
-    /// Show who I am to the cluster and what waits for me
+    /// Show your identity, roles and pending approvals
     Whoami(ClientArgs),
-    /// Print a completion script for a shell
+    /// Manage named sets of endpoints and certificates
+    Context(Family<crate::contexts::Verb>),
+    /// Print a shell completion script
     Completions(crate::completions::Completions),
 }
 

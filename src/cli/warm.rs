@@ -12,12 +12,12 @@ use cryptorun_core::region::RegionName;
 use cryptorun_core::scope::ScopeId;
 use cryptorun_core::wire::{SessionStatus, Status};
 
-/// The verbs.
+/// The subcommands.
 #[derive(Clone, Debug, Subcommand)]
 pub enum Verb {
-    /// Read candles from a region, with position, staleness and authority
+    /// Read candles, with the copy's position, staleness and authority
     Get(get::Get),
-    /// Compare every region's copy at the same position; exits 1 where they differ
+    /// Compare every region's copy at the same position; exits 1 if they differ
     Digest(digest::Digest),
 }
 
@@ -54,7 +54,7 @@ pub(crate) async fn worker(
     let found = sessions.iter().filter(|s| !s.barred).filter(fits).min_by_key(|s| s.renewed);
     let found = found.map(|s| s.addresses.api.clone()).ok_or_else(|| Failure::Check {
         message: match &region {
-            Some(region) => format!("no worker of {region} that keeps {scope} has a session"),
+            Some(region) => format!("no worker in {region} with a session serves {scope}"),
             None => format!("nobody holds {scope}"),
         },
         hint: Some(

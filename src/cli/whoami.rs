@@ -26,7 +26,7 @@ fn text(me: &WhoAmI) -> String {
     let mut waiting: Vec<String> = me.waiting.iter().map(ToString::to_string).collect();
     waiting.extend(me.rules.iter().map(ToString::to_string));
     match waiting.is_empty() {
-        true => text.push_str("nothing waits for you\n"),
+        true => text.push_str("no approval is pending for you\n"),
         false => text.push_str(&format!(
             "waiting for you: {} · cryptorun replication approve\n",
             list(&waiting)

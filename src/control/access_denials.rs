@@ -60,7 +60,7 @@ impl AccessDenialLog {
         let mut why = why.to_owned();
         if over(recent) {
             if recent.left_out > 0 {
-                why = format!("{why}; {} before it were not written down", recent.left_out);
+                why = format!("{why}; {} earlier denials were not recorded", recent.left_out);
             }
             *recent = begun();
         }
@@ -111,7 +111,7 @@ pub async fn run(api: Api) {
         // Said twice where the outcome was unknown, it is audited once.
         while let Err(error) = api.propose(me.clone(), None, command.clone()).await {
             if !error.may_pass() {
-                tracing::warn!(%error, "a refusal could not be told to the log");
+                tracing::warn!(%error, "cannot audit an access denial");
                 break;
             }
             tokio::time::sleep(RETRY).await;

@@ -18,6 +18,7 @@ mod nodes;
 mod notify;
 mod promotions;
 mod read;
+mod region_failover;
 mod reviews;
 mod rules;
 mod sessions;
@@ -35,6 +36,7 @@ pub use submit::Submitted;
 use crate::access_denials::AccessDenialLog;
 use crate::caller::Caller;
 use crate::drivers::NotificationSender;
+use crate::expiries::Expiries;
 use crate::history::History;
 use crate::log::{Log, read_machine};
 use crate::peer_directory::PeerDirectory;
@@ -63,6 +65,7 @@ struct Inner {
     /// When other nodes' probes last came in, by number.
     heard: Mutex<BTreeMap<u64, BootTime>>,
     access_denials: AccessDenialLog,
+    expiries: Expiries,
 }
 
 /// See [`Api::new`]. Plain data.
@@ -110,6 +113,7 @@ impl Api {
             decided: CandidateCache::default(),
             heard: Mutex::default(),
             access_denials: AccessDenialLog::default(),
+            expiries: Expiries::default(),
         }))
     }
 
@@ -129,6 +133,10 @@ impl Api {
 
     pub(crate) fn decided(&self) -> &CandidateCache {
         &self.0.decided
+    }
+
+    pub(crate) fn expiries(&self) -> &Expiries {
+        &self.0.expiries
     }
 
     pub(crate) fn access_denials(&self) -> &AccessDenialLog {

@@ -34,9 +34,9 @@ pub async fn run(api: Api, program: Vec<String>) {
         let set = command::run(&program, &variables, why.clone());
         match tokio::time::timeout(SET_WITHIN, set).await {
             Ok(Ok(())) => tracing::warn!(%why, "set_clock was run"),
-            Ok(Err(error)) => tracing::error!(%why, %error, "set_clock did not set the clock"),
+            Ok(Err(error)) => tracing::error!(%why, %error, "set_clock failed"),
             Err(_) => {
-                tracing::error!(%why, "set_clock was stopped: not done within {SET_WITHIN:?}")
+                tracing::error!(%why, "set_clock timed out after {SET_WITHIN:?}")
             }
         }
     }

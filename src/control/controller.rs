@@ -47,7 +47,7 @@ pub async fn control(log: Arc<dyn Log>, platform: Platform) {
             Err(Over::Deposed) => {}
             Ok(never) => match never {},
         }
-        tracing::info!(node = log.node(), "not leading any more");
+        tracing::info!(node = log.node(), "no longer the leader");
         tokio::time::sleep(STEP_BACK).await;
     }
 }

@@ -105,7 +105,7 @@ impl Drivers {
         match !climbs && self.programs.iter().any(|allowed| program.starts_with(allowed)) {
             true => Ok(()),
             false => Err(format!(
-                "this node may not run {}: name it, or its folder, under programs in node.yaml",
+                "this node may not run {}: add it or its folder to `programs` in node.yaml",
                 program.display()
             )),
         }
@@ -204,8 +204,7 @@ pub fn shown(way: &Way) -> String {
 /// # Errors
 /// Why not.
 pub fn check_place(url: &str) -> Result<(), String> {
-    let wrong =
-        || Err("must begin with http://, https:// or file:// and lead somewhere".to_owned());
+    let wrong = || Err("must be an http://, https:// or file:// URL".to_owned());
     match url.strip_prefix(FILE_SCHEME) {
         Some(path) if Path::new(path).is_absolute() => Ok(()),
         None if url.starts_with("http") && Endpoint::of(url).is_ok() => Ok(()),

@@ -247,7 +247,7 @@ struct Head<'a> {
 impl Propose {
     pub(crate) fn encode(&self) -> Result<Bytes, ApiError> {
         let unwritten =
-            |why: String| ApiError::Internal { why: format!("cannot write a message: {why}") };
+            |why: String| ApiError::Internal { why: format!("cannot encode a message: {why}") };
         let head =
             Head { actor: Cow::Borrowed(&self.actor), request: Cow::Borrowed(&self.request) };
         let head = serde_json::to_vec(&head).map_err(|e| unwritten(e.to_string()))?;
@@ -258,7 +258,7 @@ impl Propose {
 
     /// What stands behind the version byte.
     fn decode(bytes: &[u8]) -> Result<Self, String> {
-        let short = || "a proposal that is cut short".to_owned();
+        let short = || "a truncated proposal".to_owned();
         let (length, rest) = bytes.split_first_chunk().ok_or_else(short)?;
         let length = usize::try_from(u32::from_le_bytes(*length)).unwrap_or(usize::MAX);
         let (head, command) = rest.split_at_checked(length).ok_or_else(short)?;
@@ -317,7 +317,7 @@ async fn send(log: &dyn Log, to: u64, body: Bytes, ttl: Duration) -> Result<Repl
         Err(CallError::TimedOut) => Err(ApiError::OutcomeUnknown),
         // Wiped or replaced, or this node was: whoever turns it away does not lead it.
         Err(CallError::Refused(why)) => {
-            tracing::warn!(to, why, "a node that should lead turns this one away");
+            tracing::warn!(to, why, "the leader rejected this node");
             Err(ApiError::NoLeader)
         }
     }
@@ -326,7 +326,7 @@ async fn send(log: &dyn Log, to: u64, body: Bytes, ttl: Duration) -> Result<Repl
 fn encode<T: Serialize>(message: &T) -> Result<Bytes, ApiError> {
     let mut bytes = vec![VERSION];
     serde_json::to_writer(&mut bytes, message)
-        .map_err(|e| ApiError::Internal { why: format!("cannot write a message: {e}") })?;
+        .map_err(|e| ApiError::Internal { why: format!("cannot encode a message: {e}") })?;
     Ok(bytes.into())
 }
 
@@ -599,7 +599,7 @@ impl PeerHandler {
         let region =
             self.0.read_machine(|machine, _| machine.cluster()?.config.region_of(from).cloned());
         if reports.iter().any(|report| Some(&report.region) != region.as_ref()) {
-            let why = format!("node {from} may report for its own region alone");
+            let why = format!("node {from} may report only for its own region");
             return Reply::Failed(ForwardError::Refused { why });
         }
         let at = self.0.parts().platform.clock.wall();
@@ -646,7 +646,7 @@ impl PeerHandler {
         let reason = reason.as_str();
         let Propose { actor, command, .. } = propose;
         self.0.parts().metrics.forwards_refused_total.inc([reason]);
-        tracing::warn!(from, %actor, reason, "a forwarded command was turned away");
+        tracing::warn!(from, %actor, reason, "forwarded command rejected");
         let subject = command.subject().unwrap_or_else(|| "cluster".to_owned());
         let text = format!("{reason}: {} in the name of {actor}: {why}", command.as_str());
         self.0.record_denial(Actor::Node(from), &subject, &text);
@@ -656,14 +656,14 @@ impl PeerHandler {
     fn admit(&self, from: u64, propose: &Propose) -> Result<(), (RejectReason, String)> {
         let Propose { actor, command, .. } = propose;
         if !is_forwardable(command) {
-            let text = "this is verified at the leader alone and may not be forwarded";
+            let text = "only the leader can verify this command; it cannot be forwarded";
             return Err((RejectReason::LeaderOnly, text.to_owned()));
         }
         match actor {
             Actor::Node(id) if *id != from => {
                 return Err((
                     RejectReason::OtherNode,
-                    format!("node {from} may not speak for node {id}"),
+                    format!("node {from} may not act for node {id}"),
                 ));
             }
             Actor::Controller | Actor::Time => {

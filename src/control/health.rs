@@ -84,7 +84,7 @@ async fn ready(State(health): State<Health>) -> Response {
 async fn leader(State(health): State<Health>) -> Response {
     let now = *health.api.log().leadership().borrow();
     let text = match now.leader {
-        _ if now.may_propose => "this node leads".to_owned(),
+        _ if now.may_propose => "this node is the leader".to_owned(),
         Some(leader) => format!("node {leader} leads"),
         None => "no leader is known".to_owned(),
     };
@@ -215,7 +215,7 @@ impl Api {
         let full = self.log().no_space().is_some();
         let leader = self.log().leadership().borrow().leader.is_some();
         match self.read_machine(|machine, _| machine.cluster().is_some()) {
-            false => (false, "waiting to be founded or joined"),
+            false => (false, "waiting to be initialized or to join"),
             true if self.partition().partition_mode => (false, "partition mode: no quorum"),
             true if !leader => (false, "no leader is known"),
             true if full => (false, "no space left on its disk"),

@@ -15,6 +15,7 @@ pub mod controller;
 pub mod decoders;
 pub mod detector;
 pub mod drivers;
+mod expiries;
 pub mod forward;
 pub mod health;
 pub mod history;

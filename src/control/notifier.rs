@@ -94,7 +94,7 @@ async fn one(api: &Api, call: Call, before: Tried) -> (CallKey, Tried) {
     let tries = if before.taken { before.tries } else { before.tries + 1 };
     let told = if before.taken { Ok(()) } else { send(api, &call).await };
     if let Err(why) = &told {
-        tracing::warn!(notice = %key.notice, driver = %key.driver, %why, "a call was not taken");
+        tracing::warn!(notice = %key.notice, driver = %key.driver, %why, "notification failed");
     }
     let refused = matches!(told, Err(DeliveryError::Refused(_)));
     if told.is_ok() || refused || call.failed.is_none() {
@@ -108,10 +108,12 @@ async fn one(api: &Api, call: Call, before: Tried) -> (CallKey, Tried) {
         match api.parts().log.propose(proposal).await {
             Ok(committed) => {
                 if let Err(refusal) = committed.answer {
-                    tracing::warn!(notice = %key.notice, %refusal, "a receipt was refused");
+                    tracing::warn!(notice = %key.notice, %refusal, "delivery receipt refused");
                 }
             }
-            Err(error) => tracing::warn!(notice = %key.notice, %error, "a receipt was not kept"),
+            Err(error) => {
+                tracing::warn!(notice = %key.notice, %error, "cannot record a delivery receipt")
+            }
         }
     }
     let now = api.parts().platform.clock.boot();

@@ -4,6 +4,7 @@
 //! not where the membership has it. A member is tried on both ways, unless the file says that there is no
 //! way past a relay; its certificate says whether it is the one. Whoever is in neither is forgotten.
 
+use crate::log::{Log, read_machine};
 use cryptorun_core::region::RegionName;
 use cryptorun_platform::framed::{FramedPeers, Target};
 use cryptorun_raft::{Member, Members, Node};
@@ -60,19 +61,32 @@ impl AddressBook {
         Arc::new(Self { peers, own, ways, met: Mutex::default() })
     }
 
-    /// Follows the membership until the node is gone.
+    /// Follows the membership and the configured addresses until the node is gone.
     pub async fn follow(self: Arc<Self>, node: Arc<Node>) {
-        let mut members = node.watch_members();
+        let (mut members, mut changes) = (node.watch_members(), Log::last_change(&*node));
+        let mut settled = None;
         loop {
-            let now = members.borrow_and_update().clone();
-            self.settle(&now);
-            if members.changed().await.is_err() {
+            let configured = read_machine(&*node, |machine, _| {
+                let regions =
+                    machine.cluster().into_iter().flat_map(|it| it.config.regions.values());
+                regions.map(|region| (region.node, region.raft.clone())).collect()
+            });
+            let now = (members.borrow_and_update().clone(), configured);
+            if settled.as_ref() != Some(&now) {
+                self.settle(&now.0, &now.1);
+                settled = Some(now);
+            }
+            let changed = tokio::select! {
+                changed = members.changed() => changed,
+                changed = changes.changed() => changed,
+            };
+            if changed.is_err() {
                 return;
             }
         }
     }
 
-    fn settle(&self, members: &Members) {
+    fn settle(&self, members: &Members, configured: &BTreeMap<u64, String>) {
         let met = {
             let mut met = self.met.lock().unwrap_or_else(PoisonError::into_inner);
             met.retain(|node, _| !members.nodes.contains_key(node));
@@ -86,7 +100,9 @@ impl AddressBook {
         for node in known.into_iter().filter(|node| *node != self.own) {
             let member = members.nodes.get(&node);
             if let Some(at) = member.or(met.get(&node)).or(self.ways.file.get(&node)) {
-                self.peers.set_peer(node, Some(self.ways.to(node, at)));
+                // Raft's membership keeps the address from when the node joined.
+                let raft = configured.get(&node).unwrap_or(&at.raft).clone();
+                self.peers.set_peer(node, Some(self.ways.to(node, &Member { raft, ..at.clone() })));
             }
         }
     }

@@ -51,7 +51,7 @@ pub enum ApiError {
         why: String,
     },
     /// Only the leader answers this, and it is elsewhere.
-    #[error("node {node} leads; ask it")]
+    #[error("node {node} is the leader; send the request there")]
     Elsewhere {
         /// Which node.
         node: u64,
@@ -59,7 +59,7 @@ pub enum ApiError {
         api: Option<String>,
     },
     /// The data is at another process.
-    #[error("{at} has it; ask there")]
+    #[error("this is served by {at}")]
     Moved {
         /// Its API, `host:port`.
         at: String,
@@ -91,7 +91,7 @@ pub enum ApiError {
         max: usize,
     },
     /// It may have happened.
-    #[error("the outcome is unknown: the command was sent and no answer came")]
+    #[error("the outcome is unknown: the command was sent and no response arrived")]
     OutcomeUnknown,
     /// A quorum did not confirm a read, or an index did not arrive in time.
     #[error("{why}")]
@@ -135,7 +135,8 @@ impl From<ReadError> for ApiError {
         match error {
             ReadError::Stopped => Self::Stopping,
             ReadError::NoLeader | ReadError::NoQuorum | ReadError::TooSlow { .. } => {
-                let why = "no quorum confirmed the read; ?consistency=stale asks this node alone";
+                let why =
+                    "no quorum confirmed the read; ?consistency=stale reads this node's own state";
                 Self::NotReady { why: why.to_owned() }
             }
         }
@@ -222,20 +223,22 @@ impl ApiError {
     /// What to do about it, where that is not in the message.
     fn hint(&self) -> Option<String> {
         let text = match self {
-            Self::NoLeader => "try again, or ask ?consistency=stale what this node knows",
+            Self::NoLeader => "retry, or read this node's own state with ?consistency=stale",
             Self::Overloaded | Self::TooMany { .. } => "wait a second and try again",
-            Self::OutcomeUnknown => "ask GET /v1/requests/{key} before trying again",
-            Self::NoSpace { .. } => "free some there, or try again: it hands its leadership over",
+            Self::OutcomeUnknown => "check GET /v1/requests/{key} before retrying",
+            Self::NoSpace { .. } => {
+                "free disk space on that node, or retry: it is transferring leadership"
+            }
             Self::Elsewhere { .. } => "follow the Location header to the leader",
             Self::Stopping => "ask another node",
             Self::Refused(Refusal::Void { .. }) => {
-                "it is over: look at what changed, and ask anew if it is still wanted"
+                "the request has ended; review what changed and submit a new one if needed"
             }
             Self::Refused(Refusal::Predicates { scope, to, .. }) => {
                 let ScopeId { tier, group } = scope;
                 return Some(format!(
-                    "what would change that: cryptorun replication explain --tier {tier} \
-                     --group {group} --target {to}"
+                    "to see what would allow it: cryptorun replication explain --tier {tier} --group \
+                     {group} --target {to}"
                 ));
             }
             Self::Refused(_)

@@ -53,7 +53,7 @@ pub async fn record(log: Arc<dyn Log>, platform: Platform, history: Arc<History>
                     unwritten.all = true;
                     if !full {
                         full = true;
-                        tracing::warn!(%error, "history is not recorded");
+                        tracing::warn!(%error, "cannot record report history");
                     }
                 }
             }
@@ -73,7 +73,7 @@ async fn append_beside(platform: &Platform, history: &Arc<History>, line: Line) 
     let history = Arc::clone(history);
     let work = move || drop(tell.send(history.append(&line)));
     platform.spawn.blocking(Box::new(work)).await;
-    told.try_recv().unwrap_or_else(|_| Err(io::Error::other("the writer broke off")))
+    told.try_recv().unwrap_or_else(|_| Err(io::Error::other("the history writer stopped")))
 }
 
 /// A day may have ended. Whoever records does not wait.
@@ -81,7 +81,7 @@ fn pack(platform: &Platform, history: &Arc<History>, now: WallTime) {
     let history = Arc::clone(history);
     let work = move || {
         if let Err(error) = history.pack(now) {
-            tracing::warn!(%error, "days of history that are over are not packed");
+            tracing::warn!(%error, "cannot compress past days of report history");
         }
     };
     drop(platform.spawn.blocking(Box::new(work)));

@@ -12,7 +12,7 @@ use crate::peer_directory::{AddressBook, PeerRoutes};
 use crate::settings::NodeSettings;
 use crate::watch::LeaseWatch;
 use crate::{
-    access_denials, clock_sync, controller, detector, metrics, notifier, recorder, upkeep,
+    access_denials, clock_sync, controller, detector, expiries, metrics, notifier, recorder, upkeep,
 };
 use cryptorun_core::region::RegionName;
 use cryptorun_core::time::Timing;
@@ -20,6 +20,7 @@ use cryptorun_platform::Platform;
 use cryptorun_platform::boxed;
 use cryptorun_platform::disk::DiskLock;
 use cryptorun_platform::framed::{self, FramedPeers, serve_framed};
+use cryptorun_platform::https::HttpsClient;
 use cryptorun_platform::identity::Class;
 use cryptorun_platform::listener::{Limits, ListenError, MtlsListener, PlainListener, serve_http};
 use cryptorun_platform::metrics::Metrics;
@@ -64,7 +65,7 @@ pub enum StartError {
         path: PathBuf,
     },
     /// The materialised machine's store.
-    #[error("the state store in {} cannot be opened", path.display())]
+    #[error("cannot open the state store in {}", path.display())]
     Store {
         /// Where.
         path: PathBuf,
@@ -73,13 +74,13 @@ pub enum StartError {
         source: cryptorun_raft::state_store::StoreError,
     },
     /// Its log.
-    #[error("the log cannot be opened")]
+    #[error("cannot open the Raft log")]
     Raft(#[from] cryptorun_raft::StartError),
     /// A port.
     #[error(transparent)]
     Listen(#[from] ListenError),
     /// Its client for those outside.
-    #[error("no TLS client can be made")]
+    #[error("cannot create a TLS client")]
     Client(#[source] io::Error),
     /// The disk failed while it ran.
     #[error("stopped: {0}")]
@@ -270,7 +271,9 @@ impl Service {
         let logins = self.tls.refusals().logins();
         let peers = serve_framed(raft_port, self.node.service(), stop.clone());
         let set_clock = settings.set_clock.clone();
+        let workers = HttpsClient::new(&self.tls, Expect::workers(&self.tls.id().cluster));
         let tasks = [
+            spawn.spawn("expiries", Box::pin(expiries::poll(self.api.clone(), workers))),
             spawn.spawn("peers", Box::pin(peers)),
             spawn.spawn("health", Box::pin(serve_http(health_port, plain, stop.clone()))),
             spawn.spawn("credentials", Box::pin(self.tls.clone().watch(stop.clone()))),
@@ -306,7 +309,7 @@ impl Service {
             // Without its log it can promise nothing: the supervisor starts it again.
             return Err(StartError::Disk(failure));
         }
-        tracing::info!("handing leadership over");
+        tracing::info!("transferring leadership");
         tokio::select! {
             () = self.node.shutdown() => {}
             () = shutdown.stopping_now() => {}

@@ -63,9 +63,11 @@ impl Lead {
             return;
         }
         match api.log().settle_members().await {
-            Ok(true) => tracing::warn!("a change of members was left half done and is finished"),
+            Ok(true) => tracing::warn!("completed an interrupted membership change"),
             Ok(false) => {}
-            Err(error) => tracing::warn!(%error, "a change of members stays half done"),
+            Err(error) => {
+                tracing::warn!(%error, "cannot complete an interrupted membership change")
+            }
         }
     }
 
@@ -98,9 +100,9 @@ impl Lead {
         let Some(to) = to else { return };
         let voter = members.iter().find(|member| member.at.region == to && member.voter);
         let Some(node) = voter.map(|member| member.node) else { return };
-        tracing::info!(%to, node, drained, "leadership goes where it is preferred");
+        tracing::info!(%to, node, drained, "transferring leadership to the preferred region");
         if let Err(error) = api.log().transfer_leader(node).await {
-            tracing::warn!(%error, %to, "leadership was not handed over");
+            tracing::warn!(%error, %to, "leadership transfer failed");
         }
         self.watch = PreferenceTracker::new(now);
     }
@@ -121,7 +123,7 @@ async fn compare(api: &Api) {
                 node = member.node,
                 region = %member.at.region,
                 index,
-                "its state differs from the leader's: replace it"
+                "a node's state differs from the leader's; replace that node"
             );
         }
     }

@@ -84,6 +84,7 @@ pub fn status(
                 scope_status((machine, index), scope, seen.wall, caller.operator(), decided)
             })
             .collect(),
+        expiring: Vec::new(),
         open: open.iter().map(|promotion| promotion.id).collect(),
     }
 }
@@ -100,7 +101,7 @@ pub fn diagnoses(machine: &Machine, quorum_lost: Option<Millis>) -> Vec<Diagnosi
                 lasting,
                 confirmed: true,
                 doubt: None,
-                evidence: vec!["no majority of the voters answers this node".to_owned()],
+                evidence: vec!["this node cannot reach a majority of the voters".to_owned()],
             },
         );
     }
@@ -132,7 +133,7 @@ fn todo(
         } else {
             let able = approvers(machine, promotion);
             others.push(match able.is_empty() {
-                true => format!("{line}, and nobody else may approve it: ask an admin"),
+                true => format!("{line}, and no other user may approve it: ask an admin"),
                 false => format!("{line}: {}", able.join(" or ")),
             });
         }
@@ -154,20 +155,20 @@ fn todo(
     {
         let (region, until) = (&drain.region, drain.until_wall);
         others.push(format!(
-            "{region} was drained until {until}; it takes back what left it: \
-             cryptorun region restore {region}"
+            "the drain of {region} ended at {until}; to move its scopes back: cryptorun region restore {region}"
         ));
     }
     for it in machine.schedule().values().filter(|it| it.missed.is_none()) {
-        others.push(format!("{} goes to {} at {} ({})", it.scope, it.to, it.at, it.rule));
+        others.push(format!("{} moves to {} at {} ({})", it.scope, it.to, it.at, it.rule));
     }
     for glass in machine.unreviewed_break_glass().values() {
         let (id, by) = (glass.promotion, &glass.by);
-        let line = format!("{id} was moved by {by} alone: cryptorun replication review {id}");
+        let line =
+            format!("{id} was a break-glass promotion by {by}: cryptorun replication review {id}");
         if caller.operator() == Some(by) { others.push(line) } else { mine.push(line) }
     }
     for review in machine.open_reviews() {
-        others.push(format!("look at what was cut off: cryptorun reviews list {}", review.id));
+        others.push(format!("review the diverged writes: cryptorun reviews list {}", review.id));
     }
     mine.append(&mut others);
     mine

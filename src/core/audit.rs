@@ -20,25 +20,25 @@ pub use tree::{Beside, MerkleTree, ProofBuilder};
 /// Entries kept in the machine; older bodies are in every node's segments, for as long as [`marks`] says.
 pub const KEPT: u64 = 10_000;
 
-/// One entry.
+/// An audit entry.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct AuditEntry {
-    /// Its number, counted from one.
+    /// The sequence number, starting at 1.
     pub seq: u64,
     /// The log index that caused it.
     pub index: u64,
-    /// When.
+    /// The time of the entry.
     pub at: Stamp,
-    /// Who.
+    /// The user, service or component that acted.
     pub actor: Actor,
-    /// The node it came in through, when that was not the leader.
+    /// The node that received the request, if it was not the leader.
     pub via: Option<u64>,
-    /// The act: `approve`, `grant`, `refused`.
+    /// The action, such as `approve`, `grant` or `refused`.
     pub action: String,
-    /// What it was about: `warm/global`, `P-7`.
+    /// The object of the action, such as `warm/global` or `P-7`.
     pub subject: String,
-    /// One sentence with the numbers.
+    /// A one-sentence description.
     pub detail: String,
     /// Chain hash up to and including this entry.
     pub hash: Hash,

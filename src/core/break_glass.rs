@@ -11,16 +11,16 @@ use crate::promotion::PromotionId;
 use crate::time::Stamp;
 use serde::{Deserialize, Serialize};
 
-/// A promotion that one person moved alone and nobody else has looked at yet. Plain data.
+/// A break-glass promotion that no second user has reviewed yet.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct BrokenGlass {
-    /// Which.
+    /// The promotion.
     pub promotion: PromotionId,
-    /// Who.
+    /// The user.
     pub by: OperatorId,
-    /// Why.
+    /// The reason.
     pub reason: String,
-    /// When.
+    /// The time.
     pub at: Stamp,
 }

@@ -148,15 +148,12 @@ impl Command {
             Self::CompareTrades(_) => 3,
             Self::Initialize(_) | Self::AuditDataAct(_) => 4,
             Self::ProposeRules(ask) => match &ask.change {
-                rules::Change::Configuration { edits }
-                    if edits.iter().any(|edit| matches!(edit, Edit::NewScope { .. })) =>
-                {
-                    3
-                }
                 rules::Change::ClusterVersion { .. } | rules::Change::Restore { .. } => 1,
-                rules::Change::Drain { .. }
-                | rules::Change::Switchover { .. }
-                | rules::Change::Configuration { .. } => 2,
+                rules::Change::Drain { .. } | rules::Change::Switchover { .. } => 2,
+                rules::Change::Configuration { edits } => {
+                    edits.iter().map(Edit::since).fold(2, u32::max)
+                }
+                rules::Change::Adopt => 4,
             },
             _ => 1,
         }
@@ -675,12 +672,12 @@ pub(crate) fn cut(text: &str, most: usize) -> String {
 /// What a command's sender learns.
 pub type Answer = Result<Outcome, Refusal>;
 
-/// What a command did.
+/// The result of a command.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub enum Outcome {
-    /// It took effect; there is nothing more to say.
+    /// The command took effect.
     Done,
     /// A renewal or an opened session.
     Renewed(Renewed),
@@ -698,31 +695,31 @@ pub enum Outcome {
     },
     /// A promotion was opened, or joined.
     Promotion {
-        /// Which.
+        /// The id.
         id: PromotionId,
-        /// People still missing.
+        /// The number of approvals still needed.
         people_missing: u32,
     },
     /// A review was opened.
     Review {
-        /// Which.
+        /// The id.
         id: u64,
     },
     /// A rule change was opened, or joined.
     Rule {
-        /// Which.
+        /// The id.
         id: RuleId,
-        /// People still missing; with none it has been applied.
+        /// The number of approvals still needed; at zero the change has been applied.
         people_missing: u32,
     },
-    /// A part of a restore was taken.
+    /// A part of a restore was accepted.
     Restoring {
-        /// The part that comes next.
+        /// The number of the next part.
         next: u32,
     },
 }
 
-/// The answer to a renewal: only leases listed were extended.
+/// The response to a renewal. Only the listed leases were extended.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Renewed {
@@ -730,13 +727,13 @@ pub struct Renewed {
     pub cluster: ClusterId,
     /// The session.
     pub session: SessionKey,
-    /// Which renewal.
+    /// The renewal's sequence number.
     pub seq: u64,
-    /// The machine's time when it was applied.
+    /// The log time at which it was applied.
     pub now: LogTime,
     /// Leases that this renewal extended.
     pub extended: Vec<Extended>,
-    /// Leases that it did not.
+    /// Leases that were not extended, with the reason.
     pub withheld: Vec<(ScopeId, Withheld)>,
 }
 

@@ -1,7 +1,9 @@
-//! What the cluster agrees on: read from `cluster.yaml` once, replicated ever after, changed by people
-//! together ([`edit`]).
+//! The replicated configuration. It is initialized from `cluster.yaml` and changed by approved edits ([`edit`]).
 
+mod diff;
 pub mod edit;
+mod encoding;
+pub mod market;
 pub mod redacted;
 pub mod sources;
 #[cfg(test)]
@@ -45,7 +47,7 @@ crate::record::text_serde!(ClusterId);
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct RegionConfig {
-    /// Other names people use for it.
+    /// Alternative names.
     pub aliases: Vec<String>,
     /// Its control node's id.
     pub node: u64,
@@ -55,29 +57,29 @@ pub struct RegionConfig {
     pub api: String,
 }
 
-/// Times and bounds that policy may change; each has a default.
+/// Policy limits. Each has a default.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Limits {
-    /// A report older than this decides nothing.
+    /// Reports older than this are ignored in decisions.
     pub report_fresh: Millis,
     /// How long a region or holder must be gone before it counts as lost.
     pub detection: Millis,
-    /// How long a request waits for people.
+    /// How long a request waits for approvals.
     pub approval: Millis,
-    /// Between two acts of the controller in one scope.
+    /// The minimum time between two automatic promotions of one scope.
     pub cooldown: Millis,
-    /// Acts of the controller a day.
+    /// The maximum number of automatic promotions per day.
     pub daily_budget: u32,
     /// Largest gap, in seconds of data, that a failover may leave.
     pub behind_max: Millis,
-    /// Age at which an emergency may be asked for.
+    /// The data age from which an emergency promotion may be requested.
     pub emergency_age: Millis,
-    /// Regrants without people within `regrant_window`.
+    /// The maximum number of unapproved regrants within `regrant_window`.
     pub regrant_max: u32,
     /// See `regrant_max`.
     pub regrant_window: Millis,
-    /// Errors among a region's answers, in permille, beyond which it counts as degraded.
+    /// The error rate of a region's responses, in permille, above which it counts as degraded.
     pub errors_max_permille: u32,
     /// How long audit entries are kept.
     pub audit_kept: Millis,
@@ -101,8 +103,9 @@ impl Default for Limits {
     }
 }
 
-/// `cluster.yaml`, checked.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+/// The validated contents of `cluster.yaml`.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(remote = "Self")]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct ClusterConfig {
     /// Raised by every change.
@@ -113,17 +116,20 @@ pub struct ClusterConfig {
     pub timing: Timing,
     /// The regions.
     pub regions: BTreeMap<RegionName, RegionConfig>,
-    /// The people table.
+    /// Users and their roles.
     pub people: BTreeMap<OperatorId, Person>,
     /// The scopes.
     pub scopes: BTreeMap<ScopeId, ScopePolicy>,
-    /// Times and bounds.
+    /// Policy limits.
     pub limits: Limits,
-    /// Whom to notify.
+    /// Notification settings.
     pub notify: Notify,
-    /// What follows whoever writes, by name; none of them is also in `notify`.
+    /// Traffic drivers by name. A name cannot also appear in `notify`.
     #[cfg_attr(feature = "openapi", schema(value_type = BTreeMap<String, Driver>))]
     pub traffic: BTreeMap<Name, Driver>,
+    /// Symbols and venues.
+    #[serde(default, skip_serializing_if = "market::Market::is_empty")]
+    pub market: market::Market,
 }
 
 impl ClusterConfig {

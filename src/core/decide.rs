@@ -26,16 +26,16 @@ use serde::{Deserialize, Serialize};
 use std::fmt;
 use view::View;
 
-/// What a check says.
+/// The result of a check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub enum Verdict {
-    /// It holds.
+    /// The condition holds.
     Yes,
-    /// It does not.
+    /// The condition does not hold.
     No,
-    /// It cannot be told.
+    /// The evidence is missing.
     Inconclusive,
 }
 
@@ -49,46 +49,46 @@ impl fmt::Display for Verdict {
     }
 }
 
-/// The predicates there are.
+/// The conditions that a promotion is checked against.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub enum PredicateName {
-    /// The target keeps a copy and its data may be there.
+    /// The target keeps a copy, and residency allows the data there.
     Residency,
     /// The region named as holder is the one assigned.
     Holder,
-    /// The old holder answers (switchover) or is gone (failover).
+    /// The old holder is reachable (switchover) or lost (failover).
     Primary,
-    /// Those who say that its region is gone can be believed.
+    /// The regions that report the loss are themselves healthy.
     Witnesses,
-    /// No token above the machine's was seen at a sink.
+    /// No sink has seen a token above the cluster's.
     Token,
-    /// The lease is live (switchover), or has run out or will.
+    /// The lease is live (switchover), or has expired or will expire.
     Lease,
     /// The target's worker has a live session and a fresh report.
     Candidate,
     /// Enough sinks can be sealed.
     Sinks,
-    /// How much of what the primary had is missing.
+    /// The amount of the primary's data that the target lacks.
     Behind,
-    /// How old the newest applied data is.
+    /// The age of the target's newest data.
     Age,
-    /// Checks of the candidate's data.
+    /// The validation checks of the target's data.
     Checks,
     /// The target is not draining its queues after a partition.
     Link,
-    /// Clocks are right.
+    /// Clocks are within their limits.
     Clock,
-    /// No maintenance is on.
+    /// The scope is not paused.
     Pause,
-    /// What the controller may do here.
+    /// The scope's mode allows the controller to act.
     Mode,
-    /// The controller's own rest between acts.
+    /// The controller's cooldown has passed.
     Cooldown,
-    /// Enough people.
+    /// Enough users have approved.
     People,
-    /// A restored cluster that may grant.
+    /// A restored cluster is allowed to grant leases.
     Restore,
     /// The target is not drained.
     Drain,
@@ -127,25 +127,25 @@ impl fmt::Display for PredicateName {
     }
 }
 
-/// One condition, with everything that is known of it.
+/// One condition of a decision, with its evidence.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Predicate {
-    /// Which.
+    /// The predicate.
     pub name: PredicateName,
-    /// What it is now.
+    /// The observed value.
     pub value: String,
-    /// What it must be.
+    /// The required value.
     pub threshold: String,
-    /// Who says so.
+    /// The source of the value.
     pub source: String,
-    /// How old that is.
+    /// The age of the value.
     pub age: Option<Millis>,
-    /// What follows.
+    /// The result.
     pub verdict: Verdict,
-    /// Whether it can refuse.
+    /// Whether a failure blocks the promotion.
     pub hard: bool,
-    /// What would turn it, when it does not hold: sets of changes, any of which is enough.
+    /// Alternative sets of changes that would make the predicate hold.
     pub turned_by: Ways,
 }
 
@@ -168,43 +168,42 @@ impl fmt::Display for Predicate {
     }
 }
 
-/// What to do.
+/// The decided action.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub enum Choice {
-    /// Go.
+    /// Proceed.
     Act,
-    /// Open a request: it goes with more people.
+    /// Open a request and wait for approvals.
     Ask,
-    /// No.
+    /// Refuse.
     Refuse,
 }
 
-/// An answer with its reasons.
+/// A decision with its reasons.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Decision {
-    /// What to do.
+    /// The decided action.
     pub choice: Choice,
-    /// Kind.
+    /// The kind of promotion.
     pub kind: Kind,
     /// The scope.
     pub scope: ScopeId,
-    /// From.
+    /// The source region.
     pub from: RegionName,
-    /// To.
+    /// The target region.
     pub to: RegionName,
     /// Every predicate.
     pub predicates: Vec<Predicate>,
-    /// What it may cost.
+    /// The possible data loss.
     pub loss: Loss,
     /// The plan that would run.
     pub plan: Plan,
-    /// People it takes, and how many are missing.
+    /// The number of approvals needed, and the number still missing.
     pub people: (u32, u32),
-    /// The smallest set of changes after which it would go; empty where it goes, or where nothing
-    /// would make it go.
+    /// The smallest set of changes that would allow the promotion; empty if it is allowed or cannot become so.
     pub changes: Vec<Change>,
 }
 

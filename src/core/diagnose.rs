@@ -33,26 +33,26 @@ use crate::time::Millis;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
-/// What is wrong; `docs/detection.md` has the table.
+/// The kind of problem; see `docs/detection.md`.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub enum Class {
     /// This node has no quorum.
     IsolatedSelf,
-    /// No other region reaches any of its services, no data of it arrives, no report of it commits.
+    /// No other region reaches the region, receives its data or sees its reports.
     RegionLost {
-        /// Which.
+        /// The region.
         region: RegionName,
     },
-    /// A scope's lease ran out and no regrant came, while its region's node still reports.
+    /// A scope's lease expired without a regrant, while its region's node still reports.
     HolderLost {
         /// The scope.
         scope: ScopeId,
         /// Its region.
         region: RegionName,
     },
-    /// A holder renews and has had input for a while without doing anything with it.
+    /// A holder renews its lease but has overdue work.
     StalledWorker {
         /// The scope.
         scope: ScopeId,
@@ -61,63 +61,62 @@ pub enum Class {
     },
     /// A region's disk is slow, full or failed.
     SlowDisk {
-        /// Which.
+        /// The region.
         region: RegionName,
     },
-    /// More of a region's answers are errors than configuration allows. Degraded, never lost.
+    /// A region's error rate is above the configured limit.
     ErrorsHigh {
-        /// Which.
+        /// The region.
         region: RegionName,
     },
     /// A region's wall clock is off.
     ClockBad {
-        /// Which.
+        /// The region.
         region: RegionName,
     },
-    /// A region answers both others late while they answer each other as usual, or it stood still.
+    /// A region responds slowly to both others, or its process was suspended.
     Overloaded {
-        /// Which.
+        /// The region.
         region: RegionName,
     },
-    /// A venue fails in two regions or more: it is the venue.
+    /// A venue fails in two or more regions.
     ProviderOutage {
         /// The venue.
         venue: String,
     },
-    /// A venue fails in one region only: it is the way there.
+    /// A venue fails in one region only, which points to that region's network.
     ProviderDegradedLocal {
         /// The venue.
         venue: String,
         /// The region.
         region: RegionName,
     },
-    /// A link goes and comes. Moves nothing.
+    /// A link fails and recovers repeatedly. No failover follows.
     Flapping {
         /// One end.
         a: RegionName,
-        /// The other.
+        /// The other end.
         b: RegionName,
     },
-    /// One link fails both ways while another still sees the region. Moves nothing.
+    /// One link fails in both directions while another region still reaches both ends. No failover follows.
     LinkCut {
         /// One end.
         a: RegionName,
-        /// The other.
+        /// The other end.
         b: RegionName,
-        /// A region that both still talk to.
+        /// A region that both ends can reach.
         relayed_via: Option<RegionName>,
     },
-    /// One link fails in one direction. Moves nothing.
+    /// One link fails in one direction. No failover follows.
     OneWayLink {
-        /// Who does not get through.
+        /// The sending region.
         from: RegionName,
-        /// To whom.
+        /// The region that it cannot reach.
         to: RegionName,
     },
-    /// People took a region out of use for a while ([`crate::drain`]). What else is wrong there wakes
-    /// nobody meanwhile.
+    /// A region is drained for maintenance. Other problems in that region do not page.
     Drained {
-        /// Which.
+        /// The region.
         region: RegionName,
     },
     /// A region's node reports, and none of its workers has a session.
@@ -255,16 +254,16 @@ impl fmt::Display for Class {
     }
 }
 
-/// Whom it should wake.
+/// The urgency of a diagnosis.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub enum Severity {
-    /// Somebody, now.
+    /// Needs attention now.
     Page,
-    /// Somebody, in the morning.
+    /// Needs attention during working hours.
     Ticket,
-    /// Nobody: it is handled, or moves nothing.
+    /// Needs no action.
     Info,
 }
 
@@ -283,19 +282,19 @@ impl Severity {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Diagnosis {
-    /// What is wrong.
+    /// The kind of problem.
     pub class: Class,
-    /// Whom it should wake.
+    /// The urgency of a diagnosis.
     pub severity: Severity,
-    /// For how long.
+    /// How long the problem has lasted.
     pub lasting: Millis,
-    /// Whether that is long enough to act on.
+    /// Whether it has lasted long enough to act on.
     pub confirmed: bool,
-    /// Why the controller does not act on it by itself though it is confirmed: a witness whose word
-    /// does not count now. People may.
+    /// Why the controller does not act on a confirmed diagnosis, such as an unreliable witness. Users may still
+    /// act.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub doubt: Option<String>,
-    /// Who says so, and what they see.
+    /// The supporting observations and their sources.
     pub evidence: Vec<String>,
 }
 

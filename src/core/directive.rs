@@ -17,7 +17,7 @@ use crate::time::Millis;
 use crate::token::Token;
 use serde::{Deserialize, Serialize};
 
-/// What a worker should be for one scope.
+/// The desired state of a worker for one scope.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Directive {
@@ -25,30 +25,30 @@ pub struct Directive {
     pub scope: ScopeId,
     /// Log index that set it.
     pub rev: u64,
-    /// What to be.
+    /// The desired state.
     pub want: Want,
     /// The scope's last epochs, oldest first, at most [`EPOCHS_SENT`]: where each token's range ends.
     #[serde(rename = "reigns")]
     pub epochs: Vec<Epoch>,
     /// Where the scope's other sinks can be reached.
     pub peers: Vec<DirectivePeer>,
-    /// For its holder: forks to take back in, and to say what came of it.
+    /// An order for the holder to merge forks and report the result.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reconcile: Option<Order>,
-    /// What its holder does once its lease is over and the cluster cannot be reached.
+    /// The holder's behaviour after its lease expires while the cluster is unreachable.
     #[serde(default)]
     pub partition_writes: PartitionWrites,
-    /// Regions whose clocks are so wrong that nothing which they stamped tells an age.
+    /// Regions whose clocks are too wrong for their timestamps to be used.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub quarantined: Vec<RegionName>,
     /// The region that the scope's data may not leave.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub residency: Option<RegionName>,
-    /// The cluster's version: until an upgrade is finished a worker leaves on its disk only what the program
-    /// before it can open. 0 from a node that does not say it.
+    /// The cluster version. Until an upgrade is finalised, a worker writes only formats that the previous release
+    /// can open. 0 from an older node.
     #[serde(default)]
     pub cluster_version: u32,
-    /// Every region that keeps the scope, reachable or not. Empty from a node that does not say it.
+    /// Every region that keeps the scope, reachable or not. Empty from an older node.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub members: Vec<RegionName>,
     /// A validation round that a promotion waits for ([`crate::checks::round`]).
@@ -104,25 +104,25 @@ pub struct DirectivePeer {
     pub region: RegionName,
     /// Its worker's id, as in its certificate.
     pub worker: String,
-    /// Where.
+    /// The worker's addresses.
     pub addresses: WorkerAddresses,
 }
 
-/// The states a worker can be sent to.
+/// The desired states of a worker.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub enum Want {
-    /// Nothing to do with this scope.
+    /// The worker has no role in this scope.
     Idle,
-    /// Renew now; if the answer lists the lease, write under this token.
+    /// Renew now; if the response lists the lease, write under this token.
     Primary {
         /// The token.
         token: Token,
         /// The position its first record follows.
         start: Position,
     },
-    /// Follow.
+    /// Replicate from the primary.
     Replica {
         /// The primary's region; none while there is no primary.
         upstream: Option<RegionName>,
@@ -131,15 +131,14 @@ pub enum Want {
     },
     /// Stop admission, seal a barrier as the token's last record, report it.
     Drain {
-        /// For which promotion.
+        /// The promotion.
         promotion: PromotionId,
         /// The holder's token.
         token: Token,
-        /// Resume, by the holder's own clock, when nothing further came in this time.
+        /// Resume writing if no further directive arrives within this time.
         deadline: Millis,
     },
-    /// The barrier is where it must be: seal the own sink, propose the hand-over and never act under
-    /// the token again. Whether the others are sealed yet does not matter to it.
+    /// Seal the local sink, propose the hand-over and stop using the token, without waiting for the other sinks.
     HandOver(HandOver),
     /// Refuse below this token and report the last position.
     Seal {
@@ -150,7 +149,7 @@ pub enum Want {
     FetchTail {
         /// The reserved token, under which they are written.
         token: Token,
-        /// Up to here.
+        /// The last position to fetch.
         to: Position,
         /// Regions whose sealed sink has it.
         from: Vec<RegionName>,
@@ -167,7 +166,7 @@ pub struct HandOver {
     pub token: Token,
     /// The barrier.
     pub end: Position,
-    /// The reserved token: the own sink is to refuse below it, whatever it ends with.
+    /// The reserved token. The local sink must reject lower tokens from now on.
     #[serde(default)]
     pub seal: Option<Token>,
 }

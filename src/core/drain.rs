@@ -25,33 +25,33 @@ use crate::time::{LogTime, Stamp, WallTime};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// A region that is drained, or takes back what left it. Plain data.
+/// A region that is drained, or whose scopes are returning.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Drain {
-    /// Which.
+    /// The region.
     pub region: RegionName,
-    /// What people agreed to.
+    /// The approved rule change.
     pub rule: RuleId,
-    /// Who asked.
+    /// The requester.
     pub by: OperatorId,
-    /// Why.
+    /// The reason.
     pub reason: Option<String>,
-    /// Who stands behind it, and so behind each of its switchovers.
+    /// The approvers. Their approval covers each switchover of the drain.
     pub people: BTreeMap<OperatorId, Approval>,
-    /// Since when.
+    /// The start of the drain.
     pub at: Stamp,
-    /// It protects until both clocks have passed these.
+    /// The end, in log time. It ends when both clocks have passed their limit.
     pub until_log: LogTime,
-    /// The wall-clock half of its end.
+    /// The end, in wall-clock time.
     pub until_wall: WallTime,
-    /// What left because of it, and shall come back.
+    /// The scopes that moved away and will return.
     pub left: BTreeSet<ScopeId>,
-    /// How far it is.
+    /// The current stage.
     pub stage: Stage,
 }
 
-/// Which way a drain moves scopes.
+/// The direction in which a drain moves scopes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
@@ -59,7 +59,7 @@ pub struct Drain {
 pub enum Stage {
     /// Out of the region.
     Away,
-    /// Back to it.
+    /// Back to the region.
     Back,
 }
 
@@ -93,17 +93,17 @@ impl Drain {
     }
 }
 
-/// What a drain does, or would do, with a scope that its region holds.
+/// The effect of a drain on one scope that the region holds.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[cfg_attr(feature = "openapi", schema(as = DrainMove))]
 pub struct Move {
     /// The scope.
     pub scope: ScopeId,
-    /// Where it goes; none where it stays.
+    /// The target; absent if the scope stays.
     pub to: Option<RegionName>,
     /// Why it stays.
     pub why: Option<String>,
-    /// Whether that is for good: no other region may keep it.
+    /// Whether the scope must stay because no other region may keep it.
     pub stays: bool,
 }

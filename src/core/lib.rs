@@ -41,6 +41,7 @@ pub mod reconcile;
 pub mod record;
 pub mod refusal;
 pub mod region;
+pub mod region_failover;
 pub mod report;
 pub mod restore;
 pub mod rules;

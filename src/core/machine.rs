@@ -1,19 +1,18 @@
-//! The replicated machine: entry in; answer and changed records out.
+//! The replicated state machine: applies a log entry, and returns a response and the changed records.
 //!
-//! [`Machine::apply`] is the check: from replicated state alone it evaluates token, holder, expiry,
-//! people, pause, residency and the age of the reports it relies on. [`crate::decide`] may refuse
-//! more before a command is proposed, never allow more.
+//! [`Machine::apply`] checks tokens, holders, expiry, approvals, pauses, residency and the age of reports from
+//! replicated state alone. [`crate::decide`] may refuse more before a command is proposed, never allow more.
 //!
-//! What always holds:
-//!  1. the same machine and entry give the same machine, answer and changed records;
-//!  2. a refused command changes nothing but time, the audit and the request table;
+//! Invariants:
+//!  1. The same state and entry give the same state, response and changed records.
+//!  2. A refused command changes the time, the audit and the request table. A refused approval also ends its
+//!     promotion or rule change if the approved facts have changed.
 //!  3. `changed` names exactly the records that differ.
 //!
-//! Deliberately absent: clocks, randomness, I/O, Raft's terms.
-//! Next: `machine/sessions.rs`, `machine/leases.rs`, `machine/promotions.rs`,
-//! `machine/approvals.rs`, `machine/rules.rs`, `machine/configure.rs`, `machine/drains.rs`, `machine/restore.rs`, `machine/upkeep.rs`.
+//! It has no clock, randomness, I/O or Raft terms. Each file in `machine/` applies one group of commands.
 
 mod actual_loss;
+mod adopt;
 mod approvals;
 mod audit_entries;
 mod break_glass;
@@ -33,6 +32,7 @@ mod schedule;
 mod sessions;
 #[cfg(test)]
 pub(crate) mod tests;
+mod topology;
 mod trade_comparison;
 mod upkeep;
 
@@ -55,7 +55,7 @@ use crate::report::RegionRecord;
 use crate::restore::Restored;
 use crate::rules::{RuleChange, RuleId};
 use crate::schedule::Scheduled;
-use crate::scope::{Scope, ScopeId, ScopePolicy};
+use crate::scope::{Scope, ScopeId};
 use crate::session::{Session, SessionKey};
 use crate::time::{LogTime, Millis, Stamp};
 use std::collections::{BTreeMap, BTreeSet};
@@ -83,13 +83,15 @@ pub struct Machine {
     pub(crate) glass: BTreeMap<PromotionId, BrokenGlass>,
     pub(crate) schedule: BTreeMap<ScopeId, Scheduled>,
     pub(crate) reconciliations: BTreeMap<ScopeId, Reconciliation>,
+    pub(crate) retired: BTreeMap<ScopeId, Scope>,
     pub(crate) index: index::Index,
 }
 
 /// The state alone, without the index that follows from it.
 impl fmt::Debug for Machine {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Machine")
+        let mut fields = f.debug_struct("Machine");
+        fields
             .field("clock", &self.clock)
             .field("cluster", &self.cluster)
             .field("regions", &self.regions)
@@ -108,8 +110,12 @@ impl fmt::Debug for Machine {
             .field("drains", &self.drains)
             .field("glass", &self.glass)
             .field("schedule", &self.schedule)
-            .field("reconciliations", &self.reconciliations)
-            .finish()
+            .field("reconciliations", &self.reconciliations);
+        // Compared with the text of released programs, which have no such field.
+        if !self.retired.is_empty() {
+            fields.field("retired", &self.retired);
+        }
+        fields.finish()
     }
 }
 
@@ -382,16 +388,7 @@ impl Machine {
             self.add_scope(context, id, policy);
         }
         for name in config.regions.keys() {
-            let record = RegionRecord {
-                name: name.clone(),
-                link: Default::default(),
-                report: Default::default(),
-                reported_at: None,
-                clock_wrong_at: None,
-                troubles: Default::default(),
-            };
-            context.touch(RecordKey::Region(name.clone()));
-            self.regions.insert(name.clone(), record);
+            self.add_region(context, name);
         }
         let detail = format!("{} with {} regions", config.name, config.regions.len());
         // Every program that takes part knows this version; who founds may raise it at once.
@@ -402,12 +399,6 @@ impl Machine {
         context.touch(RecordKey::Cluster);
         self.note(context, "found", &found.id.to_string(), &detail);
         Ok(Outcome::Done)
-    }
-
-    fn add_scope(&mut self, context: &mut ApplyContext, id: &ScopeId, policy: &ScopePolicy) {
-        let scope = Scope::new(id.clone(), policy.clone(), context.now(), context.index);
-        context.touch(RecordKey::Scope(id.clone()));
-        self.scopes.insert(id.clone(), scope);
     }
 
     /// What the same request did before; a different one under the same key is refused.
@@ -524,6 +515,7 @@ impl Machine {
             RecordKey::Reconciliation(id) => {
                 self.reconciliations.get(id).map(RecordRef::Reconciliation)
             }
+            RecordKey::Retired(id) => self.retired.get(id).map(RecordRef::Retired),
             RecordKey::AuditMarks => {
                 Some(&self.audit_marks[..]).filter(|m| !m.is_empty()).map(RecordRef::AuditMarks)
             }
@@ -555,6 +547,7 @@ impl Machine {
         if !self.audit_marks.is_empty() {
             keys.push(RecordKey::AuditMarks);
         }
+        keys.extend(self.retired.keys().cloned().map(RecordKey::Retired));
         keys
     }
 
@@ -608,6 +601,7 @@ impl Machine {
                 drop(self.reconciliations.insert(it.scope.clone(), it));
             }
             Record::AuditMarks(marks) => self.audit_marks = marks,
+            Record::Retired(scope) => drop(self.retired.insert(scope.id.clone(), scope)),
         }
     }
 }

@@ -33,14 +33,14 @@ pub const LONG_ISOLATED: Millis = Millis::mins(30);
 /// Receipts are kept for so long; what they are about is not told any more by then.
 pub(crate) const RECEIPT_KEPT: Millis = Millis::mins(120);
 
-/// Whom the cluster notifies, as configured. Without drivers nobody is.
+/// Notification settings. Without drivers, no notifications are sent.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Notify {
     /// By name, at most [`Notify::DRIVERS_MAX`].
     #[cfg_attr(feature = "openapi", schema(value_type = BTreeMap<String, Driver>))]
     pub drivers: BTreeMap<Name, Driver>,
-    /// Who is notified when, the first at once.
+    /// The escalation levels. The first is notified immediately.
     pub ladder: Vec<EscalationLevel>,
 }
 
@@ -49,13 +49,13 @@ impl Notify {
     pub const DRIVERS_MAX: usize = 8;
 }
 
-/// A step of the ladder.
+/// One escalation level.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct EscalationLevel {
-    /// So long after something happened, while it waits for people.
+    /// The delay after the event, while it still needs action.
     pub after: Millis,
-    /// Drivers.
+    /// The drivers to notify.
     #[cfg_attr(feature = "openapi", schema(value_type = Vec<String>))]
     pub ring: Vec<Name>,
 }
@@ -67,37 +67,37 @@ impl fmt::Debug for EscalationLevel {
     }
 }
 
-/// A way to reach people. What it takes to be let in there stays in a file on the nodes: nothing secret
-/// is in the log.
+/// A notification target. Credentials stay in files on the nodes and never enter the log.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Driver {
-    /// How.
+    /// The delivery method.
     pub way: Way,
     /// A file on each node whose text is sent as a bearer token.
     pub bearer_file: Option<String>,
-    /// Of what follows a writer: whether it is asked before a scope moves, and may say no.
+    /// For traffic drivers: whether the driver is asked before a move and may refuse it.
     #[serde(default)]
     pub may_refuse: bool,
 }
 
-/// How a driver reaches people.
+/// A driver's delivery method.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[cfg_attr(feature = "openapi", schema(as = NotifyWay))]
 pub enum Way {
-    /// The notice as JSON, by POST; an answer 2xx took it.
+    /// POSTs the notice as JSON. Any 2xx status counts as delivered.
     Webhook {
         /// `http` or `https`.
         url: String,
     },
-    /// An alert of Prometheus' Alertmanager, by its API version 2.
+    /// Sends an alert to Alertmanager's API version 2.
     Alertmanager {
         /// Without `/api/v2/alerts`.
         url: String,
     },
-    /// A program on the leader's machine, the notice as JSON on its standard input; exit 0 took it.
+    /// Runs a program on the leader's host with the notice as JSON on standard input. Exit code 0 counts as
+    /// delivered.
     Command {
         /// Program and arguments, the program as an absolute path.
         argv: Vec<String>,
@@ -120,33 +120,33 @@ impl Way {
     }
 }
 
-/// What happened.
+/// The kind of event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[cfg_attr(feature = "openapi", schema(as = NoticeEvent))]
 pub enum Event {
-    /// A promotion waits for people.
+    /// A promotion waits for approvals.
     Asked,
-    /// Somebody stands behind it.
+    /// A user approved a promotion.
     Approved,
-    /// It expires soon.
+    /// A promotion expires soon.
     Expiring,
-    /// It ended.
+    /// A promotion ended.
     Ended,
     /// A region is cut off.
     Isolated,
-    /// It has been for long.
+    /// A region has been cut off for a long time.
     StillIsolated,
-    /// A pause has lasted for long.
+    /// A pause has lasted a long time.
     LongPause,
-    /// Somebody tries the drivers.
+    /// A test notification.
     Test,
-    /// One person moved a scope alone.
+    /// A break-glass promotion was made.
     Alone,
-    /// Another region writes a scope: for what leads clients there, not for people.
+    /// A scope has a new holder. Sent to traffic drivers only.
     Leads,
-    /// A scope is about to move: for what may refuse.
+    /// A scope is about to move. Sent to drivers that may refuse.
     Moving,
     /// A step of a promotion has missed its deadline.
     Overdue,
@@ -178,16 +178,16 @@ impl fmt::Display for Event {
     }
 }
 
-/// Names one notice: the same one is told once, by however many leaders.
+/// Identifies a notice, so that a new leader does not send it again.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct NoticeKey {
     /// `P-3`, a region, a scope.
     #[cfg_attr(feature = "openapi", schema(value_type = String))]
     pub subject: Name,
-    /// What happened to it.
+    /// The event.
     pub event: Event,
-    /// When.
+    /// The time.
     pub at: LogTime,
 }
 
@@ -198,30 +198,30 @@ impl fmt::Display for NoticeKey {
     }
 }
 
-/// Names one call: a notice through a driver.
+/// Identifies the delivery of one notice through one driver.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct CallKey {
-    /// What is told.
+    /// The notice.
     pub notice: NoticeKey,
-    /// Through which driver.
+    /// The driver.
     #[cfg_attr(feature = "openapi", schema(value_type = String))]
     pub driver: Name,
 }
 
-/// How a call went.
+/// The result of a delivery.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Receipt {
-    /// Which.
+    /// The delivery.
     pub call: CallKey,
-    /// When that was known.
+    /// The time of the result.
     pub at: Stamp,
-    /// Tries so far.
+    /// The number of attempts.
     pub tries: u32,
-    /// Why nobody took it yet; none once somebody did.
+    /// The cause of the last failure; absent after a successful delivery.
     pub failed: Option<String>,
-    /// It was heard, and the answer is no, for that reason.
+    /// The reason, if the receiver refused the move.
     pub refused: bool,
 }
 
@@ -274,7 +274,7 @@ impl Notice {
     /// For trying the drivers.
     pub fn test(at: Stamp, by: &str) -> Self {
         let key = NoticeKey { subject: Name::new("notify"), event: Event::Test, at: at.log };
-        let summary = format!("{by} tries this way of notifying people; nothing is wrong");
+        let summary = format!("test notification from {by}; no action is needed");
         Self::new(key, at, summary)
     }
 

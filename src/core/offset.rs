@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 pub struct Offset {
     /// In milliseconds.
     pub ms: i64,
-    /// How exactly that is known, in milliseconds: half a round trip.
+    /// The uncertainty in milliseconds: half a round trip.
     pub within_ms: u64,
 }
 

@@ -12,17 +12,17 @@ use crate::time::Millis;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
-/// How a peer answers.
+/// Whether a peer responds to probes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub enum Reach {
-    /// It answers.
+    /// The peer responds.
     Up {
         /// Median round trip of the last [`LATELY`] answers, in microseconds.
         rtt_us: u64,
     },
-    /// It does not.
+    /// The peer does not respond.
     Down {
         /// For how long, by the prober's clock.
         for_ms: Millis,
@@ -48,19 +48,17 @@ impl fmt::Display for Reach {
     }
 }
 
-/// The way to a peer.
+/// The state of the network path to a peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Path {
-    /// Whether it answers now.
+    /// Whether the peer responds now.
     pub reach: Reach,
-    /// The shortest round trip of the last [`WINDOW`], in microseconds: what the way itself takes.
-    /// Zero where nothing came back in that time.
+    /// The shortest round trip of the last [`WINDOW`], in microseconds. Zero if no probe returned.
     pub usual_us: u64,
-    /// How often it fell silent or came back within the last [`WINDOW`].
+    /// How often the peer went down or up within the last [`WINDOW`].
     pub changes: u32,
-    /// How long ago a probe of its came in here: the same way in the other direction alone. None where
-    /// none is known of.
+    /// The time since the peer's last probe arrived, which tests the opposite direction. Absent if none arrived.
     pub heard_ago: Option<Millis>,
 }
 

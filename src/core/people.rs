@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::str::FromStr;
 
-/// A short handle such as `ana`. One a human, whatever certificates they hold.
+/// A user name, such as `ana`. One person has one name, whatever certificates they hold.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(transparent)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
@@ -30,18 +30,18 @@ pub fn more_people(missing: u32) -> String {
     format!("{missing} more {}", if missing == 1 { "person" } else { "people" })
 }
 
-/// What a person or service may do. Each includes the ones before it.
+/// A role. Each role includes those before it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub enum Role {
     /// Reads everything but secrets.
     Reader,
-    /// Asks for promotions, pauses.
+    /// Requests promotions and pauses.
     Operator,
     /// Approves and denies.
     Approver,
-    /// Changes membership and rules (with the people those need).
+    /// Changes membership and rules, subject to approval.
     Admin,
 }
 
@@ -68,11 +68,11 @@ pub struct Grant {
     pub region: Option<RegionName>,
 }
 
-/// A line of the people table.
+/// A user's entry in the configuration.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Person {
-    /// What they may do; deny by default.
+    /// The user's roles. Everything else is denied.
     pub grants: Vec<Grant>,
 }
 
@@ -94,13 +94,13 @@ impl Person {
     }
 }
 
-/// The people table as workers have it: whom they may show what they keep.
+/// The users and roles that workers authorize requests with.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct PeopleTable {
-    /// The configuration's version that it is from: a lower one is older.
+    /// The version of the configuration that it was taken from.
     pub version: u64,
-    /// Its lines.
+    /// The users.
     pub people: BTreeMap<OperatorId, Person>,
 }
 
@@ -114,7 +114,7 @@ pub fn line_of<'p>(people: &'p BTreeMap<OperatorId, Person>, actor: &Actor) -> O
     }
 }
 
-/// Who stands behind a command, as the node that took it verified by certificate.
+/// The originator of a command, verified by certificate.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
@@ -129,7 +129,7 @@ pub enum Actor {
     Node(u64),
     /// The failover controller on the leader.
     Controller,
-    /// Nobody: something ran out.
+    /// An expiry.
     Time,
 }
 
@@ -140,7 +140,7 @@ impl FromStr for Actor {
     fn from_str(text: &str) -> Result<Self, String> {
         let wrong = || {
             format!(
-                "'{text}' is no identity like ana, 'service NAME', 'worker NAME', 'node 1', \
+                "'{text}' is not an identity like ana, 'service NAME', 'worker NAME', 'node 1', \
                  controller or time"
             )
         };

@@ -13,27 +13,27 @@ use std::fmt;
 #[serde(rename_all = "snake_case")]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub enum Step {
-    /// Every hard predicate once more.
+    /// Checks every hard predicate again.
     Preflight,
-    /// The holder stops behind a barrier, and the target has it.
+    /// The holder stops at a barrier, and the target receives everything up to it.
     Drain,
-    /// The next token.
+    /// Reserves the next token.
     Reserve,
-    /// Required sinks refuse below it and answer their ends.
+    /// The required sinks reject lower tokens and report their end positions.
     Seal,
-    /// The candidate has everything a sealed sink holds.
+    /// The candidate fetches every record that a sealed sink holds.
     FetchTail,
-    /// The lease, with its start position. No way back.
+    /// Grants the lease. The promotion cannot be rolled back after this step.
     Grant,
     /// The candidate writes.
     Activate,
     /// Caches drop what the old epoch filled.
     InvalidateCaches,
-    /// Traffic follows.
+    /// Traffic drivers redirect clients.
     Redirect,
     /// Replicas follow the new epoch and agree with it.
     Validate,
-    /// Timings and losses are written down.
+    /// Records timings and losses.
     Report,
 }
 
@@ -90,23 +90,23 @@ impl fmt::Display for Step {
     }
 }
 
-/// What will be done, in which order, over which sinks.
+/// The steps and sinks of a promotion.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Plan {
     /// The scope.
     pub scope: ScopeId,
-    /// Kind.
+    /// The kind of promotion.
     pub kind: Kind,
-    /// From.
+    /// The source region.
     pub from: RegionName,
-    /// To.
+    /// The target region.
     pub to: RegionName,
-    /// The steps; a failover has no `drain`, nobody is left to stop.
+    /// The steps. A failover has no `drain` step.
     pub steps: Vec<Step>,
     /// Regions with a sink of the scope.
     pub sinks: Vec<RegionName>,
-    /// How many sealed sinks it takes.
+    /// The number of sinks that must be sealed.
     pub sinks_needed: u32,
     /// Names the policy that it was planned under.
     pub policy_version: u64,

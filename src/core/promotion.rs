@@ -43,12 +43,12 @@ impl FromStr for PromotionId {
 
 crate::record::text_serde!(PromotionId);
 
-/// What sort of change it is; fixed when asked for.
+/// The kind of promotion. It is fixed when the promotion is requested.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub enum Kind {
-    /// The old primary answers: zero loss, or it goes on.
+    /// The old primary is reachable. Nothing is lost, or the promotion is rolled back.
     Switchover,
     /// The holder is gone; the candidate's gap is known and small.
     Failover,
@@ -96,17 +96,17 @@ impl FromStr for Kind {
     }
 }
 
-/// What an approval puts its name to. When any of it changes, the approval is void.
+/// The facts that approvals are bound to. A change to any of them voids the approvals.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct BoundFacts {
     /// The scope's assignment version.
     pub assignment_version: u64,
-    /// From.
+    /// The source region.
     pub from: RegionName,
-    /// To.
+    /// The target region.
     pub to: RegionName,
-    /// Kind.
+    /// The kind of promotion.
     pub kind: Kind,
     /// Hash of the plan: steps, sinks, policy version.
     pub plan: Hash,
@@ -116,15 +116,15 @@ pub struct BoundFacts {
     pub loss_ceiling: Loss,
 }
 
-/// A bound fact that is not what it was: its name, what was bound, what it is now.
+/// A fact that changed after the promotion was requested.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Difference {
     /// The field.
     pub field: String,
-    /// As approved.
+    /// The approved value.
     pub bound: String,
-    /// As it is.
+    /// The current value.
     pub now: String,
 }
 
@@ -162,62 +162,62 @@ impl BoundFacts {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Approval {
-    /// When.
+    /// The time.
     pub at: Stamp,
-    /// Why, where they said so.
+    /// The reason, if one was given.
     pub reason: Option<String>,
-    /// Which certificate: its serial in hex, for the audit.
+    /// The serial number of the approver's certificate, in hex.
     pub certificate: Option<String>,
 }
 
-/// Where a promotion is.
+/// The state of a promotion.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub enum State {
-    /// For people.
+    /// Waiting for approvals.
     Waiting,
-    /// Enough people; its steps run.
+    /// Approved; its steps are running.
     Running,
-    /// Over.
+    /// Ended.
     Ended(Outcome),
 }
 
-/// How it ended.
+/// The outcome.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[cfg_attr(feature = "openapi", schema(as = PromotionOutcome))]
 pub enum Outcome {
-    /// The scope is where it should be.
+    /// The scope moved to the target.
     Done,
     /// Undone before the grant; the old holder resumes or the scope is vacant.
     RolledBack {
-        /// Why.
+        /// The reason.
         why: String,
     },
-    /// Another promotion took over, after its grant or while it waited for people.
+    /// Another promotion replaced it.
     Superseded {
-        /// Which.
+        /// The user.
         by: PromotionId,
     },
-    /// A person said no.
+    /// An approver denied it.
     Denied {
-        /// Who.
+        /// The user.
         by: OperatorId,
-        /// Why.
+        /// The reason.
         why: String,
     },
     /// Its requester or an approver withdrew it.
     Cancelled {
-        /// Who.
+        /// The user.
         by: Actor,
     },
-    /// Nobody agreed in time.
+    /// It was not approved in time.
     Expired,
-    /// What it was bound to changed.
+    /// The approved facts changed.
     Void {
-        /// What.
+        /// The facts that changed.
         differences: Vec<Difference>,
     },
 }
@@ -241,41 +241,41 @@ impl Outcome {
     }
 }
 
-/// Where one step is.
+/// The state of a step.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub enum StepState {
-    /// Its turn has not come.
+    /// Not started.
     Pending,
-    /// Being done.
+    /// Running.
     Started,
-    /// Done, with what it found.
+    /// Finished.
     Done {
-        /// A sentence for `history`.
+        /// A summary for `replication history`.
         note: String,
     },
-    /// There was nothing to do, and why: `no driver`.
+    /// Skipped because there was nothing to do.
     Skipped {
-        /// Why.
+        /// The reason.
         why: String,
     },
-    /// Failed for good.
+    /// Failed permanently.
     Failed {
-        /// Why.
+        /// The reason.
         why: String,
     },
 }
 
-/// One step as it went.
+/// The record of one step.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct StepRecord {
-    /// Which.
+    /// The step.
     pub step: Step,
-    /// Which try this is; the first is 1.
+    /// The attempt number, starting at 1.
     pub attempt: u32,
-    /// Where it is.
+    /// The state.
     pub state: StepState,
     /// When it began.
     pub started: Option<Stamp>,
@@ -283,64 +283,63 @@ pub struct StepRecord {
     pub ended: Option<Stamp>,
 }
 
-/// What is measured about a promotion, kept with it.
+/// Measurements of a promotion.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Measured {
     /// From the old holder's last visible write to the new one's first, by their journals.
     pub write_pause_ms: Option<u64>,
-    /// From enough people to `Active`.
+    /// The time from the last approval until the scope was active.
     pub move_ms: Option<u64>,
-    /// Records that were lost, once settled: everybody who was not reached is back, and what they had to
-    /// cut off is kept.
+    /// The number of lost records. Known once every unreached region has returned and reported its forks.
     pub lost_records: Option<u64>,
     /// Rows in them.
     pub lost_rows: Option<u64>,
 }
 
-/// A promotion as the machine keeps it.
+/// A promotion.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Promotion {
-    /// Its number.
+    /// The id.
     pub id: PromotionId,
-    /// Kind.
+    /// The kind of promotion.
     pub kind: Kind,
     /// The scope.
     pub scope: ScopeId,
-    /// From.
+    /// The source region.
     pub from: RegionName,
-    /// To.
+    /// The target region.
     pub to: RegionName,
-    /// Who asked.
+    /// The requester.
     pub requester: Actor,
-    /// Why; `none given` when a script gave none.
+    /// The reason; `none given` if a script gave none.
     pub reason: Option<String>,
-    /// When.
+    /// The time of the request.
     pub opened: Stamp,
-    /// It waits for people until LogTime or wall clock pass these, whichever is first.
+    /// The expiry of the request in log time. The earlier of the two expiries applies.
     pub expires_log: LogTime,
-    /// The wall-clock half.
+    /// The expiry of the request in wall-clock time.
     pub expires_wall: WallTime,
-    /// What approvals bind.
+    /// The facts that approvals are bound to. A change to any of them voids the approvals.
     pub bound: BoundFacts,
     /// The plan.
     pub plan: Plan,
     /// Hash of the evidence (predicates with their values) at the request.
     pub evidence: Hash,
-    /// Distinct people needed.
+    /// The number of distinct approvers needed.
     pub people_needed: u32,
-    /// Who stands behind it; a human requester is among them.
+    /// The approvals. A user's own request counts as one.
     pub approvals: BTreeMap<OperatorId, Approval>,
-    /// Where it is.
+    /// The state.
     pub state: State,
-    /// When somebody was first notified for it, and took it.
+    /// The time of the first delivered notification.
     pub rung: Option<Stamp>,
-    /// When enough people had agreed.
+    /// The time of the last needed approval.
     pub agreed: Option<Stamp>,
     /// Its reserved token.
     pub token: Option<Token>,
-    /// The session that shall hold it.
+    /// The session that will hold the lease.
     pub candidate: Option<SessionKey>,
     /// Its steps.
     pub steps: Vec<StepRecord>,
@@ -350,9 +349,9 @@ pub struct Promotion {
     pub start: Option<Position>,
     /// Sinks that were not reached.
     pub unsealed: Vec<RegionName>,
-    /// What it may cost, as last computed.
+    /// The latest estimate of the possible loss.
     pub loss: Loss,
-    /// Figures.
+    /// Measurements of a promotion.
     pub measured: Measured,
     /// When it ended.
     pub ended: Option<Stamp>,

@@ -39,17 +39,17 @@ pub fn digest(forks: &Forks) -> Hash {
     Hash::of(format!("forks 1\n{}", lines.concat()).as_bytes())
 }
 
-/// What became of the rows of forks.
+/// The results of merging the rows of forks.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Fates {
-    /// Had trades that were missing; what leads has them now.
+    /// Rows that had missing trades, which the current data now includes.
     pub merged: u64,
-    /// Say exactly what leads says.
+    /// Rows equal to the current data.
     pub duplicate: u64,
-    /// Made of trades that are all in what leads, or in another row of a fork, among others.
+    /// Rows whose trades are all in the current data or in another fork row.
     pub superseded: u64,
-    /// Contradict what leads: only a person can tell. Kept, and out of readers' way.
+    /// Rows that contradict the current data. They are kept for review and not served.
     pub quarantined: u64,
 }
 
@@ -81,44 +81,44 @@ impl fmt::Display for Fates {
     }
 }
 
-/// What the holder of a scope is told to take back in.
+/// An order for a scope's holder to merge forks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Order {
-    /// The log index that gave it; names it.
+    /// The log index of the order, which identifies it.
     pub id: u64,
-    /// Which forks, by their [`digest`]: others are not touched.
+    /// The [`digest`] of the forks to merge.
     pub forks: Hash,
 }
 
-/// What the holder says of an order.
+/// The holder's report on a merge order.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct ReconcileResult {
     /// Which order.
     pub order: u64,
-    /// How it went.
+    /// The result of a merge order.
     pub end: End,
 }
 
-/// How an order went.
+/// The result of a merge order.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[cfg_attr(feature = "openapi", schema(as = ReconciliationEnd))]
 pub enum End {
-    /// Every row has its fate.
+    /// Every row was processed.
     Settled {
-        /// Which.
+        /// The counts by result.
         fates: Fates,
-        /// Trades that what leads did not have.
+        /// The number of trades that were added.
         trades: u64,
-        /// The chain's end with them in it.
+        /// The chain's end after the merge.
         at: Position,
     },
     /// Nothing was changed.
     Failed {
-        /// Why.
+        /// The reason.
         why: String,
     },
 }
@@ -134,21 +134,21 @@ impl fmt::Display for End {
     }
 }
 
-/// The last time that a scope's forks were reconciled. Plain data.
+/// The latest merge of a scope's forks.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Reconciliation {
     /// The scope.
     pub scope: ScopeId,
-    /// What its holder is told.
+    /// An order for a scope's holder to merge forks.
     pub order: Order,
-    /// Who said so.
+    /// The requester.
     pub by: OperatorId,
-    /// Why.
+    /// The reason.
     pub reason: String,
-    /// When.
+    /// The time.
     pub at: Stamp,
-    /// How it went, and when that was known; none while it waits for the scope's holder.
+    /// The result and its time; absent while the order waits for the holder.
     pub ended: Option<(End, Stamp)>,
 }
 

@@ -94,6 +94,8 @@ pub enum RecordKey {
     Reconciliation(ScopeId),
     /// Where the audit begins, and may begin later.
     AuditMarks,
+    /// A scope that was removed from the configuration.
+    Retired(ScopeId),
 }
 
 /// One record's content. Short-lived on its way to or from a store, so its size matters little.
@@ -138,6 +140,8 @@ pub enum Record {
     Reconciliation(Reconciliation),
     /// See [`RecordKey::AuditMarks`].
     AuditMarks(Vec<Mark>),
+    /// See [`RecordKey::Retired`].
+    Retired(Scope),
 }
 
 macro_rules! borrowed {
@@ -173,7 +177,7 @@ borrowed! {
     Promotion(Promotion), Request(Request), Review(Review), AuditHead(AuditHead), Audit(AuditEntry),
     Rule(RuleChange), Restored(Restored), Preference([RegionName]),
     Receipt(Receipt), Drain(Drain), Glass(BrokenGlass), Scheduled(Scheduled),
-    Reconciliation(Reconciliation), AuditMarks([Mark]),
+    Reconciliation(Reconciliation), AuditMarks([Mark]), Retired(Scope),
 }
 
 /// The machine's time and counters.
@@ -187,7 +191,7 @@ pub struct Clock {
     pub next_review: u64,
 }
 
-/// Who sent a request under which key.
+/// The sender and idempotency key of a request.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct RequestKey {
@@ -197,37 +201,37 @@ pub struct RequestKey {
     pub key: String,
 }
 
-/// What a request did, so that asking again does nothing and learns the same.
+/// The stored result of a request, returned when it is repeated.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Request {
-    /// Whose.
+    /// The sender and key.
     pub key: RequestKey,
-    /// Hash of the command: the same key with another body is refused.
+    /// The hash of the command. The same key with another body is refused.
     pub command: crate::position::Hash,
     /// The log index that carried it.
     pub index: u64,
-    /// When.
+    /// The time.
     pub at: Stamp,
-    /// The answer it got.
+    /// The stored response.
     #[cfg_attr(feature = "openapi", schema(value_type = Object))]
     pub answer: crate::command::Answer,
 }
 
-/// A conflict that only a person may settle.
+/// A conflict that needs a user's decision.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Review {
-    /// Its number.
+    /// The id.
     pub id: u64,
     /// The scope it is about.
     pub scope: ScopeId,
-    /// What differs, in words and numbers, never values.
+    /// A description of the conflict, without data values.
     pub what: String,
-    /// Opened when.
+    /// The time it was opened.
     pub at: Stamp,
-    /// Who is at it, since when.
+    /// The user who claimed it, and when.
     pub claimed: Option<(crate::people::OperatorId, Stamp)>,
-    /// Who decided, what, why.
+    /// The deciding user, the decision and the reason.
     pub decided: Option<(crate::people::OperatorId, String, Stamp)>,
 }

@@ -10,21 +10,21 @@ use crate::time::{LogTime, WallTime};
 use crate::token::Token;
 use serde::{Deserialize, Serialize};
 
-/// Why a command changed nothing.
+/// The reason why a command was refused.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[serde(rename_all = "snake_case")]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub enum Refusal {
-    /// Nothing was founded yet.
+    /// The cluster is not initialized.
     #[error("the cluster has not been founded; run: cryptorun cluster init")]
     NotFounded,
-    /// It was founded before.
+    /// The cluster is already initialized.
     #[error("the cluster was founded before, as {id}")]
     AlreadyFounded {
         /// Its id.
         id: crate::config::ClusterId,
     },
-    /// No such session, or its leases ran out and it was forgotten.
+    /// The session does not exist, or has expired and was removed.
     #[error("no session {session}; open a new one")]
     NoSession {
         /// The session.
@@ -36,7 +36,7 @@ pub enum Refusal {
         /// The session.
         session: String,
     },
-    /// The session ran out before this renewal.
+    /// The session expired before this renewal.
     #[error("session {session} ran out; open a new one")]
     Expired {
         /// The session.
@@ -45,23 +45,23 @@ pub enum Refusal {
     /// The renewal is not the next one.
     #[error("renewal {got} is not the next one, {want}")]
     WrongSequence {
-        /// As sent.
+        /// The received number.
         got: u64,
-        /// As expected.
+        /// The expected number.
         want: u64,
     },
     /// No such scope.
     #[error("no scope {scope}; known: {known}")]
     NoScope {
-        /// As asked.
+        /// The scope.
         scope: ScopeId,
-        /// What there is.
+        /// The existing scopes.
         known: String,
     },
     /// No such region in the scope.
     #[error("{region} keeps no copy of {scope}; its regions: {members}")]
     NotAMember {
-        /// As asked.
+        /// The region.
         region: RegionName,
         /// The scope.
         scope: ScopeId,
@@ -73,26 +73,26 @@ pub enum Refusal {
     Residency {
         /// The scope.
         scope: ScopeId,
-        /// As asked.
+        /// The target region.
         to: RegionName,
-        /// Where it stays.
+        /// The region that the data must stay in.
         home: RegionName,
     },
-    /// Somebody else holds it.
+    /// Another region holds the scope.
     #[error("{from} does not hold {scope}; {holder} does, since epoch {epoch}{detail}")]
     NotTheHolder {
-        /// Who was named.
+        /// The region named in the request.
         from: RegionName,
         /// The scope.
         scope: ScopeId,
-        /// Who does.
+        /// The actual holder.
         holder: RegionName,
-        /// Since which epoch.
+        /// The holder's epoch.
         epoch: u64,
         /// ` (14:02:31Z, P-2)`.
         detail: String,
     },
-    /// It is there already.
+    /// The target already holds the scope.
     #[error("{to} holds {scope} already")]
     AlreadyThere {
         /// The region.
@@ -100,24 +100,24 @@ pub enum Refusal {
         /// The scope.
         scope: ScopeId,
     },
-    /// Its lease has not run out.
+    /// The lease has not expired.
     #[error("{scope} is held by {holder} until {until}")]
     LeaseHeld {
         /// The scope.
         scope: ScopeId,
         /// The session.
         holder: String,
-        /// The LogTime at which it will have run out, unless renewed.
+        /// The log time at which it expires unless it is renewed.
         until: LogTime,
     },
-    /// The token shown is not the one that counts.
+    /// The token is not the current one.
     #[error("token {shown} does not count for {scope}; the current one is {current}")]
     WrongToken {
         /// The scope.
         scope: ScopeId,
-        /// As shown.
+        /// The token in the request.
         shown: Token,
-        /// What counts.
+        /// The current token.
         current: Token,
     },
     /// Another promotion is past its point of reservation.
@@ -125,7 +125,7 @@ pub enum Refusal {
     Moving {
         /// The scope.
         scope: ScopeId,
-        /// Which.
+        /// The promotion.
         promotion: PromotionId,
     },
     /// The scope is not in a phase that allows this.
@@ -135,16 +135,16 @@ pub enum Refusal {
         scope: ScopeId,
         /// The phase it is in.
         phase: String,
-        /// What is needed.
+        /// The required phase.
         needs: String,
     },
-    /// A request of the same kind waits already.
+    /// A request of the same kind is already waiting.
     #[error("{promotion} asks for the same already")]
     AlreadyAsked {
-        /// Which.
+        /// The promotion.
         promotion: PromotionId,
     },
-    /// Sinks that must answer have not.
+    /// Required sinks have not confirmed the seal.
     #[error("{scope}: sinks not sealed yet: {missing}")]
     NotSealed {
         /// The scope.
@@ -168,86 +168,86 @@ pub enum Refusal {
         /// The scope.
         scope: ScopeId,
     },
-    /// Regrants without people are used up.
+    /// The limit of unapproved regrants is reached.
     #[error("{scope} was regranted {count} times within the window; it takes a person now")]
     RegrantLimit {
         /// The scope.
         scope: ScopeId,
-        /// How often.
+        /// The number of regrants.
         count: u32,
     },
-    /// A hard predicate says no.
+    /// A hard predicate failed.
     #[error("{kind} of {scope} to {to} is refused: {}", first_no(.predicates, Predicate::to_string))]
     Predicates {
-        /// Kind.
+        /// The kind of promotion.
         kind: Kind,
         /// The scope.
         scope: ScopeId,
-        /// Target.
+        /// The target region.
         to: RegionName,
-        /// All of them.
+        /// All predicates.
         predicates: Vec<Predicate>,
     },
     /// No such promotion.
     #[error("no promotion {promotion}")]
     NoPromotion {
-        /// As asked.
+        /// The promotion.
         promotion: PromotionId,
     },
-    /// It is over.
+    /// The promotion has ended.
     #[error("{promotion} is over: {outcome}")]
     Ended {
-        /// Which.
+        /// The promotion.
         promotion: PromotionId,
-        /// How it ended.
+        /// The outcome.
         outcome: String,
     },
-    /// It is past the point where this could help.
+    /// The promotion has passed the step at which this was possible.
     #[error("{promotion} is past {step}; {hint}")]
     TooLate {
-        /// Which.
+        /// The promotion.
         promotion: PromotionId,
         /// The step it has passed.
         step: String,
         /// What to do instead.
         hint: String,
     },
-    /// What was approved is not what is.
+    /// The approved facts have changed.
     #[error("{promotion} is void: {}", changed(.differences))]
     Void {
-        /// Which.
+        /// The promotion.
         promotion: PromotionId,
-        /// Field by field.
+        /// The facts that changed.
         differences: Vec<Difference>,
     },
-    /// The plan named is not the plan now.
+    /// The plan differs from the one named in the request.
     #[error("plan {named} is not the plan now, {current}; look at it with a dry run")]
     PlanChanged {
-        /// As named.
+        /// The plan hash in the request.
         named: String,
-        /// As it is.
+        /// The current plan hash.
         current: String,
     },
-    /// The same person twice.
+    /// This user has already approved.
     #[error("{operator} stands behind {promotion} already; it needs another person")]
     SamePerson {
-        /// Who.
+        /// The user.
         operator: OperatorId,
-        /// Which.
+        /// The promotion.
         promotion: PromotionId,
     },
-    /// The person's roles do not cover it.
+    /// The user lacks the required role.
     #[error("{who} is not {role} for this; ask an admin for the role")]
     NotAllowed {
-        /// Who.
+        /// The user.
         who: String,
-        /// What it takes.
+        /// The required role.
         role: Role,
     },
     /// A reason is needed.
     #[error("{what} needs a reason: --reason \"…\"")]
     ReasonMissing {
-        /// What.
+        /// The operation.
         what: String,
     },
     /// The scope is paused.
@@ -255,27 +255,27 @@ pub enum Refusal {
     Paused {
         /// The scope.
         scope: ScopeId,
-        /// Who.
+        /// The user who paused the scope.
         owner: String,
-        /// Why.
+        /// The reason.
         reason: String,
-        /// Until.
+        /// The end.
         until: WallTime,
     },
-    /// The controller's own budget is used up.
+    /// The controller's daily budget is used up.
     #[error(
         "the controller has acted {acted} times today in {scope}; it leaves the next to people"
     )]
     Budget {
         /// The scope.
         scope: ScopeId,
-        /// How often.
+        /// The number of automatic promotions.
         acted: u32,
     },
-    /// The step is not the one at hand: somebody else drove it.
+    /// The promotion is at another step.
     #[error("{promotion} is not at {step}")]
     NotAtStep {
-        /// Which.
+        /// The promotion.
         promotion: PromotionId,
         /// The step.
         step: String,
@@ -289,54 +289,54 @@ pub enum Refusal {
     /// The cluster's version does not have this command yet.
     #[error("needs cluster version {needs}; it is {has}: finish the upgrade")]
     Version {
-        /// Needed.
+        /// The required version.
         needs: u32,
-        /// Now.
+        /// The current version.
         has: u32,
     },
     /// No such rule change.
     #[error("no rule change {rule}")]
     NoRule {
-        /// As asked.
+        /// The rule change.
         rule: RuleId,
     },
-    /// It is over.
+    /// The rule change has ended.
     #[error("{rule} is over: {outcome}")]
     RuleEnded {
-        /// Which.
+        /// The rule change.
         rule: RuleId,
-        /// How it ended.
+        /// The outcome.
         outcome: String,
     },
-    /// The same person twice.
+    /// This user has already approved.
     #[error("{operator} stands behind {rule} already; it needs another person")]
     SamePersonRule {
-        /// Who.
+        /// The user.
         operator: OperatorId,
-        /// Which.
+        /// The rule change.
         rule: RuleId,
     },
     /// Another change of the same kind waits.
     #[error("{rule} asks for a change of that kind already")]
     RuleWaits {
-        /// Which.
+        /// The rule change.
         rule: RuleId,
     },
-    /// This cluster was restored, and people have not agreed to it.
+    /// The cluster was restored, and the restore is not approved yet.
     #[error(
         "this cluster was restored and waits for {} before it grants anything: cryptorun replication approve {rule}",
         more_people(*missing)
     )]
     Restoring {
-        /// What waits for them.
+        /// The rule change that waits for approval.
         rule: RuleId,
-        /// How many are missing.
+        /// The number of missing approvals.
         missing: u32,
     },
-    /// This cluster was restored; leases of the one before it may not have run out.
+    /// The cluster was restored, and leases of the previous cluster may still be live.
     #[error("leases of the cluster that this one was restored from may live until {until}")]
     Quiet {
-        /// The LogTime when they have run out.
+        /// The log time at which they will have expired.
         until: LogTime,
     },
     /// After a restore another region has more than the one that is assigned.
@@ -346,19 +346,19 @@ pub enum Refusal {
     NotFurthest {
         /// The scope.
         scope: ScopeId,
-        /// Who would be granted.
+        /// The assigned region.
         candidate: RegionName,
-        /// Who has more.
+        /// The region with more data.
         region: RegionName,
-        /// How much more.
+        /// The difference in records.
         records: u64,
     },
     /// A value out of its bounds.
     #[error("{what}: {why}")]
     Invalid {
-        /// Which value.
+        /// The name of the value.
         what: String,
-        /// What is wrong with it, and what would be right.
+        /// The problem and the valid range.
         why: String,
     },
     /// Another process with this worker's certificate has a session, and may have stopped.

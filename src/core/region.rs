@@ -6,7 +6,7 @@ use std::borrow::Borrow;
 use std::collections::BTreeMap;
 use std::fmt;
 
-/// A region by its one true name, `us-east-1`. What an operator types goes through [`resolve`].
+/// The canonical name of a region, such as `us-east-1`. User input goes through [`resolve`].
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(transparent)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema), schema(value_type = String))]
@@ -100,22 +100,22 @@ fn edits(a: &str, b: &str) -> usize {
     row[row.len() - 1]
 }
 
-/// How a region stands toward its peers: three states, not two booleans and a timestamp.
+/// A region's connectivity.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub enum Link {
-    /// In touch with a quorum.
+    /// Connected to a quorum.
     #[default]
     Connected,
-    /// Cut off: local ingestion goes on, and what it writes is marked for review.
+    /// Cut off. Local ingestion continues, and its writes are marked for review.
     Isolated {
         /// When the cluster noticed.
         since: crate::time::LogTime,
     },
-    /// Talking again: promotion to it stays shut until its queues have drained.
+    /// Reconnected. Promotions to the region are blocked until its queues have drained.
     Reconciling {
-        /// Records it still has to hand over.
+        /// The number of queued records.
         queued: u64,
         /// When `queued` last fell; ten minutes without progress make it isolated again.
         progress: crate::time::LogTime,

@@ -16,7 +16,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::str::FromStr;
 
-/// What a worker says of itself with each renewal.
+/// The status that a worker sends with each renewal.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct WorkerReport {
@@ -26,19 +26,19 @@ pub struct WorkerReport {
     pub disk: DiskState,
     /// Offset of its wall clock against the node it renews with, in milliseconds; positive is ahead.
     pub clock_offset_ms: i64,
-    /// How exactly that is known, in milliseconds.
+    /// The uncertainty of that offset, in milliseconds.
     pub clock_within_ms: u64,
     /// Bytes waiting in its durable queue.
     pub queue_bytes: u64,
-    /// Fsyncs of that queue since start; a worker that makes progress counts on.
+    /// The number of fsyncs of that queue since start.
     pub queue_syncs: u64,
     /// Its venue feeds.
     pub feeds: BTreeMap<String, FeedState>,
     /// When data of each region's primary last arrived, as milliseconds before this report.
     pub arrived_ago: BTreeMap<RegionName, Millis>,
-    /// How other regions' workers answer, over the data path.
+    /// The reachability of other regions' workers over the data path.
     pub reach: BTreeMap<RegionName, Path>,
-    /// Writes turned away by its sinks since start, by scope.
+    /// Writes rejected by its sinks since start, by scope.
     pub fenced: BTreeMap<ScopeId, u64>,
 }
 
@@ -46,7 +46,7 @@ pub struct WorkerReport {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct ScopeReport {
-    /// What the worker is for it.
+    /// The worker's role in the scope.
     pub role: Role,
     /// The directive it obeys: the log index that set it.
     pub rev: u64,
@@ -58,15 +58,15 @@ pub struct ScopeReport {
     pub end: Position,
     /// Rows in the chain up to there.
     pub rows: u64,
-    /// Seal time of the last record, by the wall clock of who sealed it.
+    /// The seal time of the last record, by the writer's wall clock.
     pub sealed_at: WallTime,
-    /// Everything at or below it has been taken in.
+    /// All input up to this time has been processed.
     pub watermark: WallTime,
     /// Ahead of `watermark` by as much as the holder's next batch is overdue.
     pub input: WallTime,
-    /// Answer to a seal: the sink refuses below `token`.
+    /// The response to a seal: the sink rejects tokens below `token`.
     pub sealed: Option<Sealed>,
-    /// The barrier it stopped behind, once it has.
+    /// The barrier at which the holder stopped.
     pub barrier: Option<Position>,
     /// Records cut off and kept.
     pub forks: Vec<Fork>,
@@ -76,7 +76,7 @@ pub struct ScopeReport {
     pub first_visible: Option<WallTime>,
     /// Last visible write, by its wall clock.
     pub last_visible: Option<WallTime>,
-    /// What came of the last order to take forks back in.
+    /// The result of the last merge order.
     pub carried: Option<ReconcileResult>,
 }
 
@@ -96,7 +96,7 @@ impl ScopeReport {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Sealed {
-    /// It refuses below this.
+    /// The sink rejects tokens below this one.
     pub token: Token,
     /// Its last record.
     pub end: Position,
@@ -133,12 +133,12 @@ impl Fork {
 #[serde(rename_all = "snake_case")]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub enum DiskState {
-    /// Taking writes.
+    /// Accepting writes.
     #[default]
     Ok,
     /// Slow: syncs take longer than a second.
     Slow,
-    /// Full: refusing, keeping what it has.
+    /// Full: writes are refused and stored data is kept.
     Full,
     /// Failed: the process is about to stop.
     Failed,
@@ -162,11 +162,11 @@ pub struct FeedState {
     pub bad_checksums: u64,
     /// Frames that did not decode since start.
     pub quarantined: u64,
-    /// How long ago the market last spoke to this process; zero where it never did.
+    /// The time since the last message from the venue; zero if there was none.
     pub silent: Millis,
 }
 
-/// What a region's node sees, through the log, at most one a second.
+/// The observations of a region's node, committed at most once a second.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct RegionReport {
@@ -180,19 +180,17 @@ pub struct RegionReport {
     pub arrived_ago: BTreeMap<RegionName, Millis>,
     /// Its venue feeds, the best of its workers.
     pub feeds: BTreeMap<String, FeedState>,
-    /// What its API answered over the last 60 s.
+    /// The counts of its API responses over the last 60 s.
     pub answers: Answers,
     /// Its disk.
     pub disk: DiskState,
-    /// Whom each other region's node hears, as it said with its last answer: what the far end of a link
-    /// knows and cannot report itself.
+    /// The regions that each other node can reach, from its last probe response.
     pub hears: BTreeMap<RegionName, BTreeSet<RegionName>>,
     /// The wall clocks of the other regions' nodes minus its own.
     pub offsets: BTreeMap<RegionName, Offset>,
-    /// The longest time of the last 60 s in which its node stood still: what it then says of others
-    /// it did not see.
+    /// The longest suspension of the node in the last 60 s. Its observations from that time are unreliable.
     pub stood_still: Millis,
-    /// How much of the last 60 s its node stood still in all.
+    /// The total time that the node was suspended in the last 60 s.
     pub held_up: Millis,
 }
 
@@ -210,13 +208,13 @@ impl RegionReport {
     }
 }
 
-/// Requests answered.
+/// Counts of responses.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Answers {
-    /// All of them.
+    /// All responses.
     pub all: u64,
-    /// Those that were an error of the server's.
+    /// Server errors.
     pub errors: u64,
 }
 

@@ -138,6 +138,7 @@ pub fn backup(machine: &Machine) -> Option<(Begin, Vec<Record>)> {
             key,
             RecordKey::Region(_)
                 | RecordKey::Scope(_)
+                | RecordKey::Retired(_)
                 | RecordKey::Promotion(_)
                 | RecordKey::Review(_)
                 | RecordKey::Rule(_)

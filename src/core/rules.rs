@@ -42,20 +42,20 @@ impl FromStr for RuleId {
 
 crate::record::text_serde!(RuleId);
 
-/// What is asked for.
+/// The requested change.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[cfg_attr(feature = "openapi", schema(as = RuleDiff))]
 pub enum Change {
-    /// Finish an upgrade: from here on older programs cannot take part.
+    /// Finalises an upgrade. Older programs can no longer join.
     ClusterVersion {
-        /// As it is.
+        /// The old value.
         from: u32,
-        /// As it shall be.
+        /// The new value.
         to: u32,
     },
-    /// Let a restored cluster grant leases.
+    /// Allows a restored cluster to grant leases.
     Restore {
         /// The cluster that the backup was taken of.
         from: ClusterId,
@@ -64,27 +64,29 @@ pub enum Change {
         /// When it was taken.
         taken: Stamp,
     },
-    /// Drain a region: what may move leaves it, and comes back when it is restored.
+    /// Drains a region. Its scopes move away and return when the drain ends.
     Drain {
-        /// Which.
+        /// The region.
         region: RegionName,
-        /// For how long at most.
+        /// The maximum duration.
         span: Millis,
     },
-    /// Move a scope whose holder answers, at a time.
+    /// Schedules a switchover.
     Switchover {
-        /// Which.
+        /// The scope.
         scope: ScopeId,
-        /// Where to.
+        /// The target region.
         to: RegionName,
-        /// When.
+        /// The time.
         at: WallTime,
     },
-    /// Change people, policies, bounds, or whom to notify.
+    /// Changes the configuration.
     Configuration {
-        /// Each of them, or none.
+        /// The edits, which are applied atomically.
         edits: Vec<Edit>,
     },
+    /// Take over the data that workers have from an earlier cluster.
+    Adopt,
 }
 
 impl Change {
@@ -92,9 +94,10 @@ impl Change {
     pub fn asked_by(&self) -> Role {
         match self {
             Self::Drain { .. } | Self::Switchover { .. } => Role::Operator,
-            Self::ClusterVersion { .. } | Self::Restore { .. } | Self::Configuration { .. } => {
-                Role::Admin
-            }
+            Self::ClusterVersion { .. }
+            | Self::Restore { .. }
+            | Self::Configuration { .. }
+            | Self::Adopt => Role::Admin,
         }
     }
 }
@@ -118,6 +121,7 @@ impl fmt::Display for Change {
                 backup.short(),
                 taken.wall
             ),
+            Self::Adopt => f.write_str("adopt the workers' data from an earlier cluster"),
             Self::Drain { region, span } => write!(f, "drain {region} for {span} at most"),
             Self::Switchover { scope, to, at } => write!(f, "move {scope} to {to} at {at}"),
             Self::Configuration { edits } => {
@@ -128,43 +132,43 @@ impl fmt::Display for Change {
     }
 }
 
-/// Where a rule change is.
+/// The state of a rule change.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[cfg_attr(feature = "openapi", schema(as = RuleState))]
 pub enum State {
-    /// For people.
+    /// Waiting for approvals.
     Waiting,
-    /// Over.
+    /// Ended.
     Ended(Outcome),
 }
 
-/// How it ended.
+/// The outcome.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[cfg_attr(feature = "openapi", schema(as = RuleOutcome))]
 pub enum Outcome {
-    /// It is so.
+    /// The change was applied.
     Applied,
-    /// A person said no.
+    /// An approver denied it.
     Denied {
-        /// Who.
+        /// The user.
         by: OperatorId,
-        /// Why.
+        /// The reason.
         why: String,
     },
     /// It was withdrawn.
     Cancelled {
-        /// Who.
+        /// The user.
         by: OperatorId,
     },
-    /// Nobody agreed in time.
+    /// It was not approved in time.
     Expired,
-    /// It makes no sense any more.
+    /// The change no longer fits the cluster's state.
     Void {
-        /// Why.
+        /// The reason.
         why: String,
     },
 }
@@ -193,27 +197,27 @@ impl fmt::Display for Outcome {
     }
 }
 
-/// A rule change that somebody asked for. Plain data.
+/// A requested rule change.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct RuleChange {
-    /// Which.
+    /// The id.
     pub id: RuleId,
-    /// What.
+    /// The requested change.
     pub change: Change,
-    /// Who asked; a person counts as one of those it needs.
+    /// The requester. A user's own request counts as an approval.
     pub requester: Actor,
-    /// Why.
+    /// The reason.
     pub reason: Option<String>,
-    /// When.
+    /// The time of the request.
     pub opened: Stamp,
-    /// When it ends by itself, whichever passes first; never for a cause that stands.
+    /// The expiry, by whichever clock passes first; absent if the request does not expire.
     pub expires: Option<(LogTime, WallTime)>,
-    /// Distinct people it takes.
+    /// The number of distinct approvers needed.
     pub people_needed: u32,
-    /// Who put their name to it.
+    /// The approvals.
     pub approvals: BTreeMap<OperatorId, Approval>,
-    /// Where it is.
+    /// The state.
     pub state: State,
     /// When it ended.
     pub ended: Option<Stamp>,

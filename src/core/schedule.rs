@@ -22,25 +22,25 @@ pub const WINDOW: Millis = Millis::mins(30);
 /// Nobody knows what a later night needs.
 pub const AHEAD_MAX: Millis = Millis::mins(7 * 24 * 60);
 
-/// A switchover that people agreed to ahead of its time. Plain data.
+/// An approved, scheduled switchover.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Scheduled {
-    /// What moves.
+    /// The scope.
     pub scope: ScopeId,
-    /// Where to.
+    /// The target region.
     pub to: RegionName,
     /// When, by the leader's wall clock.
     pub at: WallTime,
-    /// What people agreed to.
+    /// The approved rule change.
     pub rule: RuleId,
-    /// Who asked.
+    /// The requester.
     pub by: OperatorId,
-    /// Why.
+    /// The reason.
     pub reason: Option<String>,
-    /// Who stands behind it.
+    /// The approvers.
     pub people: BTreeMap<OperatorId, Approval>,
-    /// When it had been tried for long enough.
+    /// The time at which the attempts were abandoned.
     pub missed: Option<Stamp>,
 }
 

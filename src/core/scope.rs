@@ -20,7 +20,7 @@ use std::str::FromStr;
 pub enum Tier {
     /// Live feeds.
     Hot,
-    /// Candles and factors.
+    /// Candles.
     Warm,
     /// History files.
     Cold,
@@ -106,16 +106,16 @@ impl FromStr for ScopeId {
 
 crate::record::text_serde!(ScopeId);
 
-/// How much the controller may do by itself in a scope.
+/// What the controller may do without approval.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub enum Mode {
-    /// Says what it would do.
+    /// Reports what it would do.
     Observe,
-    /// Opens a request and waits for people.
+    /// Opens a request and waits for approvals.
     Approve,
-    /// Acts.
+    /// Fails over without approval.
     Auto,
 }
 
@@ -129,19 +129,19 @@ impl fmt::Display for Mode {
     }
 }
 
-/// Where a scope is in its life. Closed.
+/// The phase of a scope.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub enum Phase {
-    /// Nobody may write. Readers get replicas' data, marked as such.
+    /// No region may write. Readers get replica data, marked as such.
     #[default]
     Vacant,
     /// The lease holder writes.
     Active,
-    /// The holder has been asked to stop behind a barrier.
+    /// The holder was told to stop at a barrier.
     Draining,
-    /// A token is reserved; sinks are being sealed; nobody may write under the new token yet.
+    /// A token is reserved and sinks are being sealed. The new token cannot write yet.
     Sealing,
     /// The holder has the lease and a check failed; it serves read-only.
     Degraded {
@@ -162,7 +162,7 @@ impl fmt::Display for Phase {
     }
 }
 
-/// What a worker is for a scope.
+/// The worker's role in the scope.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
@@ -170,14 +170,14 @@ impl fmt::Display for Phase {
 pub enum Role {
     /// Writes, under a live lease.
     Primary,
-    /// Follows and is level or nearly so.
+    /// Replicating, and caught up or nearly so.
     Replica,
-    /// Follows and has a way to go.
+    /// Replicating, and behind.
     #[default]
     CatchingUp,
-    /// Was turned away: somebody else writes under a higher token.
+    /// Rejected by a sink because another writer has a higher token.
     Fenced,
-    /// A former holder on its way back.
+    /// A former holder that is rejoining as a replica.
     Rejoining,
 }
 
@@ -201,7 +201,7 @@ pub enum PartitionWrites {
     /// Stops at the lease deadline and serves degraded read-only.
     #[default]
     Stop,
-    /// Goes on into a fork that no reader outside the region sees.
+    /// Keeps writing into a fork that only the region's own readers see.
     Fork,
 }
 
@@ -214,7 +214,7 @@ impl fmt::Display for PartitionWrites {
     }
 }
 
-/// What configuration says about a scope.
+/// A scope's configured policy.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct ScopePolicy {
@@ -222,15 +222,15 @@ pub struct ScopePolicy {
     pub primary: RegionName,
     /// The regions that keep a sink of it, the primary among them.
     pub members: Vec<RegionName>,
-    /// How much the controller may do.
+    /// What the controller may do without approval.
     pub mode: Mode,
-    /// Distinct humans that a change of region needs.
+    /// The number of distinct approvers that a promotion needs.
     pub people: u32,
     /// What its primary does without a quorum.
     pub partition_writes: PartitionWrites,
     /// The region its data may not leave, if any.
     pub residency: Option<RegionName>,
-    /// What follows when approvers do not answer, if anything.
+    /// The policy for approvers who do not respond, if any.
     pub on_silence: Option<OnSilence>,
 }
 
@@ -279,13 +279,13 @@ pub struct Lease {
 pub enum Withheld {
     /// A token above its own is reserved.
     Reserved,
-    /// The holder's watermark stood still for three renewals.
+    /// The holder's work was overdue for three renewals.
     NoProgress,
-    /// It had run out before the renewal arrived.
+    /// The lease expired before the renewal arrived.
     Expired,
 }
 
-/// One epoch in a scope's history: who wrote under which token, from where on.
+/// One epoch of a scope: its token, region and start position.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Epoch {
@@ -329,19 +329,19 @@ impl Reservation {
     }
 }
 
-/// Maintenance: the controller keeps its hands off until this ends.
+/// A maintenance pause. The controller does not move the scope until it ends.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Pause {
-    /// Who asked.
+    /// The requester.
     pub owner: String,
-    /// Why.
+    /// The reason.
     pub reason: String,
     /// When it began.
     pub at: Stamp,
-    /// It protects until both clocks have passed these.
+    /// The end, in log time. It ends when both clocks have passed their limit.
     pub until_log: LogTime,
-    /// The wall-clock half of its end.
+    /// The end, in wall-clock time.
     pub until_wall: WallTime,
 }
 

@@ -75,7 +75,7 @@ impl FromStr for SessionKey {
 
 crate::record::text_serde!(SessionKey);
 
-/// Where other workers reach this one.
+/// The worker's addresses.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct WorkerAddresses {
@@ -125,13 +125,13 @@ impl Session {
     }
 }
 
-/// A holder renews and makes no progress.
+/// A holder that renews without making progress.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Stall {
-    /// Renewals in a row that told so.
+    /// The number of consecutive renewals without progress.
     pub renewals: u32,
-    /// When the one before the first of them was committed: it told the same end.
+    /// The time of the last renewal before them.
     pub since: LogTime,
 }
 

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 /// Parts per million in one percent.
 const PERCENT: u64 = 10_000;
 
-/// One row of the table.
+/// A service level objective.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]

@@ -116,7 +116,7 @@ impl WallTime {
         let clock = rest.strip_prefix(['T', 't', ' ']).ok_or_else(wrong)?;
         let Some(zone) = clock.find(|c: char| !c.is_ascii_digit() && c != ':' && c != '.') else {
             return Err(format!(
-                "'{text}' says no time zone: add Z for UTC, or an offset like +01:00"
+                "'{text}' has no time zone: add Z for UTC, or an offset like +01:00"
             ));
         };
         let (clock, zone) = clock.split_at(zone);
@@ -243,13 +243,13 @@ fn civil_from_days(mut days: u64) -> (u64, u64, u64) {
     (year, month, days + 1)
 }
 
-/// What the leader writes on each entry: the log's time and its own wall clock.
+/// The times that the leader stamps on each log entry.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Stamp {
     /// Elapsed time as the cluster counts it.
     pub log: LogTime,
-    /// The leader's wall clock, for the audit and for refusing.
+    /// The leader's wall clock, for the audit and for expiries.
     pub wall: WallTime,
 }
 
@@ -262,7 +262,7 @@ pub enum Profile {
     Wan,
     /// Round trips up to 150 ms.
     Near,
-    /// One machine, tests, `demo --fast`.
+    /// One host: tests and `demo --fast`.
     Local,
 }
 
@@ -292,7 +292,7 @@ impl std::str::FromStr for Profile {
 /// promotions come to.
 pub const SNAPSHOT_PIECES: u64 = 100;
 
-/// The numbers that leases and elections run on. Plain data; [`Timing::check`] says whether they fit.
+/// The timings of leases and elections. [`Timing::check`] validates them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Timing {
@@ -418,8 +418,8 @@ impl Timing {
         let slack = Millis(fsync.0 * SNAPSHOT_PIECES);
         if through.0 > self.snapshot_within().0 + slack.0 {
             wrong.push(format!(
-                "{SNAPSHOT_PIECES} pieces of a snapshot at rtt {rtt} take {through}, and after {} it is \
-                 given up: a node that was away would never come back",
+                "{SNAPSHOT_PIECES} pieces of a snapshot at rtt {rtt} take {through}, but the transfer \
+                 times out after {}: a returning node could never catch up",
                 self.snapshot_within(),
             ));
         }

@@ -5,12 +5,12 @@ use crate::region::RegionName;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
-/// As a worker tells it. Nothing in it says what anybody paid.
+/// The result of an anti-entropy comparison. It contains no prices.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct ComparedTrades {
-    /// With whose.
+    /// The other region.
     pub with: Vec<RegionName>,
     /// Trades that the region had.
     pub compared: u64,
@@ -18,9 +18,9 @@ pub struct ComparedTrades {
     pub received: u64,
     /// Trades that others lacked, and have now.
     pub sent: u64,
-    /// What all of that took on the way.
+    /// The bytes transferred.
     pub bytes: u64,
-    /// Trades that were not the same everywhere.
+    /// Trades that differed between regions.
     pub conflicts: u64,
     /// The first of those; at most [`ComparedTrades::NAMED_MAX`].
     pub named: Vec<String>,

@@ -29,15 +29,15 @@ use crate::scope::{Epoch, Scope, ScopeId};
 use crate::token::Token;
 use serde::{Deserialize, Serialize};
 
-/// Who writes a scope, as a traffic driver is told.
+/// The writer of a scope, as sent to traffic drivers.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Lead {
     /// The region.
     pub region: RegionName,
-    /// The one before it.
+    /// The previous region.
     pub from: Option<RegionName>,
-    /// The token it came under; of two leads the one with the higher token is later.
+    /// The fencing token. A higher token is newer.
     pub token: Token,
 }
 

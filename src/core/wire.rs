@@ -11,6 +11,7 @@ mod drains;
 mod feeds;
 mod notify;
 mod promotions;
+mod region_failover;
 mod reviews;
 mod rules;
 mod sessions;
@@ -37,6 +38,7 @@ pub use drains::*;
 pub use feeds::*;
 pub use notify::*;
 pub use promotions::*;
+pub use region_failover::{RegionFailover, RegionFailoverRequest};
 pub use reviews::*;
 pub use rules::*;
 pub use sessions::*;
@@ -44,26 +46,26 @@ pub use simulation::*;
 pub use status::*;
 pub use worker::*;
 
-/// Answer to a mutation: where it stands in the log and what it did.
+/// The response to a write: its log index and result.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Accepted {
     /// Log index, for `?wait_index=`.
     pub index: u64,
-    /// What it did.
+    /// The result.
     pub outcome: Outcome,
 }
 
-/// How a figure stands against its target.
+/// The state of a metric against its target.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub enum Level {
     /// Within target.
     Ok,
-    /// Past the warning line.
+    /// Past the warning threshold.
     Warn,
-    /// Past the critical line.
+    /// Past the critical threshold.
     Crit,
 }
 
@@ -77,21 +79,21 @@ impl std::fmt::Display for Level {
     }
 }
 
-/// How an answer was read.
+/// The consistency of a read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub enum Consistency {
     /// A quorum confirmed it.
     Linearizable,
-    /// The leader answered within its lease: as good while the clocks of the nodes run at rates
-    /// within a fifth of each other.
+    /// The leader responded within its lease. This is linearizable while the nodes' clock rates differ by less than
+    /// 20%.
     Lease,
     /// One node's own view.
     Stale,
 }
 
-/// What every read says of itself.
+/// Metadata of every read.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct ReadAt {
@@ -103,7 +105,7 @@ pub struct ReadAt {
     pub term: u64,
     /// Applied log index.
     pub index: u64,
-    /// Voters that answer, of `voters`.
+    /// The number of reachable voters.
     pub voters_up: u32,
     /// Voters.
     pub voters: u32,
@@ -111,11 +113,11 @@ pub struct ReadAt {
     pub wall: WallTime,
     /// LogTime.
     pub now: LogTime,
-    /// How old the answer may be.
+    /// The maximum age of the data.
     pub age: Millis,
     /// The region of the node that answered.
     pub via: RegionName,
-    /// How it was read.
+    /// The consistency of a read.
     pub consistency: Consistency,
 }
 
@@ -125,13 +127,12 @@ pub struct ReadAt {
 pub struct AuditPage {
     /// Entries, oldest first.
     pub entries: Vec<AuditEntry>,
-    /// The last entry that was given up, as older than entries are kept: the chain goes on from there.
+    /// The last entry removed by retention. The chain continues from it.
     #[serde(default)]
     pub start: Position,
     /// The chain's end.
     pub end: Position,
-    /// Where only some entries were asked for: the last number that was looked at without a gap
-    /// before it. Go on after it.
+    /// For a filtered request: the last sequence number that was examined. Continue after it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub through: Option<u64>,
 }
@@ -142,7 +143,7 @@ pub struct AuditPage {
 pub struct AuditVerdict {
     /// Entries checked.
     pub checked: u64,
-    /// Where the chain was followed from: see `AuditPage`.
+    /// The entry at which verification began; see `AuditPage`.
     #[serde(default)]
     pub start: Position,
     /// The chain's end.
@@ -157,35 +158,38 @@ pub struct AuditVerdict {
 pub struct WhoAmI {
     /// The certificate's SPIFFE id.
     pub spiffe: String,
-    /// What it may do.
+    /// The caller's roles.
     pub grants: Vec<Grant>,
     /// Promotions that wait for this person.
     pub waiting: Vec<PromotionId>,
-    /// Rule changes that do.
+    /// Rule changes that wait for this person.
     #[serde(default)]
     pub rules: Vec<RuleId>,
+    /// The node's clock. An older program sends none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub wall: Option<crate::time::WallTime>,
 }
 
-/// RFC 9457, with what an operator needs to go on.
+/// An error in RFC 9457 format.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Problem {
     /// `https://cryptorun.dev/problems/<kind>`; stable.
     #[serde(rename = "type")]
     pub kind: String,
-    /// The kind in words.
+    /// The name of the problem type.
     pub title: String,
     /// HTTP status.
     pub status: u16,
-    /// What is wrong here, in one sentence.
+    /// A one-sentence description.
     pub detail: String,
-    /// What to do.
+    /// The suggested action.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub hint: Option<String>,
     /// The predicates of a refusal.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub predicates: Vec<Predicate>,
-    /// What changed of what was approved.
+    /// The facts that changed.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub differences: Vec<Difference>,
     /// The leader's API, when it is elsewhere.

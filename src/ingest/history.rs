@@ -130,7 +130,7 @@ impl VenueHistory {
     async fn page(&self, source: &Source, from: Cursor) -> Result<TradePage, String> {
         let symbol = &source.symbol;
         let path = self.adapter().venue.trades_path(symbol, from);
-        let path = path.ok_or_else(|| format!("{source} is not listed by time"))?;
+        let path = path.ok_or_else(|| format!("the venue cannot list {source} by time"))?;
         let response = self.rest.get(symbol.as_str(), &path).await;
         let body = response.map_err(|error| error.to_string())?.body;
         self.adapter().venue.decode_trades(symbol, &body).map_err(|error| error.to_string())

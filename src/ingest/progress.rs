@@ -39,9 +39,9 @@ pub async fn run(venue: String, report: watch::Receiver<Arc<FeedReport>>, stop: 
         let now = RepairProgress::of(&report.borrow());
         let RepairProgress { symbols, trades } = now;
         if now != RepairProgress::default() {
-            tracing::info!(venue, symbols, trades, "fetching trades that were missed");
+            tracing::info!(venue, symbols, trades, "backfilling missed trades");
         } else if before != now {
-            tracing::info!(venue, "no trades are missing any more");
+            tracing::info!(venue, "backfill complete");
         }
         before = now;
     }

@@ -214,7 +214,7 @@ impl Session {
                 let before = std::mem::replace(&mut self.intake, intake);
                 self.intake.take_over(self.reach.now(), before, trades, acts);
                 self.publish();
-                tracing::info!(%venue, "goes on with a new connection");
+                tracing::info!(%venue, "switched to a new connection");
                 Some(socket)
             }
             Err(end) => {
@@ -232,7 +232,7 @@ impl Session {
             }
             FeedEvent::GapClosed { source, gap } => tracing::info!(%source, ?gap, "gap closed"),
             FeedEvent::GapLost { source, ids } => {
-                tracing::error!(%source, %ids, "the venue no longer gives these trades");
+                tracing::error!(%source, %ids, "the venue no longer lists these trades");
             }
             FeedEvent::Trade(..) | FeedEvent::Watermark { .. } => {}
         }

@@ -43,7 +43,7 @@ pub enum CloseReason {
     Broken(#[from] EndReason),
     #[error("the venue closed the connection")]
     Closed,
-    #[error("the venue takes nothing")]
+    #[error("the venue does not accept writes")]
     Blocked,
     #[error("the connection failed")]
     Failed(#[from] Box<Error>),
@@ -53,7 +53,7 @@ pub enum CloseReason {
     Unreachable(#[source] std::io::Error),
     #[error("cannot connect within {} s", CONNECT_MAX.as_secs())]
     TimedOut,
-    #[error("not everything came in time")]
+    #[error("the connection timed out")]
     Unready,
 }
 

@@ -16,41 +16,41 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-/// How results are printed.
+/// The output format.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
 pub enum Output {
-    /// For people.
+    /// Text for people.
     #[default]
     Table,
     /// For programs.
     Json,
 }
 
-/// Runs three regions on this machine: switchover, lost region, cut link, proof
+/// The demo's options.
 #[derive(Clone, Debug, Args)]
 pub struct DemoArgs {
-    /// Short times: profile local, round trips of 5/9/10 ms, detection after 5 s
+    /// Use short timers: profile local, round trips of 5/9/10 ms, detection after 5 s
     #[arg(long)]
     pub fast: bool,
-    /// Leave everything running at the end, until Ctrl-C
+    /// Keep everything running afterwards, until Ctrl-C
     #[arg(long)]
     pub hold: bool,
-    /// Only bring everything up, tell no story; with --hold, a demo to act on
+    /// Start the cluster without running the scenario; use with --hold
     #[arg(long)]
     pub setup_only: bool,
-    /// Folder for data, logs and report; one that an earlier demo made is emptied
+    /// Folder for data, logs and the report; an earlier demo's content is deleted
     #[arg(long, default_value = "demo-data", value_name = "DIR")]
     pub data: PathBuf,
     /// Round trips in ms: us-east-1–us-west-2 / us-east-1–eu-west-1 / us-west-2–eu-west-1
     #[arg(long, value_name = "A/B/C")]
     pub rtt: Option<RegionLinks>,
-    /// How to print the result
+    /// Output format
     #[arg(long, short, value_enum, default_value_t)]
     pub output: Output,
-    /// Kraken's public endpoint instead of the simulated venue
+    /// Use Kraken's public endpoint instead of the simulated venues
     #[arg(long, conflicts_with = "frames")]
     pub live: bool,
-    /// Recorded book frames for the simulated venue, one JSON object a line
+    /// Recorded book frames for the simulated venue, one JSON object per line
     #[arg(long, value_name = "FILE")]
     pub frames: Option<PathBuf>,
     /// Number of simulated pairs: two busy ones, four moderate ones, and a long tail
@@ -61,47 +61,47 @@ pub struct DemoArgs {
     pub base_port: u16,
 }
 
-/// Act on a held demo
+/// The options of `lab`.
 #[derive(Clone, Debug, Args)]
 pub struct LabArgs {
-    /// Control port of the held demo, as its demo.env says
+    /// Control address of the running demo, from its demo.env
     #[arg(long, env = "CRYPTORUN_LAB", global = true, value_name = "HOST:PORT")]
     pub lab: Option<SocketAddr>,
-    /// How to print the answer
+    /// Output format
     #[arg(long, short, value_enum, default_value_t, global = true)]
     pub output: Output,
-    /// Which
+    /// The subcommand.
     #[command(subcommand)]
     pub verb: LabVerb,
 }
 
-/// What can be done to a held demo.
+/// The actions on a running demo.
 #[derive(Clone, Debug, Subcommand)]
 pub enum LabVerb {
-    /// Processes, links and venues as they stand
+    /// Show the state of processes, links and venues
     Status,
-    /// Cut a region's links, or the one between two
+    /// Cut all links of a region, or the link between two regions
     Cut {
-        /// One end
+        /// First region
         a: String,
-        /// The other end; every other region when left out
+        /// Second region [default: all others]
         b: Option<String>,
-        /// Cut only what goes from A to B, or from B to A
+        /// Cut only one direction
         #[arg(long, value_enum, default_value_t)]
         direction: Way,
     },
     /// Heal a link, a region's links, or all of them
     Heal {
-        /// One end
+        /// First region
         a: Option<String>,
-        /// The other end
+        /// Second region
         b: Option<String>,
     },
     /// Change a link's round trip
     Delay {
-        /// One end
+        /// First region
         a: String,
-        /// The other end
+        /// Second region
         b: String,
         /// Round trip in milliseconds
         rtt_ms: u64,
@@ -113,63 +113,63 @@ pub enum LabVerb {
         /// SIGTERM instead of SIGKILL
         #[arg(long)]
         term: bool,
-        /// Do not start it again until `lab start`
+        /// Do not restart it until `lab start`
         #[arg(long)]
         keep_down: bool,
     },
-    /// Start again what was killed with --keep-down
+    /// Start processes that were killed with --keep-down
     Start {
         /// Process or region
         target: String,
     },
-    /// SIGSTOP a process, or every process of a region
+    /// Freeze a process, or every process of a region, with SIGSTOP
     Freeze {
         /// Process or region
         target: String,
     },
-    /// SIGCONT
+    /// Resume frozen processes with SIGCONT
     Thaw {
         /// Process or region
         target: String,
     },
-    /// Let the venue misbehave
+    /// Inject a fault into the simulated venues, or run them
     Venue(VenueArgs),
 }
 
-/// The simulated venue: run one, or let the held one misbehave
+/// The options of `lab venue`.
 #[derive(Clone, Debug, Args)]
 pub struct VenueArgs {
     /// Run a venue on this WebSocket address
     #[arg(long, requires_all = ["rest", "control"], value_name = "ADDR")]
     pub websocket: Option<SocketAddr>,
-    /// Its REST address
+    /// REST address
     #[arg(long, value_name = "ADDR")]
     pub rest: Option<SocketAddr>,
-    /// Its control address
+    /// Control address
     #[arg(long, value_name = "ADDR")]
     pub control: Option<SocketAddr>,
-    /// Seed of what it generates
+    /// Seed of the generated market
     #[arg(long, default_value_t = 1)]
     pub seed: u64,
-    /// So many times as many trades as usual
+    /// Multiplier of the trade rate
     #[arg(long, default_value_t = 1, value_name = "TIMES")]
     pub busy: u32,
-    /// Number of pairs: BTC/USD, ETH/USD, and made-up quiet ones from C002/USD
+    /// Number of pairs: BTC/USD, ETH/USD, and fictional quiet ones from C002/USD
     #[arg(long, default_value_t = 2, value_parser = clap::value_parser!(u8).range(1..=PAIRS_MAX as i64))]
     pub pairs: u8,
     /// Recorded book frames
     #[arg(long, value_name = "FILE")]
     pub frames: Option<PathBuf>,
-    /// Lose the next N book frames of every client
+    /// Drop the next N book frames of every client
     #[arg(long, value_name = "N")]
     pub drop_book: Option<u32>,
-    /// Lose the next N trade frames of every client
+    /// Drop the next N trade frames of every client
     #[arg(long, value_name = "N")]
     pub drop_trades: Option<u32>,
     /// Break the checksum of the next N book frames
     #[arg(long, value_name = "N")]
     pub corrupt: Option<u32>,
-    /// Say nothing for so many milliseconds
+    /// Send nothing for this many milliseconds
     #[arg(long, value_name = "MS")]
     pub stall: Option<u64>,
     /// Close every connection
@@ -270,7 +270,7 @@ impl LabArgs {
             return run_the_venue(venue, websocket, rest, control).await;
         }
         let Some(lab) = self.lab else {
-            eprintln!("error: which demo? source its demo.env, or name its port with --lab");
+            eprintln!("error: no demo is named; source its demo.env, or pass --lab");
             return 2;
         };
         let Some(request) = self.verb.request() else {
@@ -401,7 +401,9 @@ fn print(answer: &LabAnswer, output: Output) {
                 println!("{} {}", process.name, state(process));
             }
         }
-        LabAnswer::Fault(fault) => println!("ordered: {} connections were open", fault.connections),
+        LabAnswer::Fault(fault) => {
+            println!("fault injected; {} connections were open", fault.connections)
+        }
     }
 }
 

@@ -79,10 +79,10 @@ pub struct Response {
 #[derive(Debug, thiserror::Error)]
 pub enum HttpError {
     /// The server has not seen the request: safe to retry.
-    #[error("{endpoint} was not asked: {cause}")]
+    #[error("request to {endpoint} not sent: {cause}")]
     NotSent { endpoint: String, cause: Cause },
     /// The request left and no whole answer came: what it asked for may have happened.
-    #[error("{endpoint} gave no answer: {cause}")]
+    #[error("no response from {endpoint}: {cause}")]
     NoAnswer { endpoint: String, cause: Cause },
     /// An event stream was asked for and something else came.
     #[error("{endpoint} answered {} instead of events", response.status)]
@@ -96,11 +96,11 @@ pub enum Cause {
     /// The server turned our certificate away.
     #[error("{0}")]
     Refused(String),
-    #[error("nothing within {} ms", _0.as_millis())]
+    #[error("timed out after {} ms", _0.as_millis())]
     Timeout(Duration),
     #[error("{}", error_chain(_0))]
     Http(hyper::Error),
-    #[error("the answer is larger than {BODY_BYTES_MAX} bytes")]
+    #[error("the response is larger than {BODY_BYTES_MAX} bytes")]
     TooLarge,
     #[error("the request cannot be written: {0}")]
     Request(String),

@@ -76,7 +76,7 @@ pub enum IdentityError {
     Shape { text: String },
     #[error("identity class '{class}' is unknown: expected node, worker, person or service")]
     Class { class: String },
-    #[error("{part} '{text}' of an identity may hold only {allowed}, at most 64 of them")]
+    #[error("{part} '{text}' of an identity may contain only {allowed}, and at most 64 characters")]
     Part { part: &'static str, text: String, allowed: &'static str },
 }
 

@@ -353,7 +353,10 @@ impl MtlsIo {
 }
 
 fn unwelcome() -> io::Error {
-    io::Error::new(io::ErrorKind::ConnectionAborted, "peer is no longer welcome")
+    io::Error::new(
+        io::ErrorKind::ConnectionAborted,
+        "closing a connection whose certificate is no longer valid",
+    )
 }
 
 impl AsyncRead for MtlsIo {

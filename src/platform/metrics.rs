@@ -132,6 +132,10 @@ families! {
     Gauge no_progress_seconds = "cryptorun_no_progress_seconds" ["tier", "group"];
     /// Unix time at which this process's certificate ends, by the class of its identity.
     Gauge certificate_expiry_seconds = "cryptorun_certificate_expiry_seconds" ["class"];
+    /// Unix time at which this process's certificate, first CA or first revocation list expires.
+    Gauge credential_expiry_seconds = "cryptorun_credential_expiry_seconds" ["kind"];
+    /// 1 from 30 days before that expiry, or for the last third of a shorter lifetime.
+    Gauge credential_renewal_due = "cryptorun_credential_renewal_due" ["kind"];
     /// Connections refused before their first request.
     Counter tls_refused_total = "cryptorun_tls_refused_total" ["reason"];
     /// Renewals of a worker's session: answered at the first attempt, at a later one, or lost.

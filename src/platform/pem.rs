@@ -130,7 +130,7 @@ fn unknown(label: &str) -> String {
 }
 
 /// Zeros are what UTF-16 puts between the letters of ASCII, whole or appended to a file that was not.
-fn text(file: &[u8]) -> String {
+pub fn text(file: &[u8]) -> String {
     let letters: Vec<u8> = file.iter().copied().filter(|byte| *byte != 0).collect();
     String::from_utf8_lossy(&letters).replace('\u{feff}', "")
 }

@@ -1,12 +1,11 @@
-//! A small certificate authority for trials, demos and tests.
+//! A small certificate authority. Its folder holds `ca.pem`, `ca.key` and `crl.pem`.
 //!
-//! It signs identities, also on request, and takes them back; real deployments bring certificates of
-//! their own, which need only carry the same URI name. Files that hold keys are made readable by
-//! their owner alone, and no file takes another's place: an authority that lost its key has lost
-//! everybody it certified.
-//!
-//! Deliberately absent: a server, renewal, intermediates. An authority is three files: certificate,
-//! key, and the list of what it took back.
+//! It issues, signs, renews and revokes certificates. Any other CA works as well if its certificates carry the same
+//! URI name. Keys are readable by their owner only, and a key file is never overwritten.
+
+mod renewal;
+
+pub use renewal::{IssuedCertificate, host_names, request_with_key};
 
 use std::io::{self, Write as _};
 use std::net::IpAddr;
@@ -28,34 +27,33 @@ use crate::pem::{Blocks, PemError};
 
 /// Certificates begin a little in the past: the reader's clock may trail ours.
 const BACKDATED: Duration = Duration::from_secs(300);
-/// Long enough to forget about a trial, short enough not to be taken for a real authority.
-const AUTHORITY_LIFE: Duration = Duration::from_secs(365 * 86_400);
-/// When a list names its successor: readers here go on with an old one, others may not.
-const LIST_LIFE: Duration = Duration::from_secs(30 * 86_400);
+/// The default lifetime of a CA.
+pub const CA_LIFETIME: Duration = Duration::from_secs(3_650 * 86_400);
+/// The default time until a revocation list's next update. cryptorun warns about an older list but still uses it.
+pub const CRL_LIFETIME: Duration = Duration::from_secs(365 * 86_400);
 /// RFC 5280 allows 20 octets; 16 random ones never meet twice.
 const SERIAL_BYTES: usize = 16;
 
 #[derive(Debug, thiserror::Error)]
 pub enum PkiError {
-    #[error("identity cannot be certified")]
+    #[error("invalid identity")]
     Identity(#[from] IdentityError),
-    #[error("certificate cannot be made")]
+    #[error("cannot create the certificate")]
     Make(#[from] rcgen::Error),
     #[error("the request is for {}, not for {expected}", found.join(", "))]
     OtherRequest { expected: String, found: Vec<String> },
     #[error("no randomness for a serial number: {0}")]
     Random(getrandom::Error),
-    #[error("{path} is not an authority made by cryptorun: {reason}")]
+    #[error("{path} is not a CA created by cryptorun: {reason}")]
     NotAuthority { path: PathBuf, reason: &'static str },
-    #[error("{path} holds no certificate of this authority")]
+    #[error("{path} holds no certificate of this CA")]
     NotOurs { path: PathBuf },
-    #[error("{path} holds a revocation list of another authority: keep each in its own folder")]
+    #[error("{path} holds a revocation list of another CA: keep each in its own folder")]
     OtherList { path: PathBuf },
     #[error("the request cannot be read: {0}")]
     Request(String),
     #[error(
-        "{path} is there already and stays as it is: name another folder, and move the files when they \
-         are to take its place"
+        "{path} already exists and was not changed; choose another folder, then move the files into place"
     )]
     Exists { path: PathBuf },
     #[error(transparent)]
@@ -115,6 +113,7 @@ impl Leaf {
 
 /// Signs for one cluster of one trust domain.
 pub struct Authority {
+    name: String,
     trust_domain: String,
     cluster: String,
     cert_pem: String,
@@ -124,12 +123,21 @@ pub struct Authority {
 
 impl Authority {
     pub fn new(trust_domain: &str, cluster: &str) -> Result<Self, PkiError> {
+        Self::lasting(trust_domain, cluster, CA_LIFETIME)
+    }
+
+    /// Creates a CA with the given lifetime.
+    pub fn lasting(
+        trust_domain: &str,
+        cluster: &str,
+        lifetime: Duration,
+    ) -> Result<Self, PkiError> {
         let key = KeyPair::generate()?;
         let (bytes, number) = serial()?;
         let mark: String = bytes.iter().take(4).map(|byte| format!("{byte:02x}")).collect();
         let name = format!("cryptorun {cluster} authority {mark}");
         let mut params = authority_params(&name, trust_domain, cluster);
-        set_validity(&mut params, Validity::lasting(AUTHORITY_LIFE));
+        set_validity(&mut params, Validity::lasting(lifetime));
         params.serial_number = Some(number);
         let cert_pem = params.self_signed(&key)?.pem();
         Ok(Self::with_key(&name, trust_domain, cluster, cert_pem, key))
@@ -140,8 +148,7 @@ impl Authority {
         let path = folder.join("ca.pem");
         let broken = |reason| PkiError::NotAuthority { path: path.clone(), reason };
         let keys = Blocks::read(&folder.join("ca.key"))?.keys;
-        let key =
-            keys.first().ok_or_else(|| broken("ca.key holds no key, or one with a password"))?;
+        let key = keys.first().ok_or_else(|| broken("ca.key holds no key, or an encrypted one"))?;
         let key = KeyPair::try_from(key)?;
         let held = Blocks::read(&path)?.certificates;
         let certs: Vec<_> =
@@ -174,6 +181,7 @@ impl Authority {
         key: KeyPair,
     ) -> Self {
         Self {
+            name: name.to_owned(),
             trust_domain: trust_domain.to_owned(),
             cluster: cluster.to_owned(),
             cert_pem,
@@ -197,32 +205,54 @@ impl Authority {
     /// Writes `ca.pem`, `ca.key` and a list `crl.pem` that takes back nothing into `folder`, made if
     /// missing, unless one is there.
     pub fn write(&self, folder: &Path) -> Result<(), PkiError> {
-        let nothing = self.revoke(&[], Validity::lasting(LIST_LIFE))?;
+        let nothing = self.revoke(&[], Validity::lasting(CRL_LIFETIME))?;
         let key = ("ca.key", self.key_pem.as_str(), 0o600);
         let cert = ("ca.pem", self.cert_pem.as_str(), 0o644);
         write_new(folder, &[key, cert, ("crl.pem", &nothing, 0o644)])
     }
 
-    /// Adds a certificate to the list `crl.pem` in the authority's folder; how many are on it then.
-    /// One that stands there already is no mistake.
+    /// Adds the certificates in a file to the folder's `crl.pem`, and returns the length of the list.
     pub fn add_to_crl(&self, folder: &Path, cert: &Path) -> Result<usize, PkiError> {
+        let serials = self.with_public_key(folder, |own| serials_in(cert, own))?;
+        self.update_crl(folder, &serials, CRL_LIFETIME)
+    }
+
+    /// Signs the folder's `crl.pem` again with these serial numbers added, and returns the length of the list.
+    pub fn update_crl(
+        &self,
+        folder: &Path,
+        added: &[Vec<u8>],
+        lifetime: Duration,
+    ) -> Result<usize, PkiError> {
         let key = folder.join("ca.key");
-        // Two at once would each write the list without the other's certificate.
+        // Two concurrent updates would each write the list without the other's certificate.
         let lock = std::fs::File::open(&key).and_then(|file| file.lock().map(|()| file));
         let _lock = lock.map_err(|source| PkiError::File { path: key, source })?;
+        let mut serials = self.revoked(folder)?;
+        for serial in added {
+            if !serials.contains(serial) {
+                serials.push(serial.clone());
+            }
+        }
+        let list = self.revoke(&serials, Validity::lasting(lifetime))?;
+        replace(&folder.join("crl.pem"), &list, 0o644)?;
+        Ok(serials.len())
+    }
+
+    /// Returns the serial numbers in the folder's `crl.pem`.
+    pub fn revoked(&self, folder: &Path) -> Result<Vec<Vec<u8>>, PkiError> {
+        self.with_public_key(folder, |own| listed(&folder.join("crl.pem"), own))
+    }
+
+    fn with_public_key<T>(
+        &self,
+        folder: &Path,
+        with: impl FnOnce(&SubjectPublicKeyInfo<'_>) -> Result<T, PkiError>,
+    ) -> Result<T, PkiError> {
         let own = self.issuer.key().subject_public_key_info();
         let (_, own) = SubjectPublicKeyInfo::from_der(&own)
             .map_err(|_| PkiError::NotOurs { path: folder.join("ca.key") })?;
-        let path = folder.join("crl.pem");
-        let mut serials = listed(&path, &own)?;
-        for serial in serials_in(cert, &own)? {
-            if !serials.contains(&serial) {
-                serials.push(serial);
-            }
-        }
-        let list = self.revoke(&serials, Validity::lasting(LIST_LIFE))?;
-        replace(&path, &list)?;
-        Ok(serials.len())
+        with(&own)
     }
 
     pub fn issue(&self, id: &SpiffeId, validity: Validity) -> Result<Leaf, PkiError> {
@@ -455,11 +485,13 @@ pub fn write_new(folder: &Path, files: &[(impl AsRef<Path>, &str, u32)]) -> Resu
     })
 }
 
-/// Never half a file: the authority's list is the one that grows in its place.
-fn replace(path: &Path, text: &str) -> Result<(), PkiError> {
+/// Replaces a file atomically. The new file has `mode` from the start.
+pub fn replace(path: &Path, text: &str, mode: u32) -> Result<(), PkiError> {
     let beside = path.with_extension("new");
     let write = || {
-        let mut file = std::fs::File::create(&beside)?;
+        drop(std::fs::remove_file(&beside)); // A leftover would keep its own mode.
+        let mut file =
+            std::fs::OpenOptions::new().write(true).create_new(true).mode(mode).open(&beside)?;
         file.write_all(text.as_bytes())?;
         file.sync_all()?;
         std::fs::rename(&beside, path)

@@ -28,12 +28,16 @@ use std::time::Duration;
 
 use serde_yaml_ng::Value;
 
+use crate::telemetry::{self, Format};
+
 pub use address::{parse_address, parse_endpoint, parse_listen};
+pub use market::{read_listing, read_symbol_maps};
 pub use units::{parse_duration, parse_seconds, parse_size, show_duration, show_size};
 
 mod address;
 mod document;
 mod fields;
+mod market;
 mod units;
 mod unknown;
 
@@ -228,10 +232,38 @@ impl Reader {
         self.string(key).map(|text| parse_listen(&text))
     }
 
-    /// What is logged: `info`, or `info,cryptorun_raft=debug`.
-    pub fn log_filter(&self, key: &str) -> Field<'_, String> {
-        let field = self.string(key).example("info");
-        field.check(|filter| crate::telemetry::targets(filter).err().map(|error| error.to_string()))
+    /// Returns the key to read: `key`, unless the file uses its older name.
+    pub fn key_or_alias<'k>(&self, key: &'k str, alias: &'k str) -> &'k str {
+        match (self.has(key), self.has(alias)) {
+            (false, true) => alias,
+            (true, true) => {
+                self.problem(alias, format!("is an older name of `{key}`; set only `{key}`"), "");
+                key
+            }
+            (_, false) => key,
+        }
+    }
+
+    /// Returns whether the value under `key` is a mapping.
+    pub fn is_mapping(&self, key: &str) -> bool {
+        self.peek(key).is_some_and(Value::is_mapping)
+    }
+
+    /// Reads the log filter and whether logs are JSON, from `log: {level, format}` or from `log` and `log_json`.
+    pub fn log_settings(&self) -> (String, bool) {
+        let filter = |reader: &Reader, key: &str| {
+            let field = reader.string(key).example("info");
+            let field =
+                field.check(|filter| telemetry::targets(filter).err().map(|it| it.to_string()));
+            field.default("info".to_owned())
+        };
+        let is_json = self.bool("log_json").example("true").default(false);
+        if !self.is_mapping("log") {
+            return (filter(self, "log"), is_json);
+        }
+        let log = self.map("log");
+        let format = log.parsed::<Format>("format").example("text").optional();
+        (filter(&log, "level"), format.map_or(is_json, |format| format == Format::Json))
     }
 
     pub fn bool(&self, key: &str) -> Field<'_, bool> {

@@ -15,6 +15,10 @@ use tracing_subscriber::{Layer, fmt};
 
 mod json;
 
+/// The crates that log. A filter that misspells one would silently match nothing.
+const CRATES: [&str; 9] =
+    ["archive", "cli", "control", "fanout", "ingest", "lab", "platform", "raft", "worker"];
+
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Format {
     #[default]
@@ -36,7 +40,9 @@ impl std::str::FromStr for Format {
 
 #[derive(Debug, thiserror::Error)]
 pub enum TelemetryError {
-    #[error("log filter '{filter}' is wrong: write levels and targets, info,cryptorun_raft=debug")]
+    #[error(
+        "invalid log filter '{filter}': write levels and targets, such as info,cryptorun_raft=debug"
+    )]
     Filter { filter: String, source: tracing_subscriber::filter::ParseError },
     #[error("{0}")]
     Level(String),
@@ -64,8 +70,9 @@ pub fn targets(filter: &str) -> Result<Targets, TelemetryError> {
         let (target, word) = part.split_once('=').unwrap_or(("", part));
         let unknown = || {
             let known = "error, warn, info, debug, trace and off";
-            TelemetryError::Level(format!("'{word}' is no level of a log; known are {known}"))
+            TelemetryError::Level(format!("unknown log level '{word}'; known: {known}"))
         };
+        check_crate(if target.is_empty() { word } else { target.trim() })?;
         plain.push(match (level(word.trim()), target.trim()) {
             (Some(level), "") => level.to_owned(),
             (Some(level), target) => format!("{target}={level}"),
@@ -79,6 +86,16 @@ pub fn targets(filter: &str) -> Result<Targets, TelemetryError> {
     }
     let wrong = |source| TelemetryError::Filter { filter: filter.to_owned(), source };
     plain.join(",").parse().map_err(wrong)
+}
+
+fn check_crate(target: &str) -> Result<(), TelemetryError> {
+    let name = target.split("::").next().unwrap_or(target);
+    let known = CRATES.map(|name| format!("cryptorun_{name}"));
+    if name.starts_with("cryptorun") && !known.iter().any(|known| known.starts_with(name)) {
+        let known = known.join(", ");
+        return Err(TelemetryError::Level(format!("unknown log target '{name}'; known: {known}")));
+    }
+    Ok(())
 }
 
 /// Of syslog, Python, Java, .NET and Go, in any letter case.
@@ -169,7 +186,9 @@ mod tests {
             let meant: Targets = meant.parse().unwrap();
             assert_eq!(targets(written).unwrap(), meant, "{written}");
         }
-        for wrong in ["inof", "info,cryptorun_raft=loud", "", "info,hyper"] {
+        for wrong in
+            ["inof", "info,cryptorun_raft=loud", "", "info,hyper", "cryptorun_wroker=debug"]
+        {
             assert!(targets(wrong).is_err(), "{wrong:?} would log nothing, or everything");
         }
     }

@@ -56,6 +56,8 @@ mod verify;
 
 /// How often the files are looked at. A new certificate is issued hours before the old one ends.
 const WATCH_EVERY: Duration = Duration::from_secs(10);
+/// Between two log warnings about the same expiry.
+const WARN_EVERY: Duration = Duration::from_secs(6 * 60 * 60);
 
 /// Where this process's credentials are.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -167,6 +169,12 @@ impl TlsStore {
         metrics.on_render(move |m| {
             let class = store.id().class.as_str();
             m.certificate_expiry_seconds.set([class], store.not_after() as f64);
+            for expiry in store.expiries() {
+                let (kind, is_due) =
+                    (expiry.kind.as_str(), credentials::now() >= expiry.renew_from);
+                m.credential_expiry_seconds.set([kind], (expiry.until.0 / 1000) as f64);
+                m.credential_renewal_due.set([kind], f64::from(u8::from(is_due)));
+            }
             for reason in Reason::ALL {
                 m.tls_refused_total.record([reason.as_str()], store.refusals.count(reason));
             }
@@ -209,7 +217,7 @@ impl TlsStore {
             Err(error) => {
                 let text = error_chain(&error);
                 if attempt.failed.as_ref() != Some(&text) {
-                    warn!(error = %text, "tls material not reloaded: the old one stays in use");
+                    warn!(error = %text, "cannot reload the TLS files; keeping the old ones");
                     attempt.failed = Some(text);
                 }
                 Err(error)
@@ -228,7 +236,15 @@ impl TlsStore {
                 None
             }
         };
+        let (mut warned, mut warned_at) = (Vec::new(), tokio::time::Instant::now());
         loop {
+            let due = self.expiry_warnings();
+            if due != warned || warned_at.elapsed() >= WARN_EVERY {
+                for credential in &due {
+                    warn!(credential, "renewal is due; run `cryptorun pki renew` or ask your CA");
+                }
+                (warned, warned_at) = (due, tokio::time::Instant::now());
+            }
             let asked = async {
                 match &mut hangup {
                     Some(signal) => signal.recv().await,

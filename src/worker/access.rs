@@ -45,13 +45,13 @@ pub struct Access {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Denied {
     #[error(
-        "{who} may not {} here: that needs the role {role} in the cluster's people table \
-         (cryptorun whoami shows yours)",
+        "{who} may not {} here: that needs the role {role} in the cluster's configuration (cryptorun \
+         whoami shows yours)",
         if *role == Role::Reader { "read" } else { "do that" }
     )]
     Role { who: Actor, role: Role },
     #[error(
-        "this worker has not heard from the cluster yet who may read here: {}",
+        "this worker has not received the user table from the cluster yet: {}",
         _0.as_deref().unwrap_or("it has just started")
     )]
     Unheard(Option<String>),
@@ -59,7 +59,7 @@ pub enum Denied {
     Machine(String),
     #[error("{scope} stays in {home}; you are in {from}")]
     Stays { scope: ScopeId, home: RegionName, from: String },
-    #[error("{scope}: the cluster has not said yet where its data may be; you are in {from}")]
+    #[error("{scope}: the cluster has not sent its residency yet; you are in {from}")]
     Undirected { scope: ScopeId, from: String },
 }
 
@@ -136,11 +136,11 @@ impl Access {
             let shown = match self.session.directive(scope)?.residency {
                 Some(told) if told == *own => return None,
                 Some(told) => {
-                    format!("the cluster keeps it in {told}, so nobody is shown its data")
+                    format!("the cluster keeps it in {told}, so its data is not served anywhere")
                 }
                 // Nodes of an older program say nothing of it.
                 None if self.session.people().is_none() => return None,
-                None => format!("the cluster lets it be anywhere; it is shown in {own} alone"),
+                None => format!("the cluster gives it no residency; it is served only in {own}"),
             };
             Some(format!(
                 "worker.yaml keeps {scope} in {own} and {shown}: correct or remove `residency` in \
@@ -191,7 +191,7 @@ pub async fn keep(platform: Platform, session: Arc<SessionState>, stop: Cancella
         };
         platform.spawn.blocking(Box::new(write)).await;
         if let Ok(Err(error)) = heard.await {
-            tracing::warn!(%error, file = FILE, "cannot keep who may read here; tried again soon");
+            tracing::warn!(%error, file = FILE, "cannot save the user table; retrying");
             told.mark_changed();
             stop.run_until_cancelled(tokio::time::sleep(KEEP_AGAIN)).await;
         }

@@ -107,8 +107,7 @@ pub fn api(api: Api) -> Router {
 /// Most who ask for what is not here meant a node.
 async fn no_route(State(api): State<Api>, uri: Uri) -> Refusal {
     let text = format!(
-        "no route {}: this is the worker of {}; what the cluster decides is asked of its nodes, by \
-         default on port 7400",
+        "no route {}: this is the worker of {}; the admin API is served by the nodes, by default on port 7400",
         uri.path(),
         api.region
     );
@@ -282,7 +281,7 @@ struct LagQuery {
 async fn lag(State(api): State<Api>, Query(q): Query<LagQuery>) -> Response {
     let tier = q.tier.as_deref().unwrap_or(Tier::Warm.as_str());
     if !api.handles.keys().any(|scope| scope.tier.as_str() == tier) {
-        let text = format!("this worker keeps no scope of the tier {tier}");
+        let text = format!("this worker serves no scope of tier {tier}");
         return problem(404, "no_such_scope", &text).into_response();
     }
     let scope = q.scope.or_else(|| {
@@ -435,7 +434,8 @@ impl Api {
         let named = scope.resolve(self.handles.keys()).ok();
         named.and_then(|named| self.handles.get(&named)).ok_or_else(|| {
             let known: Vec<String> = self.handles.keys().map(ToString::to_string).collect();
-            let text = format!("{} keeps no {scope}; it keeps {}", self.region, known.join(", "));
+            let text =
+                format!("{} does not serve {scope}; it serves {}", self.region, known.join(", "));
             problem(421, "not_kept_here", &text)
         })
     }

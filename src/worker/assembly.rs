@@ -365,7 +365,7 @@ fn venue_jobs(
                 .await
                 .is_err()
             {
-                tracing::warn!(%venue, "waits until the cluster's upgrade is finished");
+                tracing::warn!(%venue, "venue disabled until the cluster's upgrade is finalized");
                 session.wait_for_cluster_version(venue.since()).await;
             }
         };

@@ -323,7 +323,7 @@ impl Coverage {
         let (ledger, disk) = (Arc::clone(&self.ledger), Arc::clone(&self.parts.platform.disk));
         let save = move || {
             if let Err(error) = ledger.save(disk.as_ref()) {
-                tracing::warn!(%error, "cannot save the coverage record; it is tried again");
+                tracing::warn!(%error, "cannot save the coverage record; retrying");
             }
         };
         self.parts.platform.spawn.blocking(Box::new(save)).await;

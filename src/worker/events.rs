@@ -113,13 +113,13 @@ pub type MakeDriver = Arc<dyn Fn() -> Driver + Send + Sync>;
 
 #[derive(Debug, thiserror::Error)]
 pub enum EventLogError {
-    #[error("cannot open the queue")]
+    #[error("cannot open the event log")]
     Open(#[from] OpenError),
-    #[error("the queue holds a record that cannot be understood, at segment {} offset {}", at.segment, at.offset)]
+    #[error("the event log has an undecodable record at segment {} offset {}", at.segment, at.offset)]
     Record { at: Position, source: CodecError },
-    #[error("cannot read the queue")]
+    #[error("cannot read the event log")]
     Read(#[from] ReadError),
-    #[error("the queue's disk failed; the process has to stop")]
+    #[error("the event log's disk failed; the process must stop")]
     Failed(#[source] io::Error),
     #[error("a consumer's name is 1 to 255 bytes long")]
     Name,

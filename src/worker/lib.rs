@@ -25,6 +25,7 @@
 pub mod access;
 pub mod api;
 pub mod assembly;
+pub mod assignment;
 pub mod cold;
 pub mod coverage;
 pub mod decoders;
@@ -49,7 +50,7 @@ pub mod warm;
 mod watchdog;
 
 pub use cryptorun_ingest as ingest;
-pub use run::{StartError, run};
+pub use run::{StartError, Stopped, run};
 
 /// Locks a mutex, also after a holder has panicked.
 fn lock<T: ?Sized>(mutex: &std::sync::Mutex<T>) -> std::sync::MutexGuard<'_, T> {

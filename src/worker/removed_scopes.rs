@@ -33,13 +33,13 @@ pub fn dismiss(
             tracing::warn!(
                 %scope,
                 bytes,
-                "not in `scopes`, and the queue has what only this region knows of it: name it there \
-                 until it follows the others again"
+                "the event log holds isolated writes of a scope that is no longer served; serve it again \
+                 until it has rejoined"
             );
             continue;
         }
         queue.dismiss(&name);
-        tracing::info!(name, bytes, "not configured any more: the queue lets go of it");
+        tracing::info!(name, bytes, "consumer removed from the event log: no longer configured");
     }
     Ok(())
 }

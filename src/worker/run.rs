@@ -4,11 +4,12 @@
 
 use crate::api::{self, Api};
 use crate::assembly::{Environment, Worker};
+use crate::assignment::{KnownAssignment, reload_due};
 use crate::events::EventLogError;
 use crate::fenced_log::fence;
 use crate::scope::tier_store::StoreOptions;
 use crate::session::control::{Caller, HttpsControl};
-use crate::settings::WorkerSettings;
+use crate::settings::{WorkerSettings, read_worker};
 use crate::venues::NetworkVenues;
 use cryptorun_core::position::Hash;
 use cryptorun_core::region::RegionName;
@@ -76,15 +77,25 @@ impl StartError {
     }
 }
 
-/// Runs until told to stop, or until the disk fails.
+/// Why a worker has stopped cleanly.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Stopped {
+    /// It was told to.
+    ForGood,
+    /// Its scopes or symbols have changed, and it must be started again.
+    ForReload,
+}
+
+/// Runs until told to stop, until a reload is due, or until the disk fails.
 ///
-/// `platform`'s disk has the data folder as its root, as `settings.data` names it.
+/// `settings` were read from `file`. `platform`'s disk has their data folder as its root.
 #[boxed]
 pub async fn run(
+    file: PathBuf,
     settings: WorkerSettings,
     platform: Platform,
     shutdown: Shutdown,
-) -> Result<(), StartError> {
+) -> Result<Stopped, StartError> {
     let tls = TlsStore::load(settings.tls.clone())?;
     let id = tls.id();
     if id.class != Class::Worker || id.region != settings.region.as_str() {
@@ -92,6 +103,8 @@ pub async fn run(
         return Err(StartError::Identity { found: id.to_string(), region });
     }
     let _lock = claim(&platform, &settings.data)?;
+    let known = KnownAssignment::load(&*platform.disk);
+    let settings = settings.assigned(known.as_ref());
     let mut worker = Worker::open(&settings, &platform, environment(&settings, &platform, &tls)?)?;
 
     let limits = Limits::default();
@@ -114,8 +127,16 @@ pub async fn run(
     let (mut running, worker) = (worker.start(), worker.shared);
     tracing::info!(region = %settings.region, "worker is up");
 
+    let can_start = || {
+        let settings = read_worker(&file).map_err(|error| error_chain(&error))?;
+        TlsStore::load(settings.tls).map(drop).map_err(|error| error_chain(&error))
+    };
     let ended = tokio::select! {
-        () = shutdown.draining() => Ok(()),
+        () = shutdown.draining() => Ok(Stopped::ForGood),
+        () = reload_due(&settings, known, &worker.session, &platform, &can_start) => {
+            tracing::info!("reloading with new scopes or symbols");
+            Ok(Stopped::ForReload)
+        }
         failure = running.failure() => Err(failure),
     };
     let in_order = async {
@@ -133,12 +154,12 @@ pub async fn run(
     };
     tokio::select! {
         ended = tokio::time::timeout(STOP_WITHIN, in_order) => if ended.is_err() {
-            tracing::warn!("something was still under way when the worker stopped");
+            tracing::warn!("shutdown timed out");
         },
         () = tables_closed => {}
     }
     worker.close_tables();
-    ended
+    ended.map(|stopped| if shutdown.is_draining() { Stopped::ForGood } else { stopped })
 }
 
 fn environment(

@@ -335,7 +335,7 @@ impl<T: Tier> ScopeWorker<T> {
                     self.parts.session.renew_now();
                 }
                 Err(why) => {
-                    tracing::warn!(scope = %self.parts.sink.scope(), why, "tail not fetched");
+                    tracing::warn!(scope = %self.parts.sink.scope(), why, "cannot fetch the missing records");
                     tokio::time::sleep(PAUSE).await;
                 }
             },

@@ -1,12 +1,13 @@
-//! `worker.yaml`: who this worker is, where its files are, what it listens on, whom it reaches.
+//! `worker.yaml`: a worker's identity, paths, listeners and peers.
 //!
-//! What the cluster must agree on (scopes' members, timings, people) is not here: it lives in Raft
-//! and arrives with the session. A scope named here gets a sink on this host's disk and a feed.
+//! Scopes, symbols and users are replicated and arrive with the session; `scopes.rs` combines them with the file.
 
 mod replication;
+mod scopes;
 mod services;
 
 pub use replication::ReplicationSettings;
+pub use scopes::{DeclaredScope, ScopeSettings};
 
 use crate::cold::bucket::BucketSettings;
 use crate::events;
@@ -14,16 +15,17 @@ use crate::fanout::Fanout;
 use crate::hot::COMPARE_EVERY;
 use crate::ingest::binance;
 use crate::ingest::kraken::DEPTHS;
-use crate::ingest::model::{Source, Symbol, VenueId};
+use crate::ingest::model::VenueId;
 use crate::ingest::settings::VenueSettings;
 use crate::symbol_map::SymbolMap;
+use cryptorun_core::config::market::SymbolMaps;
 use cryptorun_core::region::RegionName;
 use cryptorun_core::scope::{ScopeId, Tier};
 use cryptorun_platform::dial::Endpoint;
-use cryptorun_platform::settings::{Problems, Reader, SettingsError};
+use cryptorun_platform::settings::{Problems, Reader, SettingsError, read_symbol_maps};
 use cryptorun_platform::tls::TlsFiles;
 use services::{Reached, bucket, fanout};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -40,9 +42,9 @@ const COMMIT_EVERY_MAX: Duration = Duration::from_secs(240);
 const KEEP: Duration = Duration::from_secs(30 * 24 * 60 * 60);
 const KEEP_MIN: Duration = Duration::from_secs(7 * 24 * 60 * 60);
 /// Files are announced with their version; this finds what was lost later.
-const LOOK_EVERY: Duration = Duration::from_secs(300);
+const SYNC_EVERY: Duration = Duration::from_secs(300);
 /// A store with copies of its own loses none, and asks money for looking.
-const LOOK_EVERY_BUCKET: Duration = Duration::from_secs(60 * 60);
+const SYNC_EVERY_BUCKET: Duration = Duration::from_secs(60 * 60);
 /// Each scrub takes at most half a percent of a core, so a large store takes longer than this.
 const SCRUB_EVERY: Duration = Duration::from_secs(60 * 60);
 const SCRUB_EVERY_BUCKET: Duration = Duration::from_secs(7 * 24 * 60 * 60);
@@ -67,10 +69,17 @@ pub struct WorkerSettings {
     /// Where a region's workers are reached from here, if not where they say; of several there one by its name,
     /// `us-west-2/w2`.
     pub peers: BTreeMap<String, PeerAddresses>,
-    /// Those that some scope is made of.
+    /// The file's `scopes`. Without them the worker serves every scope of its region.
+    pub declared: Option<BTreeMap<ScopeId, DeclaredScope>>,
+    /// The file's symbol maps.
+    declared_maps: SymbolMaps,
+    /// The file's settings of every venue, without symbols.
+    all_venues: Vec<VenueSettings>,
+    /// The scopes to serve; see [`WorkerSettings::assigned`].
+    pub scopes: BTreeMap<ScopeId, ScopeSettings>,
+    /// The venues that `scopes` need.
     pub venues: Vec<VenueSettings>,
     pub symbol_map: Arc<SymbolMap>,
-    pub scopes: BTreeMap<ScopeId, ScopeSettings>,
     /// Between two batches of the warm tier.
     pub seal_every: Duration,
     /// Between two versions of a cold table.
@@ -80,7 +89,7 @@ pub struct WorkerSettings {
     /// Where tables lie, if not in the data folder.
     pub bucket: Option<BucketSettings>,
     /// Between two looks at all files of the cold tier.
-    pub look_every: Duration,
+    pub sync_every: Duration,
     /// From the start of one scrub of stored candles and history files to the start of the next.
     pub scrub_every: Duration,
     pub replication: ReplicationSettings,
@@ -113,16 +122,6 @@ pub struct PeerAddresses {
     pub data: String,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ScopeSettings {
-    /// What its candles are made of.
-    pub sources: BTreeSet<Source>,
-    /// The region its data may not leave.
-    pub residency: Option<RegionName>,
-    /// Whether its tables have the best bid and ask of each second too.
-    pub quotes: bool,
-}
-
 /// Reads and checks a file; every problem at once.
 pub fn read_worker(path: &Path) -> Result<WorkerSettings, SettingsError> {
     Ok(worker_of(Reader::open(path)?, path)?)
@@ -147,11 +146,10 @@ fn check(r: &Reader, base: &Path) -> Option<WorkerSettings> {
     let cert = from_base(tls.path("cert").example("worker.pem").required());
     let key = from_base(tls.path("key").example("worker-key.pem").required());
     let ca = from_base(tls.path("ca").example("ca.pem").required());
-    tls.never_empty("crl", "whom it revoked would be let in");
+    tls.never_empty("crl", "revoked certificates would be accepted");
     let crl = from_base(tls.path("crl").example("revoked.pem").optional());
     let data = from_base(r.path("data").example("/var/lib/cryptorun/worker").required());
-    let log = r.log_filter("log").default("info".to_owned());
-    let log_json = r.bool("log_json").example("true").default(false);
+    let (log, log_json) = r.log_settings();
 
     let listen = r.map("listen");
     let address = |key: &str, port: u16| {
@@ -168,7 +166,8 @@ fn check(r: &Reader, base: &Path) -> Option<WorkerSettings> {
         let example = format!("worker.us-east-1.example:{}", listens.port());
         if listens.ip().is_unspecified() && !advertise.has(key) {
             let reason = format!(
-                "is missing, and listen.{key} is every address of this machine: say where others reach it"
+                "is missing, and listen.{key} is a wildcard address: set the address at which other hosts \
+                 reach this worker"
             );
             advertise.problem(key, reason, &example);
         }
@@ -192,15 +191,15 @@ fn check(r: &Reader, base: &Path) -> Option<WorkerSettings> {
         })
         .collect();
 
-    let mut symbol_map = SymbolMap::read(&r.map("venues"));
-    let scopes = scopes(r, &mut symbol_map);
-    let venues = venues(r, &scopes);
+    let declared = scopes::read(r);
+    let declared_maps = read_symbol_maps(&r.map("venues"));
+    let all_venues = venues(r);
     let seal_every = r
         .duration("seal_every")
         .example("20s")
         .check(|every| {
             let fits = (SEAL_EVERY_MIN..=SEAL_EVERY_MAX).contains(every);
-            (!fits).then(|| "must lie between 50ms and 60s".to_owned())
+            (!fits).then(|| "must be between 50ms and 60s".to_owned())
         })
         .default(SEAL_EVERY);
     let cold = r.map("cold");
@@ -209,7 +208,7 @@ fn check(r: &Reader, base: &Path) -> Option<WorkerSettings> {
         .example("3m")
         .check(|every| {
             let fits = (SEAL_EVERY_MIN..=COMMIT_EVERY_MAX).contains(every);
-            (!fits).then(|| "must lie between 50ms and 4m".to_owned())
+            (!fits).then(|| "must be between 50ms and 4m".to_owned())
         })
         .default(COMMIT_EVERY);
     // Versions that come within seconds are a trial's, which does not wait for a week.
@@ -218,27 +217,27 @@ fn check(r: &Reader, base: &Path) -> Option<WorkerSettings> {
         .duration("keep")
         .example("30d")
         .check(move |keep| {
-            (*keep < KEEP_MIN && !is_trial).then(|| "must be 7d at least".to_owned())
+            (*keep < KEEP_MIN && !is_trial).then(|| "must be at least 7d".to_owned())
         })
         .default(KEEP);
-    let look_every = cold
-        .duration("look_every")
+    let sync_every = cold
+        .duration(cold.key_or_alias("sync_every", "look_every"))
         .example("5m")
-        .check(|every| (*every < SEAL_EVERY_MIN).then(|| "must be 50ms at least".to_owned()))
-        .default(if cold.has("s3") { LOOK_EVERY_BUCKET } else { LOOK_EVERY });
+        .check(|every| (*every < SEAL_EVERY_MIN).then(|| "must be at least 50ms".to_owned()))
+        .default(if cold.has("s3") { SYNC_EVERY_BUCKET } else { SYNC_EVERY });
     let scrub_every = r
         .duration("scrub_every")
         .example("1h")
-        .check(|every| (*every < SEAL_EVERY_MIN).then(|| "must be 50ms at least".to_owned()))
+        .check(|every| (*every < SEAL_EVERY_MIN).then(|| "must be at least 50ms".to_owned()))
         .default(if cold.has("s3") { SCRUB_EVERY_BUCKET } else { SCRUB_EVERY });
     let replication = replication::read(r, base);
     let copy_rate = cold
         .size("copy_rate")
         .example("50MiB")
-        .check(|rate| (*rate < COPY_RATE_MIN).then(|| "must be 64KiB at least".to_owned()))
+        .check(|rate| (*rate < COPY_RATE_MIN).then(|| "must be at least 64KiB".to_owned()))
         .optional();
     let bucket = cold.optional_map("s3").and_then(|s3| bucket(&cold, &s3, base, region.as_ref()));
-    for (id, scope) in scopes.iter().filter(|(id, _)| id.tier == Tier::Cold) {
+    for (id, scope) in declared.iter().flatten().filter(|(id, _)| id.tier == Tier::Cold) {
         if let Some((home, bucket)) = scope.residency.as_ref().zip(bucket.as_ref())
             && home.as_str() != bucket.region
         {
@@ -255,7 +254,7 @@ fn check(r: &Reader, base: &Path) -> Option<WorkerSettings> {
     let queue_keep = queue.duration("keep").optional().unwrap_or(events::KEEP);
     let fanout = fanout(r, base, region.as_ref());
 
-    Some(WorkerSettings {
+    let settings = WorkerSettings {
         region: region?,
         log,
         log_json,
@@ -265,14 +264,17 @@ fn check(r: &Reader, base: &Path) -> Option<WorkerSettings> {
         advertise: advertised,
         control,
         peers,
-        venues,
-        symbol_map: Arc::new(symbol_map),
-        scopes,
+        declared,
+        declared_maps,
+        all_venues,
+        scopes: BTreeMap::new(),
+        venues: Vec::new(),
+        symbol_map: Arc::default(),
         seal_every,
         commit_every,
         keep,
         bucket,
-        look_every,
+        sync_every,
         scrub_every,
         replication,
         copy_rate,
@@ -280,53 +282,12 @@ fn check(r: &Reader, base: &Path) -> Option<WorkerSettings> {
         queue_bytes,
         queue_keep,
         fanout,
-    })
+    };
+    Some(settings.assigned(None))
 }
 
-fn scopes(r: &Reader, symbol_map: &mut SymbolMap) -> BTreeMap<ScopeId, ScopeSettings> {
-    let mut scopes = BTreeMap::new();
-    for (name, scope) in r.entries("scopes") {
-        let symbols: Vec<Symbol> = scope.parsed_list("symbols");
-        let mut venues: Vec<VenueId> = scope.parsed_list("venues");
-        if venues.is_empty() {
-            venues.push(VenueId::Kraken);
-        }
-        scope.never_empty("residency", "its data could leave its region");
-        let residency =
-            scope.string("residency").example("eu-west-1").optional().map(RegionName::from);
-        let id = name.parse::<ScopeId>();
-        let is_feed = id.as_ref().is_ok_and(|id| id.tier == Tier::Hot);
-        if symbols.is_empty() && !is_feed {
-            scope.problem("symbols", "names no symbol", "[BTC/USD, ETH/USD]");
-        }
-        for key in ["symbols", "venues"].into_iter().filter(|key| is_feed && scope.has(key)) {
-            scope.problem(key, "a feed has those of the other scopes: leave them out", "");
-        }
-        let quotes = scope.bool("quotes").example("true").default(false);
-        if quotes && id.as_ref().is_ok_and(|id| id.tier != Tier::Cold) {
-            scope.problem("quotes", "only a cold scope keeps them: leave it out", "");
-        }
-        let of = |venue: VenueId| {
-            symbols.iter().map(move |symbol| Source { venue, symbol: symbol.clone() })
-        };
-        let sources = venues.into_iter().flat_map(of).map(|it| symbol_map.follow(it)).collect();
-        match id {
-            Ok(id) => {
-                scopes.insert(id, ScopeSettings { sources, residency, quotes });
-            }
-            Err(reason) => r.problem("scopes", reason, "warm/global"),
-        }
-    }
-    if scopes.keys().all(|id| id.tier == Tier::Hot) {
-        r.problem("scopes", "names no scope with symbols", "warm/global: {symbols: [BTC/USD]}");
-    }
-    scopes
-}
-
-/// Each venue follows the symbols that some scope needs of it.
-fn venues(r: &Reader, scopes: &BTreeMap<ScopeId, ScopeSettings>) -> Vec<VenueSettings> {
+fn venues(r: &Reader) -> Vec<VenueSettings> {
     let all = r.map("venues");
-    let sources: BTreeSet<&Source> = scopes.values().flat_map(|scope| &scope.sources).collect();
     let of = |venue: VenueId| {
         let (asked, mut settings) = (all.map(venue.as_str()), VenueSettings::of(venue));
         let url = |key: &str, default: &str| {
@@ -345,12 +306,9 @@ fn venues(r: &Reader, scopes: &BTreeMap<ScopeId, ScopeSettings>) -> Vec<VenueSet
             }
             VenueId::Coinbase | VenueId::Okx => {}
         }
-        let own = sources.iter().filter(|source| source.venue == venue);
-        settings.symbols = own.map(|source| source.symbol.clone()).collect();
         settings
     };
-    let all = VenueId::ALL.into_iter().map(of).collect::<Vec<_>>();
-    all.into_iter().filter(|settings| !settings.symbols.is_empty()).collect()
+    VenueId::ALL.into_iter().map(of).collect()
 }
 
 /// Each begins its connections so much more rarely: with a hundred nothing would ever be repaired.
@@ -359,7 +317,7 @@ const CLIENTS_MAX: u32 = 20;
 fn clients(venue: &Reader) -> u32 {
     let clients = venue.count("clients").example("1").check(|clients| {
         let fits = (1..=CLIENTS_MAX).contains(clients);
-        (!fits).then(|| format!("must lie between 1 and {CLIENTS_MAX}"))
+        (!fits).then(|| format!("must be between 1 and {CLIENTS_MAX}"))
     });
     clients.default(1)
 }
@@ -504,7 +462,7 @@ seal_every: 500ms
             return assert!(read.unwrap_err().to_string().contains("--features s3"));
         }
         let read = read.unwrap();
-        assert_eq!((read.look_every, LOOK_EVERY), (LOOK_EVERY_BUCKET, Duration::from_secs(300)));
+        assert_eq!((read.sync_every, SYNC_EVERY), (SYNC_EVERY_BUCKET, Duration::from_secs(300)));
         let bucket = read.bucket.unwrap();
         assert_eq!((bucket.region.as_str(), bucket.endpoint), ("us-east-1", None));
         assert_eq!(bucket.credentials, Credentials::File("keys".into()));

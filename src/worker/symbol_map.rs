@@ -6,7 +6,7 @@
 //! ask by the configured name.
 
 use crate::ingest::model::{Source, Symbol, VenueId};
-use cryptorun_platform::settings::Reader;
+use cryptorun_core::config::market::SymbolMaps;
 use std::collections::BTreeMap;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -18,34 +18,18 @@ pub struct SymbolMap {
 }
 
 impl SymbolMap {
-    /// Reads `map` of each venue in the `venues` section.
-    pub fn read(venues: &Reader) -> Self {
+    /// Builds the lookup from validated maps.
+    pub fn new(maps: &SymbolMaps) -> Self {
         let mut all = Self::default();
         for venue in VenueId::ALL {
-            let map = venues.map(venue.as_str()).map("map");
-            for from in map.keys() {
-                let Some(to) = map.string(from).example("USDC").required() else { continue };
-                if let Err(reason) = all.add(venue, from, &to) {
-                    map.problem(from, reason, "USD: USDC");
+            for (from, to) in maps.get(venue.as_str()).into_iter().flatten() {
+                match (Symbol::exact(from), Symbol::exact(to)) {
+                    (Ok(symbol), Ok(to)) => drop(all.pairs.insert(Source { venue, symbol }, to)),
+                    _ => drop(all.quote_currencies.insert((venue, from.clone()), to.clone())),
                 }
             }
         }
         all
-    }
-
-    fn add(&mut self, venue: VenueId, from: &str, to: &str) -> Result<(), String> {
-        let pair = |text: &str| text.parse::<Symbol>().map_err(|error| error.to_string());
-        let currency = |text: &str| Ok::<_, String>(pair(&format!("A/{text}"))?.quote().to_owned());
-        match (from.contains('/'), to.contains('/')) {
-            (true, true) => {
-                drop(self.pairs.insert(Source { venue, symbol: pair(from)? }, pair(to)?))
-            }
-            (false, false) => {
-                self.quote_currencies.insert((venue, currency(from)?), currency(to)?);
-            }
-            _ => return Err("must map a currency to a currency, or a pair to a pair".to_owned()),
-        }
-        Ok(())
     }
 
     /// Returns the source that serves a symbol at a venue. A pair's entry overrides its currency's.

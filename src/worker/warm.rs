@@ -58,8 +58,8 @@ pub(crate) fn assemble(
         refilled,
         clock,
     );
-    let followed =
-        Arc::new(FollowedSymbols::new((*sources).clone(), Arc::clone(&settings.symbol_map)));
+    let followed = FollowedSymbols::new((*sources).clone(), Arc::clone(&settings.symbol_map));
+    let followed = Arc::new(followed.replicated(context.has_replicated_symbols()));
     let (platform, hot, results) =
         (context.platform.clone(), Arc::clone(context.hot), Arc::clone(&context.results));
     let validator = CandleValidator::new(

@@ -56,7 +56,7 @@ impl Group {
 
 /// Why bytes are no batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("the {0} cannot be one")]
+#[error("invalid {0}")]
 pub struct Malformed(&'static str);
 
 pub fn encode(groups: &[Group]) -> Vec<u8> {

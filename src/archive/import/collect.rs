@@ -28,14 +28,14 @@ const RUNS_MAX: usize = 2_000;
 /// Why rows cannot be told apart.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CollectError {
-    #[error("{at} stands more than a minute behind other times: sort the file by time")]
+    #[error("{at} is more than a minute out of order: sort the file by time")]
     OutOfOrder { at: WallTime },
     #[error("{HELD_MAX} rows are within a minute of {at}: is that column their time?")]
     Crowded { at: WallTime },
-    #[error("two different trades of {source_name} have the number {id}")]
+    #[error("two different trades of {source_name} have the id {id}")]
     SameId { source_name: String, id: u64 },
     #[error(
-        "the numbers of {source_name} have too many holes to tell trades apart: --without-ids goes by time"
+        "the ids of {source_name} have too many gaps to identify trades; --without-ids identifies them by time"
     )]
     Sparse { source_name: String },
 }

@@ -170,7 +170,7 @@ pub struct Columns {
     pub is_of_fills: bool,
 }
 
-const SAY: &str = "say which is which, with - for others: --columns time,price,quantity,-";
+const SAY: &str = "name the columns, with - for those to ignore: --columns time,price,quantity,-";
 
 impl Columns {
     /// Of a table whose columns have names; `first` is its first row.
@@ -205,7 +205,7 @@ impl Columns {
                         quoted(b),
                         role.as_str()
                     );
-                    let hint = format!("say which: --columns '{}={a}'", role.as_str());
+                    let hint = format!("choose one: --columns '{}={a}'", role.as_str());
                     return Err(ImportError::file(why).hint(hint));
                 }
                 _ => found.first(),
@@ -284,7 +284,7 @@ impl Columns {
         match lacks.into_iter().find(|role| !self.at.contains_key(role)) {
             None => Ok(self),
             Some(role) => {
-                let why = format!("no {} is known among columns {}", role.as_str(), list(names));
+                let why = format!("no {} column found among {}", role.as_str(), list(names));
                 Err(ImportError::file(why).hint(SAY))
             }
         }

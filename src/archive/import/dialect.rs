@@ -48,8 +48,7 @@ impl Dialect {
             true => "it is empty".to_owned(),
             false => format!("no table with a time, a price and a quantity: {}", quoted(first)),
         };
-        Err(ImportError::file(why)
-            .hint("if it is one, say what is between columns: --separator ';'"))
+        Err(ImportError::file(why).hint("if it is a table, name its separator: --separator ';'"))
     }
 }
 

@@ -83,12 +83,13 @@ fn begun<'a>(mut from: impl Read + 'a) -> io::Result<([u8; 4], impl Read + 'a)> 
 }
 
 fn unpacked<'a>(magic: [u8; 4], text: impl Read + 'a) -> Result<Box<dyn Read + 'a>, ImportError> {
-    let other = |what: &str| Err(ImportError::file(format!("it is {what}, which is not read")));
+    let other =
+        |what: &str| Err(ImportError::file(format!("it is {what}, which is not supported")));
     match magic {
         [0x1F, 0x8B, ..] => Ok(Box::new(MultiGzDecoder::new(text))),
         [0x28, 0xB5, 0x2F, 0xFD] => Ok(Box::new(zstd::Decoder::new(text).map_err(failed)?)),
         [b'B', b'Z', b'h', _] | [0xFD, b'7', b'z', b'X'] | [b'7', b'z', 0xBC, 0xAF] => {
-            other("packed in a way that is not gzip, zip or zstd")
+            other("compressed with something other than gzip, zip or zstd")
                 .map_err(|it| it.hint("unpack it first"))
         }
         [0xD0, 0xCF, 0x11, 0xE0] => other("a spreadsheet: save it as CSV"),

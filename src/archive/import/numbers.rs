@@ -92,10 +92,10 @@ pub(super) struct Exact {
 /// Why a text is no number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum NumberError {
-    #[error("is no number")]
+    #[error("is not a number")]
     Malformed,
     /// `1.70407E+12`, as spreadsheets save what does not fit into a cell.
-    #[error("has lost its last digits, as spreadsheets do it")]
+    #[error("has lost its last digits, as happens in spreadsheets")]
     Lossy,
 }
 

@@ -103,8 +103,11 @@ impl<'a> Rows<'a> {
         let decimal = match said.decimal {
             Some(sign) => sign,
             None => DecimalSign::of(numbers(), separator).map_err(|example| {
-                let why = format!("{} may be a thousand or a fraction", quoted(&example));
-                ImportError::file(why).hint("say it: --decimal point, or --decimal comma")
+                let why = format!(
+                    "{} may have a thousands separator or a decimal separator",
+                    quoted(&example)
+                );
+                ImportError::file(why).hint("specify --decimal point or --decimal comma")
             })?,
         };
         let mut times = TimeParser::of(said);
@@ -229,10 +232,10 @@ impl<'a> Rows<'a> {
         };
         let (price, quantity) = (number(ColumnRole::Price)?, number(ColumnRole::Quantity)?);
         if price <= 0 {
-            return Err(wrong(ColumnRole::Price, &"is no price"));
+            return Err(wrong(ColumnRole::Price, &"is not a valid price"));
         }
         if quantity < 0 && !self.has_signs {
-            return Err(wrong(ColumnRole::Quantity, &"is less than nothing"));
+            return Err(wrong(ColumnRole::Quantity, &"is negative"));
         }
         let taker = if self.cells.contains_key(&ColumnRole::BuyerMaker) {
             let told = taker_beside(cell(ColumnRole::BuyerMaker));
@@ -254,8 +257,8 @@ impl<'a> Rows<'a> {
                 let id = Exact::read(cell(ColumnRole::Id), DecimalSign::Point).ok();
                 let id = id.and_then(Exact::as_integer).and_then(|id| u64::try_from(id).ok());
                 id.filter(|id| !batch::is_timed(*id)).ok_or_else(|| {
-                    let hint = "if trades have no numbers, leave them out: --without-ids";
-                    wrong(ColumnRole::Id, &"is no trade's number").hint(hint)
+                    let hint = "if the trades have no ids, pass --without-ids";
+                    wrong(ColumnRole::Id, &"is not a trade id").hint(hint)
                 })?
             }
         };
@@ -276,13 +279,13 @@ impl<'a> Rows<'a> {
         let of = [venue.to_owned(), symbol.to_owned()];
         let unknown = |what: &str| {
             ImportError::file(format!("nothing says {what}"))
-                .hint("say it: --source kraken:BTC/USD")
+                .hint("specify it: --source kraken:BTC/USD")
         };
         let venue = match (&self.venue, venue) {
             (Some(said), "") => said.clone(),
             (None, "") => return Err(unknown("which venue's trades these are")),
             (None, name) => name.parse::<Venue>().map_err(|why| {
-                ImportError::file(why).hint("say it of all rows: --source binance.com")
+                ImportError::file(why).hint("specify it for all rows: --source binance.com")
             })?,
             (Some(said), name) => match name.parse::<Venue>() {
                 Ok(other) if other != *said => {
@@ -309,13 +312,12 @@ impl<'a> Rows<'a> {
             && self.cells.contains_key(&ColumnRole::Side)
             && self.side.is_none()
         {
-            let why = "Coinbase's own lists name the maker's side, those of others the taker's";
-            return Err(ImportError::file(why).hint("say which: --side maker, or --side taker"));
+            let why = "Coinbase's own files give the maker's side, other sources the taker's";
+            return Err(ImportError::file(why).hint("specify --side maker or --side taker"));
         }
         if venue.as_str() == "binance" && self.columns.is_of_fills && self.is_numbered() {
-            let why =
-                "these are single fills, and Binance.US's trades are kept as it puts them together";
-            return Err(ImportError::file(why).hint("take its aggTrades instead"));
+            let why = "these are individual fills, but Binance.US trades are stored aggregated";
+            return Err(ImportError::file(why).hint("import its aggTrades instead"));
         }
         self.last = Some((of, (venue.clone(), symbol.clone())));
         Ok((venue, symbol))
@@ -323,7 +325,7 @@ impl<'a> Rows<'a> {
 }
 
 fn unreadable(error: csv::Error) -> ImportError {
-    ImportError::file(format!("it cannot be read further: {error}"))
+    ImportError::file(format!("reading failed: {error}"))
 }
 
 impl Iterator for Rows<'_> {

@@ -37,7 +37,7 @@ impl FromStr for Venue {
             "okex" => "okx",
             other => other,
         };
-        let wrong = || format!("{} is no venue's name, such as kraken", super::quoted(text));
+        let wrong = || format!("{} is not a venue's name, such as kraken", super::quoted(text));
         Self::exact(name).ok_or_else(wrong)
     }
 }

@@ -93,15 +93,15 @@ impl FromStr for DayOrder {
 /// Why a text gives no time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TimeError {
-    #[error("is no time")]
+    #[error("is not a time")]
     Malformed,
-    #[error("is no time since 1970 in s, ms, µs or ns, by its length")]
+    #[error("is not a Unix time in s, ms, µs or ns, judging by its length")]
     NoUnit,
-    #[error("has lost its last digits, as spreadsheets do it")]
+    #[error("has lost its last digits, as happens in spreadsheets")]
     Lossy,
     #[error("is a day without a time")]
     DayAlone,
-    #[error("says no time zone")]
+    #[error("has no time zone")]
     NoZone,
     #[error("may begin with the day or with the month")]
     DayOrMonth,
@@ -112,9 +112,9 @@ pub enum TimeError {
 impl TimeError {
     pub(super) fn hint(self) -> Option<&'static str> {
         match self {
-            Self::NoZone => Some("say it: --zone UTC, or --zone +01:00"),
-            Self::DayOrMonth => Some("say it: --dates day-first, or --dates month-first"),
-            Self::NoUnit => Some("if it is one, say its unit: --unit s"),
+            Self::NoZone => Some("specify it: --zone UTC, or --zone +01:00"),
+            Self::DayOrMonth => Some("specify it: --dates day-first, or --dates month-first"),
+            Self::NoUnit => Some("if it is a time, specify its unit: --unit s"),
             Self::Lossy => Some("export it again, with that column as text"),
             Self::Malformed | Self::DayAlone | Self::FarOff => None,
         }

@@ -14,10 +14,11 @@ pub async fn run(context: &mut Context) -> Ended {
         let end = signed.checkpoint.end;
         match &signer {
             Ok(signer) => format!(
-                "entry {} with {}, signed by {}\nto keep it: cryptorun audit checkpoint -o json > FILE\nlater: cryptorun audit verify --checkpoint FILE\n",
+                "entry {} with {}, signed by {}\nto save it: cryptorun audit checkpoint -o json > \
+                 FILE\nto check later: cryptorun audit verify --checkpoint FILE\n",
                 end.seq, end.hash, signer.id
             ),
-            Err(why) => format!("entry {} with {}, AND NO SIGNATURE THAT HOLDS: {why}\n", end.seq, end.hash),
+            Err(why) => format!("entry {} with {}, NO VALID SIGNATURE: {why}\n", end.seq, end.hash),
         }
     })?;
     Ok(if signer.is_ok() { Exit::Done } else { Exit::CheckFailed })

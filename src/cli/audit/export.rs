@@ -20,13 +20,13 @@ const TOLD: u64 = 10;
 
 #[derive(Clone, Debug, Args)]
 pub struct Export {
-    /// The first entry's number; the oldest there is, unless given
+    /// First entry [default: the oldest]
     #[arg(long, value_name = "SEQ", value_parser = clap::value_parser!(u64).range(1..))]
     from: Option<u64>,
-    /// The last entry's number; the newest there is, unless given
+    /// Last entry [default: the newest]
     #[arg(long, value_name = "SEQ")]
     to: Option<u64>,
-    /// Write into this file, which must not exist
+    /// Output file, which must not exist
     #[arg(long, value_name = "FILE")]
     out: PathBuf,
 }
@@ -76,7 +76,7 @@ async fn header(args: &Export, context: &Context) -> Result<Header, Failure> {
     let cluster: ClusterStatus = context.client.get("/v1/cluster").await?;
     let Some(id) = cluster.id else {
         return Err(Failure::usage_hint(
-            "there is no audit yet: the cluster has not been founded",
+            "there is no audit log yet: the cluster is not initialized",
             "cryptorun cluster init",
         ));
     };
@@ -86,7 +86,7 @@ async fn header(args: &Export, context: &Context) -> Result<Header, Failure> {
     if from < first || to > end || from > to {
         return Err(Failure::usage_hint(
             format!("no entries {from} to {to}: the audit holds {first} to {end}"),
-            "choose --from and --to among those",
+            "choose --from and --to within that range",
         ));
     }
     let before = match from == first {
@@ -163,7 +163,7 @@ fn gap(missing: u64, then: Option<u64>) -> Failure {
         hint.push_str(&format!("\n      or what comes before it: --to {}", missing - 1));
     }
     Failure::Check {
-        message: format!("{what} not to be had from the node that was asked; nothing was written"),
+        message: format!("{what} not available from this node; nothing was written"),
         hint: Some(hint),
     }
 }
@@ -171,9 +171,8 @@ fn gap(missing: u64, then: Option<u64>) -> Failure {
 fn broken(seq: u64) -> Failure {
     Failure::Check {
         message: format!(
-            "entry {seq} was edited, is missing or out of order at the node that was asked; \
-             nothing was written"
+            "entry {seq} is edited, missing or out of order on this node; nothing was written"
         ),
-        hint: Some("look with: cryptorun audit verify, at each of --endpoints".to_owned()),
+        hint: Some("run `cryptorun audit verify` against each of --endpoints".to_owned()),
     }
 }

@@ -111,7 +111,7 @@ impl<R: BufRead> Reader<R> {
     /// As [`open`], from bytes at hand; `path` is for messages.
     pub fn new(mut from: R, path: &Path) -> Result<Self, ReadError> {
         let mut chain = Chain::default();
-        let expected = "a line that says what the file is of, {\"cryptorun_audit\":…}";
+        let expected = "the header line, {\"cryptorun_audit\":…}";
         let damage = |found: String| damaged(None, 1, expected, found);
         let text = match line(&mut from, path)? {
             Ok(text) => text,
@@ -119,7 +119,10 @@ impl<R: BufRead> Reader<R> {
         };
         if let Some(format) = format_of(&text).filter(|format| *format != u64::from(FORMAT)) {
             return Err(ReadError::Unread(Failure::usage_hint(
-                format!("{} has layout {format}, this reads {FORMAT}", path.display()),
+                format!(
+                    "{} has format {format}; this program reads format {FORMAT}",
+                    path.display()
+                ),
                 "read it with the cryptorun that wrote it, or a later one",
             )));
         }
@@ -131,7 +134,7 @@ impl<R: BufRead> Reader<R> {
         let fits = header.before.seq < header.last.seq
             && (header.before.seq > 0 || header.before == Position::START);
         if !fits {
-            return Err(damage("a range that cannot be".to_owned()));
+            return Err(damage("an invalid range".to_owned()));
         }
         chain.add(&text);
         Ok(Self { from, path: path.to_owned(), at: header.before, header, chain })
@@ -147,7 +150,7 @@ impl<R: BufRead> Reader<R> {
         let (number, next) = (self.chain.lines + 1, self.at.seq.saturating_add(1));
         let over = self.at.seq == self.header.last.seq;
         let (entry, expected) = match over {
-            true => (None, "the line that ends the file".to_owned()),
+            true => (None, "the trailer line".to_owned()),
             false => (Some(next), format!("entry {next}")),
         };
         let damage = |found: String| damaged(entry, number, expected.clone(), found);
@@ -165,7 +168,7 @@ impl<R: BufRead> Reader<R> {
                 self.chain.add(&text);
                 Ok(Some(entry))
             }
-            Line::End { .. } if !over => Err(damage("the line that ends the file".to_owned())),
+            Line::End { .. } if !over => Err(damage("the trailer line".to_owned())),
             Line::End { lines, hash } => {
                 if (Chain { lines, hash }) != self.chain {
                     let Chain { lines, hash } = self.chain;
@@ -191,7 +194,7 @@ impl<R: BufRead> Reader<R> {
         let reached = chain::Chain::Audit.append(self.at, &entry.body());
         if reached.hash != entry.hash {
             return Err(damage(
-                format!("hash {} of what stands there", reached.hash),
+                format!("hash {} of the line's content", reached.hash),
                 format!("hash {}", entry.hash),
             ));
         }
@@ -230,17 +233,17 @@ fn line(from: &mut impl BufRead, path: &Path) -> Result<Result<Vec<u8>, String>,
         Some(b'\n') => Ok(text),
         None => Err("the end of the file".to_owned()),
         Some(_) if text.len() as u64 + 1 == LINE_MAX => Err("a line too long".to_owned()),
-        Some(_) => Err("a line that was cut short".to_owned()),
+        Some(_) => Err("a truncated line".to_owned()),
     })
 }
 
 /// A line that is written as an export writes it: nothing in it goes unchecked.
 fn parsed(text: &[u8]) -> Result<Line, String> {
     let line: Line =
-        serde_json::from_slice(text).map_err(|error| format!("what cannot be read: {error}"))?;
+        serde_json::from_slice(text).map_err(|error| format!("unreadable content: {error}"))?;
     match serde_json::to_vec(&line) {
         Ok(again) if again == text => Ok(line),
-        _ => Err("a line that no export writes this way".to_owned()),
+        _ => Err("a line in non-canonical form".to_owned()),
     }
 }
 

@@ -13,13 +13,13 @@ use cryptorun_core::wire::AuditPage;
 
 #[derive(Clone, Debug, Args)]
 pub struct List {
-    /// Only entries from this number on
+    /// Start at this entry
     #[arg(long, value_name = "SEQ")]
     from: Option<u64>,
-    /// At most so many; the latest, unless --from is given
+    /// Maximum number of entries; the latest, unless --from is given
     #[arg(long, default_value_t = 50)]
     limit: u64,
-    /// Only entries about this, as warm/global or P-7
+    /// Only entries about this subject, such as warm/global or P-7
     #[arg(long)]
     subject: Option<String>,
 }

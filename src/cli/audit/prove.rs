@@ -25,19 +25,19 @@ use std::str::FromStr;
 
 #[derive(Clone, Debug, Args)]
 pub struct Prove {
-    /// The entry's number
+    /// Number of the entry
     #[arg(value_name = "SEQ")]
     seq: u64,
-    /// Keep the proof in this file
+    /// Save the proof to this file
     #[arg(long, value_name = "FILE", conflicts_with_all = ["proof", "file"])]
     out: Option<PathBuf>,
-    /// Check a proof that was kept, without a cluster; --ca names whom to trust
+    /// Verify a saved proof offline, against the CAs in --ca
     #[arg(long, value_name = "FILE", conflicts_with = "file")]
     proof: Option<PathBuf>,
-    /// Prove it by an export that holds it, without a cluster
+    /// Prove the entry offline from an export that contains it
     #[arg(long, value_name = "FILE", requires = "head")]
     file: Option<PathBuf>,
-    /// The hash of a later entry in the export, from a source you trust
+    /// Hash of a later entry in the export, from a trusted source
     #[arg(long, value_name = "HASH", value_parser = Hash::from_str, requires = "file")]
     head: Option<Hash>,
 }
@@ -122,8 +122,8 @@ pub(super) fn signer(
 ) -> Result<Result<SpiffeId, SignatureError>, Failure> {
     let ca = ca.ok_or_else(|| {
         Failure::usage_hint(
-            "whom to trust is not said",
-            "name the authority's certificate: --ca FILE, or CRYPTORUN_CA",
+            "no trusted CA is given",
+            "name the CA certificate with --ca FILE or CRYPTORUN_CA",
         )
     })?;
     Ok(tls::signer(signed, ca))

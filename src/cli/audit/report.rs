@@ -28,10 +28,10 @@ use std::str::FromStr;
 
 #[derive(Clone, Debug, Args)]
 pub struct ReportArgs {
-    /// Which, as P-7
+    /// Promotion, such as P-7
     #[arg(value_parser = PromotionId::from_str)]
     id: PromotionId,
-    /// Read an export instead of asking the cluster; it is verified first
+    /// Verify and read this export instead of querying the cluster
     #[arg(long, value_name = "FILE")]
     pub file: Option<PathBuf>,
 }
@@ -150,8 +150,8 @@ impl Report {
         let id = promotion.to_string();
         if record.is_none() && !entries.iter().any(|entry| entry.is_about(&id)) {
             return Err(Failure::usage_hint(
-                format!("no {id}: none of the entries {first} to {} is about it", end.seq),
-                "which there are: cryptorun replication history, or cryptorun audit list",
+                format!("{id} does not appear in entries {first} to {}", end.seq),
+                "list them with: cryptorun replication history, or cryptorun audit list",
             ));
         }
         let request = request(&id, &entries);

@@ -129,9 +129,9 @@ pub fn find_in(
 /// Nothing is told from a file that does not hold.
 pub fn refused(path: &Path, damage: &Damage) -> Failure {
     Failure::Check {
-        message: format!("{} does not hold: {damage}", path.display()),
+        message: format!("{} is damaged: {damage}", path.display()),
         hint: Some(format!(
-            "take another copy of it; all that is wrong with it: cryptorun audit verify {}",
+            "use another copy; for details: cryptorun audit verify {}",
             path.display()
         )),
     }

@@ -22,13 +22,13 @@ use std::str::FromStr;
 
 #[derive(Clone, Debug, Args)]
 pub struct Verify {
-    /// An export to verify here, without a server; the cluster's audit, unless given
+    /// Export to verify offline [default: the cluster's audit log]
     #[arg(value_name = "FILE")]
     pub file: Option<PathBuf>,
-    /// The hash of an entry in it, from a source you trust: the file has to reach it
+    /// Hash of an entry, from a trusted source, that the export must contain
     #[arg(long, value_name = "HASH", value_parser = Hash::from_str, requires = "file")]
     head: Option<Hash>,
-    /// A checkpoint that was kept: the cluster's audit has to go on from it
+    /// Saved checkpoint that the cluster's audit log must extend
     #[arg(long, value_name = "FILE", conflicts_with = "file")]
     checkpoint: Option<PathBuf>,
 }
@@ -49,11 +49,11 @@ pub async fn run(args: Verify, context: &mut Context) -> Ended {
             let AuditVerdict { checked, start, end, .. } = verdict;
             let begins = match start.seq {
                 0 => String::new(),
-                last => format!(" · entries up to {last} are older than they are kept"),
+                last => format!(" · entries up to {last} were pruned"),
             };
             format!(
-                "audit chain ok ({checked} entries, followed by the node and here) · ends at {} \
-                 with {}{begins}\n",
+                "audit chain ok ({checked} entries, verified by the node and locally) · ends at {} with \
+                 {}{begins}\n",
                 end.seq, end.hash
             )
         }
@@ -81,17 +81,17 @@ async fn goes_on(
     if seq < start.seq {
         return Err(Failure::Check {
             message: format!(
-                "entry {seq}, which {by} signed, is not kept any more: the audit begins at {}",
+                "entry {seq}, which {by} signed, was pruned: the audit log begins at {}",
                 start.seq + 1
             ),
-            hint: Some("take a later checkpoint".to_owned()),
+            hint: Some("use a later checkpoint".to_owned()),
         });
     }
     let page: AuditPage = context.client.get(&format!("/v1/audit?from={seq}&limit=1")).await?;
     let same =
         *end == start || page.entries.first().is_some_and(|e| (e.seq, e.hash) == (seq, end.hash));
     Ok(match same || seq == 0 {
-        true => (None, format!("it goes on from entry {seq}, which {by} signed")),
+        true => (None, format!("it extends entry {seq}, which {by} signed")),
         false => (Some(seq), format!("entry {seq} IS NOT THE ONE that {by} signed")),
     })
 }

@@ -22,16 +22,16 @@ use std::path::PathBuf;
 
 #[derive(Clone, Debug, Args)]
 pub struct Who {
-    /// Whose acts, as ana, or as `whoami` prints it; also 'service NAME', 'worker NAME', 'node 1', controller, time
+    /// Identity: a user such as ana, a SPIFFE id, 'service NAME', 'worker NAME', 'node 1', controller or time
     #[arg(value_name = "OPERATOR", value_parser = identity)]
     who: Actor,
-    /// From this moment on
+    /// Start time
     #[arg(long, value_name = "TIME", value_parser = WallTime::parse)]
     since: Option<WallTime>,
-    /// Up to this moment
+    /// End time
     #[arg(long, value_name = "TIME", value_parser = WallTime::parse)]
     until: Option<WallTime>,
-    /// Read an export instead of asking the cluster; it is verified first
+    /// Verify and read this export instead of querying the cluster
     #[arg(long, value_name = "FILE")]
     pub file: Option<PathBuf>,
 }
@@ -113,7 +113,7 @@ async fn is_known(args: &Who, context: &Context) -> Result<(), Failure> {
         return Ok(());
     }
     let known: Vec<String> = people.map(ToString::to_string).collect();
-    Err(Failure::usage(format!("nobody is called '{typed}'; known: {}", known.join(", "))))
+    Err(Failure::usage(format!("unknown identity '{typed}'; known: {}", known.join(", "))))
 }
 
 /// From an export.
@@ -127,7 +127,8 @@ pub fn offline(args: Who, format: Format, screen: &mut Screen) -> Ended {
     let same = |name: &String| name.eq_ignore_ascii_case(&args.who.to_string());
     if found.entries.is_empty() && !known.iter().any(same) {
         let known: Vec<String> = known.into_iter().collect();
-        let message = format!("{} did nothing in it; it knows {}", args.who, known.join(", "));
+        let message =
+            format!("{} has no entries; known identities: {}", args.who, known.join(", "));
         return Err(Failure::usage(message));
     }
     let acts = args.acts(found);

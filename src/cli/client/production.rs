@@ -19,11 +19,11 @@ use std::time::Duration;
 /// A stream that says nothing for so long is dead: the server sends a progress event each 10 s.
 const EVENTS_IDLE: Duration = Duration::from_secs(30);
 
-const WHERE_FROM: &str =
-    "put CRYPTORUN_ENDPOINTS, _CA, _CERT and _KEY into a file and read it: set -a; . FILE; set +a";
+const WHERE_FROM: &str = "add your bundle with `cryptorun context add FOLDER`, or set CRYPTORUN_ENDPOINTS, _CA, _CERT and _KEY";
 
-/// A client as the settings say.
+/// Builds a client from the options, the environment and the context.
 pub fn connect(args: &ClientArgs) -> Result<Client, Failure> {
+    let args = &crate::contexts::resolve(args)?;
     let endpoints = endpoints(&args.endpoints)?;
     let files = TlsFiles {
         ca: needed(&args.ca, "CRYPTORUN_CA", "--ca")?,
@@ -35,6 +35,9 @@ pub fn connect(args: &ClientArgs) -> Result<Client, Failure> {
         let cause = e.source().map(|cause| format!(": {cause}")).unwrap_or_default();
         Failure::usage_hint(format!("{e}{cause}"), WHERE_FROM)
     })?;
+    for warning in tls.expiry_warnings() {
+        eprintln!("warning: your {warning}; ask for a renewed bundle");
+    }
     let expect = Expect::any_of(&tls.id().cluster, &[Class::Node, Class::Worker]);
     let transport = Https { client: HttpsClient::new(&tls, expect) };
     let client = Client::new(endpoints, Arc::new(transport), Arc::new(OsRandom));

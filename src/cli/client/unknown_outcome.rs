@@ -82,7 +82,7 @@ fn read(reply: &Reply, endpoint: &str) -> Told {
         }
         Err(e) => Told::Nothing(FailedEndpoint {
             endpoint: endpoint.to_owned(),
-            cause: format!("its answer about the request cannot be read: {e}"),
+            cause: format!("cannot decode its response about the request: {e}"),
         }),
     }
 }

@@ -1,11 +1,13 @@
-//! `cluster add`: a node with an empty disk joins; it learns first and votes once it is level.
+//! `cluster add`: a node with an empty disk joins as a learner, and votes once it has caught up.
 
 use crate::Ended;
 use crate::client::transport::Method;
 use crate::context::Context;
 use crate::exit::Exit;
+use crate::failure::Failure;
 use clap::Args;
-use cryptorun_core::region::RegionName;
+use cryptorun_core::config::ClusterConfig;
+use cryptorun_core::region::{RegionName, resolve};
 use cryptorun_core::wire::AddMemberRequest;
 use std::time::Duration;
 
@@ -14,33 +16,41 @@ pub(super) const ATTEMPT: Duration = Duration::from_secs(110);
 
 #[derive(Clone, Debug, Args)]
 pub struct Add {
-    /// The node's number; a node that was wiped returns under a new one
-    #[arg(long, value_name = "N")]
-    node: u64,
-    /// Its region
+    /// Region of the new node
     #[arg(long, value_name = "REGION", value_parser = crate::args::region)]
     region: RegionName,
-    /// Its Raft address
+    /// Node number; a wiped node needs a new one [default: the region's, from the configuration]
+    #[arg(long, value_name = "N")]
+    node: Option<u64>,
+    /// Raft address [default: from the configuration]
     #[arg(long, value_name = "HOST:PORT")]
-    raft: String,
-    /// Its admin API
+    raft: Option<String>,
+    /// Admin API address [default: from the configuration]
     #[arg(long, value_name = "HOST:PORT")]
-    api: String,
+    api: Option<String>,
 }
 
 pub async fn run(args: Add, context: &mut Context) -> Ended {
-    let node = args.node;
-    let body = AddMemberRequest {
-        node,
-        region: args.region.to_string(),
-        raft: args.raft,
-        api: args.api,
-        replaces: None,
+    let (node, raft, api) = match (args.node, args.raft, args.api) {
+        (Some(node), Some(raft), Some(api)) => (node, raft, api),
+        (node, raft, api) => {
+            let mut config: ClusterConfig = context.client.get("/v1/config").await?;
+            let unknown = |why: String| {
+                Failure::usage_hint(why, "add the region first: cryptorun config apply FILE")
+            };
+            let name = resolve(args.region.as_str(), &config.names())
+                .map_err(|why| unknown(why.to_string()))?;
+            let known =
+                config.regions.remove(&name).ok_or_else(|| unknown(format!("no region {name}")))?;
+            (node.unwrap_or(known.node), raft.unwrap_or(known.raft), api.unwrap_or(known.api))
+        }
     };
+    let body =
+        AddMemberRequest { node, region: args.region.to_string(), raft, api, replaces: None };
     let client = context.client.clone().with_attempt(ATTEMPT);
     let accepted = client.change(Method::Post, "/v1/cluster/members", &body).await?;
     context.show(&accepted, |_, _| {
-        format!("node {node} has joined\nlook with: cryptorun cluster status\n")
+        format!("node {node} has joined\ncheck with: cryptorun cluster status\n")
     })?;
     Ok(Exit::Done)
 }

@@ -21,8 +21,7 @@ const PAGE: u64 = 1000;
 
 #[derive(Clone, Debug, Args)]
 pub struct Snapshot {
-    /// Write a backup into this file, which must not exist; without it, the node that answers writes
-    /// a snapshot for itself
+    /// Backup file, which must not exist; without it, the node writes a local snapshot
     #[arg(long, value_name = "FILE")]
     to: Option<PathBuf>,
 }
@@ -83,8 +82,8 @@ pub async fn write(
         let page: AuditPage = client.get(&path).await?;
         if page.entries.first().is_none_or(|entry| entry.seq != next) {
             return Err(Failure::usage_hint(
-                format!("audit entry {next} is not to be had from the node that was asked"),
-                "ask another: --endpoints HOST:PORT",
+                format!("audit entry {next} is not available from this node"),
+                "try another node: --endpoints HOST:PORT",
             ));
         }
         for entry in page.entries {

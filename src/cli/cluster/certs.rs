@@ -16,8 +16,8 @@ use std::collections::BTreeMap;
 
 #[derive(Clone, Debug, Args)]
 pub struct Certs {
-    /// Exit 1 when a certificate is presented that a process does not trust or has no revocation list
-    /// for, one ends within this time, files were not taken, or a process does not answer
+    /// Exit 1 if a certificate expires within this time, is untrusted or has no revocation list, if new files
+    /// failed to load, or if a process does not respond
     #[arg(long, value_name = "SPAN", value_parser = crate::args::span, num_args = 0..=1,
           default_missing_value = "7d")]
     check: Option<std::time::Duration>,
@@ -60,6 +60,11 @@ pub async fn run(args: Certs, context: &mut Context) -> Ended {
     context.show(&picture, |picture, screen| text(picture, &screen.facts))?;
     let well = picture.findings.is_empty();
     Ok(if args.check.is_some() && !well { Exit::CheckFailed } else { Exit::Done })
+}
+
+/// Returns the problems that `cluster certs` would list.
+pub async fn findings(context: &Context) -> Result<Vec<String>, crate::failure::Failure> {
+    Ok(picture(ask(context).await?, Millis::ZERO).findings)
 }
 
 /// Nodes through one of them, workers at the addresses that they gave.
@@ -105,21 +110,21 @@ fn picture(processes: Vec<Process>, within: Millis) -> Picture {
     let mut findings = Vec::new();
     for process in processes.iter().filter(|process| process.credentials.is_none()) {
         let cause = process.cause.as_deref().unwrap_or("no answer");
-        findings.push(format!("{} does not say: {cause}", process.process));
+        findings.push(format!("{} does not respond: {cause}", process.process));
     }
     for one in &said {
         if let Some(why) = &one.not_taken {
-            findings.push(format!("{} goes on with its old files: {why}", one.process));
+            findings.push(format!("{} still uses its old files: {why}", one.process));
         }
     }
     findings.extend(said.iter().filter_map(|one| unlisted(one, &presented)));
     for (id, presents) in presented.iter().filter(|(_, presents)| ends_soon(presents.until)) {
-        findings.push(format!("the certificate of {id} ends at {}", moment(presents.until)));
+        findings.push(format!("the certificate of {id} expires at {}", moment(presents.until)));
     }
     for authority in authorities.values() {
         findings.extend(distrust(authority, said.len(), &presented));
         if let Some(until) = authority.until.filter(|until| ends_soon(*until)) {
-            findings.push(format!("authority {} ends at {}", authority.authority, moment(until)));
+            findings.push(format!("CA {} expires at {}", authority.authority, moment(until)));
         }
     }
     Picture { authorities: authorities.into_values().collect(), processes, findings }
@@ -182,8 +187,7 @@ fn distrust(
         .collect();
     (lacking > 0 && !by.is_empty()).then(|| {
         format!(
-            "authority {} is not trusted by {lacking} of {processes} processes, and {} presents a \
-             certificate of it",
+            "CA {} is not trusted by {lacking} of {processes} processes, and {} presents a certificate from it",
             authority.authority,
             by.join(", ")
         )
@@ -194,8 +198,8 @@ fn distrust(
 fn unlisted(one: &Credentials, presented: &BTreeMap<String, Presents>) -> Option<String> {
     if one.revocations.is_empty() {
         return Some(format!(
-            "{} has no revocation list, and lets in whose certificate was revoked: name the \
-             authority's crl.pem as tls.crl in its settings",
+            "{} has no revocation list, so it accepts revoked certificates; set the CA's crl.pem as \
+             tls.crl in its settings",
             one.process
         ));
     }
@@ -210,7 +214,7 @@ fn unlisted(one: &Credentials, presented: &BTreeMap<String, Presents>) -> Option
     let without: Vec<&str> = trusted.filter(lacks).filter(used).collect();
     (!without.is_empty()).then(|| {
         format!(
-            "{} has no revocation list of authority {}: put it into its tls.crl beside the others",
+            "{} has no revocation list of CA {}: add it to the file in tls.crl",
             one.process,
             without.join(", ")
         )
@@ -303,6 +307,7 @@ mod tests {
             trusts: trusts.iter().map(root).collect(),
             revocations: trusts.iter().map(|authority| list(authority)).collect(),
             not_taken: None,
+            expiries: Vec::new(),
             peers: met.iter().map(peer).collect(),
         };
         Process { process: name.to_owned(), credentials: Some(credentials), cause: None }

@@ -1,4 +1,4 @@
-//! `cluster init`: sent once, to any node; it waits for the others and founds.
+//! `cluster init`: sent once, to any node, which waits for the others and initializes the cluster.
 
 use crate::Ended;
 use crate::client::transport::Method;
@@ -6,22 +6,29 @@ use crate::config::problem;
 use crate::context::{Context, Host};
 use crate::exit::Exit;
 use crate::failure::Failure;
+use crate::render::status::problems;
 use clap::Args;
-use cryptorun_core::wire::InitRequest;
+use cryptorun_core::wire::{InitRequest, Status};
 use std::path::PathBuf;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 /// The nodes may still be starting; the server waits for them within one request.
 const ATTEMPT: Duration = Duration::from_secs(90);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// Consecutive healthy polls: every worker has reported again in that time.
+const HEALTHY_POLLS: u32 = 5;
 
 #[derive(Clone, Debug, Args)]
 pub struct Init {
-    /// How many nodes must answer with empty disks
-    #[arg(long, value_name = "N")]
-    expect: u32,
-    /// What the cluster starts from
+    /// Initial configuration
     #[arg(long, value_name = "cluster.yaml")]
     config: PathBuf,
+    /// Refuse unless the configuration has this many nodes
+    #[arg(long, value_name = "N")]
+    expect: Option<u32>,
+    /// Wait until every scope is held and replicated, for 5m or the given time
+    #[arg(long, value_name = "SPAN", value_parser = crate::args::span, num_args = 0..=1, default_missing_value = "5m")]
+    wait: Option<Duration>,
 }
 
 pub async fn run(args: Init, host: &Host, context: &mut Context) -> Ended {
@@ -29,18 +36,46 @@ pub async fn run(args: Init, host: &Host, context: &mut Context) -> Ended {
     if let Some(driver) = config.hidden() {
         return Err(Failure::usage_hint(
             format!("the address of {driver} is hidden by ***, as config show prints it"),
-            "write the whole address: a new cluster does not know it",
+            "write the full address; a new cluster does not know it",
         ));
     }
     let name = config.name.clone();
-    let body = InitRequest { expect: args.expect, config };
+    let expect = args.expect.unwrap_or(u32::try_from(config.regions.len()).unwrap_or(u32::MAX));
+    let body = InitRequest { expect, config };
     let client = context.client.clone().with_attempt(ATTEMPT);
     let accepted = client.change(Method::Post, "/v1/cluster/init", &body).await?;
     context.show(&accepted, |accepted, _| {
-        format!(
-            "cluster {name} is founded at index {}\nlook with: cryptorun cluster status\n",
-            accepted.index
-        )
+        format!("cluster {name} is initialized at index {}\n", accepted.index)
     })?;
-    Ok(Exit::Done)
+    match args.wait {
+        Some(timeout) => wait_until_healthy(timeout, context).await,
+        None => {
+            context.screen.say("next: cryptorun status");
+            Ok(Exit::Done)
+        }
+    }
+}
+
+async fn wait_until_healthy(timeout: Duration, context: &mut Context) -> Ended {
+    context.screen.say("waiting for the workers");
+    let (begun, mut healthy_polls) = (Instant::now(), 0);
+    loop {
+        let wrong = match context.client.get::<Status>("/v1/status").await {
+            Ok(status) => problems(&status),
+            Err(failure @ Failure::Unreachable { .. }) => vec![failure.to_string()],
+            Err(failure) => return Err(failure),
+        };
+        healthy_polls = if wrong.is_empty() { healthy_polls + 1 } else { 0 };
+        if healthy_polls == HEALTHY_POLLS {
+            context.screen.say("every scope is held and replicated");
+            return Ok(Exit::Done);
+        }
+        if !wrong.is_empty() && begun.elapsed() >= timeout {
+            context
+                .screen
+                .say(format_args!("not ready yet: {}\nnext: cryptorun doctor", wrong.join("; ")));
+            return Ok(Exit::Pending);
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
 }

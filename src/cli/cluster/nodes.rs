@@ -11,7 +11,7 @@ use cryptorun_core::wire::{NodeSeen, NodeStatus};
 
 #[derive(Clone, Debug, Args)]
 pub struct Nodes {
-    /// Exit 1 when one does not answer, has no space left or is in another state
+    /// Exit 1 if a node does not respond, has a full disk or has a different state
     #[arg(long)]
     check: bool,
 }

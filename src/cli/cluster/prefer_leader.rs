@@ -10,11 +10,11 @@ use cryptorun_core::wire::PreferenceRequest;
 
 #[derive(Clone, Debug, Args)]
 pub struct PreferLeader {
-    /// The regions, the most wanted first; a node that has been well for a minute gets the lead, and
-    /// none is handed over within ten minutes of the last change
+    /// Regions in order of preference; leadership moves to a node that has been healthy for a minute, at most once
+    /// in ten minutes
     #[arg(value_name = "REGION", value_parser = crate::args::region, required_unless_present = "none")]
     regions: Vec<RegionName>,
-    /// No preference: whoever leads stays
+    /// Clear the preference
     #[arg(long, conflicts_with = "regions")]
     none: bool,
 }

@@ -20,10 +20,10 @@ use std::path::PathBuf;
 
 #[derive(Clone, Debug, Args)]
 pub struct Recover {
-    /// Write what the best node knows into this file, which must not exist; without it, only look
+    /// Save the most advanced node's state to this file, which must not exist; without it, only inspect
     #[arg(long, value_name = "FILE")]
     to: Option<PathBuf>,
-    /// Do not ask
+    /// Do not ask for confirmation
     #[arg(long, short)]
     yes: bool,
 }
@@ -43,10 +43,10 @@ pub async fn run(args: Recover, context: &mut Context) -> Ended {
     {
         return Err(Failure::usage_hint(
             format!(
-                "{} of {} voters answer and decide: there is nothing to recover",
+                "{} of {} voters respond and form a quorum: there is nothing to recover",
                 status.at.voters_up, status.at.voters
             ),
-            "to put another node in the place of a dead one: cryptorun cluster replace",
+            "to replace a dead node: cryptorun cluster replace",
         ));
     }
     let asked = ask_each(context).await;
@@ -54,20 +54,20 @@ pub async fn run(args: Recover, context: &mut Context) -> Ended {
     context.screen.result(&table(&asked, &context.screen.facts))?;
     let Some(best) = best else {
         return Err(Failure::usage_hint(
-            "no node of a founded cluster answers".to_owned(),
+            "no node of an initialized cluster responds".to_owned(),
             "start one that still has its disk, or restore the last backup: cryptorun cluster restore",
         ));
     };
     let Some(standing) = &best.standing else { return Ok(Exit::CheckFailed) };
     context.screen.say(explain(standing));
     let Some(path) = args.to else {
-        context.screen.say("to go on: cryptorun cluster recover --to FILE");
+        context.screen.say("to continue: cryptorun cluster recover --to FILE");
         return Ok(Exit::CheckFailed);
     };
-    if !args.yes && !context.screen.confirm("are the nodes that do not answer stopped for good?") {
+    if !args.yes && !context.screen.confirm("are the unreachable nodes stopped permanently?") {
         return Err(Failure::usage_hint(
             "not confirmed; nothing was written".to_owned(),
-            "in a script, --yes says that they are",
+            "in a script, confirm with --yes",
         ));
     }
     let client = context.client.at(&best.endpoint);
@@ -113,9 +113,9 @@ fn best(asked: &[Asked]) -> Option<&Asked> {
 fn explain(best: &NodeStatus) -> String {
     let beyond = best.last.saturating_sub(best.applied);
     format!(
-        "node {} in {} knows most: {} entries applied, {beyond} more in its log.\n\
-         A change that was acknowledged is missing from it only if both lost nodes had it and this one \
-         not: then it is gone. Whatever stands in its log counts from now on.",
+        "node {} in {} is the most advanced: {} entries applied, {beyond} more in its log.\nAn \
+         acknowledged change is lost only if both lost nodes had it and this one did not. Every entry in \
+         its log will count as committed.",
         best.node, best.region, best.applied
     )
 }

@@ -12,7 +12,7 @@ const ATTEMPT: Duration = Duration::from_secs(40);
 
 #[derive(Clone, Debug, Args)]
 pub struct Remove {
-    /// The member; its number is not used again
+    /// Number of the node; it cannot be used again
     #[arg(long, value_name = "N")]
     node: u64,
 }
@@ -23,7 +23,7 @@ pub async fn run(args: Remove, context: &mut Context) -> Ended {
     let path = format!("/v1/cluster/members/{node}");
     let accepted = client.change(Method::Delete, &path, &()).await?;
     context.show(&accepted, |_, _| {
-        format!("node {node} is out\nlook with: cryptorun cluster nodes\n")
+        format!("node {node} was removed\ncheck with: cryptorun cluster nodes\n")
     })?;
     Ok(Exit::Done)
 }

@@ -11,16 +11,16 @@ use cryptorun_core::wire::{AddMemberRequest, NodeSeen};
 
 #[derive(Clone, Debug, Args)]
 pub struct Replace {
-    /// The member that goes
+    /// Number of the node to replace
     #[arg(long, value_name = "N")]
     old: u64,
-    /// The node that comes, under a number that no node had before
+    /// Number of the new node, never used before
     #[arg(long, value_name = "N")]
     node: u64,
-    /// Its Raft address
+    /// Raft address of the new node
     #[arg(long, value_name = "HOST:PORT")]
     raft: String,
-    /// Its admin API
+    /// Admin API address of the new node
     #[arg(long, value_name = "HOST:PORT")]
     api: String,
 }
@@ -33,8 +33,8 @@ pub async fn run(args: Replace, context: &mut Context) -> Ended {
     let Some(there) = at(old).or_else(|| at(node)) else {
         let known: Vec<String> = members.iter().map(|member| member.node.to_string()).collect();
         return Err(Failure::usage_hint(
-            format!("node {old} is no member; members are {}", known.join(", ")),
-            "look with: cryptorun cluster nodes",
+            format!("node {old} is not a member; members are {}", known.join(", ")),
+            "check with: cryptorun cluster nodes",
         ));
     };
     let body = AddMemberRequest {
@@ -47,9 +47,7 @@ pub async fn run(args: Replace, context: &mut Context) -> Ended {
     let client = context.client.clone().with_attempt(ATTEMPT);
     let accepted = client.change(Method::Post, "/v1/cluster/members", &body).await?;
     context.show(&accepted, |_, _| {
-        format!(
-            "node {node} votes in the place of node {old}\nlook with: cryptorun cluster nodes\n"
-        )
+        format!("node {node} has replaced node {old}\ncheck with: cryptorun cluster nodes\n")
     })?;
     Ok(Exit::Done)
 }

@@ -22,13 +22,13 @@ const PART_BYTES: usize = 400 << 10;
 
 #[derive(Clone, Debug, Args)]
 pub struct Restore {
-    /// The backup
+    /// Backup file
     #[arg(long, value_name = "FILE")]
     from: PathBuf,
-    /// How many nodes must answer with empty disks
+    /// Number of nodes that must respond with empty disks
     #[arg(long, value_name = "N")]
     expect: u32,
-    /// A node that stands elsewhere than in the backup: REGION=N,RAFT,API; as often as needed
+    /// Node whose number or addresses differ from the backup's, as REGION=N,RAFT,API; can be repeated
     #[arg(long = "seat", value_name = "REGION=N,RAFT,API", value_parser = parse_node_address)]
     seats: Vec<NodeAddress>,
 }
@@ -70,9 +70,8 @@ pub async fn run(args: Restore, context: &mut Context) -> Ended {
     };
     context.show(&accepted, |accepted, _| match &accepted.outcome {
         Outcome::Rule { id, people_missing } if *people_missing > 0 => format!(
-            "restored at index {}; it grants nothing yet and waits for {}\n\
-             \x20  look:    cryptorun replication status\n\
-             \x20  agree:   cryptorun replication approve {id}\n",
+            "restored at index {}; no lease is granted until it is approved by {}\n\x20  check:   \
+             cryptorun status\n\x20  approve: cryptorun replication approve {id}\n",
             accepted.index,
             more_people(*people_missing)
         ),
@@ -86,8 +85,8 @@ fn next_of(begun: &Accepted) -> Result<u32, Failure> {
     match begun.outcome {
         Outcome::Restoring { next } => Ok(next),
         _ => Err(Failure::usage_hint(
-            "the node answered something else than how a restore begins".to_owned(),
-            "is it of another version? cryptorun cluster nodes",
+            "unexpected response to the start of the restore".to_owned(),
+            "check the nodes' versions: cryptorun cluster nodes",
         )),
     }
 }

@@ -12,10 +12,10 @@ use cryptorun_core::wire::ClusterStatus;
 
 #[derive(Clone, Debug, Args)]
 pub struct Status {
-    /// Ask the first endpoint alone, which needs no quorum
+    /// Query only the first endpoint, which needs no quorum
     #[arg(long)]
     local: bool,
-    /// Exit 1 when a voter is missing or nobody leads
+    /// Exit 1 if a voter is missing or there is no leader
     #[arg(long)]
     check: bool,
 }
@@ -37,7 +37,7 @@ fn table(status: &ClusterStatus, facts: &TerminalInfo) -> String {
     let profile = status
         .timing
         .map(|t| format!("heartbeat {} · lease {}", t.heartbeat, t.ttl))
-        .unwrap_or_else(|| "not founded: cryptorun cluster init".to_owned());
+        .unwrap_or_else(|| "not initialized: cryptorun cluster init".to_owned());
     text.push_str(&format!(
         "id {} · version {} · incarnation {} · configuration {} · {profile}\n",
         or_none(status.id),

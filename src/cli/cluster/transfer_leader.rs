@@ -10,7 +10,7 @@ use cryptorun_core::wire::TransferRequest;
 
 #[derive(Clone, Debug, Args)]
 pub struct TransferLeader {
-    /// The region whose node shall lead
+    /// Region of the new leader
     #[arg(long, value_name = "REGION", value_parser = crate::args::region)]
     to: RegionName,
 }
@@ -20,7 +20,7 @@ pub async fn run(args: TransferLeader, context: &mut Context) -> Ended {
     let accepted =
         context.client.change(Method::Post, "/v1/cluster/transfer-leader", &body).await?;
     context.show(&accepted, |_, _| {
-        format!("leadership goes to {}\nlook with: cryptorun cluster status\n", args.to)
+        format!("leadership moves to {}\ncheck with: cryptorun cluster status\n", args.to)
     })?;
     Ok(Exit::Done)
 }

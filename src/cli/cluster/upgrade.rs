@@ -11,10 +11,10 @@ use cryptorun_core::wire::{ClusterStatus, NodeSeen, RuleAsked, RuleRequest, Vers
 
 #[derive(Clone, Debug, Args)]
 pub struct Upgrade {
-    /// Ask for the upgrade to be finished: no older program takes part from then on
+    /// Request the next cluster version; older programs cannot join afterwards
     #[arg(long)]
     finalise: bool,
-    /// Why
+    /// Reason, for the audit log
     #[arg(long, value_name = "TEXT", requires = "finalise")]
     reason: Option<String>,
 }
@@ -51,7 +51,7 @@ fn speaks(node: &NodeSeen, version: u32) -> bool {
 
 fn next(to: u32, lacking: &[u64], nodes: &[NodeSeen]) -> String {
     if lacking.len() == nodes.len() {
-        return "no node knows a later version: nothing to finish\n".to_owned();
+        return "no node supports a later version: nothing to finish\n".to_owned();
     }
     if lacking.is_empty() {
         return format!(

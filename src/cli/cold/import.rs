@@ -44,43 +44,43 @@ const DRAW_EVERY: Duration = Duration::from_millis(200);
 
 #[derive(Clone, Debug, Args)]
 pub struct Import {
-    /// CSV or Parquet, packed by gzip, zip or zstd or not at all
+    /// CSV or Parquet files, optionally compressed with gzip, zip or zstd
     #[arg(required = true, value_name = "FILE")]
     files: Vec<PathBuf>,
-    /// Whose trades they are, where files do not say it: kraken:BTC/USD, or kraken alone
+    /// Venue and symbol for files that do not name them: kraken:BTC/USD, or only kraken
     #[arg(long, value_name = "VENUE[:PAIR]", value_parser = source::read)]
     source: Option<(Venue, Option<Symbol>)>,
-    /// Show what was understood and what would come of it
+    /// Show how the files are read and what would be imported
     #[arg(long)]
     dry_run: bool,
-    /// What columns have: time,price,-,quantity in their order, or price=NAME,id=4
+    /// Column roles: time,price,-,quantity by position, or price=NAME,id=4
     #[arg(long, value_name = "ROLES")]
     columns: Option<ColumnOverrides>,
-    /// What stands between columns: a sign, or tab
+    /// Column separator: a character, or tab
     #[arg(long, value_name = "SIGN", value_parser = separator)]
     separator: Option<u8>,
-    /// What stands before a fraction: point or comma
+    /// Decimal separator: point or comma
     #[arg(long, value_name = "SIGN")]
     decimal: Option<DecimalSign>,
-    /// What times are counted in: s, ms, us or ns
+    /// Unit of numeric times: s, ms, us or ns
     #[arg(long)]
     unit: Option<Unit>,
-    /// The zone of times that name none: UTC, or +01:00
+    /// Time zone of times without one: UTC, or an offset such as +01:00
     #[arg(long, allow_hyphen_values = true)]
     zone: Option<Zone>,
-    /// What 01/02/2026 begins with: day-first or month-first
+    /// Order of dates such as 01/02/2026: day-first or month-first
     #[arg(long, value_name = "ORDER")]
     dates: Option<DayOrder>,
-    /// Whose side a column names: taker or maker
+    /// Meaning of the side column: taker or maker
     #[arg(long, value_name = "WHOSE")]
     side: Option<SideOf>,
-    /// Tell trades apart by their time, whatever numbers they have
+    /// Ignore trade ids and identify trades by their time
     #[arg(long)]
     without_ids: bool,
-    /// Leave out rows that cannot be read, instead of changing nothing
+    /// Skip unreadable rows instead of refusing the import
     #[arg(long)]
     skip_unreadable: bool,
-    /// The group whose table is meant
+    /// Group of the scope
     #[arg(long, default_value = "global")]
     group: String,
 }
@@ -89,7 +89,7 @@ fn separator(text: &str) -> Result<u8, String> {
     match text.as_bytes() {
         b"tab" | b"\\t" => Ok(b'\t'),
         [sign] if !sign.is_ascii_alphanumeric() => Ok(*sign),
-        _ => Err("write one sign, or tab".to_owned()),
+        _ => Err("write one character, or tab".to_owned()),
     }
 }
 
@@ -151,7 +151,7 @@ pub async fn run(args: Import, context: &mut Context) -> Ended {
         context.show(&Report { dry_run: args.dry_run, files, sources }, summary::report)?;
     }
     if ended.is_err() && has_written {
-        context.screen.say("what is imported stays; the same line goes on with the rest");
+        context.screen.say("imported rows are kept; run the same command again to import the rest");
     }
     ended
 }

@@ -11,13 +11,13 @@ use std::collections::BTreeMap;
 
 #[derive(Clone, Debug, Args)]
 pub struct Rollback {
-    /// The region whose tables are newer than its worker's state
+    /// Region whose tables are newer than its worker's state
     #[arg(long, value_name = "REGION", value_parser = crate::args::region)]
     region: RegionName,
-    /// The group whose tables are meant
+    /// Group of the scope
     #[arg(long, default_value = "global")]
     group: String,
-    /// Do not ask
+    /// Do not ask for confirmation
     #[arg(long, short)]
     yes: bool,
 }

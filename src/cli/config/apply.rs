@@ -9,12 +9,12 @@ use std::path::PathBuf;
 
 #[derive(Clone, Debug, Args)]
 pub struct Apply {
-    /// A cluster.yaml, or what `config show` printed; - for standard input
+    /// A cluster.yaml or the output of `config show`; - for standard input
     file: PathBuf,
-    /// Ask for it; without this nothing is changed
+    /// Submit the request; without it, this is a dry run
     #[arg(long)]
     execute: bool,
-    /// Why
+    /// Reason, for the audit log
     #[arg(long, value_name = "TEXT")]
     reason: Option<String>,
 }
@@ -22,7 +22,7 @@ pub struct Apply {
 pub async fn run(args: Apply, host: &Host, context: &mut Context) -> Ended {
     let edits = edits(&args.file, host, context).await?;
     if edits.is_empty() {
-        context.show(&edits, |_, _| "no difference: there is nothing to ask for\n".to_owned())?;
+        context.show(&edits, |_, _| "no difference: nothing to request\n".to_owned())?;
         return Ok(Exit::Done);
     }
     let again = format!("cryptorun config apply {}", args.file.display());

@@ -3,6 +3,7 @@
 use crate::Ended;
 use crate::args::Format;
 use crate::context::Host;
+use crate::doctor::FindingLevel;
 use crate::exit::Exit;
 use crate::render;
 use crate::screen::Screen;
@@ -14,7 +15,7 @@ use std::path::PathBuf;
 
 #[derive(Clone, Debug, Args)]
 pub struct Check {
-    /// The files
+    /// Any of deploy.yaml, cluster.yaml, node.yaml, worker.yaml and data_sources.yaml
     #[arg(required = true, value_name = "PATH")]
     paths: Vec<PathBuf>,
 }
@@ -29,6 +30,9 @@ struct Checked {
     /// What another file says, and this one overrides.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     overrides: Vec<String>,
+    /// Possible mistakes that do not fail the check.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    notes: Vec<String>,
 }
 
 #[derive(Serialize)]
@@ -39,17 +43,37 @@ struct Problem {
     example: String,
 }
 
+impl Problem {
+    fn of_file(reason: String) -> Self {
+        Self { key: String::new(), value: String::new(), reason, example: String::new() }
+    }
+}
+
 pub fn run(args: Check, format: Format, host: &Host, screen: &mut Screen) -> Ended {
     let compared = host.checker.compare(&args.paths);
+    let conflicts = host.checker.cross_check(&args.paths);
     let mut all = Vec::new();
     let mut text = String::new();
     let mut unreadable = false;
     for path in &args.paths {
         let shown = path.display().to_string();
+        let found = |level: FindingLevel| {
+            let own = conflicts.iter().filter(|it| it.subject == shown && it.level == level);
+            own.map(|it| format!("{}; {}", it.message, it.fix.as_deref().unwrap_or_default()))
+                .collect::<Vec<_>>()
+        };
+        let (failures, notes) = (found(FindingLevel::Failure), found(FindingLevel::Warning));
         let (kind, problems) = match host.checker.check(path) {
-            Ok(kind) => {
+            Ok(kind) if failures.is_empty() => {
                 text.push_str(&format!("{shown}: ok, {kind}\n"));
                 (Some(kind), Vec::new())
+            }
+            Ok(kind) => {
+                text.push_str(&format!(
+                    "{shown}: does not fit the other files\n  {}\n",
+                    failures.join("\n  ")
+                ));
+                (Some(kind), failures.into_iter().map(Problem::of_file).collect())
             }
             Err(error) => {
                 unreadable |= matches!(error, SettingsError::Unreadable { .. });
@@ -60,10 +84,17 @@ pub fn run(args: Check, format: Format, host: &Host, screen: &mut Screen) -> End
         };
         let overrides = compared.iter().filter(|(file, _)| file == path);
         let overrides: Vec<String> = overrides.map(|(_, text)| text.clone()).collect();
-        for line in &overrides {
+        for line in overrides.iter().chain(&notes) {
             text.push_str(&format!("  note: {line}\n"));
         }
-        all.push(Checked { path: shown, ok: problems.is_empty(), kind, problems, overrides });
+        all.push(Checked {
+            path: shown,
+            ok: problems.is_empty(),
+            kind,
+            problems,
+            overrides,
+            notes,
+        });
     }
     match format {
         Format::Table => screen.result(&text)?,
@@ -78,12 +109,7 @@ pub fn run(args: Check, format: Format, host: &Host, screen: &mut Screen) -> End
 
 fn problems(error: &SettingsError, cause: &str) -> Vec<Problem> {
     match error {
-        SettingsError::Unreadable { .. } => vec![Problem {
-            key: String::new(),
-            value: String::new(),
-            reason: format!("{error}{cause}"),
-            example: String::new(),
-        }],
+        SettingsError::Unreadable { .. } => vec![Problem::of_file(format!("{error}{cause}"))],
         SettingsError::Wrong(problems) => problems
             .list
             .iter()

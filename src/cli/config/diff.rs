@@ -10,7 +10,7 @@ use std::path::PathBuf;
 
 #[derive(Clone, Debug, Args)]
 pub struct Diff {
-    /// A cluster.yaml, or what `config show` printed; - for standard input
+    /// A cluster.yaml or the output of `config show`; - for standard input
     file: PathBuf,
 }
 

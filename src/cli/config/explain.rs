@@ -14,7 +14,7 @@ use std::path::PathBuf;
 pub struct Explain {
     #[command(flatten)]
     scope: ScopeArgs,
-    /// Say what each key of this file does here, instead
+    /// Show the effect of each key of this file instead
     #[arg(long, value_name = "data_sources.yaml")]
     sources: Option<PathBuf>,
 }
@@ -35,7 +35,7 @@ pub async fn run(args: Explain, host: &Host, context: &mut Context) -> Ended {
         return Err(Failure::usage(format!("no scope '{scope}'; known: {}", known.join(", "))));
     };
     context.show(&moments, |moments, _| {
-        let head = format!("{scope}, from its holder's last sign of life:\n");
+        let head = format!("{scope}, counted from its holder's last renewal:\n");
         let line = |m: &cryptorun_core::config::timeline::TimelineEvent| {
             format!("  {:>8}  {}  ({})\n", m.after.to_string(), m.what, m.by)
         };

@@ -12,7 +12,7 @@ pub async fn run(context: &mut Context) -> Ended {
     let mut rules: Vec<RuleStatus> = context.client.get("/v1/rules").await?;
     rules.retain(|status| matches!(status.rule.change, Change::Configuration { .. }));
     context.show(&rules, |rules, _| match rules.is_empty() {
-        true => "nothing has changed since the cluster was founded\n".to_owned(),
+        true => "nothing has changed since the cluster was initialized\n".to_owned(),
         false => rules.iter().map(told).collect(),
     })?;
     Ok(Exit::Done)
@@ -22,7 +22,7 @@ fn told(RuleStatus { rule, .. }: &RuleStatus) -> String {
     let Change::Configuration { edits } = rule.change.shown(rule.id) else { return String::new() };
     let people: Vec<String> = rule.approvals.keys().map(ToString::to_string).collect();
     let (state, at) = match &rule.state {
-        State::Waiting => ("waits for people".to_owned(), rule.opened),
+        State::Waiting => ("waits for approval".to_owned(), rule.opened),
         State::Ended(outcome) => (outcome.to_string(), rule.ended.unwrap_or(rule.opened)),
     };
     let why = rule.reason.as_deref().unwrap_or("no reason given");

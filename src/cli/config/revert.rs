@@ -11,13 +11,13 @@ use cryptorun_core::rules::{Change, Outcome, RuleId, State};
 
 #[derive(Clone, Debug, Args)]
 pub struct Revert {
-    /// Which change, as `config history` lists it
+    /// Change to revert, from `config history`
     #[arg(value_name = "R-n")]
     rule: RuleId,
-    /// Ask for it; without this nothing is changed
+    /// Submit the request; without it, this is a dry run
     #[arg(long)]
     execute: bool,
-    /// Why
+    /// Reason, for the audit log
     #[arg(long, value_name = "TEXT")]
     reason: Option<String>,
 }
@@ -26,7 +26,7 @@ pub async fn run(args: Revert, context: &mut Context) -> Ended {
     let status = rules::fetch(args.rule, None, context).await?;
     let applied = status.rule.state == State::Ended(Outcome::Applied);
     let Change::Configuration { edits } = status.rule.change else {
-        return Err(not_one(args.rule, "changed something else"));
+        return Err(not_one(args.rule, "is not a configuration change"));
     };
     if !applied {
         return Err(not_one(args.rule, "did not take effect"));
@@ -37,5 +37,5 @@ pub async fn run(args: Revert, context: &mut Context) -> Ended {
 }
 
 fn not_one(rule: RuleId, why: &str) -> Failure {
-    Failure::usage_hint(format!("{rule} {why}"), "those that can be: cryptorun config history")
+    Failure::usage_hint(format!("{rule} {why}"), "list the changes with: cryptorun config history")
 }

@@ -14,10 +14,10 @@ use std::collections::BTreeSet;
 
 #[derive(Clone, Debug, Args)]
 pub struct Pairs {
-    /// Only those that are paid for in it; USDT is not USD
+    /// Only pairs with this quote currency; USDT is not USD
     #[arg(long, default_value = "USD", value_name = "ASSET")]
     quote: String,
-    /// The region that asks the venues
+    /// Region that queries the venues
     #[arg(long, value_name = "REGION", value_parser = crate::args::region)]
     region: Option<RegionName>,
 }
@@ -56,9 +56,9 @@ pub async fn run(args: Pairs, context: &mut Context) -> Ended {
         let mut text = table.draw(&screen.facts);
         for venue in venues {
             let word = match &venue.why {
-                Some(why) => format!("\n{} does not say what it trades: {why}", venue.venue),
+                Some(why) => format!("\n{} did not list its pairs: {why}", venue.venue),
                 None if venue.pairs.is_empty() => {
-                    format!("\n{} trades nothing for {}", venue.venue, args.quote)
+                    format!("\n{} has no pairs quoted in {}", venue.venue, args.quote)
                 }
                 None => continue,
             };

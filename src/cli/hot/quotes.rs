@@ -16,7 +16,7 @@ use std::str::FromStr;
 
 #[derive(Clone, Debug, Args)]
 pub struct Quotes {
-    /// Only this one, as BTC/USD
+    /// Only this symbol, such as BTC/USD
     #[arg(long, value_parser = Symbol::from_str)]
     symbol: Option<Symbol>,
     /// Only this region

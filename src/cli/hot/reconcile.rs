@@ -19,7 +19,7 @@ const LOOK: Duration = Duration::from_millis(500);
 
 #[derive(Clone, Debug, Args)]
 pub struct Reconcile {
-    /// The region that compares; all end with the same trades, whichever it is
+    /// Region that runs the comparison; the result is the same for any
     #[arg(long, value_name = "REGION", value_parser = crate::args::region)]
     region: Option<RegionName>,
     /// Only show the last comparison
@@ -60,15 +60,15 @@ pub async fn run(args: Reconcile, context: &mut Context) -> Ended {
         }
         let Some(over) = over else {
             context.screen.say(format_args!(
-                "{region} goes on comparing without this terminal\n\
-                 \x20  look:    cryptorun hot reconcile --region {region} --last"
+                "{region} continues the comparison in the background\n\x20  check:   cryptorun hot \
+                 reconcile --region {region} --last"
             ));
             return Ok(Exit::Pending);
         };
         over
     };
     context.show(&found, |found, screen| match found.began {
-        None => format!("{} has compared nothing since it started", found.region),
+        None => format!("{} has run no comparison since it started", found.region),
         Some(_) => draw(found).draw(&screen.facts),
     })?;
     let well = |it: &HotComparison| it.failed.is_none() && it.conflicts.is_empty();
@@ -87,7 +87,7 @@ fn together(region: &RegionName, all: Vec<HotReconciliation>) -> HotReconciliati
 }
 
 fn told(it: &HotComparison) -> String {
-    format!("{} compared, {} came, {} went", it.compared, it.received, it.sent)
+    format!("{} compared, {} received, {} sent", it.compared, it.received, it.sent)
 }
 
 fn draw(found: &HotReconciliation) -> Table {

@@ -21,22 +21,22 @@ const AGAIN: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Debug, Args)]
 pub struct Tail {
-    /// Which, as BTC/USD
+    /// Symbol, such as BTC/USD
     #[arg(long, value_parser = Symbol::from_str)]
     symbol: Symbol,
-    /// Where it trades
+    /// Venue
     #[arg(long)]
     venue: Option<String>,
-    /// As this region has them; by default the first that has a worker
+    /// Region to read from [default: the first with a worker]
     #[arg(long, value_name = "REGION", value_parser = crate::args::region)]
     region: Option<RegionName>,
-    /// Begin with so many
+    /// Number of past trades to print
     #[arg(long, short = 'n', default_value_t = 20)]
     lines: u32,
-    /// Begin behind the trade of this id, up to 24 hours ago
+    /// Start after this trade id, up to 24 hours back
     #[arg(long, value_name = "ID")]
     after: Option<u64>,
-    /// Go on with those that come
+    /// Keep printing new trades
     #[arg(long, short)]
     follow: bool,
 }

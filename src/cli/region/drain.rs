@@ -17,16 +17,16 @@ use std::time::Duration;
 
 #[derive(Clone, Debug, Args)]
 pub struct Drain {
-    /// Which
+    /// Region to drain
     #[arg(value_name = "REGION", value_parser = crate::args::region)]
     region: RegionName,
-    /// For how long at most, as 30m or 2h
+    /// Maximum duration, such as 30m or 2h
     #[arg(long = "for", value_name = "SPAN", value_parser = span, default_value = "2h")]
     span: Duration,
-    /// Ask for it; without this nothing is changed
+    /// Submit the request; without it, this is a dry run
     #[arg(long)]
     execute: bool,
-    /// Why
+    /// Reason, for the audit log
     #[arg(long, value_name = "TEXT")]
     reason: Option<String>,
     #[command(flatten)]
@@ -63,17 +63,16 @@ pub async fn run(args: Drain, context: &mut Context) -> Ended {
     };
     let Some(empty) = until(region, args.wait.timeout, context, drained).await? else {
         context.screen.say(format_args!(
-            "{id} goes on without this terminal\n\
-             \x20  look:    cryptorun region drain {region}\n\
-             \x20  cancel:  cryptorun replication cancel {id}"
+            "{id} continues in the background\n\x20  check:   cryptorun region drain {region}\n\x20  \
+             cancel:  cryptorun replication cancel {id}"
         ));
         return Ok(Exit::Pending);
     };
     context.show(&empty, |status, _| {
         let until = status.drain.as_ref().map(|drain| moment(drain.until_wall));
         format!(
-            "{region} is empty{}\nnobody is woken about it until {}; then: \
-             cryptorun region restore {region}\n",
+            "{region} is empty{}\nits alerts are silenced until {}; afterwards run: cryptorun region \
+             restore {region}\n",
             staying(status),
             until.unwrap_or_default()
         )
@@ -105,11 +104,11 @@ fn plan(status: &DrainStatus, span: Duration) -> String {
         text.push_str(&match (&it.to, it.stays) {
             (Some(to), _) => format!("  {scope} → {to}\n"),
             (None, true) => format!("  {scope} stays: {why}\n"),
-            (None, false) => format!("  {scope} has nowhere to go: {why}\n"),
+            (None, false) => format!("  {scope} has no target: {why}\n"),
         });
     }
     text.push_str(&match &status.drain {
-        Some(_) => format!("back into use:  cryptorun region restore {region}\n"),
+        Some(_) => format!("to end the drain:  cryptorun region restore {region}\n"),
         None => format!(
             "to do it:  cryptorun region drain {region} --for {} --execute --reason \"…\"\n",
             show_duration(span)

@@ -11,7 +11,7 @@ use cryptorun_core::region::RegionName;
 
 #[derive(Clone, Debug, Args)]
 pub struct Restore {
-    /// Which
+    /// Drained region
     #[arg(value_name = "REGION", value_parser = crate::args::region)]
     region: RegionName,
     #[command(flatten)]
@@ -24,19 +24,19 @@ pub async fn run(args: Restore, context: &mut Context) -> Ended {
     if !args.wait.waits(context.screen.facts.interactive) {
         context.show(&accepted, |_, _| {
             format!(
-                "{region} takes back what had left it\n   look:  cryptorun region drain {region}\n"
+                "the scopes of {region} are moving back\n   check:  cryptorun region drain {region}\n"
             )
         })?;
         return Ok(Exit::Done);
     }
     match until(&region, args.wait.timeout, context, is_restored).await? {
         Some(status) => {
-            context.show(&status, |_, _| format!("{region} has what was its own\n"))?;
+            context.show(&status, |_, _| format!("{region} has its scopes back\n"))?;
             Ok(Exit::Done)
         }
         None => {
             context.screen.say(format_args!(
-                "it goes on without this terminal\n   look:  cryptorun region drain {region}"
+                "it continues in the background\n   check:  cryptorun region drain {region}"
             ));
             Ok(Exit::Pending)
         }

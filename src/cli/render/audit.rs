@@ -69,7 +69,7 @@ pub fn acts(acts: &Acts, facts: &TerminalInfo) -> String {
     let since = acts.since.map(|time| format!(" since {time}")).unwrap_or_default();
     let until = acts.until.map(|time| format!(" until {time}")).unwrap_or_default();
     text.push_str(&format!(
-        "{who}{since}{until}: {what} · looked at {} to {}, which ends with {}\n",
+        "{who}{since}{until}: {what} · searched entries {} to {}, ending with {}\n",
         acts.first,
         acts.end.seq,
         acts.end.hash.short()
@@ -92,12 +92,12 @@ pub fn report(report: &Report, facts: &TerminalInfo) -> String {
     match &report.record {
         Some(status) => kept(&mut text, status),
         None => text.push_str(
-            "  its record is not at hand: verdicts, single steps and the final loss are not in the \
-             audit\n",
+            "  its record is no longer kept, and the audit log lacks verdicts, individual steps and the \
+             final loss\n",
         ),
     }
     text.push_str(&format!(
-        "{}\nlooked at entries {} to {}, which end with {}\n",
+        "{}\nsearched entries {} to {}, ending with {}\n",
         ending(report),
         report.first,
         report.end.seq,
@@ -122,14 +122,14 @@ fn evidence(text: &mut String, entries: &[AuditEntry]) {
 fn heading(report: &Report) -> String {
     let id = report.promotion;
     let Some(asked) = &report.asked else {
-        return format!("{id}: the entry that asked for it is not at hand\n");
+        return format!("{id}: the entry of its request is not available\n");
     };
     let mut text = format!("{id} {} {} {} → {}\n", asked.kind, asked.scope, asked.from, asked.to);
     if let (Some(who), Some(at)) = (&report.requester, report.opened) {
         field(&mut text, "asked by", format!("{who}, {}: {}", at.wall, asked.reason));
     }
     field(&mut text, "plan", &asked.plan);
-    field(&mut text, "loss", format!("{}, agreed to as the most", asked.loss));
+    field(&mut text, "loss", format!("{}, the approved maximum", asked.loss));
     field(&mut text, "evidence", &asked.evidence);
     if let Some(PromotionStatus { promotion: p, .. }) = &report.record {
         for (name, verdict) in &p.bound.verdicts {
@@ -165,7 +165,7 @@ fn ending(report: &Report) -> String {
     match (&report.record, &report.outcome, &report.why) {
         (Some(status), ..) => state(&status.promotion),
         (None, Some(word), Some(why)) => format!("{} {word}: {why}", report.promotion),
-        _ => format!("{} is open, as far as this goes", report.promotion),
+        _ => format!("{} is still open at the end of these entries", report.promotion),
     }
 }
 
@@ -196,12 +196,12 @@ pub fn file(verdict: &FileVerdict) -> String {
             text.push_str(&format!("its last entry is the head {}\n", head.short()));
         }
         (Some(head), Some(at)) => text.push_str(&format!(
-            "entries up to {at} stand under the head {}, those after it do not\n",
+            "entries up to {at} are covered by the head {}; later ones are not\n",
             head.short()
         )),
-        (Some(head), None) => text.push_str(&format!("NO ENTRY THAT HOLDS HAS THE HEAD {head}\n")),
+        (Some(head), None) => text.push_str(&format!("NO VALID ENTRY HAS THE HEAD {head}\n")),
         (None, _) if verdict.damage.is_none() => text.push_str(
-            "it holds together; that it is this cluster's shows with --head and the hash from \
+            "the file is consistent; to prove that it is this cluster's, pass --head with the hash from \
              `cryptorun audit verify`\n",
         ),
         (None, _) => {}
@@ -229,10 +229,10 @@ pub fn short_proof(
     let (seq, under) = (proof.entry.seq, &proof.under.checkpoint);
     text.push_str(&match (wrong, signer) {
         (None, Some(by)) => format!(
-            "proven: entry {seq} is among the {} that {} of {} signed for on {}\n",
+            "proven: entry {seq} is among the {} that {} of {} signed on {}\n",
             under.end.seq, by.id, by.region, under.at
         ),
-        (why, _) => format!("NOT PROVEN: {}\n", why.unwrap_or("nobody signed for it")),
+        (why, _) => format!("NOT PROVEN: {}\n", why.unwrap_or("it has no signature")),
     });
     text
 }
@@ -251,11 +251,12 @@ pub fn proof(proof: &Proof, facts: &TerminalInfo) -> String {
             1 => format!("proven: entry {seq} and the one after it lead to the head {head}\n"),
             n => format!("proven: entry {seq} and the {n} after it lead to the head {head}\n"),
         },
-        (None, Some(at)) => format!(
-            "NOT PROVEN: the head stands at entry {}, and entry {seq} is not among those up to it\n",
-            at.seq
-        ),
-        (Some(_), None) => format!("NOT PROVEN: from entry {seq} nothing leads to the head {head}\n"),
+        (None, Some(at)) => {
+            format!("NOT PROVEN: the head is entry {}, and entry {seq} comes after it\n", at.seq)
+        }
+        (Some(_), None) => {
+            format!("NOT PROVEN: no chain leads from entry {seq} to the head {head}\n")
+        }
         (None, None) => format!("NOT PROVEN: {file} holds no entry {seq} up to its end\n"),
     });
     text

@@ -57,7 +57,7 @@ pub fn verdict(decision: &Decision) -> String {
     match decision.choice {
         Choice::Act if missing == 0 => format!("{kind} would go"),
         Choice::Act | Choice::Ask => {
-            format!("{kind} would go with {}", more_people(missing.max(1)))
+            format!("{kind} would proceed with {}", more_people(missing.max(1)))
         }
         Choice::Refuse => format!("{kind} would be refused"),
     }
@@ -129,8 +129,8 @@ pub fn dry_run(run: &DryRun, again: &str) -> String {
 fn people(needed: u32) -> String {
     match needed {
         0 => "nobody's word".to_owned(),
-        1 => "1 person, you are one".to_owned(),
-        n => format!("{n} people, you are one"),
+        1 => "1 approval, yours".to_owned(),
+        n => format!("{n} approvals, including yours"),
     }
 }
 
@@ -169,7 +169,7 @@ pub fn simulation(found: &Simulation) -> String {
     }
     text.push_str(&asks("asked for", &found.asks, &[]));
     if let Some(others) = &found.by_policy {
-        text.push_str(&asks("by the other policy", others, &found.asks));
+        text.push_str(&asks("with the other policy", others, &found.asks));
         let gone = found.asks.iter().filter(|ask| !has(others, ask));
         for ask in gone {
             text.push_str(&format!("  - {}\n", asked(ask)));
@@ -223,7 +223,7 @@ pub fn refusals(found: &Refusals) -> String {
     };
     let mut text = format!("{}: {first} to {last}\n", found.scope);
     if found.left_out > 0 {
-        text.push_str(&format!("{} earlier answers are left out\n", found.left_out));
+        text.push_str(&format!("{} earlier results are omitted\n", found.left_out));
     }
     for span in &found.refusals {
         let d = &span.decision;
@@ -236,7 +236,9 @@ pub fn refusals(found: &Refusals) -> String {
         }
     }
     if found.refusals.is_empty() {
-        text.push_str("nothing was refused: it was well, on its way, or asked for\n");
+        text.push_str(
+            "nothing was refused: the scope was healthy, moving, or had an open request\n",
+        );
     }
     text
 }

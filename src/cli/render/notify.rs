@@ -9,7 +9,7 @@ use cryptorun_core::wire::{DriverTried, NotifyStatus};
 /// `notify list`.
 pub fn status(status: &NotifyStatus, facts: &TerminalInfo) -> String {
     if status.drivers.is_empty() {
-        return "nobody is notified: `notify` in cluster.yaml names no driver\n".to_owned();
+        return "no notifications are sent: `notify` in cluster.yaml names no driver\n".to_owned();
     }
     let mut drivers = Table::default().column("DRIVER").column("WAY").column("TO").column("WHEN");
     drivers = drivers.sentences("LAST");
@@ -62,15 +62,15 @@ fn last(receipt: &Receipt) -> Cell {
     let when = moment(receipt.at.wall);
     match &receipt.failed {
         None => format!("{when} took it").into(),
-        Some(why) => Cell::toned(format!("{when} did not take it: {why}"), Tone::Bad),
+        Some(why) => Cell::toned(format!("{when} failed: {why}"), Tone::Bad),
     }
 }
 
 fn how(receipt: &Receipt) -> Cell {
     match (&receipt.failed, receipt.tries) {
         (None, 1) => "took it".into(),
-        (None, tries) => format!("took it at the {tries}. try").into(),
-        (Some(why), _) => Cell::toned(format!("did not take it: {why}"), Tone::Bad),
+        (None, tries) => format!("delivered on attempt {tries}").into(),
+        (Some(why), _) => Cell::toned(format!("delivery failed: {why}"), Tone::Bad),
     }
 }
 
@@ -80,7 +80,7 @@ pub fn tried(tried: &[DriverTried]) -> String {
     for driver in tried {
         let (sign, how) = match &driver.failed {
             None => ('✓', "took it".to_owned()),
-            Some(why) => ('✗', format!("did not take it: {why}")),
+            Some(why) => ('✗', format!("delivery failed: {why}")),
         };
         text.push_str(&format!(
             "{sign} {} ({}) {how}, {}\n",

@@ -40,9 +40,9 @@ pub fn table(promotions: &[PromotionStatus], facts: &TerminalInfo) -> String {
 /// Why a request that named no kind is of this one.
 pub fn chosen(kind: Kind) -> String {
     let why = match kind {
-        Kind::Switchover => "the primary answers, so nothing need be lost",
-        Kind::Failover => "the primary is gone and what is missing is known and little",
-        Kind::Emergency => "the primary is gone and what is missing is much, old or unknown",
+        Kind::Switchover => "the primary responds, so nothing is lost",
+        Kind::Failover => "the primary is lost, and the possible loss is known and small",
+        Kind::Emergency => "the primary is lost, and the possible loss is large, old or unknown",
     };
     format!("kind: {kind}, because {why}")
 }
@@ -121,7 +121,7 @@ fn ended(p: &Promotion, outcome: &Outcome) -> String {
         Outcome::Superseded { by } => format!("superseded by {by}"),
         Outcome::Denied { by, why } => format!("denied by {by}: {}", one_line(why)),
         Outcome::Cancelled { by } => format!("cancelled by {by}"),
-        Outcome::Expired => "expired: not enough people in time".to_owned(),
+        Outcome::Expired => "expired: not approved in time".to_owned(),
         Outcome::Void { differences } => {
             let changed = differences
                 .iter()
@@ -189,7 +189,7 @@ pub fn bound(status: &PromotionStatus) -> String {
     field("people", people(p));
     field("plan", format!("{} · {}", p.bound.plan.short(), steps(p)));
     field("sinks", format!("{} of {}", p.plan.sinks_needed, list(&p.plan.sinks)));
-    field("loss", format!("{}, agreed to as the most", p.bound.loss_ceiling));
+    field("loss", format!("{}, the approved maximum", p.bound.loss_ceiling));
     for (name, verdict) in &p.bound.verdicts {
         field("bound", format!("{name} {verdict}"));
     }

@@ -16,7 +16,7 @@ pub fn status(status: &Status, only: Option<&RegionName>, facts: &TerminalInfo) 
     text.push_str(&truth(status, facts));
     text.push('\n');
     if status.scopes.is_empty() {
-        text.push_str("no scope fits\n");
+        text.push_str("no scope matches\n");
         return text;
     }
     let table = match only {
@@ -100,7 +100,7 @@ pub fn diagnosis(found: &Diagnosis, now: WallTime, facts: &TerminalInfo) -> Stri
     };
     let mut why = vec![found.lasting.to_string()];
     why.extend(found.evidence.iter().cloned());
-    why.extend(found.doubt.iter().map(|why| format!("left to people: {why}")));
+    why.extend(found.doubt.iter().map(|why| format!("needs an operator: {why}")));
     let relay = match &found.class {
         Class::LinkCut { relayed_via: Some(region), .. } => format!(", relayed via {region}"),
         _ => String::new(),
@@ -132,15 +132,24 @@ fn past_target(status: &Status) -> Option<String> {
         }
     }
     if status.at.voters_up < status.at.voters {
-        past.push(format!("{} of {} voters answer", status.at.voters_up, status.at.voters));
+        past.push(format!("{} of {} voters respond", status.at.voters_up, status.at.voters));
+    }
+    if !status.expiring.is_empty() {
+        past.push("certificate renewal is due".to_owned());
     }
     (!past.is_empty()).then(|| past.join("; "))
 }
 
-/// Whether anything is past a warning line; what `--check` answers.
+/// Returns whether nothing needs attention; `--check` exits 1 otherwise.
 pub fn is_healthy(status: &Status) -> bool {
-    let calm = shown(status).all(|found| found.severity == Severity::Info);
-    calm && past_target(status).is_none()
+    problems(status).is_empty()
+}
+
+/// Returns a line for each thing that needs attention.
+pub fn problems(status: &Status) -> Vec<String> {
+    let serious = shown(status).filter(|found| found.severity != Severity::Info);
+    let lines = serious.map(|found| diagnosis(found, status.at.wall, &TerminalInfo::default()));
+    lines.chain(past_target(status)).collect()
 }
 
 fn overview(scopes: &[ScopeStatus]) -> Table {

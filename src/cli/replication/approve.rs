@@ -16,16 +16,16 @@ use std::str::FromStr;
 
 #[derive(Clone, Debug, Args)]
 pub struct Approve {
-    /// Which, as P-7 or R-7; without it, what waits for me is listed
+    /// Promotion or rule change, such as P-7 or R-7; without it, list pending approvals
     #[arg(value_parser = Proposal::from_str)]
     id: Option<Proposal>,
-    /// Do not ask
+    /// Do not ask for confirmation
     #[arg(long, short)]
     yes: bool,
-    /// Why; needed where the requester gave no reason
+    /// Reason, for the audit log; required if the request has none
     #[arg(long, value_name = "TEXT")]
     reason: Option<String>,
-    /// Alone, without the people who are missing: everybody is notified, and somebody else reviews it
+    /// Proceed without the missing approvals; all drivers are notified and another approver must review it
     #[arg(long, requires = "reason")]
     break_glass: bool,
     #[command(flatten)]
@@ -44,9 +44,9 @@ pub async fn run(args: Approve, context: &mut Context) -> Ended {
     match args.id {
         None => waiting(context).await,
         Some(Proposal::Promotion(id)) => approve(id, args, context).await,
-        Some(Proposal::Rule(id)) if args.break_glass => {
-            Err(Failure::usage(format!("{id} can wait: nobody changes rules alone")))
-        }
+        Some(Proposal::Rule(id)) if args.break_glass => Err(Failure::usage(format!(
+            "{id} is a rule change; --break-glass applies only to promotions"
+        ))),
         Some(Proposal::Rule(id)) => rules::approve(id, args.yes, args.reason, context).await,
     }
 }
@@ -74,7 +74,7 @@ async fn waiting(context: &mut Context) -> Ended {
             parts.push(rules::waiting(&changes, &screen.facts));
         }
         match all.is_empty() {
-            true => "nothing waits for you\n".to_owned(),
+            true => "no approval is pending for you\n".to_owned(),
             false => parts.join("\n"),
         }
     })?;
@@ -86,7 +86,7 @@ async fn approve(id: PromotionId, args: Approve, context: &mut Context) -> Ended
     if !args.yes && !interactive {
         return Err(Failure::usage_hint(
             format!("approving {id} in a script needs --yes"),
-            format!("look at it first: cryptorun replication history {id}"),
+            format!("review it first: cryptorun replication history {id}"),
         ));
     }
     let before = follow::fetch(id, None, context).await?;
@@ -94,7 +94,7 @@ async fn approve(id: PromotionId, args: Approve, context: &mut Context) -> Ended
     let mut reason = args.reason.filter(|r| !r.trim().is_empty());
     if reason.is_none() && before.promotion.reason.is_none() {
         reason =
-            Some(super::reason_needed(None, "approve what was asked for without one", context)?);
+            Some(super::reason_needed(None, "approving a request that has no reason", context)?);
     }
     if !args.yes && !context.screen.confirm(&format!("approve {id}?")) {
         context.screen.say("nothing was changed");
@@ -110,7 +110,7 @@ async fn approve(id: PromotionId, args: Approve, context: &mut Context) -> Ended
         return follow::until_ended(id, status, args.wait.timeout, context).await;
     }
     context.show(&status, |status, _| match status.promotion.state {
-        State::Running => format!("{id} goes: enough people stand behind it\n"),
+        State::Running => format!("{id} is approved and running\n"),
         State::Waiting | State::Ended(_) => follow::headline(status) + "\n",
     })?;
     Ok(match status.promotion.state {

@@ -14,10 +14,10 @@ use std::str::FromStr;
 
 #[derive(Clone, Debug, Args)]
 pub struct Cancel {
-    /// Which, as P-7 or R-7
+    /// Promotion or rule change, such as P-7 or R-7
     #[arg(value_parser = Proposal::from_str)]
     id: Proposal,
-    /// Why
+    /// Reason, for the audit log
     #[arg(long, value_name = "TEXT")]
     reason: Option<String>,
 }

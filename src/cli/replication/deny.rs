@@ -14,10 +14,10 @@ use std::str::FromStr;
 
 #[derive(Clone, Debug, Args)]
 pub struct Deny {
-    /// Which, as P-7 or R-7
+    /// Promotion or rule change, such as P-7 or R-7
     #[arg(value_parser = Proposal::from_str)]
     id: Proposal,
-    /// Why; asked for on a terminal
+    /// Reason, for the audit log; prompted for on a terminal
     #[arg(long, value_name = "TEXT")]
     reason: Option<String>,
 }

@@ -14,7 +14,7 @@ use cryptorun_core::wire::Explanation;
 pub struct Explain {
     #[command(flatten)]
     scope: ScopeArgs,
-    /// The region it would move to
+    /// Target region
     #[arg(long, visible_alias = "to", value_name = "REGION", value_parser = crate::args::region)]
     target: RegionName,
 }

@@ -11,7 +11,7 @@ use std::str::FromStr;
 pub struct Failover {
     #[command(flatten)]
     request: Request,
-    /// switchover, failover or emergency; refused when the scope's state calls for another
+    /// Required kind: switchover, failover or emergency; refused if the scope's state needs another
     #[arg(long, value_parser = Kind::from_str)]
     kind: Option<Kind>,
 }

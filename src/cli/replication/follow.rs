@@ -36,8 +36,8 @@ pub async fn after(
         Ok(status) => Ok(Some(status)),
         Err(Failure::Unreachable { tried, .. }) => {
             context.screen.say(format_args!(
-                "{id}: it stands, at index {index}, and could not be read back\n\
-                 \x20  look:    cryptorun replication history {id}"
+                "{id} was committed at index {index} but could not be read back\n\x20  check:   cryptorun \
+                 replication history {id}"
             ));
             for one in tried {
                 context.screen.say(format_args!("  {}: {}", one.endpoint, one.cause));
@@ -98,9 +98,8 @@ pub async fn until_ended(
         }
         Left::TimedOut | Left::Interrupted => {
             context.screen.say(format_args!(
-                "{id} goes on without this terminal\n\
-                 \x20  look:    cryptorun replication history {id}\n\
-                 \x20  cancel:  cryptorun replication cancel {id}"
+                "{id} continues in the background\n\x20  check:   cryptorun replication history \
+                 {id}\n\x20  cancel:  cryptorun replication cancel {id}"
             ));
             Ok(Exit::Pending)
         }

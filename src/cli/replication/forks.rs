@@ -10,7 +10,7 @@ use cryptorun_core::wire::{ForkStatus, Status};
 
 #[derive(Clone, Debug, Subcommand)]
 pub enum Forks {
-    /// List them: where they are kept, how much is in them
+    /// List forks with their region and size
     List,
 }
 

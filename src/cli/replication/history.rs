@@ -12,7 +12,7 @@ use std::str::FromStr;
 
 #[derive(Clone, Debug, Args)]
 pub struct History {
-    /// Which, as P-7 or R-7; without it, all promotions are listed
+    /// Promotion or rule change, such as P-7 or R-7; without it, list all promotions
     #[arg(value_parser = Proposal::from_str)]
     id: Option<Proposal>,
     #[command(flatten)]
@@ -37,8 +37,8 @@ pub async fn run(args: History, context: &mut Context) -> Ended {
         args.scopes.knows(status.scopes.iter().map(|scope| &scope.scope))?;
     }
     context.show(&all, |all, screen| match all.is_empty() {
-        true if asked > 0 => "no promotion of it was ever asked for\n".to_owned(),
-        true => "no promotion was ever asked for\n".to_owned(),
+        true if asked > 0 => "this scope has no promotions\n".to_owned(),
+        true => "there are no promotions\n".to_owned(),
         false => render::table(all, &screen.facts),
     })?;
     Ok(Exit::Done)

@@ -13,10 +13,10 @@ use std::str::FromStr;
 
 #[derive(Clone, Debug, Args)]
 pub struct Incident {
-    /// Which part of the past, as 2025-01-01T00:00:00Z/2025-01-01T06:00:00Z
+    /// Time window, such as 2025-01-01T00:00:00Z/2025-01-01T06:00:00Z
     #[arg(long, value_name = "START/END", value_parser = Window::from_str)]
     window: Window,
-    /// A folder that is not there yet
+    /// Output folder, which must not exist
     #[arg(long, value_name = "DIR")]
     out: PathBuf,
 }
@@ -25,7 +25,7 @@ pub async fn run(args: Incident, context: &mut Context) -> Ended {
     let Incident { window, out } = args;
     if out.exists() {
         return Err(Failure::usage_hint(
-            format!("{} is there already", out.display()),
+            format!("{} already exists", out.display()),
             "choose another name",
         ));
     }

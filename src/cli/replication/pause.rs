@@ -14,10 +14,10 @@ use std::time::Duration;
 pub struct Pause {
     #[command(flatten)]
     scope: ScopeArgs,
-    /// For how long, as 90s, 10m or 2h
+    /// Duration, such as 90s, 10m or 2h
     #[arg(long = "for", value_name = "SPAN", value_parser = span)]
     span: Duration,
-    /// Why; asked for on a terminal
+    /// Reason, for the audit log; prompted for on a terminal
     #[arg(long, value_name = "TEXT")]
     reason: Option<String>,
 }
@@ -35,8 +35,8 @@ pub async fn run(args: Pause, context: &mut Context) -> Ended {
             group => format!(" --group {group}"),
         };
         format!(
-            "{scope} is paused for {span}: the controller keeps its hands off, people do not have \
-             to\nend it with: cryptorun replication resume --tier {}{group}\n",
+            "automatic failover of {scope} is paused for {span}; users can still move it\nend the pause \
+             with: cryptorun replication resume --tier {}{group}\n",
             scope.tier
         )
     })?;

@@ -14,7 +14,7 @@ use std::str::FromStr;
 pub struct Refusals {
     #[command(flatten)]
     scope: ScopeArgs,
-    /// Which part of the past, as 2025-01-01T00:00:00Z/2025-01-01T06:00:00Z; else the last day
+    /// Time window, such as 2025-01-01T00:00:00Z/2025-01-01T06:00:00Z [default: the last day]
     #[arg(long, value_name = "START/END", value_parser = Window::from_str)]
     window: Option<Window>,
 }

@@ -22,13 +22,13 @@ use cryptorun_core::wire::{DryRun, Problem, PromotionRequest, ScopeStatus};
 pub struct Request {
     #[command(flatten)]
     scope: ScopeArgs,
-    /// The region that shall write it
+    /// Region that becomes the holder
     #[arg(long = "to", visible_alias = "promote", value_name = "REGION", value_parser = crate::args::region)]
     to: RegionName,
-    /// The region that writes it now; refused when another one does
+    /// Expected current holder; refused if another region holds the scope
     #[arg(long = "from", visible_alias = "demote", value_name = "REGION", value_parser = crate::args::region)]
     from: Option<RegionName>,
-    /// Look and change nothing; the default, --dry-run=false does it
+    /// Show the plan and change nothing; this is the default
     #[arg(
         long,
         value_name = "BOOL",
@@ -38,13 +38,13 @@ pub struct Request {
         action = ArgAction::Set
     )]
     dry_run: Option<bool>,
-    /// Do it: another spelling of --dry-run=false
+    /// Submit the request; the same as --dry-run=false
     #[arg(long)]
     execute: bool,
-    /// Go only if the plan is this one, as a dry run printed it
+    /// Proceed only if the plan matches this hash from a dry run
     #[arg(long, value_name = "HASH")]
     plan: Option<String>,
-    /// Why
+    /// Reason, for the audit log
     #[arg(long, value_name = "TEXT")]
     reason: Option<String>,
     #[command(flatten)]
@@ -62,7 +62,7 @@ pub async fn run(
 ) -> Ended {
     let dry_run = match (args.dry_run, args.execute) {
         (Some(true), true) => {
-            return Err(Failure::usage("--execute and --dry-run=true say opposite things"));
+            return Err(Failure::usage("--execute and --dry-run=true contradict each other"));
         }
         (Some(given), false) => given,
         (_, true) => false,
@@ -96,15 +96,15 @@ pub async fn run(
     if let Some(at) = at {
         let (id, missing) = rules::asked(&accepted)?;
         let scope = args.scope.id();
-        let goes = format!("{scope} goes to {} at {at}", args.to);
+        let goes = format!("{scope} moves to {} at {at}", args.to);
         context.show(&accepted, |_, _| rules::waits(id, missing, &goes))?;
         return Ok(if missing > 0 { Exit::Pending } else { Exit::Done });
     }
     match accepted.outcome {
         Outcome::Promotion { id, .. } => opened(id, accepted.index, kind, &args, context).await,
         other => Err(Failure::Check {
-            message: format!("the request was accepted as {other:?}, which is no promotion"),
-            hint: Some("look with: cryptorun replication history".to_owned()),
+            message: format!("the request was accepted as {other:?}, which is not a promotion"),
+            hint: Some("check with: cryptorun replication history".to_owned()),
         }),
     }
 }

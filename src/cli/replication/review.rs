@@ -10,10 +10,10 @@ use cryptorun_core::wire::WordRequest;
 
 #[derive(Clone, Debug, Args)]
 pub struct Review {
-    /// Which, as P-7
+    /// Promotion, such as P-7
     #[arg(value_name = "P-n")]
     id: PromotionId,
-    /// What came of it; asked for on a terminal
+    /// Conclusion of the review; prompted for on a terminal
     #[arg(long, value_name = "TEXT")]
     reason: Option<String>,
 }

@@ -28,8 +28,8 @@ pub fn asked(accepted: &Accepted) -> Result<(RuleId, u32), Failure> {
     match accepted.outcome {
         cryptorun_core::command::Outcome::Rule { id, people_missing } => Ok((id, people_missing)),
         ref other => Err(Failure::Check {
-            message: format!("it was accepted as {other:?}, which is no rule change"),
-            hint: Some("look with: cryptorun replication approve".to_owned()),
+            message: format!("the request was accepted as {other:?}, which is not a rule change"),
+            hint: Some("check with: cryptorun replication approve".to_owned()),
         }),
     }
 }
@@ -62,7 +62,7 @@ pub async fn approve(
     if !yes && !context.screen.facts.interactive {
         return Err(Failure::usage_hint(
             format!("approving {id} in a script needs --yes"),
-            format!("look at it first: cryptorun replication history {id}"),
+            format!("review it first: cryptorun replication history {id}"),
         ));
     }
     let before = fetch(id, None, context).await?;

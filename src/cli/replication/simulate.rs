@@ -20,23 +20,23 @@ use std::str::FromStr;
 pub struct Simulate {
     #[command(flatten)]
     scope: ScopeArgs,
-    /// The region that would lose the scope
+    /// Region that would lose the scope
     #[arg(long, value_name = "REGION", value_parser = crate::args::region)]
     from: RegionName,
-    /// The region that would get it
+    /// Region that would receive it
     #[arg(long, value_name = "REGION", value_parser = crate::args::region)]
     to: RegionName,
-    /// Which part of the past, as 2025-01-01T00:00:00Z/2025-01-01T06:00:00Z
+    /// Time window, such as 2025-01-01T00:00:00Z/2025-01-01T06:00:00Z
     #[arg(long, value_name = "START/END", value_parser = Window::from_str)]
     window: Window,
-    /// Compare with these rules: limits, and the scope's policy
+    /// Compare with the limits and scope policy in this file
     #[arg(long, value_name = "cluster.yaml")]
     policy: Option<PathBuf>,
-    /// Exit 1 where more than so many moves would have been asked for (by --policy, if given) and the
-    /// holder came back by itself
+    /// Exit 1 if more than this many moves would have been requested although the holder recovered; uses --policy
+    /// if given
     #[arg(long, value_name = "N")]
     max_false: Option<usize>,
-    /// Replay what `incident` wrote, without a cluster
+    /// Replay an export of `replication incident` offline
     #[arg(long, value_name = "DIR")]
     incident: Option<PathBuf>,
 }

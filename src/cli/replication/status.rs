@@ -18,16 +18,16 @@ const WATCH: Duration = Duration::from_secs(2);
 pub struct Status {
     #[command(flatten)]
     scopes: ScopeFilter,
-    /// Only this region's copies, with age, behind and state
+    /// Show only this region's copies, in detail
     #[arg(long, value_parser = crate::args::region)]
     region: Option<RegionName>,
-    /// Look again every two seconds
+    /// Refresh every two seconds
     #[arg(long, short)]
     watch: bool,
-    /// Ask the first endpoint alone, which needs no quorum; says how old the answer is
+    /// Query only the first endpoint, which needs no quorum, and show the age of its view
     #[arg(long)]
     local: bool,
-    /// Exit 1 when anything is past a warning line
+    /// Exit 1 if anything needs attention
     #[arg(long)]
     check: bool,
 }

@@ -11,7 +11,7 @@ use cryptorun_core::time::WallTime;
 pub struct Switchover {
     #[command(flatten)]
     request: Request,
-    /// Ask people now, and go at this time, as 2026-01-10T02:00:00Z; tried for half an hour
+    /// Collect approvals now and move at this time, such as 2026-01-10T02:00:00Z; retried for 30 minutes
     #[arg(long, value_name = "TIME", value_parser = WallTime::parse)]
     at: Option<WallTime>,
 }

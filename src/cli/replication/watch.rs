@@ -22,10 +22,10 @@ const PAUSE: Duration = Duration::from_secs(1);
 pub struct Watch {
     #[command(flatten)]
     scopes: ScopeFilter,
-    /// Go on after this log index instead of from now
+    /// Start after this log index instead of now
     #[arg(long, value_name = "INDEX")]
     from_index: Option<u64>,
-    /// End after so many changes
+    /// Exit after this many changes
     #[arg(long, value_name = "N")]
     count: Option<u64>,
 }
@@ -71,9 +71,7 @@ fn show(
     context: &mut Context,
 ) -> Result<u64, Failure> {
     let Ok(mut read) = serde_json::from_str::<LeaseEvent>(&event.data) else {
-        context
-            .screen
-            .say(format_args!("an event that this version does not read: {}", event.data));
+        context.screen.say(format_args!("cannot decode an event: {}", event.data));
         return Ok(0);
     };
     *from = Some(read.index);

@@ -48,6 +48,7 @@ pub fn config() -> ClusterConfig {
         limits: Limits::default(),
         notify: Notify::default(),
         traffic: Default::default(),
+        market: Default::default(),
     }
 }
 
@@ -117,6 +118,7 @@ pub fn status() -> Status {
     let mut eu = scope(ScopeId::new(Tier::Warm, "eu"), "eu-west-1", &["eu-west-1"]);
     eu.residency = Some(region("eu-west-1"));
     Status {
+        expiring: Vec::new(),
         at: read_at(),
         diagnoses: Vec::new(),
         todo: Vec::new(),

@@ -203,6 +203,7 @@ async fn deny_pause_and_emergency_need_a_reason() {
 #[tokio::test]
 async fn approve_alone_lists_what_waits_for_me() {
     let me = WhoAmI {
+        wall: None,
         spiffe: "spiffe://demo/cryptorun/demo/person/-/ben".to_owned(),
         grants: Vec::new(),
         waiting: vec![promotion().id],

@@ -45,6 +45,7 @@ async fn node(credentials: &Path) -> SocketAddr {
     let addr = listener.addr();
     let me = async |ConnectInfo(peer): ConnectInfo<Peer>| {
         Json(WhoAmI {
+            wall: None,
             spiffe: peer.id.to_string(),
             grants: Vec::new(),
             waiting: Vec::new(),

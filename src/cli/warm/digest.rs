@@ -17,7 +17,7 @@ const LOOK: Duration = Duration::from_millis(200);
 
 #[derive(Clone, Debug, Args)]
 pub struct Digest {
-    /// The group whose copies are compared
+    /// Group of the scope
     #[arg(long, default_value = "global", value_parser = crate::args::warm_group)]
     group: String,
 }
@@ -53,7 +53,9 @@ pub async fn run(args: Digest, context: &mut Context) -> Ended {
         let verdict = match (level, equal) {
             (true, true) => format!("{} copies of {scope} are the same\n", copies.len()),
             (true, false) => format!("COPIES OF {scope} DIFFER\n"),
-            (false, _) => "not level: nothing can be said\n".to_owned(),
+            (false, _) => {
+                "the copies are at different positions, so they cannot be compared\n".to_owned()
+            }
         };
         table.draw(&screen.facts) + &verdict
     })?;

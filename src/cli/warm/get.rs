@@ -21,31 +21,31 @@ const WAIT: Duration = Duration::from_secs(8);
 
 #[derive(Clone, Debug, Args)]
 pub struct Get {
-    /// Which, as BTC/USD
+    /// Symbol, such as BTC/USD
     #[arg(long, value_parser = Symbol::from_str)]
     symbol: Symbol,
-    /// Where it trades
+    /// Venue
     #[arg(long)]
     venue: Option<String>,
-    /// The group the symbol belongs to
+    /// Group of the symbol's scope
     #[arg(long, default_value = "global", value_parser = crate::args::warm_group)]
     group: String,
     /// Read this region's copy instead of the primary's
     #[arg(long, value_name = "REGION", value_parser = crate::args::region)]
     region: Option<RegionName>,
-    /// Ask this worker's API, where there is no cluster to say where one is
+    /// Query this worker directly, without the control plane
     #[arg(long, value_name = "HOST:PORT", conflicts_with = "region")]
     worker: Option<String>,
-    /// From this moment on
+    /// Start time
     #[arg(long, value_name = "TIME", value_parser = WallTime::parse)]
     since: Option<WallTime>,
-    /// Up to this moment
+    /// End time
     #[arg(long, value_name = "TIME", value_parser = WallTime::parse)]
     until: Option<WallTime>,
-    /// At most so many rows, the latest
+    /// Maximum number of rows; the latest are kept
     #[arg(long, default_value_t = 20)]
     limit: u32,
-    /// Wait for this position, as an earlier answer named it
+    /// Wait for this position from an earlier response
     #[arg(long, value_name = "N")]
     min_position: Option<u64>,
     /// Refuse data older than this

@@ -92,7 +92,7 @@ impl Api {
             return Ok(kept);
         }
         let filed = self.log().audit(from, max).await.map_err(|error| ApiError::Internal {
-            why: format!("this node's audit cannot be read: {error}"),
+            why: format!("cannot read this node's audit log: {error}"),
         })?;
         let mut entries: Vec<_> = filed.into_iter().filter(|entry| entry.seq < oldest).collect();
         entries.append(&mut kept);
@@ -125,7 +125,8 @@ impl Api {
         let start = self.read_machine(|machine, _| machine.audit_start());
         let under = self.audit_checkpoint(query).await?;
         let (first, end) = (start.end.seq + 1, under.checkpoint.end.seq);
-        let none = || ApiError::not_found(format!("no entry {seq}: they go from {first} to {end}"));
+        let none =
+            || ApiError::not_found(format!("no entry {seq}: the audit log has {first} to {end}"));
         if !(first..=end).contains(&seq) {
             return Err(none());
         }

@@ -71,7 +71,7 @@ impl Api {
         if gathered.version < needs {
             return Err(ApiError::Conflict {
                 why: format!(
-                    "the backup is of cluster version {needs}, and not every node goes beyond {}",
+                    "the backup needs cluster version {needs}, and a node supports only up to {}",
                     gathered.version
                 ),
             });

@@ -48,7 +48,7 @@ impl Api {
         match forward::ask(self.log(), node, &Forwarded::Credentials, TTL).await {
             Ok(Reply::Credentials(said)) => said.map(|said| *said).ok_or_else(without),
             Ok(Reply::Failed(failed)) => Err(format!("{failed:?}")),
-            Ok(_) => Err("it does not say".to_owned()),
+            Ok(_) => Err("unexpected response".to_owned()),
             Err(error) => Err(error.to_string()),
         }
     }

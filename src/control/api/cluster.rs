@@ -90,7 +90,7 @@ impl Api {
         })?;
         let moved = self.log().transfer_leader(node).await;
         moved.map_err(|error| ApiError::Conflict { why: error.to_string() })?;
-        tracing::info!(actor = %caller.actor, to = %region, "leadership was handed over");
+        tracing::info!(actor = %caller.actor, to = %region, "leadership transferred");
         Ok(Accepted { index: *self.log().applied().borrow(), outcome: Outcome::Done })
     }
 
@@ -110,25 +110,25 @@ impl Api {
             let mut lines = Vec::new();
             if config.region_of(node) != Some(region) {
                 lines.push(format!(
-                    "this file says node {node} in {region}; the cluster has node {node} in {}",
+                    "node.yaml has node {node} in {region}; the cluster has node {node} in {}",
                     config.region_of(node).map_or("no region", |r| r.as_str())
                 ));
             }
             let (own, agreed) = (self.parts().profile, config.timing.profile);
             if own != agreed {
                 lines.push(format!(
-                    "this file says profile {own:?}, the cluster has {agreed:?}: elections here do \
-                     not fit its leases"
+                    "node.yaml has profile {own:?} and the cluster has {agreed:?}; its election timers do \
+                     not fit the leases"
                 ));
             }
             for (peer, at) in &self.parts().peers {
                 if config.region_of(*peer) != Some(&at.region) {
-                    lines.push(format!("this file says node {peer} in {}", at.region));
+                    lines.push(format!("node.yaml has a peer, node {peer} in {}, that the cluster does not have", at.region));
                 }
             }
             for (name, known) in &config.regions {
                 if known.node != node && !self.parts().peers.contains_key(&known.node) {
-                    lines.push(format!("this file has no peer for node {} in {name}", known.node));
+                    lines.push(format!("node.yaml has no peer for node {} in {name}", known.node));
                 }
             }
             lines

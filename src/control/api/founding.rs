@@ -10,6 +10,7 @@ use crate::forward::{self, Forwarded, Hello, Reply, authorize};
 use crate::log::Member;
 use crate::problem::ApiError;
 use cryptorun_core::command::{Command, Found, Initialize, Outcome, SetClusterVersion};
+use cryptorun_core::config::market::MARKET_SINCE;
 use cryptorun_core::config::{CLUSTER_VERSION_MIN, ClusterConfig, ClusterId};
 use cryptorun_core::refusal::Refusal;
 use cryptorun_core::restore::NodeAddress;
@@ -50,8 +51,13 @@ impl Api {
         self.read_machine(|machine, _| authorize(machine, &caller.actor, &found))?;
         self.fits(&config, request.expect)?;
         let gathered = self.gather(&node_addresses(&config)).await?;
-        self.start(&gathered).await?;
         let version = gathered.version;
+        if version < MARKET_SINCE && !config.market.is_empty() {
+            let why =
+                "a node runs an older program that cannot replicate symbols; upgrade it first";
+            return Err(ApiError::Conflict { why: why.to_owned() });
+        }
+        self.start(&gathered).await?;
         let initialize = Command::Initialize(Initialize { cluster, version });
         let (index, outcome) = if initialize.since() <= version {
             self.first(caller, initialize).await?
@@ -113,7 +119,7 @@ impl Api {
         match config.regions.get(&self.parts().region) {
             Some(region) if region.node == node => Ok(()),
             Some(region) => Err(ApiError::bad(format!(
-                "the configuration says that node {} stands in {}, and this is node {node}",
+                "the configuration has node {} in {}, but this is node {node}",
                 region.node,
                 self.parts().region
             ))),
@@ -147,7 +153,7 @@ impl Api {
                 }
                 if hello.region != address.region || hello.node != address.node {
                     return Err(ApiError::bad(format!(
-                        "{} is answered by node {} of {}, not by node {}",
+                        "the address of {} leads to node {} of {}, not to node {}",
                         address.region, hello.node, hello.region, address.node
                     )));
                 }
@@ -167,7 +173,7 @@ impl Api {
                     .collect();
                 return Err(ApiError::NotReady {
                     why: format!(
-                        "after {} s these did not answer with empty disks: {}; nothing was founded",
+                        "these nodes did not respond with an empty disk within {} s: {}; nothing was initialized",
                         FOUND_PATIENCE.as_secs(),
                         missing.join(", ")
                     ),

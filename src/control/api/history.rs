@@ -48,7 +48,7 @@ impl Api {
         });
         let days = days.await?.ok_or_else(|| {
             let most = INCIDENT_BYTES_MAX >> 20;
-            ApiError::bad(format!("that is more than {most} MiB: take a shorter window"))
+            ApiError::bad(format!("the export exceeds {most} MiB; choose a shorter window"))
         })?;
         Ok(Incident { start, end, days })
     }

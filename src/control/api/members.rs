@@ -96,11 +96,13 @@ impl Api {
         let members = self.log().members();
         if let Some(old) = replaces {
             let Some(member) = members.iter().find(|member| member.node == old) else {
-                return Err(ApiError::bad(format!("node {old} is no member, so none is replaced")));
+                return Err(ApiError::bad(format!(
+                    "node {old} is not a member, so it cannot be replaced"
+                )));
             };
             if member.at.region != address.region {
                 return Err(ApiError::bad(format!(
-                    "node {old} stands in {}, and the new one in {}",
+                    "node {old} is in {}, but the new node is in {}",
                     member.at.region, address.region
                 )));
             }
@@ -114,7 +116,7 @@ impl Api {
             None => Ok(()),
             Some(other) => Err(ApiError::Conflict {
                 why: format!(
-                    "node {} stands in {}; to put node {} in its place: cryptorun cluster replace \
+                    "node {} is already in {}; to replace it with node {}: cryptorun cluster replace \
                      --old {} --node {} …",
                     other.node, address.region, address.node, other.node, address.node
                 ),
@@ -130,7 +132,7 @@ impl Api {
         if hello.region != address.region || !(hello.empty || begun) {
             return Err(ApiError::Conflict {
                 why: format!(
-                    "node {} of {} has {} disk; a new member comes with an empty one, in {}",
+                    "node {} of {} has {} disk; a new member needs an empty one and must be in {}",
                     hello.node,
                     hello.region,
                     if hello.empty { "an empty" } else { "a used" },
@@ -138,7 +140,7 @@ impl Api {
                 ),
             });
         }
-        self.speaks_our_version(&hello)?;
+        self.check_version_supported(&hello)?;
         if !begun {
             let added = self.log().add_learner(address.node, member(address, &hello)).await;
             added.map_err(|error| ApiError::Conflict { why: error.to_string() })?;
@@ -168,7 +170,7 @@ impl Api {
         })
     }
 
-    fn speaks_our_version(&self, hello: &Hello) -> Result<(), ApiError> {
+    fn check_version_supported(&self, hello: &Hello) -> Result<(), ApiError> {
         let version = self.read_machine(|machine, _| machine.cluster().map_or(0, |c| c.version));
         let versions = hello.versions;
         if (versions.min..=versions.max).contains(&version) {
@@ -176,7 +178,7 @@ impl Api {
         }
         Err(ApiError::Conflict {
             why: format!(
-                "node {} takes part in cluster versions {} to {}, and this cluster is at {version}",
+                "node {} supports cluster versions {} to {}, and this cluster is at {version}",
                 hello.node, versions.min, versions.max
             ),
         })
@@ -195,7 +197,8 @@ impl Api {
         };
         tokio::time::timeout(CATCH_UP, catching).await.map_err(|_| ApiError::NotReady {
             why: format!(
-                "node {node} follows and has come to {} of {target}; ask again to give it its vote",
+                "node {node} is a learner and has reached index {} of {target}; repeat the request to \
+                 make it a voter",
                 matched().unwrap_or(0)
             ),
         })
@@ -206,7 +209,7 @@ impl Api {
         self.leader_only()?;
         let members = self.log().members();
         let Some(member) = members.iter().find(|member| member.node == node) else {
-            return Err(ApiError::not_found(format!("node {node} is no member")));
+            return Err(ApiError::not_found(format!("node {node} is not a member")));
         };
         let leave = async {
             if member.voter {
@@ -215,7 +218,7 @@ impl Api {
             if node == self.log().node() {
                 return Err(ApiError::Conflict {
                     why: format!(
-                        "node {node} leads; hand over first: cryptorun cluster transfer-leader --to …"
+                        "node {node} is the leader; first run: cryptorun cluster transfer-leader --to …"
                     ),
                 });
             }
@@ -244,8 +247,8 @@ impl Api {
         }
         Err(ApiError::Conflict {
             why: format!(
-                "without node {node} {} would vote and {answering} of them answer: nothing could be \
-                 decided any more; replace the one that does not answer instead",
+                "without node {node} there would be {} voters, of which {answering} respond: that is no \
+                 quorum; replace the unreachable node instead",
                 staying.len()
             ),
         })

@@ -88,7 +88,7 @@ impl Api {
         match forward::ask(self.log(), node, &Forwarded::Standing { hash_at }, STANDING_TTL).await {
             Ok(Reply::Standing { standing, hash }) => Ok((*standing, hash)),
             Ok(Reply::Failed(failed)) => Err(format!("{failed:?}")),
-            Ok(_) => Err("it does not say".to_owned()),
+            Ok(_) => Err("unexpected response".to_owned()),
             Err(error) => Err(error.to_string()),
         }
     }

@@ -125,7 +125,7 @@ impl Api {
         promotion: PromotionId,
         word: WordRequest,
     ) -> Result<Accepted, ApiError> {
-        let reason = self.word(word, &format!("breaking the glass for {promotion}"))?;
+        let reason = self.word(word, &format!("a break-glass approval of {promotion}"))?;
         let certificate = caller.certificate.as_deref().map(str::to_owned);
         let command = Command::BreakGlass(BreakGlass { promotion, reason, certificate });
         self.submit_accepted(caller, key, command).await
@@ -223,7 +223,10 @@ fn command(
         return Ok(Command::RequestPromotion(request));
     };
     if ask.kind != Kind::Switchover {
-        return Err(ApiError::bad(format!("only a switchover can wait, and this is {}", ask.kind)));
+        return Err(ApiError::bad(format!(
+            "only a switchover can be scheduled, and this is {}",
+            ask.kind
+        )));
     }
     let change = Change::Switchover { scope: ask.scope, to: ask.to, at };
     Ok(Command::ProposeRules(ProposeRules { change, reason }))

@@ -67,7 +67,7 @@ impl Api {
             None => {
                 let waited = WAIT_INDEX.as_secs();
                 ApiError::NotReady {
-                    why: format!("index {index} was not applied here within {waited} s"),
+                    why: format!("timed out after {waited} s waiting for index {index}"),
                 }
             }
         })
@@ -94,6 +94,9 @@ impl Api {
         Ok(self.read_machine(|machine, index| {
             let mut status = views::status(machine, index, &seen, caller, self.decided());
             status.todo.extend(drift.into_iter().map(|line| format!("config drift: {line}")));
+            status.expiring = self.expiries().warnings(seen.wall);
+            let renew = |line| format!("{line}: run `cryptorun pki renew` and install the bundles");
+            status.todo.extend(status.expiring.iter().map(renew));
             status
         }))
     }
@@ -204,6 +207,7 @@ impl Api {
     pub async fn whoami(&self, caller: &Caller) -> Result<WhoAmI, ApiError> {
         Ok(self.read_machine(|machine, _| WhoAmI {
             spiffe: caller.spiffe.to_string(),
+            wall: Some(self.parts().platform.clock.wall()),
             grants: caller.person(machine).map(|line| line.grants.clone()).unwrap_or_default(),
             waiting: machine
                 .open_promotions()

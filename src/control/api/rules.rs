@@ -83,7 +83,7 @@ impl Api {
         reason_fits(request.reason.as_deref())?;
         let change = match request.change {
             RuleAsked::ClusterVersion { to } => {
-                self.everybody_speaks(to).await?;
+                self.check_all_nodes_support(to).await?;
                 let from =
                     self.read_machine(|machine, _| machine.cluster().map_or(0, |c| c.version));
                 Change::ClusterVersion { from, to }
@@ -96,11 +96,13 @@ impl Api {
                 })?;
                 let becomes = self.read_machine(|machine, _| machine.edited(&edits))?;
                 check_cluster(&becomes).map_err(|why| ApiError::Bad { why })?;
+                self.check_removed_regions(&edits)?;
                 Change::Configuration { edits }
             }
+            RuleAsked::Adopt => Change::Adopt,
             RuleAsked::Restore => self.read_machine(|machine, _| {
                 let refused = || ApiError::Conflict {
-                    why: "this cluster does not wait for people to agree to a restore".to_owned(),
+                    why: "this cluster has no restore that awaits approval".to_owned(),
                 };
                 let restored = machine.restored().filter(|r| r.waits_for().is_some());
                 let restored = restored.ok_or_else(refused)?;
@@ -124,9 +126,11 @@ impl Api {
         reason_fits(word.reason.as_deref())?;
         let change =
             self.read_machine(|machine, _| machine.rules().get(&rule).map(|r| r.change.clone()));
-        if let Some(Change::ClusterVersion { to, .. }) = change {
-            // An older program that joined, or came back, since it was asked for.
-            self.everybody_speaks(to).await?;
+        // Members may have changed since the request.
+        match change {
+            Some(Change::ClusterVersion { to, .. }) => self.check_all_nodes_support(to).await?,
+            Some(Change::Configuration { edits }) => self.check_removed_regions(&edits)?,
+            _ => {}
         }
         let certificate = caller.certificate.as_deref().map(str::to_owned);
         let approve = ApproveRules { rule, reason: word.reason, certificate };
@@ -173,8 +177,25 @@ impl Api {
         self.submit_accepted(caller, key, command).await
     }
 
+    /// Refuses to remove a region whose node is still a Raft member.
+    fn check_removed_regions(&self, edits: &[Edit]) -> Result<(), ApiError> {
+        for member in self.log().members() {
+            let (node, region) = (member.node, &member.at.region);
+            if edits
+                .iter()
+                .any(|it| matches!(it, Edit::Region { name, becomes: None, .. } if name == region))
+            {
+                let why = format!(
+                    "node {node} in {region} is still a member; first run: cryptorun cluster remove --node {node}"
+                );
+                return Err(ApiError::Conflict { why });
+            }
+        }
+        Ok(())
+    }
+
     /// Whether every member's program takes part in that version; one that cannot be asked may not.
-    async fn everybody_speaks(&self, version: u32) -> Result<(), ApiError> {
+    async fn check_all_nodes_support(&self, version: u32) -> Result<(), ApiError> {
         let lacking = self.lacking(version).await;
         if lacking.is_empty() {
             return Ok(());
@@ -182,7 +203,9 @@ impl Api {
         let lines: Vec<String> = lacking
             .into_iter()
             .map(|(node, region, versions)| match versions {
-                Some(v) => format!("node {node} in {region} takes part in {} to {}", v.min, v.max),
+                Some(v) => {
+                    format!("node {node} in {region} supports versions {} to {}", v.min, v.max)
+                }
                 None => format!("node {node} in {region} does not answer"),
             })
             .collect();

@@ -10,6 +10,7 @@ use cryptorun_core::command::{
     Renew, Renewed,
 };
 use cryptorun_core::config::ClusterConfig;
+use cryptorun_core::config::market::Assignment;
 use cryptorun_core::directive::{Directive, for_session};
 use cryptorun_core::machine::Machine;
 use cryptorun_core::people::PeopleTable;
@@ -73,6 +74,7 @@ impl Api {
                 limits: config.limits,
                 directives: for_session(machine, &session),
                 people: people_since(machine, None),
+                assignment: assignment_since(machine, caller, None),
             })
         })
     }
@@ -89,7 +91,7 @@ impl Api {
         let cluster = self.read_machine(|machine, _| machine.cluster().map(|cluster| cluster.id));
         if cluster.is_some_and(|id| id != request.cluster) {
             return Err(ApiError::Conflict {
-                why: format!("the session belongs to cluster {}, this is another", request.cluster),
+                why: format!("the session belongs to another cluster, {}", request.cluster),
             });
         }
         let command = Command::Renew(Renew {
@@ -110,6 +112,7 @@ impl Api {
                 false => for_session(machine, &session),
             },
             people: people_since(machine, known.people),
+            assignment: assignment_since(machine, caller, known.people),
         }))
     }
 
@@ -204,7 +207,7 @@ impl Api {
         let worker = worker_of(caller)?;
         if worker != session.worker {
             return Err(ApiError::forbidden(format!(
-                "worker {worker} may not see what worker {} should be",
+                "worker {worker} may not read the directives of worker {}",
                 session.worker
             )));
         }
@@ -213,7 +216,7 @@ impl Api {
         match self.read_machine(own) {
             Some(true) => {}
             Some(false) => {
-                let why = format!("session {session} is of another region's worker {worker}");
+                let why = format!("session {session} belongs to another region's worker {worker}");
                 return Err(ApiError::forbidden(why));
             }
             None => return Err(Refusal::NoSession { session: session.to_string() }.into()),
@@ -250,6 +253,12 @@ fn people_since(machine: &Machine, known: Option<u64>) -> Option<PeopleTable> {
     let ClusterConfig { version, people, .. } = &machine.cluster()?.config;
     let is_newer = known.is_none_or(|known| *version > known);
     is_newer.then(|| PeopleTable { version: *version, people: people.clone() })
+}
+
+/// Returns the assignment of the caller's region, if the configuration is newer than that version.
+fn assignment_since(machine: &Machine, caller: &Caller, known: Option<u64>) -> Option<Assignment> {
+    let is_newer = known < Some(machine.cluster()?.config.version);
+    is_newer.then(|| Assignment::of(machine, &caller.spiffe.region.as_str().into()))?
 }
 
 fn worker_of(caller: &Caller) -> Result<&str, ApiError> {

@@ -9,6 +9,7 @@ use cryptorun_core::command::{Command, Outcome};
 use cryptorun_core::machine::Machine;
 use cryptorun_core::people::Actor;
 use cryptorun_core::record::RequestKey;
+use cryptorun_core::refusal::Refusal;
 use cryptorun_core::session::worker_name;
 use cryptorun_core::wire::Accepted;
 use cryptorun_platform::boxed;
@@ -34,6 +35,12 @@ impl Api {
         let request = key.map(|key| request_key(caller, key)).transpose()?;
         let actor = self.read_machine(|machine, _| {
             authorize(machine, &in_full(caller), &command)?;
+            // An older program could not even decode the entry in order to refuse it.
+            if let Some(cluster) = machine.cluster().filter(|it| command.since() > it.version) {
+                return Err(
+                    Refusal::Version { needs: command.since(), has: cluster.version }.into()
+                );
+            }
             Ok::<_, ApiError>(in_log(machine, caller))
         })?;
         let committed = self.propose(actor, request, command).await?;

@@ -160,8 +160,7 @@ pub(super) async fn no_route(request: Request) -> ApiError {
         ["/v1/warm", "/v1/journal", "/v1/beliefs"].iter().any(|it| path.starts_with(it));
     ApiError::not_found(match of_workers {
         true => format!(
-            "no route {path}: this is a node; what a region has is asked of its worker, whose address \
-             GET /v1/sessions gives"
+            "no route {path}: this is a node; data is served by workers, whose addresses are in GET /v1/sessions"
         ),
         false => format!("no route {path}; see GET /v1/openapi.json"),
     })

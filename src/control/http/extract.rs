@@ -30,7 +30,7 @@ impl FromRequestParts<HttpState> for Authorized {
     type Rejection = ApiError;
 
     async fn from_request_parts(parts: &mut Parts, _: &HttpState) -> Result<Self, ApiError> {
-        let why = || "no route has checked who calls".to_owned();
+        let why = || "the route has no authorization check".to_owned();
         parts.extensions.get::<Self>().cloned().ok_or_else(|| ApiError::Internal { why: why() })
     }
 }
@@ -141,7 +141,7 @@ impl<T: DeserializeOwned> FromRequest<HttpState> for Body<T> {
         let bytes = Bytes::from_request(request, web).await.map_err(|error| {
             match error.status().as_u16() {
                 413 => ApiError::TooLarge { max: BODY_BYTES_MAX },
-                _ => ApiError::bad("the body did not arrive whole"),
+                _ => ApiError::bad("the request body is incomplete"),
             }
         })?;
         parsed(&bytes).map(Self)
@@ -159,7 +159,7 @@ where
         Err(error) if error.is::<LengthLimitError>() => {
             Err(ApiError::TooLarge { max: BODY_BYTES_MAX })
         }
-        Err(_) => Err(ApiError::bad("the body did not arrive whole")),
+        Err(_) => Err(ApiError::bad("the request body is incomplete")),
     }
 }
 
@@ -168,7 +168,7 @@ pub(super) fn parsed<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, ApiError> {
     // An operation without anything to say may come without a body.
     let bytes = if bytes.is_empty() { b"{}" } else { bytes };
     serde_json::from_slice(bytes)
-        .map_err(|error| ApiError::bad(format!("the body is not what this takes: {error}")))
+        .map_err(|error| ApiError::bad(format!("invalid request body: {error}")))
 }
 
 /// A time of a query, which may be absent.

@@ -7,7 +7,7 @@
 
 use super::extract::{Authorized, peer_of};
 use super::{
-    HttpState, audit, cluster, drains, history, leases, notify, promotions, reads, reviews, rules,
+    HttpState, audit, cluster, history, leases, notify, promotions, reads, regions, reviews, rules,
     sessions,
 };
 use crate::api::check;
@@ -71,143 +71,147 @@ macro_rules! routes {
 }
 
 routes! {
-    "Where everything stands, and what you must do"
+    "Get the cluster's status and the caller's next steps"
     get "/v1/status" READER => reads::status;
     "All scopes"
     get "/v1/scopes" READER_OR_WORKER => reads::scopes;
     "One scope"
     get "/v1/scopes/{tier}/{group}" READER_OR_WORKER => reads::scope;
-    "All regions with links and health"
+    "List regions with their links and health"
     get "/v1/regions" READER => reads::regions;
-    "What draining it moves, or has moved"
-    get "/v1/regions/{region}/drain" READER => drains::status;
-    "Ask for it to be drained"
-    post "/v1/regions/{region}/drain" OPERATOR over everything => drains::drain;
-    "Take it back into use"
-    delete "/v1/regions/{region}/drain" OPERATOR over everything => drains::restore;
+    "Get a drain's plan or progress"
+    get "/v1/regions/{region}/drain" READER => regions::drain_status;
+    "Request a drain"
+    post "/v1/regions/{region}/drain" OPERATOR over everything => regions::drain;
+    "End a drain"
+    delete "/v1/regions/{region}/drain" OPERATOR over everything => regions::restore;
+    "Plan the failover of all scopes of a region"
+    get "/v1/regions/{region}/failover" READER => regions::failover_plan;
+    "Request or approve the failover of all scopes of a region; leader only"
+    post "/v1/regions/{region}/failover" OPERATOR at leader => regions::failover;
     "Workers' sessions"
     get "/v1/sessions" READER => sessions::list;
     "A worker starts"
     post "/v1/sessions" WORKER => sessions::open;
-    "A worker goes on"
+    "Renew a session and its leases"
     post "/v1/sessions/{id}/renew" WORKER => sessions::renew;
-    "The holder gives one lease back"
+    "Release a lease"
     post "/v1/sessions/{id}/release" WORKER => sessions::release;
-    "The holder passes its lease on"
+    "Hand a lease over during a switchover"
     post "/v1/sessions/{id}/handover" WORKER => sessions::handover;
-    "What came of comparing a region's trades with others'"
+    "Record the result of a trade comparison between regions"
     post "/v1/sessions/{id}/comparisons" WORKER => sessions::compared;
     "Audit a destructive request before a worker carries it out"
     post "/v1/sessions/{id}/acts" WORKER => sessions::act;
-    "A stopped worker gives everything back"
+    "End a session and release its leases"
     delete "/v1/sessions/{id}" WORKER => sessions::end;
-    "What to be, as events"
+    "Stream a session's directives"
     get "/v1/sessions/{id}/directives" WORKER => sessions::directives;
-    "Changes of leases, as events"
+    "Stream lease changes"
     get "/v1/leases" READER_OR_WORKER => leases::watch;
-    "Ask for a promotion, or try it (dry_run, the default)"
+    "Request a promotion, or plan it with dry_run (the default)"
     post "/v1/promotions" READER => promotions::create;
-    "All promotions, newest first"
+    "List promotions, newest first"
     get "/v1/promotions" READER => promotions::list;
     "One promotion"
     get "/v1/promotions/{id}" READER => promotions::one;
-    "Stand behind it; at the leader"
+    "Approve a promotion; leader only"
     post "/v1/promotions/{id}/approve" APPROVER at leader => promotions::approve;
-    "Move it alone; at the leader"
+    "Proceed with a promotion without the missing approvals; leader only"
     post "/v1/promotions/{id}/break-glass" APPROVER at leader => promotions::break_glass;
-    "Look at what one person moved alone"
+    "Review a break-glass promotion"
     post "/v1/promotions/{id}/review" APPROVER at leader => promotions::review;
-    "Say no to it; at the leader"
+    "Deny a promotion; leader only"
     post "/v1/promotions/{id}/deny" APPROVER at leader => promotions::deny;
     "Withdraw it"
     post "/v1/promotions/{id}/cancel" OPERATOR => promotions::cancel;
-    "Keep the controller's hands off a scope"
+    "Pause automatic failover of a scope"
     post "/v1/pauses" OPERATOR => promotions::pause;
     "End a pause"
     delete "/v1/pauses" OPERATOR => promotions::unpause;
-    "Replay recorded reports through the deciding code"
+    "Replay recorded reports through the controller's logic"
     post "/v1/simulations" READER => history::simulate;
-    "A stretch of time, to be replayed elsewhere"
+    "Export a recorded time window for offline replay"
     get "/v1/incident" READER => history::incident;
-    "What became of one's own request"
+    "Get the outcome of the caller's request by its idempotency key"
     get "/v1/requests/{key}" ANYBODY => reads::request;
-    "Why a scope that was not well did not move, as recorded"
+    "Explain from the recorded history why an unhealthy scope did not move"
     get "/v1/refusals" READER => history::refusals;
-    "Which verb is open for a target, and what it lacks"
+    "Explain which kind of promotion is possible for a target"
     get "/v1/explain" READER => reads::explain;
-    "Whom the cluster notifies, and how that went"
+    "List notification drivers and recent deliveries"
     get "/v1/notify" READER => notify::status;
-    "Notify everybody, to try it; at the leader"
+    "Send a test notification; leader only"
     post "/v1/notify/test" OPERATOR at leader => notify::test;
     "The audit"
     get "/v1/audit" READER => audit::page;
-    "Whether the audit's chain holds"
+    "Verify the audit log's hash chain"
     get "/v1/audit/verify" READER => audit::verify;
-    "How far the audit goes, signed by this node"
+    "Get the end of the audit log, signed by this node"
     get "/v1/audit/checkpoint" READER => audit::checkpoint;
-    "That an entry is in it, for whoever has neither"
+    "Get an inclusion proof for an audit entry"
     get "/v1/audit/{seq}/proof" READER => audit::proof;
-    "What a sink accepted and turned away; at its worker"
+    "Redirect to the worker's journal of accepted and rejected writes"
     get "/v1/journal" READER => reads::journal;
-    "Members, timings, state hash"
+    "Get members, timings and the state hash"
     get "/v1/cluster" READER => cluster::status;
-    "Found the cluster, once"
+    "Initialize the cluster"
     post "/v1/cluster/init" ANYBODY => cluster::init;
-    "Hand leadership over; at the leader"
+    "Transfer leadership; leader only"
     post "/v1/cluster/transfer-leader" ADMIN over everything at leader => cluster::transfer_leader;
-    "Add or replace a member; at the leader"
+    "Add or replace a member; leader only"
     post "/v1/cluster/members" ADMIN over everything at leader => cluster::add_member;
-    "Take a member out; at the leader"
+    "Remove a member; leader only"
     delete "/v1/cluster/members/{node}" ADMIN over everything at leader => cluster::remove_member;
-    "This node alone, with or without a quorum"
+    "Get this node's status; needs no quorum"
     get "/v1/cluster/node" READER => cluster::node;
-    "What each node says of itself; states compared"
+    "Get every node's status and compare their states"
     get "/v1/cluster/nodes" READER => cluster::nodes;
-    "What each node presents and trusts"
+    "List every node's certificates and trusted CAs"
     get "/v1/cluster/certs" READER => cluster::certs;
-    "The same of this process; at workers too"
+    "Get this process's certificates and trusted CAs; workers serve it too"
     get "/v1/certs" READER => cluster::own_certs;
     "Write a snapshot on this node"
     post "/v1/cluster/snapshot" ADMIN over everything => cluster::snapshot;
-    "Which regions' nodes shall lead"
+    "Set the regions that are preferred as leader"
     post "/v1/cluster/preference" ADMIN over everything => cluster::prefer;
-    "One moment of the cluster, to restore from"
+    "Get a backup"
     get "/v1/cluster/backup" ADMIN over everything => cluster::backup;
-    "Make a cluster from a backup, once"
+    "Start a restore from a backup"
     post "/v1/cluster/restore" ANYBODY => cluster::restore;
-    "Its next part"
+    "Upload the next part of a backup"
     post "/v1/cluster/restore/parts" ANYBODY => cluster::restore_part;
-    "That was all of it"
+    "Finish a restore"
     post "/v1/cluster/restore/finish" ANYBODY => cluster::restore_finish;
-    "What only a person may settle, newest first"
+    "List reviews of diverged writes, newest first"
     get "/v1/reviews" READER => reviews::list;
-    "Say that you look at it"
+    "Claim a review"
     post "/v1/reviews/{id}/claim" APPROVER => reviews::claim;
     "Settle it"
     post "/v1/reviews/{id}/decide" APPROVER => reviews::decide;
-    "When forks were last taken back in, by scope"
+    "List each scope's last fork merge"
     get "/v1/reconciliations" READER => reviews::reconciliations;
-    "Take forks back in that you looked at"
+    "Merge reviewed forks"
     post "/v1/reconciliations" APPROVER => reviews::reconcile;
-    "What the cluster agreed on"
+    "Get the replicated configuration"
     get "/v1/config" READER => rules::config;
-    "What another configuration would change"
+    "Compare a configuration with the replicated one"
     post "/v1/config/diff" READER => rules::config_diff;
-    "All rule changes, newest first"
+    "List rule changes, newest first"
     get "/v1/rules" READER => rules::list;
-    "One rule change"
+    "Get a rule change"
     get "/v1/rules/{id}" READER => rules::one;
-    "Ask for a rule change; at the leader"
+    "Request a rule change; leader only"
     post "/v1/rules" ADMIN over everything at leader => rules::create;
-    "Stand behind it; at the leader"
+    "Approve a rule change; leader only"
     post "/v1/rules/{id}/approve" APPROVER over everything at leader => rules::approve;
-    "Say no to it; at the leader"
+    "Deny a rule change; leader only"
     post "/v1/rules/{id}/deny" APPROVER over everything at leader => rules::deny;
     "Withdraw it"
     post "/v1/rules/{id}/cancel" OPERATOR => rules::cancel;
-    "Who the certificate says you are"
+    "Get the caller's identity and roles"
     get "/v1/whoami" ANYBODY => reads::whoami;
-    "This API, described"
+    "Get this OpenAPI document"
     get "/v1/openapi.json" ANYBODY => reads::openapi;
 }
 

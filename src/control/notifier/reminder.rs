@@ -65,12 +65,12 @@ impl Failing {
         match taken {
             Err(why) => {
                 if self.0.insert(key) {
-                    tracing::warn!(%driver, %about, %why, "a driver could not be told again");
+                    tracing::warn!(%driver, %about, %why, "reminder failed");
                 }
             }
             Ok(()) => {
                 if self.0.remove(&key) {
-                    tracing::info!(%driver, %about, "a driver is told again");
+                    tracing::info!(%driver, %about, "reminder sent");
                 }
             }
         }

@@ -5,12 +5,15 @@ use super::notify::{check_on_silence, notify, on_silence, traffic};
 use super::printed;
 use super::sources::{DataSources, is_rate, permille, read_sources};
 use cryptorun_core::config::edit::exact;
+use cryptorun_core::config::market::Market;
 use cryptorun_core::config::{ClusterConfig, Limits, RegionConfig};
 use cryptorun_core::people::{Actor, Grant, OperatorId, Person, Role};
 use cryptorun_core::region::{RegionName, SHIPPED_ALIASES};
 use cryptorun_core::scope::{Mode, PartitionWrites, ScopeId, ScopePolicy, Tier};
 use cryptorun_core::time::{Millis, Profile, Timing};
-use cryptorun_platform::settings::{Problems, Reader, SettingsError};
+use cryptorun_platform::settings::{
+    Problems, Reader, SettingsError, read_listing, read_symbol_maps,
+};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
@@ -69,19 +72,30 @@ pub(super) fn cluster(r: &Reader, sources: Option<&DataSources>) -> Option<Clust
     let name = r
         .string("cluster")
         .example("prod")
-        .check(|text| (!is_name(text)).then(|| "may hold only A-Z a-z 0-9 . _ -".to_owned()));
+        .check(|text| (!is_name(text)).then(|| "may contain only A-Z a-z 0-9 . _ -".to_owned()));
     let name = name.required();
     let timing = timing(r);
     let regions = regions(r);
     let people = people(r, &regions);
-    let scopes = scopes(r, &regions);
+    let mut market = Market { maps: read_symbol_maps(&r.map("venues")), ..Market::default() };
+    let scopes = scopes(r, &regions, &mut market);
     let limits = limits(r, sources);
     let notify = notify(r);
     let traffic = traffic(r, &notify);
     check_on_silence(r, &notify, limits.approval, &scopes);
     let (version, name, timing) = (1, name?, timing?);
-    let config =
-        ClusterConfig { version, name, timing, regions, people, scopes, limits, notify, traffic };
+    let config = ClusterConfig {
+        version,
+        name,
+        timing,
+        regions,
+        people,
+        scopes,
+        limits,
+        notify,
+        traffic,
+        market,
+    };
     for line in config.stuck() {
         r.problem("people", line, "ben: {roles: [approver]}");
     }
@@ -102,7 +116,7 @@ fn timing(r: &Reader) -> Option<Timing> {
         Err(wrong) => {
             let key = if rtt.is_some() { "rtt" } else { "profile" };
             for line in wrong {
-                r.problem(key, line, "profile: wan carries round trips up to 300ms");
+                r.problem(key, line, "profile: wan supports round trips up to 300ms");
             }
             None
         }
@@ -122,7 +136,7 @@ fn regions(r: &Reader) -> BTreeMap<RegionName, RegionConfig> {
             false => shipped_aliases(&name),
         };
         if !is_name(&name) {
-            entry.problem("", "a region's name may hold only A-Z a-z 0-9 . _ -", "us-east-1");
+            entry.problem("", "a region's name may contain only A-Z a-z 0-9 . _ -", "us-east-1");
         }
         for text in aliases.iter().chain([&name]) {
             if let Some(other) = names.insert(text.clone(), name.clone()) {
@@ -165,10 +179,10 @@ fn people(
     let mut people = BTreeMap::new();
     for (id, entry) in r.entries("people") {
         if !is_name(id.strip_prefix("service:").unwrap_or(&id)) {
-            entry.problem("", "an operator's id may hold only A-Z a-z 0-9 . _ -", "ana");
+            entry.problem("", "a user's id may contain only A-Z a-z 0-9 . _ -", "ana");
         }
         if id.parse() != Ok(Actor::Person(id.as_str().into())) {
-            entry.problem("", format!("{id} is what the audit calls something else"), "ana");
+            entry.problem("", format!("{id} is reserved in the audit log"), "ana");
         }
         let mut grants: Vec<Grant> = entry
             .parsed_list::<RoleText>("roles")
@@ -179,7 +193,7 @@ fn people(
             let role = grant.parsed::<RoleText>("role").example("approver").required();
             let tier = grant.parsed::<Tier>("tier").example("warm").optional();
             for key in ["tier", "region"] {
-                grant.never_empty(key, "the role would hold everywhere");
+                grant.never_empty(key, "the role would apply everywhere");
             }
             let region = region_field(&grant, "region").optional().map(|name| named(regions, name));
             if let Some(region) = &region
@@ -192,7 +206,7 @@ fn people(
         if grants.is_empty() {
             entry.problem(
                 "roles",
-                "is missing: without a role a person may do nothing",
+                "is missing: a user without a role can do nothing",
                 "[approver]",
             );
         }
@@ -220,6 +234,7 @@ impl FromStr for RoleText {
 fn scopes(
     r: &Reader,
     regions: &BTreeMap<RegionName, RegionConfig>,
+    market: &mut Market,
 ) -> BTreeMap<ScopeId, ScopePolicy> {
     let mut scopes = BTreeMap::new();
     for (name, entry) in r.entries("scopes") {
@@ -274,6 +289,7 @@ fn scopes(
         entry.never_empty("residency", "its data could go anywhere");
         let residency = region_field(&entry, "residency").optional().map(named);
         let on_silence = on_silence(&entry, people);
+        let listing = read_listing(&entry, tier);
 
         for (key, region) in members
             .iter()
@@ -298,6 +314,7 @@ fn scopes(
         let Some(id) = id else { continue };
         let policy =
             ScopePolicy { primary, members, mode, people, partition_writes, residency, on_silence };
+        market.scopes.extend(listing.map(|listing| (id.clone(), listing)));
         scopes.insert(id, policy);
     }
     if scopes.is_empty() && !r.has("scopes") {
@@ -346,19 +363,21 @@ fn limits(r: &Reader, sources: Option<&DataSources>) -> Limits {
         audit_kept: span("audit_kept", known.audit_kept),
     };
     if limits_read.detection < DETECTION_MIN {
-        let reason =
-            format!("must be at least {}: an election is not a loss", exact(DETECTION_MIN));
+        let reason = format!(
+            "must be at least {}, so that an election is not taken for a loss",
+            exact(DETECTION_MIN)
+        );
         limits.problem("detection", reason, "60s");
     }
     if limits_read.report_fresh < REPORT_FRESH_MIN {
         let reason = format!(
-            "must be at least {}: reports come once a second at most",
+            "must be at least {}, because reports arrive at most once a second",
             exact(REPORT_FRESH_MIN)
         );
         limits.problem("report_fresh", reason, "10s");
     }
     if limits_read.audit_kept < AUDIT_KEPT_MIN {
-        let reason = "must be at least 730d: whoever asks what happened may come two years later";
+        let reason = "must be at least 730d, the required retention";
         limits.problem("audit_kept", reason, "730d");
     }
     limits_read

@@ -3,7 +3,6 @@
 use cryptorun_core::region::RegionName;
 use cryptorun_core::time::Profile;
 use cryptorun_platform::settings::{Problems, Reader, SettingsError};
-use cryptorun_platform::telemetry::Format;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
@@ -126,7 +125,7 @@ fn node(r: &Reader, base: &Path) -> Option<NodeSettings> {
     let data = from_base(r.path("data").example("/var/lib/cryptorun").required());
 
     let tls = r.map("tls");
-    tls.never_empty("crl", "whom it revoked would be let in");
+    tls.never_empty("crl", "revoked certificates would be accepted");
     let tls_read = (
         from_base(tls.path("cert").example("node.pem").required()),
         from_base(tls.path("key").example("node-key.pem").required()),
@@ -170,12 +169,10 @@ fn node(r: &Reader, base: &Path) -> Option<NodeSettings> {
         .collect();
     let numbers: Vec<u64> = peers.iter().flatten().map(|p| p.node).collect();
     if let Some(twice) = numbers.iter().enumerate().find(|(at, n)| numbers[..*at].contains(n)) {
-        r.problem("peers", format!("node {} stands here twice", twice.1), "");
+        r.problem("peers", format!("node {} is listed twice", twice.1), "");
     }
 
-    let log = r.map("log");
-    let level = log.log_filter("level").default("info".to_owned());
-    let format = log.parsed::<Format>("format").example("text").default(Format::Text);
+    let (log, log_json) = r.log_settings();
     let history = r.map("history");
     let history_bytes_max = history.size("max").example("4GiB").default(HISTORY_BYTES_MAX);
     let limits = r.map("limits");
@@ -185,7 +182,7 @@ fn node(r: &Reader, base: &Path) -> Option<NodeSettings> {
         .check(|n| (!(1..=1_000_000).contains(n)).then(|| "must be from 1 to 1000000".to_owned()));
     let requests = requests.default(REQUESTS_PER_SECOND);
 
-    r.never_empty("programs", "what is under /etc/cryptorun could be run ([] allows nothing)");
+    r.never_empty("programs", "programs under /etc/cryptorun could be run ([] allows none)");
     let mut programs: Vec<PathBuf> = r.strings("programs").iter().map(PathBuf::from).collect();
     if let Some(program) = programs.iter().find(|program| !program.is_absolute()) {
         let reason = format!("{} must be an absolute path", program.display());
@@ -209,8 +206,8 @@ fn node(r: &Reader, base: &Path) -> Option<NodeSettings> {
         tls: Tls { cert: tls_read.0?, key: tls_read.1?, ca: tls_read.2?, crl: tls_read.3 },
         listen: listen_read,
         peers: peers.into_iter().collect::<Option<_>>()?,
-        log: level,
-        log_json: format == Format::Json,
+        log,
+        log_json,
         history_bytes_max,
         requests_per_second: requests,
         programs,
@@ -229,14 +226,14 @@ pub(super) fn region_field<'r>(
     key: &str,
 ) -> cryptorun_platform::settings::Field<'r, RegionName> {
     r.string(key).example("us-east-1").map(|text| {
-        is_name(&text)
-            .then_some(RegionName::from(text))
-            .ok_or_else(|| "may hold only A-Z a-z 0-9 . _ - and at most 64 of them".to_owned())
+        is_name(&text).then_some(RegionName::from(text)).ok_or_else(|| {
+            "may contain only A-Z a-z 0-9 . _ - and at most 64 characters".to_owned()
+        })
     })
 }
 
 /// Names that also stand in certificates, paths and metric labels.
-pub(super) fn is_name(text: &str) -> bool {
+pub fn is_name(text: &str) -> bool {
     let plain = |b: u8| b.is_ascii_alphanumeric() || b"._-".contains(&b);
     !matches!(text, "" | "." | "..") && text.len() <= 64 && text.bytes().all(plain)
 }

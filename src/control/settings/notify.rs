@@ -38,7 +38,7 @@ pub(super) fn notify(r: &Reader) -> Notify {
 pub(super) fn traffic(r: &Reader, notify: &Notify) -> BTreeMap<Name, Driver> {
     let entries = r.entries("traffic").into_iter();
     let entries = entries.inspect(|(_, entry)| {
-        entry.never_empty("may_refuse", "it could no longer hold a move back");
+        entry.never_empty("may_refuse", "the driver could no longer veto a move");
     });
     let refusing = entries.filter(|(_, entry)| entry.bool("may_refuse").optional() == Some(true));
     let refusing: BTreeSet<Name> = refusing.map(|(name, _)| Name::new(name)).collect();
@@ -49,7 +49,7 @@ pub(super) fn traffic(r: &Reader, notify: &Notify) -> BTreeMap<Name, Driver> {
             r.problem("traffic", format!("{name} is also a driver under notify"), "balancer");
         }
         if matches!(driver.way, Way::Alertmanager { .. }) {
-            r.problem("traffic", format!("{name}: an Alertmanager leads no client anywhere"), "");
+            r.problem("traffic", format!("{name}: an Alertmanager cannot route traffic"), "");
         }
     }
     drivers
@@ -64,7 +64,7 @@ fn drivers(r: &Reader, key: &str) -> BTreeMap<Name, Driver> {
     let mut drivers = BTreeMap::new();
     for (name, entry) in entries {
         if !super::node::is_name(&name) {
-            entry.problem("", "a driver's name may hold only A-Z a-z 0-9 . _ -", "pager");
+            entry.problem("", "a driver's name may contain only A-Z a-z 0-9 . _ -", "pager");
         }
         let driver = driver(&entry);
         drivers.extend(driver.map(|driver| (Name::new(name), driver)));
@@ -89,7 +89,7 @@ fn driver(entry: &Reader) -> Option<Driver> {
     let command = (!argv.is_empty()).then_some(Way::Command { argv });
     let bearer_file = entry.path("bearer_file").example("/etc/cryptorun/pager.token").optional();
     if let (Some(_), Some(_)) = (&command, &bearer_file) {
-        entry.problem("bearer_file", "a command is sent no token", "");
+        entry.problem("bearer_file", "does not apply to a command", "");
     }
     if bearer_file.as_ref().is_some_and(|path| !path.is_absolute()) {
         entry.problem("bearer_file", "must be an absolute path", "/etc/cryptorun/pager.token");
@@ -108,16 +108,17 @@ fn ladder(map: &Reader, drivers: &BTreeMap<Name, Driver>) -> Vec<EscalationLevel
     for entry in map.maps("ladder") {
         let after = entry.duration("after").example("5m").optional().map(Millis::from);
         let after = after.unwrap_or_default();
-        let ring: Vec<Name> = entry.strings("ring").into_iter().map(Name::new).collect();
+        let key = entry.key_or_alias("notify", "ring");
+        let ring: Vec<Name> = entry.strings(key).into_iter().map(Name::new).collect();
         if ring.is_empty() {
-            entry.problem("ring", "names no driver", "[pager]");
+            entry.problem(key, "names no driver", "[pager]");
         }
         for unknown in ring.iter().filter(|name| !drivers.contains_key(*name)) {
-            entry.problem("ring", format!("no driver {unknown} in this file"), "");
+            entry.problem(key, format!("no driver {unknown} in this file"), "");
         }
         match ladder.last() {
             None if after != Millis::ZERO => {
-                entry.problem("after", "the first is notified at once: 0s", "0s");
+                entry.problem("after", "must be 0s for the first step", "0s");
             }
             Some(before) if after <= before.after => {
                 let reason = format!("must be later than {}, the step before", before.after);
@@ -147,14 +148,15 @@ pub(super) fn on_silence(entry: &Reader, people: u32) -> Option<OnSilence> {
         map.problem("kinds", "names none", "[emergency]");
     }
     if kinds.contains(&Kind::Switchover) {
-        map.problem("kinds", "a switchover can wait: its holder answers", "[emergency]");
+        map.problem("kinds", "cannot include switchover, whose holder is healthy", "[emergency]");
     }
     let enough = map.count("people").example("1").check(|n| {
-        (!(1..=16).contains(n)).then(|| "must be from 1 to 16: somebody says yes".to_owned())
+        (!(1..=16).contains(n))
+            .then(|| "must be from 1 to 16; one approval is always needed".to_owned())
     });
     let enough = enough.required()?;
     if enough >= people {
-        let reason = format!("must be fewer than the {people} whom the scope needs anyway");
+        let reason = format!("must be fewer than the scope's usual {people}");
         map.problem("people", reason, "1");
     }
     if after < SILENCE_MIN {
@@ -174,12 +176,12 @@ pub(super) fn check_on_silence(
     for (id, policy) in scopes {
         let Some(silence) = &policy.on_silence else { continue };
         if notify.drivers.is_empty() {
-            let reason = format!("{id} has on_silence, and whom nobody notifies is not silent");
+            let reason = format!("{id} has on_silence, which needs a notification driver");
             r.problem("notify", reason, "notify: {drivers: {pager: {webhook: …}}}");
         }
         if silence.after >= approval {
             let reason = format!(
-                "{id}: on_silence after {} would come too late: a request waits for {}",
+                "{id}: on_silence after {} is too late, because a request expires after {}",
                 exact(silence.after),
                 exact(approval)
             );

@@ -24,10 +24,9 @@ pub(super) fn read(file: &Reader) -> Result<ClusterConfig, Problems> {
     let name = file.file();
     let broken = |reason: String| Problems::of_all(&name, reason);
     let given =
-        file.raw().and_then(json).ok_or_else(|| broken("has a key that is no text".into()))?;
-    let config: ClusterConfig = serde_json::from_value(given.clone()).map_err(|error| {
-        broken(format!("is the cluster's configuration as config show prints it, and {error}"))
-    })?;
+        file.raw().and_then(json).ok_or_else(|| broken("has a key that is not text".into()))?;
+    let config: ClusterConfig = serde_json::from_value(given.clone())
+        .map_err(|error| broken(format!("looks like the output of config show, but {error}")))?;
     let known = serde_json::to_value(&config).map_err(|error| broken(error.to_string()))?;
     if let Some(key) = unknown(&given, &known, "") {
         return Err(broken(format!("has {key}, which is not a known key")));
@@ -37,7 +36,7 @@ pub(super) fn read(file: &Reader) -> Result<ClusterConfig, Problems> {
     let checked = ClusterConfig { timing: config.timing, ..checked };
     match (ClusterConfig { version: checked.version, ..config }) == checked {
         true => Ok(checked),
-        false => Err(broken("holds what no cluster.yaml can say".into())),
+        false => Err(broken("has values that cluster.yaml cannot express".into())),
     }
 }
 

@@ -155,7 +155,7 @@ fn sources(r: &Reader) -> Option<DataSources> {
             let name = entry.string("name").example("candles").required();
             let tier = entry.parsed::<Tier>("tier").example("warm").required();
             let group = entry.string("group").example("global").check(|group| {
-                (!is_name(group)).then(|| "may hold only A-Z a-z 0-9 . _ -".to_owned())
+                (!is_name(group)).then(|| "may contain only A-Z a-z 0-9 . _ -".to_owned())
             });
             let group = group.default("global".to_owned());
             entry.never_empty("residency", "its data could go anywhere");
@@ -184,7 +184,7 @@ pub(super) fn is_rate(rate: &f64) -> Option<String> {
         return Some("must be from 0 to 1".to_owned());
     }
     let lost = *rate > 0.0 && permille(*rate) == 0;
-    lost.then(|| "is counted in thousandths: the least above 0 is 0.001".to_owned())
+    lost.then(|| "has a resolution of 0.001".to_owned())
 }
 
 pub(super) fn permille(rate: f64) -> u32 {

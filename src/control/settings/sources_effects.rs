@@ -49,7 +49,7 @@ impl DataSources {
             found.beside(&key, &share(rate), ("limits.error_rate_max", &holds));
         }
         for (key, span) in &self.slo {
-            let effect = "overridden by the agreed service levels: cryptorun slo".to_owned();
+            let effect = "overridden by the fixed service levels: cryptorun slo".to_owned();
             found.add(key, exact(*span), effect, false);
         }
         for venue in &self.venues {
@@ -59,7 +59,7 @@ impl DataSources {
                 found.add(&key("url"), url, format!("overridden by {place}"), false);
             }
             if !venue.symbols.is_empty() {
-                let effect = "overridden by scopes in each worker.yaml".to_owned();
+                let effect = "overridden by scopes in cluster.yaml or worker.yaml".to_owned();
                 found.add(&key("symbols"), venue.symbols.join(", "), effect, false);
             }
         }

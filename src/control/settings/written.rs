@@ -2,6 +2,7 @@
 
 use super::read_cluster_text;
 use cryptorun_core::config::edit::exact;
+use cryptorun_core::config::market::Listing;
 use cryptorun_core::config::{ClusterConfig, Limits, RegionConfig};
 use cryptorun_core::notify::{Driver, Notify, Way};
 use cryptorun_core::people::{Grant, Person};
@@ -13,13 +14,22 @@ use std::fmt::Write;
 pub fn write_cluster(config: &ClusterConfig) -> String {
     let ClusterConfig { version, name, timing, .. } = config;
     let mut text = format!(
-        "# Version {version} of what the cluster agreed on. Edit a copy, then: cryptorun config diff FILE\n\
-         cluster: {name}\nprofile: {}\n",
+        "# Version {version} of the replicated configuration. Edit a copy, then: cryptorun config diff \
+         FILE\ncluster: {name}\nprofile: {}\n",
         timing.profile
     );
     section(&mut text, "regions", config.regions.iter().map(|(name, it)| (name, region(it))));
     section(&mut text, "people", config.people.iter().map(|(id, it)| (quoted(id), person(it))));
-    section(&mut text, "scopes", config.scopes.iter().map(|(id, it)| (id, scope(it))));
+    let scopes = config.scopes.iter().map(|(id, it)| (id, scope(it, config.market.scopes.get(id))));
+    section(&mut text, "scopes", scopes);
+    if !config.market.maps.is_empty() {
+        let maps = config
+            .market
+            .maps
+            .iter()
+            .map(|(venue, map)| (venue, format!("{{ map: {} }}", serde_json::json!(map))));
+        section(&mut text, "venues", maps);
+    }
     section(&mut text, "limits", limits(&config.limits));
     notify(&mut text, &config.notify);
     if !config.traffic.is_empty() {
@@ -41,7 +51,7 @@ pub fn check_cluster(config: &ClusterConfig) -> Result<(), String> {
     })?;
     // Version and timings are the cluster's own, and no edit changes them.
     let same = ClusterConfig { version: config.version, timing: config.timing, ..read } == *config;
-    same.then_some(()).ok_or_else(|| "it holds what no cluster.yaml can say".to_owned())
+    same.then_some(()).ok_or_else(|| "it has values that cluster.yaml cannot express".to_owned())
 }
 
 fn section<K: Display>(text: &mut String, name: &str, lines: impl Iterator<Item = (K, String)>) {
@@ -81,7 +91,7 @@ fn person(person: &Person) -> String {
     format!("{{ grants: [{}] }}", grants.join(", "))
 }
 
-fn scope(policy: &ScopePolicy) -> String {
+fn scope(policy: &ScopePolicy, listing: Option<&Listing>) -> String {
     let ScopePolicy { primary, members, mode, people, partition_writes, .. } = policy;
     let members: Vec<&str> = members.iter().map(|region| region.as_str()).collect();
     let mut text = format!(
@@ -89,6 +99,10 @@ fn scope(policy: &ScopePolicy) -> String {
          partition_writes: {partition_writes}",
         members.join(", ")
     );
+    if let Some(Listing { symbols, venues, quotes }) = listing {
+        text.push_str(&format!("\n    symbols: {}\n    venues: {}", list(symbols), list(venues)));
+        text.push_str(if *quotes { "\n    quotes: true" } else { "" });
+    }
     if let Some(home) = &policy.residency {
         text.push_str(&format!("\n    residency: {home}"));
     }
@@ -144,6 +158,6 @@ fn notify(text: &mut String, notify: &Notify) {
     let _ = writeln!(text, "  ladder:");
     for level in &notify.ladder {
         let (after, ring) = (exact(level.after), list(&level.ring));
-        let _ = writeln!(text, "    - {{ after: {after}, ring: {ring} }}");
+        let _ = writeln!(text, "    - {{ after: {after}, notify: {ring} }}");
     }
 }

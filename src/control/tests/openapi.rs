@@ -118,6 +118,10 @@ fn shape(method: &str, path: &str) -> Option<Shape> {
         ("get", "/v1/regions/{region}/drain") => read(of::<wire::DrainStatus>),
         ("post", "/v1/regions/{region}/drain") => change(Some(of::<wire::DrainRequest>)),
         ("delete", "/v1/regions/{region}/drain") => change(None),
+        ("get", "/v1/regions/{region}/failover") => read(of::<wire::RegionFailover>),
+        ("post", "/v1/regions/{region}/failover") => {
+            change(Some(of::<wire::RegionFailoverRequest>))
+        }
         ("get", "/v1/sessions") => read(list::<wire::SessionStatus>),
         ("post", "/v1/sessions") => Shape {
             answer: of::<wire::SessionOpened>,

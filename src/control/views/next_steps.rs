@@ -7,7 +7,7 @@ use cryptorun_core::machine::Machine;
 use cryptorun_core::people::OperatorId;
 use cryptorun_core::promotion::State;
 use cryptorun_core::region::RegionName;
-use cryptorun_core::scope::{Mode, Scope};
+use cryptorun_core::scope::{Mode, Scope, Tier};
 use cryptorun_core::steps::wanted;
 use cryptorun_core::time::Millis;
 
@@ -36,7 +36,7 @@ fn remedy(class: &Class) -> Option<String> {
         Class::IsolatedSelf => "ask a node of another region: cryptorun cluster status".to_owned(),
         Class::RegionLost { region } => {
             format!(
-                "bring back the node and the worker of {region}; check with: cryptorun cluster nodes"
+                "restart its node and worker, or move all its scopes: cryptorun region failover {region}"
             )
         }
         Class::StalledWorker { scope, region } => format!(
@@ -71,7 +71,7 @@ fn remedy(class: &Class) -> Option<String> {
             "check the network between these regions; no scope moves because of it".to_owned()
         }
         Class::WorkerDown { region } => {
-            format!("start it in {region}: cryptorun worker --config worker.yaml")
+            format!("start it in {region}: systemctl start cryptorun-worker")
         }
         Class::DuplicateWorker { .. } => {
             "stop the second process, or give it its own certificate: cryptorun pki issue"
@@ -115,11 +115,10 @@ impl Advice<'_> {
         if let Err(refusal) = machine.may_grant() {
             return (refusal.explanation(), "check with: cryptorun cluster status".to_owned());
         }
-        let sinks = scope.policy.members.iter().filter_map(|it| machine.sink_of(it, &scope.id));
-        if let Some(seen) = sinks.map(|(_, it)| it.highest).find(|seen| *seen > scope.highest) {
+        if let Some(seen) = machine.foreign_token(scope) {
             let cause = format!("its copies have token {seen}, which this cluster never granted");
             let next =
-                "they are from an earlier cluster; restore its backup: cryptorun cluster restore";
+                "they are from an earlier cluster; to take them over, run: cryptorun cluster adopt";
             return (cause, next.to_owned());
         }
         let Some((session, report)) = machine.sink_of(region, &scope.id) else {
@@ -145,16 +144,14 @@ impl Advice<'_> {
         let Self { machine, scope, .. } = *self;
         let region = &scope.assigned;
         if self.is_unconfigured(region) {
-            let next =
-                "add it to `scopes` in that worker's file, then: cryptorun config check FILE";
-            return (format!("the worker in {region} does not keep it"), next.to_owned());
+            return (format!("the worker in {region} does not serve it"), self.how_to_configure());
         }
         let is_restarting = scope.kept_until.is_some_and(|until| machine.now().log < until);
         let cause = match is_restarting {
             true => format!("its worker in {region} has stopped cleanly"),
             false => format!("no worker in {region} renews a session"),
         };
-        let start = "start the worker: cryptorun worker --config worker.yaml";
+        let start = "start the worker: systemctl start cryptorun-worker";
         let detection = machine.limits().detection;
         let next = match gone(machine, scope).filter(|_| scope.policy.members.len() > 1) {
             None => start.to_owned(),
@@ -184,10 +181,20 @@ impl Advice<'_> {
     fn missing_copies(&self) -> Vec<String> {
         let (id, members) = (&self.scope.id, self.scope.policy.members.iter());
         let missing = members.filter(|it| **it != self.scope.assigned && self.is_unconfigured(it));
-        let line = |region| {
-            format!("{id} has no copy in {region}: add it to `scopes` in that worker's file")
-        };
+        let line = |region| format!("{id} has no copy in {region}: {}", self.how_to_configure());
         missing.map(line).collect()
+    }
+
+    fn how_to_configure(&self) -> String {
+        let listings = self.machine.cluster().map(|cluster| &cluster.config.market.scopes);
+        let is_listed = listings.is_some_and(|all| all.contains_key(&self.scope.id));
+        match is_listed || self.scope.id.tier == Tier::Hot {
+            true => "if that worker's file has `scopes`, add it there and restart the worker",
+            false => {
+                "give it `symbols` in cluster.yaml, or add it to `scopes` in that worker's file"
+            }
+        }
+        .to_owned()
     }
 
     fn hand_back(&self) -> Option<String> {

@@ -9,15 +9,15 @@ use crate::position::{Hash, Position};
 use crate::time::WallTime;
 use serde::{Deserialize, Serialize};
 
-/// What the audit comes to at one moment. Plain data.
+/// The state of the audit log at one moment.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Checkpoint {
     /// The cluster.
     pub cluster: ClusterId,
-    /// Its last entry's number and hash.
+    /// The sequence number and hash of the last entry.
     pub end: Position,
-    /// The hash over all entries up to there, for short proofs.
+    /// The Merkle root over all entries up to `end`, for inclusion proofs.
     pub root: Hash,
     /// The signer's wall clock.
     pub at: WallTime,
@@ -32,32 +32,32 @@ impl Checkpoint {
     }
 }
 
-/// A checkpoint with what it takes to check it without a cluster: the authority's certificate does.
+/// A signed checkpoint. It can be verified offline with the CA certificate.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Signed {
-    /// What is said.
+    /// The signed content.
     pub checkpoint: Checkpoint,
-    /// The signer's certificates, its own first: DER in base64.
+    /// The signer's certificate chain, leaf first, as DER in base64.
     pub certificates: Vec<String>,
-    /// The kind of signature, as TLS 1.3 numbers them.
+    /// The TLS 1.3 signature scheme number.
     pub scheme: u16,
-    /// In base64.
+    /// The signature in base64.
     pub signature: String,
 }
 
-/// That an entry is in the audit, for whoever has neither.
+/// An inclusion proof for one audit entry.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[cfg_attr(feature = "openapi", schema(as = AuditProof))]
 pub struct Proof {
     /// The entry.
     pub entry: AuditEntry,
-    /// The hash of the one before it.
+    /// The hash of the previous entry.
     pub before: Hash,
-    /// What stands beside the way from it to the root.
+    /// The sibling hashes on the path from the entry to the root.
     pub beside: Vec<Beside>,
-    /// The root, signed.
+    /// The signed checkpoint that contains the root.
     pub under: Signed,
 }
 

@@ -7,22 +7,22 @@
 use crate::position::Hash;
 use serde::{Deserialize, Serialize};
 
-/// The whole subtrees that entries fall into, the largest first: one for each bit set in their number.
+/// The complete subtrees of a Merkle tree, largest first: one for each set bit of the entry count.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct MerkleTree {
-    /// Their roots.
+    /// The subtree roots.
     peaks: Vec<Hash>,
 }
 
-/// What stands beside the way from an entry to the root.
+/// A sibling hash in an inclusion proof.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub enum Beside {
     /// Earlier entries.
     Left(Hash),
-    /// Later ones.
+    /// Later entries.
     Right(Hash),
 }
 

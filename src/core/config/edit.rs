@@ -1,18 +1,16 @@
-//! Edits: what people may change of a configuration while the cluster lives.
+//! Edits: the changes that users can make to the configuration of a running cluster.
 //!
-//! An edit names what stands there and what shall stand there, and applies to nothing else: whoever
-//! comes second to a line is told, and taking one back is the same edit the other way round.
+//! An edit names the old and the new value and applies only where the old one is found, so concurrent changes are
+//! detected, and the inverse of an edit reverts it. [`Edit::lines`] is hashed into the audit chain.
 //!
-//! Deliberately absent: the name, timings, regions with their nodes, taking a scope away and moving where its
-//! data may be. Certificates, leases and disks were made by those; [`ClusterConfig::edits_to`] says
-//! of each what to do instead.
-//! Next: `machine/configure.rs` for how an edit takes effect.
+//! Next: `diff.rs` derives edits, `machine/configure.rs` applies them.
 
-use super::{ClusterConfig, Limits};
+use super::market::{Listing, MARKET_SINCE, SymbolMaps};
+use super::{ClusterConfig, Limits, RegionConfig};
 use crate::name::Name;
 use crate::notify::silence::OnSilence;
 use crate::notify::{Driver, Notify, Way};
-use crate::people::{Grant, OperatorId, Person, Role};
+use crate::people::{Grant, OperatorId, Person};
 use crate::region::RegionName;
 use crate::scope::{Mode, PartitionWrites, ScopeId, ScopePolicy};
 use crate::time::Millis;
@@ -23,7 +21,7 @@ use std::fmt;
 /// What stands for nothing in a line that people read.
 const NOTHING: &str = "–";
 
-/// What may change about a scope while it is written.
+/// The parts of a scope's policy that can change while it has a holder.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Ruling {
@@ -38,7 +36,7 @@ pub struct Ruling {
 }
 
 impl Ruling {
-    fn of(policy: &ScopePolicy) -> Self {
+    pub(super) fn of(policy: &ScopePolicy) -> Self {
         Self {
             mode: policy.mode,
             people: policy.people,
@@ -56,67 +54,131 @@ impl Ruling {
     }
 }
 
-/// One thing that stands in the configuration, and what shall stand there.
+/// The regions that keep a scope.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct Placement {
+    /// The first holder.
+    pub primary: RegionName,
+    /// The regions with a copy.
+    pub members: Vec<RegionName>,
+}
+
+impl Placement {
+    pub(super) fn of(policy: &ScopePolicy) -> Self {
+        Self { primary: policy.primary.clone(), members: policy.members.clone() }
+    }
+
+    /// Changes a policy to this placement.
+    pub fn place(&self, policy: &mut ScopePolicy) {
+        (policy.primary, policy.members) = (self.primary.clone(), self.members.clone());
+    }
+}
+
+/// One change to the configuration.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub enum Edit {
-    /// A line of the people table.
+    /// Adds, changes or removes a user.
     Person {
-        /// Whose.
+        /// The id.
         id: OperatorId,
-        /// None: nobody of that name.
+        /// The old value; absent for a new user.
         was: Option<Person>,
-        /// None: nobody of that name any more.
+        /// The new value; absent to remove the user.
         becomes: Option<Person>,
     },
-    /// How a scope is ruled.
+    /// Changes a scope's policy.
     Scope {
-        /// Which.
+        /// The id.
         id: ScopeId,
-        /// As it is.
+        /// The old value.
         was: Ruling,
-        /// As it shall be.
+        /// The new value.
         becomes: Ruling,
     },
-    /// Times and bounds.
+    /// Changes the policy limits.
     Limits {
-        /// As they are.
+        /// The old value.
         was: Limits,
-        /// As they shall be.
+        /// The new value.
         becomes: Limits,
     },
-    /// Whom to notify.
+    /// Notification settings.
     Notify {
-        /// As it is.
+        /// The old value.
         was: Notify,
-        /// As it shall be.
+        /// The new value.
         becomes: Notify,
     },
-    /// What follows whoever writes.
+    /// Changes the traffic drivers.
     Traffic {
-        /// As it is.
+        /// The old value.
         #[cfg_attr(feature = "openapi", schema(value_type = BTreeMap<String, Driver>))]
         was: BTreeMap<Name, Driver>,
-        /// As it shall be.
+        /// The new value.
         #[cfg_attr(feature = "openapi", schema(value_type = BTreeMap<String, Driver>))]
         becomes: BTreeMap<Name, Driver>,
     },
-    /// Other names of a region.
+    /// Changes a region's aliases.
     Aliases {
-        /// Which.
+        /// The region.
         region: RegionName,
-        /// As they are.
+        /// The old value.
         was: Vec<String>,
-        /// As they shall be.
+        /// The new value.
         becomes: Vec<String>,
     },
-    /// A scope that there is not yet. It stays: leases and disks are made by it.
+    /// Adds a scope, or brings a retired one back.
     NewScope {
-        /// Which.
+        /// The id.
         id: ScopeId,
         /// Its policy.
         policy: ScopePolicy,
+    },
+    /// Retires a scope. Workers keep its data.
+    RetireScope {
+        /// The scope.
+        id: ScopeId,
+        /// Its policy.
+        policy: ScopePolicy,
+    },
+    /// Changes a scope's symbols and venues.
+    Listing {
+        /// The scope.
+        id: ScopeId,
+        /// The old value; absent if the scope had no replicated list.
+        was: Option<Listing>,
+        /// The new value.
+        becomes: Option<Listing>,
+    },
+    /// Changes the venues' symbol maps.
+    SymbolMaps {
+        /// The old value.
+        #[cfg_attr(feature = "openapi", schema(value_type = BTreeMap<String, BTreeMap<String, String>>))]
+        was: SymbolMaps,
+        /// The new value.
+        #[cfg_attr(feature = "openapi", schema(value_type = BTreeMap<String, BTreeMap<String, String>>))]
+        becomes: SymbolMaps,
+    },
+    /// Adds or removes a region, or changes its addresses.
+    Region {
+        /// The region.
+        name: RegionName,
+        /// The old value; absent for a new region.
+        was: Option<RegionConfig>,
+        /// The new value; absent to remove the region.
+        becomes: Option<RegionConfig>,
+    },
+    /// Changes the regions that keep a scope.
+    Placement {
+        /// The scope.
+        id: ScopeId,
+        /// The old value.
+        was: Placement,
+        /// The new value.
+        becomes: Placement,
     },
 }
 
@@ -132,7 +194,34 @@ impl Edit {
             Self::Aliases { region, was, becomes } => {
                 Self::Aliases { region, was: becomes, becomes: was }
             }
-            stays @ Self::NewScope { .. } => stays,
+            Self::NewScope { id, policy } => Self::RetireScope { id, policy },
+            Self::RetireScope { id, policy } => Self::NewScope { id, policy },
+            Self::Listing { id, was, becomes } => Self::Listing { id, was: becomes, becomes: was },
+            Self::SymbolMaps { was, becomes } => Self::SymbolMaps { was: becomes, becomes: was },
+            Self::Region { name, was, becomes } => {
+                Self::Region { name, was: becomes, becomes: was }
+            }
+            Self::Placement { id, was, becomes } => {
+                Self::Placement { id, was: becomes, becomes: was }
+            }
+        }
+    }
+
+    /// Returns the first cluster version that has this edit.
+    pub fn since(&self) -> u32 {
+        match self {
+            Self::Person { .. }
+            | Self::Scope { .. }
+            | Self::Limits { .. }
+            | Self::Notify { .. }
+            | Self::Traffic { .. }
+            | Self::Aliases { .. } => 2,
+            Self::NewScope { .. } => 3,
+            Self::RetireScope { .. }
+            | Self::Listing { .. }
+            | Self::SymbolMaps { .. }
+            | Self::Region { .. }
+            | Self::Placement { .. } => MARKET_SINCE,
         }
     }
 
@@ -142,16 +231,7 @@ impl Edit {
     /// Something else stands there: where, in words.
     pub fn apply(&self, config: &mut ClusterConfig) -> Result<(), String> {
         let done = match self {
-            Self::Person { id, was, becomes } => {
-                let fits = config.people.get(id) == was.as_ref();
-                if fits {
-                    match becomes {
-                        Some(person) => drop(config.people.insert(id.clone(), person.clone())),
-                        None => drop(config.people.remove(id)),
-                    }
-                }
-                fits
-            }
+            Self::Person { id, was, becomes } => swap_entry(&mut config.people, id, was, becomes),
             Self::Scope { id, was, becomes } => {
                 let policy = config.scopes.get_mut(id).filter(|policy| Ruling::of(policy) == *was);
                 policy.map(|policy| becomes.rule(policy)).is_some()
@@ -164,6 +244,22 @@ impl Edit {
                 known.is_some_and(|known| swap(&mut known.aliases, was, becomes))
             }
             Self::NewScope { id, policy } => return add(config, id, policy),
+            Self::RetireScope { id, policy } => {
+                swap_entry(&mut config.scopes, id, &Some(policy.clone()), &None)
+            }
+            Self::Listing { id, was, becomes } => {
+                swap_entry(&mut config.market.scopes, id, was, becomes)
+            }
+            Self::SymbolMaps { was, becomes } => swap(&mut config.market.maps, was, becomes),
+            Self::Region { name, was, becomes } => {
+                let keeps_node =
+                    was.as_ref().zip(becomes.as_ref()).is_none_or(|(a, b)| a.node == b.node);
+                keeps_node && swap_entry(&mut config.regions, name, was, becomes)
+            }
+            Self::Placement { id, was, becomes } => {
+                let policy = config.scopes.get_mut(id).filter(|it| Placement::of(it) == *was);
+                policy.map(|policy| becomes.place(policy)).is_some()
+            }
         };
         match done {
             true => Ok(()),
@@ -175,7 +271,13 @@ impl Edit {
     fn place(&self) -> String {
         match self {
             Self::Person { id, .. } => format!("people.{id}"),
-            Self::Scope { id, .. } | Self::NewScope { id, .. } => format!("scopes.{id}"),
+            Self::Scope { id, .. }
+            | Self::NewScope { id, .. }
+            | Self::RetireScope { id, .. }
+            | Self::Listing { id, .. }
+            | Self::Placement { id, .. } => format!("scopes.{id}"),
+            Self::SymbolMaps { .. } => "venues".to_owned(),
+            Self::Region { name, .. } => format!("regions.{name}"),
             Self::Limits { .. } => "limits".to_owned(),
             Self::Notify { .. } => "notify".to_owned(),
             Self::Traffic { .. } => "traffic".to_owned(),
@@ -195,6 +297,15 @@ impl Edit {
                 (plain(was.join(", ")), plain(becomes.join(", ")))
             }
             Self::NewScope { policy, .. } => (Values::new(), placed(policy)),
+            Self::RetireScope { .. } => {
+                return vec![format!("{}: retired, its data is kept", self.place())];
+            }
+            Self::Listing { was, becomes, .. } => {
+                return listing_lines(&self.place(), was.as_ref(), becomes.as_ref());
+            }
+            Self::SymbolMaps { was, becomes } => (symbol_maps(was), symbol_maps(becomes)),
+            Self::Region { was, becomes, .. } => (region(was.as_ref()), region(becomes.as_ref())),
+            Self::Placement { was, becomes, .. } => (placement(was), placement(becomes)),
         };
         let keys: BTreeSet<&String> = was.keys().chain(becomes.keys()).collect();
         let differing = keys.into_iter().filter(|key| was.get(*key) != becomes.get(*key));
@@ -240,6 +351,69 @@ fn swap<T: Clone + PartialEq>(place: &mut T, was: &T, becomes: &T) -> bool {
         place.clone_from(becomes);
     }
     fits
+}
+
+/// Replaces, adds or removes a map's entry; returns whether it was as expected.
+fn swap_entry<K: Clone + Ord, V: Clone + PartialEq>(
+    map: &mut BTreeMap<K, V>,
+    key: &K,
+    was: &Option<V>,
+    becomes: &Option<V>,
+) -> bool {
+    let fits = map.get(key) == was.as_ref();
+    match becomes {
+        Some(value) if fits => drop(map.insert(key.clone(), value.clone())),
+        None if fits => drop(map.remove(key)),
+        _ => {}
+    }
+    fits
+}
+
+/// Lists only what is added and removed: a scope may have a thousand symbols.
+fn listing_lines(place: &str, was: Option<&Listing>, becomes: Option<&Listing>) -> Vec<String> {
+    let sets = |listing: Option<&Listing>| -> [BTreeSet<String>; 2] {
+        let sets = |it: &Listing| {
+            [it.symbols.iter().map(ToString::to_string).collect(), it.venues.clone()]
+        };
+        listing.map(sets).unwrap_or_default()
+    };
+    let mut lines = Vec::new();
+    for (key, (old, new)) in
+        ["symbols", "venues"].into_iter().zip(sets(was).into_iter().zip(sets(becomes)))
+    {
+        for (verb, items) in [("add", &new - &old), ("remove", &old - &new)] {
+            if !items.is_empty() {
+                lines.push(format!("{place}.{key}: {verb} {}", Vec::from_iter(items).join(", ")));
+            }
+        }
+    }
+    let [old, new] = [was, becomes].map(|listing| listing.is_some_and(|it| it.quotes));
+    lines.extend((old != new).then(|| format!("{place}.quotes: {old} → {new}")));
+    lines
+}
+
+fn symbol_maps(maps: &SymbolMaps) -> Values {
+    let entries = maps.iter().flat_map(|(venue, map)| {
+        map.iter().map(move |(from, to)| (format!("{venue}.map.{from}"), to.clone()))
+    });
+    entries.collect()
+}
+
+fn region(region: Option<&RegionConfig>) -> Values {
+    let of = |it: &RegionConfig| {
+        values([
+            ("node", it.node.to_string()),
+            ("raft", it.raft.clone()),
+            ("api", it.api.clone()),
+            ("aliases", it.aliases.join(", ")),
+        ])
+    };
+    region.into_iter().flat_map(of).filter(|(_, value)| !value.is_empty()).collect()
+}
+
+fn placement(placement: &Placement) -> Values {
+    let members: Vec<&str> = placement.members.iter().map(RegionName::as_str).collect();
+    values([("primary", placement.primary.to_string()), ("members", members.join(", "))])
 }
 
 /// Values of one edit by their keys, as people read them.
@@ -340,129 +514,4 @@ pub fn exact(span: Millis) -> String {
 
 fn values<const N: usize>(of: [(&str, String); N]) -> Values {
     of.into_iter().map(|(key, value)| (key.to_owned(), value)).collect()
-}
-
-impl ClusterConfig {
-    /// What turns this configuration into another one.
-    ///
-    /// # Errors
-    /// What cannot change while the cluster lives: each with what to do instead.
-    pub fn edits_to(&self, other: &Self) -> Result<Vec<Edit>, Vec<String>> {
-        let fixed = self.fixed(other);
-        if !fixed.is_empty() {
-            return Err(fixed);
-        }
-        let mut edits = Vec::new();
-        let ids: BTreeSet<&OperatorId> = self.people.keys().chain(other.people.keys()).collect();
-        for id in ids {
-            let (was, becomes) = (self.people.get(id).cloned(), other.people.get(id).cloned());
-            if was != becomes {
-                edits.push(Edit::Person { id: id.clone(), was, becomes });
-            }
-        }
-        for (id, policy) in &self.scopes {
-            let was = Ruling::of(policy);
-            let becomes = other.scopes.get(id).map_or_else(|| was.clone(), Ruling::of);
-            if was != becomes {
-                edits.push(Edit::Scope { id: id.clone(), was, becomes });
-            }
-        }
-        for (id, policy) in other.scopes.iter().filter(|(id, _)| !self.scopes.contains_key(*id)) {
-            edits.push(Edit::NewScope { id: id.clone(), policy: policy.clone() });
-        }
-        if self.limits != other.limits {
-            edits.push(Edit::Limits { was: self.limits, becomes: other.limits });
-        }
-        if self.notify != other.notify {
-            let (was, becomes) = (self.notify.clone(), other.notify.clone());
-            edits.push(Edit::Notify { was, becomes });
-        }
-        if self.traffic != other.traffic {
-            let (was, becomes) = (self.traffic.clone(), other.traffic.clone());
-            edits.push(Edit::Traffic { was, becomes });
-        }
-        for (region, known) in &self.regions {
-            let was = known.aliases.clone();
-            let becomes =
-                other.regions.get(region).map_or_else(|| was.clone(), |r| r.aliases.clone());
-            if was != becomes {
-                edits.push(Edit::Aliases { region: region.clone(), was, becomes });
-            }
-        }
-        Ok(edits)
-    }
-
-    /// What differs and is no edit.
-    fn fixed(&self, other: &Self) -> Vec<String> {
-        let mut found = Vec::new();
-        let mut differs = |differs: bool, place: &str, why: &str| {
-            if differs {
-                found.push(format!("{place}: {why}"));
-            }
-        };
-        differs(self.name != other.name, "cluster", "the name stands in every certificate");
-        differs(self.timing != other.timing, "profile", "leases that are held count by it");
-        let regions = self.regions.keys().ne(other.regions.keys());
-        differs(regions, "regions", "which ones there are was settled when it was founded");
-        for (name, region) in &self.regions {
-            let place = |r: &super::RegionConfig| (r.node, r.raft.clone(), r.api.clone());
-            let moved = other.regions.get(name).is_some_and(|other| place(other) != place(region));
-            let why = "another node takes its place by: cryptorun cluster replace";
-            differs(moved, &format!("regions.{name}"), why);
-        }
-        let gone = self.scopes.keys().any(|id| !other.scopes.contains_key(id));
-        differs(gone, "scopes", "one that is there stays: leases and disks were made by it");
-        for (id, policy) in &self.scopes {
-            let Some(other) = other.scopes.get(id) else { continue };
-            let primary = policy.primary != other.primary;
-            let why = "only the first one; it is moved by: cryptorun replication switchover";
-            differs(primary, &format!("scopes.{id}.primary"), why);
-            let place = (&policy.members, &policy.residency) != (&other.members, &other.residency);
-            let why = "where its data may be was settled when it was founded";
-            differs(place, &format!("scopes.{id}"), why);
-        }
-        found
-    }
-
-    /// Scopes that need more approvers than there are, and so could never be moved.
-    pub fn stuck(&self) -> Vec<String> {
-        let moves = self.scopes.iter().filter(|(_, policy)| policy.members.len() > 1);
-        let stuck = moves.filter_map(|(id, policy)| {
-            let able = |person: &&Person| person.has(Role::Approver, Some(id), None);
-            let able = self.humans().filter(able).count();
-            (able < policy.people as usize).then(|| {
-                let needs = policy.people;
-                format!("{able} may approve for {id}, which needs {needs} people: it could never be moved")
-            })
-        });
-        stuck.collect()
-    }
-
-    /// Distinct humans that a change of these rules takes: as many as the most cautious scope asks for.
-    pub fn people_for_rules(&self) -> u32 {
-        const DEFAULT: u32 = 2;
-        self.scopes.values().map(|policy| policy.people).max().unwrap_or(DEFAULT)
-    }
-
-    /// Why nobody could change this configuration any more.
-    pub fn closed(&self) -> Option<String> {
-        let able = |role| self.humans().filter(|person| person.has_everywhere(role)).count();
-        let (approvers, needed) = (able(Role::Approver), self.people_for_rules());
-        if able(Role::Admin) == 0 {
-            return Some(
-                "nobody would be admin everywhere: nothing could be changed again".to_owned(),
-            );
-        }
-        (approvers < needed as usize).then(|| {
-            format!(
-                "{approvers} would be approvers everywhere, and changing this again takes {needed}"
-            )
-        })
-    }
-
-    /// The people of the table; services approve nothing.
-    fn humans(&self) -> impl Iterator<Item = &Person> {
-        let human = |(id, _): &(&OperatorId, &Person)| !id.0.starts_with("service:");
-        self.people.iter().filter(human).map(|(_, person)| person)
-    }
 }

@@ -66,11 +66,7 @@ impl Edit {
         match self {
             Self::Notify { was, becomes } => Some((&was.drivers, &becomes.drivers)),
             Self::Traffic { was, becomes } => Some((was, becomes)),
-            Self::Person { .. }
-            | Self::Scope { .. }
-            | Self::Limits { .. }
-            | Self::Aliases { .. }
-            | Self::NewScope { .. } => None,
+            _ => None,
         }
     }
 
@@ -78,11 +74,7 @@ impl Edit {
         match self {
             Self::Notify { was, becomes } => Some((&mut was.drivers, &mut becomes.drivers)),
             Self::Traffic { was, becomes } => Some((was, becomes)),
-            Self::Person { .. }
-            | Self::Scope { .. }
-            | Self::Limits { .. }
-            | Self::Aliases { .. }
-            | Self::NewScope { .. } => None,
+            _ => None,
         }
     }
 

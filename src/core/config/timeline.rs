@@ -29,45 +29,49 @@ impl ClusterConfig {
         let lost_and = |span: Millis| Millis(detection.0.saturating_add(span.0));
         let mut moments = Vec::new();
         let mut say = |after, by, what: String| moments.push(TimelineEvent { after, what, by });
-        let stops = "the holder has stopped writing, by its own clock, if it lives".to_owned();
+        let stops = "the holder, if it is alive, has stopped writing by its own clock".to_owned();
         say(timing.holder_span(), "profile", stops);
-        let free = "its lease has run out: a worker of the same region is granted again";
+        let free = "its lease has expired: a worker in the same region can be granted the scope";
         say(timing.expiry(), "profile", free.to_owned());
         let moves = policy.members.len() > 1;
         if !moves {
-            let stays = "it counts as lost; its data stays where it is, and so does the scope";
+            let stays = "it counts as lost; the scope cannot leave its region";
             say(detection, "limits.detection", stays.to_owned());
         } else {
             let acts = match policy.mode {
                 Mode::Observe => {
-                    "it counts as lost: the controller says what it would do".to_owned()
+                    "it counts as lost: the controller reports what it would do".to_owned()
                 }
                 Mode::Approve => {
-                    format!("it counts as lost: the controller asks {} people", policy.people)
+                    format!(
+                        "it counts as lost: the controller asks for {} approvals",
+                        policy.people
+                    )
                 }
-                Mode::Auto => "it counts as lost: the controller moves it".to_owned(),
+                Mode::Auto => "it counts as lost: the controller fails over".to_owned(),
             };
             say(detection, "limits.detection", acts);
-            let emergency = "an emergency opens where a failover is refused";
+            let emergency = "an emergency promotion becomes possible if a failover is refused";
             say(emergency_age.max(detection), "limits.emergency_age", emergency.to_owned());
         }
         if moves && policy.mode == Mode::Approve {
             for level in &self.notify.ladder {
                 let ring: Vec<String> = level.ring.iter().map(ToString::to_string).collect();
-                let what = format!("{} is notified, while it waits", ring.join(", "));
+                let what =
+                    format!("{} is notified if the request is still waiting", ring.join(", "));
                 say(lost_and(level.after), "notify.ladder", what);
             }
             if let Some(silence) = &policy.on_silence {
                 let kinds: Vec<String> = silence.kinds.iter().map(ToString::to_string).collect();
                 let what = format!(
-                    "{} of them are enough for {}, with {} rows known lost at most",
+                    "{} approvals suffice for {} if at most {} rows are known to be lost",
                     silence.people,
                     kinds.join(", "),
                     silence.max_loss_rows
                 );
                 say(lost_and(silence.after), "on_silence", what);
             }
-            let again = "the request expires, and is made again while the cause stands";
+            let again = "the request expires, and is repeated while the cause lasts";
             say(lost_and(approval), "limits.approval", again.to_owned());
         }
         let critical = "a region that is still cut off is critical";

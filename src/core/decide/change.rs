@@ -13,33 +13,33 @@ use crate::time::Millis;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
-/// One thing that would have to become so.
+/// A change that would allow a refused promotion.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub enum Change {
-    /// Another kind of the same move is open.
+    /// Request another kind of promotion.
     AskFor {
-        /// Which.
+        /// The kind of promotion.
         kind: Kind,
     },
-    /// A person asks, not the controller.
+    /// A user makes the request instead of the controller.
     PersonAsks,
-    /// So many more people stand behind it.
+    /// More users approve.
     MorePeople {
-        /// How many.
+        /// The number of missing approvals.
         missing: u32,
     },
-    /// The region that holds the scope is silent for so long more.
+    /// The holder's region stays unreachable for longer.
     Silence {
         /// The region.
         region: RegionName,
-        /// For how long.
+        /// The remaining time.
         span: Millis,
     },
     /// Time passes.
     Wait {
-        /// How much.
+        /// The remaining time.
         span: Millis,
     },
     /// The holder renews again.
@@ -47,52 +47,52 @@ pub enum Change {
         /// Its region.
         region: RegionName,
     },
-    /// A worker with a sink of the scope is up there.
+    /// A worker that keeps the scope starts in the region.
     WorkerUp {
         /// The region.
         region: RegionName,
     },
-    /// It is in use again.
+    /// The region's drain ends.
     RegionRestored {
         /// The region.
         region: RegionName,
     },
-    /// It has fetched what it lacks, or enough of it.
+    /// The region catches up far enough.
     CatchUp {
         /// The region.
         region: RegionName,
         /// Records it lacks.
         records: u64,
     },
-    /// Checks of its data pass.
+    /// The region's validation checks pass.
     ChecksPass {
         /// The region.
         region: RegionName,
-        /// Which.
+        /// The names of the checks.
         checks: Vec<String>,
     },
-    /// Its queues have drained since it was cut off.
+    /// The region's queues drain after a partition.
     Level {
         /// The region.
         region: RegionName,
     },
-    /// Its clock is set right.
+    /// The region's clock is corrected.
     ClockRight {
         /// The region.
         region: RegionName,
     },
-    /// Maintenance ends.
+    /// The pause ends.
     PauseEnds {
-        /// Whose it is.
+        /// The user who paused the scope.
         owner: String,
     },
     /// The cluster is restored under an incarnation above what the sinks have seen.
     HigherIncarnation,
-    /// So many more people agree to a restore.
+    /// More users approve the restore.
     RestoreAgreed {
-        /// What waits for them.
+        /// The rule change that waits for approval.
         rule: RuleId,
-        /// How many.
+        /// The number of missing approvals.
         missing: u32,
     },
 }

@@ -12,11 +12,11 @@ use crate::time::{Millis, WallTime};
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
-/// What is, or could be, lost: the range between what the primary had and what the candidate has.
+/// The data that is or could be lost: what the primary had and the candidate lacks.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Loss {
-    /// Whether it is known at all.
+    /// Whether the loss is known.
     pub known: bool,
     /// Records missing.
     pub records: u64,
@@ -28,8 +28,8 @@ pub struct Loss {
     pub from_seq: u64,
     /// Last missing record.
     pub to_seq: u64,
-    /// How long the holder may have gone on after its last report: what it wrote then nobody knows of
-    /// until it is back. Nothing where it stops and says where.
+    /// How long the holder may have kept writing after its last report. Those writes are unknown until it returns.
+    /// Zero for a switchover.
     #[serde(default)]
     pub unreported: Millis,
 }

@@ -38,6 +38,15 @@ impl Machine {
                     scope.mode = becomes.mode;
                 }),
                 Edit::NewScope { id, policy } => self.add_scope(context, id, policy),
+                Edit::RetireScope { id, .. } => self.begin_retirement(context, id, rule),
+                Edit::Placement { id, becomes, .. } => {
+                    self.change_scope(context, id, |scope| becomes.place(&mut scope.policy));
+                    let is_gone =
+                        |it: &Promotion| it.scope == *id && !becomes.members.contains(&it.to);
+                    self.void_promotions(context, is_gone, &format!("scopes.{id}.members"));
+                }
+                Edit::Region { name, was: None, .. } => self.add_region(context, name),
+                Edit::Region { name, becomes: None, .. } => self.remove_region(context, name),
                 _ => {}
             }
         }
@@ -51,6 +60,7 @@ impl Machine {
         for line in edits.iter().flat_map(shown) {
             self.note(context, "configure", &version.to_string(), &format!("{line} ({rule})"));
         }
+        self.finish_retirements(context);
         self.void_what_it_changed(context);
     }
 

@@ -364,6 +364,7 @@ impl Machine {
             glass: self.glass.clone(),
             schedule: self.schedule.clone(),
             reconciliations: self.reconciliations.clone(),
+            retired: BTreeMap::new(),
             index: Index { asked: BTreeMap::new(), ..self.index.clone() },
         }
     }

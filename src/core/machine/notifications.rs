@@ -5,9 +5,10 @@ use crate::command::{Answer, NotificationResult, Outcome};
 use crate::notify::silence::Silence;
 use crate::notify::{CallKey, Event, RECEIPT_KEPT, Receipt};
 use crate::people::{Actor, OperatorId, Role};
-use crate::promotion::{self, PromotionId, State};
+use crate::promotion::{self, Promotion, PromotionId, State};
 use crate::record::RecordKey;
 use crate::refusal::Refusal;
+use crate::region_failover::shares_page;
 use crate::traffic;
 
 impl Machine {
@@ -61,8 +62,8 @@ impl Machine {
         if tested {
             return Ok(Outcome::Done);
         }
-        if event == Event::Asked && notification_result.failed.is_none() {
-            self.record_first_notification(context, &call.notice.subject);
+        if notification_result.failed.is_none() {
+            self.record_first_notification(context, event, &call.notice.subject);
         }
         let receipt = Receipt {
             call: call.clone(),
@@ -82,11 +83,22 @@ impl Machine {
         person.is_some_and(|person| person.has(Role::Operator, None, None))
     }
 
-    /// From now on, whoever does not answer is silent.
-    fn record_first_notification(&mut self, context: &mut ApplyContext, subject: &str) {
-        let Ok(id) = subject.parse::<PromotionId>() else { return };
-        if self.promotions.get(&id).is_some_and(|p| p.state == State::Waiting && p.rung.is_none()) {
-            let at = context.at;
+    /// Starts the `on_silence` timer of each promotion that a delivered notice asked to approve.
+    fn record_first_notification(
+        &mut self,
+        context: &mut ApplyContext,
+        event: Event,
+        subject: &str,
+    ) {
+        let is_named = |it: &&Promotion| match event {
+            Event::Asked => subject.parse() == Ok(it.id),
+            Event::Isolated => it.from.as_str() == subject && shares_page(self, it),
+            _ => false,
+        };
+        let waiting =
+            self.open_promotions().filter(|it| it.state == State::Waiting && it.rung.is_none());
+        let (at, ids) = (context.at, waiting.filter(is_named).map(|it| it.id).collect::<Vec<_>>());
+        for id in ids {
             self.change_promotion(context, id, |promotion| promotion.rung = Some(at));
         }
     }

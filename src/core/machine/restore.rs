@@ -132,6 +132,7 @@ impl Machine {
             }
             Record::Region(it) => RecordKey::Region(it.name.clone()),
             Record::Scope(it) => RecordKey::Scope(it.id.clone()),
+            Record::Retired(it) => RecordKey::Retired(it.id.clone()),
             Record::Promotion(it) => RecordKey::Promotion(it.id),
             Record::Review(it) => RecordKey::Review(it.id),
             Record::Rule(it) => RecordKey::Rule(it.id),
@@ -261,7 +262,7 @@ impl Machine {
         }
     }
 
-    fn raise_tokens(&mut self, context: &mut ApplyContext, incarnation: u32) {
+    pub(super) fn raise_tokens(&mut self, context: &mut ApplyContext, incarnation: u32) {
         let ids: Vec<ScopeId> = self.scopes.keys().cloned().collect();
         for id in ids {
             self.change_scope(context, &id, |scope| {

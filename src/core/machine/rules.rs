@@ -67,6 +67,7 @@ impl Machine {
             Change::ClusterVersion { .. }
             | Change::Drain { .. }
             | Change::Switchover { .. }
+            | Change::Adopt
             | Change::Configuration { .. } => {
                 Some((context.now() + limits.approval, context.at.wall + limits.approval))
             }
@@ -152,6 +153,7 @@ impl Machine {
         match &rule.change {
             Change::ClusterVersion { to, .. } => self.raise_version(context, *to),
             Change::Restore { .. } => self.agree_to_restore(context),
+            Change::Adopt => self.adopt(context, rule),
             Change::Drain { region, span } => self.begin_drain(context, rule, region, *span),
             Change::Switchover { scope, to, at } => {
                 self.add_scheduled(context, rule, (scope, to, *at))
@@ -227,10 +229,12 @@ impl Machine {
             }
             // A restored cluster waits for as long as it takes.
             Change::Restore { .. } => None,
-            Change::ClusterVersion { .. } | Change::Drain { .. } | Change::Switchover { .. } => {
-                self.revoked_rule_approver(rule)
-                    .map(|gone| void(format!("{} {}", gone.field, gone.now)))
-            }
+            Change::ClusterVersion { .. }
+            | Change::Drain { .. }
+            | Change::Switchover { .. }
+            | Change::Adopt => self
+                .revoked_rule_approver(rule)
+                .map(|gone| void(format!("{} {}", gone.field, gone.now))),
         }
     }
 
@@ -322,7 +326,8 @@ impl Machine {
             },
             Change::Drain { region, span } => self.may_drain(region, *span),
             Change::Switchover { scope, to, at } => self.may_schedule(scope, to, *at),
-            Change::Configuration { edits } => self.edited(edits).map(drop),
+            Change::Configuration { edits } => self.may_place(&self.edited(edits)?),
+            Change::Adopt => self.may_adopt(),
         }
     }
 

@@ -271,6 +271,7 @@ impl Machine {
         }
         self.expire_rules(context);
         self.miss_scheduled(context);
+        self.finish_retirements(context);
         self.void_what_has_no_cause(context);
         self.apply_on_silence(context);
         let rested: Vec<ScopeId> = self

@@ -8,7 +8,8 @@ use crate::machine::Machine;
 use crate::name::Name;
 use crate::people::more_people;
 use crate::promotion::{Outcome, Promotion, State};
-use crate::region::Link;
+use crate::region::{Link, RegionName};
+use crate::region_failover::shares_page;
 use crate::rules::RuleChange;
 use crate::schedule::Scheduled;
 use crate::time::{LogTime, Millis, Stamp};
@@ -37,7 +38,9 @@ pub(super) fn all(machine: &Machine, promotions: Vec<&Promotion>) -> Vec<Notice>
     for promotion in promotions {
         let last = promotion.ended.unwrap_or(now);
         if now.log.since(last.log) < RELEVANT {
-            found.extend(of_promotion(now, promotion));
+            let shares_page = shares_page(machine, promotion);
+            let own = of_promotion(now, promotion).into_iter();
+            found.extend(own.filter(|it| !(shares_page && it.key.event == Event::Asked)));
         }
     }
     if machine.has_cluster_version(4) {
@@ -54,7 +57,7 @@ pub(super) fn all(machine: &Machine, promotions: Vec<&Promotion>) -> Vec<Notice>
         let key = |event| NoticeKey { subject: name.0.clone(), event, at: since };
         let at = ago(now, now.log.since(since));
         let text = format!("{name} is cut off from the others since {}", at.wall);
-        let told = Notice::new(key(Event::Isolated), at, text);
+        let told = with_requests(machine, name, Notice::new(key(Event::Isolated), at, text));
         found.push(told.urgent(Reach::Ladder));
         if now.log.since(since) >= LONG_ISOLATED {
             let text = format!("{name} has been cut off for {}", now.log.since(since));
@@ -81,6 +84,25 @@ pub(super) fn all(machine: &Machine, promotions: Vec<&Promotion>) -> Vec<Notice>
         }
     }
     found
+}
+
+/// Adds the waiting failovers of a lost region to the notice about it.
+fn with_requests(machine: &Machine, region: &RegionName, notice: Notice) -> Notice {
+    let open = machine.open_promotions().filter(|it| it.from == *region);
+    let waiting: Vec<&Promotion> = open.filter(|it| shares_page(machine, it)).collect();
+    if waiting.is_empty() {
+        return notice;
+    }
+    let list = |item: fn(&Promotion) -> String| {
+        waiting.iter().map(|it| item(it)).collect::<Vec<_>>().join("; ")
+    };
+    let moves = list(|it| format!("{} {} → {}", it.id, it.scope, it.to));
+    Notice {
+        summary: format!("{}; its failover needs approval: {moves}", notice.summary),
+        loss: Some(list(|it| format!("{}: {}", it.scope, it.loss.describe(it.scope.tier)))),
+        command: Some(format!("cryptorun region failover {region}")),
+        ..notice
+    }
 }
 
 fn of_overdue(machine: &Machine, promotion: &Promotion) -> Option<Notice> {
@@ -110,7 +132,7 @@ fn of_glass(glass: &BrokenGlass) -> Notice {
     let id = glass.promotion;
     let key =
         NoticeKey { subject: Name::new(id.to_string()), event: Event::Alone, at: glass.at.log };
-    let text = format!("{id} was moved by {} alone: {}", glass.by, glass.reason);
+    let text = format!("{id} was a break-glass promotion by {}: {}", glass.by, glass.reason);
     let command = Some(format!("cryptorun replication review {id}"));
     Notice { command, ..Notice::new(key, glass.at, text).urgent(Reach::Everybody) }
 }

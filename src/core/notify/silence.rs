@@ -9,32 +9,32 @@ use crate::time::{Millis, Stamp};
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
-/// A plan for approvers who sleep; off unless configured.
+/// An optional policy that lowers the approvals needed when approvers do not respond.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct OnSilence {
-    /// So long after somebody was notified.
+    /// The delay after the first delivered notification.
     pub after: Millis,
-    /// For promotions of these kinds alone.
+    /// The kinds of promotion that it applies to.
     pub kinds: Vec<Kind>,
-    /// People that are enough then, one at least.
+    /// The number of approvals that then suffices; at least 1.
     pub people: u32,
-    /// Not beyond so many rows known to be missing; never where the loss is unknown. What a holder may
-    /// have written after its last report is known to nobody, and is not among them.
+    /// The largest known loss, in rows, for which it applies. It never applies to an unknown loss. Writes after the
+    /// holder's last report are not counted.
     pub max_loss_rows: u64,
 }
 
-/// How a promotion stands to the silence of its approvers.
+/// The effect of the `on_silence` policy on a waiting promotion.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Silence {
-    /// People that are enough once it has lasted.
+    /// The number of approvals that suffices after the delay.
     pub people: u32,
-    /// How long it must last.
+    /// The delay.
     pub after: Millis,
-    /// When it has lasted; none while nobody has been notified.
+    /// The end of the delay; absent until a notification is delivered.
     pub at: Option<Stamp>,
-    /// Rows that would be lost, and how many there may be, where those are more.
+    /// The rows that would be lost and the limit, if the limit is exceeded.
     pub too_much: Option<(Option<u64>, u64)>,
 }
 

@@ -7,12 +7,11 @@ use crate::restore::NodeAddress;
 use crate::time::Stamp;
 use serde::{Deserialize, Serialize};
 
-/// `GET /v1/cluster/backup`: one moment of the cluster. The audit before `audit` stands under
-/// `/v1/audit`.
+/// `GET /v1/cluster/backup`: a consistent snapshot. Audit entries before `audit` are under `/v1/audit`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Backup {
-    /// The shape of what follows.
+    /// The backup format version.
     pub format: u32,
     /// The cluster's name.
     pub cluster: String,
@@ -24,13 +23,13 @@ pub struct Backup {
     pub incarnation: u32,
     /// Last log entry in it.
     pub index: u64,
-    /// Last entry known to be committed: less than `index` only where one node was asked alone.
+    /// The last entry known to be committed. It is below `index` only in a backup of a single node.
     pub committed: u64,
     /// When it was taken, by the log.
     pub taken: Stamp,
-    /// What it begins with: cluster, clock, and the audit's head and marks, as stored and in base64.
+    /// The backup's header in base64: cluster, clock, and the audit's head and marks.
     pub begin: Vec<String>,
-    /// Its records, likewise.
+    /// The records in base64.
     pub records: Vec<String>,
     /// Where its audit begins: see `AuditPage`.
     pub start: Position,
@@ -38,18 +37,18 @@ pub struct Backup {
     pub audit: Vec<AuditEntry>,
 }
 
-/// `POST /v1/cluster/restore`: to a node with an empty disk, as are the others.
+/// `POST /v1/cluster/restore`. All nodes must have empty disks.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct RestoreRequest {
     /// Hash of the backup.
     pub backup: Hash,
-    /// How many nodes must answer with empty disks.
+    /// The number of nodes that must respond with empty disks.
     pub expect: u32,
-    /// What the backup begins with.
+    /// The backup's header in base64: cluster, clock, and the audit's head and marks.
     pub begin: Vec<String>,
-    /// Nodes that stand elsewhere than the backup has them.
+    /// Nodes whose addresses differ from those in the backup.
     #[serde(default)]
     pub seats: Vec<NodeAddress>,
 }
@@ -61,7 +60,7 @@ pub struct RestoreRequest {
 pub struct RestorePartRequest {
     /// Hash of the backup.
     pub backup: Hash,
-    /// Counted from zero.
+    /// The part number, starting at 0.
     pub part: u32,
     /// Audit entries, in order.
     #[serde(default)]
@@ -80,7 +79,7 @@ pub struct RestoreFinishRequest {
     pub backup: Hash,
     /// Parts that were sent.
     pub parts: u32,
-    /// Nodes that stand elsewhere than the backup has them.
+    /// Nodes whose addresses differ from those in the backup.
     #[serde(default)]
     pub seats: Vec<NodeAddress>,
 }

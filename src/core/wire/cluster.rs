@@ -11,9 +11,9 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct ClusterStatus {
-    /// How it was read.
+    /// Metadata of the read.
     pub at: ReadAt,
-    /// Its identity, once founded.
+    /// The cluster id, once initialized.
     pub id: Option<ClusterId>,
     /// `cluster_version`.
     pub version: u32,
@@ -43,7 +43,7 @@ pub struct Member {
     pub leader: bool,
     /// Highest index known to be on its disk, as the leader sees it.
     pub matched: Option<u64>,
-    /// How long ago it last answered the leader.
+    /// The time since its last response to the leader.
     pub answered: Option<Millis>,
 }
 
@@ -52,9 +52,9 @@ pub struct Member {
 #[serde(deny_unknown_fields)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct InitRequest {
-    /// How many nodes must answer with empty disks.
+    /// The number of nodes that must respond with empty disks.
     pub expect: u32,
-    /// What the cluster starts from.
+    /// The initial configuration.
     pub config: ClusterConfig,
 }
 
@@ -80,7 +80,7 @@ pub struct AddMemberRequest {
     pub raft: String,
     /// Its admin API.
     pub api: String,
-    /// The member whose place it takes, in one change.
+    /// The member that it replaces in the same change.
     #[serde(default)]
     pub replaces: Option<u64>,
 }
@@ -90,11 +90,11 @@ pub struct AddMemberRequest {
 #[serde(deny_unknown_fields)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct PreferenceRequest {
-    /// The first whose node is well leads, by name or alias; none is no preference.
+    /// Regions in order of preference, by name or alias. The first healthy one leads. Empty for no preference.
     pub regions: Vec<String>,
 }
 
-/// Which cluster versions a program takes part in.
+/// The cluster versions that a program supports.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Versions {
@@ -116,21 +116,21 @@ impl Default for Versions {
     }
 }
 
-/// `GET /v1/cluster/node`: what one node says of itself, with or without a quorum.
+/// `GET /v1/cluster/node`: one node's own status, with or without a quorum.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct NodeStatus {
-    /// Its number.
+    /// The node id.
     pub node: u64,
     /// Its region.
     pub region: RegionName,
     /// The version of its program.
     pub program: String,
-    /// Cluster versions it takes part in.
+    /// The cluster versions that it supports.
     pub versions: Versions,
     /// The id of its disk, in hex.
     pub disk: Option<String>,
-    /// The cluster it belongs to, once founded.
+    /// The cluster id, once initialized.
     pub cluster: Option<ClusterId>,
     /// Whether its disk holds no log.
     pub empty: bool,
@@ -148,7 +148,7 @@ pub struct NodeStatus {
     pub last_term: u64,
     /// For how long it has been without a quorum.
     pub quorum_lost: Option<Millis>,
-    /// Why its disk takes nothing more, while it does not.
+    /// The cause, while its disk refuses writes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub no_space: Option<String>,
     /// Its wall clock.
@@ -159,15 +159,15 @@ pub struct NodeStatus {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct NodeSeen {
-    /// Its number.
+    /// The node id.
     pub node: u64,
     /// Its region.
     pub region: RegionName,
-    /// What it says of itself; none where it did not answer.
+    /// The node's response; absent if it was unreachable.
     pub standing: Option<NodeStatus>,
-    /// Why it did not.
+    /// The cause, if it was unreachable.
     pub cause: Option<String>,
-    /// Whether its state at `compared` is that of the node asked; none where it cannot be told.
+    /// Whether its state at `compared` equals that of the responding node; absent if unknown.
     pub agrees: Option<bool>,
     /// The index at which states were compared.
     pub compared: Option<u64>,

@@ -1,42 +1,76 @@
 //! `GET /v1/cluster/credentials`: who presents and trusts what.
 
 use crate::region::RegionName;
-use crate::time::WallTime;
+use crate::time::{Millis, WallTime};
 use serde::{Deserialize, Serialize};
 
-/// `GET /v1/certs`: what one process presents and trusts, and who came to it with what.
+/// `GET /v1/certs`: the certificates that one process uses, trusts and has seen.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Credentials {
     /// Its SPIFFE id.
     pub process: String,
-    /// Its wall clock, by which it judges dates.
+    /// Its wall clock, against which it checks validity.
     pub wall: WallTime,
     /// Its own certificate.
     pub presents: CertificateSeen,
-    /// Whose signatures it believes.
+    /// The CAs that it trusts.
     pub trusts: Vec<TrustedAuthority>,
-    /// Certificates that it no longer believes, by authority.
+    /// Its revocation lists.
     pub revocations: Vec<RevocationList>,
-    /// Why what its files hold now is not in use.
+    /// Why the current files were not loaded.
     pub not_taken: Option<String>,
-    /// Peers it met since it started, with the certificate that each came with last.
+    /// The peers seen since start, each with its latest certificate.
     pub peers: Vec<Presented>,
+    /// The expiry of its certificate, CAs and revocation lists. An older program sends none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub expiries: Vec<Expiry>,
 }
 
-/// A certificate, in short.
+/// The validity of one certificate, CA or revocation list.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct Expiry {
+    /// `certificate`, `ca` or `crl`.
+    pub kind: String,
+    /// The time from which warnings are given.
+    pub renew_from: WallTime,
+    /// The time at which it expires.
+    pub until: WallTime,
+}
+
+impl Expiry {
+    /// Warnings begin 30 days before the end, or for a short lifetime when a third of it is left.
+    pub fn new(kind: &str, from: WallTime, until: WallTime) -> Self {
+        let notice = Millis(until.since(from).0 / 3).min(Millis::days(30));
+        Self { kind: kind.to_owned(), renew_from: until - notice, until }
+    }
+
+    /// Returns a phrase such as `CA expires at …`, if renewal is due.
+    pub fn warning(&self, now: WallTime) -> Option<String> {
+        let name = match self.kind.as_str() {
+            "ca" => "CA",
+            "crl" => "revocation list",
+            other => other,
+        };
+        let verb = if now < self.until { "expires" } else { "expired" };
+        (now >= self.renew_from).then(|| format!("{name} {verb} at {}", self.until))
+    }
+}
+
+/// A summary of a certificate.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct CertificateSeen {
     /// Its serial number in hex.
     pub serial: String,
-    /// The key that signed it: the first digits of that key's identifier.
+    /// The first digits of the signing key's identifier.
     pub authority: String,
-    /// When it ends.
+    /// The expiry.
     pub until: WallTime,
 }
 
-/// An authority whose signatures are believed.
+/// A trusted CA.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct TrustedAuthority {
@@ -44,15 +78,15 @@ pub struct TrustedAuthority {
     pub authority: String,
     /// Its common name.
     pub name: String,
-    /// When its certificate ends.
+    /// The expiry.
     pub until: WallTime,
 }
 
-/// A list of certificates that an authority took back.
+/// A certificate revocation list.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct RevocationList {
-    /// Whose.
+    /// The issuing CA.
     pub authority: String,
     /// When it was made.
     pub issued: WallTime,
@@ -62,7 +96,7 @@ pub struct RevocationList {
     pub revoked: u64,
 }
 
-/// What a peer came with.
+/// The certificate that a peer presented.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Presented {
@@ -70,7 +104,7 @@ pub struct Presented {
     pub id: String,
     /// Its certificate.
     pub certificate: CertificateSeen,
-    /// When it last connected, by the wall clock of whom it came to.
+    /// The time of its last connection, by the receiver's clock.
     pub at: WallTime,
 }
 
@@ -78,12 +112,12 @@ pub struct Presented {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct NodeCredentials {
-    /// Its number.
+    /// The node id.
     pub node: u64,
     /// Its region.
     pub region: RegionName,
-    /// What it says; none where it did not answer.
+    /// The node's response; absent if it was unreachable.
     pub credentials: Option<Credentials>,
-    /// Why it did not.
+    /// The cause, if it was unreachable.
     pub cause: Option<String>,
 }

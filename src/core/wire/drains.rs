@@ -9,9 +9,9 @@ use serde::{Deserialize, Serialize};
 #[serde(deny_unknown_fields)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct DrainRequest {
-    /// For how long at most; it is an ordinary region again afterwards.
+    /// The maximum duration.
     pub for_ms: u64,
-    /// Why.
+    /// The reason.
     #[serde(default)]
     pub reason: Option<String>,
 }
@@ -20,9 +20,9 @@ pub struct DrainRequest {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct DrainStatus {
-    /// Which.
+    /// The region.
     pub region: RegionName,
-    /// The drain that is on, or whose scopes are not back yet.
+    /// The active drain, or one whose scopes have not returned yet.
     pub drain: Option<Drain>,
     /// What the region holds now, and where each scope would go.
     pub moves: Vec<Move>,

@@ -8,8 +8,7 @@ use crate::time::{Millis, WallTime};
 use crate::traffic::Lead;
 use serde::{Deserialize, Serialize};
 
-/// What a webhook or a command is sent. The same `id` again is the same news: it was not known whether
-/// the first had been taken.
+/// The body sent to a webhook or command. A repeated `id` is a retry of the same notice.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct NoticeSent {
@@ -22,27 +21,26 @@ pub struct NoticeSent {
     /// What happened: `asked`, `approved`, `expiring`, `ended`, `isolated`, `still_isolated`,
     /// `long_pause`, `test`, `alone`, `leads`, `moving`.
     pub event: String,
-    /// To what: `P-3`, a region, a scope.
+    /// The subject: a promotion such as `P-3`, a region or a scope.
     pub subject: String,
     /// `warm/global`, where it is about one.
     pub scope: Option<String>,
-    /// When.
+    /// The time.
     pub at: WallTime,
-    /// Whether it asks for something.
+    /// Whether it needs action.
     pub urgent: bool,
-    /// One sentence; many receivers of chat messages show this one.
+    /// A one-sentence summary, which chat tools display.
     pub text: String,
     /// What may be lost.
     pub loss: Option<String>,
-    /// The line to type.
+    /// The command to run.
     pub command: Option<String>,
-    /// When it stands by itself no longer.
+    /// The time at which the notice expires.
     pub until: Option<WallTime>,
     /// Who writes the scope now: traffic drivers follow it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub leads: Option<Lead>,
-    /// What the audit came to when this was sent, signed: kept where the cluster cannot reach, it shows
-    /// later that nothing before it was touched.
+    /// A signed audit checkpoint. Stored outside the cluster, it proves later that earlier entries are unchanged.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub audit: Option<Signed>,
 }
@@ -73,19 +71,19 @@ impl NoticeSent {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct NotifyStatus {
-    /// How it was read.
+    /// Metadata of the read.
     pub at: ReadAt,
     /// The drivers.
     pub drivers: Vec<DriverStatus>,
-    /// Who is notified when.
+    /// The escalation levels. The first is notified immediately.
     pub ladder: Vec<EscalationLevel>,
-    /// Calls that nobody has taken yet.
+    /// Pending deliveries.
     pub due: Vec<CallDue>,
-    /// What was notified lately, the newest first.
+    /// Recent deliveries, newest first.
     pub receipts: Vec<Receipt>,
 }
 
-/// A driver and how it did.
+/// A driver and its latest result.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct DriverStatus {
@@ -93,25 +91,25 @@ pub struct DriverStatus {
     pub name: String,
     /// `webhook`, `alertmanager`, `command`.
     pub way: String,
-    /// Where to, without what may be a secret: a host, a program.
+    /// The host or program, without credentials.
     pub to: String,
-    /// Its last call, as far as that is remembered.
+    /// Its latest delivery, if still retained.
     pub last: Option<Receipt>,
 }
 
-/// A call that is due.
+/// A pending delivery.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct CallDue {
-    /// What is to be told.
+    /// The notice.
     pub notice: NoticeKey,
-    /// In a sentence.
+    /// A one-sentence summary.
     pub text: String,
-    /// Through which driver.
+    /// The driver.
     pub driver: String,
-    /// Since when it happened.
+    /// The time since the event.
     pub lasting: Millis,
-    /// Why nobody took it yet, once it was tried.
+    /// The cause of the last failure.
     pub failed: Option<String>,
 }
 
@@ -120,12 +118,12 @@ pub struct CallDue {
 #[serde(deny_unknown_fields)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct NotifyTestRequest {
-    /// Only this one.
+    /// Tests only this driver.
     #[serde(default)]
     pub driver: Option<String>,
 }
 
-/// How a try of one driver went.
+/// The result of testing one driver.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct DriverTried {
@@ -135,6 +133,6 @@ pub struct DriverTried {
     pub way: String,
     /// How long it took.
     pub took: Millis,
-    /// Why it was not taken.
+    /// The cause of the failure.
     pub failed: Option<String>,
 }

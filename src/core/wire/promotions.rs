@@ -19,26 +19,26 @@ pub struct PromotionRequest {
     /// Kind; chosen by the state of the scope when absent.
     #[serde(default)]
     pub kind: Option<Kind>,
-    /// Tier.
+    /// The tier.
     pub tier: Tier,
     /// Group; `global` when absent.
     #[serde(default = "super::global")]
     pub group: String,
-    /// The region that holds it now, where the requester wants that checked.
+    /// The expected current holder. The request is refused if it differs.
     #[serde(default)]
     pub from: Option<String>,
     /// The target, by name or alias.
     pub to: String,
-    /// Why.
+    /// The reason.
     #[serde(default)]
     pub reason: Option<String>,
-    /// Go only if the plan hashes to this, in full or its first digits.
+    /// Proceeds only if the plan has this hash or hash prefix.
     #[serde(default)]
     pub plan: Option<String>,
-    /// When, for a switchover that people agree to ahead of its time.
+    /// The time of a scheduled switchover.
     #[serde(default)]
     pub at: Option<WallTime>,
-    /// Look, change nothing. The default.
+    /// Evaluates the request without changing anything. This is the default.
     #[serde(default = "yes")]
     pub dry_run: bool,
 }
@@ -47,7 +47,7 @@ fn yes() -> bool {
     true
 }
 
-/// Answer to a dry run.
+/// The response to a dry run.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct DryRun {
@@ -63,29 +63,29 @@ pub struct DryRun {
     pub plan_hash: Hash,
     /// Why it would be refused, where it would.
     pub refusal: Option<String>,
-    /// People needed; a human requester is one of them.
+    /// The number of approvals needed. A user's own request counts as one.
     pub people_needed: u32,
     /// Expected length of the write pause.
     pub write_pause: Millis,
 }
 
-/// A promotion with what is true of it now.
+/// A promotion with its current evaluation.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct PromotionStatus {
     /// The record.
     pub promotion: Promotion,
-    /// People still missing.
+    /// The number of approvals still needed.
     pub people_missing: u32,
-    /// The line that approves it.
+    /// The command that approves it.
     pub approve_with: Option<String>,
-    /// What deciding says of it now, while it is open.
+    /// The current decision, while it is open.
     pub decision: Option<Decision>,
-    /// What changed of what approvals bind, while it waits.
+    /// The approved facts that have changed, while it waits.
     pub differences: Vec<Difference>,
-    /// What the silence of approvers does to it, where the policy says so.
+    /// The effect of the `on_silence` policy on a waiting promotion.
     pub silence: Option<Silence>,
-    /// Who was notified for it, as far as that is remembered, the first first.
+    /// The retained notifications for it, oldest first.
     pub rung: Vec<Receipt>,
 }
 
@@ -94,7 +94,7 @@ pub struct PromotionStatus {
 #[serde(deny_unknown_fields)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct WordRequest {
-    /// Why.
+    /// The reason.
     #[serde(default)]
     pub reason: Option<String>,
 }
@@ -103,17 +103,17 @@ pub struct WordRequest {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Explanation {
-    /// How it was read.
+    /// Metadata of the read.
     pub at: ReadAt,
     /// What would be decided.
     pub decision: Decision,
     /// The promotion that waits for this, if one does.
     pub waiting: Option<PromotionId>,
-    /// What to type, when a verb is open.
+    /// The command to run, if a promotion is possible.
     pub command: Option<String>,
-    /// When the next verb opens, when none is.
+    /// The time until a promotion becomes possible.
     pub opens_in: Option<Millis>,
-    /// What the silence of approvers does to the promotion that waits, where the policy says so.
+    /// The effect of the `on_silence` policy on a waiting promotion.
     pub silence: Option<Silence>,
 }
 
@@ -122,13 +122,13 @@ pub struct Explanation {
 #[serde(deny_unknown_fields)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct PauseRequest {
-    /// Tier.
+    /// The tier.
     pub tier: Tier,
-    /// Group.
+    /// The group.
     #[serde(default = "super::global")]
     pub group: String,
-    /// Why.
+    /// The reason.
     pub reason: String,
-    /// For how long.
+    /// The duration in milliseconds.
     pub for_ms: u64,
 }

@@ -4,18 +4,18 @@ use crate::position::Hash;
 use crate::scope::Tier;
 use serde::{Deserialize, Serialize};
 
-/// `POST /v1/reconciliations`: takes back in what was cut off.
+/// `POST /v1/reconciliations`: merges a scope's forks.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct ReconcileRequest {
-    /// Tier.
+    /// The tier.
     pub tier: Tier,
-    /// Group.
+    /// The group.
     #[serde(default = "super::global")]
     pub group: String,
-    /// The forks that were looked at: `digest` of the worker's plan.
+    /// The `digest` of the worker's merge plan.
     pub forks: Hash,
-    /// Why.
+    /// The reason.
     pub reason: String,
 }

@@ -9,9 +9,9 @@ use serde::{Deserialize, Serialize};
 #[serde(deny_unknown_fields)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct RuleRequest {
-    /// What shall change.
+    /// The requested change.
     pub change: RuleAsked,
-    /// Why.
+    /// The reason.
     pub reason: Option<String>,
 }
 
@@ -22,28 +22,30 @@ pub struct RuleRequest {
 pub enum RuleAsked {
     /// Finish an upgrade to the version that follows.
     ClusterVersion {
-        /// As it shall be.
+        /// The new value.
         to: u32,
     },
-    /// Ask again for a restored cluster to grant: an earlier request was denied or withdrawn.
+    /// Requests approval of a restore again, after an earlier request was denied or cancelled.
     Restore,
-    /// Change the configuration: people, policies, bounds, whom to notify.
+    /// Take over the data that workers have from an earlier cluster.
+    Adopt,
+    /// Changes the configuration.
     Configuration {
-        /// What turns `GET /v1/config` into what it shall be.
+        /// The edits to the configuration that `GET /v1/config` returns.
         edits: Vec<Edit>,
     },
 }
 
-/// A rule change as people see it.
+/// A rule change with its current status.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct RuleStatus {
-    /// The change.
+    /// The requested change.
     pub rule: RuleChange,
-    /// In a sentence.
+    /// A one-sentence summary.
     pub what: String,
-    /// People still missing.
+    /// The number of approvals still needed.
     pub people_missing: u32,
-    /// Whether the caller's word would count.
+    /// Whether the caller can approve it.
     pub can_approve: bool,
 }

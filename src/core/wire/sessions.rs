@@ -1,6 +1,7 @@
 //! What workers send and are answered.
 
 use crate::command::Renewed;
+use crate::config::market::Assignment;
 use crate::config::{ClusterId, Limits};
 use crate::directive::Directive;
 use crate::people::PeopleTable;
@@ -18,13 +19,13 @@ use serde::{Deserialize, Serialize};
 #[serde(deny_unknown_fields)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct OpenSessionRequest {
-    /// Drawn at start, 16 hex digits; the worker's id and region come from its certificate.
+    /// A random id of this process start, 16 hex digits. The worker's id and region come from its certificate.
     pub boot: String,
-    /// Where others reach it.
+    /// The worker's addresses.
     pub addresses: WorkerAddresses,
 }
 
-/// Answer to `POST /v1/sessions`.
+/// The response to `POST /v1/sessions`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct SessionOpened {
@@ -34,11 +35,14 @@ pub struct SessionOpened {
     pub timing: Timing,
     /// Policy bounds in force.
     pub limits: Limits,
-    /// What to be.
+    /// The desired state.
     pub directives: Vec<Directive>,
-    /// Who may read at a worker; none from a node that does not say so.
+    /// Users and roles. An older node sends none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub people: Option<PeopleTable>,
+    /// The scopes and symbols of the worker's region. Sent together with `people`, from cluster version 4 on.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub assignment: Option<Assignment>,
 }
 
 /// `POST /v1/sessions/{id}/renew`.
@@ -50,11 +54,11 @@ pub struct RenewRequest {
     pub cluster: ClusterId,
     /// The last renewal's number plus one; a retry keeps it.
     pub seq: u64,
-    /// What the worker did and sees.
+    /// The worker's status.
     pub report: WorkerReport,
 }
 
-/// Answer to a renewal.
+/// The response to a renewal.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct RenewAnswer {
@@ -64,14 +68,17 @@ pub struct RenewAnswer {
     pub wall: WallTime,
     /// Which leases were extended.
     pub renewed: Renewed,
-    /// The log index that `directives` are of; none from a node that does not say so.
+    /// The log index of `directives`. An older node sends none.
     #[serde(default)]
     pub directed: Option<u64>,
-    /// What to be. Empty when nothing has changed since the index that the worker named.
+    /// The desired states. Empty if unchanged since the index that the worker sent.
     pub directives: Vec<Directive>,
-    /// Who may read at a worker, where that is newer than the version that the worker named.
+    /// Users and roles, if newer than the version that the worker sent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub people: Option<PeopleTable>,
+    /// The scopes and symbols of the worker's region. Sent together with `people`, from cluster version 4 on.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub assignment: Option<Assignment>,
 }
 
 /// `POST /v1/sessions/{id}/release`.

@@ -10,38 +10,38 @@ use crate::time::{Millis, WallTime};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// `POST /v1/simulations`: recorded reports through the deciding code.
+/// `POST /v1/simulations`: replays recorded reports through the decision logic.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct SimulationRequest {
-    /// Tier.
+    /// The tier.
     pub tier: Tier,
-    /// Group.
+    /// The group.
     #[serde(default = "super::global")]
     pub group: String,
     /// The region that would lose the scope, by name or alias.
     pub from: String,
     /// The region that would get it.
     pub to: String,
-    /// From this moment.
+    /// The start of the window.
     pub start: WallTime,
-    /// To this one.
+    /// The end of the window.
     pub end: WallTime,
     /// Compared with this configuration: its limits, and its policy for the scope.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub policy: Option<Box<ClusterConfig>>,
 }
 
-/// `GET /v1/incident`: what it takes to replay a stretch of time elsewhere.
+/// `GET /v1/incident`: the recorded reports of a time window, for replay elsewhere.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Incident {
-    /// From this moment.
+    /// The start of the window.
     pub start: WallTime,
-    /// To this one.
+    /// The end of the window.
     pub end: WallTime,
-    /// Lines of recorded history, by the day whose file they belong into: `2026-01-02`.
+    /// The recorded lines by day, such as `2026-01-02`.
     pub days: BTreeMap<String, Vec<String>>,
 }
 
@@ -51,57 +51,57 @@ pub struct Incident {
 pub struct Simulation {
     /// The scope.
     pub scope: ScopeId,
-    /// From.
+    /// The source region.
     pub from: RegionName,
-    /// To.
+    /// The target region.
     pub to: RegionName,
     /// Reports replayed.
     pub reports: u64,
-    /// First and last of them.
+    /// The times of the first and last report.
     pub covered: Option<(WallTime, WallTime)>,
     /// Each change of decision.
     pub moments: Vec<SimulatedMoment>,
     /// Hash over all decisions, equal on every node for the same reports.
     pub decisions: Hash,
-    /// What regions saw while no quorum took their reports: told later, and decided by never.
+    /// Reports that regions recorded without a quorum. They never influenced a decision.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub late: Vec<LateReports>,
-    /// What the controller would have asked people for, or done, wherever to.
+    /// The promotions that the controller would have requested or executed, to any region.
     #[serde(default)]
     pub asks: Vec<SimulatedAsk>,
-    /// The same by the configuration that was compared.
+    /// The same under the compared configuration.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub by_policy: Option<Vec<SimulatedAsk>>,
 }
 
-/// A move that the controller would have asked for, while its cause lasted.
+/// A promotion that the controller would have requested.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct SimulatedAsk {
-    /// From when.
+    /// The start of its cause.
     pub at: WallTime,
-    /// Until its cause was over, or the window.
+    /// The end of its cause or of the window.
     pub until: WallTime,
-    /// Kind.
+    /// The kind of promotion.
     pub kind: Kind,
-    /// Where to.
+    /// The target region.
     pub to: RegionName,
-    /// Whether it would have gone on by itself, nobody being asked (mode `auto`).
+    /// Whether it would have run without approval (mode `auto`).
     pub alone: bool,
-    /// By what.
+    /// The cause.
     pub reason: String,
-    /// What it would have cost.
+    /// The possible loss.
     pub loss: Loss,
-    /// How it truly went on.
+    /// What actually happened afterwards.
     pub then: Afterwards,
 }
 
-/// How it went on after the controller would have asked.
+/// What actually happened afterwards.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub enum Afterwards {
-    /// The holder was back, and the scope stayed: nobody needed to be asked.
+    /// The holder recovered and kept the scope.
     CameBack,
     /// A promotion moved the scope.
     Moved,
@@ -116,15 +116,15 @@ impl SimulatedAsk {
     }
 }
 
-/// Reports of a region that no quorum took.
+/// Reports that a region recorded without a quorum.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct LateReports {
-    /// Whose.
+    /// The region.
     pub region: RegionName,
-    /// How many.
+    /// The number of reports.
     pub reports: u64,
-    /// First and last of them, by its wall clock.
+    /// The times of the first and last report, by the region's clock.
     pub span: (WallTime, WallTime),
     /// Regions that it did not reach by its control path, and for how long at most.
     pub unreached: BTreeMap<RegionName, Millis>,
@@ -134,7 +134,7 @@ pub struct LateReports {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct SimulatedMoment {
-    /// When.
+    /// The time.
     pub at: WallTime,
     /// What would have been decided.
     pub decision: Decision,
@@ -142,30 +142,30 @@ pub struct SimulatedMoment {
     pub opened: Option<PromotionId>,
 }
 
-/// `GET /v1/refusals`: why a scope that was not well did not move.
+/// `GET /v1/refusals`: why an unhealthy scope did not move.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Refusals {
     /// The scope.
     pub scope: ScopeId,
-    /// First and last state of the window that this node recorded; none when there was none.
+    /// The first and last recorded state in the window; absent if there is none.
     pub covered: Option<(WallTime, WallTime)>,
-    /// By their beginning.
+    /// The refusals, by start time.
     pub refusals: Vec<RefusedSpan>,
-    /// How many more there were before the first of them.
+    /// The number of earlier refusals that are omitted.
     pub left_out: u64,
 }
 
-/// One answer for one region, for as long as it lasted.
+/// A period with the same decision for one region.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct RefusedSpan {
-    /// The first state that was answered so.
+    /// The start of the period.
     pub since: WallTime,
-    /// The first that was not, or the last there was.
+    /// The end of the period.
     pub until: WallTime,
     /// What was wrong with the scope then.
     pub because: String,
-    /// The answer as it was last.
+    /// The last decision of the period.
     pub decision: Decision,
 }

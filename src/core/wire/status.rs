@@ -19,41 +19,44 @@ use std::collections::BTreeMap;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Status {
-    /// How it was read.
+    /// Metadata of the read.
     pub at: ReadAt,
-    /// What is wrong, and what *you* must do; empty when all is within target.
+    /// The current problems; empty if all is within target.
     pub diagnoses: Vec<Diagnosis>,
-    /// Each line of "YOU".
+    /// The actions that the caller should take.
     pub todo: Vec<String>,
     /// The scopes.
     pub scopes: Vec<ScopeStatus>,
     /// Promotions that are open.
     pub open: Vec<PromotionId>,
+    /// Certificates, CAs and revocation lists that are due for renewal. They are also in `todo`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub expiring: Vec<String>,
 }
 
-/// One line of the table that tells the truth.
+/// The status of one scope.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct ScopeStatus {
     /// Its name.
     pub scope: ScopeId,
-    /// How much the controller may do.
+    /// What the controller may do without approval.
     pub mode: Mode,
-    /// Where it is in its life.
+    /// The phase of a scope.
     pub phase: Phase,
     /// The region that holds the lease, if one is live.
     pub holder: Option<RegionName>,
     /// The region assigned.
     pub assigned: RegionName,
-    /// Token of the epoch that is on, or was last.
+    /// The token of the current or last epoch.
     pub token: Token,
     /// Time left on the lease, by LogTime.
     pub lease: Option<Millis>,
-    /// Maintenance.
+    /// The maintenance pause, if any.
     pub pause: Option<Pause>,
     /// Each sink.
     pub regions: BTreeMap<RegionName, SinkStatus>,
-    /// Where it could go, and why not.
+    /// The regions that it could move to.
     pub next: Vec<Candidate>,
     /// The promotion that is moving it.
     pub moving: Option<PromotionId>,
@@ -69,7 +72,7 @@ pub struct ScopeStatus {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct SinkStatus {
-    /// What its worker is for the scope.
+    /// The worker's role in the scope.
     pub role: Role,
     /// The end of its chain.
     pub end: Position,
@@ -77,11 +80,11 @@ pub struct SinkStatus {
     pub age: Option<Millis>,
     /// How much of what the primary had is missing.
     pub behind: Option<Loss>,
-    /// Against the target.
+    /// The state against the target.
     pub level: Level,
     /// How old the report is.
     pub reported: Option<Millis>,
-    /// Writes its sink has turned away.
+    /// The number of writes that its sink rejected.
     pub fenced: u64,
     /// Symbols of the scope for which no trades arrive there.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -97,11 +100,11 @@ pub struct SinkStatus {
 pub struct Candidate {
     /// The region.
     pub region: RegionName,
-    /// Whether a request for it would go, people aside.
+    /// Whether a promotion would be allowed, given approvals.
     pub ready: bool,
-    /// Why not.
+    /// The reason if it is not ready.
     pub why: Option<String>,
-    /// Age of the oldest fact that says so.
+    /// The age of the oldest evidence.
     pub proof_age: Option<Millis>,
 }
 
@@ -125,7 +128,7 @@ pub struct RegionStatus {
     pub region: RegionName,
     /// Other names for it.
     pub aliases: Vec<String>,
-    /// How it stands toward its peers.
+    /// A region's connectivity.
     pub link: Link,
     /// Health in permille, the least of its inputs.
     pub health: u32,
@@ -145,7 +148,7 @@ pub struct SessionStatus {
     pub session: SessionKey,
     /// Its region.
     pub region: RegionName,
-    /// Where it can be reached.
+    /// The worker's addresses.
     pub addresses: WorkerAddresses,
     /// Its last committed renewal.
     pub renew_seq: u64,
@@ -166,13 +169,13 @@ pub struct SessionStatus {
 pub struct LeaseState {
     /// The scope.
     pub scope: ScopeId,
-    /// Where it is in its life.
+    /// The phase of a scope.
     pub phase: Phase,
     /// The region that holds a live lease.
     pub holder: Option<RegionName>,
-    /// The session that does.
+    /// The holder's session.
     pub session: Option<SessionKey>,
-    /// Token of the epoch that is on, or was last.
+    /// The token of the current or last epoch.
     pub token: Token,
     /// The region assigned.
     pub assigned: RegionName,
@@ -182,7 +185,7 @@ pub struct LeaseState {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct LeaseEvent {
-    /// Log index: `?watch_from=` goes on after it.
+    /// The log index. `?watch_from=` resumes after it.
     pub index: u64,
     /// All leases in `state`, one in `change`, none in `progress`.
     pub leases: Vec<LeaseState>,
@@ -194,7 +197,7 @@ pub struct LeaseEvent {
 pub struct PartitionState {
     /// Whether this region has no quorum.
     pub partition_mode: bool,
-    /// For how long.
+    /// The duration.
     pub since: Option<Millis>,
     /// The region.
     pub region: RegionName,

@@ -11,7 +11,7 @@ use crate::token::Token;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// `GET /v1/journal`: what a sink accepted and turned away.
+/// `GET /v1/journal`: the writes that a sink accepted and rejected.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Journal {
@@ -25,13 +25,13 @@ pub struct Journal {
     pub forks: Vec<Fork>,
 }
 
-/// A run of writes with one fate.
+/// Consecutive writes with the same result.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct JournalRange {
     /// The token they carried.
     pub token: Token,
-    /// What became of them.
+    /// The result of the writes.
     pub fate: Fate,
     /// First record.
     pub from_seq: u64,
@@ -43,13 +43,13 @@ pub struct JournalRange {
     pub first: WallTime,
     /// Wall clock of the last.
     pub last: WallTime,
-    /// CLOCK_BOOTTIME of the first, in nanoseconds: exact between processes of one machine.
+    /// CLOCK_BOOTTIME of the first write in nanoseconds, comparable between processes of one host.
     pub first_boot_ns: u64,
     /// CLOCK_BOOTTIME of the last.
     pub last_boot_ns: u64,
 }
 
-/// What became of writes.
+/// The result of the writes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
@@ -58,7 +58,7 @@ pub enum Fate {
     Visible,
     /// Applied from another sink.
     Replicated,
-    /// Turned away by a higher token.
+    /// Rejected because of a higher token.
     Fenced,
     /// On the holder's disk and never visible: cut into a fork.
     Forked,
@@ -68,9 +68,9 @@ pub enum Fate {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct CandleRow {
-    /// Venue.
+    /// The venue.
     pub venue: String,
-    /// Symbol.
+    /// The symbol.
     pub symbol: String,
     /// Start of the minute.
     pub open_time: WallTime,
@@ -99,7 +99,7 @@ pub struct CandleRow {
     pub clock: Option<String>,
 }
 
-/// `GET /v1/warm/cache` of a worker: questions about candles in the last five minutes.
+/// `GET /v1/warm/cache` of a worker: candle reads in the last five minutes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct WarmCache {
@@ -107,9 +107,9 @@ pub struct WarmCache {
     pub scope: ScopeId,
     /// The region that answers.
     pub region: RegionName,
-    /// All of them.
+    /// All reads.
     pub reads: u64,
-    /// Those that were answered from memory.
+    /// Reads served from memory.
     pub hits: u64,
 }
 
@@ -119,49 +119,49 @@ pub struct WarmCache {
 pub struct WarmDigest {
     /// The scope.
     pub scope: ScopeId,
-    /// Whose copy.
+    /// The region of the copy.
     pub region: RegionName,
-    /// Where it stands.
+    /// The position of the copy.
     pub position: Position,
     /// One hash over all rows.
     pub digest: Hash,
-    /// How many.
+    /// The number of rows.
     pub rows: u64,
 }
 
-/// `GET /v1/warm/reconciliation` of a worker: what taking forks back in would change. Nothing is.
+/// `GET /v1/warm/reconciliation` of a worker: a dry run of merging forks.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct ReconciliationPlan {
     /// The scope.
     pub scope: ScopeId,
-    /// Whose copy the forks are compared with.
+    /// The region of the copy.
     pub region: RegionName,
-    /// Where that stands.
+    /// The position of the copy.
     pub position: Position,
     /// The forks.
     pub forks: Vec<ForkStatus>,
-    /// What names them: whoever has them taken in says so for these.
+    /// The digest that identifies these forks in a merge request.
     pub digest: Hash,
     /// What would become of their rows.
     pub fates: Fates,
     /// Trades that are missing.
     pub trades: u64,
-    /// Rows that would change, and rows that contradict what leads, at most 1000.
+    /// Up to 1000 rows that would change or that contradict the current data.
     pub rows: Vec<ReconciledRow>,
-    /// Regions that did not answer: what they keep is not in this.
+    /// Unreachable regions, whose forks are not included.
     pub unheard: Vec<RegionName>,
 }
 
-/// One minute of one symbol that a fork says more or something else about.
+/// A candle that differs between a fork and the current data.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct ReconciledRow {
-    /// As it leads now.
+    /// The current row.
     pub leads: Option<CandleRow>,
-    /// As it would; none where it stays.
+    /// The merged row; absent if unchanged.
     pub becomes: Option<CandleRow>,
-    /// What contradicts it, and is left to people.
+    /// The contradicting rows, kept for review.
     pub quarantined: Vec<CandleRow>,
 }
 
@@ -169,8 +169,8 @@ pub struct ReconciledRow {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Candles {
-    /// `primary` only under a live lease, else `replica` or `degraded`; `fork` where the region is cut off and
-    /// goes on for its own readers, who then get rows that no other region has.
+    /// `primary` under a live lease, otherwise `replica` or `degraded`. `fork` if the region is cut off and serves
+    /// rows that no other region has.
     pub authority: String,
     /// Token of the epoch the data was written under.
     pub token: Token,
@@ -178,7 +178,7 @@ pub struct Candles {
     pub position: Position,
     /// Age of the newest record.
     pub staleness: Millis,
-    /// Everything at or below it has arrived.
+    /// All trades up to this time have arrived.
     pub watermark: WallTime,
     /// The rows.
     pub rows: Vec<CandleRow>,
@@ -187,25 +187,25 @@ pub struct Candles {
     pub withheld: Vec<WallTime>,
 }
 
-/// `GET /v1/hot/trades`: a source as one region has it; `GET /v1/hot/streams`: all of them, without rows.
+/// `GET /v1/hot/trades`: one source in one region. `GET /v1/hot/streams` lists all sources without rows.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct HotStream {
     /// The region that answers.
     pub region: RegionName,
-    /// Venue.
+    /// The venue.
     pub venue: String,
-    /// Symbol.
+    /// The symbol.
     pub symbol: String,
-    /// The venue's highest id there.
+    /// The highest trade id received.
     pub last: Option<u64>,
-    /// Everything at or below it has arrived.
+    /// All trades up to this time have arrived.
     pub watermark: WallTime,
-    /// How long ago that was.
+    /// The age of the watermark.
     pub staleness: Millis,
-    /// The longest of the last minute from another region's first word of a trade until it was here.
+    /// The longest delay in the last minute between another region's announcement of a trade and its arrival here.
     pub lag: Millis,
-    /// Trades at hand.
+    /// The number of trades in memory.
     pub trades: u64,
     /// Ids below the last that have not arrived.
     pub missing: Vec<IdSpan>,
@@ -230,7 +230,7 @@ pub struct IdSpan {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct HotTrade {
-    /// The venue's number.
+    /// The venue's trade id.
     pub id: u64,
     /// The venue's time.
     pub at: WallTime,
@@ -240,34 +240,33 @@ pub struct HotTrade {
     pub quantity: String,
     /// The side that took liquidity: `buy` or `sell`.
     pub taker: String,
-    /// How it came here: `feed`, `history` of the venue, the region that had it, or `log`, which is from
-    /// before the worker started.
+    /// The origin: `feed`, `history` (the venue's REST API), another region's name, or `log` (stored before the
+    /// worker started).
     pub via: String,
 }
 
-/// `GET /v1/hot/quotes`: what a source is bid and asked now, as one region has it. Of the venues that have a pair the
-/// one to go by comes first.
+/// `GET /v1/hot/quotes`: the best bid and ask of a source in one region. The preferred venue of a pair comes first.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct HotQuote {
     /// The region that answers.
     pub region: RegionName,
-    /// Where it trades.
+    /// The venue.
     pub venue: String,
     /// The pair.
     pub symbol: String,
-    /// None where there was no verified book yet.
+    /// Absent until a book has been verified.
     pub best: Option<BestPrices>,
-    /// Whether these may not be the prices now.
+    /// Whether the prices may be out of date.
     #[serde(default)]
     pub stale: bool,
-    /// Why not.
+    /// The reason why they are stale.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub why: Option<String>,
-    /// For how long of the last five minutes the region had no book of it to trust.
+    /// The time within the last five minutes without a verified book.
     #[serde(default)]
     pub doubted: Millis,
-    /// What the venue says takes so long to come there. None where the region does not hear it.
+    /// The delay from the venue to the region; absent without a feed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub delay: Option<Millis>,
     /// That region's clock is more than a second off, so times and delays are not to be relied on.
@@ -279,13 +278,13 @@ pub struct HotQuote {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct BestPrices {
-    /// The highest price that somebody pays.
+    /// The best bid.
     pub bid: String,
-    /// How much of it.
+    /// The quantity at the best bid.
     pub bid_quantity: String,
-    /// The lowest price that somebody takes.
+    /// The best ask.
     pub ask: String,
-    /// How much of it.
+    /// The quantity at the best ask.
     pub ask_quantity: String,
     /// When the book last changed, by the venue's time.
     pub at: Option<WallTime>,
@@ -293,7 +292,7 @@ pub struct BestPrices {
     pub via: String,
 }
 
-/// `GET /v1/hot/pairs`: what a venue lists to be traded now, beside what the region follows of it.
+/// `GET /v1/hot/pairs`: the pairs that a venue lists, and those that the region ingests.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct HotPairs {
@@ -301,11 +300,11 @@ pub struct HotPairs {
     pub region: RegionName,
     /// The venue.
     pub venue: String,
-    /// By name.
+    /// The listed pairs, by name.
     pub pairs: Vec<String>,
-    /// Those that the region follows.
+    /// The pairs that the region ingests.
     pub followed: Vec<String>,
-    /// Why nothing is known of it.
+    /// The cause, if the list is unavailable.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub why: Option<String>,
 }
@@ -316,50 +315,50 @@ pub struct HotPairs {
 pub struct HotTraffic {
     /// The region that answers.
     pub region: RegionName,
-    /// Events that its log took in.
+    /// The bytes stored in its event log.
     pub stored: u64,
-    /// What it sent about trades and quotes, by region.
+    /// The bytes of trades and quotes sent, by region.
     pub sent: BTreeMap<RegionName, u64>,
 }
 
-/// `GET /v1/hot/reconciliation`: how this region's trades were compared with others' last, or are being compared.
-/// `POST` begins where nothing is under way, and answers the same.
+/// `GET /v1/hot/reconciliation`: the current or last anti-entropy run. `POST` starts a run if none is active and
+/// returns the same.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct HotReconciliation {
     /// The region that answers.
     pub region: RegionName,
-    /// None before the first.
+    /// The start; absent before the first run.
     pub began: Option<WallTime>,
-    /// None while it is under way.
+    /// The end; absent while it runs.
     pub ended: Option<WallTime>,
-    /// In the order in which it went.
+    /// The comparisons, in order.
     pub with: Vec<HotComparison>,
 }
 
-/// One region's trades with another's.
+/// A comparison of trades with one other region.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct HotComparison {
     /// The other region.
     pub region: RegionName,
-    /// Trades that were looked at here.
+    /// The number of local trades compared.
     pub compared: u64,
     /// Trades that were missing here, and came from there.
     pub received: u64,
     /// Trades that were missing there, and went there.
     pub sent: u64,
-    /// What all of that took on the way.
+    /// The bytes transferred.
     pub bytes: u64,
-    /// Trades that were not the same, and which one counts.
+    /// Trades that differed, and the version that was kept.
     pub conflicts: Vec<String>,
-    /// Why it did not come to its end.
+    /// The cause, if the comparison failed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub failed: Option<String>,
 }
 
-/// `GET /v1/cold/tables`: a table as one region has it. `POST /v1/cold/backfill` and `/v1/cold/verify` answer
-/// the same after they have looked for every file, or read each.
+/// `GET /v1/cold/tables`: a table in one region. `POST /v1/cold/backfill` and `/v1/cold/verify` return the same
+/// after fetching or reading every file.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct ColdTable {
@@ -369,11 +368,11 @@ pub struct ColdTable {
     pub region: RegionName,
     /// Its name.
     pub table: String,
-    /// What readers open: a folder on that worker's disk, or in a bucket.
+    /// The location that readers open: a directory on the worker or a bucket URL.
     pub folder: String,
-    /// Versions that readers see. The last one's number is one less.
+    /// The number of visible versions. Versions are numbered from 0.
     pub versions: u64,
-    /// Hash of the table's log: where two regions have the same, they have the same history.
+    /// The hash of the table's log. Equal hashes mean equal history.
     pub head: Hash,
     /// When the last version was made.
     pub at: WallTime,
@@ -381,50 +380,50 @@ pub struct ColdTable {
     pub files: u64,
     /// Rows in them.
     pub rows: u64,
-    /// Their length together.
+    /// The total size of the files.
     pub bytes: u64,
-    /// Files of an earlier version that are gone since: merged ones have their rows.
+    /// Files of earlier versions that were deleted after compaction.
     #[serde(default)]
     pub cleaned: u64,
-    /// The day to go on with (`table` and `from`), where this is about a part of the files.
+    /// For a partial result: the day to continue from, with `table` and `from`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub next: Option<String>,
-    /// Files that came from other regions when all were last looked for.
+    /// Files fetched from other regions in the last backfill.
     pub fetched: u64,
-    /// Files on their way here from other regions right now.
+    /// Files that are being copied from other regions.
     #[serde(default)]
     pub copying: u64,
-    /// What is left of them.
+    /// The bytes left to copy.
     #[serde(default)]
     pub copying_bytes: u64,
-    /// Files that nobody gave.
+    /// Files that no region could supply.
     pub missing: u64,
     /// Files that were recently found damaged or gone, whether or not they have been repaired since.
     #[serde(default)]
     pub damaged: u64,
-    /// The first of them.
+    /// The names of the first affected files.
     pub named: Vec<String>,
     /// The first version that does not follow from the one before it.
     pub breaks_at: Option<u64>,
 }
 
-/// `POST /v1/cold/import`: what became of the rows of one source; in a dry run what would.
+/// `POST /v1/cold/import`: the result, or dry-run result, for one source.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct ImportedRows {
     /// Venue and pair, as `kraken:BTC/USD`.
     pub source: String,
-    /// Written.
+    /// Rows written.
     pub new: u64,
-    /// In the table already.
+    /// Rows that were already in the table.
     pub known: u64,
-    /// Left out, because the table has trades of their time that are told apart in another way.
+    /// Rows skipped because the table has trades from that time with another kind of id.
     pub overlapping: u64,
     /// The time of the first of those.
     pub overlapping_from: Option<WallTime>,
 }
 
-/// `POST /v1/cold/lost`: a file that the next version of its table leaves out, because nobody has it.
+/// `POST /v1/cold/lost`: a file that is removed from its table because no region has it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct LostFile {

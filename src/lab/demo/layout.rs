@@ -335,7 +335,7 @@ fn empty_folder(path: &Path) -> Result<PathBuf, DemoError> {
 /// A throw-away authority and a certificate for everyone.
 fn certify(folder: &Path, sites: &[Site]) -> Result<usize, DemoError> {
     let pki = folder.join("pki");
-    let broken = |e| DemoError::cannot("the demo's certificates cannot be made", e);
+    let broken = |e| DemoError::cannot("cannot create the demo's certificates", e);
     let authority = Authority::new(TRUST_DOMAIN, CLUSTER).map_err(broken)?;
     authority.write(&pki.join("authority")).map_err(broken)?;
     let mut issued = 0;

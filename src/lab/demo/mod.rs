@@ -76,13 +76,13 @@ impl DemoError {
 
 impl From<SupervisorError> for DemoError {
     fn from(error: SupervisorError) -> Self {
-        Self::cannot("a process of the demo cannot be run", error)
+        Self::cannot("cannot run a process of the demo", error)
     }
 }
 
 impl From<WanError> for DemoError {
     fn from(error: WanError) -> Self {
-        Self::cannot("the links between regions cannot be made", error)
+        Self::cannot("cannot create the links between regions", error)
     }
 }
 

@@ -342,7 +342,7 @@ impl Story<'_> {
     }
 
     async fn all_level(&self, stage: &'static str, within: Millis) -> Result<Status, DemoError> {
-        self.until(stage, "every sink level", within, async |ana| {
+        self.until(stage, "every sink to catch up", within, async |ana| {
             let status = ana.status().await?;
             if is_in_sync(&status) { Ok(Some(status)) } else { Err(diagnostics(&status)) }
         })
@@ -429,7 +429,7 @@ impl Story<'_> {
         const STAGE: &str = "region lost";
         let lost = SystemClock.boot();
         self.lab.supervisor.freeze("us-west-2")?;
-        self.teller.waiting("us-west-2 frozen; its loss must last before anybody may act");
+        self.teller.waiting("us-west-2 frozen; waiting for the detection time");
         let detection = Millis(self.options.detection().0 + 60_000);
         let asked = self
             .until(STAGE, "a request of the controller", detection, async |ana| {
@@ -451,7 +451,7 @@ impl Story<'_> {
                 let all = ana.promotions().await?;
                 let asked = all.into_iter().find(|p| p.promotion.id == promotion.id);
                 let taken = asked.and_then(|p| p.rung.into_iter().find(|r| r.failed.is_none()));
-                taken.map(Some).ok_or("nobody was notified yet".to_owned())
+                taken.map(Some).ok_or("no notification was sent yet".to_owned())
             })
             .await?;
         let notified = notified.at.wall.since(promotion.opened.wall);
@@ -484,7 +484,8 @@ impl Story<'_> {
             STAGE,
             vec![
                 format!(
-                    "us-west-2 frozen … diagnosed after {} s · {id} opened by the controller · pager notified {notified} later · ben alone: 1 more person",
+                    "us-west-2 frozen … diagnosed after {} s · {id} opened by the controller · pager \
+                     notified {notified} later · ben approves: 1 more approval needed",
                     diagnosed.as_secs()
                 ),
                 format!(

@@ -71,7 +71,7 @@ impl Story<'_> {
             return Err(failed(format!("nothing came from other regions: {came:?}")));
         }
         let line = format!(
-            "{REGION} hears nothing for {span}: trades {} · none missing",
+            "{REGION} gets no venue data for {span}: trades {} · none missing",
             regions.join(", ")
         );
         let counts: BTreeMap<&String, usize> =

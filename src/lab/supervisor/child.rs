@@ -200,7 +200,7 @@ impl Child {
         if self.terminate().is_ok() {
             let ended = tokio::time::timeout(self.settings.grace, self.ended()).await;
             if ended.is_err() {
-                tracing::warn!(child = self.settings.name, "did not stop in its grace: killed");
+                tracing::warn!(child = self.settings.name, "did not stop in time; killed");
                 let _ = self.signal(Signal::KILL);
             }
         }

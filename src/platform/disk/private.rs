@@ -56,7 +56,7 @@ pub fn narrow(path: &Path) {
         return;
     }
     if let Err(error) = std::fs::set_permissions(path, Permissions::from_mode(mode & !OTHERS)) {
-        tracing::warn!(path = %path.display(), %error, "others may read this, and it cannot be closed to them");
+        tracing::warn!(path = %path.display(), %error, "cannot remove other users' access");
     }
 }
 

@@ -319,7 +319,7 @@ impl Mux {
             (Type::Ping, _) => self.writer.try_send(Frame::bare(Type::Pong, id)),
             (Type::Pong, _) => self.pong(id),
             (unexpected, _) => {
-                return Err(broken(format!("a {unexpected:?} frame has no place here")));
+                return Err(broken(format!("unexpected {unexpected:?} frame")));
             }
         }
         Ok(())
@@ -335,7 +335,7 @@ impl Mux {
         running: &TaskTracker,
     ) {
         let Ok(under_way) = Arc::clone(&self.free_calls).try_acquire_owned() else {
-            let reason = Bytes::from_static(b"too many calls under way");
+            let reason = Bytes::from_static(b"too many calls in flight");
             self.writer.try_send(Frame::new(Type::Refusal, kind, id, reason));
             return;
         };
@@ -343,7 +343,7 @@ impl Mux {
         let answer = async move {
             let frame = match service.call(&peer, kind, body).await {
                 Ok(body) if body.len() > FRAME_BYTES_MAX => {
-                    let reason = format!("the answer has {} bytes, too many", body.len());
+                    let reason = format!("the response is too large: {} bytes", body.len());
                     Frame::new(Type::Refusal, kind, id, reason.into())
                 }
                 Ok(body) => Frame::new(Type::Answer, kind, id, body),

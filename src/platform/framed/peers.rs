@@ -306,8 +306,8 @@ impl Connector {
         let mut reader = FrameReader::new(read);
         match timeout_at(deadline, reader.next()).await {
             Ok(Ok(Some(frame))) if frame.typ == Type::Hello => {}
-            Ok(Ok(Some(_))) => return Err(format!("{addr} does not say hello")),
-            Ok(Ok(None)) => return Err(format!("{addr} closed without a word")),
+            Ok(Ok(Some(_))) => return Err(format!("{addr} sent an invalid hello")),
+            Ok(Ok(None)) => return Err(format!("{addr} closed the connection before its hello")),
             Ok(Err(error)) => {
                 return Err(refused_by_peer(&error).unwrap_or_else(|| error.to_string()));
             }

@@ -132,7 +132,7 @@ pub async fn serve_draining<L>(
             };
             if let Err(error) = ended {
                 // A connection that breaks is its client's affair.
-                debug!(%error, "a connection ended badly");
+                debug!(%error, "connection failed");
             }
         });
     }
@@ -140,7 +140,7 @@ pub async fn serve_draining<L>(
     drop(listener);
     connections.close();
     if tokio::time::timeout(drain_within, connections.wait()).await.is_err() {
-        debug!(left = connections.len(), "connections cut while stopping");
+        debug!(left = connections.len(), "connections closed during shutdown");
         cut.cancel();
         connections.wait().await;
     }

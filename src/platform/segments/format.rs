@@ -113,8 +113,8 @@ impl Header {
     /// Why [`Header::decode`] has none.
     pub fn missing(bytes: &[u8]) -> &'static str {
         match bytes.get(..HEADER) {
-            None => "it is shorter than a segment's header",
-            Some(header) if header[..8] != MAGIC => "it does not begin like a segment",
+            None => "it is shorter than a segment header",
+            Some(header) if header[..8] != MAGIC => "it has no segment header",
             Some(_) => "the header's checksum is wrong",
         }
     }

@@ -74,7 +74,7 @@ impl Reader {
         file.read_at(&mut bytes, 0).map_err(io)?;
         let mine = |h: &Header| h.owner == shared.owner && h.segment == from.segment;
         let Some(header) = Header::decode(&bytes).filter(mine) else {
-            let why = "this is not the header it had";
+            let why = "the header has changed";
             return Err(ReadError::Corrupt { path: shown, segment: from.segment, offset: 0, why });
         };
         Ok(Self {
@@ -141,7 +141,9 @@ impl Reader {
                 (self.batch, self.between) = (Some(number), Some(false));
             }
             (END, _) => self.between = Some(true),
-            _ if self.between == Some(true) => return Err(self.corrupt("a batch has no begin")),
+            _ if self.between == Some(true) => {
+                return Err(self.corrupt("a batch has no start record"));
+            }
             _ => self.between = Some(false),
         }
         Ok(())

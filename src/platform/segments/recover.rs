@@ -269,7 +269,7 @@ impl<'a> Scan<'a> {
             has_records: false,
         };
         if let Some(i) = self.bytes[HEADER..start].iter().position(|b| *b != 0) {
-            return Err(self.corrupt(HEADER + i, "there is something behind the header"));
+            return Err(self.corrupt(HEADER + i, "there is data after the header"));
         }
         loop {
             if all_zero(&self.bytes[found.end..]) {
@@ -282,7 +282,7 @@ impl<'a> Scan<'a> {
                 let offset = found.end + i;
                 let above = number.saturating_sub(1);
                 if !is_last || find_begin_above(self.bytes, salt, offset, above).is_some() {
-                    return Err(self.corrupt(offset, "there is something in the padding"));
+                    return Err(self.corrupt(offset, "there is data in the padding"));
                 }
                 return Ok(found);
             }
@@ -319,11 +319,11 @@ impl<'a> Scan<'a> {
         let byte = |at: usize| self.bytes.get(at).copied().unwrap_or(0);
         let Some(begin) = salt.begin(self.bytes, at) else {
             let unfinished = byte(at) == 0 || byte(at + BEGIN_SIZE - 1) == 0;
-            return Err(Bad { offset: at, why: "the batch does not begin right", unfinished });
+            return Err(Bad { offset: at, why: "the batch has an invalid start", unfinished });
         };
         let bad = |offset, why| Err(Bad { offset, why, unfinished: false });
         if begin.number != number {
-            return bad(at, "the batch has another's number");
+            return bad(at, "the batch has the wrong number");
         }
         let end = at + begin.bytes as usize;
         if end > self.bytes.len() || (begin.bytes as usize) < AROUND_BATCH {
@@ -360,7 +360,7 @@ impl<'a> Scan<'a> {
                 path = %disk.show(path).display(),
                 offset = found.end,
                 bytes = used - found.end,
-                "cut a torn tail"
+                "truncated a torn tail"
             );
             let zeros = vec![0; used - found.end];
             file.write_at(&zeros, found.end as u64).doing(disk, "cut the torn tail of", path)?;

@@ -37,7 +37,7 @@ impl Space {
         let first = self.state.send_replace(Some(now)).is_none();
         if first {
             let (path, cause) = (failed.path.display(), &failed.source);
-            tracing::error!(%path, action = failed.action, %cause, "no space: the log waits");
+            tracing::error!(%path, action = failed.action, %cause, "no space for the log; waiting");
         }
     }
 
@@ -45,7 +45,7 @@ impl Space {
     pub fn found(&self) {
         if self.state.send_if_modified(|state| state.take().is_some()) {
             let path = self.disk.show(&self.dir);
-            tracing::info!(path = %path.display(), "there is space again: the log goes on");
+            tracing::info!(path = %path.display(), "space is available again; the log resumes");
         }
     }
 }

@@ -10,9 +10,9 @@ pub fn parse_address(text: &str) -> Result<String, String> {
     let address = parse_endpoint(text)?;
     let host = address.rsplit_once(':').map_or("", |(host, _)| host);
     match host.trim_matches(['[', ']']).parse::<IpAddr>() {
-        Ok(ip) if ip.is_unspecified() => {
-            Err(format!("{host} is every address of a machine: say where others reach it"))
-        }
+        Ok(ip) if ip.is_unspecified() => Err(format!(
+            "{host} is a wildcard address: write the address at which other hosts reach it"
+        )),
         _ => Ok(address),
     }
 }
@@ -26,9 +26,7 @@ pub fn parse_endpoint(text: &str) -> Result<String, String> {
     let plain = match text.split_once("://") {
         Some((scheme, rest)) if scheme.eq_ignore_ascii_case("https") => rest,
         Some((scheme, _)) => {
-            return Err(format!(
-                "speaks {scheme}, and mutual TLS is what is spoken: write host:port"
-            ));
+            return Err(format!("uses {scheme}, but connections use mutual TLS: write host:port"));
         }
         None => text,
     };
@@ -37,7 +35,7 @@ pub fn parse_endpoint(text: &str) -> Result<String, String> {
         return Err("must be host:port, without a path".to_owned());
     }
     if plain.contains('@') {
-        return Err("must be host:port, without a user: certificates say who is who".to_owned());
+        return Err("must be host:port, without a user; certificates carry the identity".to_owned());
     }
     bare_ipv6(plain)?;
     let (host, port) = plain.rsplit_once(':').ok_or("must be host:port")?;
@@ -81,11 +79,9 @@ fn bare_ipv6(text: &str) -> Result<(), String> {
     let (host, port) = text.rsplit_once(':').unwrap_or((text, ""));
     match (text.parse::<Ipv6Addr>(), host.parse::<Ipv6Addr>()) {
         (_, Ok(_)) => {
-            Err(format!("an IPv6 address stands in brackets before its port: [{host}]:{port}"))
+            Err(format!("an IPv6 address needs brackets before its port: [{host}]:{port}"))
         }
-        (Ok(_), _) => {
-            Err(format!("an IPv6 address stands in brackets before its port: [{text}]:7400"))
-        }
+        (Ok(_), _) => Err(format!("an IPv6 address needs brackets before its port: [{text}]:7400")),
         _ => Ok(()),
     }
 }

@@ -25,7 +25,7 @@ pub fn decode(bytes: &[u8]) -> Result<String, String> {
         _ => utf8(bytes)?,
     };
     match text.find('\0') {
-        Some(at) => Err(format!("is no text: line {} holds a zero byte", line_of(&text, at))),
+        Some(at) => Err(format!("is not text: line {} has a zero byte", line_of(&text, at))),
         None => Ok(text),
     }
 }
@@ -74,9 +74,7 @@ pub fn parse(text: &str) -> Result<Value, String> {
     }
     // One pass resolves one level of mappings that themselves merge others.
     while merges(&found) {
-        found
-            .apply_merge()
-            .map_err(|error| format!("has a merge key (<<) that is wrong: {error}"))?;
+        found.apply_merge().map_err(|error| format!("has an invalid merge key (<<): {error}"))?;
     }
     Ok(found)
 }
@@ -109,9 +107,7 @@ fn broken(text: &str, error: &serde_yaml_ng::Error) -> String {
     let until = error.location().map_or(usize::MAX, |place| place.line());
     if let Some(before) = text.lines().position(|line| line.trim_start().starts_with("```")) {
         let line = before + 1;
-        return format!(
-            "line {line} is a fence (```) of the page that it was copied from: remove it"
-        );
+        return format!("line {line} is a Markdown fence (```): remove it");
     }
     let false_space = |c: char| c.is_whitespace() && !c.is_ascii();
     let after_key =
@@ -119,7 +115,7 @@ fn broken(text: &str, error: &serde_yaml_ng::Error) -> String {
     if let Some(before) = text.lines().take(until).position(after_key) {
         let line = before + 1;
         return format!(
-            "line {line} has a character behind its colon that only looks like a space: write a plain one"
+            "line {line} has a character after its colon that only looks like a space: write a plain space"
         );
     }
     let tab = text.lines().take(until).position(|line| {
@@ -129,7 +125,7 @@ fn broken(text: &str, error: &serde_yaml_ng::Error) -> String {
     match tab {
         Some(before) => {
             let line = before + 1;
-            format!("line {line} is indented by a tab, and YAML takes spaces alone: write spaces")
+            format!("line {line} is indented by a tab, which YAML does not allow: use spaces")
         }
         None => format!("is not YAML: {error}"),
     }

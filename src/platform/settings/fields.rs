@@ -27,7 +27,7 @@ fn plain(text: &str) -> Result<&str, String> {
     }
     match text.trim_matches(TYPOGRAPHIC_QUOTES) {
         inner if inner.len() == text.len() => Ok(text),
-        inner => Err(format!("stands in typographic quotes: write \"{inner}\"")),
+        inner => Err(format!("has typographic quotes: write \"{inner}\"")),
     }
 }
 
@@ -41,7 +41,7 @@ pub(super) fn path(text: String) -> Result<PathBuf, String> {
         () if variable => "variables are not expanded",
         () => return Ok(PathBuf::from(text)),
     };
-    Err(format!("{reason}, as a service has another home than you: write the whole path"))
+    Err(format!("{reason}, because a service has a different home folder: write the full path"))
 }
 
 pub(super) fn parse_bool(value: &Value) -> Result<bool, String> {

@@ -22,7 +22,7 @@ pub fn parse_duration(text: &str) -> Result<Duration, String> {
             }
         }
         None if text.ends_with('M') => {
-            return Err("M is minutes to some and months to others: write m, or days with d".into());
+            return Err("M could mean minutes or months: write m, or days with d".into());
         }
         None => sum(text, duration_unit),
     };
@@ -38,9 +38,7 @@ pub fn parse_size(text: &str) -> Result<u64, String> {
         "k" | "m" | "g" | "t" | "kb" | "mb" | "gb" | "tb"
     ) {
         let first = unit[..1].to_ascii_uppercase();
-        return Err(format!(
-            "{unit} counts by 1000 to some and by 1024 to others: write {first}iB, which is by 1024"
-        ));
+        return Err(format!("{unit} could mean 1000 or 1024: write {first}iB for 1024"));
     }
     sum(text.trim(), size_unit)
         .ok_or_else(|| "must be a number and one of B, KiB, MiB, GiB, TiB".into())

@@ -22,15 +22,15 @@ const CONTEXT: &[u8] = b"cryptorun, not TLS\n";
 /// Why a signature proves nothing.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SignatureError {
-    #[error("no authorities to check it by: {0}")]
+    #[error("cannot load the trusted CAs: {0}")]
     Authorities(String),
     #[error("its certificate cannot be read: {0}")]
     Certificate(String),
-    #[error("its certificate is not of an authority in {path}: {why}")]
+    #[error("its certificate is not from a CA in {path}: {why}")]
     Stranger { path: String, why: String },
-    #[error("it is signed by {0}, which is no node")]
+    #[error("it is signed by {0}, which is not a node")]
     NoNode(String),
-    #[error("the signature is not of this checkpoint")]
+    #[error("the signature does not match this checkpoint")]
     Signature,
 }
 

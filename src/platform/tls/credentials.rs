@@ -9,7 +9,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use cryptorun_core::time::WallTime;
 use cryptorun_core::wire::{
-    CertificateSeen, Credentials, Presented, RevocationList, TrustedAuthority,
+    CertificateSeen, Credentials, Expiry, Presented, RevocationList, TrustedAuthority,
 };
 use rustls::pki_types::{CertificateDer, CertificateRevocationListDer};
 use x509_parser::extensions::{AuthorityKeyIdentifier, ParsedExtension};
@@ -67,8 +67,53 @@ impl TlsStore {
             revocations: material.crls.iter().filter_map(revocations).collect(),
             not_taken: self.attempt().failed.clone(),
             peers: self.peers.list(),
+            expiries: self.expiries(),
         }
     }
+
+    /// Returns the earliest expiry of each kind: this process's certificate, the CAs, the revocation lists.
+    pub fn expiries(&self) -> Vec<Expiry> {
+        let material = self.current.load();
+        let of = |kind: &str, der: &CertificateDer<'_>| {
+            let (_, parsed) = X509Certificate::from_der(der).ok()?;
+            Some(Expiry::new(
+                kind,
+                wall(parsed.validity().not_before),
+                wall(parsed.validity().not_after),
+            ))
+        };
+        let intermediates = material.own().cert.iter().skip(1).filter(|der| is_ca(der));
+        let authorities =
+            material.trusted.iter().chain(intermediates).filter_map(|der| of("ca", der));
+        // A CA's newest list replaces its older ones.
+        let mut lists: BTreeMap<String, Expiry> = BTreeMap::new();
+        for list in material.crls.iter().filter_map(revocations) {
+            let Some(until) = list.next else { continue };
+            if lists.get(&list.authority).is_none_or(|known| known.until < until) {
+                lists.insert(list.authority, Expiry::new("crl", list.issued, until));
+            }
+        }
+        let own = material.leaf().and_then(|leaf| of("certificate", leaf));
+        let earliest = |it: &Expiry| it.renew_from;
+        [own, authorities.min_by_key(earliest), lists.into_values().min_by_key(earliest)]
+            .into_iter()
+            .flatten()
+            .collect()
+    }
+
+    /// Returns a phrase for each credential that is due for renewal.
+    pub fn expiry_warnings(&self) -> Vec<String> {
+        self.expiries().iter().filter_map(|expiry| expiry.warning(now())).collect()
+    }
+
+    /// Returns the DNS names and IP addresses in this process's certificate.
+    pub fn host_names(&self) -> Vec<String> {
+        self.current.load().leaf().map(|leaf| crate::pki::host_names(leaf)).unwrap_or_default()
+    }
+}
+
+fn is_ca(der: &CertificateDer<'_>) -> bool {
+    X509Certificate::from_der(der).is_ok_and(|(_, parsed)| parsed.is_ca())
 }
 
 fn certificate(leaf: &CertificateDer<'_>) -> Option<CertificateSeen> {
@@ -127,7 +172,7 @@ fn hex(bytes: &[u8]) -> String {
 }
 
 /// By the clock that rustls judges dates by.
-fn now() -> WallTime {
+pub(super) fn now() -> WallTime {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     WallTime(u64::try_from(now.as_millis()).unwrap_or(u64::MAX))
 }

@@ -38,7 +38,7 @@ pub enum DialError {
     #[error("no connection to {endpoint} within {} ms", within.as_millis())]
     Timeout { endpoint: String, within: Duration },
     /// We turned the peer away: it is not who it should be.
-    #[error("{endpoint} is not to be trusted ({}): {detail}", reason.as_str())]
+    #[error("{endpoint} is not trusted ({}): {detail}", reason.as_str())]
     Untrusted { endpoint: String, reason: Reason, detail: String },
     /// The handshake failed otherwise; the text says whether the peer refused us.
     #[error("tls handshake with {endpoint} failed: {detail}")]
@@ -62,8 +62,8 @@ pub(crate) fn refused_by_peer(error: &(dyn std::error::Error + 'static)) -> Opti
         AlertDescription::BadCertificate
         | AlertDescription::UnsupportedCertificate
         | AlertDescription::DecryptError => "it cannot use our certificate",
-        AlertDescription::NoApplicationProtocol => "it speaks another protocol: is the port right?",
-        AlertDescription::ProtocolVersion => "it does not speak tls 1.3",
+        AlertDescription::NoApplicationProtocol => "it uses another protocol; check the port",
+        AlertDescription::ProtocolVersion => "it does not support TLS 1.3",
         AlertDescription::HandshakeFailure => "the handshake failed there",
         _ => return None,
     };
@@ -131,7 +131,7 @@ impl ClientTls {
                     }
                     return Ok((stream, Arc::clone(&built.from)));
                 }
-                let detail = "it speaks another protocol: is the port right?".to_owned();
+                let detail = "it uses another protocol; check the port".to_owned();
                 return Err(DialError::Handshake { endpoint: named(), detail });
             }
             Err(error) => error,
@@ -238,7 +238,7 @@ impl ServerTls {
     /// Counts a peer that is let in and has too many connections to get another.
     pub(crate) fn refuse_one_more(&self, peer: &Peer, most: usize) {
         let detail =
-            format!("{} has {most} connections here, and one identity gets no more", peer.id);
+            format!("{} has reached the limit of {most} connections per identity", peer.id);
         self.store.refusals.note(Reason::TooMany, peer.addr, &detail);
     }
 

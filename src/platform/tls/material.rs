@@ -29,29 +29,28 @@ pub enum TlsError {
     #[error("private key {path} may be read by others (mode {mode:04o}): run chmod 600 {path}")]
     KeyMode { path: PathBuf, mode: u32 },
     #[error(
-        "private key {path} is encrypted, and a process that starts by itself cannot ask for the \
-         password: write it without one, openssl pkey -in {path} -out FILE, and run chmod 600 FILE"
+        "private key {path} is encrypted, and a service cannot prompt for a password: run openssl pkey \
+         -in {path} -out FILE and chmod 600 FILE"
     )]
     KeyEncrypted { path: PathBuf },
     #[error("a root certificate in {path} cannot be used")]
     Root { path: PathBuf, source: rustls::Error },
     #[error(
-        "{path} holds two authorities by the name of {name}: which revocation list is whose cannot \
-         be told; give the new one another name"
+        "{path} holds two CAs named {name}, so their revocation lists cannot be told apart; give the new \
+         one another name"
     )]
     SameName { path: PathBuf, name: String },
     #[error("{path} cannot be used with its revocation lists: {reason}")]
     Crl { path: PathBuf, reason: String },
     #[error(
-        "{path} holds the certificate of {name}, which turns nobody away: only a revocation list \
-         does, and `pki revoke` or its like at the authority writes one"
+        "{path} holds the certificate of {name}, not a revocation list; `pki revoke` or your CA writes one"
     )]
     NoList { path: PathBuf, name: String },
     #[error("key {key} does not belong to certificate {cert}")]
     Key { key: PathBuf, cert: PathBuf },
     #[error("key {key} cannot be used: {why}")]
     KeyKind { key: PathBuf, why: String },
-    #[error("certificate {path} names no one")]
+    #[error("certificate {path} has no valid identity")]
     Identity { path: PathBuf, source: Mismatch },
     #[error("certificate {cert} {why}")]
     NotValid { cert: PathBuf, why: String },
@@ -108,7 +107,7 @@ impl Material {
         }
         let trusted = without_revoked(ca.certificates, &crls);
         if trusted.is_empty() {
-            let (path, reason) = (files.ca.clone(), "every authority in it is revoked".to_owned());
+            let (path, reason) = (files.ca.clone(), "every CA in it is revoked".to_owned());
             return Err(TlsError::Crl { path, reason });
         }
         let mut roots = RootCertStore::empty();

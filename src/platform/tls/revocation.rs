@@ -46,7 +46,7 @@ pub fn without_revoked(
     };
     let stays = |cert: &CertificateDer<'_>| match X509Certificate::from_der(cert) {
         Ok((_, cert)) if is_revoked(&cert) => {
-            warn!(authority = %cert.subject(), "a revoked authority is not trusted");
+            warn!(authority = %cert.subject(), "ignoring a revoked CA");
             false
         }
         _ => true,

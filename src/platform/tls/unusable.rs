@@ -38,11 +38,7 @@ pub fn certificate(
             let Some(cert) = parsed.iter().find(ended) else { return error.to_string() };
             let until = cert.validity().not_after;
             let days = (now.as_secs() - seconds(until)) / 86_400;
-            format!(
-                "{}ended at {}, {days} days ago: put a new one in its place",
-                whose(cert),
-                date(until)
-            )
+            format!("{}expired at {}, {days} days ago: renew it", whose(cert), date(until))
         }
         Wrong::NotValidYet | Wrong::NotValidYetContext { .. } => {
             let early =
@@ -53,9 +49,7 @@ pub fn certificate(
         }
         Wrong::Revoked => {
             let list = files.crl.as_ref().unwrap_or(&files.ca).display();
-            format!(
-                "is revoked, itself or with its issuer, by a list in {list}: have a new one issued"
-            )
+            format!("or its issuer is revoked by a list in {list}: have a new one issued")
         }
         Wrong::InvalidPurpose | Wrong::InvalidPurposeContext { .. } => {
             let usage = parsed.first().and_then(|leaf| leaf.extended_key_usage().ok().flatten());
@@ -73,8 +67,8 @@ pub fn certificate(
         Wrong::UnknownIssuer | Wrong::BadSignature => {
             let issuer = parsed.last().map(|cert| cert.issuer().to_string()).unwrap_or_default();
             format!(
-                "does not hold against {ca}: the authority that issued it, {issuer}, is not there by \
-                 that name and key, nor behind it in its own file"
+                "cannot be verified against {ca}: its issuer, {issuer}, is neither there with that name \
+                 and key nor in its own file"
             )
         }
         Wrong::UnsupportedSignatureAlgorithmContext { .. }
@@ -83,7 +77,7 @@ pub fn certificate(
                 parsed.iter().map(|cert| name(&cert.signature_algorithm.algorithm)).collect();
             format!("is signed in a way that is not supported ({}): {SUPPORTED}", by.join(", "))
         }
-        other => format!("does not hold against {ca}: {other}"),
+        other => format!("cannot be verified against {ca}: {other}"),
     }
 }
 

@@ -57,7 +57,7 @@ pub(super) async fn lost(
         let (handle, replica) = written_here(&api, &q.scope)?;
         let scope = handle.sink.scope();
         let (table, file) = replica.confirm_lost(&q.file).await.map_err(|why| {
-            problem(409, "not_lost", &format!("{} is not given up: {why}", q.file))
+            problem(409, "not_lost", &format!("{} was not marked as lost: {why}", q.file))
         })?;
         let (first, last) = (WallTime(file.first_us / 1000), WallTime(file.last_us / 1000));
         let detail = format!("{table}/{}, {} rows from {first} to {last}", file.path(), file.rows);
@@ -86,7 +86,7 @@ pub(super) async fn import(
     let answer = async {
         let (handle, replica) = written_here(&api, &q.scope)?;
         let groups = batch::decode(&body).map_err(|why| {
-            problem(400, "malformed", &format!("the body is no batch of trades: {why}"))
+            problem(400, "malformed", &format!("the body is not a batch of trades: {why}"))
         })?;
         let scope = handle.sink.scope();
         groups.iter().try_for_each(|group| admit(&api, scope, group))?;

@@ -75,7 +75,7 @@ pub(super) async fn candles(
         }
         if q.max_staleness_ms.is_some() && api.is_quarantined(handle, &api.region) {
             let text = format!(
-                "the clock of {} is in quarantine, so nobody can tell here how old this is: ask another region",
+                "the clock of {} is quarantined, so the data's age is unknown: read from another region",
                 api.region
             );
             return Err(problem(409, "clock_in_quarantine", &text));
@@ -83,8 +83,11 @@ pub(super) async fn candles(
         if let Some(max) = q.max_staleness_ms
             && facts.staleness.0 > max
         {
-            let text =
-                format!("the data is {} old, asked for at most {}", facts.staleness, Millis(max));
+            let text = format!(
+                "the data is {} old, and the request allows at most {}",
+                facts.staleness,
+                Millis(max)
+            );
             return Err(problem(409, "too_stale", &text));
         }
         let (rows, withheld) = candles.for_reader(rows, &source, from..to, limit);
@@ -121,7 +124,7 @@ async fn reached(sink: &Sink, min: u64, wait: Duration) -> Result<(), Refusal> {
     if tokio::time::timeout(wait, ready).await.is_ok() {
         return Ok(());
     }
-    let text = format!("this sink is at record {}, asked for {min}", sink.view().end);
+    let text = format!("this sink is at record {}, and the request needs {min}", sink.view().end);
     Err(problem(409, "not_there_yet", &text))
 }
 

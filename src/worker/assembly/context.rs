@@ -68,6 +68,11 @@ impl ScopeContext<'_> {
         }
     }
 
+    /// Returns whether the scope's symbols come from the cluster.
+    pub fn has_replicated_symbols(&self) -> bool {
+        self.settings.scopes.get(self.id).is_some_and(|scope| scope.is_replicated)
+    }
+
     pub fn others(&self) -> Others {
         let (regions, session) = (Arc::clone(self.regions), Arc::clone(self.session));
         Others { scope: self.id.clone(), region: self.settings.region.clone(), regions, session }

@@ -45,7 +45,7 @@ pub(crate) fn assemble(
         Arc::clone(&copier),
         Arc::clone(session),
         Arc::clone(&clock),
-        settings.look_every,
+        settings.sync_every,
     );
     let replica = Arc::new(replica);
     let closed = match opened.get(&ScopeId::new(Tier::Warm, id.group.as_str())) {

@@ -51,10 +51,10 @@ impl MissingFile {
 
     pub fn why(&self) -> String {
         let said = match self.said.is_empty() {
-            true => "no other region can be asked".to_owned(),
+            true => "no other region is reachable".to_owned(),
             false => self.said.join("; "),
         };
-        format!("{} did not come ({said})", self.file.path())
+        format!("cannot fetch {} ({said})", self.file.path())
     }
 }
 
@@ -89,8 +89,8 @@ impl Came {
     /// Waits for the next part, and takes those that came meanwhile.
     async fn next(rx: &mut mpsc::Receiver<Bytes>) -> Result<Self, Failed> {
         let next = tokio::time::timeout(PART_WITHIN, rx.recv()).await;
-        let next = next.map_err(|_| Failed::All("it fell silent".to_owned()))?;
-        let mut next = next.ok_or_else(|| Failed::All("it sends no more".to_owned()))?;
+        let next = next.map_err(|_| Failed::All("the transfer timed out".to_owned()))?;
+        let mut next = next.ok_or_else(|| Failed::All("the transfer ended early".to_owned()))?;
         let (mut parts, mut size) = (Vec::new(), 0);
         let then = loop {
             match Part::decode(&next) {
@@ -316,7 +316,7 @@ impl Copier {
             }
             has += size as u64;
             if has > file.bytes {
-                return Err(Failed::All(format!("it sends more than {} has", file.path())));
+                return Err(Failed::All(format!("it sent more than the size of {}", file.path())));
             }
             if !parts.is_empty() {
                 let (table, file, before) = (table.clone(), file.clone(), incoming.take());
@@ -338,9 +338,11 @@ impl Copier {
                 Then::More => {}
                 Then::Over | Then::Said(Some(Part::Cleaned)) => return Ok(None),
                 Then::Said(Some(Part::Refused(why))) => return Err(Failed::This(why)),
-                Then::Said(Some(_)) => return Err(Failed::This("it lacks it too".to_owned())),
+                Then::Said(Some(_)) => {
+                    return Err(Failed::This("it lacks the file too".to_owned()));
+                }
                 Then::Said(None) => {
-                    return Err(Failed::All("what it sends cannot be read".to_owned()));
+                    return Err(Failed::All("its response is unreadable".to_owned()));
                 }
             }
         }

@@ -314,7 +314,7 @@ impl Folder {
 
     fn others_write(&self, name: &str) -> io::Error {
         let text = format!(
-            "{} is there with other bytes and stays: who else writes there?",
+            "{} exists with different content and was kept; check for another writer",
             self.storage.address(name)
         );
         io::Error::new(io::ErrorKind::AlreadyExists, text)

@@ -43,7 +43,7 @@ const SECOND_US: u64 = 1_000_000;
 /// Why a batch is not in the table. What of it was written is known when it comes again.
 #[derive(Debug, thiserror::Error)]
 pub enum BatchImportError {
-    #[error("other imports are under way")]
+    #[error("other imports are in progress")]
     Busy,
     #[error("nothing was changed, because the audit entry could not be written: {0}")]
     Unaudited(String),
@@ -52,9 +52,11 @@ pub enum BatchImportError {
          back and import again; rows that are stored are not stored twice"
     )]
     OneCopy,
-    #[error("somebody else writes now")]
+    #[error("the scope has another holder now")]
     NotWriter,
-    #[error("{source_name} {id} is another trade in the table: are these of another venue?")]
+    #[error(
+        "{source_name} {id} differs from the trade with that id in the table; are these rows from another venue?"
+    )]
     OtherTrade { source_name: String, id: u64 },
     #[error(transparent)]
     Store(#[from] StoreError),
@@ -307,7 +309,7 @@ impl Copier {
             let (path, max) = (file.path(), usize::try_from(file.bytes).unwrap_or(usize::MAX));
             let bytes = folder.read(TRADES, &path, 0, max)?;
             if Hash::of(&bytes) != file.hash {
-                let text = format!("{path} is damaged: it comes back with cryptorun cold verify");
+                let text = format!("{path} is damaged; repair it with: cryptorun cold verify");
                 return Err(io::Error::new(io::ErrorKind::InvalidData, text));
             }
             oldest(Bytes::from(bytes), (&venue, &symbol), ids).map_err(io::Error::other)

@@ -71,7 +71,7 @@ impl Folder {
             != (file.hash, file.bytes)
         {
             self.disk.remove(&came.path)?;
-            let text = format!("{} did not arrive as it was written", file.path());
+            let text = format!("{} failed its checksum after the transfer", file.path());
             return Err(io::Error::new(io::ErrorKind::InvalidData, text));
         }
         self.place(&came.path, table, file)

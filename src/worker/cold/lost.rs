@@ -21,13 +21,13 @@ const AGAIN: Duration = Duration::from_millis(200);
 pub enum MarkLostError {
     #[error("no table has a file {0} now")]
     Unknown(String),
-    #[error("it is here")]
+    #[error("this region has it")]
     Here,
-    #[error("{0} has it, and sends it when it is looked for: cryptorun cold backfill")]
+    #[error("{0} has it; copy it with: cryptorun cold backfill")]
     There(RegionName),
-    #[error("{0} may have it and does not answer")]
+    #[error("{0} may have it and does not respond")]
     Unheard(RegionName),
-    #[error("{region} may have it and cannot say: {why}")]
+    #[error("{region} may have it and cannot check: {why}")]
     Refused { region: RegionName, why: String },
     #[error(transparent)]
     Store(#[from] StoreError),

@@ -69,7 +69,7 @@ impl Merger {
             match running.done.try_recv() {
                 Err(oneshot::error::TryRecvError::Empty) => return Ok((table, merged)),
                 Ok(Ok(done)) => merged = done,
-                Ok(Err(error)) => tracing::warn!(table, %error, "files are not merged"),
+                Ok(Err(error)) => tracing::warn!(table, %error, "compaction failed"),
                 Err(oneshot::error::TryRecvError::Closed) => {}
             }
             self.table = (self.table + 1) % TABLES.len();
@@ -104,7 +104,7 @@ fn merge(
             }
             Err(FileError::CalledOff) => return Err(FileError::CalledOff),
             // One that is damaged comes back from another region. Other days do not wait for it.
-            Err(error) => tracing::warn!(table, %error, "files are not merged"),
+            Err(error) => tracing::warn!(table, %error, "compaction failed"),
         }
     }
     Ok(merged)

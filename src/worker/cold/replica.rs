@@ -177,7 +177,7 @@ impl TableReplica {
                 () = stop.cancelled() => return,
             };
             if let Err(error) = done {
-                tracing::warn!(scope = %self.sink.scope(), %error, "tables are not all shown");
+                tracing::warn!(scope = %self.sink.scope(), %error, "cannot publish all table versions");
             }
         }
     }
@@ -257,7 +257,7 @@ impl TableReplica {
             }
             if now.missing > 0 {
                 let (scope, missing) = (self.sink.scope(), now.missing);
-                tracing::error!(%scope, table, missing, files = ?now.named, "files that nobody has");
+                tracing::error!(%scope, table, missing, files = ?now.named, "files are missing in every region");
             }
             (now.damaged, now.ahead) = (self.damage.recent(&table), seen.ahead);
             let is_part = now.next.is_some();

@@ -91,7 +91,7 @@ impl Ledger {
     /// Reads the saved ledger, or derives one from the log. The caller adds the log's newest events. Blocks.
     pub fn open(disk: &dyn Disk, log: &EventLog) -> Result<Self, EventLogError> {
         let saved = read(disk).unwrap_or_else(|error| {
-            tracing::warn!(%error, file = FILE, "cannot read the coverage record; it is rebuilt");
+            tracing::warn!(%error, file = FILE, "cannot read the coverage record; rebuilding it");
             None
         });
         // The log's resume points lack the holes that the repair left, so they count only without a saved ledger.
@@ -117,7 +117,7 @@ impl Ledger {
         let ledger = Self(Mutex::new(state));
         ledger.set_deleted(log.complete_after()?);
         if is_derived && let Err(error) = ledger.save(disk) {
-            tracing::warn!(%error, "cannot save the coverage record; it is tried again");
+            tracing::warn!(%error, "cannot save the coverage record; retrying");
         }
         Ok(ledger)
     }

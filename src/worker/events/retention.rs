@@ -64,7 +64,7 @@ impl Inner {
                 Err(error) => {
                     tracing::warn!(
                         error = &error as &dyn std::error::Error,
-                        "segments not deleted"
+                        "cannot delete event log segments"
                     );
                 }
             }

@@ -113,12 +113,12 @@ impl Inner {
         }
         let error = error.map(|error| error as &dyn std::error::Error);
         match state {
-            DiskState::Ok => tracing::info!("the queue's disk takes writes again"),
-            DiskState::Slow => tracing::warn!("the queue's disk is slow"),
+            DiskState::Ok => tracing::info!("the event log's disk accepts writes again"),
+            DiskState::Slow => tracing::warn!("the event log's disk is slow"),
             DiskState::Full => {
-                tracing::error!(error, "no space for the queue: it keeps what it has and waits");
+                tracing::error!(error, "no space for the event log; ingestion waits");
             }
-            DiskState::Failed => tracing::error!(error, "the queue's disk failed"),
+            DiskState::Failed => tracing::error!(error, "the event log's disk failed"),
         }
     }
 
@@ -136,16 +136,21 @@ impl Inner {
         let held_by = last.map(|(name, _)| name.as_str());
         match level {
             FillLevel::Ok => {
-                tracing::info!(waiting_bytes, bytes_max, "the queue is below 70 % again")
+                tracing::info!(waiting_bytes, bytes_max, "the event log is below 70 % again")
             }
             FillLevel::Above70 => {
-                tracing::warn!(waiting_bytes, bytes_max, held_by, "the queue is above 70 %")
+                tracing::warn!(waiting_bytes, bytes_max, held_by, "the event log is above 70 %")
             }
             FillLevel::Above90 => {
-                tracing::error!(waiting_bytes, bytes_max, held_by, "the queue is above 90 %")
+                tracing::error!(waiting_bytes, bytes_max, held_by, "the event log is above 90 %")
             }
             FillLevel::Full => {
-                tracing::error!(waiting_bytes, bytes_max, held_by, "the queue is full: it waits")
+                tracing::error!(
+                    waiting_bytes,
+                    bytes_max,
+                    held_by,
+                    "the event log is full; ingestion waits"
+                )
             }
         }
     }

@@ -76,13 +76,13 @@ pub enum SinkError {
     Fenced { presented: Token, current: Token },
     #[error("token {presented} was not granted here yet; {current} is the highest known")]
     NotGranted { presented: Token, current: Token },
-    #[error("the lease under token {token} was over {} the write: it is kept as a fork", if *.synced { "after" } else { "before" })]
+    #[error("the lease of token {token} expired {} the write, which is kept as a fork", if *.synced { "after" } else { "before" })]
     Late { token: Token, synced: bool },
-    #[error("this sink is sealed under {token} and takes nothing until that is granted")]
+    #[error("this sink is sealed under {token} and rejects writes until that token is granted")]
     Sealed { token: Token },
-    #[error("this sink takes nothing more: {0}")]
+    #[error("this sink cannot write: {0}")]
     Full(NoSpace),
-    #[error("the folder {0} is gone, so nothing written there would last")]
+    #[error("the folder {0} is gone, so writes would be lost")]
     Vanished(PathBuf),
     #[error(transparent)]
     Chain(#[from] ChainError),
@@ -90,11 +90,11 @@ pub enum SinkError {
     Log(LogError),
     #[error(transparent)]
     Store(#[from] StoreError),
-    #[error("cannot keep a fork: {0}")]
+    #[error("cannot save a fork: {0}")]
     Fork(io::Error),
     #[error("the chain cannot be cut at record {to}: it is not in memory any more")]
     CutTooDeep { to: u64 },
-    #[error("records before {oldest} are gone: their rows can be copied as they stand")]
+    #[error("records before {oldest} were deleted; copy the current rows instead")]
     TooOld { oldest: u64 },
     #[error("the sink is shutting down")]
     Stopped,
@@ -686,7 +686,7 @@ impl Inner {
         // Readers are told; the next record tries again, and a restart replays the log.
         let now = applied.err().map(|error| error.to_string());
         if let (Some(error), None) = (&now, &behind) {
-            tracing::warn!(error, "the store rejects a record; it is tried again with the next");
+            tracing::warn!(error, "the store rejected a record; retrying with the next");
         }
         self.view.send_if_modified(|view| {
             if now.is_some() || view.degraded == behind {
@@ -721,7 +721,7 @@ impl Inner {
             Ok::<_, SinkError>(())
         };
         if let Err(error) = done.await {
-            tracing::warn!(scope = %self.scope, %error, "the batch log keeps more than it needs");
+            tracing::warn!(scope = %self.scope, %error, "cannot trim the batch log");
         }
     }
 
@@ -797,7 +797,7 @@ impl Inner {
         });
         if fate == Fate::Fenced {
             self.view.send_modify(|view| view.fenced += 1);
-            tracing::warn!(scope = %self.scope, %token, seq, rows, "write turned away");
+            tracing::warn!(scope = %self.scope, %token, seq, rows, "write rejected");
         }
     }
 

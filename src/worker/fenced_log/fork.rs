@@ -59,7 +59,7 @@ impl Forks {
             let path = dir.join(format!("{name}.fork"));
             let (token, records) = read(&disk.read(&path)?).map_err(|error| {
                 let text = format!(
-                    "{} is damaged: {error}; restore it, or move it away to go on without",
+                    "{} is damaged: {error}; restore it, or move it away to continue without it",
                     disk.show(&path).display()
                 );
                 io::Error::new(io::ErrorKind::InvalidData, text)
@@ -193,7 +193,7 @@ fn write(token: Token, records: &[Bytes]) -> Vec<u8> {
 /// Why a file is no fork.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum ForkError {
-    #[error("it does not begin like one")]
+    #[error("it has an invalid header")]
     Magic,
     #[error("its checksum is wrong")]
     Checksum,

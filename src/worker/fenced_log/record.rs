@@ -91,7 +91,7 @@ pub enum RecordError {
     NoSuccessor,
     #[error("{extra} bytes follow a record's last row")]
     Long { extra: usize },
-    #[error("a record has a {field} that cannot be one")]
+    #[error("a record has an invalid {field}")]
     Malformed { field: &'static str },
 }
 

@@ -33,7 +33,7 @@ pub struct LogStart {
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum StartError {
-    #[error("it does not begin like one")]
+    #[error("it has an invalid header")]
     Magic,
     #[error("its checksum is wrong")]
     Checksum,

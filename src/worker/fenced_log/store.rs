@@ -21,7 +21,9 @@ pub enum StoreError {
     Diverged { seq: u64, stored: String, offered: String },
     #[error("record {offered} does not follow record {at}")]
     Gap { at: u64, offered: u64 },
-    #[error("the store cannot go back to record {to}: what record {oldest} replaced is forgotten")]
+    #[error(
+        "the store cannot roll back to record {to}: the rows that record {oldest} replaced are gone"
+    )]
     TooFarBack { to: u64, oldest: u64 },
     #[error(
         "the store ends at record {at} and the log has nothing that follows it: restore the store's file, \

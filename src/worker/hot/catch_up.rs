@@ -103,7 +103,10 @@ impl Hot {
         match found.await.ok()? {
             Ok(found) => Some(found),
             Err(error) => {
-                tracing::warn!(error = &error as &dyn std::error::Error, "trades not read");
+                tracing::warn!(
+                    error = &error as &dyn std::error::Error,
+                    "cannot read trades from the event log"
+                );
                 None
             }
         }

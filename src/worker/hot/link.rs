@@ -62,7 +62,7 @@ async fn hear(
             }
             Ok(Message::Quotes(quotes)) => hot.take_quotes(region, quotes),
             Err(error) => {
-                tracing::warn!(%region, error, "a message about trades cannot be read");
+                tracing::warn!(%region, error, "cannot decode a peer's message about trades");
                 return;
             }
         }

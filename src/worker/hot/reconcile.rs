@@ -124,7 +124,7 @@ impl Hot {
         match CompareSession::new(self, region, duplex, &tally).run(false).await {
             Ok(()) => self.was_compared(region),
             Err(error) => {
-                tracing::warn!(%region, error = &error as &dyn std::error::Error, "trades not compared");
+                tracing::warn!(%region, error = &error as &dyn std::error::Error, "trade comparison failed");
             }
         }
     }
@@ -176,7 +176,7 @@ impl Hot {
         match compared.await {
             Ok(()) => self.was_compared(region),
             Err(error) => {
-                tracing::warn!(%region, error = &error as &dyn std::error::Error, "trades not compared");
+                tracing::warn!(%region, error = &error as &dyn std::error::Error, "trade comparison failed");
                 if let Some(this) = self.last_run().with.last_mut() {
                     this.failed = Some(error.to_string());
                 }

@@ -35,7 +35,8 @@ impl Copies {
         let (number, after, copy) = match asked {
             Some((number, after)) => {
                 let mut open = self.open();
-                let known = open.get_mut(&number).ok_or("this copy is over: begin another")?;
+                let known =
+                    open.get_mut(&number).ok_or("this copy has expired; start a new one")?;
                 known.used = now;
                 (number, Some(after), known.copy.clone())
             }
@@ -43,7 +44,7 @@ impl Copies {
                 let copy = sink.copy_rows().await.map_err(|error| error.to_string())?;
                 let mut open = self.open();
                 if open.len() >= OPEN_MAX {
-                    return Err("other regions are copying: ask again".to_owned());
+                    return Err("other regions are copying; retry later".to_owned());
                 }
                 let number = open.last_key_value().map_or(1, |(last, _)| last + 1);
                 open.insert(number, Open { copy: copy.clone(), used: now });

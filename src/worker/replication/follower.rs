@@ -109,7 +109,7 @@ impl Follower {
         }
         let Some(source) = self.choose(directive, upstream) else {
             tokio::time::sleep(IDLE_FOR).await;
-            return Step::Failed("no other region can be asked".into());
+            return Step::Failed("no other region is reachable".into());
         };
         let wait = if Some(&source) == upstream { WAIT_PRIMARY } else { WAIT_OTHER };
         let request = FetchRequest {
@@ -127,7 +127,7 @@ impl Follower {
                 self.source_end = head.end;
                 if let Some(oldest) = head.oldest {
                     let scope = self.sink.scope();
-                    tracing::info!(%scope, %source, oldest, "rows are copied: records are gone");
+                    tracing::info!(%scope, %source, oldest, "copying rows: the needed records were deleted");
                     self.copying = Some(Copying { source, from: None, staged: 0 });
                     return Step::Copied;
                 }
@@ -165,7 +165,7 @@ impl Follower {
             let epochs = directive.epochs.clone();
             let taken = self.sink.take_staged(head.at, last, head.count, epochs).await;
             let scope = self.sink.scope();
-            tracing::info!(%scope, %source, rows = staged, at = head.at.seq, "rows are copied");
+            tracing::info!(%scope, %source, rows = staged, at = head.at.seq, "rows copied");
             taken.map(|()| None).map_err(|error| error.to_string())
         };
         match done.await {
@@ -211,7 +211,7 @@ impl Follower {
                 };
                 match taken {
                     Ok(0) => {
-                        last = format!("{source} has nothing behind record {}", after.seq);
+                        last = format!("{source} has nothing after record {}", after.seq);
                         break;
                     }
                     Ok(_) => {}

@@ -38,7 +38,7 @@ impl FetchedForks {
         let unheard: Vec<String> =
             self.unheard.iter().map(|(region, why)| format!("{region}: {why}")).collect();
         Err(match unheard.is_empty() {
-            true => "the forks are not those that were looked at".to_owned(),
+            true => "the forks have changed since they were reviewed".to_owned(),
             false => unheard.join("; "),
         })
     }

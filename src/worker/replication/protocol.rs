@@ -107,7 +107,7 @@ pub fn ask(request: &impl Serialize) -> Bytes {
 }
 
 pub fn asked<T: DeserializeOwned>(body: &Bytes) -> Result<T, String> {
-    serde_json::from_slice(body).map_err(|error| format!("the question cannot be read: {error}"))
+    serde_json::from_slice(body).map_err(|error| format!("cannot decode the request: {error}"))
 }
 
 pub fn answer(head: &SinkHead, records: &[Bytes]) -> Bytes {
@@ -125,16 +125,16 @@ pub fn answered(body: &Bytes) -> Result<(SinkHead, Vec<Bytes>), String> {
     let mut parts = Vec::new();
     let mut at = 0;
     while at < body.len() {
-        let broken = || format!("an answer of {} bytes breaks off at {at}", body.len());
+        let broken = || format!("a response of {} bytes is truncated at {at}", body.len());
         let len = body.get(at..at + 4).and_then(|b| b.try_into().ok()).map(u32::from_le_bytes);
         let len = len.ok_or_else(broken)? as usize;
         let end = at.checked_add(4 + len).filter(|end| *end <= body.len()).ok_or_else(broken)?;
         parts.push(body.slice(at + 4..end));
         at = end;
     }
-    let (head, records) = parts.split_first().ok_or("an answer without a head")?;
-    let head =
-        serde_json::from_slice(head).map_err(|error| format!("an answer's head: {error}"))?;
+    let (head, records) = parts.split_first().ok_or("a response without a header")?;
+    let head = serde_json::from_slice(head)
+        .map_err(|error| format!("invalid response header: {error}"))?;
     Ok((head, records.to_vec()))
 }
 
@@ -149,7 +149,7 @@ pub fn page(head: &SinkHead, rows: &RowsHead, last: &Header, page: Vec<Vec<u8>>)
 pub fn paged(blocks: Vec<Bytes>) -> Result<(RowsHead, Header, Vec<Bytes>), String> {
     let mut blocks = blocks.into_iter();
     let (Some(head), Some(last)) = (blocks.next(), blocks.next()) else {
-        return Err("a page of rows without a head".to_owned());
+        return Err("a page of rows without a header".to_owned());
     };
     let head = serde_json::from_slice(&head).map_err(|error| format!("a page's head: {error}"))?;
     Ok((head, decode_header(&last).map_err(|error| error.to_string())?, blocks.collect()))

@@ -86,7 +86,7 @@ impl DataService {
         let directive = self
             .session
             .directive(scope)
-            .ok_or_else(|| format!("{scope}: the cluster has not said yet who keeps it"))?;
+            .ok_or_else(|| format!("{scope}: the cluster has not sent its members yet"))?;
         let keeps = directive.peers.iter().any(|peer| peer.region.as_str() == from.id.region);
         if !keeps {
             return Err(format!("{scope} is not kept in {}", from.id.region).into());
@@ -160,7 +160,7 @@ impl DataService {
 impl Service for DataService {
     async fn call(&self, from: &Peer, kind: u8, body: Bytes) -> Result<Bytes, ServiceError> {
         if from.id.class != Class::Worker {
-            return Err(format!("{} is no worker", from.id).into());
+            return Err(format!("{} is not a worker", from.id).into());
         }
         match kind {
             PING => Ok(body),

@@ -351,7 +351,7 @@ impl<'a, T: Tier> PrimaryWriter<'a, T> {
         let make = self.record(Kind::Data, ready);
         let kept = self.parts.sink.fork_late_write(self.token, make).await;
         if let Err(error) = kept {
-            tracing::warn!(%error, "what was in flight is not kept");
+            tracing::warn!(%error, "writes in flight were discarded");
         }
     }
 

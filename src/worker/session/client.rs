@@ -17,6 +17,7 @@ use crate::session::control::{Answer, Call, Caller, delete, post};
 use crate::session::state::{KnownPeople, SessionState};
 use cryptorun_core::command::{Outcome, Renewed};
 use cryptorun_core::config::ClusterId;
+use cryptorun_core::config::market::Assignment;
 use cryptorun_core::directive::Directive;
 use cryptorun_core::people::PeopleTable;
 use cryptorun_core::position::Position;
@@ -158,15 +159,15 @@ impl SessionClient {
             let lost = self.renew(session.clone()).await;
             let why = match &lost {
                 Lost::RunOut => {
-                    tracing::warn!(session = %session.key, "a lease ran out");
-                    "a lease ran out before the cluster answered"
+                    tracing::warn!(session = %session.key, "lease expired");
+                    "a lease expired before the cluster responded"
                 }
                 Lost::Suspended(why) => {
-                    tracing::warn!(session = %session.key, why, "the session is given up");
+                    tracing::warn!(session = %session.key, why, "session abandoned");
                     why
                 }
                 Lost::Refused(why) => {
-                    tracing::warn!(session = %session.key, why, "the session is over");
+                    tracing::warn!(session = %session.key, why, "session ended by the cluster");
                     why
                 }
             };
@@ -197,7 +198,7 @@ impl SessionClient {
                     self.state.direct(opened.directives);
                     self.set_directed(None);
                     let Renewed { cluster, session: key, .. } = opened.renewed;
-                    self.know_people(cluster, opened.people);
+                    self.set_configuration(cluster, opened.people, opened.assignment);
                     let session = Session { cluster, key, timing: opened.timing };
                     self.set_session(Some(session.clone()));
                     return session;
@@ -225,7 +226,7 @@ impl SessionClient {
     /// Told once for each cause: attempts follow each other twice a second.
     fn no_session(&self, why: String) {
         if self.state.in_trouble(why.clone()) {
-            tracing::warn!(why, "no session with the cluster: trying again");
+            tracing::warn!(why, "no session with the cluster; retrying");
         }
     }
 
@@ -310,7 +311,7 @@ impl SessionClient {
                 }
                 self.state.direct(answer.directives);
                 self.set_directed(answer.directed);
-                self.know_people(answer.renewed.cluster, answer.people);
+                self.set_configuration(answer.renewed.cluster, answer.people, answer.assignment);
                 for (scope, why) in &answer.renewed.withheld {
                     tracing::warn!(%scope, ?why, "lease not extended");
                 }
@@ -332,14 +333,25 @@ impl SessionClient {
     fn known(&self, cluster: ClusterId) -> String {
         let directed = *self.directed.lock().unwrap_or_else(PoisonError::into_inner);
         let directed = directed.map(|index| format!("directed={index}"));
-        let people = self.state.people_version(cluster).map(|known| format!("people={known}"));
+        // The saved user table may be newer than the assignment that a lagging node has sent.
+        let people = self.state.people_version(cluster);
+        let people = people.min(self.state.assignment_version(cluster).or(people));
+        let people = people.map(|known| format!("people={known}"));
         let known: Vec<String> = directed.into_iter().chain(people).collect();
         if known.is_empty() { String::new() } else { format!("?{}", known.join("&")) }
     }
 
-    fn know_people(&self, cluster: ClusterId, told: Option<PeopleTable>) {
-        if let Some(table) = told {
+    fn set_configuration(
+        &self,
+        cluster: ClusterId,
+        users: Option<PeopleTable>,
+        assignment: Option<Assignment>,
+    ) {
+        if let Some(table) = users {
             self.state.set_people(KnownPeople { cluster, table });
+        }
+        if let Some(assignment) = assignment {
+            self.state.set_assignment(assignment);
         }
     }
 
@@ -400,7 +412,7 @@ impl SessionClient {
             match self.caller.ask::<Accepted>(call.clone(), timeout).await {
                 Answer::Done(Accepted { outcome, index }) => {
                     let granted = matches!(outcome, Outcome::Granted { .. } | Outcome::Done);
-                    tracing::info!(%scope, %token, verb, index, granted, "lease given away");
+                    tracing::info!(%scope, %token, verb, index, granted, "lease released");
                     self.state.renew_now();
                     return ReleaseOutcome::Committed;
                 }
@@ -440,7 +452,7 @@ impl SessionClient {
         match self.caller.ask::<Accepted>(call, timeout).await {
             Answer::Done(_) => true,
             Answer::Refused(problem) => {
-                tracing::warn!(why = problem.detail, "a comparison of trades is not in the audit");
+                tracing::warn!(why = problem.detail, "cannot audit a trade comparison");
                 true
             }
             Answer::NoAnswer(_) => false,
@@ -474,7 +486,7 @@ impl SessionClient {
         let timeout = session.timing.renew_timeout.to_duration();
         let call = delete(format!("/v1/sessions/{}", session.key));
         if let Answer::NoAnswer(failed) = self.caller.ask::<Box<RawValue>>(call, timeout).await {
-            tracing::warn!(error = %failed, "session not ended; it runs out by itself");
+            tracing::warn!(error = %failed, "cannot end the session; it will expire");
         }
     }
 

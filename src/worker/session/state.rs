@@ -13,6 +13,7 @@
 
 use crate::session::lease_history::{LeaseHistory, LeaseSpan};
 use cryptorun_core::command::Renewed;
+use cryptorun_core::config::market::Assignment;
 use cryptorun_core::config::{ClusterId, Limits};
 use cryptorun_core::diagnose::{CLOCK_QUARANTINE_MS, CLOCK_WARN_MS};
 use cryptorun_core::directive::{Directive, Want};
@@ -60,6 +61,7 @@ pub struct SessionState {
     book: Mutex<LeaseTable>,
     directives: watch::Sender<Arc<BTreeMap<ScopeId, Directive>>>,
     people: watch::Sender<Option<Arc<KnownPeople>>>,
+    assignment: watch::Sender<Option<Assignment>>,
     /// Counts changes of what is held.
     changes: watch::Sender<u64>,
     renew: Notify,
@@ -104,6 +106,7 @@ impl SessionState {
             book: Mutex::default(),
             directives: watch::Sender::default(),
             people: watch::Sender::default(),
+            assignment: watch::Sender::default(),
             changes: watch::Sender::new(0),
             renew: Notify::new(),
             renewals: Renewals::default(),
@@ -334,6 +337,23 @@ impl SessionState {
     pub(crate) fn people_version(&self, cluster: ClusterId) -> Option<u64> {
         let known = self.people.borrow();
         known.as_ref().filter(|known| known.cluster == cluster).map(|known| known.table.version)
+    }
+
+    /// Records an assignment, unless a newer one of the same cluster is known: a node may lag.
+    pub(crate) fn set_assignment(&self, received: Assignment) {
+        let version = |it: &Assignment| (it.cluster == received.cluster).then_some(it.version);
+        if self.assignment.borrow().as_ref().and_then(version) < Some(received.version) {
+            self.assignment.send_replace(Some(received));
+        }
+    }
+
+    /// Returns the configuration version of the last assignment from that cluster.
+    pub(crate) fn assignment_version(&self, cluster: ClusterId) -> Option<u64> {
+        self.assignment.borrow().as_ref().filter(|it| it.cluster == cluster).map(|it| it.version)
+    }
+
+    pub(crate) fn watch_assignment(&self) -> watch::Receiver<Option<Assignment>> {
+        self.assignment.subscribe()
     }
 
     pub(crate) fn watch_people(&self) -> watch::Receiver<Option<Arc<KnownPeople>>> {

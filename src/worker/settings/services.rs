@@ -31,7 +31,7 @@ pub(super) fn bucket(
     let bucket = s3.string("bucket").example("example-history").check(|name| {
         let fits = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || matches!(c, '-' | '.');
         let fits = (3..=63).contains(&name.len()) && name.chars().all(fits);
-        (!fits).then(|| "must have 3 to 63 small letters, digits, - and dots".to_owned())
+        (!fits).then(|| "must have 3 to 63 lowercase letters, digits, - and dots".to_owned())
     });
     let prefix = s3.string("prefix").example("prod/us-east-1").check(|prefix| {
         let fits = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.' | '=');

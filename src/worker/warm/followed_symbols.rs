@@ -32,6 +32,8 @@ const NAMED_MAX: usize = 8;
 pub struct FollowedSymbols {
     configured: BTreeSet<Source>,
     symbol_map: Arc<SymbolMap>,
+    /// The list is the same in every region, so a symbol that is not on it was removed on purpose.
+    is_replicated: bool,
     seen: Mutex<Seen>,
 }
 
@@ -46,13 +48,18 @@ struct Seen {
 
 impl FollowedSymbols {
     pub fn new(configured: BTreeSet<Source>, symbol_map: Arc<SymbolMap>) -> Self {
-        Self { configured, symbol_map, seen: Mutex::default() }
+        Self { configured, symbol_map, is_replicated: false, seen: Mutex::default() }
+    }
+
+    /// Sets whether the configured symbols come from the cluster.
+    pub fn replicated(self, is_replicated: bool) -> Self {
+        Self { is_replicated, ..self }
     }
 
     /// Learns in the background what the chain holds, where that is due: a renewal waits for no disk.
     pub fn refresh(coverage: &Arc<Self>, of: &Candles, spawn: &dyn Spawn, now: BootTime) {
         let mut seen = coverage.seen();
-        if seen.looked.is_some_and(|at| now - at < LOOK_EVERY) {
+        if coverage.is_replicated || seen.looked.is_some_and(|at| now - at < LOOK_EVERY) {
             return;
         }
         seen.looked = Some(now);

@@ -97,7 +97,7 @@ pub async fn run(parts: &ScopeParts, feeder: &mut Feeder, stop: &CancellationTok
         Some(Ok(())) if !parts.sink.is_isolated().await => return,
         Some(_) => {}
     }
-    tracing::warn!(%scope, "no cluster: writing in isolation, for readers of this region alone");
+    tracing::warn!(%scope, "cluster unreachable; writing in isolation for this region's readers only");
     let ended = writer.run(feeder, stop).await;
     feeder.end();
     *told.isolated().told() = None;
@@ -171,7 +171,7 @@ impl Writer<'_> {
             Ok(()) => ROWS_MAX,
             Err(error) => {
                 let scope = self.parts.sink.scope();
-                tracing::warn!(%scope, %error, "what is written in isolation is not on the disk yet");
+                tracing::warn!(%scope, %error, "isolated writes are not on disk yet");
                 0
             }
         };

@@ -86,7 +86,7 @@ async fn whole(history: &dyn History, row: &Candle) -> Option<Candle> {
     match history.trades(source, *open_us, open_us.saturating_add(*interval_us)).await {
         Ok(trades) => of_trades(&trades),
         Err(why) => {
-            tracing::warn!(%source, open_us, why, "the venue does not say what a minute was");
+            tracing::warn!(%source, open_us, why, "the venue's history does not cover a quarantined minute");
             None
         }
     }

@@ -55,8 +55,8 @@ pub fn read(path: &Path) -> Result<BackupFile, Failure> {
 pub fn read_from(from: impl BufRead, path: &Path) -> Result<BackupFile, Failure> {
     let damaged = |number: u64, why: &str| {
         Failure::usage_hint(
-            format!("{} is no whole backup: line {number} {why}", path.display()),
-            "nothing was sent; take another copy of it",
+            format!("{} is not a complete backup: line {number} {why}", path.display()),
+            "nothing was sent; use another copy of the backup",
         )
     };
     let (mut header, mut audit, mut records) = (None, Vec::new(), Vec::new());
@@ -76,7 +76,7 @@ pub fn read_from(from: impl BufRead, path: &Path) -> Result<BackupFile, Failure>
             Line::Record(record) if header.is_some() => records.push(record),
             Line::End { lines, hash } if lines == chain.lines && hash == chain.hash => ended = true,
             Line::End { .. } => return Err(damaged(number, "does not fit the lines before it")),
-            _ => return Err(damaged(number, "is not where it belongs")),
+            _ => return Err(damaged(number, "is out of order")),
         }
         if !ended {
             chain.add(text.as_bytes());

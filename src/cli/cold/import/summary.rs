@@ -32,8 +32,8 @@ pub fn report(report: &Report, screen: &Screen) -> String {
             let (source, from) = (&it.source, moment(from));
             let _ = writeln!(
                 text,
-                "{source}: the table has trades of the same time as rows from {from} on, with numbers \
-                 on one side only; those rows are left out"
+                "{source}: rows from {from} on overlap trades in the table, and only one side has ids; \
+                 those rows are skipped"
             );
         }
     }
@@ -102,7 +102,6 @@ pub fn refused(files: &[FileReport], skips: bool) -> Failure {
         }
     }
     text.push_str("nothing was imported");
-    let skip =
-        "leave such rows out with --skip-unreadable, or see all that was understood: --dry-run";
+    let skip = "skip such rows with --skip-unreadable, or see how the file is read with --dry-run";
     Failure::usage_hint(text, hint.unwrap_or_else(|| skip.to_owned()))
 }

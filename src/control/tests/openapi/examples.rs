@@ -46,6 +46,7 @@ pub fn body(path: &str) -> Option<Value> {
         "/v1/reviews/{id}/decide" => word("computed again from the venue's history"),
         "/v1/pauses" => json!({ "tier": "warm", "reason": "new disks", "for_ms": 7_200_000 }),
         "/v1/regions/{region}/drain" => json!({ "reason": "new disks", "for_ms": 7_200_000 }),
+        "/v1/regions/{region}/failover" => json!({ "scopes": [], "reason": "the region is down" }),
         "/v1/simulations" => json!({
             "tier": "warm", "from": "eu-central", "to": "us-east", "start": 1_735_689_600_000_u64,
             "end": 1_735_711_200_000_u64,

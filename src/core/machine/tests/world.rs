@@ -151,6 +151,7 @@ pub(crate) fn config(mode: Mode) -> ClusterConfig {
         limits: Limits::default(),
         notify: Notify::default(),
         traffic: Default::default(),
+        market: Default::default(),
         regions,
     }
 }
@@ -746,6 +747,7 @@ impl Machine {
             Key::Review(id) => drop(self.reviews.remove(id)),
             Key::Audit(seq) => drop(self.audit.remove(seq)),
             Key::Rule(id) => drop(self.rules.remove(id)),
+            Key::Retired(id) => drop(self.retired.remove(id)),
             Key::Restored => self.restored = None,
             Key::Preference => self.preference.clear(),
             Key::Receipt(call) => drop(self.receipts.remove(call)),

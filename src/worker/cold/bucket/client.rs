@@ -92,7 +92,7 @@ impl Bucket {
         match bucket.prove(START_WITHIN) {
             Err(error) if is_final(&error) => return Err(error),
             Err(error) => {
-                tracing::error!(address = bucket.address, %error, "tables cannot be reached yet");
+                tracing::error!(address = bucket.address, %error, "cannot reach the bucket yet");
             }
             Ok(()) => {}
         }
@@ -116,8 +116,8 @@ impl Bucket {
             self.is_proven.store(true, Ordering::Relaxed);
             return Ok(());
         }
-        let text = "the store overwrites an object that was to be created only if there is none: it ignores \
-                    `If-None-Match: *`, so two writers could lose each other's history. Use one that obeys it";
+        let text = "the object store ignores `If-None-Match: *`, so two writers could overwrite each other's \
+         history; use a store that supports it";
         Err(io::Error::new(io::ErrorKind::Unsupported, text))
     }
 
@@ -162,7 +162,7 @@ impl Bucket {
         match told.recv() {
             Ok(Some(Ok(answer))) => Ok(answer?),
             Ok(Some(Err(_))) => {
-                let text = format!("{} gave no answer within {within:?}", self.address);
+                let text = format!("{} did not respond within {within:?}", self.address);
                 Err(io::Error::new(io::ErrorKind::TimedOut, text))
             }
             Ok(None) | Err(_) => Err(io::Error::other("the worker is stopping")),

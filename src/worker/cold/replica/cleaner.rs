@@ -81,7 +81,7 @@ impl TableReplica {
         let mut unneeded = replaced;
         if strays.len() > STRAYS_MAX.max(count / 2) {
             let strays = strays.len();
-            tracing::warn!(%scope, table, strays, "files that no version names stay: too many");
+            tracing::warn!(%scope, table, strays, "too many unreferenced files; not deleting them");
         } else {
             unneeded.extend(strays);
         }

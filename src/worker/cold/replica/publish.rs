@@ -40,7 +40,7 @@ impl TableReplica {
             while shown > count && self.was_cut(&table, shown - 1).await {
                 let (of, number) = (table.clone(), shown - 1);
                 self.copier.in_folder(move |folder| folder.hide(&of, number)).await?;
-                tracing::warn!(scope = %self.sink.scope(), table, number, "a version left the chain");
+                tracing::warn!(scope = %self.sink.scope(), table, number, "a table version was rolled back");
                 shown = number;
                 self.seen().entry(table.clone()).or_default().followed = None;
             }
@@ -84,7 +84,7 @@ impl TableReplica {
                 std::mem::replace(&mut seen.entry(table.to_owned()).or_default().ahead, versions);
             if before == 0 && versions > 0 {
                 let scope = self.sink.scope();
-                tracing::warn!(%scope, table, versions, "the table is newer than this worker's state; it stays as it is");
+                tracing::warn!(%scope, table, versions, "the table is newer than this worker's state and is left unchanged");
             }
         }
     }

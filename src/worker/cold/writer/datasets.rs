@@ -58,7 +58,7 @@ impl TableWriter {
                 error @ (WriterError::Missing(_) | WriterError::File(_) | WriterError::Folder(_)),
             ) => {
                 let scope = &self.copier.scope;
-                tracing::warn!(%scope, %error, "candles wait for a file of their table");
+                tracing::warn!(%scope, %error, "candles are waiting for a missing file of their table");
                 self.begin_candles().await?;
                 return Ok(Vec::new());
             }

@@ -52,7 +52,7 @@ impl Hot {
             .trades_by_id(source, IdRange { first: id, last: id }, times_us)
             .await;
         let listed = listed.map(|listed| listed.trades.into_iter().next()).unwrap_or_else(|why| {
-            tracing::warn!(%source, id, why, "the venue does not say which trade it was");
+            tracing::warn!(%source, id, why, "the venue's history does not have this trade");
             None
         });
         let (decided_by, kept, by) = match (listed, &self.parts.conflicts) {

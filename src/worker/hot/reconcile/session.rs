@@ -50,15 +50,15 @@ enum CompareMessage {
 
 #[derive(Debug, thiserror::Error)]
 pub enum CompareError {
-    #[error("it is out of reach, or runs a program that does not compare")]
+    #[error("it is unreachable, or its program does not support comparisons")]
     Gone,
-    #[error("what it says cannot be read: {0}")]
+    #[error("cannot decode its message: {0}")]
     Unreadable(String),
-    #[error("it says something out of turn")]
+    #[error("it sent an unexpected message")]
     OutOfTurn,
     #[error("the event log here cannot be read")]
     Disk,
-    #[error("what it brought is not stored yet")]
+    #[error("the received trades are not stored yet")]
     NotStored,
 }
 

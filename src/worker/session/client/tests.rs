@@ -81,6 +81,7 @@ impl Control for Script {
             let boot = u64::from_str_radix(&request.boot, 16).unwrap();
             let session = SessionKey { worker: "w".into(), boot };
             return json(&SessionOpened {
+                assignment: None,
                 renewed: renewed(session, 0, Vec::new()),
                 timing: Timing::of(Profile::Wan),
                 limits: Limits::default(),
@@ -115,6 +116,7 @@ impl Control for Script {
         };
         self.clock.advance(Duration::from_millis(after));
         json(&RenewAnswer {
+            assignment: None,
             index: 1,
             wall: WallTime(0),
             renewed: renewed(session, seq, vec![lease]),

@@ -203,7 +203,7 @@ impl CandleValidator {
         match (is_done, is_given_up) {
             (true, false) => tracing::warn!(%scope, rows, "candles repaired from another region"),
             (true, true) => {
-                tracing::warn!(%scope, "no region has a damaged candle; it is computed again from trades")
+                tracing::warn!(%scope, "no region has an intact copy of a candle; recomputing it from trades")
             }
             (false, _) => {}
         }

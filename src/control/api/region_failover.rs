@@ -1,0 +1,109 @@
+//! Requests or approves the failover of all scopes of a region in one call.
+
+use super::promotions::reason_fits;
+use super::{Api, ReadQuery, region_named};
+use crate::caller::Caller;
+use crate::problem::ApiError;
+use cryptorun_core::command::{Approve, Command, Outcome, RequestPromotion};
+use cryptorun_core::dry_run;
+use cryptorun_core::machine::Machine;
+use cryptorun_core::people::OperatorId;
+use cryptorun_core::refusal::Refusal;
+use cryptorun_core::region::RegionName;
+use cryptorun_core::region_failover::plan;
+use cryptorun_core::wire::{Accepted, RegionFailover, RegionFailoverRequest};
+
+impl Api {
+    /// `GET /v1/regions/{region}/failover`.
+    pub async fn region_failover(
+        &self,
+        caller: &Caller,
+        region: &str,
+        query: ReadQuery,
+    ) -> Result<RegionFailover, ApiError> {
+        self.ready(query).await?;
+        self.read_machine(|machine, _| {
+            let region = region_named(machine, region)?;
+            Ok(RegionFailover { scopes: plan(machine, &region, &user(caller)), region })
+        })
+    }
+
+    /// `POST /v1/regions/{region}/failover`. Repeating it is harmless: an approval counts once.
+    pub async fn fail_region_over(
+        &self,
+        caller: &Caller,
+        region: &str,
+        request: RegionFailoverRequest,
+    ) -> Result<Accepted, ApiError> {
+        self.leader_only()?;
+        reason_fits(Some(&request.reason))?;
+        if request.reason.trim().is_empty() {
+            return Err(Refusal::ReasonMissing { what: "a region's failover".to_owned() }.into());
+        }
+        let mut index = self.ready(ReadQuery::default()).await?.index;
+        let commands = self.read_machine(|machine, _| {
+            commands(machine, caller, &region_named(machine, region)?, &request)
+        })?;
+        for command in commands {
+            index = self.submit(caller, None, command).await?.0;
+        }
+        Ok(Accepted { index, outcome: Outcome::Done })
+    }
+}
+
+fn user(caller: &Caller) -> OperatorId {
+    caller.operator().cloned().unwrap_or_else(|| OperatorId::from(""))
+}
+
+/// Returns a request or an approval for each move that the caller has seen and may approve. All are tried out first,
+/// so that a refusal changes nothing.
+fn commands(
+    machine: &Machine,
+    caller: &Caller,
+    region: &RegionName,
+    request: &RegionFailoverRequest,
+) -> Result<Vec<Command>, ApiError> {
+    let (user, reason) = (user(caller), Some(request.reason.clone()));
+    let (mut commands, mut forbidden) = (Vec::new(), None);
+    for current in plan(machine, region, &user) {
+        let seen =
+            request.scopes.iter().find(|it| it.scope == current.scope && it.blockers.is_empty());
+        let Some((seen, target)) = seen.and_then(|it| it.target.as_ref()).zip(current.target)
+        else {
+            continue;
+        };
+        let is_replaced = seen.promotion.is_some() && seen.promotion != target.promotion;
+        if is_replaced || (&seen.to, seen.kind, seen.plan) != (&target.to, target.kind, target.plan)
+        {
+            let (named, current) = (seen.plan.short(), target.plan.short());
+            return Err(Refusal::PlanChanged { named, current }.into());
+        }
+        let command = match target.promotion {
+            Some(_) if target.approvals_missing == 0 || target.approved_by.contains(&user) => {
+                continue;
+            }
+            Some(promotion) => {
+                let certificate = caller.certificate.as_deref().map(str::to_owned);
+                Command::Approve(Approve { promotion, reason: reason.clone(), certificate })
+            }
+            None => Command::RequestPromotion(RequestPromotion {
+                kind: target.kind,
+                scope: current.scope,
+                from: None,
+                to: target.to,
+                reason: reason.clone(),
+                plan: Some(target.plan),
+            }),
+        };
+        match dry_run::answer(machine, &caller.actor, command.clone()) {
+            Ok(_) => commands.push(command),
+            // A role may be limited to a tier or a region.
+            Err(refusal @ Refusal::NotAllowed { .. }) => forbidden = Some(refusal),
+            Err(refusal) => return Err(refusal.into()),
+        }
+    }
+    match forbidden {
+        Some(refusal) if commands.is_empty() => Err(refusal.into()),
+        _ => Ok(commands),
+    }
+}

@@ -1,0 +1,65 @@
+//! Collects the expiry of every process's certificate, CAs and revocation lists, for `status`.
+
+use crate::api::Api;
+use cryptorun_core::time::WallTime;
+use cryptorun_core::wire::{Credentials, Expiry};
+use cryptorun_platform::boxed;
+use cryptorun_platform::https::{HttpsClient, Request};
+use futures_util::future::join_all;
+use std::collections::BTreeMap;
+use std::sync::{Mutex, PoisonError};
+use std::time::Duration;
+
+const POLL_INTERVAL: Duration = Duration::from_secs(30);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// The result of the last poll, by process.
+#[derive(Default)]
+pub(crate) struct Expiries(Mutex<Vec<(String, Vec<Expiry>)>>);
+
+impl Expiries {
+    /// Returns one line for each expiry that is due for renewal, with the processes that it affects.
+    pub fn warnings(&self, now: WallTime) -> Vec<String> {
+        let known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut due: BTreeMap<String, Vec<&str>> = BTreeMap::new();
+        for (process, expiries) in known.iter() {
+            for warning in expiries.iter().filter_map(|expiry| expiry.warning(now)) {
+                due.entry(warning).or_default().push(process);
+            }
+        }
+        due.into_iter()
+            .map(|(warning, processes)| format!("{warning} ({})", processes.join(", ")))
+            .collect()
+    }
+}
+
+/// Polls all nodes and workers. A process that does not answer is left to the failure detector.
+#[boxed]
+pub(crate) async fn poll(api: Api, workers: HttpsClient) {
+    loop {
+        let nodes = api.certs().await.unwrap_or_default().into_iter();
+        let mut found: Vec<(String, Vec<Expiry>)> = nodes
+            .filter_map(|it| Some((format!("node in {}", it.region), it.credentials?.expiries)))
+            .collect();
+        let sessions: Vec<(String, String)> = api.read_machine(|machine, _| {
+            let sessions = machine.live_sessions();
+            sessions
+                .map(|it| (format!("worker in {}", it.region), it.addresses.api.clone()))
+                .collect()
+        });
+        let answers =
+            sessions.into_iter().map(|(name, address)| of_worker(&workers, name, address));
+        found.extend(join_all(answers).await.into_iter().flatten());
+        *api.expiries().0.lock().unwrap_or_else(PoisonError::into_inner) = found;
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+async fn of_worker(
+    client: &HttpsClient,
+    name: String,
+    address: String,
+) -> Option<(String, Vec<Expiry>)> {
+    let response = client.send(&address, Request::get("/v1/certs"), REQUEST_TIMEOUT).await.ok()?;
+    Some((name, serde_json::from_slice::<Credentials>(&response.body).ok()?.expiries))
+}

@@ -1,0 +1,89 @@
+//! Adoption: a newly initialized cluster takes over the data of workers whose nodes were all lost.
+//!
+//! It is a restore without a backup. Tokens continue in a higher incarnation, nothing is granted until a lease of
+//! the earlier cluster must have expired, and each scope goes to the region with the longest copy.
+
+use super::{ApplyContext, Machine};
+use crate::config::ClusterId;
+use crate::people::Actor;
+use crate::position::Hash;
+use crate::record::RecordKey;
+use crate::refusal::Refusal;
+use crate::region::RegionName;
+use crate::restore::{Progress, Restored};
+use crate::rules::RuleChange;
+use crate::scope::{Scope, ScopeId};
+use crate::token::Token;
+
+impl Machine {
+    /// Returns the highest token in a scope's copies, if this cluster never granted it.
+    pub fn foreign_token(&self, scope: &Scope) -> Option<Token> {
+        let copies = scope.policy.members.iter().filter_map(|it| self.sink_of(it, &scope.id));
+        copies.map(|(_, report)| report.highest).max().filter(|seen| *seen > scope.highest)
+    }
+
+    pub(super) fn may_adopt(&self) -> Result<(), Refusal> {
+        let refuse = |why: String| Err(Refusal::Invalid { what: "adoption".to_owned(), why });
+        let foreign: Vec<&Scope> =
+            self.scopes.values().filter(|scope| self.foreign_token(scope).is_some()).collect();
+        if foreign.is_empty() {
+            return refuse("no worker reports data from another cluster".to_owned());
+        }
+        for scope in foreign {
+            let members = scope.policy.members.iter();
+            let copies = members.filter(|it| self.sink_of(it, &scope.id).is_some()).count();
+            let needed = scope.policy.sinks_needed();
+            if copies < needed {
+                return refuse(format!(
+                    "{} needs the workers of {needed} regions; start them",
+                    scope.id
+                ));
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) fn adopt(&mut self, context: &mut ApplyContext, rule: &RuleChange) {
+        let Actor::Person(by) = &rule.requester else { return };
+        let seen = self.scopes.values().filter_map(|scope| self.foreign_token(scope)).max();
+        // A worker that is down may have seen more, but not more than the time of an earlier restore or adoption.
+        let by_time = u32::try_from(context.at.wall.0 / 1000).unwrap_or(u32::MAX);
+        let known = seen.unwrap_or_default().incarnation.max(self.incarnation());
+        let incarnation = known.saturating_add(1).max(by_time);
+        let homes: Vec<(ScopeId, RegionName)> = self
+            .scopes
+            .values()
+            .filter_map(|it| Some((it.id.clone(), self.longest_copy(it)?)))
+            .collect();
+        for (id, region) in homes {
+            self.note(context, "adopt", &id.to_string(), &format!("from {region} ({})", rule.id));
+            self.change_scope(context, &id, |scope| {
+                scope.assignment_version += u64::from(scope.assigned != region);
+                scope.assigned = region;
+            });
+        }
+        if let Some(cluster) = &mut self.cluster {
+            cluster.incarnation = incarnation;
+        }
+        self.raise_tokens(context, incarnation);
+        let quiet_until = context.now() + self.session_expiry();
+        self.restored = Some(Restored {
+            backup: Hash::ZERO,
+            by: by.clone(),
+            from: ClusterId::default(),
+            progress: Progress::Agreed { at: context.at, quiet_until },
+        });
+        context.touch(RecordKey::Cluster);
+        context.touch(RecordKey::Restored);
+    }
+
+    /// Returns the region with the longest copy from the earlier cluster; of equal ones, the assigned region.
+    fn longest_copy(&self, scope: &Scope) -> Option<RegionName> {
+        self.foreign_token(scope)?;
+        let rank = |region: &RegionName| {
+            let (_, report) = self.sink_of(region, &scope.id)?;
+            Some(((report.end.seq, *region == scope.assigned), region.clone()))
+        };
+        scope.policy.members.iter().filter_map(rank).max().map(|(_, region)| region)
+    }
+}

@@ -1,0 +1,195 @@
+//! Adding and retiring scopes, and adding and removing regions.
+//!
+//! Invariant: a retired scope keeps its record, so its tokens continue to grow if it is added again. Workers keep
+//! its files and would reject a lower token.
+
+use super::{ApplyContext, Machine};
+use crate::config::ClusterConfig;
+use crate::promotion::{self, Difference, PromotionId};
+use crate::record::RecordKey;
+use crate::refusal::Refusal;
+use crate::region::RegionName;
+use crate::report::RegionRecord;
+use crate::rules::RuleId;
+use crate::scope::{Pause, Phase, Scope, ScopeId, ScopePolicy, Tier};
+use crate::time::Millis;
+use std::collections::BTreeMap;
+
+/// A retiring scope waits this long at most for its last batch.
+const RETIRE_WITHIN: Millis = Millis::mins(10);
+/// Trades from before the approval have reached the holder after this long.
+const DELIVERY_MARGIN: Millis = Millis::secs(5);
+
+impl Machine {
+    /// Returns the scopes that were removed from the configuration.
+    pub fn retired_scopes(&self) -> &BTreeMap<ScopeId, Scope> {
+        &self.retired
+    }
+
+    /// Checks that the scopes' current holders fit a new configuration.
+    pub(super) fn may_place(&self, config: &ClusterConfig) -> Result<(), Refusal> {
+        let refuse = |why: String| Err(Refusal::Invalid { what: "configuration".to_owned(), why });
+        for (id, scope) in &self.scopes {
+            let policy = config.scopes.get(id);
+            if policy.is_some() && self.is_retiring(id) {
+                return refuse(format!("{id} is still being retired; add it again afterwards"));
+            }
+            if policy.is_some_and(|it| it.members == scope.policy.members) {
+                continue;
+            }
+            if let Some(promotion) = scope.moving {
+                return refuse(format!("{promotion} is moving {id}; wait until it has ended"));
+            }
+            let region = &scope.assigned;
+            let stays = match policy {
+                Some(policy) => policy.members.contains(region),
+                None => config.regions.contains_key(region) || self.may_end_now(scope),
+            };
+            if !stays {
+                return refuse(format!(
+                    "{id} is assigned to {region}; first run: cryptorun region failover {region}, or region drain"
+                ));
+            }
+        }
+        let now = self.clock.now.log;
+        let is_recent = |it: &&Scope| now.since(it.phase_since) < self.session_expiry();
+        match self.retired.values().filter(is_recent).find(|it| config.scopes.contains_key(&it.id))
+        {
+            Some(scope) => {
+                refuse(format!("the last lease of {} may still be live; try again", scope.id))
+            }
+            None => Ok(()),
+        }
+    }
+
+    pub(super) fn add_scope(
+        &mut self,
+        context: &mut ApplyContext,
+        id: &ScopeId,
+        policy: &ScopePolicy,
+    ) {
+        let mut scope = Scope::new(id.clone(), policy.clone(), context.now(), context.index);
+        if let Some(earlier) = self.retired.remove(id) {
+            context.touch(RecordKey::Retired(id.clone()));
+            if policy.members.contains(&earlier.assigned) {
+                (scope.assigned, scope.last_known) = (earlier.assigned, earlier.last_known);
+            }
+            (scope.highest, scope.history) = (earlier.highest, earlier.history);
+            scope.assignment_version = earlier.assignment_version + 1;
+        }
+        context.touch(RecordKey::Scope(id.clone()));
+        self.scopes.insert(id.clone(), scope);
+    }
+
+    /// Pauses a scope until its last batch is replicated; [`Machine::finish_retirements`] then removes it.
+    pub(super) fn begin_retirement(
+        &mut self,
+        context: &mut ApplyContext,
+        id: &ScopeId,
+        rule: RuleId,
+    ) {
+        let pause = Pause {
+            owner: rule.to_string(),
+            reason: "retiring after its last batch".to_owned(),
+            at: context.at,
+            until_log: context.now() + RETIRE_WITHIN,
+            until_wall: context.at.wall + RETIRE_WITHIN,
+        };
+        self.change_scope(context, id, |scope| scope.pause = Some(pause));
+    }
+
+    pub(super) fn finish_retirements(&mut self, context: &mut ApplyContext) {
+        let is_due = |scope: &&Scope| {
+            self.is_retiring(&scope.id) && scope.moving.is_none() && self.may_end_now(scope)
+        };
+        let due: Vec<ScopeId> =
+            self.scopes.values().filter(is_due).map(|it| it.id.clone()).collect();
+        for id in due {
+            self.void_promotions(context, |it| it.scope == id, &format!("scopes.{id}"));
+            self.unschedule(context, &id);
+            self.change_scope(context, &id, |scope| {
+                (scope.lease, scope.reservation, scope.pause) = (None, None, None);
+                scope.phase = Phase::Vacant;
+            });
+            let Some(scope) = self.scopes.remove(&id) else { continue };
+            self.retired.insert(id.clone(), Scope { phase_since: context.now(), ..scope });
+            context.touch(RecordKey::Retired(id.clone()));
+            for drain in self.drains.values_mut() {
+                if drain.left.remove(&id) {
+                    context.touch(RecordKey::Drain(drain.region.clone()));
+                }
+            }
+            // Workers learn of it through a new configuration version.
+            self.cluster.iter_mut().for_each(|cluster| cluster.config.version += 1);
+            context.touch(RecordKey::Cluster);
+            self.note_time(context, "retired", &id.to_string(), "its data stays on the workers");
+            self.end_drains(context);
+        }
+    }
+
+    fn is_retiring(&self, id: &ScopeId) -> bool {
+        self.cluster.as_ref().is_some_and(|cluster| !cluster.config.scopes.contains_key(id))
+    }
+
+    /// Returns whether removing a scope now would cut no trade from before its retirement.
+    fn may_end_now(&self, scope: &Scope) -> bool {
+        if scope.id.tier == Tier::Hot || self.sink_of(&scope.assigned, &scope.id).is_none() {
+            return true;
+        }
+        let Some(pause) = scope.pause.as_ref().filter(|it| !it.is_over(self.clock.now)) else {
+            return self.is_retiring(&scope.id);
+        };
+        let mut copies = scope.policy.members.iter().filter_map(|it| self.sink_of(it, &scope.id));
+        copies.all(|(_, report)| report.sealed_at > pause.at.wall + DELIVERY_MARGIN)
+    }
+
+    pub(super) fn add_region(&mut self, context: &mut ApplyContext, name: &RegionName) {
+        let record = RegionRecord {
+            name: name.clone(),
+            link: Default::default(),
+            report: Default::default(),
+            reported_at: None,
+            clock_wrong_at: None,
+            troubles: Default::default(),
+        };
+        context.touch(RecordKey::Region(name.clone()));
+        self.regions.insert(name.clone(), record);
+    }
+
+    pub(super) fn remove_region(&mut self, context: &mut ApplyContext, name: &RegionName) {
+        self.regions.remove(name);
+        context.touch(RecordKey::Region(name.clone()));
+        if self.drains.remove(name).is_some() {
+            context.touch(RecordKey::Drain(name.clone()));
+        }
+        if self.preference.contains(name) {
+            self.preference.retain(|region| region != name);
+            context.touch(RecordKey::Preference);
+        }
+    }
+
+    /// Ends the open promotions that depend on something that the configuration no longer has.
+    pub(super) fn void_promotions(
+        &mut self,
+        context: &mut ApplyContext,
+        depends: impl Fn(&promotion::Promotion) -> bool,
+        field: &str,
+    ) {
+        let open: Vec<(PromotionId, bool)> = self
+            .open_promotions()
+            .filter(|it| depends(it))
+            .map(|it| (it.id, it.is_past_grant()))
+            .collect();
+        for (id, is_granted) in open {
+            let (field, bound, now) =
+                (field.to_owned(), "configured".to_owned(), "removed".to_owned());
+            let void =
+                promotion::Outcome::Void { differences: vec![Difference { field, bound, now }] };
+            self.end_promotion(
+                context,
+                id,
+                if is_granted { promotion::Outcome::Done } else { void },
+            );
+        }
+    }
+}

@@ -1,0 +1,26 @@
+//! `/v1/regions/{region}/failover`.
+
+use crate::region::RegionName;
+use crate::region_failover::ScopeFailover;
+use serde::{Deserialize, Serialize};
+
+/// The failover of all scopes that are assigned to a region.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct RegionFailover {
+    /// The lost region.
+    pub region: RegionName,
+    /// Each of its scopes.
+    pub scopes: Vec<ScopeFailover>,
+}
+
+/// Requests or approves a region's failover.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct RegionFailoverRequest {
+    /// The moves that the user has seen, from the `GET` response. A move that has changed since is refused.
+    pub scopes: Vec<ScopeFailover>,
+    /// The reason, for the audit.
+    pub reason: String,
+}

@@ -1,0 +1,192 @@
+//! `cryptorun deploy`: turns one deployment file into a bundle for each host and each user.
+//!
+//! It only writes files; scp or Ansible copies them. The CA key stays in the output folder.
+
+mod bundles;
+mod certificates;
+pub mod file;
+mod settings;
+mod state;
+
+use crate::roles::{CANNOT_START, USAGE, fail};
+use bundles::Bundles;
+use certificates::Issuance;
+use clap::{Args, Subcommand};
+use cryptorun_cli::failure::Failure;
+use cryptorun_cli::{Exit, contexts};
+use cryptorun_platform::disk::private;
+use cryptorun_platform::pki::{self, PkiError};
+use cryptorun_platform::settings::{Problems, Reader, SettingsError};
+use file::Deployment;
+use state::State;
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+
+/// The deployment file's default name.
+pub const FILE: &str = "deploy.yaml";
+const TEMPLATE: &str = include_str!("../config/deploy.yaml");
+
+#[derive(Clone, Debug, Args)]
+pub struct DeployArgs {
+    #[command(subcommand)]
+    verb: DeployVerb,
+}
+
+#[derive(Clone, Debug, Subcommand)]
+enum DeployVerb {
+    /// Write a deployment file to edit
+    Init {
+        /// File to create
+        #[arg(default_value = FILE)]
+        file: PathBuf,
+    },
+    /// Write or update the bundles of all hosts and users, and the Prometheus settings
+    Render {
+        #[command(flatten)]
+        deployment: Location,
+        /// Also make this user's bundle your current context
+        #[arg(long = "as", value_name = "USER")]
+        user: Option<String>,
+        /// Revoke the certificates and delete the bundles of hosts and users that left the file
+        #[arg(long)]
+        prune: bool,
+    },
+}
+
+/// A deployment file and its output folder.
+#[derive(Clone, Debug, Args)]
+pub struct Location {
+    /// Deployment file
+    #[arg(default_value = FILE)]
+    pub file: PathBuf,
+    /// Output folder [default: the file's path without its extension]
+    #[arg(long, value_name = "DIR")]
+    pub out: Option<PathBuf>,
+}
+
+#[derive(Debug, thiserror::Error)]
+pub enum DeployError {
+    #[error(transparent)]
+    Settings(#[from] SettingsError),
+    /// Nothing was changed.
+    #[error("{0}")]
+    Refused(String),
+    #[error(transparent)]
+    Pki(#[from] PkiError),
+    #[error("cannot use {path}")]
+    File { path: PathBuf, source: std::io::Error },
+    #[error(transparent)]
+    Context(#[from] Failure),
+}
+
+pub fn run(args: &DeployArgs) -> ExitCode {
+    exit_code(match &args.verb {
+        DeployVerb::Init { file } => init(file),
+        DeployVerb::Render { deployment, user, prune } => {
+            render(deployment, Issuance { renew: false, prune: *prune }, user.as_deref())
+        }
+    })
+}
+
+/// `cryptorun pki renew`.
+pub fn renew(location: &Location) -> ExitCode {
+    exit_code(render(location, Issuance { renew: true, prune: false }, None))
+}
+
+/// Checks a deployment file and the settings that it would render, and writes nothing.
+pub fn check(file: Reader, path: &Path) -> Result<(), SettingsError> {
+    let deployment = Deployment::read(file, path)?;
+    settings::render(&deployment, &State::default().updated(&deployment)).map(drop)
+}
+
+impl Location {
+    pub fn folder(&self) -> PathBuf {
+        let beside = || match self.file.extension() {
+            Some(_) => self.file.with_extension(""),
+            None => self.file.with_file_name("deploy-bundles"),
+        };
+        self.out.clone().unwrap_or_else(beside)
+    }
+}
+
+impl From<Problems> for DeployError {
+    fn from(problems: Problems) -> Self {
+        Self::Settings(problems.into())
+    }
+}
+
+fn exit_code(result: Result<Exit, DeployError>) -> ExitCode {
+    match result {
+        Ok(exit) => exit.into(),
+        Err(error @ (DeployError::Settings(_) | DeployError::Context(_))) => fail(&error, USAGE),
+        Err(error @ DeployError::Refused(_)) => fail(&error, Exit::Refused.code()),
+        Err(error) => fail(&error, CANNOT_START),
+    }
+}
+
+fn init(file: &Path) -> Result<Exit, DeployError> {
+    if file.exists() {
+        return Err(DeployError::Refused(format!(
+            "{} already exists; edit it, or name another file",
+            file.display()
+        )));
+    }
+    pki::write_new(Path::new(""), &[(file, TEMPLATE, 0o644)])?;
+    let argument =
+        if file == Path::new(FILE) { String::new() } else { format!(" {}", file.display()) };
+    println!(
+        "wrote {}; edit it, then run: cryptorun deploy render{argument} --as USER",
+        file.display()
+    );
+    Ok(Exit::Done)
+}
+
+fn render(
+    location: &Location,
+    issuance: Issuance,
+    user: Option<&str>,
+) -> Result<Exit, DeployError> {
+    let (deployment, out) =
+        (Deployment::read(Reader::open(&location.file)?, &location.file)?, location.folder());
+    if let Some(name) = user.filter(|name| deployment.users.iter().all(|user| user.name != *name)) {
+        return Err(Failure::usage(format!(
+            "--as {name}: {} has no such user",
+            location.file.display()
+        ))
+        .into());
+    }
+    let earlier = State::load(&out)?;
+    if issuance.renew && earlier.is_none() {
+        let why =
+            format!("{} has no deployment to renew; run: cryptorun deploy render", out.display());
+        return Err(DeployError::Refused(why));
+    }
+    let state = earlier.clone().unwrap_or_default().updated(&deployment);
+    let rendered = settings::render(&deployment, &state)?;
+
+    private::create_folder(&out).map_err(file_error(&out))?;
+    let _lock = std::fs::File::open(&out)
+        .and_then(|it| it.lock().map(|()| it))
+        .map_err(file_error(&out))?;
+    let mut bundles = Bundles::new(&deployment, &state, &out)?;
+    let signer = certificates::Signer::open(&bundles, earlier.is_some(), issuance)?;
+    state.save(&out)?;
+    let unsigned = signer.issue(&mut bundles)?;
+    bundles.write(&rendered)?;
+    if let Some(name) = user {
+        println!("{}", contexts::make_current(&contexts::link(&bundles.user_folder(name), None)?)?);
+    }
+    if !unsigned.is_empty() {
+        println!(
+            "have your CA sign these requests, save each result as cert.pem beside it, and run `deploy render`:"
+        );
+        unsigned.iter().for_each(|request| println!("  {}", request.display()));
+        return Ok(Exit::Pending);
+    }
+    print!("{}", bundles.summary(earlier.is_none()));
+    Ok(Exit::Done)
+}
+
+fn file_error(path: &Path) -> impl FnOnce(std::io::Error) -> DeployError {
+    move |source| DeployError::File { path: path.to_owned(), source }
+}

@@ -1,0 +1,246 @@
+//! The layout of the output folder, and the files in each bundle.
+
+use super::file::{Deployment, PROMETHEUS, User};
+use super::settings::{
+    self, DATA_FOLDER, NODE_PORT, ProcessSettings, Rendered, WORKER_PORT, ordered,
+};
+use super::state::State;
+use super::{DeployError, file_error};
+use cryptorun_cli::contexts::BUNDLE_FILE;
+use cryptorun_control::settings::sources_beside;
+use cryptorun_platform::disk::private;
+use cryptorun_platform::identity::{Class, SpiffeId};
+use cryptorun_platform::pki::{self, PkiError};
+use serde_json::json;
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+
+const INSTALL: &str = include_str!("../../packaging/install");
+const UNITS: [&str; 2] = [
+    include_str!("../../packaging/cryptorun-node.service"),
+    include_str!("../../packaging/cryptorun-worker.service"),
+];
+const ALERTS: &str = include_str!("../../config/prometheus/alerts.yaml");
+/// In the identity of a user without a region, who cannot read resident data.
+const NO_REGION: &str = "any";
+/// The folders that hold one bundle per host, user or service.
+const GROUPS: [&str; 3] = ["hosts", "users", "services"];
+
+pub struct Bundles<'a> {
+    pub deployment: &'a Deployment,
+    pub out: &'a Path,
+    pub identities: Vec<Identity>,
+    /// The files that this run has written.
+    changed: BTreeSet<PathBuf>,
+}
+
+/// The owner of one key and certificate.
+#[derive(Clone)]
+pub struct Identity {
+    pub id: SpiffeId,
+    /// The host names of a server.
+    pub hosts: Vec<String>,
+    /// Holds `ca.pem` and `crl.pem`.
+    pub bundle: PathBuf,
+    /// Holds `cert.pem` and `key.pem`.
+    pub folder: PathBuf,
+}
+
+impl<'a> Bundles<'a> {
+    pub fn new(
+        deployment: &'a Deployment,
+        state: &State,
+        out: &'a Path,
+    ) -> Result<Self, DeployError> {
+        let mut bundles =
+            Self { deployment, out, identities: Vec::new(), changed: BTreeSet::new() };
+        let id = |class, region: &str, name: &str| {
+            SpiffeId::new(
+                &deployment.certificates.trust_domain,
+                &deployment.cluster,
+                class,
+                region,
+                name,
+            )
+            .map_err(PkiError::from)
+        };
+        for host in &deployment.hosts {
+            let (region, bundle) = (&host.region, bundles.host_folder(&host.region));
+            for (class, name) in [
+                (Class::Node, state.node(region).to_string()),
+                (Class::Worker, format!("w-{region}")),
+            ] {
+                let (hosts, folder) = (vec![host.address.clone()], bundle.join(class.as_str()));
+                bundles.identities.push(Identity {
+                    id: id(class, region, &name)?,
+                    hosts,
+                    bundle: bundle.clone(),
+                    folder,
+                });
+            }
+        }
+        for User { name, region, .. } in &deployment.users {
+            let (class, short) = name
+                .strip_prefix("service:")
+                .map_or((Class::Person, name.as_str()), |it| (Class::Service, it));
+            let (id, folder) = (
+                id(class, region.as_deref().unwrap_or(NO_REGION), short)?,
+                bundles.user_folder(name),
+            );
+            bundles.identities.push(Identity {
+                id,
+                hosts: Vec::new(),
+                bundle: folder.clone(),
+                folder,
+            });
+        }
+        Ok(bundles)
+    }
+
+    pub fn user_folder(&self, name: &str) -> PathBuf {
+        match name.strip_prefix("service:") {
+            _ if name == PROMETHEUS => self.out.join("prometheus"),
+            Some(service) => self.out.join("services").join(service),
+            None => self.out.join("users").join(name),
+        }
+    }
+
+    /// Returns the bundles of hosts and users that are no longer in the deployment.
+    pub fn obsolete(&self) -> Vec<PathBuf> {
+        let all = GROUPS
+            .iter()
+            .filter_map(|group| self.out.join(group).read_dir().ok())
+            .flatten()
+            .flatten();
+        let is_obsolete = |path: &PathBuf| {
+            path.join("ca.pem").exists() && self.identities.iter().all(|it| it.bundle != *path)
+        };
+        all.map(|entry| entry.path()).filter(is_obsolete).collect()
+    }
+
+    /// Writes a file unless it has that content already.
+    pub fn put(&mut self, path: PathBuf, text: &str, mode: u32) -> Result<(), DeployError> {
+        if std::fs::read(&path).is_ok_and(|old| old == text.as_bytes()) {
+            return Ok(());
+        }
+        let folder = path.parent().unwrap_or(self.out);
+        private::create_folder(folder).map_err(file_error(folder))?;
+        pki::replace(&path, text, mode)?;
+        self.changed.insert(path);
+        Ok(())
+    }
+
+    /// Writes everything except the certificates.
+    pub fn write(&mut self, rendered: &Rendered) -> Result<(), DeployError> {
+        let deployment = self.deployment;
+        self.put(self.out.join(".gitignore"), "# This folder holds private keys.\n*\n", 0o644)?;
+        self.put(self.out.join("cluster.yaml"), &rendered.cluster, 0o600)?;
+        self.copy_data_sources(self.out)?;
+        for (host, processes) in deployment.hosts.iter().zip(&rendered.hosts) {
+            let folder = self.host_folder(&host.region);
+            self.put(folder.join("install"), INSTALL, 0o755)?;
+            self.copy_data_sources(&folder)?;
+            for (ProcessSettings { role, text, data }, unit) in processes.iter().zip(UNITS) {
+                self.put(folder.join(format!("{role}.yaml")), text, 0o644)?;
+                let unit = match data == &Path::new(DATA_FOLDER).join(role) {
+                    true => unit.to_owned(),
+                    false => unit.replace(
+                        "\nStateDirectory=",
+                        &format!("\nReadWritePaths={}\nStateDirectory=", data.display()),
+                    ),
+                };
+                self.put(folder.join(format!("cryptorun-{role}.service")), &unit, 0o644)?;
+            }
+        }
+        let endpoints: Vec<String> =
+            deployment.hosts.iter().map(|host| host.at(NODE_PORT)).collect();
+        for user in deployment.users.iter().filter(|user| user.name != PROMETHEUS) {
+            let context = ordered([
+                ("name", json!(format!("{}@{}", user.name.replace(':', "-"), deployment.cluster))),
+                ("endpoints", json!(endpoints)),
+                ("ca", json!("ca.pem")),
+                ("crl", json!(settings::crl(deployment))),
+                ("cert", json!("cert.pem")),
+                ("key", json!("key.pem")),
+            ]);
+            self.put(
+                self.user_folder(&user.name).join(BUNDLE_FILE),
+                &settings::text(&context),
+                0o644,
+            )?;
+        }
+        self.put(self.user_folder(PROMETHEUS).join("alerts.yaml"), ALERTS, 0o644)?;
+        self.put(
+            self.user_folder(PROMETHEUS).join("prometheus.yaml"),
+            &prometheus(deployment),
+            0o644,
+        )
+    }
+
+    /// Lists the changed bundles, each with the next step.
+    pub fn summary(&self, is_first: bool) -> String {
+        let has_changed = |path: &Path| self.changed.iter().any(|file| file.starts_with(path));
+        let mut steps: Vec<(PathBuf, String)> = Vec::new();
+        for host in &self.deployment.hosts {
+            steps.push((
+                self.host_folder(&host.region),
+                format!("copy to {} and run its `install` as root", host.address),
+            ));
+        }
+        for User { name, .. } in &self.deployment.users {
+            let step = match name.as_str() {
+                PROMETHEUS => "copy to your Prometheus server".to_owned(),
+                _ => format!("give to {name}, for `cryptorun context add`"),
+            };
+            steps.push((self.user_folder(name), step));
+        }
+        let cluster = self.out.join("cluster.yaml");
+        let command = match is_first {
+            true => format!("cryptorun cluster init --config {} --wait", cluster.display()),
+            false => format!("cryptorun config apply {}", cluster.display()),
+        };
+        steps.push((cluster, command));
+        steps.retain(|(path, _)| has_changed(path));
+        let width = steps.iter().map(|(path, _)| path.as_os_str().len()).max();
+        let Some(width) = width else { return format!("{} is up to date\n", self.out.display()) };
+        steps
+            .iter()
+            .map(|(path, step)| format!("{:width$}  {step}\n", path.display().to_string()))
+            .collect()
+    }
+
+    fn host_folder(&self, region: &str) -> PathBuf {
+        self.out.join("hosts").join(region)
+    }
+
+    fn copy_data_sources(&mut self, folder: &Path) -> Result<(), DeployError> {
+        let target = folder.join("data_sources.yaml");
+        let wanted = sources_beside(&self.deployment.path)
+            .map(|path| std::fs::read(&path).map_err(file_error(&path)));
+        let written = match wanted.transpose()? {
+            wanted if wanted == std::fs::read(&target).ok() => return Ok(()),
+            Some(bytes) => std::fs::write(&target, bytes),
+            None => std::fs::remove_file(&target),
+        };
+        written.map_err(file_error(&target))?;
+        self.changed.insert(target);
+        Ok(())
+    }
+}
+
+/// The API ports serve the metrics over mutual TLS, so the plain health ports stay on loopback.
+fn prometheus(deployment: &Deployment) -> String {
+    let job = |(role, port): (&str, u16)| {
+        json!({
+            "job_name": format!("cryptorun-{role}"),
+            "scheme": "https",
+            "tls_config": { "ca_file": "ca.pem", "cert_file": "cert.pem", "key_file": "key.pem" },
+            "static_configs": [{ "targets": deployment.hosts.iter().map(|host| host.at(port)).collect::<Vec<_>>() }],
+        })
+    };
+    settings::text(&ordered([
+        ("global", json!({ "scrape_interval": "15s", "evaluation_interval": "15s" })),
+        ("rule_files", json!(["alerts.yaml"])),
+        ("scrape_configs", json!([("node", NODE_PORT), ("worker", WORKER_PORT)].map(job))),
+    ]))
+}

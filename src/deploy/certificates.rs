@@ -1,0 +1,275 @@
+//! Gives each identity of a deployment a certificate, or a signing request for the user's own CA.
+//!
+//! Invariants: an existing CA key is never replaced, and nothing is revoked or deleted without `--prune`, except
+//! further certificates of a key that was revoked already.
+
+use super::bundles::{Bundles, Identity};
+use super::file::CertificateSettings;
+use super::{DeployError, file_error};
+use crate::pki::wall_time;
+use cryptorun_platform::disk::private;
+use cryptorun_platform::pki::{self, Authority, IssuedCertificate, PkiError, Validity};
+use cryptorun_platform::tls::{TlsFiles, TlsStore, error_chain};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+/// A renewal extends a CA that would otherwise be due for renewal before the new certificates are.
+const CA_MARGIN: Duration = Duration::from_secs(30 * 86_400);
+
+#[derive(Clone, Copy)]
+pub struct Issuance {
+    /// Replace certificates that are still valid.
+    pub renew: bool,
+    pub prune: bool,
+}
+
+pub struct Signer {
+    /// `None` with the user's own CA.
+    authority: Option<Authority>,
+    folder: PathBuf,
+    /// Every certificate that this deployment's CA has issued, from `ca/issued`.
+    issued: Vec<IssuedCertificate>,
+    issuance: Issuance,
+}
+
+impl Signer {
+    /// Loads or creates the CA, and refuses to drop a host or user without `--prune`.
+    pub fn open(
+        bundles: &Bundles<'_>,
+        was_rendered: bool,
+        issuance: Issuance,
+    ) -> Result<Self, DeployError> {
+        let folder = bundles.out.join("ca");
+        let is_managed = bundles.deployment.certificates.own_ca.is_none();
+        let authority =
+            is_managed.then(|| open_authority(bundles, &folder, was_rendered)).transpose()?;
+        let files =
+            folder.join("issued").read_dir().into_iter().flatten().flatten().map(|it| it.path());
+        let files =
+            files.filter(|path| is_managed && path.extension().is_some_and(|it| it == "pem"));
+        let issued = files.map(|path| IssuedCertificate::read(&path)).collect::<Result<_, _>>()?;
+        let signer = Self { authority, folder, issued, issuance };
+
+        let revoked = signer.revoked()?;
+        let ids = signer
+            .obsolete(bundles)
+            .filter(|it| !revoked.contains(&it.serial))
+            .filter_map(|it| it.id.as_ref());
+        let mut names: Vec<String> =
+            ids.map(|id| format!("{}/{}/{}", id.class, id.region, id.id)).collect();
+        names.extend(bundles.obsolete().iter().map(|path| path.display().to_string()));
+        names.sort();
+        names.dedup();
+        if !names.is_empty() && !issuance.prune {
+            return Err(DeployError::Refused(format!(
+                "no longer in the deployment file: {}; to revoke and delete them, run: cryptorun deploy render --prune",
+                names.join(", ")
+            )));
+        }
+        Ok(signer)
+    }
+
+    /// Writes keys, certificates and trust files. Returns the requests that the user's CA has yet to sign.
+    pub fn issue(mut self, bundles: &mut Bundles<'_>) -> Result<Vec<PathBuf>, DeployError> {
+        let settings = &bundles.deployment.certificates;
+        self.update_authority(bundles)?;
+        for path in bundles.obsolete() {
+            std::fs::remove_dir_all(&path).map_err(file_error(&path))?;
+            let revocation = if self.authority.is_some() {
+                ""
+            } else {
+                "; have your CA revoke its certificates"
+            };
+            println!("deleted {}{revocation}", path.display());
+        }
+        let (ca, crl) = match &settings.own_ca {
+            Some(ca) => (ca.clone(), settings.own_crl.clone()),
+            None => (self.folder.join("ca.pem"), Some(self.folder.join("crl.pem"))),
+        };
+        let read = |path: &Path| {
+            std::fs::read(path)
+                .map_err(file_error(path))
+                .map(|it| cryptorun_platform::pem::text(&it))
+        };
+        let (ca, crl) = (read(&ca)?, crl.as_deref().map(read).transpose()?);
+        let (revoked, validity, mut unsigned) =
+            (self.revoked()?, Validity::lasting(settings.lifetime), Vec::new());
+        for identity in bundles.identities.clone() {
+            bundles.put(identity.bundle.join("ca.pem"), &ca, 0o644)?;
+            if let Some(crl) = &crl {
+                bundles.put(identity.bundle.join("crl.pem"), crl, 0o644)?;
+            }
+            let path = identity.folder.join("cert.pem");
+            let current = path.exists().then(|| IssuedCertificate::read(&path)).transpose()?;
+            let current = current
+                .filter(|it| it.id.as_ref() == Some(&identity.id) && !revoked.contains(&it.serial));
+            let fits =
+                |it: &IssuedCertificate| identity.hosts.iter().all(|host| it.hosts.contains(host));
+            match (&self.authority, current) {
+                (_, Some(current)) if fits(&current) && !self.issuance.renew => {
+                    check(&identity, crl.is_some())?
+                }
+                (Some(authority), current) => {
+                    self.sign(authority, &identity, current, validity, bundles)?
+                }
+                (None, _) => unsigned.push(request(&identity, bundles)?),
+            }
+        }
+        if self.issuance.renew && self.authority.is_some() {
+            println!(
+                "renewed {} certificates until {}",
+                bundles.identities.len(),
+                wall_time(validity.to_unix_s)
+            );
+        }
+        Ok(unsigned)
+    }
+
+    /// Updates the revocation list, and extends the CA during a renewal.
+    fn update_authority(&mut self, bundles: &Bundles<'_>) -> Result<(), DeployError> {
+        let CertificateSettings { lifetime, ca_lifetime, .. } = bundles.deployment.certificates;
+        let revoked = self.revoked()?;
+        let is_revoked = |key: &[u8]| {
+            self.issued.iter().any(|it| it.public_key == key && revoked.contains(&it.serial))
+        };
+        // A renewal keeps the key, so revoking one certificate must revoke the others of that key.
+        let due = self
+            .issued
+            .iter()
+            .filter(|it| is_revoked(&it.public_key))
+            .chain(self.obsolete(bundles));
+        let due: Vec<Vec<u8>> =
+            due.map(|it| it.serial.clone()).filter(|it| !revoked.contains(it)).collect();
+        let Some(authority) = &mut self.authority else { return Ok(()) };
+        let until = IssuedCertificate::read(&self.folder.join("ca.pem"))?.until_unix_s;
+        let extended = Validity::lasting(ca_lifetime);
+        if self.issuance.renew
+            && until < Validity::lasting(lifetime + CA_MARGIN).to_unix_s.min(extended.to_unix_s)
+        {
+            authority.extend(&self.folder, extended)?;
+            println!(
+                "extended the CA until {}; its key is unchanged",
+                wall_time(extended.to_unix_s)
+            );
+        }
+        if self.issuance.renew || !due.is_empty() {
+            authority.update_crl(&self.folder, &due, lifetime)?;
+        }
+        Ok(())
+    }
+
+    fn sign(
+        &self,
+        authority: &Authority,
+        identity: &Identity,
+        current: Option<IssuedCertificate>,
+        validity: Validity,
+        bundles: &mut Bundles<'_>,
+    ) -> Result<(), DeployError> {
+        let hosts: Vec<&str> = identity.hosts.iter().map(String::as_str).collect();
+        // A user may have taken their key away; a host's bundle cannot be installed without one.
+        let has_key = identity.hosts.is_empty() || identity.folder.join("key.pem").exists();
+        let (cert, key) = match current.filter(|_| has_key) {
+            Some(current) => (authority.renew(&current, &identity.id, &hosts, validity)?, None),
+            None => authority
+                .issue_for(&identity.id, &hosts, validity)
+                .map(|it| (it.cert_pem, Some(it.key_pem)))?,
+        };
+        // Recorded first, so that no certificate exists that a later run could not revoke.
+        let name = cryptorun_core::position::Hash::of(cert.as_bytes()).to_string();
+        bundles.put(
+            self.folder.join("issued").join(format!("{}-{}.pem", identity.id.id, &name[..16])),
+            &cert,
+            0o644,
+        )?;
+        if let Some(key) = key {
+            bundles.put(identity.folder.join("key.pem"), &key, 0o600)?;
+        }
+        bundles.put(identity.folder.join("cert.pem"), &cert, 0o644)
+    }
+
+    fn obsolete<'a>(
+        &'a self,
+        bundles: &'a Bundles<'_>,
+    ) -> impl Iterator<Item = &'a IssuedCertificate> {
+        self.issued
+            .iter()
+            .filter(|it| bundles.identities.iter().all(|wanted| it.id.as_ref() != Some(&wanted.id)))
+    }
+
+    fn revoked(&self) -> Result<Vec<Vec<u8>>, PkiError> {
+        self.authority.as_ref().map_or(Ok(Vec::new()), |authority| authority.revoked(&self.folder))
+    }
+}
+
+fn open_authority(
+    bundles: &Bundles<'_>,
+    folder: &Path,
+    was_rendered: bool,
+) -> Result<Authority, DeployError> {
+    let (cluster, settings) = (&bundles.deployment.cluster, &bundles.deployment.certificates);
+    if !was_rendered && !folder.exists() {
+        let authority = Authority::lasting(&settings.trust_domain, cluster, settings.ca_lifetime)?;
+        private::create_folder(folder).map_err(file_error(folder))?;
+        authority.write(folder)?;
+        authority.update_crl(folder, &[], settings.lifetime)?;
+        println!(
+            "created the CA in {}; back up {} and keep it secret",
+            folder.display(),
+            bundles.out.display()
+        );
+        return Ok(authority);
+    }
+    if let Some(missing) =
+        ["ca.key", "ca.pem", "crl.pem"].map(|it| folder.join(it)).iter().find(|it| !it.exists())
+    {
+        let why = format!(
+            "{} is missing, and the CA is never replaced; restore it from your backup",
+            missing.display()
+        );
+        return Err(DeployError::Refused(why));
+    }
+    let authority = Authority::load(folder)?;
+    let (known, domain) = (authority.cluster(), authority.trust_domain());
+    if (known, domain) != (cluster, &settings.trust_domain) {
+        return Err(DeployError::Refused(format!(
+            "the CA in {} is for cluster {known} in trust domain {domain}; use these names, or another --out folder",
+            folder.display()
+        )));
+    }
+    Ok(authority)
+}
+
+/// Writes a key if there is none, and a request for it.
+fn request(identity: &Identity, bundles: &mut Bundles<'_>) -> Result<PathBuf, DeployError> {
+    let hosts: Vec<&str> = identity.hosts.iter().map(String::as_str).collect();
+    let (key, request) = (identity.folder.join("key.pem"), identity.folder.join("request.pem"));
+    if !key.exists() {
+        bundles.put(key.clone(), &pki::request(&identity.id, &hosts)?.key_pem, 0o600)?;
+    }
+    bundles.put(request.clone(), &pki::request_with_key(&key, &identity.id, &hosts)?, 0o644)?;
+    Ok(request)
+}
+
+/// Checks that a process could start with a certificate that is being kept.
+fn check(identity: &Identity, has_crl: bool) -> Result<(), DeployError> {
+    let (ca, crl) =
+        (identity.bundle.join("ca.pem"), has_crl.then(|| identity.bundle.join("crl.pem")));
+    let files = TlsFiles { ca, crl, ..TlsFiles::in_folder(&identity.folder) };
+    if identity.hosts.is_empty() && !files.key.exists() {
+        return Ok(());
+    }
+    let refused = |error| {
+        DeployError::Refused(format!(
+            "{}; replace it, or run: cryptorun pki renew",
+            error_chain(&error)
+        ))
+    };
+    for warning in TlsStore::load(files).map_err(refused)?.expiry_warnings() {
+        eprintln!(
+            "warning: {}: the {warning}; run: cryptorun pki renew",
+            identity.folder.display()
+        );
+    }
+    Ok(())
+}

@@ -1,0 +1,282 @@
+//! Reads `deploy.yaml`.
+
+use cryptorun_control::settings::is_name;
+use cryptorun_core::config::market::Listing;
+use cryptorun_platform::pki::CA_LIFETIME;
+use cryptorun_platform::settings::{Problems, Reader, read_listing};
+use serde_yaml_ng::{Mapping, Value};
+use std::net::IpAddr;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+/// The service that scrapes the metrics; every deployment has it.
+pub const PROMETHEUS: &str = "service:prometheus";
+const CERTIFICATE_LIFETIME: Duration = Duration::from_secs(365 * 86_400);
+const LIFETIME_MIN: Duration = Duration::from_secs(60);
+const ROLES: [&str; 4] = ["reader", "operator", "approver", "admin"];
+/// Copied to `cluster.yaml`, which validates them.
+const CLUSTER_KEYS: [&str; 4] = ["rtt", "limits", "notify", "traffic"];
+
+#[derive(Clone, Debug, PartialEq)]
+pub struct Deployment {
+    pub path: PathBuf,
+    pub cluster: String,
+    pub profile: String,
+    pub hosts: Vec<HostEntry>,
+    pub users: Vec<User>,
+    /// The default of each scope.
+    pub listing: Option<Listing>,
+    /// The default `mode` and `people` of each scope.
+    pub scope_defaults: Mapping,
+    /// Warm and cold scopes, each with the keys of `cluster.yaml`.
+    pub scopes: Vec<(String, Mapping)>,
+    pub symbol_maps: Mapping,
+    pub cluster_keys: Mapping,
+    pub overrides: Overrides,
+    pub certificates: CertificateSettings,
+}
+
+#[derive(Clone, Debug, PartialEq)]
+pub struct HostEntry {
+    pub region: String,
+    /// A DNS name or an IP address, without brackets.
+    pub address: String,
+    pub node_id: Option<u64>,
+    pub overrides: Overrides,
+}
+
+/// Keys to merge into `node.yaml` and `worker.yaml`.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Overrides {
+    pub node: Mapping,
+    pub worker: Mapping,
+}
+
+#[derive(Clone, Debug, PartialEq)]
+pub struct User {
+    /// A service's name begins with `service:`.
+    pub name: String,
+    pub role: String,
+    /// The region from which the user may read resident data.
+    pub region: Option<String>,
+    pub grants: Option<Value>,
+}
+
+#[derive(Clone, Debug, PartialEq)]
+pub struct CertificateSettings {
+    pub trust_domain: String,
+    pub lifetime: Duration,
+    pub ca_lifetime: Duration,
+    /// The certificate of the user's own CA.
+    pub own_ca: Option<PathBuf>,
+    pub own_crl: Option<PathBuf>,
+}
+
+impl Deployment {
+    pub fn read(file: Reader, path: &Path) -> Result<Self, Problems> {
+        file.build(|r| {
+            let cluster =
+                r.string("cluster").example("prod").check(|it| name_problem(it)).required();
+            let hosts = hosts(r);
+            let (users, listing) = (users(r, &hosts), read_listing(r, None));
+            let scopes = scopes(r, listing.is_some());
+            let defaults = [("mode", value(r, "mode")), ("people", value(r, "approvals"))];
+            let cluster_keys = CLUSTER_KEYS.map(|key| (key, value(r, key)));
+            let (profile, symbol_maps) =
+                (r.string("profile").default("wan".to_owned()), mapping(r, "symbol_maps"));
+            let (overrides, certificates) =
+                (overrides(r), certificates(&r.map("certificates"), path));
+            Some(Self {
+                path: path.to_owned(),
+                cluster: cluster?,
+                profile,
+                hosts,
+                users,
+                listing,
+                scope_defaults: present(defaults),
+                scopes,
+                symbol_maps,
+                cluster_keys: present(cluster_keys),
+                overrides,
+                certificates,
+            })
+        })
+    }
+}
+
+impl HostEntry {
+    /// Returns `host:port`.
+    pub fn at(&self, port: u16) -> String {
+        match self.address.contains(':') {
+            true => format!("[{}]:{port}", self.address),
+            false => format!("{}:{port}", self.address),
+        }
+    }
+}
+
+fn hosts(r: &Reader) -> Vec<HostEntry> {
+    let (all, mut hosts) = (r.map("hosts"), Vec::<HostEntry>::new());
+    for region in all.keys() {
+        let entry = all.is_mapping(region).then(|| all.map(region));
+        let address =
+            entry.as_ref().map_or_else(|| all.string(region), |entry| entry.string("address"));
+        let address = address.example("10.0.1.5").map(|text| host_name(&text)).required();
+        let node_id =
+            entry.as_ref().and_then(|entry| entry.integer("node_id").example("4").optional());
+        let overrides = entry.as_ref().map(overrides).unwrap_or_default();
+        if let Some(reason) = name_problem(region) {
+            all.problem(region, reason, "");
+        }
+        if let Some(other) = hosts.iter().find(|host| Some(&host.address) == address.as_ref()) {
+            all.problem(
+                region,
+                format!("is also the address of {}; each region needs its own host", other.region),
+                "",
+            );
+        }
+        hosts.extend(address.map(|address| HostEntry {
+            region: region.to_owned(),
+            address,
+            node_id,
+            overrides,
+        }));
+    }
+    if all.keys().is_empty() {
+        r.problem("hosts", "names no host", "us-east-1: 10.0.1.5");
+    }
+    hosts
+}
+
+fn host_name(text: &str) -> Result<String, String> {
+    let name = text.trim_end_matches('.').to_lowercase();
+    let is_label = |label: &str| {
+        !label.is_empty()
+            && !label.starts_with('-')
+            && label.chars().all(|c| c.is_ascii_alphanumeric() || c == '-')
+    };
+    let reason = match name.trim_matches(['[', ']']).parse::<IpAddr>() {
+        Ok(ip) if ip.is_unspecified() => {
+            "must be the address at which the other hosts reach this one"
+        }
+        Ok(ip) => return Ok(ip.to_string()),
+        Err(_) if name.ends_with(".example.com") => {
+            "is a placeholder; replace it with your host's name or IP address"
+        }
+        Err(_) if name.contains([':', '/', '@']) => {
+            "must be a host name or IP address without a scheme, user or port"
+        }
+        Err(_) if name.chars().all(|c| c.is_ascii_digit() || c == '.') => {
+            "is not a valid IP address"
+        }
+        Err(_) if name.split('.').all(is_label) => return Ok(name),
+        Err(_) => "is not a valid host name",
+    };
+    Err(reason.to_owned())
+}
+
+fn users(r: &Reader, hosts: &[HostEntry]) -> Vec<User> {
+    let (all, mut users) = (r.map("users"), Vec::new());
+    for name in all.keys() {
+        let entry = all.is_mapping(name).then(|| all.map(name));
+        let role = entry.as_ref().map_or_else(|| all.string(name), |entry| entry.string("role"));
+        let role = role.example("approver").map(|role| match role.to_lowercase() {
+            role if ROLES.contains(&role.as_str()) => Ok(role),
+            _ => Err(format!("must be one of {}", ROLES.join(", "))),
+        });
+        let role = role.required();
+        let region = entry.as_ref().and_then(|entry| entry.string("region").optional());
+        let known = region
+            .as_ref()
+            .and_then(|it| hosts.iter().find(|host| host.region.eq_ignore_ascii_case(it)));
+        if let (Some(region), None) = (&region, known) {
+            all.problem(name, format!("has region {region}, which is not under `hosts`"), "");
+        }
+        let grants = entry.as_ref().and_then(|entry| value(entry, "grants"));
+        if let Some(reason) = name_problem(name.strip_prefix("service:").unwrap_or(name)) {
+            all.problem(name, reason, "");
+        }
+        let region = known.map(|host| host.region.clone());
+        users.extend(role.map(|role| User { name: name.to_owned(), role, region, grants }));
+    }
+    if all.keys().is_empty() {
+        r.problem("users", "names no user", "ana: admin");
+    }
+    if users.iter().all(|user| user.name != PROMETHEUS) {
+        users.push(User {
+            name: PROMETHEUS.to_owned(),
+            role: ROLES[0].to_owned(),
+            region: None,
+            grants: None,
+        });
+    }
+    users
+}
+
+fn scopes(r: &Reader, has_symbols: bool) -> Vec<(String, Mapping)> {
+    let all = r.map("scopes");
+    let names = if r.has("scopes") { all.keys() } else { vec!["warm/global", "cold/global"] };
+    let scopes: Vec<_> =
+        names.into_iter().map(|name| (name.to_owned(), mapping(&all, name))).collect();
+    let needs_default = |(name, keys): &(String, Mapping)| {
+        !name.starts_with("hot/") && !keys.contains_key("symbols")
+    };
+    if !has_symbols && scopes.iter().any(needs_default) {
+        r.problem("symbols", "names no symbol", "[BTC/USD, ETH/USD]");
+    }
+    scopes
+}
+
+fn certificates(r: &Reader, file: &Path) -> CertificateSettings {
+    let lifetime = |key: &str, default: Duration| {
+        let is_short =
+            |it: &Duration| (*it < LIFETIME_MIN).then(|| "must be at least 1m".to_owned());
+        r.duration(key).example("365d").check(is_short).default(default)
+    };
+    let path = |key: &str| r.path(key).optional().map(|path| file.with_file_name(path));
+    r.never_empty("ca", "a new CA would be created");
+    let settings = CertificateSettings {
+        trust_domain: r
+            .string("trust_domain")
+            .example("trading.example")
+            .default("cryptorun".to_owned()),
+        lifetime: lifetime("lifetime", CERTIFICATE_LIFETIME),
+        ca_lifetime: lifetime("ca_lifetime", CA_LIFETIME),
+        own_ca: path("ca"),
+        own_crl: path("crl"),
+    };
+    if settings.lifetime > settings.ca_lifetime {
+        r.problem("lifetime", "must not exceed `ca_lifetime`", "");
+    }
+    if settings.own_crl.is_some() && settings.own_ca.is_none() {
+        r.problem("crl", "applies only to your own CA; set `ca` as well", "");
+    }
+    settings
+}
+
+fn overrides(r: &Reader) -> Overrides {
+    Overrides { node: mapping(r, "node"), worker: mapping(r, "worker") }
+}
+
+fn name_problem(name: &str) -> Option<String> {
+    (!is_name(name)).then(|| "the name may contain only letters, digits and . _ -".to_owned())
+}
+
+/// Returns a value that another file's reader validates.
+fn value(r: &Reader, key: &str) -> Option<Value> {
+    r.has(key).then(|| r.raw()?.get(key).cloned())?
+}
+
+fn mapping(r: &Reader, key: &str) -> Mapping {
+    match value(r, key) {
+        None => Mapping::new(),
+        Some(Value::Mapping(keys)) => keys,
+        Some(_) => {
+            r.problem(key, "must be a mapping of keys to values", "");
+            Mapping::new()
+        }
+    }
+}
+
+fn present<const N: usize>(entries: [(&str, Option<Value>); N]) -> Mapping {
+    entries.into_iter().filter_map(|(key, value)| Some((key.into(), value?))).collect()
+}

@@ -1,0 +1,254 @@
+//! Derives `cluster.yaml` and each host's `node.yaml` and `worker.yaml` from a deployment.
+//!
+//! Each result is validated by the reader that its process uses.
+
+use super::file::{Deployment, HostEntry};
+use super::state::State;
+use cryptorun_control::settings::{cluster_of, node_of, read_sources, sources_beside};
+use cryptorun_platform::settings::{Problems, Reader, SettingsError};
+use cryptorun_worker::settings::worker_of;
+use serde_json::json;
+use serde_yaml_ng::{Mapping, Value};
+use std::net::IpAddr;
+use std::path::{Path, PathBuf};
+
+/// The node's admin API. Its Raft and health ports follow.
+pub const NODE_PORT: u16 = 7400;
+/// The worker's data API. Its replication and health ports follow.
+pub const WORKER_PORT: u16 = 7410;
+pub const DATA_FOLDER: &str = "/var/lib/cryptorun";
+const HEADER: &str =
+    "# Written by `cryptorun deploy render`. Edit the deployment file, not this one.\n";
+
+pub struct Rendered {
+    pub cluster: String,
+    /// In the order of the deployment's hosts: the node's settings and the worker's.
+    pub hosts: Vec<[ProcessSettings; 2]>,
+}
+
+pub struct ProcessSettings {
+    /// `node` or `worker`.
+    pub role: &'static str,
+    pub text: String,
+    pub data: PathBuf,
+}
+
+pub fn render(deployment: &Deployment, state: &State) -> Result<Rendered, SettingsError> {
+    let (path, keys) = (&deployment.path, cluster(deployment, state));
+    let sources = sources_beside(path).map(|beside| read_sources(&beside)).transpose()?;
+    let config = cluster_of(reader(path, &keys), sources.as_ref()).map_err(in_deployment_terms)?;
+    if config.closed().is_some() {
+        let reason = format!(
+            "`users` needs an admin, and {} approvers or admins in all",
+            config.people_for_rules()
+        );
+        return Err(Problems::of_all(&path.display().to_string(), reason).into());
+    }
+    let of_host = |host: &HostEntry| {
+        let node = merged(
+            node(deployment, state, host),
+            [&deployment.overrides.node, &host.overrides.node],
+        );
+        let worker = merged(
+            worker(deployment, host),
+            [&deployment.overrides.worker, &host.overrides.worker],
+        );
+        let node_data = node_of(reader(path, &node), path).map_err(|it| under("node", it))?.data;
+        let worker_data =
+            worker_of(reader(path, &worker), path).map_err(|it| under("worker", it))?.data;
+        Ok([
+            process("node", &node, node_data, path)?,
+            process("worker", &worker, worker_data, path)?,
+        ])
+    };
+    let hosts = deployment.hosts.iter().map(of_host).collect::<Result<_, Problems>>()?;
+    Ok(Rendered { cluster: text(&keys), hosts })
+}
+
+/// Returns YAML with the header of a generated file.
+pub fn text(keys: &Mapping) -> String {
+    format!("{HEADER}{}", serde_yaml_ng::to_string(keys).unwrap_or_default())
+}
+
+/// Builds a mapping in the given order.
+pub fn ordered<const N: usize>(entries: [(&str, serde_json::Value); N]) -> Mapping {
+    let entries = entries.into_iter().filter(|(_, value)| !value.is_null());
+    entries
+        .map(|(key, value)| (key.into(), serde_yaml_ng::to_value(value).unwrap_or_default()))
+        .collect()
+}
+
+/// Returns the revocation list's name in a bundle, if the deployment has one.
+pub fn crl(deployment: &Deployment) -> Option<&'static str> {
+    let certificates = &deployment.certificates;
+    (certificates.own_ca.is_none() || certificates.own_crl.is_some()).then_some("crl.pem")
+}
+
+fn cluster(deployment: &Deployment, state: &State) -> Mapping {
+    let region = |host: &HostEntry| {
+        let (node, raft, api) =
+            (state.node(&host.region), host.at(NODE_PORT + 1), host.at(NODE_PORT));
+        (
+            host.region.clone().into(),
+            ordered([("node", json!(node)), ("raft", json!(raft)), ("api", json!(api))]).into(),
+        )
+    };
+    let users = deployment.users.iter().map(|user| {
+        let mut keys = ordered([("roles", json!([user.role]))]);
+        keys.extend(user.grants.clone().map(|grants| ("grants".into(), grants)));
+        (user.name.clone().into(), keys.into())
+    });
+    let hot = deployment
+        .hosts
+        .iter()
+        .map(|host| (format!("hot/{}", host.region).into(), Mapping::new().into()));
+    let scopes = deployment
+        .scopes
+        .iter()
+        .map(|(name, own)| (name.clone().into(), scope(deployment, state, name, own).into()));
+    let maps = deployment.symbol_maps.iter();
+    let maps: Mapping = maps
+        .map(|(venue, map)| {
+            (venue.clone(), Mapping::from_iter([("map".into(), map.clone())]).into())
+        })
+        .collect();
+
+    let mut keys =
+        ordered([("cluster", json!(deployment.cluster)), ("profile", json!(deployment.profile))]);
+    keys.insert("regions".into(), deployment.hosts.iter().map(region).collect::<Mapping>().into());
+    keys.insert("people".into(), users.collect::<Mapping>().into());
+    keys.insert("scopes".into(), hot.chain(scopes).collect::<Mapping>().into());
+    keys.extend((!maps.is_empty()).then(|| ("venues".into(), maps.into())));
+    keys.extend(deployment.cluster_keys.clone());
+    keys
+}
+
+fn scope(deployment: &Deployment, state: &State, name: &str, own: &Mapping) -> Mapping {
+    if name.starts_with("hot/") {
+        return own.clone();
+    }
+    let (listing, home) =
+        (deployment.listing.as_ref(), own.get("residency").and_then(Value::as_str));
+    let members = own.get("members").and_then(Value::as_sequence);
+    let members: Vec<&str> = members.into_iter().flatten().filter_map(Value::as_str).collect();
+    let first_member =
+        members.first().copied().filter(|_| !members.contains(&state.primary.as_str()));
+    let defaults = ordered([
+        ("primary", json!(home.or(first_member).unwrap_or(&state.primary))),
+        ("members", json!(home.map(|home| [home]))),
+        ("symbols", json!(listing.map(|it| &it.symbols))),
+        ("venues", json!(listing.map(|it| &it.venues))),
+        (
+            "quotes",
+            json!(listing.filter(|it| it.quotes && name.starts_with("cold/")).map(|_| true)),
+        ),
+    ]);
+    merged(defaults, [&deployment.scope_defaults, own])
+}
+
+fn node(deployment: &Deployment, state: &State, host: &HostEntry) -> Mapping {
+    let peers = others(deployment, host).map(|peer| {
+        let (raft, api) = (peer.at(NODE_PORT + 1), peer.at(NODE_PORT));
+        json!({ "node": state.node(&peer.region), "region": peer.region, "raft": raft, "api": api })
+    });
+    let [api, raft, health] = listeners(host, NODE_PORT);
+    ordered([
+        ("node", json!(state.node(&host.region))),
+        ("region", json!(host.region)),
+        ("profile", json!(deployment.profile)),
+        ("data", json!(format!("{DATA_FOLDER}/node"))),
+        ("tls", tls(deployment, "node")),
+        ("listen", json!({ "api": api, "raft": raft, "health": health })),
+        ("peers", peers.collect()),
+    ])
+}
+
+fn worker(deployment: &Deployment, host: &HostEntry) -> Mapping {
+    let control = [host].into_iter().chain(others(deployment, host)).map(|it| it.at(NODE_PORT));
+    let [api, data, health] = listeners(host, WORKER_PORT);
+    ordered([
+        ("region", json!(host.region)),
+        ("data", json!(format!("{DATA_FOLDER}/worker"))),
+        ("tls", tls(deployment, "worker")),
+        ("listen", json!({ "api": api, "data": data, "health": health })),
+        ("advertise", json!({ "api": host.at(WORKER_PORT), "data": host.at(WORKER_PORT + 1) })),
+        ("control", control.collect()),
+    ])
+}
+
+fn others<'a>(
+    deployment: &'a Deployment,
+    host: &'a HostEntry,
+) -> impl Iterator<Item = &'a HostEntry> {
+    deployment.hosts.iter().filter(|other| other.region != host.region)
+}
+
+/// The health port is plain HTTP and stays on loopback. Hosts on loopback addresses can share one machine.
+fn listeners(host: &HostEntry, port: u16) -> [String; 3] {
+    let any = match host.address.parse::<IpAddr>() {
+        Ok(ip) if ip.is_loopback() => return [0, 1, 2].map(|offset| host.at(port + offset)),
+        Ok(IpAddr::V6(_)) => "[::]",
+        _ => "0.0.0.0",
+    };
+    [format!("{any}:{port}"), format!("{any}:{}", port + 1), format!("127.0.0.1:{}", port + 2)]
+}
+
+fn tls(deployment: &Deployment, role: &str) -> serde_json::Value {
+    let mut files = json!({ "cert": format!("{role}/cert.pem"), "key": format!("{role}/key.pem"), "ca": "ca.pem" });
+    if let Some(crl) = crl(deployment) {
+        files["crl"] = json!(crl);
+    }
+    files
+}
+
+fn merged<const N: usize>(mut keys: Mapping, overrides: [&Mapping; N]) -> Mapping {
+    for (key, value) in overrides.into_iter().flatten() {
+        match (keys.get_mut(key), value) {
+            (Some(Value::Mapping(inner)), Value::Mapping(more)) => {
+                *inner = merged(std::mem::take(inner), [more])
+            }
+            _ => drop(keys.insert(key.clone(), value.clone())),
+        }
+    }
+    keys
+}
+
+/// The data folder's path goes into a unit file and a shell script.
+fn process(
+    role: &'static str,
+    keys: &Mapping,
+    data: PathBuf,
+    file: &Path,
+) -> Result<ProcessSettings, Problems> {
+    let written = keys.get("data").and_then(Value::as_str).unwrap_or_default();
+    if !written.starts_with('/')
+        || !written.chars().all(|c| c.is_ascii_alphanumeric() || "/._-".contains(c))
+    {
+        let reason = format!("{role}.data must be an absolute path of letters, digits and / . _ -");
+        return Err(Problems::of_all(&file.display().to_string(), reason));
+    }
+    Ok(ProcessSettings { role, text: text(keys), data })
+}
+
+fn reader(file: &Path, keys: &Mapping) -> Reader {
+    Reader::new(&file.display().to_string(), keys.clone().into())
+}
+
+fn under(role: &str, mut problems: Problems) -> Problems {
+    problems.list.iter_mut().for_each(|problem| problem.key.insert_str(0, &format!("{role}.")));
+    problems
+}
+
+fn in_deployment_terms(mut problems: Problems) -> Problems {
+    for problem in &mut problems.list {
+        for (generated, written) in
+            [("regions", "hosts"), ("people", "users"), ("venues", "symbol_maps")]
+        {
+            if let Some(rest) = problem.key.strip_prefix(generated) {
+                problem.key = format!("{written}{rest}");
+                problem.example.clear();
+            }
+        }
+    }
+    problems
+}

@@ -1,0 +1,194 @@
+//! The checks behind `config check` and `doctor` that need the settings of nodes and workers.
+
+mod certificates;
+mod consistency;
+mod machine;
+mod peers;
+mod venues;
+
+use crate::deploy::{self, Location};
+use crate::files::{Files, Kind};
+use cryptorun_cli::Checker;
+use cryptorun_cli::doctor::{Finding, FindingLevel, Probe};
+use cryptorun_control::settings::{NodeSettings, read_cluster, read_node};
+use cryptorun_core::config::ClusterConfig;
+use cryptorun_core::region::RegionName;
+use cryptorun_platform::identity::Class;
+use cryptorun_platform::settings::Reader;
+use cryptorun_platform::tls::{TlsFiles, error_chain};
+use cryptorun_worker::settings::{WorkerSettings, read_worker};
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+
+/// The folder that a bundle is installed into.
+const INSTALLED: &str = "/etc/cryptorun";
+const FILES: [&str; 3] = ["node.yaml", "worker.yaml", "cluster.yaml"];
+
+/// The valid ones among some settings files.
+#[derive(Default)]
+struct Settings {
+    cluster: Option<(PathBuf, ClusterConfig)>,
+    nodes: Vec<(PathBuf, NodeSettings)>,
+    workers: Vec<(PathBuf, WorkerSettings)>,
+}
+
+/// The settings that a node and a worker have in common.
+struct Process<'a> {
+    file: &'a Path,
+    class: Class,
+    region: &'a RegionName,
+    /// A node's number.
+    node: Option<u64>,
+    tls: TlsFiles,
+    data: &'a Path,
+    /// By key, the API first.
+    listeners: [(&'static str, SocketAddr); 3],
+}
+
+/// Checks files against each other and against their certificates. They may be meant for other machines.
+pub fn files(paths: &[PathBuf]) -> Vec<Finding> {
+    let settings = Settings::read(paths);
+    let mut findings = consistency::check(&settings);
+    for process in settings.processes() {
+        findings.extend(match certificates::unreadable(&process) {
+            Some(finding) => vec![Finding { level: FindingLevel::Warning, ..finding }],
+            None => certificates::check(&process, &settings).0,
+        });
+    }
+    findings
+}
+
+/// Checks the processes that are configured for this machine, and a deployment's bundles.
+pub async fn host(given: &[PathBuf]) -> Vec<Finding> {
+    let defaults =
+        [INSTALLED, deploy::FILE].map(PathBuf::from).into_iter().filter(|path| path.exists());
+    let paths: Vec<PathBuf> = if given.is_empty() { defaults.collect() } else { given.to_vec() };
+    let mut findings = Vec::new();
+    for folder in given.iter().filter(|path| expand(path).is_empty()) {
+        findings.push(
+            Probe::new("settings", folder.display())
+                .fail("has no settings file", "name the files to check"),
+        );
+    }
+    let paths: Vec<PathBuf> = paths.iter().flat_map(|path| expand(path)).collect();
+    for path in &paths {
+        let probe = Probe::new("settings", path.display());
+        findings.push(match Files.check(path) {
+            Ok(kind) => probe.ok(format!("is a valid {kind}")),
+            Err(error) => probe.fail(error_chain(&error), "correct the file"),
+        });
+        if kind(path) == Some(Kind::Deployment) {
+            findings.extend(check_bundles(path));
+        }
+    }
+    let settings = Settings::read(&paths);
+    findings.extend(consistency::check(&settings));
+    for process in settings.processes() {
+        let (found, tls) = match certificates::unreadable(&process) {
+            Some(finding) => (vec![finding], None),
+            None => certificates::check(&process, &settings),
+        };
+        findings.extend(found);
+        findings.extend(machine::check_disk(&process));
+        findings.extend(machine::check_ports(&process, tls.as_ref()).await);
+        if let Some(tls) = &tls {
+            findings.extend(peers::check(process.file, &settings, tls).await);
+        }
+    }
+    for (_, worker) in &settings.workers {
+        findings.extend(venues::check(worker).await);
+    }
+    findings
+}
+
+/// Checks the rendered settings and certificates of a deployment's hosts.
+fn check_bundles(file: &Path) -> Vec<Finding> {
+    let out = Location { file: file.to_owned(), out: None }.folder();
+    let hosts =
+        out.join("hosts").read_dir().into_iter().flatten().flatten().map(|entry| entry.path());
+    let mut paths: Vec<PathBuf> =
+        hosts.chain([out.clone()]).flat_map(|path| expand(&path)).collect();
+    paths.retain(|path| path.is_file());
+    paths.sort();
+    let (probe, mut findings) = (Probe::new("settings", out.display()), files(&paths));
+    findings.retain(|finding| finding.level != FindingLevel::Ok);
+    match paths.is_empty() {
+        true => vec![probe.warn("has no bundles", "run: cryptorun deploy render")],
+        false if findings.is_empty() => {
+            vec![probe.ok("the bundles and their certificates fit together")]
+        }
+        false => findings,
+    }
+}
+
+fn expand(path: &Path) -> Vec<PathBuf> {
+    match path.is_dir() {
+        true => {
+            FILES.map(|name| path.join(name)).into_iter().filter(|path| path.exists()).collect()
+        }
+        false => vec![path.to_owned()],
+    }
+}
+
+/// A pipe can be read only once, so only regular files are compared.
+fn kind(path: &Path) -> Option<Kind> {
+    path.is_file().then(|| Reader::open(path).ok())?.map(|file| Kind::of(&file, path))
+}
+
+impl Settings {
+    fn read(paths: &[PathBuf]) -> Self {
+        let mut all = Self::default();
+        let mut clusters = Vec::new();
+        for path in paths {
+            match kind(path) {
+                Some(Kind::Node) => all.nodes.extend(read_node(path).map(|it| (path.clone(), it))),
+                Some(Kind::Worker) => {
+                    all.workers.extend(read_worker(path).map(|it| (path.clone(), it)))
+                }
+                Some(Kind::Cluster) => {
+                    clusters.extend(read_cluster(path).map(|it| (path.clone(), it)))
+                }
+                _ => {}
+            }
+        }
+        // With several, it is not known which one a process belongs to.
+        all.cluster = clusters.pop().filter(|_| clusters.is_empty());
+        all
+    }
+
+    fn processes(&self) -> Vec<Process<'_>> {
+        let nodes = self.nodes.iter().map(
+            |(file, NodeSettings { region, node, tls, data, listen, .. })| Process {
+                file,
+                class: Class::Node,
+                region,
+                node: Some(*node),
+                tls: TlsFiles {
+                    cert: tls.cert.clone(),
+                    key: tls.key.clone(),
+                    ca: tls.ca.clone(),
+                    crl: tls.crl.clone(),
+                },
+                data,
+                listeners: [("api", listen.api), ("raft", listen.raft), ("health", listen.health)],
+            },
+        );
+        let workers =
+            self.workers.iter().map(|(file, WorkerSettings { region, tls, data, listen, .. })| {
+                Process {
+                    file,
+                    class: Class::Worker,
+                    region,
+                    node: None,
+                    tls: tls.clone(),
+                    data,
+                    listeners: [
+                        ("api", listen.api),
+                        ("data", listen.data),
+                        ("health", listen.health),
+                    ],
+                }
+            });
+        nodes.chain(workers).collect()
+    }
+}

@@ -1,0 +1,85 @@
+//! Checks a process's certificate files against its settings.
+
+use super::{Process, Settings};
+use crate::pki::wall_time;
+use cryptorun_cli::doctor::{Finding, Probe};
+use cryptorun_control::caller::node_number;
+use cryptorun_platform::tls::{TlsFiles, TlsStore, error_chain};
+use std::io::ErrorKind;
+use std::sync::Arc;
+
+/// Returns a failure for the first certificate file that cannot be opened.
+pub(super) fn unreadable(process: &Process<'_>) -> Option<Finding> {
+    let TlsFiles { cert, key, ca, crl } = &process.tls;
+    let mut files = [("cert", cert), ("key", key), ("ca", ca)]
+        .into_iter()
+        .chain(crl.iter().map(|crl| ("crl", crl)));
+    let (name, path, error) =
+        files.find_map(|(name, path)| Some((name, path, std::fs::File::open(path).err()?)))?;
+    let fix = match error.kind() {
+        ErrorKind::PermissionDenied => "run this as root or as the service's user",
+        _ => "put the file there, or correct the path",
+    };
+    Some(
+        Probe::new("certificate", process.file.display())
+            .fail(format!("tls.{name}: cannot read {}: {error}", path.display()), fix),
+    )
+}
+
+/// Returns the findings, and the credentials if the process could start with them.
+pub(super) fn check(
+    process: &Process<'_>,
+    settings: &Settings,
+) -> (Vec<Finding>, Option<Arc<TlsStore>>) {
+    let probe = Probe::new("certificate", process.file.display());
+    let tls =
+        match TlsStore::load(process.tls.clone()) {
+            Ok(tls) => tls,
+            Err(error) => {
+                return (
+                    vec![probe.fail(
+                        error_chain(&error),
+                        "correct the files, or install a renewed bundle",
+                    )],
+                    None,
+                );
+            }
+        };
+    let id = tls.id();
+    let is_own_number = process.node.is_none_or(|node| node_number(&id.id) == Some(node));
+    if id.class != process.class || id.region != process.region.as_str() || !is_own_number {
+        let number = process.node.map(|node| format!(" {node}")).unwrap_or_default();
+        let message = format!(
+            "the certificate is for {id}, not for {}{number} in {}",
+            process.class, process.region
+        );
+        return (
+            vec![
+                probe.fail(message, "use this process's own certificate, or correct the settings"),
+            ],
+            None,
+        );
+    }
+    if let Some((_, cluster)) =
+        settings.cluster.as_ref().filter(|(_, cluster)| cluster.name != id.cluster)
+    {
+        let message =
+            format!("the certificate is for cluster {}, not for {}", id.cluster, cluster.name);
+        return (
+            vec![probe.fail(message, "use this cluster's certificate, or correct `cluster`")],
+            None,
+        );
+    }
+    let mut findings = vec![probe.ok(format!("{id}, valid until {}", wall_time(tls.not_after())))];
+    let due = tls.expiry_warnings().into_iter();
+    findings.extend(due.map(|warning| {
+        probe.warn(format!("the {warning}"), "run `cryptorun pki renew` and install the bundle")
+    }));
+    if tls.host_names().is_empty() {
+        findings.push(probe.warn(
+            "the certificate has no host name, so curl and Prometheus cannot verify it",
+            "issue it with --host NAME",
+        ));
+    }
+    (findings, Some(tls))
+}

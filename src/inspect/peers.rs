@@ -1,0 +1,94 @@
+//! Connects to a process's peers with its own certificate, and compares their clocks with this machine's.
+
+use super::{Settings, consistency};
+use cryptorun_cli::doctor::{Finding, Probe};
+use cryptorun_control::settings::Peer;
+use cryptorun_core::wire::{ScopeStatus, WhoAmI};
+use cryptorun_platform::clock::{Clock, SystemClock};
+use cryptorun_platform::https::{HttpsClient, Request};
+use cryptorun_platform::tls::{Expect, Protocol, TlsStore, error_chain};
+use cryptorun_worker::settings::WorkerSettings;
+use futures_util::future::join_all;
+use serde::de::DeserializeOwned;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+pub(super) const TIMEOUT: Duration = Duration::from_secs(5);
+const FIX: &str = "check the address, the firewall, and that the node there runs with a certificate of the same CA";
+
+/// Checks the peers of the process that `file` configures.
+pub(super) async fn check(file: &Path, settings: &Settings, tls: &Arc<TlsStore>) -> Vec<Finding> {
+    let mut findings = Vec::new();
+    let client = HttpsClient::new(tls, Expect::nodes(&tls.id().cluster));
+    for (_, node) in settings.nodes.iter().filter(|(path, _)| path == file) {
+        findings.extend(join_all(node.peers.iter().map(|peer| check_raft(peer, tls))).await);
+        findings.extend(
+            join_all(node.peers.iter().map(|peer| check_api(&client, "node", &peer.api)))
+                .await
+                .concat(),
+        );
+    }
+    for (_, worker) in settings.workers.iter().filter(|(path, _)| path == file) {
+        findings.extend(
+            join_all(worker.control.iter().map(|node| check_api(&client, "worker", node)))
+                .await
+                .concat(),
+        );
+        findings.extend(check_scopes(&client, file, worker).await);
+    }
+    findings
+}
+
+async fn check_raft(peer: &Peer, tls: &Arc<TlsStore>) -> Finding {
+    let probe = Probe::new("peer", format!("Raft port of {} at {}", peer.region, peer.raft));
+    let expect = Expect::nodes(&tls.id().cluster).in_region(peer.region.as_str());
+    match tls.client(expect, Protocol::Framed).dial(&peer.raft, TIMEOUT).await {
+        Ok(_) => probe.ok("reachable"),
+        Err(error) => probe.fail(error_chain(&error), FIX),
+    }
+}
+
+async fn check_api(client: &HttpsClient, role: &str, address: &str) -> Vec<Finding> {
+    let (probe, sent) = (Probe::new("peer", format!("admin API at {address}")), SystemClock.wall());
+    match get::<WhoAmI>(client, address, "/v1/whoami").await {
+        Ok(me) => {
+            let clock = me
+                .wall
+                .map(|wall| Probe::new("clock", address).clock(wall, (sent, SystemClock.wall())));
+            [probe.ok(format!("accepts the {role}'s certificate"))]
+                .into_iter()
+                .chain(clock)
+                .collect()
+        }
+        Err(why) => vec![probe.fail(why, FIX)],
+    }
+}
+
+/// Compares the worker's scopes with those of the first node that knows any.
+async fn check_scopes(client: &HttpsClient, file: &Path, worker: &WorkerSettings) -> Vec<Finding> {
+    let answers =
+        worker.control.iter().map(|node| get::<Vec<ScopeStatus>>(client, node, "/v1/scopes"));
+    let Some(scopes) = join_all(answers).await.into_iter().flatten().find(|it| !it.is_empty())
+    else {
+        return Vec::new();
+    };
+    consistency::unknown_scopes(
+        file,
+        worker,
+        &scopes.iter().map(|it| &it.scope).collect::<Vec<_>>(),
+    )
+}
+
+async fn get<T: DeserializeOwned>(
+    client: &HttpsClient,
+    address: &str,
+    path: &str,
+) -> Result<T, String> {
+    let response = client
+        .send(address, Request::get(path), TIMEOUT)
+        .await
+        .map_err(|error| error_chain(&error))?;
+    serde_json::from_slice(&response.body)
+        .map_err(|_| format!("unexpected response: {}", response.status))
+}

@@ -1,0 +1,91 @@
+//! Connects to each venue of a worker as the worker does, and looks up its symbols.
+
+use cryptorun_cli::doctor::{Finding, Probe};
+use cryptorun_platform::Platform;
+use cryptorun_worker::assignment::KnownAssignment;
+use cryptorun_worker::ingest::settings::VenueSettings;
+use cryptorun_worker::settings::WorkerSettings;
+use cryptorun_worker::venues::{NetworkVenues, OpenedVenue, Venues};
+use futures_util::future::join_all;
+use std::time::Duration;
+use tokio::sync::mpsc;
+use tokio_util::sync::CancellationToken;
+
+const TIMEOUT: Duration = Duration::from_secs(20);
+const EVENTS_MAX: usize = 1024;
+const FIX: &str = "allow outbound HTTPS or set HTTPS_PROXY; if this region must not connect, set the venue's `enabled: false`";
+
+pub(super) async fn check(worker: &WorkerSettings) -> Vec<Finding> {
+    let (platform, all) = (
+        Platform::real(worker.data.clone()),
+        Probe::new("venue", format!("worker in {}", worker.region)),
+    );
+    let worker = worker.assigned(KnownAssignment::load(&*platform.disk).as_ref());
+    if worker.venues.is_empty() {
+        return vec![all.warn("has no symbols yet", "start it, and run: cryptorun cluster init")];
+    }
+    match NetworkVenues::new(platform) {
+        Ok(network) => join_all(
+            worker.venues.iter().filter(|it| it.connects).map(|it| check_venue(&network, it)),
+        )
+        .await
+        .concat(),
+        Err(why) => {
+            vec![all.fail(why, "correct the proxy variables or the system's CA certificates")]
+        }
+    }
+}
+
+async fn check_venue(network: &NetworkVenues, venue: &VenueSettings) -> Vec<Finding> {
+    let probe = Probe::new("venue", venue.venue);
+    // One symbol is enough, and leaves the running worker its share of the venue's limits.
+    let one =
+        VenueSettings { symbols: venue.symbols.iter().take(1).cloned().collect(), ..venue.clone() };
+    let (events, mut received) = mpsc::channel(EVENTS_MAX);
+    let OpenedVenue { feed, history, run } = match network.open(&one, &Default::default(), events) {
+        Ok(opened) => opened,
+        Err(why) => return vec![probe.fail(why, "correct its `ws` and `rest` addresses")],
+    };
+    let listed = tokio::time::timeout(TIMEOUT, history.pairs())
+        .await
+        .unwrap_or_default()
+        .remove(&venue.venue);
+    let mut findings = vec![match listed.unwrap_or_else(|| Err("timed out".to_owned())) {
+        Err(why) => probe.fail(format!("cannot list its pairs: {why}"), FIX),
+        Ok(listed) => match venue
+            .symbols
+            .iter()
+            .filter(|it| !listed.contains(it))
+            .map(|it| it.as_str())
+            .collect::<Vec<_>>()
+        {
+            missing if missing.is_empty() => {
+                probe.ok(format!("lists all {} symbols", venue.symbols.len()))
+            }
+            missing => probe.warn(
+                format!("does not list {}", missing.join(", ")),
+                "check the symbols: cryptorun hot pairs",
+            ),
+        },
+    }];
+    let mut reports = feed.report.clone();
+    let settled =
+        reports.wait_for(|it| it.live || it.maintenance.is_some() || it.last_error.is_some());
+    tokio::select! {
+        _ = tokio::time::timeout(TIMEOUT, settled) => {}
+        () = run(CancellationToken::new()) => {}
+        () = async { while received.recv().await.is_some() {} } => {}
+    }
+    let report = feed.report.borrow().clone();
+    findings.push(match (&report.maintenance, &report.last_error) {
+        _ if report.live => probe.ok("its stream is live"),
+        (Some(status), _) => {
+            probe.warn(format!("reports {status}"), "wait until its maintenance has ended")
+        }
+        (None, error) => probe.fail(
+            format!("cannot open its stream: {}", error.as_deref().unwrap_or("timed out")),
+            FIX,
+        ),
+    });
+    findings
+}

@@ -1,0 +1,105 @@
+//! Renewal of certificates and of the CA itself.
+//!
+//! A renewal keeps the key, so a process never sees a certificate beside the wrong key, and certificates that the CA
+//! signed earlier stay valid.
+
+use super::{
+    Authority, PkiError, Validity, authority_params, leaf_params, names, replace, serial,
+    set_validity,
+};
+use crate::identity::SpiffeId;
+use crate::pem::{Blocks, PemError};
+use crate::tls::spiffe_of;
+use rcgen::{KeyPair, SubjectPublicKeyInfo};
+use rustls::pki_types::CertificateDer;
+use std::net::IpAddr;
+use std::path::Path;
+use x509_parser::extensions::GeneralName;
+use x509_parser::prelude::{FromDer, X509Certificate};
+
+/// The parts of a certificate that a renewal needs.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct IssuedCertificate {
+    /// Absent for a CA.
+    pub id: Option<SpiffeId>,
+    pub hosts: Vec<String>,
+    pub serial: Vec<u8>,
+    pub public_key: Vec<u8>,
+    pub until_unix_s: u64,
+}
+
+impl IssuedCertificate {
+    /// Reads the first certificate in a file.
+    pub fn read(path: &Path) -> Result<Self, PkiError> {
+        let certificates = Blocks::read(path)?.certificates;
+        let parse = |der: &CertificateDer<'_>| {
+            let (_, parsed) = X509Certificate::from_der(der).ok()?;
+            Some(Self {
+                id: spiffe_of(der).ok(),
+                hosts: host_names(der),
+                serial: parsed.raw_serial().to_vec(),
+                public_key: parsed.public_key().raw.to_vec(),
+                until_unix_s: u64::try_from(parsed.validity().not_after.timestamp()).unwrap_or(0),
+            })
+        };
+        let empty = || PemError::Empty { path: path.to_owned(), what: "certificate" }.into();
+        certificates.first().and_then(parse).ok_or_else(empty)
+    }
+}
+
+impl Authority {
+    /// Returns a new certificate in PEM for the key of an earlier one.
+    pub fn renew(
+        &self,
+        earlier: &IssuedCertificate,
+        id: &SpiffeId,
+        hosts: &[&str],
+        validity: Validity,
+    ) -> Result<String, PkiError> {
+        let key = SubjectPublicKeyInfo::from_der(&earlier.public_key)?;
+        let mut params = leaf_params(id, names(hosts)?)?;
+        self.fill(&mut params, validity)?;
+        Ok(params.signed_by(&key, &self.issuer)?.pem())
+    }
+
+    /// Signs the folder's `ca.pem` again with the same name and key.
+    pub fn extend(&mut self, folder: &Path, validity: Validity) -> Result<(), PkiError> {
+        let path = folder.join("ca.pem");
+        if Blocks::read(&path)?.certificates.len() > 1 {
+            return Err(PkiError::NotAuthority {
+                path,
+                reason: "it holds other certificates as well",
+            });
+        }
+        let mut params = authority_params(&self.name, &self.trust_domain, &self.cluster);
+        set_validity(&mut params, validity);
+        params.serial_number = Some(serial()?.1);
+        self.cert_pem = params.self_signed(self.issuer.key())?.pem();
+        replace(&path, &self.cert_pem, 0o644)
+    }
+}
+
+/// Returns a signing request in PEM for the key in a file.
+pub fn request_with_key(key: &Path, id: &SpiffeId, hosts: &[&str]) -> Result<String, PkiError> {
+    let keys = Blocks::read(key)?.keys;
+    let first =
+        keys.first().ok_or(PemError::Empty { path: key.to_owned(), what: "private key" })?;
+    Ok(leaf_params(id, names(hosts)?)?.serialize_request(&KeyPair::try_from(first)?)?.pem()?)
+}
+
+/// Returns the DNS names and IP addresses in a certificate.
+pub fn host_names(der: &CertificateDer<'_>) -> Vec<String> {
+    let Ok((_, parsed)) = X509Certificate::from_der(der) else { return Vec::new() };
+    let names = parsed.subject_alternative_name().ok().flatten();
+    let text = |name: &GeneralName<'_>| match *name {
+        GeneralName::DNSName(name) => Some(name.to_owned()),
+        GeneralName::IPAddress(bytes) => {
+            let v4 = <[u8; 4]>::try_from(bytes).map(IpAddr::from);
+            v4.or_else(|_| <[u8; 16]>::try_from(bytes).map(IpAddr::from))
+                .ok()
+                .map(|ip| ip.to_string())
+        }
+        _ => None,
+    };
+    names.iter().flat_map(|names| &names.value.general_names).filter_map(text).collect()
+}
