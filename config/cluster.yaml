@@ -1,7 +1,7 @@
-# What the cluster starts from. Read once, by `cryptorun cluster init`; from then on it lives in the
-# log, and this file only shows drift. A key with nothing behind it counts as absent, `x-…` holds anchors.
+# The replicated configuration. `cryptorun cluster init` reads it once; afterwards use `cryptorun config apply`.
+# `cryptorun deploy render` generates this file. All keys: docs/configuration.md
 cluster: prod          # the name in every certificate
-profile: wan           # wan: round trips to 300 ms · near: to 150 ms · local: one machine
+profile: wan           # wan: round trips up to 300 ms; near: up to 150 ms; local: one machine
 rtt: 150ms             # the largest round trip between two regions; checked against the profile
 
 regions:
@@ -9,8 +9,8 @@ regions:
   us-west-2: { node: 2, raft: "node.us-west-2.example:7401", api: "node.us-west-2.example:7400", aliases: [us-west] }
   eu-west-1: { node: 3, raft: "node.eu-west-1.example:7401", api: "node.eu-west-1.example:7400", aliases: [eu-west, eu-central] }
 
-# Who may do what: reader, operator (asks), approver (stands behind), admin; each includes the ones
-# before it. `grants` narrows a role to a tier or to promotions whose target is a region.
+# Roles: reader, operator (requests moves), approver, admin. Each includes those before it.
+# `grants` limits a role to a tier, or to promotions into a region.
 people:
   ana: { roles: [approver] }
   ben: { roles: [approver] }
@@ -23,24 +23,31 @@ people:
 
 scopes:
   warm/global:
+    symbols: [BTC/USD, ETH/USD]
+    venues: [kraken]         # also: binance, coinbase, okx
     primary: us-east-1
-    mode: approve            # observe: says what it would do · approve: asks · auto: acts
-    people: 2                # distinct humans a change of region takes
-    partition_writes: stop   # without a quorum: stop, or fork: go on for readers of that region alone
-    # When approvers sleep: so long after somebody was notified, fewer people are enough for these kinds,
-    # while no more rows than that are known to be lost. Off unless it stands here.
+    mode: approve            # observe: only report; approve: request approval; auto: fail over without approval
+    people: 2                # distinct approvers of a move
+    partition_writes: stop   # without a quorum: stop, or fork (keep writing for this region's readers only)
+    # Lowers the approvals needed if approvers do not respond to a notification and the known loss is small.
     # on_silence: { after: 10m, kinds: [emergency], people: 1, max_loss_rows: 1000 }
-  cold/global: { primary: us-east-1, people: 2 }
-  # Whose live prices a region is served: its own, or another's while it hears no venue. Moves by itself.
+  # With `quotes: true`, a cold scope also stores the best bid and ask of each second.
+  cold/global: { symbols: [BTC/USD, ETH/USD], primary: us-east-1, people: 2 }
+  # A hot scope selects the feed that serves a region: its own, or a fallback. It moves automatically.
   hot/us-east-1: {}
   hot/us-west-2: {}
   hot/eu-west-1: {}
   warm/eu:
+    symbols: [BTC/EUR]
     primary: eu-west-1
     members: [eu-west-1]
     residency: eu-west-1     # its data may not leave this region
 
-# Defaults; written out to show what there is.
+# OKX US has only USDC books; its rows then have the symbol BTC/USDC (docs/venues.md).
+# venues:
+#   okx: { map: { USD: USDC } }
+
+# These are the defaults.
 limits:
   report_fresh: 10s
   detection: 60s
@@ -52,19 +59,18 @@ limits:
   regrant_max: 3             # after crashes; clean restarts do not count
   regrant_window: 10m
   error_rate_max: 0.05
-  audit_kept: 730d         # two years are the least
+  audit_kept: 730d           # also the minimum
 
-# What leads clients to whichever region writes a scope (docs/runbooks/traffic.md).
+# Redirects clients to the region that writes a scope (docs/runbooks/traffic.md).
 # traffic:
 #   balancer: { command: [/etc/cryptorun/haproxy, /run/haproxy/admin.sock, warm, warm/global] }
 
-# Whom to notify when something waits for people, went wrong or ended, through whichever node leads.
-# Try it with `cryptorun notify test`. Without drivers nobody is notified.
+# The leader sends notifications through these drivers. Test them with `cryptorun notify test`.
 # notify:
 #   drivers:
 #     pager: { webhook: "https://pager.example/cryptorun", bearer_file: /etc/cryptorun/pager.token }
 #     alerts: { alertmanager: "http://alertmanager.example:9093" }
 #     phone: { command: [/etc/cryptorun/page, --to, on-call] }
 #   ladder:
-#     - { after: 0s, ring: [pager, alerts] }
-#     - { after: 5m, ring: [phone] }     # while it still waits, or at once where nobody was reached
+#     - { after: 0s, notify: [pager, alerts] }
+#     - { after: 5m, notify: [phone] }   # if it still needs action, or at once if the level above failed

@@ -21,8 +21,8 @@ tests:
         exp_alerts:
           - exp_labels: { severity: page, tier: warm, group: global }
             exp_annotations:
-              summary: warm/global waits for 2 more people
-              do: "cryptorun replication approve lists what waits for you; it expires after limits.approval"
+              summary: warm/global waits for 2 more approvals
+              do: "cryptorun replication approve lists the open requests; they expire after limits.approval"
               runbook: docs/runbooks/lost-region.md
       - eval_time: 9m
         alertname: CryptorunNoHolder
@@ -33,7 +33,7 @@ tests:
           - exp_labels: { severity: page, class: holder_lost }
             exp_annotations:
               summary: holder_lost
-              do: "cryptorun replication status: its second line says what it is and what you must do"
+              do: "cryptorun replication status: its second line has the cause and the next step"
               runbook: docs/detection.md
 
   - name: what is down in a drained region pages nobody, and does once the drain is over
@@ -54,8 +54,8 @@ tests:
         exp_alerts:
           - exp_labels: { severity: page, region: us-east-1 }
             exp_annotations:
-              summary: "us-east-1 has no quorum: its holders stop at their deadline, its data queues"
-              do: "restart nothing there; cryptorun replication status --local asks it"
+              summary: "us-east-1 has no quorum: its writers stop when their leases expire, and its data is queued"
+              do: "do not restart its processes; query it with cryptorun replication status --local"
               runbook: docs/runbooks/link-cut.md
 
   - name: a scope that nobody holds and nobody is asked about pages after two minutes
@@ -73,8 +73,8 @@ tests:
         exp_alerts:
           - exp_labels: { severity: page, tier: warm, group: global }
             exp_annotations:
-              summary: nobody may write warm/global
-              do: cryptorun replication explain --tier warm says which verb is open and what it lacks
+              summary: no region holds the lease of warm/global
+              do: cryptorun replication explain --tier warm shows which promotion is possible and what blocks it
               runbook: docs/runbooks/lost-region.md
 
   - name: a restart that is over within a minute pages nobody
@@ -117,7 +117,7 @@ tests:
           - exp_labels: { severity: ticket, from: us-east-1, to: us-west-2 }
             exp_annotations:
               summary: us-east-1 to us-west-2 takes 300ms and back
-              do: tell whoever runs the network; past what the profile is meant for, leases are at stake
+              do: check the network; leases may expire above the profile's round-trip limit
               runbook: docs/runbooks/link-cut.md
       - { eval_time: 8m, alertname: CryptorunRoundTripCritical, exp_alerts: [] }
       - eval_time: 18m
@@ -126,7 +126,7 @@ tests:
           - exp_labels: { severity: page, from: us-east-1, to: us-west-2 }
             exp_annotations:
               summary: us-east-1 to us-west-2 takes 700ms and back
-              do: tell whoever runs the network; past what the profile is meant for, leases are at stake
+              do: check the network; leases may expire above the profile's round-trip limit
               runbook: docs/runbooks/link-cut.md
 
   - name: a partition pages at the second evaluation and is critical after half an hour
@@ -140,8 +140,8 @@ tests:
         exp_alerts:
           - exp_labels: { severity: page, region: us-east-1 }
             exp_annotations:
-              summary: "us-east-1 has no quorum: its holders stop at their deadline, its data queues"
-              do: restart nothing there; cryptorun replication status --local asks it
+              summary: "us-east-1 has no quorum: its writers stop when their leases expire, and its data is queued"
+              do: do not restart its processes; query it with cryptorun replication status --local
               runbook: docs/runbooks/link-cut.md
       - { eval_time: 30m, alertname: CryptorunPartitionLong, exp_alerts: [] }
       - eval_time: 32m
@@ -150,7 +150,7 @@ tests:
           - exp_labels: { severity: page, critical: "true", region: us-east-1 }
             exp_annotations:
               summary: us-east-1 has had no quorum for half an hour
-              do: decide whether its region is to be left behind
+              do: decide whether to fail the region over or recover the cluster
               runbook: docs/runbooks/lost-quorum.md
 
   - name: levels of age, the worst of what each node renders
@@ -168,7 +168,7 @@ tests:
           - exp_labels: { severity: ticket, tier: warm, region: eu-west-1 }
             exp_annotations:
               summary: warm data in eu-west-1 is 2m 0s old
-              do: "cryptorun replication status: which region lacks what, and why"
+              do: "cryptorun replication status shows which copies are behind, and why"
               runbook: docs/runbooks/lost-region.md
       - { eval_time: 9m, alertname: CryptorunWarmLagCritical, exp_alerts: [] }
       - eval_time: 15m
@@ -177,7 +177,7 @@ tests:
           - exp_labels: { severity: page, tier: warm, region: eu-west-1 }
             exp_annotations:
               summary: warm data in eu-west-1 is 6m 40s old
-              do: "cryptorun replication status: which region lacks what, and why"
+              do: "cryptorun replication status shows which copies are behind, and why"
               runbook: docs/runbooks/lost-region.md
       - { eval_time: 15m, alertname: CryptorunHotLag, exp_alerts: [] }
       - { eval_time: 15m, alertname: CryptorunColdLag, exp_alerts: [] }
@@ -199,7 +199,7 @@ tests:
           - exp_labels: { severity: ticket, region: eu-west-1 }
             exp_annotations:
               summary: eu-west-1 lacks 0.2% of the trades
-              do: "cryptorun hot gaps names them; neither another region nor the venue has given them yet"
+              do: "cryptorun hot gaps lists them; no other region or venue has supplied them yet"
               runbook: docs/runbooks/feed-fails.md
       - { eval_time: 9m, alertname: CryptorunGapsCritical, exp_alerts: [] }
       - eval_time: 15m
@@ -208,7 +208,7 @@ tests:
           - exp_labels: { severity: page, region: eu-west-1 }
             exp_annotations:
               summary: eu-west-1 lacks 5% of the trades
-              do: "cryptorun hot gaps names them; neither another region nor the venue has given them yet"
+              do: "cryptorun hot gaps lists them; no other region or venue has supplied them yet"
               runbook: docs/runbooks/feed-fails.md
       - eval_time: 20m
         alertname: CryptorunFilesMissing
@@ -216,7 +216,7 @@ tests:
           - exp_labels: { severity: ticket, region: eu-west-1 }
             exp_annotations:
               summary: eu-west-1 lacks 0.05% of its history's files
-              do: "cryptorun cold backfill looks for them in every region"
+              do: "cryptorun cold backfill fetches them from other regions"
               runbook: docs/runbooks/lost-history.md
       - { eval_time: 20m, alertname: CryptorunFilesMissingCritical, exp_alerts: [] }
       - eval_time: 20m
@@ -224,8 +224,8 @@ tests:
         exp_alerts:
           - exp_labels: { severity: ticket, region: eu-west-1 }
             exp_annotations:
-              summary: "50% of the questions about candles in eu-west-1 are answered from memory"
-              do: "somebody reads candles older than ten hours, again and again: cryptorun cold ls has them as files"
+              summary: "50% of the candle reads in eu-west-1 are served from the cache"
+              do: "a client keeps reading candles older than ten hours; read them from the cold tables instead"
               runbook: docs/metrics.md
 
   - name: a clock is a ticket past half a second and a page past one
@@ -240,7 +240,7 @@ tests:
           - exp_labels: { severity: ticket, region: eu-west-1 }
             exp_annotations:
               summary: the clock of eu-west-1 is off by 700ms
-              do: set it right there; past a second its region is no candidate for anything
+              do: synchronize that clock; above one second, no scope can move to the region
               runbook: docs/runbooks/clock-drift.md
       - { eval_time: 9m, alertname: CryptorunClockCritical, exp_alerts: [] }
       - eval_time: 15m
@@ -249,7 +249,7 @@ tests:
           - exp_labels: { severity: page, region: eu-west-1 }
             exp_annotations:
               summary: the clock of eu-west-1 is off by 2s
-              do: set it right there; past a second its region is no candidate for anything
+              do: synchronize that clock; above one second, no scope can move to the region
               runbook: docs/runbooks/clock-drift.md
 
   - name: what must never be, and what grows
@@ -269,15 +269,15 @@ tests:
           - exp_labels: { severity: page, critical: "true", instance: a }
             exp_annotations:
               summary: a differs from the leader's state
-              do: cryptorun cluster nodes compares them; replace the one that is alone
+              do: cryptorun cluster nodes compares them; replace the node that differs
               runbook: docs/runbooks/replace-node.md
       - eval_time: 7m
         alertname: CryptorunForwardRefused
         exp_alerts:
           - exp_labels: { severity: page, reason: leader_only }
             exp_annotations:
-              summary: "a node forwarded what it may not: leader_only"
-              do: cryptorun audit list shows which node and in whose name; take its certificate away
+              summary: "a node forwarded a forbidden command: leader_only"
+              do: cryptorun audit list shows the node and the claimed user; revoke the node's certificate
               runbook: docs/runbooks/rotate-certificates.md
       - { eval_time: 5m, alertname: CryptorunStrangers, exp_alerts: [] }
       - eval_time: 7m
@@ -286,7 +286,7 @@ tests:
           - exp_labels: { severity: ticket, reason: revoked }
             exp_annotations:
               summary: "connections were refused: revoked"
-              do: cryptorun audit list --subject login shows whose certificates
+              do: cryptorun audit list --subject login shows the rejected certificates
               runbook: docs/runbooks/rotate-certificates.md
       - { eval_time: 5m, alertname: CryptorunFencedWrites, exp_alerts: [] }
       - eval_time: 7m
@@ -294,8 +294,8 @@ tests:
         exp_alerts:
           - exp_labels: { severity: ticket, tier: warm, region: us-east-1 }
             exp_annotations:
-              summary: us-east-1 tried to write warm under a token that was over; nothing of it counts
-              do: "expected around a promotion or a restart; else look at that worker's log"
+              summary: us-east-1 tried to write warm with a stale token; the writes were rejected
+              do: "expected around a promotion or a restart; otherwise read that worker's log"
               runbook: docs/runbooks/worker-restart.md
       - { eval_time: 20m, alertname: CryptorunFencedWrites, exp_alerts: [] }
       - { eval_time: 5m, alertname: CryptorunStepFailed, exp_alerts: [] }
@@ -305,15 +305,15 @@ tests:
           - exp_labels: { severity: ticket, tier: warm, from: us-east-1, to: us-west-2, reason: seal }
             exp_annotations:
               summary: step seal of warm from us-east-1 to us-west-2 failed
-              do: cryptorun replication history P-n has the sentence
+              do: cryptorun replication history P-n shows the cause
               runbook: docs/runbooks/switchover.md
       - eval_time: 7m
         alertname: CryptorunSeriesDropped
         exp_alerts:
           - exp_labels: { severity: info, instance: a }
             exp_annotations:
-              summary: "a drops samples: a label has gone wrong"
-              do: tell the developers
+              summary: "a drops samples: a label has too many values"
+              do: report this as a bug
               runbook: docs/metrics.md
 
   - name: a driver that reaches nobody for minutes is told by this way instead
@@ -330,9 +330,9 @@ tests:
         exp_alerts:
           - exp_labels: { severity: page, driver: pager }
             exp_annotations:
-              summary: the cluster cannot notify people by pager
-              do: cryptorun notify list says why; what waits for people stands in cryptorun replication status
-              runbook: docs/cli.md
+              summary: the cluster cannot send notifications through pager
+              do: cryptorun notify list shows the cause, and cryptorun status the open requests
+              runbook: docs/notifications.md
 
   - name: what was cut off and nobody has looked at for a day is asked about
     interval: 1h
@@ -345,7 +345,7 @@ tests:
         exp_alerts:
           - exp_labels: { severity: ticket, tier: warm, group: global }
             exp_annotations:
-              summary: "what was cut off from warm/global waits for somebody since 1d 1h 0m 0s"
+              summary: "the review of diverged writes in warm/global has been open for 1d 1h 0m 0s"
               do: cryptorun reviews list
               runbook: docs/runbooks/forks.md
 
@@ -362,7 +362,7 @@ tests:
           - exp_labels: { severity: ticket, venue: okx, cause: suspended }
             exp_annotations:
               summary: okx has suspended 1 more pairs
-              do: cryptorun hot feeds names them; remove a pair that no venue trades any more from the workers' files
+              do: cryptorun hot feeds names them; remove a pair that no venue trades any more from the configuration
               runbook: docs/runbooks/feed-fails.md
       - { eval_time: 45m, alertname: CryptorunPairHalted, exp_alerts: [] }
       - { eval_time: 12m, alertname: CryptorunPairSetAside, exp_alerts: [] }

@@ -1,12 +1,10 @@
-# Alerts over cryptorun's metrics (docs/metrics.md). Load it as a rule file; `alerts.test.yaml` beside it
-# says what fires when, and promtool runs that (.ci/full).
+# Alerting rules for cryptorun's metrics (docs/metrics.md), tested by `alerts.test.yaml`.
 #
-# Severities: `page` notifies somebody now, `ticket` waits for the morning, `info` is for the record. What a
-# person must decide pages at once. What cryptorun has diagnosed and handles alone pages nobody: it is an
-# `info` or a `ticket` of its own class, and what follows from it stays silent meanwhile (`unless`). So does
-# what is down in a region that people drained.
+# Severities: `page` needs action now, `ticket` during working hours, `info` none. A pending decision pages at once.
+# Problems that cryptorun handles itself do not page, and `unless` suppresses their consequences. Alerts for a
+# drained region are suppressed too.
 #
-# Every node renders the same machine, so figures are the maximum over those that are scraped.
+# All nodes export the same replicated state, so rules take the maximum over the scraped nodes.
 
 groups:
   - name: cryptorun-decisions
@@ -15,8 +13,8 @@ groups:
         expr: max by (tier, group) (cryptorun_people_missing) > 0
         labels: { severity: page }
         annotations:
-          summary: "{{ $labels.tier }}/{{ $labels.group }} waits for {{ $value }} more people"
-          do: "cryptorun replication approve lists what waits for you; it expires after limits.approval"
+          summary: "{{ $labels.tier }}/{{ $labels.group }} waits for {{ $value }} more approvals"
+          do: "cryptorun replication approve lists the open requests; they expire after limits.approval"
           runbook: docs/runbooks/lost-region.md
 
       - alert: CryptorunPageDiagnosis
@@ -24,7 +22,7 @@ groups:
         labels: { severity: page }
         annotations:
           summary: "{{ $labels.class }}"
-          do: "cryptorun replication status: its second line says what it is and what you must do"
+          do: "cryptorun replication status: its second line has the cause and the next step"
           runbook: docs/detection.md
 
       - alert: CryptorunTicketDiagnosis
@@ -44,8 +42,8 @@ groups:
         for: 2m
         labels: { severity: page }
         annotations:
-          summary: "nobody may write {{ $labels.tier }}/{{ $labels.group }}"
-          do: "cryptorun replication explain --tier {{ $labels.tier }} says which verb is open and what it lacks"
+          summary: "no region holds the lease of {{ $labels.tier }}/{{ $labels.group }}"
+          do: "cryptorun replication explain --tier {{ $labels.tier }} shows which promotion is possible and what blocks it"
           runbook: docs/runbooks/lost-region.md
 
       - alert: CryptorunPartition
@@ -54,22 +52,21 @@ groups:
         for: 15s
         labels: { severity: page }
         annotations:
-          summary: "{{ $labels.region }} has no quorum: its holders stop at their deadline, its data queues"
-          do: "restart nothing there; cryptorun replication status --local asks it"
+          summary: "{{ $labels.region }} has no quorum: its writers stop when their leases expire, and its data is queued"
+          do: "do not restart its processes; query it with cryptorun replication status --local"
           runbook: docs/runbooks/link-cut.md
 
       - alert: CryptorunPartitionLong
-        # Half an hour is critical, whatever was said at its beginning.
+        # Pages again, as critical, after half an hour.
         expr: max by (region) (cryptorun_partition_mode) == 1 unless on (region) cryptorun_region_drained == 1
         for: 30m
         labels: { severity: page, critical: "true" }
         annotations:
           summary: "{{ $labels.region }} has had no quorum for half an hour"
-          do: "decide whether its region is to be left behind"
+          do: "decide whether to fail the region over or recover the cluster"
           runbook: docs/runbooks/lost-quorum.md
 
-  # The rows of the service levels: warning is a ticket, critical is a page. Readers who wait for a disk wake
-  # nobody.
+  # Service levels: a warning is a ticket, and critical is a page. Cache misses never page.
   - name: cryptorun-levels
     rules:
       - alert: CryptorunHotLag
@@ -78,7 +75,7 @@ groups:
         labels: { severity: ticket }
         annotations: &lag
           summary: "{{ $labels.tier }} data in {{ $labels.region }} is {{ $value | humanizeDuration }} old"
-          do: "cryptorun replication status: which region lacks what, and why"
+          do: "cryptorun replication status shows which copies are behind, and why"
           runbook: docs/runbooks/lost-region.md
       - alert: CryptorunHotLagCritical
         expr: max by (tier, region) (cryptorun_replication_lag_seconds{tier="hot"}) > 5 unless on (region) cryptorun_region_drained == 1
@@ -112,7 +109,7 @@ groups:
         labels: { severity: ticket }
         annotations: &gaps
           summary: "{{ $labels.region }} lacks {{ $value | humanizePercentage }} of the trades"
-          do: "cryptorun hot gaps names them; neither another region nor the venue has given them yet"
+          do: "cryptorun hot gaps lists them; no other region or venue has supplied them yet"
           runbook: docs/runbooks/feed-fails.md
       - alert: CryptorunGapsCritical
         expr: max by (region) (cryptorun_missing_ratio{tier="hot"}) > 0.01 unless on (region) cryptorun_region_drained == 1
@@ -120,7 +117,7 @@ groups:
         labels: { severity: page }
         annotations: *gaps
       - alert: CryptorunCacheMisses
-        # A handful of questions about old candles say nothing.
+        # The ratio is meaningless at a low read rate.
         expr: >-
           sum by (region) (rate(cryptorun_cache_reads_total{outcome="hit"}[5m]))
           / sum by (region) (rate(cryptorun_cache_reads_total[5m])) < 0.85
@@ -128,8 +125,8 @@ groups:
         for: 5m
         labels: { severity: ticket }
         annotations:
-          summary: "{{ $value | humanizePercentage }} of the questions about candles in {{ $labels.region }} are answered from memory"
-          do: "somebody reads candles older than ten hours, again and again: cryptorun cold ls has them as files"
+          summary: "{{ $value | humanizePercentage }} of the candle reads in {{ $labels.region }} are served from the cache"
+          do: "a client keeps reading candles older than ten hours; read them from the cold tables instead"
           runbook: docs/metrics.md
       - alert: CryptorunFilesMissing
         expr: max by (region) (cryptorun_missing_ratio{tier="cold"}) > 0.0001 unless on (region) cryptorun_region_drained == 1
@@ -137,7 +134,7 @@ groups:
         labels: { severity: ticket }
         annotations: &files
           summary: "{{ $labels.region }} lacks {{ $value | humanizePercentage }} of its history's files"
-          do: "cryptorun cold backfill looks for them in every region"
+          do: "cryptorun cold backfill fetches them from other regions"
           runbook: docs/runbooks/lost-history.md
       - alert: CryptorunFilesMissingCritical
         expr: max by (region) (cryptorun_missing_ratio{tier="cold"}) > 0.001 unless on (region) cryptorun_region_drained == 1
@@ -152,8 +149,8 @@ groups:
         for: 5m
         labels: { severity: ticket }
         annotations: &rtt
-          summary: "{{ $labels.from }} to {{ $labels.to }} takes {{ $value | humanizeDuration }} and back"
-          do: "tell whoever runs the network; past what the profile is meant for, leases are at stake"
+          summary: "{{ $labels.from }} to {{ $labels.to }} takes {{ $value | humanizeDuration }} per round trip"
+          do: "check the network; leases may expire above the profile's round-trip limit"
           runbook: docs/runbooks/link-cut.md
       - alert: CryptorunRoundTripCritical
         expr: >-
@@ -169,7 +166,7 @@ groups:
         labels: { severity: ticket }
         annotations: &clock
           summary: "the clock of {{ $labels.region }} is off by {{ $value | humanizeDuration }}"
-          do: "set it right there; past a second its region is no candidate for anything"
+          do: "synchronize that clock; above one second, no scope can move to the region"
           runbook: docs/runbooks/clock-drift.md
       - alert: CryptorunClockCritical
         expr: max by (region) (cryptorun_clock_offset_seconds) > 1
@@ -333,7 +330,7 @@ groups:
         labels: { severity: ticket }
         annotations:
           summary: "{{ $labels.venue }} has {{ $labels.cause }} {{ $value }} more pairs"
-          do: "cryptorun hot feeds names them; remove a pair that no venue trades any more from the workers' files"
+          do: "cryptorun hot feeds names them; remove a pair that no venue trades any more from the configuration"
           runbook: docs/runbooks/feed-fails.md
 
       - alert: CryptorunVenueRateLimit
@@ -360,25 +357,25 @@ groups:
         for: 3m
         labels: { severity: page }
         annotations:
-          summary: "the cluster cannot notify people by {{ $labels.driver }}"
-          do: cryptorun notify list says why; what waits for people stands in cryptorun replication status
-          runbook: docs/cli.md
+          summary: "the cluster cannot send notifications through {{ $labels.driver }}"
+          do: cryptorun notify list shows the cause, and cryptorun status the open requests
+          runbook: docs/notifications.md
       - alert: CryptorunStateDiverged
-        # What must never be: two nodes that applied the same log stand differently.
+        # Two nodes that applied the same log must have the same state.
         expr: sum by (instance) (increase(cryptorun_state_divergence_total[10m])) > 0
         labels: { severity: page, critical: "true" }
         annotations:
           summary: "{{ $labels.instance }} differs from the leader's state"
-          do: "cryptorun cluster nodes compares them; replace the one that is alone"
+          do: "cryptorun cluster nodes compares them; replace the node that differs"
           runbook: docs/runbooks/replace-node.md
 
       - alert: CryptorunForwardRefused
-        # A node that belongs here brought what no node may bring.
+        # A cluster member sent a command that no correct node sends.
         expr: sum by (reason) (increase(cryptorun_forwards_refused_total[10m])) > 0
         labels: { severity: page }
         annotations:
-          summary: "a node forwarded what it may not: {{ $labels.reason }}"
-          do: "cryptorun audit list shows which node and in whose name; take its certificate away"
+          summary: "a node forwarded a forbidden command: {{ $labels.reason }}"
+          do: "cryptorun audit list shows the node and the claimed user; revoke the node's certificate"
           runbook: docs/runbooks/rotate-certificates.md
 
       - alert: CryptorunStrangers
@@ -386,22 +383,22 @@ groups:
         labels: { severity: ticket }
         annotations:
           summary: "connections were refused: {{ $labels.reason }}"
-          do: "cryptorun audit list --subject login shows whose certificates"
+          do: "cryptorun audit list --subject login shows the rejected certificates"
           runbook: docs/runbooks/rotate-certificates.md
 
       - alert: CryptorunFencedWrites
         expr: sum by (tier, region) (increase(cryptorun_fenced_writes_total[10m])) > 0
         labels: { severity: ticket }
         annotations:
-          summary: "{{ $labels.region }} tried to write {{ $labels.tier }} under a token that was over; nothing of it counts"
-          do: "expected around a promotion or a restart; else look at that worker's log"
+          summary: "{{ $labels.region }} tried to write {{ $labels.tier }} with a stale token; the writes were rejected"
+          do: "expected around a promotion or a restart; otherwise read that worker's log"
           runbook: docs/runbooks/worker-restart.md
 
       - alert: CryptorunReviewWaits
         expr: max by (tier, group) (cryptorun_review_age_seconds) > 86400
         labels: { severity: ticket }
         annotations:
-          summary: "what was cut off from {{ $labels.tier }}/{{ $labels.group }} waits for somebody since {{ $value | humanizeDuration }}"
+          summary: "the review of diverged writes in {{ $labels.tier }}/{{ $labels.group }} has been open for {{ $value | humanizeDuration }}"
           do: "cryptorun reviews list"
           runbook: docs/runbooks/forks.md
 
@@ -410,7 +407,7 @@ groups:
         labels: { severity: ticket }
         annotations:
           summary: "step {{ $labels.reason }} of {{ $labels.tier }} from {{ $labels.from }} to {{ $labels.to }} failed"
-          do: "cryptorun replication history P-n has the sentence"
+          do: "cryptorun replication history P-n shows the cause"
           runbook: docs/runbooks/switchover.md
 
       - alert: CryptorunRenewalDue
@@ -427,8 +424,8 @@ groups:
         for: 1h
         labels: { severity: ticket }
         annotations:
-          summary: "the {{ $labels.class }} certificate of {{ $labels.instance }} ends in {{ $value | humanizeDuration }}"
-          do: "cryptorun cluster certs shows who presents what"
+          summary: "the {{ $labels.class }} certificate of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}"
+          do: "cryptorun cluster certs lists the certificates in use"
           runbook: docs/runbooks/rotate-certificates.md
 
       - alert: CryptorunCertificateEndsSoon
@@ -436,14 +433,14 @@ groups:
         for: 5m
         labels: { severity: page }
         annotations:
-          summary: "the {{ $labels.class }} certificate of {{ $labels.instance }} ends in {{ $value | humanizeDuration }}"
-          do: "exchange it now: nobody will talk to that process afterwards"
+          summary: "the {{ $labels.class }} certificate of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}"
+          do: "renew it now; the process is rejected once it expires"
           runbook: docs/runbooks/rotate-certificates.md
 
       - alert: CryptorunSeriesDropped
         expr: sum by (instance) (increase(cryptorun_metric_series_dropped_total[1h])) > 0
         labels: { severity: info }
         annotations:
-          summary: "{{ $labels.instance }} drops samples: a label has gone wrong"
-          do: "tell the developers"
+          summary: "{{ $labels.instance }} drops samples: a label has too many values"
+          do: "report this as a bug"
           runbook: docs/metrics.md
