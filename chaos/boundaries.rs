@@ -45,7 +45,7 @@ const DOWN_MS: (u64, u64) = (1000, 6000);
 /// A candidate's worker comes back before anybody calls it lost, or long after.
 const AWAY_SHORT_MS: (u64, u64) = (500, 2500);
 const AWAY_LONG_MS: (u64, u64) = (18_000, 24_000);
-const LOOK_EVERY: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// What cuts a candidate off from data.
 const BEHIND: &str = "data_cut";
 
@@ -155,7 +155,7 @@ impl Run<'_> {
         loop {
             tokio::select! {
                 node = self.trap.sprung() => self.kill(node),
-                () = tokio::time::sleep(LOOK_EVERY) => {}
+                () = tokio::time::sleep(POLL_INTERVAL) => {}
             }
             self.start_what_is_due().await;
             drop(self.cluster.reap());
@@ -266,7 +266,7 @@ impl Run<'_> {
                 Err(why) if self.world.now() - begun > END_MAX => {
                     return self.world.violation(format!("nothing_half: {}: {why}", self.boundary));
                 }
-                _ => tokio::time::sleep(LOOK_EVERY).await,
+                _ => tokio::time::sleep(POLL_INTERVAL).await,
             }
         }
         audit_tells(self.world, self.cluster);

@@ -9,13 +9,13 @@ use crate::world::World;
 use cryptorun_core::wire::TransferRequest;
 use std::time::Duration;
 
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Waits for a holder, and for every region to have reported it; false, and a violation, where that does
 /// not come about in peace.
 pub(crate) async fn rest(world: &World, cluster: &Cluster) -> bool {
     for _ in 0..60 {
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
         let held = cluster.leader().is_some_and(|leader| {
             leader.node.with_machine(|machine| {
                 machine.live_lease(&warm()).is_some()

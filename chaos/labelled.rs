@@ -149,7 +149,7 @@ pub struct Called {
 const LASTS_MS: (u64, u64) = (60_000, 75_000);
 /// The last looks, which decide.
 const LAST_LOOKS: usize = 12;
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// One fault from rest to its end.
 pub(crate) async fn run(world: &Arc<World>, cluster: &mut Cluster, label: Label) {
@@ -164,7 +164,7 @@ pub(crate) async fn run(world: &Arc<World>, cluster: &mut Cluster, label: Label)
     fault.begin(cluster).await;
     let mut looks: Vec<(Duration, Vec<Diagnosis>)> = Vec::new();
     while world.now() < end && !world.is_bad() {
-        fault.keep_up(cluster, LOOK_EVERY).await;
+        fault.keep_up(cluster, POLL_INTERVAL).await;
         drop(cluster.reap());
         let said = look(cluster, &fault);
         if looks.last().is_none_or(|(_, before)| first(before) != first(&said)) {

@@ -1,17 +1,15 @@
-//! The cluster in one thread, from one seed: real nodes, API, detector and controller, real workers
-//! with their hot, warm and cold tiers; simulated time, network, disks and clocks; faults more
-//! frequent than nature's.
+//! Deterministic simulation of a whole cluster in one thread.
 //!
-//! What always holds: a seed decides everything, so the line a failure prints replays it. Processes
-//! are ended by cutting their outlets, as a power cut would. Invariants are checked at every event
-//! they can see, one file each under `invariants/`, and each has mutants that it catches
-//! ([`mutants`]).
+//! It runs the production nodes, API, detector, controller and workers with simulated time, network, disks and clocks,
+//! and injects faults. The seed determines the run, so a failure prints a command that replays it. A process is
+//! killed by cutting its I/O, like a power failure. Each file under `invariants/` checks one invariant at every event,
+//! and each invariant has [`mutants`] that it must catch.
 //!
-//! Reading order: [`world`], `cluster` (the story), `nemesis` (what goes wrong), `node` and `worker`
-//! (the processes), `market` and `venue` (what is traded), `people` and `reader` (who asks), [`invariants`], [`tally`] (what was reached); [`labelled`],
-//! [`boundaries`] and [`stories`] are about one thing each on purpose.
+//! Start with [`world`], then `cluster` (the schedule), `nemesis` (faults), `node` and `worker` (processes), `market`
+//! and `venue` (market data), `people` and `reader` (clients), [`invariants`] and [`tally`] (coverage). [`labelled`],
+//! [`boundaries`] and [`stories`] are directed tests.
 //!
-//! Deliberately absent: sockets, TLS, HTTP, real fsync, threads. Process chaos covers those.
+//! Sockets, TLS, HTTP, real fsync and threads are not simulated; the scenarios with real processes cover them.
 
 pub mod batch;
 pub mod bend;

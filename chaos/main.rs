@@ -1,5 +1,5 @@
-//! `run` simulates seeds, `replay` and `explain` print one, `mutants` shows who tests the tests;
-//! `crash` goes through every crash and damage of one disk at a time.
+//! The simulator's command line: `run` simulates seeds, `replay` and `explain` print one run, `mutants` checks that
+//! seeded bugs are caught, and `crash` enumerates the crashes and damage of one disk.
 
 use clap::{Parser, Subcommand};
 use cryptorun_chaos::boundaries::{self, Boundary};

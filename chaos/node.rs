@@ -11,9 +11,9 @@ use crate::spawn::{Life, SimSpawn};
 use crate::stories::Story;
 use crate::world::{Theme, World};
 use cryptorun_control::api::{Api, ApiParts, PeerAddress};
-use cryptorun_control::forward::PeerHandler;
 use cryptorun_control::history::History;
 use cryptorun_control::log::Log;
+use cryptorun_control::peer_rpc::PeerHandler;
 use cryptorun_control::watch::LeaseWatch;
 use cryptorun_control::{access_denials, controller, detector, notifier, upkeep};
 use cryptorun_core::position::Hash;
@@ -29,6 +29,15 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+/// Frees an ended process. Its metric collectors refer to the process, which refers to its metrics.
+pub(crate) struct CollectorGuard(pub Metrics);
+
+impl Drop for CollectorGuard {
+    fn drop(&mut self) {
+        self.0.clear_collectors();
+    }
+}
+
 /// A node that runs.
 #[derive(Clone)]
 pub(crate) struct NodeHandle {
@@ -40,6 +49,7 @@ pub(crate) struct NodeHandle {
     /// What its HTTP front would count in.
     pub metrics: Metrics,
     pub tasks: Arc<Life>,
+    _collectors: Arc<CollectorGuard>,
 }
 
 /// What is left of a node between two lives.
@@ -150,7 +160,9 @@ pub(crate) async fn start(
     }
     spawner.spawn("controller", Box::pin(controller::control(log.clone(), platform.clone())));
     let disk = remains.disk.clone();
-    let handle = NodeHandle { id, life, node: node.clone(), api, disk, metrics, tasks };
+    let _collectors = Arc::new(CollectorGuard(metrics.clone()));
+    let handle =
+        NodeHandle { id, life, node: node.clone(), api, disk, metrics, tasks, _collectors };
     {
         let mut state = world.state();
         state.services.insert(id, node.service());

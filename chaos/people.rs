@@ -17,7 +17,7 @@ use cryptorun_core::promotion::{Kind, Promotion, PromotionId, State};
 use cryptorun_core::reconcile::digest;
 use cryptorun_core::scope::Tier;
 use cryptorun_core::wire::{
-    Accepted, PauseRequest, PromotionRequest, ReconcileRequest, WordRequest,
+    Accepted, PauseRequest, PromotionRequest, ReasonRequest, ReconcileRequest,
 };
 use cryptorun_histories::history::{Operation, What};
 use std::sync::Arc;
@@ -198,7 +198,7 @@ async fn act(world: &Arc<World>, me: u64, count: u64) {
     match (world.below(16), open) {
         (0..10, Some(id)) => approve(world, me, id, "a").await,
         (10, Some(id)) => {
-            let word = WordRequest { reason: Some("not now".to_owned()) };
+            let word = ReasonRequest { reason: Some("not now".to_owned()) };
             until_said(world, me, 4, move |api| {
                 let (caller, key, word) = (caller.clone(), key.clone(), word.clone());
                 async move { api.deny(&caller, Some(&key), id, word).await }
@@ -227,7 +227,7 @@ async fn act(world: &Arc<World>, me: u64, count: u64) {
         }
         (13, _) => unpause(world, me, &caller).await,
         (14, Some(id)) => {
-            let word = WordRequest { reason: Some("nobody answers".to_owned()) };
+            let word = ReasonRequest { reason: Some("nobody answers".to_owned()) };
             until_said(world, me, 2, move |api| {
                 let (caller, key, word) = (caller.clone(), key.clone(), word.clone());
                 async move { api.break_glass(&caller, Some(&key), id, word).await }
@@ -331,7 +331,7 @@ pub(crate) async fn approve_as(
     let key = format!("{word}-{id}-{who}");
     let said = until_said(world, me, 4, move |api| {
         let (caller, key) = (caller.clone(), key.clone());
-        let word = WordRequest { reason: Some("agreed".to_owned()) };
+        let word = ReasonRequest { reason: Some("agreed".to_owned()) };
         async move { api.approve(&caller, Some(&key), id, word).await }
     });
     if let Said::No(error) = said.await {
@@ -398,7 +398,7 @@ pub(crate) async fn settle(world: &Arc<World>) {
                 let ana = ana.clone();
                 until_said(world, me, 4, move |api| {
                     let ana = ana.clone();
-                    let word = WordRequest { reason: Some("over".to_owned()) };
+                    let word = ReasonRequest { reason: Some("over".to_owned()) };
                     async move { api.deny(&ana, None, id, word).await }
                 })
                 .await;

@@ -12,7 +12,7 @@ use cryptorun_archive::version::{DataFile, Version};
 use cryptorun_archive::{candles, trades};
 use cryptorun_core::position::Hash;
 use cryptorun_platform::disk::Disk;
-use cryptorun_platform::segments::Position;
+use cryptorun_platform::segments::LogOffset;
 use cryptorun_worker::ingest::feed::FeedEvent;
 use cryptorun_worker::ingest::ids::IdSet;
 use cryptorun_worker::ingest::model::{Source, Symbol, Trade, VenueId};
@@ -44,14 +44,14 @@ pub(crate) struct Tables {
 /// The verified content of one table file.
 enum FileRows {
     Trades(Vec<(Source, u64)>),
-    Candles(Vec<candles::Candle>),
+    Candles(Vec<candles::TableCandle>),
 }
 
 /// A reader of one life of one worker. Each method fails with the first row that differs from the venue's.
 pub(crate) struct Reader {
     world: Arc<World>,
     pub worker: WorkerHandle,
-    log_position: Position,
+    log_position: LogOffset,
     logged: SourceIds,
     files: BTreeMap<Hash, FileRows>,
 }

@@ -41,7 +41,7 @@ use cryptorun_core::people::{Actor, OperatorId};
 use cryptorun_core::promotion::{Kind, Promotion, PromotionId, State};
 use cryptorun_core::region::RegionName;
 use cryptorun_core::rules::RuleId;
-use cryptorun_core::wire::{Accepted, WordRequest};
+use cryptorun_core::wire::{Accepted, ReasonRequest};
 use std::collections::BTreeMap;
 use std::fmt;
 use std::str::FromStr;
@@ -136,7 +136,7 @@ pub struct Told {
     pub figures: BTreeMap<&'static str, u64>,
 }
 
-const LOOK_EVERY: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Once a fault is over a scope is held again, requests without a cause have ended, and sinks are level.
 const SETTLED_MAX: Duration = Duration::from_secs(90);
 /// Detection as shipped, an emergency's age, and what it takes to notice.
@@ -238,7 +238,7 @@ impl Run<'_> {
                 self.broken(format_args!("not within {max:?}: {what}: {standing:?}"));
                 return false;
             }
-            tokio::time::sleep(LOOK_EVERY).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
         false
     }
@@ -281,7 +281,7 @@ impl Run<'_> {
     async fn asked(&self, before: Option<PromotionId>) -> Option<Promotion> {
         let end = self.world.now() + ASKED_WITHIN;
         while self.world.now() < end && !self.world.is_bad() {
-            tokio::time::sleep(LOOK_EVERY).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
             if let Some(found) = waiting(&self.promotions()).find(|p| Some(p.id) != before) {
                 return Some(found.clone());
             }
@@ -338,7 +338,7 @@ impl Run<'_> {
             return None;
         };
         let agree = move |api: Api, ben: Caller, key: String| async move {
-            api.approve_rule(&ben, Some(&key), id, WordRequest { reason: None }).await
+            api.approve_rule(&ben, Some(&key), id, ReasonRequest { reason: None }).await
         };
         self.said(place, "ben", agree).await.map(|_| id)
     }

@@ -7,6 +7,7 @@ use crate::line::{Line, caller};
 use crate::market;
 use crate::net::{SimPeers, spawn};
 use crate::network::{WORKER, place};
+use crate::node::CollectorGuard;
 use crate::reader::{Reader, SourceIds};
 use crate::spawn::{Life, SimSpawn};
 use crate::venue::SimVenue;
@@ -66,6 +67,7 @@ pub(crate) struct WorkerHandle {
     pub status: watch::Receiver<Status>,
     pub clock: Arc<SimClock>,
     running: Arc<Mutex<Option<Running>>>,
+    _collectors: Arc<CollectorGuard>,
 }
 
 /// What is left of a worker between two lives.
@@ -128,6 +130,7 @@ pub(crate) fn start(world: &Arc<World>, place: u64, remains: &mut Remains) -> Re
         client: shared.client.clone(),
         status,
         clock: remains.clock.clone(),
+        _collectors: Arc::new(CollectorGuard(shared.metrics.clone())),
         shared,
         running: Arc::new(Mutex::new(Some(worker.start()))),
     };

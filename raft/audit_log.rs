@@ -13,7 +13,7 @@ use crate::codec::{self, CodecError};
 use crate::error::StartError;
 use cryptorun_core::audit::AuditEntry;
 use cryptorun_platform::disk::Disk;
-use cryptorun_platform::segments::{Driver, Log, Owner, Position, Record, Replay, Settings};
+use cryptorun_platform::segments::{Driver, Log, LogOffset, Owner, Record, Replay, Settings};
 use std::collections::BTreeMap;
 use std::io;
 use std::ops::Range;
@@ -48,7 +48,7 @@ struct State {
     first: u64,
     /// Where every [`STRIDE`]th body is, once it is on the medium. Of a segment that this process has only
     /// looked into, the first one, until it was read.
-    places: BTreeMap<u64, Position>,
+    places: BTreeMap<u64, LogOffset>,
     /// Arrived ahead of a gap.
     held: BTreeMap<u64, AuditEntry>,
     /// The last one that the cluster gave up.
@@ -163,7 +163,7 @@ impl AuditLog {
             let state = self.state();
             let from = from.max(state.first);
             let place = state.places.range(..=from).next_back();
-            (place.map_or(Position::default(), |(_, at)| *at), state.last)
+            (place.map_or(LogOffset::default(), |(_, at)| *at), state.last)
         };
         let mut entries = Vec::new();
         while entries.len() < max {
@@ -196,7 +196,7 @@ impl AuditLog {
         let fill = |out: &mut Vec<u8>| out.extend_from_slice(&body);
         if seq.is_multiple_of(STRIDE) {
             let shared = self.state.clone();
-            let placed = Box::new(move |place: io::Result<Position>| {
+            let placed = Box::new(move |place: io::Result<LogOffset>| {
                 if let Ok(at) = place {
                     lock(&shared).places.insert(seq, at);
                 }
@@ -217,7 +217,7 @@ impl AuditLog {
 }
 
 impl State {
-    fn found(&mut self, seq: u64, at: Position) {
+    fn found(&mut self, seq: u64, at: LogOffset) {
         if self.first == 0 {
             self.first = seq;
         }

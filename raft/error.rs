@@ -98,7 +98,7 @@ impl Outdated {
 }
 
 impl StartError {
-    /// What prevents a start, for the shell.
+    /// Returns the process exit code.
     pub fn exit_code(&self) -> u8 {
         match self {
             Self::Timing(_) => 2,

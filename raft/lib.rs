@@ -1,13 +1,11 @@
-//! How decisions are agreed, stored and replayed: Raft around the core's machine.
+//! Replicates and stores the core state machine with Raft.
 //!
-//! The only crate that knows openraft and sled. Everybody else sees [`Node`]: propose a command,
-//! read linearizably, look at the machine, watch who leads. Reading order: [`types`], [`codec`],
-//! [`log_store`], [`state_machine`], [`leadership`], [`propose`], [`read`], [`network`], [`server`],
-//! [`node`].
+//! This is the only crate that depends on openraft and sled. Other crates use [`Node`] to propose commands, read
+//! linearizably and watch leadership. Start with [`types`], then [`codec`], [`log_store`], [`state_machine`],
+//! [`leadership`], [`propose`], [`read`], [`network`], [`server`] and [`node`].
 //!
-//! What always holds: bytes on disk and between nodes are written by [`codec`] and nothing else;
-//! time, disk, network and tasks come from `cryptorun-platform`; one type configuration serves
-//! production and simulation, and only [`runtime`] knows that there are two.
+//! Invariants: only [`codec`] encodes bytes for disk and network. Time, disk, network and tasks come from
+//! `cryptorun-platform`. Only [`runtime`] differs between production and simulation.
 
 pub mod audit_log;
 pub mod codec;

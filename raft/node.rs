@@ -144,7 +144,7 @@ impl Node {
     /// Opens the disk and joins the cluster it knows of, or waits to be made part of one.
     ///
     /// # Errors
-    /// What prevents a start, naming the path.
+    /// The node cannot start; the error names the path.
     #[boxed]
     pub async fn start(
         settings: NodeSettings,

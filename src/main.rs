@@ -37,8 +37,10 @@ enum Command {
     /// Run a worker
     Worker(roles::RoleArgs),
     /// Run three regions on this machine and demonstrate a switchover, a failover and a cut link
+    #[cfg(feature = "lab")]
     Demo(cryptorun_lab::cli::DemoArgs),
     /// Inject faults into a running demo
+    #[cfg(feature = "lab")]
     Lab(Box<cryptorun_lab::cli::LabArgs>),
     /// Print the command reference, or write man pages
     #[command(hide = true)]
@@ -46,7 +48,8 @@ enum Command {
 }
 
 fn main() -> ExitCode {
-    // What the demo started ends with it, however it ends.
+    // Processes that the demo starts must not outlive it.
+    #[cfg(feature = "lab")]
     if let Err(error) = cryptorun_lab::supervisor::die_with_parent() {
         eprintln!("error: {error}");
         return ExitCode::from(8);
@@ -54,7 +57,9 @@ fn main() -> ExitCode {
     match Program::parse().command {
         Command::Node(args) => roles::node(&args),
         Command::Worker(args) => roles::worker(&args),
+        #[cfg(feature = "lab")]
         Command::Demo(args) => roles::on_runtime(args.run()),
+        #[cfg(feature = "lab")]
         Command::Lab(args) => roles::on_runtime(args.run()),
         Command::Deploy(args) => deploy::run(&args),
         Command::Manual(args) => manual::run(&args, Program::command()),

@@ -41,6 +41,7 @@ fn runtime() -> std::io::Result<tokio::runtime::Runtime> {
 }
 
 /// Runs a role that ends by itself.
+#[cfg(feature = "lab")]
 pub fn on_runtime(role: impl Future<Output = u8>) -> ExitCode {
     match runtime() {
         Ok(runtime) => ExitCode::from(runtime.block_on(role)),

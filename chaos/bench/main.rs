@@ -1,6 +1,6 @@
-//! Measures the product beside the system an operator would otherwise take, on one machine, in one
-//! interleaved run. What is reported is ratios: absolute figures move with the machine and its load,
-//! ratios hardly do (`docs/performance.md`).
+//! Benchmarks cryptorun beside its peers, on one machine and in one interleaved run.
+//!
+//! Results are reported as ratios, which depend less on the machine and its load (`docs/performance.md`).
 
 mod control;
 mod copying;

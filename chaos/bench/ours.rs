@@ -306,8 +306,8 @@ async fn lose_home(lab: &Lab) -> Result<Duration, BenchError> {
     Ok(SystemClock.boot() - lost)
 }
 
-/// Changes what the cluster is founded with.
-fn rewrite(lab: &Lab, change: impl FnOnce(String) -> String) -> Result<(), BenchError> {
+/// Edits the lab's `cluster.yaml`.
+pub fn rewrite(lab: &Lab, change: impl FnOnce(String) -> String) -> Result<(), BenchError> {
     let file = lab.folder.join("cluster.yaml");
     let text = std::fs::read_to_string(&file);
     let written = text.and_then(|text| std::fs::write(&file, change(text)));
@@ -405,7 +405,7 @@ impl Admin {
             match self.send(&self.nodes[0], init).await {
                 Ok(_) => return Ok(()),
                 // The process has not opened its port yet.
-                Err(error) if error.contains("was not asked") => {
+                Err(error) if error.contains("not sent") => {
                     tokio::time::sleep(ASK_AGAIN).await;
                 }
                 Err(error) => return Err(BenchError::answer("founding", error)),

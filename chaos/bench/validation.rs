@@ -82,6 +82,9 @@ async fn measure(options: &Options, days: u64) -> Result<Figures, BenchError> {
     let lab = Lab::prepare(&DemoOptions { fast: false, shipped_timers: true, ..settings }).await?;
     let measured = async {
         fill(&lab, days, options.symbols).map_err(|e| BenchError::cannot("the candles", e))?;
+        // With a replicated list, the stored symbols that have no feed do not block a switchover.
+        let listed = "  warm/global:\n    symbols: [BTC/USD, ETH/USD]\n";
+        ours::rewrite(&lab, |text| text.replacen("  warm/global:\n", listed, 1))?;
         ours::begin_work(&lab).await?;
         observe(&lab, options).await
     };

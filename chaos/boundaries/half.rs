@@ -12,7 +12,7 @@ use std::time::Duration;
 
 /// Workers have heard of the last grant so long after the nodes agree.
 const HEARD_MAX: Duration = Duration::from_secs(20);
-const LOOK_EVERY: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The scope in the log: held under the newest token, or vacant since whoever may hold it is away.
 pub(super) fn standing(machine: &Machine) -> Result<(), String> {
@@ -81,8 +81,8 @@ pub(super) async fn check_sinks(world: &World, cluster: &Cluster) {
         if found.is_ok() {
             return;
         }
-        tokio::time::sleep(LOOK_EVERY).await;
-        waited += LOOK_EVERY;
+        tokio::time::sleep(POLL_INTERVAL).await;
+        waited += POLL_INTERVAL;
     }
     if let Err(why) = found {
         world.violation(format!("nothing_half: {why}"));

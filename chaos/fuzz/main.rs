@@ -1,8 +1,7 @@
-//! Coverage-guided fuzzing of every decoder, by libFuzzer: `run` beside it says how.
+//! Fuzzes every decoder with libFuzzer; see the `run` script.
 //!
-//! One program for all: `CRYPTORUN_DECODER` names the one that gets the bytes; without it every name
-//! is printed. A panic, a stack overflow, memory beyond the limit or a hang ends the run and leaves
-//! the input behind.
+//! `CRYPTORUN_DECODER` selects the decoder; without it, the program lists the names. A panic, stack overflow, exceeded
+//! memory limit or hang ends the run and saves the input.
 
 #![no_main]
 

@@ -1,6 +1,6 @@
-//! Histories of registers, and whether some order explains them: for simulated clients and real ones.
+//! Checks histories of register operations for linearizability, from simulated and real clients.
 //!
-//! Next: `history.rs` for what is written down, `wgl.rs` for the search, which trusts nobody's word.
+//! `history.rs` records the operations, and `wgl.rs` searches for a valid order.
 
 pub mod history;
 pub mod wgl;

@@ -1,11 +1,9 @@
-//! Model checking of the shipped code: the machine, held leases, the step runner and directives.
+//! Model checks the production state machine, held leases, step runner and directives with stateright.
 //!
-//! Nothing of them is written again here. A model is an environment that may do, within printed
-//! bounds, whatever the protocol must survive; stateright visits every state it can lead to and
-//! checks named properties in each. `docs/model.md` says what is bounded, and what is outside.
+//! A model is an environment that injects faults within printed bounds. The checker visits every reachable state and
+//! checks named properties in each. `docs/model.md` lists the bounds and what is not modelled.
 //!
-//! Reading order: [`cluster`] (the machine as a state), [`clock`] and [`lease`], [`sinks`],
-//! [`people`], [`mutants`], [`cases`] (the bounds), [`report`].
+//! Start with [`cluster`], then [`clock`], [`lease`], [`sinks`], [`people`], [`mutants`], [`cases`] and [`report`].
 
 pub mod cases;
 pub mod clock;

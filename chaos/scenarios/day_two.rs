@@ -1,5 +1,6 @@
 //! Day two: what is done to a cluster that lives, each by its runbook and under load.
 
+mod adopt;
 mod clock_drift;
 mod configuration;
 mod incidents;
@@ -34,6 +35,7 @@ pub async fn run(arguments: &Arguments, verdicts: &mut Verdicts) -> Result<(), T
     rotate_certificates::run(arguments, verdicts).await?;
     restore_backup::run(arguments, verdicts).await?;
     lost_quorum::run(arguments, verdicts).await?;
+    adopt::run(arguments, verdicts).await?;
     rolling_upgrade::run(arguments, verdicts).await
 }
 

@@ -1,4 +1,4 @@
-//! A region is drained, restarted and taken back, again and again, by its runbook: nobody is woken, and
+//! A region is drained, restarted and taken back, again and again, by its runbook: no user is paged, and
 //! there is no promotion but the drain's own.
 
 use crate::Arguments;
@@ -28,10 +28,10 @@ async fn case(world: &World, rounds: usize, verdicts: &mut Verdicts) -> Result<(
     for round in 1..=rounds {
         let variables =
             BTreeMap::from([("REGION", REGION.to_owned()), ("RULE", format!("R-{round}"))]);
-        for heading in ["Do it", "When the machines are back", "How to know it worked"] {
+        for heading in ["Procedure", "When the machines are back", "Verification"] {
             let section = Runbook::section(&format!("{NAME} {round}"), TEXT, heading)?;
             section.follow(world, &variables, verdicts).await?;
-            if heading == "Do it" {
+            if heading == "Procedure" {
                 tokio::time::sleep(away.to_duration()).await;
             }
         }
@@ -63,7 +63,7 @@ async fn case(world: &World, rounds: usize, verdicts: &mut Verdicts) -> Result<(
     }
     let calls = pages.lines().count();
     let text = format!("{} of {calls} calls are not about a drain's second person", woken.len());
-    verdicts.check("nobody is woken", woken.is_empty(), text);
+    verdicts.check("no user is paged", woken.is_empty(), text);
     woken.iter().for_each(|text| verdicts.note(text.clone()));
     Ok(())
 }

@@ -40,7 +40,7 @@ async fn case(world: &World, rounds: usize, verdicts: &mut Verdicts) -> Result<(
     level(world, REGIONS[0], Token::NONE).await?;
     let recorded = world.recorded_trades(RECORDED)?.display().to_string();
     let variables = BTreeMap::from([("FILE", recorded), ("SOURCE", "kraken:SOL/USD".to_owned())]);
-    for heading in ["Do it", "How to know it worked"] {
+    for heading in ["Procedure", "Verification"] {
         let section = Runbook::section("import", IMPORT, heading)?;
         section.follow(world, &variables, verdicts).await?;
     }
@@ -51,7 +51,7 @@ async fn case(world: &World, rounds: usize, verdicts: &mut Verdicts) -> Result<(
         damaged.add(world, home).await?;
         let variables =
             BTreeMap::from([("TARGET", target.to_owned()), ("PROMOTION", format!("P-{round}"))]);
-        for heading in ["Do it", "How to know it worked"] {
+        for heading in ["Procedure", "Verification"] {
             let section = Runbook::section(&format!("{NAME} {round}"), TEXT, heading)?;
             section.follow(world, &variables, verdicts).await?;
         }
@@ -93,7 +93,7 @@ async fn lose_the_disk(
     let section = Runbook::section(NAME, TEXT, "When the writer's disk is gone")?;
     section.follow(world, &variables, verdicts).await?;
     let variables = BTreeMap::from([("WORKER_DATA", data.display().to_string())]);
-    let section = Runbook::section(NAME, LOST_COPY, "Do it")?;
+    let section = Runbook::section(NAME, LOST_COPY, "Procedure")?;
     section.follow(world, &variables, verdicts).await?;
     others_go_on(world).await?;
     level(world, &target, before).await

@@ -1,14 +1,10 @@
-//! Scenarios with real processes: three regions of the built program, hurt on purpose, judged from
-//! journals, the audit and what the program says to those who ask.
+//! Scenarios that run the built program in three regions and inject faults.
 //!
-//! Each scenario brings up labs of its own (`world.rs`), acts, and prints one line for each check,
-//! with the numbers behind its verdict (`verdict.rs`). Exit 1 when any check failed, 8 when a lab
-//! could not be brought up.
+//! Each scenario starts its own labs (`world.rs`) and prints one line per check (`verdict.rs`). Checks use journals,
+//! the audit log and API responses. The exit code is 1 if a check failed and 8 if a lab did not start. No process
+//! outlives its scenario.
 //!
-//! What always holds: no process outlives a scenario, however it ends; nothing is judged by what a
-//! stage of it believes.
-//!
-//! Next: `chaos.rs` for one fault after the other, `day_two.rs` for runbooks, a file for each other scenario.
+//! `chaos.rs` injects random faults, `day_two.rs` types the runbooks, and each other scenario has its own file.
 
 mod apart;
 mod back_and_forth;

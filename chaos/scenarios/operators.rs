@@ -84,7 +84,7 @@ async fn clean_restarts(world: &World, verdicts: &mut Verdicts) -> Result<(), Tr
 async fn stopped_worker(world: &World, verdicts: &mut Verdicts) -> Result<(), Trouble> {
     world.lab.supervisor.kill("worker-us-west-2", KillSignal::Kill, true)?;
     let shown = until_shown(world, "worker_down us-west-2").await?;
-    let is_right = !shown.contains("link") && shown.contains("cryptorun worker --config");
+    let is_right = !shown.contains("link") && shown.contains("systemctl start cryptorun-worker");
     verdicts.check(
         "a stopped worker is called that",
         is_right,

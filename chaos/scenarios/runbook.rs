@@ -353,8 +353,8 @@ mod tests {
 
     #[test]
     fn a_block_says_who_where_what_and_how_it_ends() {
-        let text = "## Do it\n\nWords.\n\n```console as ben on us-west-2\n$ a b # exit 6\nR-1 … waits\n…\n$ c\n```\n## Else\n```console\n$ d\n```\n";
-        let book = Runbook::section("x", text, "Do it").unwrap();
+        let text = "## Procedure\n\nWords.\n\n```console as ben on us-west-2\n$ a b # exit 6\nR-1 … waits\n…\n$ c\n```\n## Else\n```console\n$ d\n```\n";
+        let book = Runbook::section("x", text, "Procedure").unwrap();
         let command = |text: &str, exit, says: &[&str]| Command {
             text: text.to_owned(),
             exit,

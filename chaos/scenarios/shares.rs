@@ -107,7 +107,7 @@ async fn case(world: &World, verdicts: &mut Verdicts) -> Result<(), Trouble> {
         counted_once(world, symbol, first_minute..=last_minute, read, verdicts).await?;
     }
     everything_is_found(world, verdicts).await?;
-    let section = Runbook::section(NAME, TEXT, "How to know it worked")?;
+    let section = Runbook::section(NAME, TEXT, "Verification")?;
     section.follow(world, &BTreeMap::new(), verdicts).await?;
     verdicts.note(format!("the share is led in {region}"));
     Ok(())
@@ -209,7 +209,7 @@ async fn join(world: &World, site: &Site, verdicts: &mut Verdicts) -> Result<(),
         ("TLS", lab.identity(&name).display().to_string()),
         ("CONFIG", path.display().to_string()),
     ]);
-    Runbook::section(NAME, TEXT, "Do it")?.follow(world, &variables, verdicts).await?;
+    Runbook::section(NAME, TEXT, "Procedure")?.follow(world, &variables, verdicts).await?;
     let worker = ChildSettings {
         name,
         role: "worker".to_owned(),

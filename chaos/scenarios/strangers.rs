@@ -6,7 +6,7 @@ use crate::stranger;
 use crate::verdict::Verdicts;
 use crate::world::{Trouble, Wish, World, now, page, since};
 use bytes::Bytes;
-use cryptorun_control::forward::{ForwardError, Forwarded, Propose, Reply};
+use cryptorun_control::peer_rpc::{ForwardError, Forwarded, Propose, Reply};
 use cryptorun_core::command::{Approve, Command, Unpause};
 use cryptorun_core::people::Actor;
 use cryptorun_core::promotion::PromotionId;
@@ -304,7 +304,7 @@ async fn forge(world: &World, verdicts: &mut Verdicts) -> Result<(), Trouble> {
         verdicts.check(&format!("{what} from {liar}"), refused && after == before + 1, text);
     }
     let logged = world.log_of(&leader.node_process());
-    let lines = logged.lines().filter(|line| line.contains("a forwarded command was turned away"));
+    let lines = logged.lines().filter(|line| line.contains("forwarded command rejected"));
     let lines = lines.count();
     verdicts.check("each is logged by the leader", lines >= 4, format!("{lines} lines"));
     told(world, &id.to_string(), &["leader_only: approve in the name of ben"], verdicts).await;

@@ -54,11 +54,11 @@ async fn case(world: &World, verdicts: &mut Verdicts) -> Result<(), Trouble> {
         ("DNS", outside.dns.to_string()),
         ("RULE", "R-1".to_owned()),
     ]);
-    for heading in ["Do it", "How to know it worked"] {
+    for heading in ["Procedure", "Verification"] {
         Runbook::section(NAME, TEXT, heading)?.follow(world, &variables, verdicts).await?;
     }
     outside.leads_to(REGIONS[0], FOLLOWS_WITHIN, world, verdicts).await?;
-    let kept = Runbook::section(NAME, TEXT, "Keeping scopes where they are")?;
+    let kept = Runbook::section(NAME, TEXT, "Block moves")?;
     kept.follow(world, &variables, verdicts).await?;
     for round in 0..4 {
         let to = REGIONS[(round + 1) % 3];

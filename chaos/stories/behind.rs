@@ -25,7 +25,7 @@ use std::time::Duration;
 const BEHIND_MS: (u64, u64) = (14_000, 20_000);
 /// A sync there takes so much longer: people and directives are quicker, and meet a record under way.
 const SYNC_MS: (u64, u64) = (600, 1200);
-const LOOK_EVERY: Duration = Duration::from_millis(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// From the first request to the end.
 const ENDS_WITHIN: Duration = Duration::from_secs(120);
 const WHY: &str = "story_behind";
@@ -99,7 +99,7 @@ async fn agreed(run: &mut Run<'_>, cast: &mut Cast) -> Option<PromotionId> {
 async fn sealed(run: &mut Run<'_>, cast: &mut Cast, own: PromotionId) {
     let (world, end) = (run.world, run.world.now() + ENDS_WITHIN);
     while world.now() < end && !world.is_bad() {
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
         let over = |m: &Machine| {
             m.promotions().get(&own).is_none_or(|p| !p.is_open() || p.is_past_grant())
         };

@@ -22,7 +22,7 @@ const MINUTE: Duration = Duration::from_secs(60);
 const MINUTES: u64 = 10;
 /// Detection as shipped, and what it takes to notice.
 const NOTICED_AFTER: u64 = 2;
-const LOOK_EVERY: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// Between the end of a request and the next.
 const ASKED_AGAIN_WITHIN: Duration = Duration::from_secs(10);
 /// As the ladder of a story has it, and what calls take.
@@ -59,11 +59,11 @@ async fn ana_agrees_for(run: &mut Run<'_>, span: Duration, noticed: bool) {
     let end = run.world.now() + span;
     let mut idle = Duration::ZERO;
     while run.world.now() < end && !run.world.is_bad() {
-        tokio::time::sleep(LOOK_EVERY.min(end - run.world.now())).await;
+        tokio::time::sleep(POLL_INTERVAL.min(end - run.world.now())).await;
         run.nothing_moved();
         let promotions = run.promotions();
         let Some(waits) = waiting(&promotions).next() else {
-            idle += LOOK_EVERY;
+            idle += POLL_INTERVAL;
             if noticed && idle > ASKED_AGAIN_WITHIN {
                 run.broken(format_args!("nothing waits for people for {idle:?}"));
             }

@@ -19,7 +19,7 @@ const WHY: &str = "story_silence";
 const GOLDEN: u64 = 0x9E37_79B9_7F4A_7C15;
 /// Several batches long.
 const LAG_MS: (u64, u64) = (4000, 9000);
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// As the policy says.
 const SILENCE: Duration = Duration::from_secs(600);
 /// LogTime may run behind true time by what clocks may be off, and a little waits for a tick.
@@ -88,7 +88,7 @@ async fn notified(run: &mut Run<'_>, asked: &Promotion) -> Option<Duration> {
         if let Some(first) = taken.into_iter().flatten().min() {
             return Some(first);
         }
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
     run.broken(format_args!("nobody is notified about {} within {REACHED_WITHIN:?}", asked.id));
     None

@@ -458,7 +458,7 @@ fn a_program_that_the_cluster_has_left_behind_says_what_to_install() {
     assert_eq!(at(CLUSTER_VERSION), Ok(()));
     let left = at(CLUSTER_VERSION + 1).unwrap_err();
     assert_eq!((left.cluster, left.program), (CLUSTER_VERSION + 1, CLUSTER_VERSION));
-    assert!(left.to_string().contains("install the newer one"));
+    assert!(left.to_string().contains("install the newer program"));
     assert_eq!(Outdated::check(&Machine::default()), Ok(()), "not founded yet");
 }
 

@@ -531,7 +531,7 @@ async fn a_node_that_was_replaced_is_not_heard_though_the_hosts_file_still_names
     let vote = crate::codec::rpc::ask_vote(&vote).expect("encodes");
     for (kind, body) in [(lane::READ_INDEX, &ask), (lane::FORWARD, &ask), (lane::VOTE, &vote)] {
         let said = cluster.says(old, leader, kind, body).await.expect_err("is turned away");
-        assert!(said.ends_with("is no member"), "{said}");
+        assert!(said.ends_with("is not a member"), "{said}");
     }
     assert!(cluster.says(4, leader, lane::READ_INDEX, &ask).await.is_ok());
 }

@@ -448,6 +448,11 @@ pub fn records() -> Vec<Record> {
     kept.push(Record::Preference(vec![east()]));
     let (at, failed) = (at(70), Some("no answer".to_owned()));
     kept.push(Record::Receipt(Receipt { call: call(), at, tries: 3, failed, refused: true }));
+    let scope = kept.iter().find_map(|record| match record {
+        Record::Scope(scope) => Some(scope.clone()),
+        _ => None,
+    });
+    kept.extend(scope.map(Record::Retired));
     kept.push(Record::Drain(Drain {
         region: west(),
         rule: RuleId(2),

@@ -33,7 +33,7 @@ pub(crate) const LAYOUT: Layout = Layout {
 
 /// A row. Plain data; prices and volumes in units of 10^-18. Also one of a longer interval.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Candle {
+pub struct TableCandle {
     pub venue: Cow<'static, str>,
     pub symbol: Symbol,
     /// When it begins, in microseconds since 1970.
@@ -55,7 +55,7 @@ pub struct Candle {
 ///
 /// # Errors
 /// The rows do not fit the format; those of a venue do.
-pub fn write(rows: &[Candle]) -> Result<Vec<u8>, FileError> {
+pub fn write(rows: &[TableCandle]) -> Result<Vec<u8>, FileError> {
     file::write(&LAYOUT, |group| {
         put::<ByteArrayType, _>(group, rows, |it| text(&it.venue))?;
         put::<ByteArrayType, _>(group, rows, |it| text(it.symbol.as_str()))?;
@@ -68,7 +68,7 @@ pub fn write(rows: &[Candle]) -> Result<Vec<u8>, FileError> {
 pub(crate) fn put_numbers<R>(
     group: &mut Group<'_>,
     rows: &[R],
-    of: impl Fn(&R) -> &Candle,
+    of: impl Fn(&R) -> &TableCandle,
 ) -> Result<(), FileError> {
     put::<FixedLenByteArrayType, _>(group, rows, |it| decimal(of(it).open))?;
     put::<FixedLenByteArrayType, _>(group, rows, |it| decimal(of(it).high))?;
@@ -88,7 +88,7 @@ pub(crate) fn put_numbers<R>(
 /// A file is none of this table's, or cannot be read.
 pub fn scan<R: ChunkReader + 'static>(
     files: Vec<R>,
-    mut see: impl FnMut(Candle),
+    mut see: impl FnMut(TableCandle),
 ) -> Result<(), FileError> {
     let files = merge::open(files)?;
     merge::in_order(&LAYOUT, &merge::schema(&LAYOUT, &files)?, &files, |columns, rows| {
@@ -99,8 +99,8 @@ pub fn scan<R: ChunkReader + 'static>(
     })
 }
 
-fn candle(columns: &[Column], row: usize) -> Option<Candle> {
-    Some(Candle {
+fn candle(columns: &[Column], row: usize) -> Option<TableCandle> {
+    Some(TableCandle {
         venue: columns[0].text(row)?.to_owned().into(),
         symbol: Symbol::exact(columns[1].text(row)?).ok()?,
         open_us: columns[2].long(row)?.cast_unsigned(),
@@ -125,7 +125,7 @@ mod tests {
 
     #[test]
     fn a_file_has_each_column_as_it_was_given() {
-        let candle = |minute: u64| Candle {
+        let candle = |minute: u64| TableCandle {
             venue: "kraken".into(),
             symbol: "BTC/USD".parse().unwrap(),
             open_us: minute * 60_000_000,
@@ -139,7 +139,7 @@ mod tests {
             complete: minute.is_multiple_of(2),
             revision: 3,
         };
-        let rows: Vec<Candle> = (0..100).map(candle).collect();
+        let rows: Vec<TableCandle> = (0..100).map(candle).collect();
         let files = [&rows[..40], &rows[40..]].map(|part| Bytes::from(write(part).unwrap()));
         let mut found = Vec::new();
         scan(files.into(), |row| found.push(row)).unwrap();

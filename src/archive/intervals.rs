@@ -3,7 +3,7 @@
 //! One table for all intervals: each of its own would have files of a few rows. Rows are sorted by interval first, so
 //! readers who ask for one pass over the others.
 
-use crate::candles::{self, Candle};
+use crate::candles::{self, TableCandle};
 use crate::file::{self, FileError, Kind, Layout, put, text};
 use parquet::data_type::{ByteArrayType, Int64Type};
 
@@ -63,7 +63,7 @@ impl Interval {
 ///
 /// # Errors
 /// The rows do not fit the format; sums of a venue's do.
-pub fn write(rows: &[(Interval, Candle)]) -> Result<Vec<u8>, FileError> {
+pub fn write(rows: &[(Interval, TableCandle)]) -> Result<Vec<u8>, FileError> {
     file::write(&LAYOUT, |group| {
         put::<ByteArrayType, _>(group, rows, |(_, it)| text(&it.venue))?;
         put::<ByteArrayType, _>(group, rows, |(_, it)| text(it.symbol.as_str()))?;

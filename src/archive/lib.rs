@@ -1,9 +1,9 @@
-//! History files: what is inside one, and how they make a table that others can read.
+//! The formats of history files and tables.
 //!
-//! A table is a folder in Delta Lake's format: immutable Parquet files, and a log with one JSON file for each
-//! version. Paths are relative and a version is one file, so copies in other regions are tables as well.
+//! A table is a Delta Lake folder: immutable Parquet files and a log with one JSON file per version. Paths are relative,
+//! so a copy in another region is also a valid table.
 //!
-//! Pure: bytes in, bytes out. The worker's `cold/` puts them on disks.
+//! This crate encodes and decodes; the worker's `cold` module stores the results.
 
 pub mod candles;
 pub mod checkpoint;

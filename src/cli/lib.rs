@@ -1,26 +1,13 @@
-//! What an operator types and what comes back.
+//! The command-line client of the admin API and the workers' data API.
 //!
-//! A client of the admin API and of workers' read APIs: [`verb`] and [`args`] are the grammar, one file a
-//! verb does the work, [`client`] carries it, [`render`] draws the answers, [`exit`] is what scripts branch on
-//! and [`failure`] how no is said.
+//! [`verb`] and [`args`] define the commands, with one file per command. [`client`] sends requests, [`render`] formats
+//! responses, [`failure`] describes errors and [`exit`] defines the exit codes.
 //!
-//! What always holds: results go to stdout and everything else to stderr; an outcome is never guessed;
-//! a dry run is the default of whatever moves authority; a script is never asked a question and a
-//! person is never left without the next command.
+//! Results go to stdout and everything else to stderr. An unknown outcome is reported as unknown. Commands that move a
+//! scope are dry runs by default, and prompts appear only on a terminal.
 //!
-//! Deliberately absent: Raft, the readers of configuration files and the other processes' arguments;
-//! `main` brings what is needed of them in [`Host`], and flattens [`Verb`] beside its own:
-//!
-//! ```ignore
-//! #[derive(Subcommand)]
-//! enum Word {
-//!     Node(NodeArgs),
-//!     #[command(flatten)]
-//!     Client(Box<cryptorun_cli::Verb>),
-//! }
-//! // …
-//! Word::Client(verb) => cryptorun_cli::run(*verb, &Host { grammar: Program::command(), checker }).into()
-//! ```
+//! This crate depends on neither Raft nor the settings readers. The binary supplies those through [`Host`] and flattens
+//! [`Verb`] into its own commands.
 
 pub mod args;
 mod audit;

@@ -8,7 +8,7 @@ use crate::failure::Failure;
 use crate::render::text::moment;
 use clap::{Args, Subcommand};
 use cryptorun_core::record::Review;
-use cryptorun_core::wire::{Accepted, WordRequest};
+use cryptorun_core::wire::{Accepted, ReasonRequest};
 
 /// The subcommands.
 #[derive(Clone, Debug, Subcommand)]
@@ -78,7 +78,7 @@ fn told(review: &Review) -> String {
 }
 
 async fn claim(args: Claim, context: &mut Context) -> Ended {
-    let (id, word) = (args.id, WordRequest::default());
+    let (id, word) = (args.id, ReasonRequest::default());
     let path = format!("/v1/reviews/{id}/claim");
     let accepted: Accepted = context.client.change(Method::Post, &path, &word).await?;
     context.show(&accepted, |_, _| format!("review {id} is yours\n"))?;
@@ -86,7 +86,7 @@ async fn claim(args: Claim, context: &mut Context) -> Ended {
 }
 
 async fn decide(args: Decide, context: &mut Context) -> Ended {
-    let (id, word) = (args.id, WordRequest { reason: Some(args.reason) });
+    let (id, word) = (args.id, ReasonRequest { reason: Some(args.reason) });
     let path = format!("/v1/reviews/{id}/decide");
     let accepted: Accepted = context.client.change(Method::Post, &path, &word).await?;
     context.show(&accepted, |_, _| format!("review {id} is decided\n"))?;

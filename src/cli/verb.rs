@@ -7,6 +7,7 @@ use clap::{Args, Subcommand};
 #[derive(Clone, Debug, Subcommand)]
 pub enum Verb {
     /// Show the holder of each scope, the age of each copy, and what to do next
+    #[group(skip)]
     Status {
         /// The filters.
         #[command(flatten)]

@@ -60,7 +60,7 @@ impl AccessDenialLog {
         let mut why = why.to_owned();
         if over(recent) {
             if recent.left_out > 0 {
-                why = format!("{why}; {} earlier denials were not recorded", recent.left_out);
+                why = format!("{why}; {} before it were not written down", recent.left_out);
             }
             *recent = begun();
         }

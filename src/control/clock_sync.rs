@@ -10,7 +10,7 @@ use cryptorun_core::region::RegionName;
 use cryptorun_platform::clock::BootTime;
 use std::time::Duration;
 
-const LOOK_EVERY: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// Time daemons that slew take minutes.
 const AGAIN_AFTER: Duration = Duration::from_secs(600);
 /// Such a program may wait for an answer of its time servers.
@@ -21,7 +21,7 @@ const SET_WITHIN: Duration = Duration::from_secs(60);
 pub async fn run(api: Api, program: Vec<String>) {
     let mut last: Option<BootTime> = None;
     while !program.is_empty() {
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
         let now = api.parts().platform.clock.boot();
         if last.is_some_and(|last| now - last < AGAIN_AFTER) {
             continue;

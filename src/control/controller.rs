@@ -26,7 +26,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// It looks at least so often, whatever happened: deadlines pass in between.
-const LOOK_EVERY: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// A log that says it leads and takes nothing (it is on its way down, or has just lost) is left alone
 /// for so long: asking it again at once would spin.
 const STEP_BACK: Duration = Duration::from_millis(50);
@@ -84,7 +84,7 @@ async fn lead(log: &dyn Log, platform: &Platform) -> Result<Infallible, Over> {
             memory.asked(&command);
             under_way.push(propose(log, command));
         }
-        let rest = tokio::time::sleep(LOOK_EVERY);
+        let rest = tokio::time::sleep(POLL_INTERVAL);
         tokio::pin!(rest);
         loop {
             let idle = under_way.is_empty();

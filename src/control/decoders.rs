@@ -1,6 +1,6 @@
 //! Every decoder of this crate by name, for whoever feeds them arbitrary bytes (`chaos/fuzz`).
 
-use crate::forward::{Forwarded, Reply};
+use crate::peer_rpc::{Forwarded, Reply};
 use crate::settings::{read_cluster_text, read_node_text, read_sources_text};
 use cryptorun_platform::decoders::Decoder;
 

@@ -1,14 +1,13 @@
-//! The control plane's side of a node: what operators and workers ask of it, what it sees of the
-//! regions, and what it does while it leads.
+//! The control plane of a node: the admin API, failure detection and the failover controller.
 //!
-//! Reading order: [`log`] (what it stands on), [`caller`] (who may), [`api`] (the operations),
-//! [`forward`] (between nodes), [`access_denials`] (who was turned away), [`views`], [`http`] (the operations over HTTP), [`detector`] (what
-//! is seen), [`controller`] (what the leader does about it), [`notifier`] (whom it notifies).
+//! Start with [`log`] (the interface to Raft), then [`caller`] and [`authz`] (authorization), [`api`] (operations),
+//! [`http`] (routes), [`peer_rpc`] (requests between nodes), [`views`], [`detector`], [`controller`] and [`notifier`].
 //!
-//! Deliberately absent: deciding (`core::decide`), agreeing (`cryptorun-raft`), data.
+//! Decisions are made in `core::decide`, and consensus is in `cryptorun-raft`.
 
 pub mod access_denials;
 pub mod api;
+pub mod authz;
 pub mod caller;
 mod clock_sync;
 pub mod controller;
@@ -16,7 +15,6 @@ pub mod decoders;
 pub mod detector;
 pub mod drivers;
 mod expiries;
-pub mod forward;
 pub mod health;
 pub mod history;
 pub mod http;
@@ -24,6 +22,7 @@ pub mod log;
 pub mod metrics;
 pub mod notifier;
 pub mod peer_directory;
+pub mod peer_rpc;
 pub mod problem;
 pub mod raft_log;
 pub mod recorder;

@@ -7,7 +7,7 @@
 //! that may come: Prometheus sees no growth in a series that appears at 1.
 
 use crate::api::Api;
-use crate::forward::RejectReason;
+use crate::peer_rpc::RejectReason;
 use crate::views;
 use cryptorun_core::diagnose::{Diagnosis, health, worst_clock};
 use cryptorun_core::machine::Machine;

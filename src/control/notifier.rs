@@ -26,7 +26,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 /// Deadlines of the ladder pass in between.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const AT_ONCE: usize = 8;
 const RETRY: Duration = Duration::from_secs(5);
 const RETRY_MAX: Duration = Duration::from_secs(60);
@@ -83,7 +83,7 @@ async fn lead(api: &Api) {
             }
             // Clients are led astray until they are led on.
             Ok(()) = last_change.changed() => {}
-            () = tokio::time::sleep(LOOK_EVERY) => {}
+            () = tokio::time::sleep(POLL_INTERVAL) => {}
         }
     }
 }
@@ -118,7 +118,7 @@ async fn one(api: &Api, call: Call, before: Tried) -> (CallKey, Tried) {
     }
     let now = api.parts().platform.clock.boot();
     let wait = match told {
-        Ok(()) => LOOK_EVERY,
+        Ok(()) => POLL_INTERVAL,
         Err(_) => RETRY.saturating_mul(1 << tries.saturating_sub(1).min(6)).min(RETRY_MAX),
     };
     (key, Tried { tries, taken: told.is_ok(), not_before: now + wait })

@@ -3,12 +3,12 @@
 use crate::api::{Api, ApiParts, PeerAddress};
 use crate::caller::node_number;
 use crate::drivers::Drivers;
-use crate::forward::PeerHandler;
 use crate::health::{self, Health};
 use crate::history::History;
 use crate::http::{self, Limiter};
 use crate::log::Log;
 use crate::peer_directory::{AddressBook, PeerRoutes};
+use crate::peer_rpc::PeerHandler;
 use crate::settings::NodeSettings;
 use crate::watch::LeaseWatch;
 use crate::{
@@ -90,7 +90,7 @@ pub enum StartError {
 /// Runs until told to stop, or until the disk fails.
 ///
 /// # Errors
-/// What prevents a start, naming the thing.
+/// The reason why a node cannot start.
 #[boxed]
 pub async fn run(settings: NodeSettings, shutdown: Shutdown) -> Result<(), StartError> {
     let platform = Platform::real(settings.data.clone());

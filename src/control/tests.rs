@@ -9,6 +9,7 @@ mod notifying;
 mod openapi;
 mod promotions;
 mod recorded_day;
+mod region_failover;
 mod roles;
 mod routes;
 mod sessions;

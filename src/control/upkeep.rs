@@ -8,7 +8,7 @@ use cryptorun_core::region::RegionName;
 use cryptorun_core::time::Millis;
 use std::time::Duration;
 
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// A change of members has that long before its leader's successor ends it: a change takes two
 /// commits, and a client may still be waiting for the second.
 const JOINT_AT_MOST: Millis = Millis::secs(30);
@@ -28,7 +28,7 @@ struct Lead {
 pub async fn run(api: Api) {
     let mut lead: Option<Lead> = None;
     loop {
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
         if !api.log().leadership().borrow().may_propose {
             lead = None;
             continue;

@@ -41,7 +41,7 @@ impl FromStr for ClusterId {
     }
 }
 
-crate::record::text_serde!(ClusterId);
+crate::text::text_serde!(ClusterId);
 
 /// A region as configured.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -1,11 +1,10 @@
-//! The meaning of everything: what a lease is, who may hold one, when a tier may move, and why not.
+//! The replicated state machine: scopes, leases, promotions, approvals and the audit log.
 //!
-//! Pure: no input or output, no clock, no thread, no async, no floating point, no map with an
-//! unstable order. Time, ids and observations arrive inside commands; answers and changed records
-//! leave as values. The same entries give the same machine on every node.
+//! This crate has no I/O, clock, thread, async code, floating point or unordered map. Time, ids and observations arrive
+//! inside commands, so the same log entries produce the same state on every node.
 //!
-//! Reading order: [`time`], [`token`], [`scope`], [`session`], [`lease`], [`held_leases`] (the holder's
-//! side), [`promotion`], [`rules`], [`break_glass`], [`schedule`], [`drain`], [`reconcile`], [`notify`], [`traffic`], [`steps`], [`path`], [`offset`], [`report`], [`diagnose`], [`decide`], [`machine`].
+//! Start with [`time`], [`token`], [`scope`], [`session`], [`lease`] and [`held_leases`] (the holder's side). Then read
+//! [`promotion`], [`steps`], [`report`], [`diagnose`], [`decide`] and [`machine`].
 
 #![warn(missing_docs)]
 
@@ -51,6 +50,7 @@ pub mod session;
 pub mod slo;
 pub mod steps;
 pub mod symbol;
+mod text;
 pub mod time;
 pub mod token;
 pub mod trade_comparison;

@@ -188,7 +188,7 @@ mod tests {
         }
         assert_eq!("controller".parse(), Ok(Actor::Controller));
         for text in ["", "node two", "ana and ben"] {
-            assert!(text.parse::<Actor>().unwrap_err().contains("is no identity like ana"));
+            assert!(text.parse::<Actor>().unwrap_err().contains("is not an identity like ana"));
         }
     }
 

@@ -41,7 +41,7 @@ impl FromStr for PromotionId {
     }
 }
 
-crate::record::text_serde!(PromotionId);
+crate::text::text_serde!(PromotionId);
 
 /// The kind of promotion. It is fixed when the promotion is requested.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]

@@ -458,6 +458,30 @@ impl Refusal {
                 "the cluster is not initialized; run: cryptorun cluster init".to_owned()
             }
             Self::AlreadyFounded { id } => format!("the cluster is already initialized, as {id}"),
+            Self::Expired { session } => format!("session {session} has expired; open a new one"),
+            Self::AlreadyAsked { promotion } => format!("{promotion} already requests this move"),
+            Self::TailMissing { has, needs } => {
+                format!("the target is at record {has} and must first reach record {needs}")
+            }
+            Self::RegrantLimit { scope, count } => {
+                format!(
+                    "{scope} was regranted {count} times within `regrant_window`; the next grant needs approval"
+                )
+            }
+            Self::SamePerson { operator, promotion } => {
+                format!("{operator} has already approved {promotion}; it needs another person")
+            }
+            Self::SamePersonRule { operator, rule } => {
+                format!("{operator} has already approved {rule}; it needs another person")
+            }
+            Self::Budget { scope, acted } => {
+                format!(
+                    "the controller has moved {scope} {acted} times today; the next move needs approval"
+                )
+            }
+            Self::RuleWaits { rule } => {
+                format!("{rule} already requests a change of this kind; approve or cancel it first")
+            }
             other => other.to_string(),
         }
     }

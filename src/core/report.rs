@@ -286,4 +286,4 @@ impl FromStr for Trouble {
 }
 
 // A key of a map, which JSON has only as text: recorded history is lines of it.
-crate::record::text_serde!(Trouble);
+crate::text::text_serde!(Trouble);

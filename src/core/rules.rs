@@ -40,7 +40,7 @@ impl FromStr for RuleId {
     }
 }
 
-crate::record::text_serde!(RuleId);
+crate::text::text_serde!(RuleId);
 
 /// The requested change.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

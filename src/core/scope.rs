@@ -104,7 +104,7 @@ impl FromStr for ScopeId {
     }
 }
 
-crate::record::text_serde!(ScopeId);
+crate::text::text_serde!(ScopeId);
 
 /// What the controller may do without approval.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -73,7 +73,7 @@ impl FromStr for SessionKey {
     }
 }
 
-crate::record::text_serde!(SessionKey);
+crate::text::text_serde!(SessionKey);
 
 /// The worker's addresses.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -39,7 +39,7 @@ impl FromStr for Token {
     }
 }
 
-crate::record::text_serde!(Token);
+crate::text::text_serde!(Token);
 
 #[cfg(test)]
 mod tests {

@@ -24,7 +24,7 @@ const NEWEST: i64 = 10_000;
 
 /// An answer that takes longer does not come.
 const ANSWER_WITHIN: Duration = Duration::from_secs(10);
-const LOOK_EVERY: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 struct Kafka {
     config: ClientConfig,
@@ -163,7 +163,7 @@ fn newest(config: &ClientConfig, topic: &str) -> Result<HashSet<String>, KafkaEr
     let (mut ids, mut heard) = (HashSet::new(), Instant::now());
     while !ends.is_empty() {
         // None may as well be an event of its own.
-        let Some(message) = consumer.poll(LOOK_EVERY) else {
+        let Some(message) = consumer.poll(POLL_INTERVAL) else {
             if heard.elapsed() > ANSWER_WITHIN {
                 return Err(KafkaError::MessageConsumption(RDKafkaErrorCode::OperationTimedOut));
             }

@@ -1,7 +1,7 @@
-//! Events for those who follow them with a message broker of their own.
+//! Publishes trades to a message broker.
 //!
-//! What is sent comes from the event log, which goes on where the broker took it last. So a broker has to keep what
-//! it took, and to know by its id what it has already.
+//! Publishing resumes from the event log after the last acknowledged message. The broker must therefore persist what it
+//! acknowledges, and deduplicate by message id.
 
 #[cfg(feature = "kafka")]
 mod kafka;

@@ -1,18 +1,17 @@
-//! Ingest: from a venue's socket to trades that are proven, ordered and unique.
+//! Turns a venue's WebSocket and REST data into ordered, unique trades and verified order books.
 //!
-//! A venue adapter (`venue.rs`; `kraken/`, `binance.rs`, `coinbase.rs`, `okx.rs`) is pure: bytes in, events out.
-//! The intake (`intake.rs`) is pure too: it keeps books and trade sequences, finds gaps and says what
-//! to do about them. One session loop (`session.rs`) owns the socket and the clock and does what the
-//! intake says. So a recorded file, a simulator and the live venue drive the same code. How many connections a
-//! venue takes, `connections.rs` knows; nobody else sees more than one feed.
+//! Venue adapters (`kraken/`, `binance.rs`, `coinbase.rs`, `okx.rs`) parse frames without I/O. The intake (`intake.rs`),
+//! also without I/O, tracks books and trade ids and detects gaps. The session loop (`session.rs`) owns the socket and
+//! the clock. Recordings, the simulator and live venues therefore run the same code. `connections.rs` combines a venue's
+//! connections into one feed.
 //!
-//! What always holds:
-//!  1. a trade id of a source leaves here at most once, and a missing one is named as a gap;
-//!  2. a book that failed its checksum shows no price until a new snapshot has passed;
-//!  3. nothing a venue sends can stop the process;
-//!  4. a fault of one pair never ends its connection: the pair is set aside and retried.
+//! Invariants:
+//!  1. Each trade id of a source is emitted at most once, and a missing id is reported as a gap.
+//!  2. A book that failed its checksum has no price until a new snapshot passes.
+//!  3. No input from a venue stops the process.
+//!  4. A fault of one pair never closes its connection; the pair is set aside and retried.
 //!
-//! Deliberately absent: leases and tokens. Ingestion never waits for the control plane.
+//! Ingestion does not depend on leases or the control plane.
 
 pub mod binance;
 pub mod book;

@@ -1,10 +1,7 @@
-//! Three regions on one machine: simulated venues, WAN links that can be cut, supervised processes.
+//! Runs three regions on one machine, with simulated venues, WAN links that can be cut, and supervised processes.
 //!
-//! Everything here stands where a venue, an ocean and an init system stand in production, and is
-//! told by the same names. Loopback only, unless each region is a network namespace (`netns.rs`).
-//!
-//! Next: `venue/`, `wan/`, `supervisor/`; `protocol.rs` for what may be asked of a held demo and
-//! `control.rs` for who answers.
+//! All traffic stays on loopback, or in one network namespace per region (`netns.rs`). See `venue/`, `wan/` and
+//! `supervisor/`. `protocol.rs` defines the requests to a running demo, and `control.rs` serves them.
 
 pub mod cli;
 pub mod control;

@@ -1,8 +1,7 @@
-//! What the program is given instead of taking it: time, randomness, tasks, disk, network.
+//! Injected clocks, randomness, tasks, disks and networks, with TLS, settings, metrics and the append-only log.
 //!
-//! Production passes the real ones, tests and the simulator pass their own, and the code between
-//! cannot tell them apart. Nothing outside this crate reads a clock, opens a file or draws a
-//! random number by itself.
+//! Production code receives the real implementations, and tests and the simulator supply their own. Code that runs
+//! under the simulator must use these interfaces. The CLI and settings readers use the file system directly.
 
 mod addresses;
 pub mod backoff;

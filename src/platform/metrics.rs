@@ -168,7 +168,13 @@ impl Metrics {
         lock(&self.collectors).push(Box::new(collect));
     }
 
-    /// The page, whole.
+    /// Drops the collectors, and with them everything that they captured.
+    pub fn clear_collectors(&self) {
+        let collectors = std::mem::take(&mut *lock(&self.collectors));
+        drop(collectors);
+    }
+
+    /// Returns the metrics page.
     pub fn render(&self) -> String {
         for collect in lock(&self.collectors).iter() {
             collect(self);

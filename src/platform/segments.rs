@@ -68,7 +68,7 @@ pub use writer::Batch;
 
 /// A place in the log. Later is greater. The default is before everything.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Position {
+pub struct LogOffset {
     pub segment: u64,
     pub offset: u64,
 }
@@ -76,9 +76,9 @@ pub struct Position {
 /// One record as it stands on disk.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Record {
-    pub at: Position,
+    pub at: LogOffset,
     /// Where to go on reading.
-    pub next: Position,
+    pub next: LogOffset,
     pub kind: u8,
     pub version: u8,
     pub body: Bytes,
@@ -87,7 +87,7 @@ pub struct Record {
 /// Called once the record is on the medium, or surely not acknowledged.
 pub type OnDurable = Box<dyn FnOnce(io::Result<()>) + Send>;
 /// As [`OnDurable`], with the place where the record can be read.
-pub type OnDurableAt = Box<dyn FnOnce(io::Result<Position>) + Send>;
+pub type OnDurableAt = Box<dyn FnOnce(io::Result<LogOffset>) + Send>;
 /// Restates the owner's small state at the start of a segment. See [`Settings::at_segment_start`].
 pub type Restate = Arc<dyn Fn(&mut Batch) + Send + Sync>;
 
@@ -204,7 +204,7 @@ impl Log {
 
     /// Appends and waits until it is on the medium. Cancelling the wait does not take it back.
     #[boxed]
-    pub async fn append_durable(&self, kind: u8, body: &[u8]) -> io::Result<Position> {
+    pub async fn append_durable(&self, kind: u8, body: &[u8]) -> io::Result<LogOffset> {
         let (tell, told) = tokio::sync::oneshot::channel();
         let placed: OnDurableAt = Box::new(move |result| drop(tell.send(result)));
         self.append_placed(kind, |buf| buf.extend_from_slice(body), placed);
@@ -251,8 +251,8 @@ impl Log {
     }
 
     /// Records from `from` on that are on the medium, about `max_bytes` of bodies and at least one
-    /// if there is one. `from` is [`Position::default`], a record's `at` or its `next`. Blocks.
-    pub fn read(&self, from: Position, max_bytes: usize) -> Result<Vec<Record>, ReadError> {
+    /// if there is one. `from` is [`LogOffset::default`], a record's `at` or its `next`. Blocks.
+    pub fn read(&self, from: LogOffset, max_bytes: usize) -> Result<Vec<Record>, ReadError> {
         read::read(self.shared(), from, max_bytes)
     }
 
@@ -271,7 +271,7 @@ impl Log {
     }
 
     /// Where the next record on the medium will come after: reading from here gives what is new.
-    pub fn end(&self) -> Position {
+    pub fn end(&self) -> LogOffset {
         self.shared().view().end
     }
 

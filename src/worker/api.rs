@@ -1,52 +1,39 @@
-//! The worker's API: candles with where they stand, forks, the journal, digests; and the health
-//! port for load balancers and Prometheus.
+//! The worker's data API and health port.
 //!
-//! Every answer about data carries the token, the position, the watermark, how old it is and with
-//! what authority it speaks: `primary` only if the lease lives at the moment of answering. A reader
-//! that asks for more than there is gets 409 with what there is, never older data in silence.
+//! Every response with data carries its token, position, watermark, age and authority. The authority is `primary`
+//! only if the lease is live when the response is made. A request for newer data than the worker has gets 409.
 
 mod cold;
 mod data;
+mod errors;
 mod feeds;
+mod forks;
+mod health;
 mod hot;
 mod routes;
 mod stream;
 mod warm;
 
-use crate::access::Denied;
 use crate::assembly::Shared;
-use crate::cold::{TRADES, writer};
 use crate::fenced_log::fence::SinkView;
-use crate::fenced_log::store::StoreError;
 use crate::ingest::model::{Source, Symbol, VenueId};
-use crate::replication::forks;
 use crate::scope::handle::{Rows, ScopeHandle};
 use crate::session::lease_history::LeaseSpan;
 use crate::warm::candles::Candles;
-use crate::warm::reconcile::{self, Minute};
 use axum::extract::rejection::QueryRejection;
-use axum::extract::{ConnectInfo, Query, State};
-use axum::http::{HeaderValue, StatusCode, Uri, header};
-use axum::response::{IntoResponse, Response};
-use axum::routing::get;
+use axum::extract::{Query, State};
+use axum::http::Uri;
 use axum::serve::Listener;
 use axum::{Json, Router};
-use cryptorun_core::checks::CheckStatus;
-use cryptorun_core::reconcile::{Fates, Forks, digest as digest_of};
 use cryptorun_core::region::RegionName;
-use cryptorun_core::report::Fork;
 use cryptorun_core::scope::{Role, ScopeId, Tier};
 use cryptorun_core::time::{Millis, WallTime};
-use cryptorun_core::wire::{
-    Credentials, ForkStatus, Journal, PartitionState, Problem, ReconciledRow, ReconciliationPlan,
-};
+use cryptorun_core::wire::{Credentials, PartitionState};
 use cryptorun_platform::listener::{HttpVersion, serve_draining};
-use cryptorun_platform::metrics::CONTENT_TYPE;
 use cryptorun_platform::net::Peer;
-use cryptorun_platform::settings::parse_seconds;
 use cryptorun_platform::tls::TlsStore;
-use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
+use errors::{Refusal, problem};
+use serde::Deserialize;
 use std::ops::Deref;
 use std::sync::Arc;
 use std::time::Duration;
@@ -55,8 +42,6 @@ use tokio_util::sync::CancellationToken;
 /// Rows in one answer; a week of minutes fits.
 const ROWS_MAX: usize = 10_000;
 const ROWS: usize = 500;
-/// Minutes that one plan of a reconciliation shows.
-const ROWS_PLANNED: usize = 1000;
 /// The longest a reader may wait for `min_position`.
 const WAIT_MAX: Duration = Duration::from_secs(10);
 
@@ -101,10 +86,10 @@ where
 
 /// Routes under mutual TLS.
 pub fn api(api: Api) -> Router {
-    routes::router(&api).merge(health_routes()).fallback(no_route).with_state(api)
+    routes::router(&api).merge(health::routes()).fallback(no_route).with_state(api)
 }
 
-/// Most who ask for what is not here meant a node.
+/// Responds with 404 and points to the admin API, which such requests are usually meant for.
 async fn no_route(State(api): State<Api>, uri: Uri) -> Refusal {
     let text = format!(
         "no route {}: this is the worker of {}; the admin API is served by the nodes, by default on port 7400",
@@ -116,18 +101,7 @@ async fn no_route(State(api): State<Api>, uri: Uri) -> Refusal {
 
 /// Routes in plain HTTP, loopback by default.
 pub fn health(api: Api) -> Router {
-    health_routes().fallback(no_route).with_state(api)
-}
-
-fn health_routes() -> Router<Api> {
-    Router::new()
-        .route("/live", get(|| async { "live\n" }))
-        .route("/ready", get(ready))
-        .route("/holder", get(holder))
-        .route("/lag", get(lag))
-        .route("/partition", get(partition))
-        .route("/health", get(health_page))
-        .route("/metrics", get(metrics))
+    health::routes().fallback(no_route).with_state(api)
 }
 
 #[derive(Deserialize)]
@@ -136,109 +110,8 @@ struct ScopeQuery {
     group: Option<String>,
 }
 
-async fn forks(
-    State(api): State<Api>,
-    ConnectInfo(peer): ConnectInfo<Peer>,
-) -> Json<Vec<ForkStatus>> {
-    let shown =
-        api.handles.iter().filter(|(scope, _)| api.access.reads(&peer.id, Some(scope)).is_ok());
-    let all = shown.flat_map(|(scope, handle)| {
-        let region = api.region.clone();
-        let scope = scope.clone();
-        handle.sink.view().forks.into_iter().map(move |fork| ForkStatus {
-            region: region.clone(),
-            scope: scope.clone(),
-            fork,
-        })
-    });
-    Json(all.collect())
-}
-
-/// What taking forks back in would change, compared with this region's copy.
-async fn reconciliation(
-    State(api): State<Api>,
-    ConnectInfo(peer): ConnectInfo<Peer>,
-    Query(q): Query<ScopeQuery>,
-) -> Response {
-    let answer = async {
-        let handle = api.handle(&peer, q.scope.as_deref(), q.group.as_deref())?;
-        let scope = handle.sink.scope();
-        let directive = api.session.directive(scope);
-        let peers = directive.map(|directive| directive.peers).unwrap_or_default();
-        let others: Vec<RegionName> = peers.into_iter().map(|peer| peer.region).collect();
-        let found = forks::gather(&handle.sink, &api.regions, &others).await;
-        let position = handle.sink.view().end;
-        let failed = |error: StoreError| problem(500, "store", &error.to_string());
-        let (mut fates, mut trades, mut minutes) = (Fates::default(), 0, Vec::new());
-        match &handle.rows {
-            Rows::Candles(candles) => {
-                let cut_off = reconcile::rows(&found.records).into();
-                let compared = reconcile::compare(candles, &cut_off, |_| None).await;
-                minutes = compared.map_err(failed)?;
-            }
-            Rows::Tables(replica) => {
-                let known = replica.copier.versions.ask(|store| store.ids(TRADES)).await;
-                let taken = writer::compare(&known.map_err(failed)?, &found.records);
-                (fates, trades) = (taken.fates, taken.gained);
-            }
-            Rows::None => {}
-        }
-        for minute in &minutes {
-            fates += minute.settled.fates;
-            trades += minute.settled.gained;
-        }
-        let telling = |minute: &&Minute| {
-            minute.settled.becomes.is_some() || !minute.settled.quarantined.is_empty()
-        };
-        let rows = minutes.iter().filter(telling).take(ROWS_PLANNED).map(|minute| ReconciledRow {
-            leads: minute.leads.as_ref().map(warm::shown),
-            becomes: minute.settled.becomes.as_ref().map(warm::shown),
-            quarantined: minute.settled.quarantined.iter().map(warm::shown).collect(),
-        });
-        Ok(Json(ReconciliationPlan {
-            scope: scope.clone(),
-            region: api.region.clone(),
-            position,
-            digest: digest_of(&found.forks),
-            forks: listed(scope, found.forks),
-            fates,
-            trades,
-            rows: rows.collect(),
-            unheard: found.unheard.into_keys().collect(),
-        })
-        .into_response())
-    };
-    answer.await.unwrap_or_else(Refusal::into_response)
-}
-
-fn listed(scope: &ScopeId, forks: Forks) -> Vec<ForkStatus> {
-    let of = |(region, forks): (RegionName, Vec<Fork>)| {
-        let kept = move |fork| ForkStatus { region: region.clone(), scope: scope.clone(), fork };
-        forks.into_iter().map(kept)
-    };
-    forks.into_iter().flat_map(of).collect()
-}
-
-async fn journal(
-    State(api): State<Api>,
-    ConnectInfo(peer): ConnectInfo<Peer>,
-    Query(q): Query<ScopeQuery>,
-) -> Response {
-    let handle = match api.counted(&peer, q.scope.as_deref(), q.group.as_deref()) {
-        Ok(handle) => handle,
-        Err(refusal) => return refusal.into_response(),
-    };
-    Json(Journal {
-        scope: handle.sink.scope().clone(),
-        region: api.region.clone(),
-        ranges: handle.sink.journal(),
-        forks: handle.sink.view().forks,
-    })
-    .into_response()
-}
-
-/// When this process believed that it might write which scope.
-async fn beliefs(State(api): State<Api>) -> Json<Vec<LeaseSpan>> {
+/// Returns the periods in which this process held each lease.
+async fn lease_history(State(api): State<Api>) -> Json<Vec<LeaseSpan>> {
     Json(api.session.lease_history())
 }
 
@@ -246,125 +119,7 @@ async fn certs(State(api): State<Api>) -> Json<Credentials> {
     Json(api.tls.credentials())
 }
 
-async fn ready(State(api): State<Api>) -> Response {
-    let why = api.session.trouble();
-    match api.session.answered_ago() {
-        // What it keeps can be read, whatever became of the session since.
-        Some(_) => match why {
-            None => "ready\n".into_response(),
-            Some(why) => format!("ready\nno session with the cluster: {why}\n").into_response(),
-        },
-        None => {
-            let why = why.map(|why| format!(": {why}")).unwrap_or_default();
-            let text = format!("no session with the cluster yet{why}\n");
-            (StatusCode::SERVICE_UNAVAILABLE, text).into_response()
-        }
-    }
-}
-
-async fn holder(State(api): State<Api>, Query(q): Query<ScopeQuery>) -> Response {
-    match api.kept(q.scope.as_deref(), q.group.as_deref()) {
-        Ok(handle) if api.facts(handle).authority == "primary" => "holder\n".into_response(),
-        Ok(_) => (StatusCode::SERVICE_UNAVAILABLE, "not the holder\n").into_response(),
-        Err(refusal) => refusal.into_response(),
-    }
-}
-
-#[derive(Deserialize)]
-struct LagQuery {
-    tier: Option<String>,
-    scope: Option<String>,
-    group: Option<String>,
-    max: Option<String>,
-}
-
-async fn lag(State(api): State<Api>, Query(q): Query<LagQuery>) -> Response {
-    let tier = q.tier.as_deref().unwrap_or(Tier::Warm.as_str());
-    if !api.handles.keys().any(|scope| scope.tier.as_str() == tier) {
-        let text = format!("this worker serves no scope of tier {tier}");
-        return problem(404, "no_such_scope", &text).into_response();
-    }
-    let scope = q.scope.or_else(|| {
-        let group = q.group.as_deref().unwrap_or("global");
-        (tier != Tier::Warm.as_str()).then(|| format!("{tier}/{group}"))
-    });
-    let handle = match api.kept(scope.as_deref(), q.group.as_deref()) {
-        Ok(handle) => handle,
-        Err(refusal) => return refusal.into_response(),
-    };
-    let max = match q.max.as_deref().map(parse_seconds).transpose() {
-        Ok(max) => max.map(Millis::from),
-        Err(why) => {
-            let text = format!("max {why}, for example 90s");
-            return problem(400, "malformed_span", &text).into_response();
-        }
-    };
-    let staleness = api.facts(handle).staleness;
-    let status = match max.is_some_and(|max| staleness > max) {
-        true => StatusCode::SERVICE_UNAVAILABLE,
-        false => StatusCode::OK,
-    };
-    (status, format!("{}.{:03}\n", staleness.0 / 1000, staleness.0 % 1000)).into_response()
-}
-
-async fn partition(State(api): State<Api>) -> Json<PartitionState> {
-    Json(api.partition())
-}
-
-#[derive(Serialize)]
-struct Health {
-    region: RegionName,
-    partition: PartitionState,
-    scopes: BTreeMap<ScopeId, ScopeHealth>,
-    /// Links above their `lag_threshold_ms`, such as `warm from us-east-1`.
-    lagging: Vec<String>,
-}
-
-#[derive(Serialize)]
-struct ScopeHealth {
-    role: Role,
-    authority: &'static str,
-    token: cryptorun_core::token::Token,
-    position: u64,
-    staleness: Millis,
-    /// Why the scope is read-only, or its chain is not to be trusted.
-    degraded: Option<String>,
-    failing: Vec<CheckStatus>,
-}
-
-async fn health_page(State(api): State<Api>) -> Json<Health> {
-    let scopes = api.handles.iter().map(|(scope, handle)| {
-        let (facts, view) = (api.facts_here(handle), handle.sink.view());
-        let failing = handle.results.latest().into_iter().filter(|(_, result)| result.is_failure());
-        let health = ScopeHealth {
-            role: handle.status.borrow().role,
-            authority: facts.authority,
-            token: facts.token,
-            position: view.end.seq,
-            staleness: facts.staleness,
-            degraded: handle.read_only(api.platform.clock.boot()).or(view.degraded),
-            failing: failing.map(|(check, result)| CheckStatus::new(check, &result)).collect(),
-        };
-        (scope.clone(), health)
-    });
-    Json(Health {
-        region: api.region.clone(),
-        partition: api.partition(),
-        scopes: scopes.collect(),
-        lagging: api
-            .links()
-            .into_iter()
-            .filter(|it| it.1)
-            .map(|((tier, from), _)| format!("{tier} from {from}"))
-            .collect(),
-    })
-}
-
-async fn metrics(State(api): State<Api>) -> Response {
-    ([(header::CONTENT_TYPE, CONTENT_TYPE)], api.metrics.render()).into_response()
-}
-
-/// What an answer says of the data in it.
+/// The origin and age of the data in a response.
 pub struct Provenance {
     pub authority: &'static str,
     pub token: cryptorun_core::token::Token,
@@ -470,7 +225,7 @@ impl Api {
     }
 }
 
-/// What a route was asked.
+/// Returns a request's query, or a 400 response.
 fn asked<T>(query: Result<Query<T>, QueryRejection>) -> Result<T, Refusal> {
     let Query(asked) = query.map_err(|e| problem(400, "malformed_query", &e.body_text()))?;
     Ok(asked)
@@ -482,41 +237,6 @@ fn source(venue: Option<&str>, symbol: &str) -> Result<Source, Refusal> {
     let venue = venue.map_or(Ok(VenueId::Kraken), str::parse);
     let venue = venue.map_err(|why: String| problem(400, "unknown_venue", &why))?;
     Ok(Source { venue, symbol })
-}
-
-/// An answer that says no; boxed, because it is rare and large.
-struct Refusal(Box<Response>);
-
-impl IntoResponse for Refusal {
-    fn into_response(self) -> Response {
-        *self.0
-    }
-}
-
-impl From<Denied> for Refusal {
-    fn from(denied: Denied) -> Self {
-        let (status, kind) = match denied {
-            Denied::Role { .. } | Denied::Machine(_) => (403, "not_allowed"),
-            Denied::Stays { .. } => (403, "residency"),
-            Denied::Unheard(_) | Denied::Undirected { .. } => (503, "not_ready"),
-        };
-        problem(status, kind, &denied.to_string())
-    }
-}
-
-fn problem(status: u16, kind: &str, detail: &str) -> Refusal {
-    let body = Problem {
-        kind: format!("https://cryptorun.dev/problems/{kind}"),
-        title: kind.replace('_', " "),
-        status,
-        detail: detail.to_owned(),
-        ..Problem::default()
-    };
-    let code = StatusCode::from_u16(status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
-    let mut response = (code, Json(body)).into_response();
-    let kind = HeaderValue::from_static("application/problem+json");
-    response.headers_mut().insert(header::CONTENT_TYPE, kind);
-    Refusal(Box::new(response))
 }
 
 #[cfg(test)]

@@ -42,7 +42,7 @@ use cryptorun_core::report::DiskState;
 use cryptorun_platform::clock::Clock;
 use cryptorun_platform::disk::{Disk, SyncMode, is_full};
 use cryptorun_platform::segments::{
-    Driver, Log, OpenError, Owner, Position, ReadError, Record, Replay, Restate, Settings,
+    Driver, Log, LogOffset, OpenError, Owner, ReadError, Record, Replay, Restate, Settings,
 };
 use tokio::sync::{Notify, mpsc};
 use tokio::time::Instant;
@@ -50,7 +50,7 @@ use tokio::time::Instant;
 pub use self::codec::CodecError;
 pub use self::consumer::Consumer;
 use self::segments::SegmentStarts;
-use self::state::Small;
+use self::state::LogSummary;
 use self::status::Status;
 pub use self::status::{FillLevel, QueueStatus};
 use crate::ingest::feed::FeedEvent;
@@ -116,7 +116,7 @@ pub enum EventLogError {
     #[error("cannot open the event log")]
     Open(#[from] OpenError),
     #[error("the event log has an undecodable record at segment {} offset {}", at.segment, at.offset)]
-    Record { at: Position, source: CodecError },
+    Record { at: LogOffset, source: CodecError },
     #[error("cannot read the event log")]
     Read(#[from] ReadError),
     #[error("the event log's disk failed; the process must stop")]
@@ -137,7 +137,7 @@ struct Inner {
     settings: EventLogSettings,
     driver: MakeDriver,
     log: Mutex<Log>,
-    small: Arc<Mutex<Small>>,
+    summary: Arc<Mutex<LogSummary>>,
     starts: Mutex<SegmentStarts>,
     /// No older program will have to open it.
     keeps_via: AtomicBool,
@@ -152,7 +152,7 @@ struct Inner {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LoggedEvent {
     pub event: FeedEvent,
-    pub next: Position,
+    pub next: LogOffset,
 }
 
 impl EventLog {
@@ -163,8 +163,8 @@ impl EventLog {
         settings: EventLogSettings,
         driver: MakeDriver,
     ) -> Result<Self, EventLogError> {
-        let small = Arc::new(Mutex::new(Small::default()));
-        let mut recovered = Small::default();
+        let summary = Arc::new(Mutex::new(LogSummary::default()));
+        let mut recovered = LogSummary::default();
         let (mut damage, mut starts) = (None, SegmentStarts::default());
         let visit = |record: Record| match recovered.take(&record) {
             Ok(()) if record.kind == codec::SMALL => {
@@ -175,12 +175,12 @@ impl EventLog {
                 damage.get_or_insert(EventLogError::Record { at: record.at, source });
             }
         };
-        let log = open_log(&disk, &settings, &driver, small.clone(), visit)?;
+        let log = open_log(&disk, &settings, &driver, summary.clone(), visit)?;
         if let Some(error) = damage {
             return Err(error);
         }
         recovered.skip_deleted(log.first_segment());
-        *lock(&small) = recovered;
+        *lock(&summary) = recovered;
         let status = Status {
             disk: DiskState::Ok,
             syncs: 0,
@@ -195,7 +195,7 @@ impl EventLog {
             settings,
             driver,
             log: Mutex::new(log),
-            small,
+            summary,
             starts: Mutex::new(starts),
             keeps_via: AtomicBool::new(false),
             status: Mutex::new(status),
@@ -207,7 +207,7 @@ impl EventLog {
 
     /// What it ever knew of each source.
     pub fn resume_all(&self) -> BTreeMap<Source, ResumePoint> {
-        lock(&self.inner.small).resume.clone()
+        lock(&self.inner.summary).resume.clone()
     }
 
     /// Shows the events of the newest segments, of which there is always one that is full or the first.
@@ -215,7 +215,7 @@ impl EventLog {
     pub fn newest(&self, mut see: impl FnMut(FeedEvent)) -> Result<(), EventLogError> {
         let log = self.inner.log();
         let segment = log.end().segment.saturating_sub(1).max(log.first_segment());
-        let mut at = Position { segment, offset: 0 };
+        let mut at = LogOffset { segment, offset: 0 };
         loop {
             let (events, next) = self.read(at)?;
             if next == at {
@@ -227,9 +227,9 @@ impl EventLog {
     }
 
     /// Where to begin reading for trades of a source from an id on, as far back as they are kept.
-    pub fn holding(&self, source: &Source, id: u64) -> Position {
+    pub fn holding(&self, source: &Source, id: u64) -> LogOffset {
         let segment = lock(&self.inner.starts).holding(source, id);
-        Position { segment: segment.max(self.inner.log().first_segment()), offset: 0 }
+        LogOffset { segment: segment.max(self.inner.log().first_segment()), offset: 0 }
     }
 
     /// Returns the number of the oldest segment that is kept.
@@ -245,8 +245,8 @@ impl EventLog {
         }
         // What a segment says of those before it can be a batch behind: the first one has that batch.
         let segment = (log.first_segment() + 1).min(log.current_segment());
-        let at = Position { segment, offset: 0 };
-        let mut before = Small::default();
+        let at = LogOffset { segment, offset: 0 };
+        let mut before = LogSummary::default();
         for record in log.read(at, 1)? {
             before.take(&record).map_err(|source| EventLogError::Record { at, source })?;
         }
@@ -255,7 +255,7 @@ impl EventLog {
 
     /// Some events from there on, whoever still needs them, and where to go on; the same place at the end.
     /// Blocks.
-    pub fn read(&self, from: Position) -> Result<(Vec<FeedEvent>, Position), EventLogError> {
+    pub fn read(&self, from: LogOffset) -> Result<(Vec<FeedEvent>, LogOffset), EventLogError> {
         let records = self.inner.log().read(from, READ_BYTES)?;
         let next = records.last().map_or(from, |last| last.next);
         let mut events = Vec::with_capacity(records.len());
@@ -272,8 +272,8 @@ impl EventLog {
 
     /// Where each symbol's feed has to go on, as far as this queue ever knew.
     pub fn resume(&self, venue: VenueId) -> ResumePoints {
-        let small = lock(&self.inner.small);
-        let of_venue = small.resume.iter().filter(|(source, _)| source.venue == venue);
+        let summary = lock(&self.inner.summary);
+        let of_venue = summary.resume.iter().filter(|(source, _)| source.venue == venue);
         of_venue.map(|(source, resume)| (source.symbol.clone(), resume.clone())).collect()
     }
 
@@ -303,10 +303,10 @@ impl EventLog {
                 }
             }
             let segment = self.inner.log().current_segment();
-            let mut small = lock(&self.inner.small);
-            lock(&self.inner.starts).begin(segment, &small.resume);
-            batch.iter().for_each(|event| small.note(event));
-            drop(small);
+            let mut summary = lock(&self.inner.summary);
+            lock(&self.inner.starts).begin(segment, &summary.resume);
+            batch.iter().for_each(|event| summary.note(event));
+            drop(summary);
             self.inner.grown.notify_waiters();
             self.inner.say_level();
         }
@@ -345,21 +345,21 @@ impl EventLog {
         if name.is_empty() || name.len() > usize::from(u8::MAX) {
             return Err(EventLogError::Name);
         }
-        let at = *lock(&self.inner.small).acknowledged.entry(name.to_owned()).or_default();
+        let at = *lock(&self.inner.summary).acknowledged.entry(name.to_owned()).or_default();
         Ok(Consumer::new(self.clone(), name, at))
     }
 
     /// How many bytes each consumer still needs. Whoever needs the most holds back the others' room.
     pub fn needs(&self) -> BTreeMap<String, u64> {
-        let small = lock(&self.inner.small);
+        let summary = lock(&self.inner.summary);
         let log = self.inner.log();
-        let needs = small.acknowledged.iter();
+        let needs = summary.acknowledged.iter();
         needs.map(|(name, at)| (name.clone(), self.inner.bytes_from(*at, &log))).collect()
     }
 
     /// A consumer that will not come back no longer holds anything.
     pub fn dismiss(&self, name: &str) {
-        lock(&self.inner.small).acknowledged.remove(name);
+        lock(&self.inner.summary).acknowledged.remove(name);
         // The others' acknowledgements carry the news to the disk, at the next segment.
         self.inner.delete_acknowledged(self.inner.settings.keep);
     }
@@ -436,8 +436,8 @@ impl EventLog {
         loop {
             tokio::time::sleep(FULL_RETRY).await;
             let inner = &self.inner;
-            let small = inner.small.clone();
-            match open_log(&inner.disk, &inner.settings, &inner.driver, small, |_| {}) {
+            let summary = inner.summary.clone();
+            match open_log(&inner.disk, &inner.settings, &inner.driver, summary, |_| {}) {
                 Ok(log) => {
                     *lock(&inner.log) = log;
                     inner.grown.notify_waiters(); // What was under way may have arrived.
@@ -496,12 +496,12 @@ fn open_log(
     disk: &Arc<dyn Disk>,
     settings: &EventLogSettings,
     driver: &MakeDriver,
-    small: Arc<Mutex<Small>>,
+    summary: Arc<Mutex<LogSummary>>,
     visit: impl FnMut(Record),
 ) -> Result<Log, OpenError> {
     let restate: Restate = Arc::new(move |batch| {
         let mut body = Vec::new();
-        codec::write_small(&lock(&small), &mut body);
+        codec::write_summary(&lock(&summary), &mut body);
         batch.push(codec::SMALL, &body);
     });
     let log_settings = Settings {
@@ -509,7 +509,7 @@ fn open_log(
         sync: settings.sync,
         record_version: codec::VERSION,
         at_segment_start: Some(restate),
-        // Each begins with the small state; events are read by their consumers.
+        // Each begins with the summary; events are read by their consumers.
         replay: Replay::Newest,
         ..Settings::new(settings.owner)
     };
@@ -529,9 +529,9 @@ pub(crate) fn decode_any(bytes: &[u8]) {
         codec::write_acknowledged(&consumer, position, &mut again);
         assert_eq!(again, body);
     }
-    if let Ok(small) = codec::read_small(body) {
+    if let Ok(summary) = codec::read_summary(body) {
         let mut again = Vec::new();
-        codec::write_small(&small, &mut again);
-        assert_eq!(codec::read_small(&again), Ok(small));
+        codec::write_summary(&summary, &mut again);
+        assert_eq!(codec::read_summary(&again), Ok(summary));
     }
 }

@@ -74,11 +74,11 @@ use tokio_util::sync::CancellationToken;
 /// next announcement.
 const GRACE: Duration = Duration::from_millis(200);
 /// Where nobody has measured the way yet.
-const WAY_UNKNOWN: Duration = Duration::from_millis(100);
+const DEFAULT_ONE_WAY_DELAY: Duration = Duration::from_millis(100);
 /// Regions are learnt from the cluster's directives.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Between two attempts to reach a region: doubled each time, up to this.
-const AGAIN_MAX: Duration = Duration::from_secs(30);
+const MAX_RECONNECT_BACKOFF: Duration = Duration::from_secs(30);
 /// A conversation that lasted so long was a good one.
 const LASTED: Duration = Duration::from_secs(10);
 
@@ -357,7 +357,7 @@ impl Hot {
                 }
             }
             self.track_silence();
-            let wait = tokio::time::sleep(LOOK_EVERY);
+            let wait = tokio::time::sleep(POLL_INTERVAL);
             if stop.run_until_cancelled(wait).await.is_none() {
                 return;
             }
@@ -394,7 +394,7 @@ impl Hot {
         stop: CancellationToken,
     ) {
         let stream = message::stream_about(venue);
-        let mut again = LOOK_EVERY;
+        let mut again = POLL_INTERVAL;
         while self.parts.regions.is_known(number) {
             let begun = self.now();
             let spoken = async {
@@ -405,8 +405,11 @@ impl Hot {
             if stop.run_until_cancelled(spoken).await.is_none() {
                 return;
             }
-            again =
-                if self.now() - begun > LASTED { LOOK_EVERY } else { (again * 2).min(AGAIN_MAX) };
+            again = if self.now() - begun > LASTED {
+                POLL_INTERVAL
+            } else {
+                (again * 2).min(MAX_RECONNECT_BACKOFF)
+            };
             if stop.run_until_cancelled(tokio::time::sleep(again)).await.is_none() {
                 return;
             }
@@ -437,7 +440,8 @@ impl Hot {
     fn push_after(&self, venue: VenueId, region: &RegionName) -> (Duration, bool) {
         let ways = self.parts.regions.paths();
         let one_way = |to: &RegionName| {
-            ways.get(to).map_or(WAY_UNKNOWN, |way| Duration::from_micros(way.usual_us / 2))
+            ways.get(to)
+                .map_or(DEFAULT_ONE_WAY_DELAY, |way| Duration::from_micros(way.usual_us / 2))
         };
         let (own, word) = (one_way(region), one_way(region) + GRACE);
         let served = self.served_by();

@@ -1,26 +1,26 @@
-//! cryptorun-worker: what a region does with market data.
+//! The worker: ingests, stores and replicates the market data of one region.
 //!
-//! It takes frames from venues, proves them complete, keeps what is not yet safe elsewhere on
-//! disk, turns trades into candles, and, while it holds a scope's lease, writes them where the
-//! other regions follow. It obeys the cluster and never takes part in its decisions.
+//! A worker appends venue events to a durable log. While it holds a scope's lease, it writes that scope's candles or
+//! tables, which the other regions replicate. It follows the cluster's directives and takes no part in decisions.
 //!
-//! | folder | what is in it |
+//! | module | purpose |
 //! | --- | --- |
-//! | [`session`] | the cluster's leases and directives, renewals, reports |
-//! | [`ingest`] | a crate of its own: connections to venues, and the proof that nothing is missing |
-//! | [`events`] | what came in, on the disk until its consumers are done |
-//! | [`fenced_log`] | a chain of batches that takes no write under an old token |
-//! | [`replication`] | the same chain in the other regions |
-//! | [`scope`] | from a directive to what is done about it, whatever the tier |
-//! | [`hot`] | trades, shared between regions as they come |
+//! | [`session`] | leases, directives, renewals and reports |
+//! | [`assignment`] | the scopes and symbols that the cluster assigns |
+//! | [`ingest`] | venue connections and gap detection, in their own crate |
+//! | [`events`] | the event log |
+//! | [`fenced_log`] | a hash chain of batches that rejects stale tokens |
+//! | [`replication`] | copies that chain between regions |
+//! | [`scope`] | carries out directives, for any tier |
+//! | [`hot`] | live trades, shared between regions |
 //! | [`warm`] | candles |
-//! | [`cold`] | tables of history |
-//! | [`coverage`] | which trade ids each tier holds, and the repair of holes |
+//! | [`cold`] | history tables |
+//! | [`coverage`] | the trade ids that each tier holds, and the repair of holes |
 //! | [`validation`] | checks of a scope's copy |
-//! | [`api`] | what readers ask |
-//! | [`fanout`] | the same trades for a message broker |
+//! | [`api`] | the data API and health port |
+//! | [`fanout`] | publishes trades to a broker |
 //!
-//! [`assembly`] puts it together, and [`run`] makes it a process.
+//! [`assembly`] builds a worker from these parts, and [`run`] runs it as a process.
 
 pub mod access;
 pub mod api;

@@ -37,7 +37,7 @@ const STOP_WITHIN: Duration = Duration::from_secs(5);
 /// Of that, what waits for a bucket: leases are given back after it.
 const TABLES_WITHIN: Duration = Duration::from_secs(2);
 
-/// What prevents a start, or ended the process.
+/// The reason why a worker cannot start or continue.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
     #[error("credentials: {0}")]

@@ -383,7 +383,7 @@ seal_every: 500ms
     fn readers_of_history_are_promised_a_week_unless_it_is_a_trial() {
         let with = |cold: &str| read_worker_text("worker.yaml", &format!("{GOOD}cold: {{{cold}}}"));
         assert_eq!(with("keep: 7d").unwrap().keep, KEEP_MIN);
-        assert!(with("keep: 6d").unwrap_err().to_string().contains("7d at least"));
+        assert!(with("keep: 6d").unwrap_err().to_string().contains("at least 7d"));
         assert_eq!(with("keep: 20s, commit_every: 1s").unwrap().keep, Duration::from_secs(20));
     }
 
@@ -454,7 +454,7 @@ seal_every: 500ms
             |s3: &str| read_worker_text("worker.yaml", &format!("{GOOD}cold: {{s3: {{{s3}}}}}\n"));
         let problem = |s3: &str| with(s3).unwrap_err().to_string();
         assert!(problem("prefix: a").contains("cold.s3.bucket"));
-        assert!(problem("bucket: History").contains("small letters"));
+        assert!(problem("bucket: History").contains("lowercase letters"));
         assert!(problem("bucket: history, prefix: /a").contains("letters, digits"));
         assert!(problem("bucket: history, endpoint: s3.example").contains("http://"));
         let read = with("bucket: history, credentials: keys");

@@ -14,8 +14,8 @@ use cryptorun_core::command::Outcome;
 use cryptorun_core::scope::Tier;
 use cryptorun_core::time::{LogTime, Millis, WallTime};
 use cryptorun_core::wire::{
-    Accepted, AuditPage, Incident, PauseRequest, PromotionRequest, PromotionStatus, ScopeStatus,
-    SimulationRequest, Status, WordRequest,
+    Accepted, AuditPage, Incident, PauseRequest, PromotionRequest, PromotionStatus, ReasonRequest,
+    ScopeStatus, SimulationRequest, Status,
 };
 use cryptorun_lab::demo::operator::Operator;
 use cryptorun_lab::demo::{Lab, REGIONS};
@@ -114,7 +114,7 @@ impl People<'_> {
         let to = other_region(&self.scope().await?);
         for _ in had.len()..size.promotions {
             let id = self.ask(to).await?;
-            let word = WordRequest { reason: Some("not now".to_owned()) };
+            let word = ReasonRequest { reason: Some("not now".to_owned()) };
             let _: Accepted =
                 post(&self.ana, &format!("/v1/promotions/{id}/cancel"), &word).await?;
         }
@@ -189,7 +189,7 @@ impl People<'_> {
         }
         let id = self.ask(other_region(&scope)).await?;
         let path = format!("/v1/promotions/{id}");
-        let word = WordRequest::default();
+        let word = ReasonRequest::default();
         let _: Accepted = post(&self.ben, &format!("{path}/approve"), &word).await?;
         let begun = SystemClock.boot();
         loop {

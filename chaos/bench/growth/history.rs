@@ -123,7 +123,7 @@ pub async fn look(folder: &Path) -> Result<Figures, BenchError> {
     let token = Token { incarnation: 0, epoch: sink.view().highest.epoch + 1 };
     grant(&sink, token).await?;
     writer.begin().await.map_err(|error| cannot(&error))?;
-    writer.take_all().await.map_err(|error| cannot(&error))?;
+    writer.drain_input().await.map_err(|error| cannot(&error))?;
     let ready = writer.drain(WallTime(0), token).await.map_err(|error| cannot(&error))?;
     if ready.count != 1 {
         return Err(cannot(&"no version was made"));

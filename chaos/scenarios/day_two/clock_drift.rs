@@ -41,9 +41,9 @@ pub async fn run(arguments: &Arguments, verdicts: &mut Verdicts) -> Result<(), T
         let asked = world.lab.folder.join(ASKED);
         let is_asked = async |_: &World| Ok(asked.exists().then_some(()));
         world.until("the host's program that sets clocks", ASKED_WITHIN, is_asked).await?;
-        book.follow("Do it", world, verdicts).await?;
+        book.follow("Procedure", world, verdicts).await?;
         set(world, &bends, 0)?;
-        book.follow("How to know it worked", world, verdicts).await
+        book.follow("Verification", world, verdicts).await
     })
     .await;
     bends.remove();

@@ -12,7 +12,7 @@ pub async fn run(arguments: &Arguments, verdicts: &mut Verdicts) -> Result<(), T
     case(&format!("day-two {NAME}"), arguments, verdicts, async |world, verdicts| {
         let file = world.lab.folder.join("edited.yaml");
         let book = Book::new(NAME, TEXT).with_path("FILE", &file).with("RULE", "R-1");
-        for heading in ["Do it", "How to know it worked", "Backing out"] {
+        for heading in ["Procedure", "Verification", "Rollback"] {
             book.follow(heading, world, verdicts).await?;
         }
         Ok(())

@@ -24,14 +24,14 @@ const SAID_WITHIN: Millis = Millis::secs(90);
 pub async fn run(arguments: &Arguments, verdicts: &mut Verdicts) -> Result<(), Trouble> {
     case("day-two incidents", arguments, verdicts, async |world, verdicts| {
         let restarted = Book::new("worker-restart", WORKER_RESTART);
-        restarted.follow("On purpose", world, verdicts).await?;
+        restarted.follow("Planned restart", world, verdicts).await?;
         let moved =
             Book::new("switchover", SWITCHOVER).with("TARGET", TARGET).with("PROMOTION", "P-1");
-        moved.follow("Do it", world, verdicts).await?;
-        moved.follow("How to know it worked", world, verdicts).await?;
+        moved.follow("Procedure", world, verdicts).await?;
+        moved.follow("Verification", world, verdicts).await?;
         let proof = Book::new("proof", PROOF).with("PROMOTION", "P-1");
         let proof = proof.with_path("FOLDER", &world.lab.folder);
-        proof.follow("Do it", world, verdicts).await?;
+        proof.follow("Procedure", world, verdicts).await?;
         lost_region(world, verdicts).await?;
         cut_off(world, verdicts).await
     })
@@ -45,13 +45,13 @@ async fn lost_region(world: &World, verdicts: &mut Verdicts) -> Result<(), Troub
     let (id, to) = asked(world).await?;
     let book =
         Book::new("lost-region", LOST_REGION).with("PROMOTION", id.to_string()).with("TARGET", to);
-    book.follow("Do it", world, verdicts).await?;
-    book.follow("How to know it worked", world, verdicts).await?;
+    book.follow("Fail over one scope", world, verdicts).await?;
+    book.follow("Verification", world, verdicts).await?;
     world.lab.supervisor.thaw(TARGET)?;
     book.follow("When the region is back", world, verdicts).await?;
     let forks = Book::new("forks", FORKS);
-    forks.follow("Do it", world, verdicts).await?;
-    forks.follow("How to know it worked", world, verdicts).await
+    forks.follow("Procedure", world, verdicts).await?;
+    forks.follow("Verification", world, verdicts).await
 }
 
 /// What the controller asks people for, and where to.
@@ -82,9 +82,9 @@ async fn cut_off(world: &World, verdicts: &mut Verdicts) -> Result<(), Trouble> 
         })
         .await?;
     let book = Book::new("link-cut", LINK_CUT).with("INSIDE", site.node_api.to_string());
-    book.follow("A region cut from both others", world, verdicts).await?;
+    book.follow("An isolated region", world, verdicts).await?;
     for other in others() {
         world.lab.supervisor.thaw(&other.node_process())?;
     }
-    book.follow("How to know it is over", world, verdicts).await
+    book.follow("Verification", world, verdicts).await
 }

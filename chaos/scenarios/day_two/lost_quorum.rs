@@ -39,8 +39,8 @@ pub async fn run(arguments: &Arguments, verdicts: &mut Verdicts) -> Result<(), T
             world.lose_disk(&node).await?;
         }
         let book = Book::new(NAME, TEXT).with_path("BACKUP", &world.lab.folder.join("recovered"));
-        book.follow("Do it", world, verdicts).await?;
-        book.follow("How to know it worked", world, verdicts).await?;
+        book.follow("Procedure", world, verdicts).await?;
+        book.follow("Verification", world, verdicts).await?;
         tokens_are_higher(world, &before, verdicts).await?;
         // The audit comes along; what a key did is forgotten with the log that it stood in.
         let audit = world.audited(0).await?;

@@ -30,8 +30,8 @@ pub async fn run(arguments: &Arguments, verdicts: &mut Verdicts) -> Result<(), T
         deaf(world, verdicts).await?;
         let data = world.lab.folder.join(world.site(HOME)?.worker_process());
         let book = Book::new("lost-copy", LOST_COPY).with_path("WORKER_DATA", &data);
-        book.follow("Do it", world, verdicts).await?;
-        book.follow("How to know it worked", world, verdicts).await
+        book.follow("Procedure", world, verdicts).await?;
+        book.follow("Verification", world, verdicts).await
     })
     .await
 }
@@ -64,6 +64,6 @@ async fn deaf(world: &World, verdicts: &mut Verdicts) -> Result<(), Trouble> {
         .with("DEAF", HOME)
         .with("TARGET", TARGET)
         .with("PROMOTION", next);
-    book.follow("Do it", world, verdicts).await?;
-    book.follow("How to know it worked", world, verdicts).await
+    book.follow("Procedure", world, verdicts).await?;
+    book.follow("Verification", world, verdicts).await
 }

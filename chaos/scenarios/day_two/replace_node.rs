@@ -36,8 +36,8 @@ async fn replace(world: &World, verdicts: &mut Verdicts) -> Result<(), Trouble> 
         .with("RAFT", site.node_raft.to_string())
         .with("API", site.node_api.to_string())
         .with("NEW_ID", format!("spiffe://{TRUST_DOMAIN}/cryptorun/{CLUSTER}/node/{LOST}/4"));
-    book.follow("Do it", world, verdicts).await?;
-    book.follow("How to know it worked", world, verdicts).await
+    book.follow("Procedure", world, verdicts).await?;
+    book.follow("Verification", world, verdicts).await
 }
 
 /// Its vote is not counted: it could undo what it acknowledged and forgot.
@@ -49,7 +49,7 @@ async fn comes_back_wiped(
     let seen = world
         .until("the wiped node's refusal", REFUSED_WITHIN, async |world| {
             let log = world.log_of(node);
-            Ok(log.lines().find(|line| line.contains("is gone from here")).map(str::to_owned))
+            Ok(log.lines().find(|line| line.contains("but this node has disk")).map(str::to_owned))
         })
         .await;
     let voters = world

@@ -18,8 +18,8 @@ pub async fn run(arguments: &Arguments, verdicts: &mut Verdicts) -> Result<(), T
         world.approve(&world.people.ben, id).await?;
         world.ended(id, LEVEL_WITHIN).await?;
         let before = world.before().await?;
-        book.follow("Do it", world, verdicts).await?;
-        book.follow("How to know it worked", world, verdicts).await?;
+        book.follow("Procedure", world, verdicts).await?;
+        book.follow("Verification", world, verdicts).await?;
         tokens_are_higher(world, &before, verdicts).await
     })
     .await

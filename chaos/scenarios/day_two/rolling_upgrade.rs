@@ -44,15 +44,15 @@ async fn upgrade(world: &World, new: &Path, verdicts: &mut Verdicts) -> Result<(
     let book = Book::new(NAME, TEXT)
         .with_path("NEW", new)
         .with_path("BACKUP", &world.lab.folder.join("before-upgrade"));
-    book.follow("Before", world, verdicts).await?;
+    book.follow("Preparation", world, verdicts).await?;
     let before = cluster_version(world).await?;
-    book.follow("Host after host", world, verdicts).await?;
+    book.follow("Upgrade each host", world, verdicts).await?;
     let between = cluster_version(world).await?;
     let text = format!("cluster version {between} before it is finished, as before: {before}");
     verdicts.check("new programs speak the old version", between == before, text);
     for rule in 1..=CLUSTER_VERSION - before {
         let book = Book::new(NAME, TEXT).with("RULE", format!("R-{rule}"));
-        book.follow("Finish", world, verdicts).await?;
+        book.follow("Finalise", world, verdicts).await?;
     }
     let after = cluster_version(world).await?;
     let text = format!("cluster version {after} once it is finished, {before} before");

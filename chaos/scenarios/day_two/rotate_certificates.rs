@@ -36,11 +36,11 @@ async fn rotate(world: &World, verdicts: &mut Verdicts) -> Result<(), Trouble> {
         .with("DOMAIN", TRUST_DOMAIN)
         .with("CLUSTER", CLUSTER);
     let first = presented(world).await?;
-    book.follow("One certificate after the other", world, verdicts).await?;
+    book.follow("Renew one certificate", world, verdicts).await?;
     let second = presented(world).await?;
     changed("every certificate is another", &first, &second, verdicts);
-    book.follow("Take a certificate back", world, verdicts).await?;
-    book.follow("Another authority", world, verdicts).await?;
+    book.follow("Revoke a certificate", world, verdicts).await?;
+    book.follow("Replace the CA", world, verdicts).await?;
     let third = presented(world).await?;
     changed("every certificate is of the new authority", &second, &third, verdicts);
     Ok(())

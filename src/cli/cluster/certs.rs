@@ -357,7 +357,7 @@ mod tests {
             findings(vec![process], 0)
         };
         assert_eq!(with(&["old", "new"]), Vec::<String>::new());
-        assert!(with(&["new"])[0].contains("no revocation list of authority old:"));
+        assert!(with(&["new"])[0].contains("no revocation list of CA old:"));
         assert!(with(&[])[0].contains("tls.crl in its settings"));
     }
 

@@ -24,7 +24,7 @@ pub async fn run(args: Upgrade, context: &mut Context) -> Ended {
     let nodes: Vec<NodeSeen> = context.client.get("/v1/cluster/nodes").await?;
     let to = status.version + 1;
     let lacking: Vec<u64> =
-        nodes.iter().filter(|node| !speaks(node, to)).map(|node| node.node).collect();
+        nodes.iter().filter(|node| !supports(node, to)).map(|node| node.node).collect();
     if !args.finalise {
         context.show(&nodes, |list, screen| {
             format!(
@@ -44,7 +44,7 @@ pub async fn run(args: Upgrade, context: &mut Context) -> Ended {
     Ok(if missing > 0 { Exit::Pending } else { Exit::Done })
 }
 
-fn speaks(node: &NodeSeen, version: u32) -> bool {
+fn supports(node: &NodeSeen, version: u32) -> bool {
     let versions: Option<Versions> = node.standing.as_ref().map(|standing| standing.versions);
     versions.is_some_and(|v| (v.min..=v.max).contains(&version))
 }

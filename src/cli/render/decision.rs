@@ -180,7 +180,7 @@ pub fn simulation(found: &Simulation) -> String {
 
 /// What the controller would have asked for; `+` where `before` has none like it.
 fn asks(what: &str, found: &[SimulatedAsk], before: &[SimulatedAsk]) -> String {
-    let in_vain = found.iter().filter(|ask| ask.is_false()).count();
+    let in_vain = found.iter().filter(|ask| ask.was_unnecessary()).count();
     let mut text = match found.len() {
         0 => format!("\n{what}: nothing\n"),
         count => format!("\n{what}: {count}, {in_vain} of them while the holder came back\n"),

@@ -61,14 +61,14 @@ pub fn status(status: &NotifyStatus, facts: &TerminalInfo) -> String {
 fn last(receipt: &Receipt) -> Cell {
     let when = moment(receipt.at.wall);
     match &receipt.failed {
-        None => format!("{when} took it").into(),
+        None => format!("{when} delivered").into(),
         Some(why) => Cell::toned(format!("{when} failed: {why}"), Tone::Bad),
     }
 }
 
 fn how(receipt: &Receipt) -> Cell {
     match (&receipt.failed, receipt.tries) {
-        (None, 1) => "took it".into(),
+        (None, 1) => "delivered".into(),
         (None, tries) => format!("delivered on attempt {tries}").into(),
         (Some(why), _) => Cell::toned(format!("delivery failed: {why}"), Tone::Bad),
     }
@@ -79,7 +79,7 @@ pub fn tried(tried: &[DriverTried]) -> String {
     let mut text = String::new();
     for driver in tried {
         let (sign, how) = match &driver.failed {
-            None => ('✓', "took it".to_owned()),
+            None => ('✓', "delivered".to_owned()),
             Some(why) => ('✗', format!("delivery failed: {why}")),
         };
         text.push_str(&format!(

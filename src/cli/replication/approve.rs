@@ -10,7 +10,7 @@ use crate::failure::Failure;
 use crate::render::promotion as render;
 use clap::Args;
 use cryptorun_core::promotion::{PromotionId, State};
-use cryptorun_core::wire::{PromotionStatus, RuleStatus, WhoAmI, WordRequest};
+use cryptorun_core::wire::{PromotionStatus, ReasonRequest, RuleStatus, WhoAmI};
 use serde::Serialize;
 use std::str::FromStr;
 
@@ -102,7 +102,7 @@ async fn approve(id: PromotionId, args: Approve, context: &mut Context) -> Ended
     }
     let verb = if args.break_glass { "break-glass" } else { "approve" };
     let path = format!("/v1/promotions/{id}/{verb}");
-    let accepted = context.client.change(Method::Post, &path, &WordRequest { reason }).await?;
+    let accepted = context.client.change(Method::Post, &path, &ReasonRequest { reason }).await?;
     let Some(status) = follow::after(id, accepted.index, context).await? else {
         return Ok(Exit::Pending);
     };

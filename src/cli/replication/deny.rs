@@ -9,7 +9,7 @@ use crate::exit::Exit;
 use crate::render::promotion as render;
 use clap::Args;
 use cryptorun_core::promotion::PromotionId;
-use cryptorun_core::wire::WordRequest;
+use cryptorun_core::wire::ReasonRequest;
 use std::str::FromStr;
 
 #[derive(Clone, Debug, Args)]
@@ -32,7 +32,7 @@ pub async fn run(args: Deny, context: &mut Context) -> Ended {
 async fn deny(id: PromotionId, reason: Option<String>, context: &mut Context) -> Ended {
     let reason = Some(super::reason_needed(reason, &format!("denying {id}"), context)?);
     let path = format!("/v1/promotions/{id}/deny");
-    let accepted = context.client.change(Method::Post, &path, &WordRequest { reason }).await?;
+    let accepted = context.client.change(Method::Post, &path, &ReasonRequest { reason }).await?;
     if let Some(status) = follow::after(id, accepted.index, context).await? {
         context.show(&status, |status, _| format!("{}\n", render::state(&status.promotion)))?;
     }

@@ -6,7 +6,7 @@ use crate::context::Context;
 use crate::exit::Exit;
 use clap::Args;
 use cryptorun_core::promotion::PromotionId;
-use cryptorun_core::wire::WordRequest;
+use cryptorun_core::wire::ReasonRequest;
 
 #[derive(Clone, Debug, Args)]
 pub struct Review {
@@ -22,7 +22,7 @@ pub async fn run(args: Review, context: &mut Context) -> Ended {
     let id = args.id;
     let reason = Some(super::reason_needed(args.reason, &format!("reviewing {id}"), context)?);
     let path = format!("/v1/promotions/{id}/review");
-    let accepted = context.client.change(Method::Post, &path, &WordRequest { reason }).await?;
+    let accepted = context.client.change(Method::Post, &path, &ReasonRequest { reason }).await?;
     context.show(&accepted, |_, _| format!("{id} is reviewed\n"))?;
     Ok(Exit::Done)
 }

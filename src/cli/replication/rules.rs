@@ -11,7 +11,7 @@ use crate::render::text::{NONE, moment, one_line};
 use crate::screen::TerminalInfo;
 use cryptorun_core::people::more_people;
 use cryptorun_core::rules::{Outcome, RuleId, State};
-use cryptorun_core::wire::{Accepted, RuleStatus, WordRequest};
+use cryptorun_core::wire::{Accepted, ReasonRequest, RuleStatus};
 
 /// Reads one, at a log index or later.
 pub async fn fetch(
@@ -87,7 +87,7 @@ pub async fn cancel(id: RuleId, reason: Option<String>, context: &mut Context) -
 
 async fn word(id: RuleId, verb: &str, reason: Option<String>, context: &mut Context) -> Ended {
     let path = format!("/v1/rules/{id}/{verb}");
-    let accepted = context.client.change(Method::Post, &path, &WordRequest { reason }).await?;
+    let accepted = context.client.change(Method::Post, &path, &ReasonRequest { reason }).await?;
     let status = fetch(id, Some(accepted.index), context).await?;
     context.show(&status, |status, _| format!("{}\n", state(status)))?;
     Ok(match &status.rule.state {

@@ -91,7 +91,7 @@ fn print(args: &Simulate, found: &Simulation, format: Format, screen: &mut Scree
         _ => decision::simulation(found),
     })?;
     let asks = found.by_policy.as_ref().unwrap_or(&found.asks);
-    let in_vain = asks.iter().filter(|ask| ask.is_false()).count();
+    let in_vain = asks.iter().filter(|ask| ask.was_unnecessary()).count();
     let failed = found.reports == 0 || args.max_false.is_some_and(|most| in_vain > most);
     Ok(if failed { Exit::CheckFailed } else { Exit::Done })
 }

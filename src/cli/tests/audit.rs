@@ -146,7 +146,7 @@ async fn a_promotion_is_told_from_the_audit_alone() {
     P-3 switchover warm/global us-east-1 → us-west-2
       asked by  ana, 2026-01-02T14:02:32Z: kernel update
       plan      b7993dee
-      loss      0, agreed to as the most
+      loss      0, the approved maximum
       evidence  b26fcc30
 
     SEQ  AT                        WHO             ACTION   SUBJECT          DETAIL
@@ -162,9 +162,9 @@ async fn a_promotion_is_told_from_the_audit_alone() {
     12   2026-01-02T14:02:40.710Z  the controller  done     P-3              the scope is where it should be
 
       phases    enough people after 8.00 s · token reserved after 0.15 s · lease granted after 0.27 s · the end after 0.29 s
-      its record is not at hand: verdicts, single steps and the final loss are not in the audit
+      its record is no longer kept, and the audit log lacks verdicts, individual steps and the final loss
     P-3 done: the scope is where it should be
-    looked at entries 1 to 14, which end with d6c715e9
+    searched entries 1 to 14, ending with d6c715e9
     ");
 }
 
@@ -191,8 +191,8 @@ async fn a_promotion_that_never_was_is_no_report() {
     assert_eq!((ran.exit, ran.out.as_str()), (Exit::Usage, ""));
     assert_eq!(
         ran.err,
-        "error: no P-9: none of the entries 1 to 14 is about it\n\
-         hint: which there are: cryptorun replication history, or cryptorun audit list\n"
+        "error: P-9 does not appear in entries 1 to 14\n\
+         hint: list them with: cryptorun replication history, or cryptorun audit list\n"
     );
 }
 
@@ -206,7 +206,7 @@ async fn who_shows_what_somebody_did_and_was_refused() {
     4    2026-01-02T14:02:33Z  eve  refused  P-3          not_allowed: eve is not an approver
     9    2026-01-02T14:02:40Z  eve  refused  warm/global  moving: warm/global is moved by P-3
     14   2026-01-02T14:02:40Z  eve  request  P-31         another
-    eve: 3 entries, 2 of them refused · looked at 1 to 14, which ends with d6c715e9
+    eve: 3 entries, 2 of them refused · searched entries 1 to 14, ending with d6c715e9
     ");
     let until = WallTime(NOW + 2_500);
     let line = format!("cryptorun audit who eve --until {until} -o json");
@@ -217,7 +217,7 @@ async fn who_shows_what_somebody_did_and_was_refused() {
     assert_snapshot!(nothing.out, @r"
     SEQ  AT                    WHO  ACTION   SUBJECT  DETAIL
     5    2026-01-02T14:02:34Z  ana  refused  P-3      same_person: ana stands behind P-3 already
-    ana since 2026-01-02T14:02:33.500Z: 1 entry, refused · looked at 1 to 14, which ends with d6c715e9
+    ana since 2026-01-02T14:02:33.500Z: 1 entry, refused · searched entries 1 to 14, ending with d6c715e9
     ");
     let line = format!("cryptorun audit who ana --since {until} --until 2026-01-02T00:00:00Z");
     assert_eq!(run(&cluster, &line).await.exit, Exit::Usage);
@@ -233,11 +233,11 @@ async fn what_is_not_to_be_had_is_named_and_the_rest_is_shown() {
     assert_eq!(ran.exit, Exit::CheckFailed);
     assert_eq!(
         ran.err,
-        "gap: entries 5 to 6 are not to be had from the node that was asked; this is not \
-         everything\nhint: ask another node: --endpoints HOST:PORT\n"
+        "gap: entries 5 to 6 are not available from this node; the output is \
+         incomplete\nhint: ask another node: --endpoints HOST:PORT\n"
     );
     assert!(
-        ran.out.ends_with("ben: 3 entries · looked at 1 to 14, which ends with d6c715e9\n"),
+        ran.out.ends_with("ben: 3 entries · searched entries 1 to 14, ending with d6c715e9\n"),
         "{}",
         ran.out
     );
@@ -277,8 +277,8 @@ async fn an_export_holds_and_proves_without_a_cluster() {
     ");
     assert_eq!(prove(14, head.end.hash).await.exit, Exit::Done);
     for (seq, head, says) in [
-        (7, Hash::of(b"another"), "from entry 7 nothing leads to the head"),
-        (7, entries[5].hash, "the head stands at entry 6, and entry 7 is not among those"),
+        (7, Hash::of(b"another"), "no chain leads from entry 7 to the head"),
+        (7, entries[5].hash, "the head is entry 6, and entry 7 comes after it"),
         (15, Hash::of(b"another"), "holds no entry 15"),
     ] {
         let ran = prove(seq, head).await;
@@ -286,7 +286,7 @@ async fn an_export_holds_and_proves_without_a_cluster() {
     }
     let foreign = Hash::of(b"another");
     let ran = alone(&format!("cryptorun audit verify {path} --head {foreign}")).await;
-    assert!(ran.exit == Exit::CheckFailed && ran.out.contains("NO ENTRY"), "{ran:?}");
+    assert!(ran.exit == Exit::CheckFailed && ran.out.contains("NO VALID ENTRY"), "{ran:?}");
 }
 
 #[tokio::test]
@@ -318,7 +318,7 @@ async fn an_export_takes_nobodys_place_and_says_what_it_could_not_get() {
     let (folder, path, _) = exported("").await;
     let ran = run(&whole(), &format!("cryptorun audit export --out {path}")).await;
     assert_eq!(ran.exit, Exit::Usage);
-    assert!(ran.err.contains("is there already") && ran.err.contains("choose another name"));
+    assert!(ran.err.contains("already exists") && ran.err.contains("choose another name"));
 
     let out = folder.path().join("b.audit").display().to_string();
     let export = format!("cryptorun audit export --out {out}");
@@ -327,7 +327,7 @@ async fn an_export_takes_nobodys_place_and_says_what_it_could_not_get() {
     let ran = run(&node(holes, head, None), &export).await;
     assert_eq!(ran.exit, Exit::CheckFailed);
     assert_snapshot!(ran.err, @r"
-    error: entries 5 to 6 are not to be had from the node that was asked; nothing was written
+    error: entries 5 to 6 are not available from this node; nothing was written
     hint: ask another node: --endpoints HOST:PORT
           or export what comes after it: --from 8
           or what comes before it: --to 4
@@ -335,7 +335,7 @@ async fn an_export_takes_nobodys_place_and_says_what_it_could_not_get() {
     let (mut edited, head) = story();
     edited[6].detail.push('!');
     let ran = run(&node(edited, head, None), &export).await;
-    assert!(ran.exit == Exit::CheckFailed && ran.err.contains("entry 7 was edited"), "{ran:?}");
+    assert!(ran.exit == Exit::CheckFailed && ran.err.contains("entry 7 is edited"), "{ran:?}");
     assert_eq!(std::fs::read_dir(folder.path()).unwrap().count(), 1, "only the first");
 
     let facts = TerminalInfo { stderr_terminal: true, ..TerminalInfo::default() };
@@ -397,7 +397,7 @@ async fn no_changed_byte_and_no_missing_line_of_an_export_goes_unnoticed() {
     };
     assert_snapshot!(damaged(&edit(": seen;", ": sure;")).await, @r"
     FILE IS DAMAGED at entry 7 (line 8)
-      expected  hash 81fffb0f0527f481a1ea0f971a555dc2628a90bf5add745c740d6860782ea88b of what stands there
+      expected  hash 81fffb0f0527f481a1ea0f971a555dc2628a90bf5add745c740d6860782ea88b of the line's content
       found     hash 6f7e7495b537291a29b6581aa14d037a97b326be7725703e277ffb23299326bc
     ");
     let mut other = lines.clone();
@@ -416,7 +416,7 @@ async fn no_changed_byte_and_no_missing_line_of_an_export_goes_unnoticed() {
     assert_snapshot!(damaged(&more).await, @r"
     FILE IS DAMAGED at entry 1 (line 2)
       expected  entry 1
-      found     a line that no export writes this way
+      found     a line in non-canonical form
     ");
     let kind = edit("\"actor\":\"controller\"", "\"actor\":{\"person\":\"the controller\"}");
     assert_snapshot!(damaged(&kind).await, @r"
@@ -433,7 +433,10 @@ async fn what_cannot_be_read_is_not_called_damaged() {
     let other = folder.path().join("later.audit");
     std::fs::write(&other, later).unwrap();
     let ran = verify(&other).await;
-    assert!(ran.exit == Exit::Usage && ran.err.contains("has layout 9, this reads 1"), "{ran:?}");
+    assert!(
+        ran.exit == Exit::Usage && ran.err.contains("has format 9; this program reads format 1"),
+        "{ran:?}"
+    );
     let ran = verify(&folder.path().join("nowhere.audit")).await;
     assert!(ran.exit == Exit::Usage && ran.err.contains("cannot read"), "{ran:?}");
     std::fs::write(&other, "candles\n").unwrap();
@@ -441,5 +444,5 @@ async fn what_cannot_be_read_is_not_called_damaged() {
     assert!(ran.exit == Exit::CheckFailed && ran.out.contains("IS DAMAGED at line 1"), "{ran:?}");
     let told = alone(&format!("cryptorun audit report P-3 --file {}", other.display())).await;
     assert_eq!((told.exit, told.out.as_str()), (Exit::CheckFailed, ""), "{told:?}");
-    assert!(told.err.contains("does not hold: at line 1 expected"), "{told:?}");
+    assert!(told.err.contains("is damaged: at line 1 expected"), "{told:?}");
 }

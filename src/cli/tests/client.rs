@@ -81,8 +81,8 @@ async fn endpoints_are_tried_in_order_and_each_says_why_not() {
     assert_eq!(
         ran.err,
         "error: no endpoint answered\n  a:1: connection refused\n  b:1: no leader is known to this \
-         node\nhint: nothing was changed, it is safe to try again; one process alone answers: \
-         cryptorun replication status --local\n"
+         node\nhint: nothing was changed, and it is safe to retry; to query one node without a quorum: \
+         cryptorun status --local\n"
     );
 }
 
@@ -125,7 +125,7 @@ async fn nodes_that_point_at_each_other_are_left_alone() {
     let cluster = Cluster::of(to("b:1")).hidden("b:1", Node::Up(to("a:1")));
     let ran = run(&cluster, "cryptorun replication status").await;
     assert_eq!(ran.exit, Exit::Unreachable);
-    assert!(ran.err.contains("sent on more than 3 times"), "{}", ran.err);
+    assert!(ran.err.contains("redirected more than 3 times"), "{}", ran.err);
 }
 
 #[tokio::test(start_paused = true)]
@@ -171,9 +171,9 @@ async fn an_outcome_nobody_can_tell_is_unknown_and_names_its_key() {
     assert_eq!((ran.exit, ran.out.as_str()), (Exit::Unknown, ""));
     assert_eq!(
         ran.err,
-        "error: outcome unknown: request my-key was sent and no answer came back\n  a:1: no \
-         leader\nhint: it may have taken effect; look with: cryptorun replication history\n      \
-         the same line with --request my-key takes effect at most once\n"
+        "error: outcome unknown: request my-key was sent and no response arrived\n  a:1: no \
+         leader\nhint: it may have taken effect; check with: cryptorun replication history\n      \
+         the same command with --request my-key takes effect at most once\n"
     );
     assert_eq!(cluster.sent().iter().filter(|l| l.ends_with("POST /v1/promotions")).count(), 1);
 }

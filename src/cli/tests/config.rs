@@ -40,7 +40,7 @@ async fn a_file_is_compared_tried_and_asked_for() {
     assert_eq!((ran.exit, ran.out.as_str()), (Exit::CheckFailed, line));
     let ran = run(&other, &format!("cryptorun config apply {file}")).await;
     let dry = format!(
-        "dry run: nothing was changed\n{line}needs 2 people, you are one\nto do it:  \
+        "dry run: nothing was changed\n{line}needs 2 approvals, including yours\nto do it:  \
          cryptorun config apply {file} --execute --reason \"…\"\n"
     );
     assert_eq!((ran.exit, ran.out), (Exit::Done, dry));
@@ -57,7 +57,7 @@ async fn what_cannot_change_is_refused_with_what_to_do() {
     let (moved, _folder, file) = cluster(|config| config.name = "other".to_owned());
     let ran = run(&moved, &format!("cryptorun config apply {file}")).await;
     assert_eq!(ran.exit, Exit::Usage);
-    assert!(ran.err.contains("cluster: the name stands in every certificate"), "{}", ran.err);
+    assert!(ran.err.contains("cluster: the name is part of every certificate"), "{}", ran.err);
     assert!(ran.err.contains("cryptorun config show"), "{}", ran.err);
 }
 
@@ -69,7 +69,7 @@ async fn the_timeline_names_an_unknown_scope_and_those_there_are() {
     let (cluster, _folder, _) = cluster(scoped);
     let ran = run(&cluster, "cryptorun config explain --tier warm").await;
     assert_eq!(ran.exit, Exit::Done);
-    assert!(ran.out.contains("its lease has run out"), "{}", ran.out);
+    assert!(ran.out.contains("its lease has expired"), "{}", ran.out);
     let ran = run(&cluster, "cryptorun config explain --tier hot").await;
     assert_eq!(ran.exit, Exit::Usage);
     assert!(ran.err.contains("no scope 'hot/global'; known: warm/global"), "{}", ran.err);

@@ -62,7 +62,7 @@ async fn an_import_follows_the_writer_and_a_file_that_is_not_understood_changes_
     std::fs::write(&file, "1767323045,45281.1,0.005\n1767323046,x,1\n").unwrap();
     let ran = run(&cluster, &line).await;
     assert_eq!((ran.exit, ran.out.as_str()), (Exit::Usage, ""));
-    assert!(ran.err.contains("XBTUSD.csv:2: price 'x' is no number"), "{}", ran.err);
+    assert!(ran.err.contains("XBTUSD.csv:2: price 'x' is not a number"), "{}", ran.err);
     assert!(cluster.sent().is_empty());
 
     let ran = run(&cluster, &format!("{line} --skip-unreadable")).await;

@@ -60,10 +60,7 @@ async fn a_scope_that_nobody_has_lists_those_there_are() {
         assert!(ran.err.contains("known: warm/eu, warm/global"), "{line}: {}", ran.err);
     }
     let known = run(&cluster(), "cryptorun replication history --tier warm/eu").await;
-    assert_eq!(
-        (known.exit, known.out.as_str()),
-        (Exit::Done, "no promotion of it was ever asked for\n")
-    );
+    assert_eq!((known.exit, known.out.as_str()), (Exit::Done, "this scope has no promotions\n"));
 }
 
 #[test]
@@ -79,7 +76,7 @@ fn a_whole_name_leaves_no_doubt_about_the_group() {
 async fn a_person_whom_nobody_knows_is_a_slip_and_not_somebody_who_did_nothing() {
     let ran = run(&cluster(), "cryptorun audit who anna").await;
     assert_eq!(ran.exit, Exit::Usage, "{ran:?}");
-    assert!(ran.err.starts_with("error: nobody is called 'anna'; known: "), "{}", ran.err);
+    assert!(ran.err.starts_with("error: unknown identity 'anna'; known: "), "{}", ran.err);
     for known in ["ana", "Ana", "spiffe://demo/cryptorun/demo/person/-/ana"] {
         let ran = run(&cluster(), &format!("cryptorun audit who {known}")).await;
         assert_eq!(ran.exit, Exit::Done, "{known}: {ran:?}");

@@ -60,17 +60,17 @@ async fn list(status: NotifyStatus) -> String {
 async fn drivers_what_is_due_and_what_was_notified_stand_on_one_page() {
     assert_snapshot!(list(status()).await, @r"
     DRIVER  WAY      TO                   WHEN         LAST
-    pager   webhook  pager.example        at once      2026-01-02T14:02:31Z took it
-    phone   command  /usr/local/bin/page  after 300 s  2026-01-02T14:07:31Z did not take it: /usr/local/bin/page ended with 3: no modem
+    pager   webhook  pager.example        at once      2026-01-02T14:02:31Z delivered
+    phone   command  /usr/local/bin/page  after 300 s  2026-01-02T14:07:31Z failed: /usr/local/bin/page ended with 3: no modem
     due for 300 s: P-3/asked/600000 by phone: /usr/local/bin/page ended with 3: no modem
       P-3 switchover warm/global us-east-1 → us-west-2 waits for 1 more person
 
     WHEN                  DRIVER  ABOUT  NEWS   HOW
-    2026-01-02T14:07:31Z  phone   P-3    asked  did not take it: /usr/local/bin/page ended with 3: no modem
-    2026-01-02T14:02:31Z  pager   P-3    asked  took it at the 2. try
+    2026-01-02T14:07:31Z  phone   P-3    asked  delivery failed: /usr/local/bin/page ended with 3: no modem
+    2026-01-02T14:02:31Z  pager   P-3    asked  delivered on attempt 2
     ");
     let nobody = NotifyStatus { drivers: Vec::new(), ..status() };
-    assert_snapshot!(list(nobody).await, @"nobody is notified: `notify` in cluster.yaml names no driver");
+    assert_snapshot!(list(nobody).await, @"no notifications are sent: `notify` in cluster.yaml names no driver");
 }
 
 #[tokio::test]
@@ -87,8 +87,8 @@ async fn a_try_says_how_each_did_and_fails_with_any() {
     let ran = run(&Cluster::of(router), "cryptorun notify test").await;
     assert_eq!(ran.exit, Exit::CheckFailed);
     assert_snapshot!(ran.out, @r"
-    ✓ pager (webhook) took it, 210 ms
-    ✗ chat (webhook) did not take it: chat.example answered 403 Forbidden, 210 ms
+    ✓ pager (webhook) delivered, 210 ms
+    ✗ chat (webhook) delivery failed: chat.example answered 403 Forbidden, 210 ms
     ");
 }
 

@@ -49,7 +49,10 @@ async fn what_was_done_reaches_stderr_where_the_disk_is_full() {
     let (exit, err) = run_into(ErrorKind::StorageFull, PAUSE).await;
     assert_eq!(exit, Exit::CheckFailed);
     assert!(err.starts_with("cannot write the output"), "{err}");
-    assert!(err.contains("this was done:\nwarm/global is paused for 300 s"), "{err}");
+    assert!(
+        err.contains("the change was made:\nautomatic failover of warm/global is paused for 300 s"),
+        "{err}"
+    );
 }
 
 #[tokio::test]

@@ -13,7 +13,7 @@ use cryptorun_core::command::Outcome;
 use cryptorun_core::promotion::{Kind, Outcome as End, Promotion, State};
 use cryptorun_core::scope::Pause;
 use cryptorun_core::wire::{
-    Accepted, PauseRequest, PromotionRequest, PromotionStatus, WhoAmI, WordRequest,
+    Accepted, PauseRequest, PromotionRequest, PromotionStatus, ReasonRequest, WhoAmI,
 };
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -32,7 +32,7 @@ type Said = Arc<Mutex<Vec<Option<String>>>>;
 fn world(before: Promotion, after: Promotion) -> (Cluster, Said) {
     let said = Said::default();
     let (heard, look) = (said.clone(), said.clone());
-    let say = async move |Json(word): Json<WordRequest>| {
+    let say = async move |Json(word): Json<ReasonRequest>| {
         heard.lock().unwrap().push(word.reason);
         (StatusCode::OK, Json(Accepted { index: 9, outcome: Outcome::Done }))
     };
@@ -112,10 +112,7 @@ async fn a_script_must_say_yes_and_gives_its_reason() {
     assert!(ran.err.contains("--yes") && said.lock().unwrap().is_empty(), "{}", ran.err);
 
     let ran = run(&cluster, "cryptorun replication approve P-3 --yes --reason seen").await;
-    assert_eq!(
-        (ran.exit, ran.out.as_str()),
-        (Exit::Done, "P-3 goes: enough people stand behind it\n")
-    );
+    assert_eq!((ran.exit, ran.out.as_str()), (Exit::Done, "P-3 is approved and running\n"));
     assert_eq!(*said.lock().unwrap(), [Some("seen".to_owned())]);
 }
 
@@ -193,7 +190,7 @@ async fn deny_pause_and_emergency_need_a_reason() {
     ] {
         let ran = run(&cluster, line).await;
         assert_eq!(ran.exit, Exit::Usage, "{line}");
-        assert!(ran.err.contains("hint: say why with --reason"), "{}", ran.err);
+        assert!(ran.err.contains("hint: give a reason with --reason"), "{}", ran.err);
     }
     let told = run_on(&cluster, "cryptorun replication deny P-3", PERSON, "not now\n").await;
     assert_eq!(told.exit, Exit::Done);

@@ -81,7 +81,7 @@ async fn an_entry_is_proven_by_a_file_and_the_authoritys_certificate() {
     };
     let ran = check(&proof, 7, &ca).await;
     assert_eq!(ran.exit, Exit::Done, "{ran:?}");
-    let says = "proven: entry 7 is among the 20 that n1 of us-east-1 signed for on ";
+    let says = "proven: entry 7 is among the 20 that n1 of us-east-1 signed on ";
     assert!(ran.out.contains(says), "{}", ran.out);
 
     let mut edited = proof.clone();
@@ -91,9 +91,9 @@ async fn an_entry_is_proven_by_a_file_and_the_authoritys_certificate() {
     let other = tempfile::tempdir().unwrap();
     let strange = Proof { under: signed(&head, other.path()), ..proof.clone() };
     for (proof, seq, says) in [
-        (&edited, 7, "the entry's text is not what its hash was made of"),
+        (&edited, 7, "the entry's content does not match its hash"),
         (&moved, 7, "the entry does not lead to the root that was signed"),
-        (&strange, 7, "is not of an authority in"),
+        (&strange, 7, "is not from a CA in"),
         (&proof, 8, "it is of entry 7"),
     ] {
         let ran = check(proof, seq, &ca).await;
@@ -113,7 +113,7 @@ async fn a_checkpoint_that_was_kept_shows_an_audit_written_anew() {
         folder.path().join("ca.pem").display()
     );
     for (detail, exit, says) in [
-        ("seen", Exit::Done, "it goes on from entry 20, which n1 on "),
+        ("seen", Exit::Done, "it extends entry 20, which n1 on "),
         // All of it holds together, and is another.
         ("never", Exit::CheckFailed, "entry 20 IS NOT THE ONE that n1 on "),
     ] {

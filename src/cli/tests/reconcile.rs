@@ -93,7 +93,7 @@ async fn a_script_says_which_forks_it_looked_at() {
     let (cluster, asked) = cluster(0);
     let apply = "cryptorun reconcile apply --tier warm --reason looked";
     for (line, says) in [
-        (apply.to_owned(), "a script says which forks it looked at"),
+        (apply.to_owned(), "a script must name the forks that it reviewed"),
         (format!("{apply} --forks 4c4d"), "the forks are 4c4c4c4c, not '4c4d'"),
     ] {
         let ran = run(&cluster, &line).await;
@@ -115,5 +115,5 @@ async fn what_is_left_to_people_is_no_success() {
     let line = "cryptorun reconcile apply --tier warm --reason looked --forks 4c4c4c4c";
     let ran = run(&cluster, line).await;
     assert_eq!(ran.exit, Exit::CheckFailed, "{ran:?}");
-    assert!(ran.out.contains("left to people: cryptorun reviews list"), "{}", ran.out);
+    assert!(ran.out.contains("kept for review: cryptorun reviews list"), "{}", ran.out);
 }

@@ -183,7 +183,7 @@ async fn explain_says_what_to_type() {
     let router = Router::new().route("/v1/explain", get(async || Json(explanation())));
     let line = "cryptorun replication explain --tier warm --target us-west-2";
     assert_snapshot!(out(&Cluster::of(router), line).await, @r"
-    warm/global → us-west-2: a failover would go with 1 more person
+    warm/global → us-west-2: a failover would proceed with 1 more person
       ✓ primary  lost for 63 s  needs > 60 s  us-west-2, eu-west-1 agree
       ✓ behind   9 s, 14 rows   needs < 90 s
       ! checks   C7             needs all     us-west-2
@@ -203,7 +203,7 @@ async fn a_dry_run_prints_the_line_that_does_it() {
     assert_snapshot!(out(&Cluster::of(router), line).await, @r"
     dry run: nothing was changed
     plan b7993dee: switchover warm/global us-east-1 → us-west-2 · preflight PASS · drain · reserve · seal · fetch_tail · grant · activate · invalidate_caches · redirect · validate · report
-    loss at most 14 candles, over 9.0 s · write pause about 520 ms · needs 2 sealed of 3 sinks · needs 2 people, you are one
+    loss at most 14 candles, over 9.0 s · write pause about 520 ms · needs 2 sealed of 3 sinks · needs 2 approvals, including yours
       ✓ primary  lost for 63 s  needs > 60 s  us-west-2, eu-west-1 agree
       ✓ behind   9 s, 14 rows   needs < 90 s
       ! checks   C7             needs all     us-west-2
@@ -230,7 +230,7 @@ async fn history_lists_and_shows_one_whole() {
       people    2 of 2: ana and ben
       plan      b7993dee · preflight · drain · reserve · seal · fetch_tail · grant · activate · invalidate_caches · redirect · validate · report
       sinks     2 of eu-west-1, us-east-1 and us-west-2
-      loss      0, agreed to as the most
+      loss      0, the approved maximum
       bound     primary yes
       evidence  b26fcc30
       approved  ana 2026-01-02T14:02:31Z
@@ -351,7 +351,7 @@ async fn simulate_shows_each_moment_with_its_predicates() {
     assert_snapshot!(out(&Cluster::of(router), SIMULATE).await, @r"
     warm/global eu-west-1 → us-east-1 · 90 reports replayed · 2025-01-01T00:00:00Z to 2025-01-01T00:01:00Z · decisions c54e065f
 
-    2025-01-01T00:01:01Z  a failover would go with 1 more person · P-2 was opened
+    2025-01-01T00:01:01Z  a failover would proceed with 1 more person · P-2 was opened
       ✓ primary  lost for 63 s  needs > 60 s  us-west-2, eu-west-1 agree
       ✓ behind   9 s, 14 rows   needs < 90 s
       ! checks   C7             needs all     us-west-2
@@ -379,7 +379,7 @@ async fn simulate_compares_what_would_have_been_asked_for() {
         2025-01-01T00:01:00Z  failover → us-west-2 · loss 0 · the holder came back after 40 s · region_lost us-east-1: us-west-2 and eu-west-1 agree
         2025-01-01T00:10:00Z  failover → us-west-2 · loss 0 · a promotion moved it after 40 s · region_lost us-east-1: us-west-2 and eu-west-1 agree
 
-    by the other policy: 2, 2 of them while the holder came back
+    with the other policy: 2, 2 of them while the holder came back
         2025-01-01T00:00:50Z  failover → us-west-2 · loss 0 · the holder came back after 40 s · region_lost us-east-1: us-west-2 and eu-west-1 agree
       + 2025-01-01T00:05:00Z  failover → us-west-2 · loss 0 · the holder came back after 40 s · region_lost us-east-1: us-west-2 and eu-west-1 agree
       - 2025-01-01T00:10:00Z  failover → us-west-2 · loss 0 · a promotion moved it after 40 s · region_lost us-east-1: us-west-2 and eu-west-1 agree
@@ -477,9 +477,7 @@ async fn candles_come_from_the_holder_or_from_the_region_that_is_named() {
     let nobody = run(&cluster, "cryptorun warm get --symbol BTC/USD --region eu-west").await;
     assert_eq!(nobody.exit, Exit::CheckFailed);
     assert!(
-        nobody
-            .err
-            .starts_with("error: no worker of eu-west-1 that keeps warm/global has a session"),
+        nobody.err.starts_with("error: no worker in eu-west-1 with a session serves warm/global"),
         "{}",
         nobody.err
     );

@@ -6,7 +6,7 @@
 //!
 //! Next: `cryptorun_core::restore` for what comes of it.
 
-use super::founding::InitialVoters;
+use super::init::InitialVoters;
 use super::{Api, ReadQuery};
 use crate::caller::Caller;
 use crate::problem::ApiError;

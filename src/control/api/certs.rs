@@ -1,7 +1,7 @@
 //! What nodes present and trust.
 
 use super::Api;
-use crate::forward::{self, Forwarded, Reply};
+use crate::peer_rpc::{self, Forwarded, Reply};
 use crate::problem::ApiError;
 use cryptorun_core::wire::{Credentials, NodeCredentials};
 use futures_util::future::join_all;
@@ -45,7 +45,7 @@ impl Api {
         if node == self.log().node() {
             return self.own_credentials().ok_or_else(without);
         }
-        match forward::ask(self.log(), node, &Forwarded::Credentials, TTL).await {
+        match peer_rpc::ask(self.log(), node, &Forwarded::Credentials, TTL).await {
             Ok(Reply::Credentials(said)) => said.map(|said| *said).ok_or_else(without),
             Ok(Reply::Failed(failed)) => Err(format!("{failed:?}")),
             Ok(_) => Err("unexpected response".to_owned()),

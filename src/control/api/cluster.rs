@@ -1,12 +1,12 @@
 //! Operating the cluster: looking at it, moving its leader, writing its state down.
 //!
-//! Next: `founding.rs`, `members.rs`, `backup.rs`, `nodes.rs`, `rules.rs`.
+//! Next: `init.rs`, `members.rs`, `backup.rs`, `nodes.rs`, `rules.rs`.
 
 use super::nodes::STANDING_TTL;
 use super::{Api, ReadQuery, region_named};
 use crate::caller::Caller;
-use crate::forward::{self, Forwarded, Reply};
 use crate::log::MemberView;
+use crate::peer_rpc::{self, Forwarded, Reply};
 use crate::problem::ApiError;
 use crate::views::{self, ReadContext};
 use cryptorun_core::command::Outcome;
@@ -60,7 +60,7 @@ impl Api {
         if seen.consistency == Consistency::Stale {
             return members;
         }
-        let asked = forward::ask(self.log(), leader, &Forwarded::Members, STANDING_TTL).await;
+        let asked = peer_rpc::ask(self.log(), leader, &Forwarded::Members, STANDING_TTL).await;
         let Ok(Reply::Members(progress)) = asked else { return members };
         for member in &mut members {
             if let Some(known) = progress.iter().find(|known| known.node == member.node) {

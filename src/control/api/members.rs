@@ -8,11 +8,11 @@
 //!  2. Raft changes nothing for whom the machine would refuse it afterwards: it is asked first
 //!     ([`Api::change_members`]).
 
-use super::founding::{ASK_AGAIN, member};
+use super::init::{ASK_AGAIN, member};
 use super::{Api, region_named};
 use crate::caller::Caller;
-use crate::forward::Hello;
 use crate::log::Member;
+use crate::peer_rpc::Hello;
 use crate::problem::ApiError;
 use cryptorun_core::command::{Command, RemoveNode};
 use cryptorun_core::people::Role;

@@ -1,7 +1,7 @@
 //! What nodes say of themselves, and whether their states agree.
 
 use super::Api;
-use crate::forward::{self, Forwarded, Reply};
+use crate::peer_rpc::{self, Forwarded, Reply};
 use crate::problem::ApiError;
 use cryptorun_core::position::Hash;
 use cryptorun_core::region::RegionName;
@@ -85,7 +85,8 @@ impl Api {
             let hash = hash_at.and_then(|index| self.log().state_hash_at(index));
             return Ok((self.local_status(), hash));
         }
-        match forward::ask(self.log(), node, &Forwarded::Standing { hash_at }, STANDING_TTL).await {
+        match peer_rpc::ask(self.log(), node, &Forwarded::Standing { hash_at }, STANDING_TTL).await
+        {
             Ok(Reply::Standing { standing, hash }) => Ok((*standing, hash)),
             Ok(Reply::Failed(failed)) => Err(format!("{failed:?}")),
             Ok(_) => Err("unexpected response".to_owned()),

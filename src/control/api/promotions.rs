@@ -19,7 +19,7 @@ use cryptorun_core::rules::Change;
 use cryptorun_core::scope::{PAUSE_MAX, ScopeId, Tier};
 use cryptorun_core::time::{Millis, WallTime};
 use cryptorun_core::wire::{
-    Accepted, DryRun, PauseRequest, PromotionRequest, PromotionStatus, WordRequest,
+    Accepted, DryRun, PauseRequest, PromotionRequest, PromotionStatus, ReasonRequest,
 };
 
 /// A reason is a sentence, not an attachment.
@@ -108,7 +108,7 @@ impl Api {
         caller: &Caller,
         key: Option<&str>,
         promotion: PromotionId,
-        word: WordRequest,
+        word: ReasonRequest,
     ) -> Result<Accepted, ApiError> {
         self.leader_only()?;
         reason_fits(word.reason.as_deref())?;
@@ -123,7 +123,7 @@ impl Api {
         caller: &Caller,
         key: Option<&str>,
         promotion: PromotionId,
-        word: WordRequest,
+        word: ReasonRequest,
     ) -> Result<Accepted, ApiError> {
         let reason = self.word(word, &format!("a break-glass approval of {promotion}"))?;
         let certificate = caller.certificate.as_deref().map(str::to_owned);
@@ -137,7 +137,7 @@ impl Api {
         caller: &Caller,
         key: Option<&str>,
         promotion: PromotionId,
-        word: WordRequest,
+        word: ReasonRequest,
     ) -> Result<Accepted, ApiError> {
         let reason = self.word(word, &format!("reviewing {promotion}"))?;
         let command = Command::ReviewGlass(ReviewGlass { promotion, reason });
@@ -145,7 +145,7 @@ impl Api {
     }
 
     /// A reason that must be there, at the leader.
-    fn word(&self, word: WordRequest, what: &str) -> Result<String, ApiError> {
+    fn word(&self, word: ReasonRequest, what: &str) -> Result<String, ApiError> {
         self.leader_only()?;
         reason_fits(word.reason.as_deref())?;
         let missing = || Refusal::ReasonMissing { what: what.to_owned() };
@@ -158,7 +158,7 @@ impl Api {
         caller: &Caller,
         key: Option<&str>,
         promotion: PromotionId,
-        word: WordRequest,
+        word: ReasonRequest,
     ) -> Result<Accepted, ApiError> {
         let reason = self.word(word, &format!("denying {promotion}"))?;
         self.submit_accepted(caller, key, Command::Deny(Deny { promotion, reason })).await

@@ -7,7 +7,7 @@ use crate::problem::ApiError;
 use cryptorun_core::command::{ClaimReview, Command, DecideReview, Reconcile};
 use cryptorun_core::reconcile::Reconciliation;
 use cryptorun_core::record::Review;
-use cryptorun_core::wire::{Accepted, ReconcileRequest, WordRequest};
+use cryptorun_core::wire::{Accepted, ReasonRequest, ReconcileRequest};
 
 impl Api {
     /// `GET /v1/reviews`, newest first.
@@ -52,7 +52,7 @@ impl Api {
         caller: &Caller,
         key: Option<&str>,
         review: u64,
-        word: WordRequest,
+        word: ReasonRequest,
     ) -> Result<Accepted, ApiError> {
         reason_fits(word.reason.as_deref())?;
         let decision = word.reason.unwrap_or_default();

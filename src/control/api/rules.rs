@@ -16,7 +16,7 @@ use cryptorun_core::people::Role;
 use cryptorun_core::refusal::Refusal;
 use cryptorun_core::rules::{Change, RuleChange, RuleId};
 use cryptorun_core::wire::{
-    Accepted, PreferenceRequest, RuleAsked, RuleRequest, RuleStatus, WordRequest,
+    Accepted, PreferenceRequest, ReasonRequest, RuleAsked, RuleRequest, RuleStatus,
 };
 
 impl Api {
@@ -120,7 +120,7 @@ impl Api {
         caller: &Caller,
         key: Option<&str>,
         rule: RuleId,
-        word: WordRequest,
+        word: ReasonRequest,
     ) -> Result<Accepted, ApiError> {
         self.leader_only()?;
         reason_fits(word.reason.as_deref())?;
@@ -143,7 +143,7 @@ impl Api {
         caller: &Caller,
         key: Option<&str>,
         rule: RuleId,
-        word: WordRequest,
+        word: ReasonRequest,
     ) -> Result<Accepted, ApiError> {
         self.leader_only()?;
         reason_fits(word.reason.as_deref())?;

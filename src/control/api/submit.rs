@@ -1,9 +1,10 @@
 //! Putting a command into the log: here when this node leads, through the leader when it does not.
 
 use super::Api;
+use crate::authz::{authorize, is_forwardable};
 use crate::caller::Caller;
-use crate::forward::{self, authorize};
 use crate::log::{Committed, Proposal, ProposeError};
+use crate::peer_rpc;
 use crate::problem::ApiError;
 use cryptorun_core::command::{Command, Outcome};
 use cryptorun_core::machine::Machine;
@@ -93,11 +94,11 @@ impl Api {
     }
 
     async fn propose_at(&self, leader: u64, proposal: Proposal) -> Result<Committed, ApiError> {
-        if !forward::is_forwardable(&proposal.command) {
+        if !is_forwardable(&proposal.command) {
             return Err(self.elsewhere(leader));
         }
         let as_the_log = self.read_machine(|machine, _| machine.has_cluster_version(3));
-        forward::propose(&*self.parts().log, leader, proposal, as_the_log).await.map_err(|error| {
+        peer_rpc::propose(&*self.parts().log, leader, proposal, as_the_log).await.map_err(|error| {
             match error {
                 ApiError::Elsewhere { node, .. } => self.elsewhere(node),
                 other => other,

@@ -1,7 +1,7 @@
 //! The control path: this node asks every other node once a second.
 
 use crate::api::Api;
-use crate::forward::{self, Forwarded, Reply};
+use crate::peer_rpc::{self, Forwarded, Reply};
 use cryptorun_core::offset::{Offset, OffsetFilter};
 use cryptorun_core::path::{Path, PathMonitor};
 use cryptorun_core::region::RegionName;
@@ -37,7 +37,7 @@ impl Probes {
         self.0.retain(|node, _| others.contains(node));
         let asking = others.iter().map(|node| async move {
             let sent = (clock.boot(), clock.wall());
-            let answer = forward::ask(api.log(), *node, &Forwarded::Ping, PROBE_WITHIN).await;
+            let answer = peer_rpc::ask(api.log(), *node, &Forwarded::Ping, PROBE_WITHIN).await;
             (*node, sent, answer.ok(), (clock.boot(), clock.wall()))
         });
         for (node, sent, answer, heard) in join_all(asking).await {

@@ -5,8 +5,8 @@
 //! its own history only.
 
 use crate::api::Api;
-use crate::forward::{self, Forwarded, Reply};
 use crate::history::OwnReport;
+use crate::peer_rpc::{self, Forwarded, Reply};
 use futures_util::future::join_all;
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -41,7 +41,7 @@ impl UnsentReports {
         join_all(reached.map(async |(node, waiting)| {
             let next: Vec<OwnReport> = waiting.iter().take(AT_ONCE).cloned().collect();
             let count = next.len();
-            let answer = forward::ask(api.log(), *node, &Forwarded::Late(next), SEND_WITHIN).await;
+            let answer = peer_rpc::ask(api.log(), *node, &Forwarded::Late(next), SEND_WITHIN).await;
             if matches!(answer, Ok(Reply::Kept)) {
                 waiting.drain(..count);
             }

@@ -230,7 +230,7 @@ async fn a_program_has_the_notice_on_its_input_and_its_exit_says_whether_it_took
     );
     for (program, says) in [
         ("/bin/no-such-program", "/bin/no-such-program: "),
-        ("/sbin/halt", "this node may not run /sbin/halt: name it, or its folder, under programs"),
+        ("/sbin/halt", "this node may not run /sbin/halt: add it or its folder to `programs`"),
         ("/bin/../sbin/halt", "this node may not run /bin/../sbin/halt"),
     ] {
         let way = Way::Command { argv: vec![program.to_owned()] };

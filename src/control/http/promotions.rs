@@ -12,7 +12,7 @@ use cryptorun_core::command::Outcome;
 use cryptorun_core::promotion::PromotionId;
 use cryptorun_core::scope::Tier;
 use cryptorun_core::wire::{
-    Accepted, PauseRequest, PromotionRequest, PromotionStatus, WordRequest,
+    Accepted, PauseRequest, PromotionRequest, PromotionStatus, ReasonRequest,
 };
 use serde::Deserialize;
 
@@ -62,7 +62,7 @@ pub(super) async fn approve(
     Authorized(caller): Authorized,
     key: IdempotencyKey,
     PathParam(id): PathParam<PromotionId>,
-    Body(word): Body<WordRequest>,
+    Body(word): Body<ReasonRequest>,
 ) -> Answer<Accepted> {
     web.api.approve(&caller, key.as_deref(), id, word).await.map(Json)
 }
@@ -72,7 +72,7 @@ pub(super) async fn break_glass(
     Authorized(caller): Authorized,
     key: IdempotencyKey,
     PathParam(id): PathParam<PromotionId>,
-    Body(word): Body<WordRequest>,
+    Body(word): Body<ReasonRequest>,
 ) -> Answer<Accepted> {
     web.api.break_glass(&caller, key.as_deref(), id, word).await.map(Json)
 }
@@ -82,7 +82,7 @@ pub(super) async fn review(
     Authorized(caller): Authorized,
     key: IdempotencyKey,
     PathParam(id): PathParam<PromotionId>,
-    Body(word): Body<WordRequest>,
+    Body(word): Body<ReasonRequest>,
 ) -> Answer<Accepted> {
     web.api.review(&caller, key.as_deref(), id, word).await.map(Json)
 }
@@ -92,7 +92,7 @@ pub(super) async fn deny(
     Authorized(caller): Authorized,
     key: IdempotencyKey,
     PathParam(id): PathParam<PromotionId>,
-    Body(word): Body<WordRequest>,
+    Body(word): Body<ReasonRequest>,
 ) -> Answer<Accepted> {
     web.api.deny(&caller, key.as_deref(), id, word).await.map(Json)
 }
@@ -102,7 +102,7 @@ pub(super) async fn cancel(
     Authorized(caller): Authorized,
     key: IdempotencyKey,
     PathParam(id): PathParam<PromotionId>,
-    Body(_): Body<WordRequest>,
+    Body(_): Body<ReasonRequest>,
 ) -> Answer<Accepted> {
     web.api.cancel(&caller, key.as_deref(), id).await.map(Json)
 }

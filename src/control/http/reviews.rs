@@ -7,7 +7,7 @@ use crate::problem::ApiError;
 use axum::extract::State;
 use cryptorun_core::reconcile::Reconciliation;
 use cryptorun_core::record::Review;
-use cryptorun_core::wire::{Accepted, ReconcileRequest, WordRequest};
+use cryptorun_core::wire::{Accepted, ReasonRequest, ReconcileRequest};
 
 pub(super) async fn list(
     State(web): State<HttpState>,
@@ -21,7 +21,7 @@ pub(super) async fn decide(
     Authorized(caller): Authorized,
     key: IdempotencyKey,
     PathParam(Number(id)): PathParam<Number>,
-    Body(word): Body<WordRequest>,
+    Body(word): Body<ReasonRequest>,
 ) -> Result<Json<Accepted>, ApiError> {
     web.api.decide_review(&caller, key.as_deref(), id, word).await.map(Json)
 }
@@ -31,7 +31,7 @@ pub(super) async fn claim(
     Authorized(caller): Authorized,
     key: IdempotencyKey,
     PathParam(Number(id)): PathParam<Number>,
-    Body(_): Body<WordRequest>,
+    Body(_): Body<ReasonRequest>,
 ) -> Result<Json<Accepted>, ApiError> {
     web.api.claim_review(&caller, key.as_deref(), id).await.map(Json)
 }

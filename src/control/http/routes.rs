@@ -40,7 +40,7 @@ pub struct Route {
     answer: fn() -> MethodRouter<HttpState>,
 }
 
-const ANYBODY: Permission = Permission::Any;
+const ANY_IDENTITY: Permission = Permission::Any;
 const READER: Permission = Permission::Role(Role::Reader);
 const READER_OR_WORKER: Permission = Permission::RoleOrWorker(Role::Reader);
 const OPERATOR: Permission = Permission::Role(Role::Operator);
@@ -73,9 +73,9 @@ macro_rules! routes {
 routes! {
     "Get the cluster's status and the caller's next steps"
     get "/v1/status" READER => reads::status;
-    "All scopes"
+    "List scopes"
     get "/v1/scopes" READER_OR_WORKER => reads::scopes;
-    "One scope"
+    "Get a scope"
     get "/v1/scopes/{tier}/{group}" READER_OR_WORKER => reads::scope;
     "List regions with their links and health"
     get "/v1/regions" READER => reads::regions;
@@ -89,9 +89,9 @@ routes! {
     get "/v1/regions/{region}/failover" READER => regions::failover_plan;
     "Request or approve the failover of all scopes of a region; leader only"
     post "/v1/regions/{region}/failover" OPERATOR at leader => regions::failover;
-    "Workers' sessions"
+    "List workers' sessions"
     get "/v1/sessions" READER => sessions::list;
-    "A worker starts"
+    "Open a worker's session"
     post "/v1/sessions" WORKER => sessions::open;
     "Renew a session and its leases"
     post "/v1/sessions/{id}/renew" WORKER => sessions::renew;
@@ -113,7 +113,7 @@ routes! {
     post "/v1/promotions" READER => promotions::create;
     "List promotions, newest first"
     get "/v1/promotions" READER => promotions::list;
-    "One promotion"
+    "Get a promotion"
     get "/v1/promotions/{id}" READER => promotions::one;
     "Approve a promotion; leader only"
     post "/v1/promotions/{id}/approve" APPROVER at leader => promotions::approve;
@@ -123,7 +123,7 @@ routes! {
     post "/v1/promotions/{id}/review" APPROVER at leader => promotions::review;
     "Deny a promotion; leader only"
     post "/v1/promotions/{id}/deny" APPROVER at leader => promotions::deny;
-    "Withdraw it"
+    "Cancel a promotion"
     post "/v1/promotions/{id}/cancel" OPERATOR => promotions::cancel;
     "Pause automatic failover of a scope"
     post "/v1/pauses" OPERATOR => promotions::pause;
@@ -134,7 +134,7 @@ routes! {
     "Export a recorded time window for offline replay"
     get "/v1/incident" READER => history::incident;
     "Get the outcome of the caller's request by its idempotency key"
-    get "/v1/requests/{key}" ANYBODY => reads::request;
+    get "/v1/requests/{key}" ANY_IDENTITY => reads::request;
     "Explain from the recorded history why an unhealthy scope did not move"
     get "/v1/refusals" READER => history::refusals;
     "Explain which kind of promotion is possible for a target"
@@ -143,7 +143,7 @@ routes! {
     get "/v1/notify" READER => notify::status;
     "Send a test notification; leader only"
     post "/v1/notify/test" OPERATOR at leader => notify::test;
-    "The audit"
+    "List audit entries"
     get "/v1/audit" READER => audit::page;
     "Verify the audit log's hash chain"
     get "/v1/audit/verify" READER => audit::verify;
@@ -156,7 +156,7 @@ routes! {
     "Get members, timings and the state hash"
     get "/v1/cluster" READER => cluster::status;
     "Initialize the cluster"
-    post "/v1/cluster/init" ANYBODY => cluster::init;
+    post "/v1/cluster/init" ANY_IDENTITY => cluster::init;
     "Transfer leadership; leader only"
     post "/v1/cluster/transfer-leader" ADMIN over everything at leader => cluster::transfer_leader;
     "Add or replace a member; leader only"
@@ -178,16 +178,16 @@ routes! {
     "Get a backup"
     get "/v1/cluster/backup" ADMIN over everything => cluster::backup;
     "Start a restore from a backup"
-    post "/v1/cluster/restore" ANYBODY => cluster::restore;
+    post "/v1/cluster/restore" ANY_IDENTITY => cluster::restore;
     "Upload the next part of a backup"
-    post "/v1/cluster/restore/parts" ANYBODY => cluster::restore_part;
+    post "/v1/cluster/restore/parts" ANY_IDENTITY => cluster::restore_part;
     "Finish a restore"
-    post "/v1/cluster/restore/finish" ANYBODY => cluster::restore_finish;
+    post "/v1/cluster/restore/finish" ANY_IDENTITY => cluster::restore_finish;
     "List reviews of diverged writes, newest first"
     get "/v1/reviews" READER => reviews::list;
     "Claim a review"
     post "/v1/reviews/{id}/claim" APPROVER => reviews::claim;
-    "Settle it"
+    "Decide a review"
     post "/v1/reviews/{id}/decide" APPROVER => reviews::decide;
     "List each scope's last fork merge"
     get "/v1/reconciliations" READER => reviews::reconciliations;
@@ -207,23 +207,24 @@ routes! {
     post "/v1/rules/{id}/approve" APPROVER over everything at leader => rules::approve;
     "Deny a rule change; leader only"
     post "/v1/rules/{id}/deny" APPROVER over everything at leader => rules::deny;
-    "Withdraw it"
+    "Cancel a rule change"
     post "/v1/rules/{id}/cancel" OPERATOR => rules::cancel;
     "Get the caller's identity and roles"
-    get "/v1/whoami" ANYBODY => reads::whoami;
+    get "/v1/whoami" ANY_IDENTITY => reads::whoami;
     "Get this OpenAPI document"
-    get "/v1/openapi.json" ANYBODY => reads::openapi;
+    get "/v1/openapi.json" ANY_IDENTITY => reads::openapi;
 }
 
 /// The router that the table describes.
 pub(super) fn router(web: &HttpState) -> Router<HttpState> {
     ROUTES.iter().fold(Router::new(), |router, route| {
-        let access_denials = middleware::from_fn_with_state((web.clone(), route), let_in);
+        let access_denials =
+            middleware::from_fn_with_state((web.clone(), route), authorize_request);
         router.route(route.path, (route.answer)().route_layer(access_denials))
     })
 }
 
-async fn let_in(
+async fn authorize_request(
     State((web, route)): State<(HttpState, &'static Route)>,
     mut request: Request,
     next: Next,

@@ -8,7 +8,7 @@ use axum::extract::State;
 use cryptorun_core::config::ClusterConfig;
 use cryptorun_core::config::edit::Edit;
 use cryptorun_core::rules::RuleId;
-use cryptorun_core::wire::{Accepted, RuleRequest, RuleStatus, WordRequest};
+use cryptorun_core::wire::{Accepted, ReasonRequest, RuleRequest, RuleStatus};
 
 type Answer<T> = Result<Json<T>, ApiError>;
 
@@ -58,7 +58,7 @@ pub(super) async fn approve(
     Authorized(caller): Authorized,
     key: IdempotencyKey,
     PathParam(id): PathParam<RuleId>,
-    Body(word): Body<WordRequest>,
+    Body(word): Body<ReasonRequest>,
 ) -> Answer<Accepted> {
     web.api.approve_rule(&caller, key.as_deref(), id, word).await.map(Json)
 }
@@ -68,7 +68,7 @@ pub(super) async fn deny(
     Authorized(caller): Authorized,
     key: IdempotencyKey,
     PathParam(id): PathParam<RuleId>,
-    Body(word): Body<WordRequest>,
+    Body(word): Body<ReasonRequest>,
 ) -> Answer<Accepted> {
     web.api.deny_rule(&caller, key.as_deref(), id, word).await.map(Json)
 }
@@ -78,7 +78,7 @@ pub(super) async fn cancel(
     Authorized(caller): Authorized,
     key: IdempotencyKey,
     PathParam(id): PathParam<RuleId>,
-    Body(_): Body<WordRequest>,
+    Body(_): Body<ReasonRequest>,
 ) -> Answer<Accepted> {
     web.api.cancel_rule(&caller, key.as_deref(), id).await.map(Json)
 }

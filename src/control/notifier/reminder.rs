@@ -20,7 +20,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 /// What began or ended is told after so long at most.
-const LOOK_EVERY: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// As often as Prometheus repeats an alert.
 const REPEAT_EVERY: Duration = Duration::from_secs(60);
 /// As long as Prometheus repeats an end: whoever restarts meanwhile learns of it as well.
@@ -105,7 +105,7 @@ async fn what_stands(api: &Api) {
     let mut failing = Failing::default();
     let alerts = Name::new("alerts");
     loop {
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
         let drivers = read_machine(api.log(), |machine, _| forgetful(machine));
         told.retain(|name, _| drivers.contains_key(name));
         for (name, (driver, firing)) in drivers {

@@ -29,7 +29,7 @@ fn all_problems_of_a_node_file_are_named_at_once() {
     let problems = read_node_text("node.yaml", text).unwrap_err().to_string();
     for part in [
         "node: 0: must be at least 1",
-        "region: 'us/east': may hold only",
+        "region: 'us/east': may contain only",
         "data: is missing",
         "tls.cert: is missing",
         "listen.api: 'nowhere'",
@@ -103,7 +103,7 @@ fn nobody_is_called_as_the_audit_calls_something_else() {
     for id in ["time", "controller"] {
         let text = CLUSTER.replace("  eve:", &format!("  {id}:"));
         let problems = read_cluster_text("cluster.yaml", &text, None).unwrap_err().to_string();
-        assert!(problems.contains(&format!("{id} is what the audit calls")), "{problems}");
+        assert!(problems.contains(&format!("{id} is reserved in the audit log")), "{problems}");
     }
 }
 
@@ -145,9 +145,9 @@ fn calls_that_reach_nobody_and_silence_that_cannot_be_are_refused() {
         "notify.drivers.a.webhook: 'ftp://x/'",
         "notify.drivers.b: must have one of webhook, alertmanager, command",
         "notify.drivers.c.command: ",
-        "notify.drivers.c.bearer_file: 't': a command is sent no token",
+        "notify.drivers.c.bearer_file: 't': does not apply to a command",
         "no driver z in this file",
-        "notify.ladder[0].after: '1s': the first is notified at once",
+        "notify.ladder[0].after: '1s': must be 0s for the first step",
         "notify.ladder[1].after: '1s': must be later than",
         "notify.ladder[1].ring: ",
         "never notifies c",
@@ -155,15 +155,19 @@ fn calls_that_reach_nobody_and_silence_that_cannot_be_are_refused() {
         assert!(found.contains(part), "{part} is not in\n{found}");
     }
     let found = problems(&silent("after: 10m"));
-    assert!(found.contains("whom nobody notifies is not silent"), "{found}");
+    assert!(found.contains("needs a notification driver"), "{found}");
     let found = problems(&(silent("after: 30m") + NOTIFY));
-    assert!(found.contains("would come too late: a request waits for 30m"), "{found}");
+    assert!(found.contains("is too late, because a request expires after 30m"), "{found}");
     let found = problems(&(silent("after: 1s") + NOTIFY));
     assert!(found.contains("must be at least 1m"), "{found}");
     let text = (silent("after: 10m") + NOTIFY).replace("people: 1,", "people: 2,");
-    assert!(problems(&text).contains("must be fewer than the 2"), "{}", problems(&text));
+    assert!(
+        problems(&text).contains("must be fewer than the scope's usual 2"),
+        "{}",
+        problems(&text)
+    );
     let text = (silent("after: 10m") + NOTIFY).replace("[emergency]", "[switchover]");
-    assert!(problems(&text).contains("a switchover can wait"), "{}", problems(&text));
+    assert!(problems(&text).contains("cannot include switchover"), "{}", problems(&text));
 }
 
 const TRAFFIC: &str = "

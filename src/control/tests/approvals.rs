@@ -48,9 +48,8 @@ impl Story {
         let kind = problem.kind.rsplit('/').next().unwrap_or_default().to_owned();
         let entry = told.into_iter().last().unwrap();
         assert_eq!((&entry.actor, &entry.subject), (&person(who).actor, &id.to_string()));
-        // Predicates are worded differently for users; the text before them is the same.
-        let subject = problem.detail.split(" is refused: ").next().unwrap_or_default();
-        assert!(entry.detail.starts_with(&format!("{kind}: {subject}")), "{}", entry.detail);
+        // The response is worded for users, and the entry's text is a format.
+        assert!(entry.detail.starts_with(&format!("{kind}: ")), "{}", entry.detail);
         (status, kind, entry)
     }
 

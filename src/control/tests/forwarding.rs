@@ -4,9 +4,9 @@ use super::sessions;
 use super::world::{EAST, WEST, World, person, worker};
 use crate::access_denials;
 use crate::api::KnownVersions;
-use crate::forward::{ForwardError, Forwarded, Propose, Reply, ask};
 use crate::history::{Line, LineBody, OwnReport};
 use crate::log::Log;
+use crate::peer_rpc::{ForwardError, Forwarded, Propose, Reply, ask};
 use cryptorun_core::command::{Approve, Command, PauseScope, Report};
 use cryptorun_core::path::Path;
 use cryptorun_core::people::Actor;
@@ -15,7 +15,7 @@ use cryptorun_core::report::{RegionReport, WorkerReport};
 use cryptorun_core::scope::Tier;
 use cryptorun_core::time::Millis;
 use cryptorun_core::wire::{
-    Accepted, ClusterStatus, LateReports, Problem, RenewRequest, SimulationRequest, WordRequest,
+    Accepted, ClusterStatus, LateReports, Problem, ReasonRequest, RenewRequest, SimulationRequest,
 };
 use cryptorun_platform::clock::Clock;
 use std::collections::BTreeMap;
@@ -170,7 +170,7 @@ async fn approvals_are_sent_on_to_the_leader_itself() {
     let problem: Problem = serde_json::from_slice(&bytes).unwrap();
     assert_eq!(problem.leader.as_deref(), Some("api-1.example:7400"));
     follower.log.follow(None);
-    let word = WordRequest { reason: Some("no".into()) };
+    let word = ReasonRequest { reason: Some("no".into()) };
     let error = follower.api.deny(&person("ana"), None, PromotionId(1), word).await.unwrap_err();
     assert_eq!(error.status(), 503);
 }

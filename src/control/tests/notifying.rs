@@ -5,6 +5,7 @@ use super::world::{EAST, World, person};
 use crate::notifier;
 use cryptorun_core::notify::{Driver, Way};
 use cryptorun_core::promotion::PromotionId;
+use cryptorun_core::scope::Mode;
 use cryptorun_core::wire::{DriverTried, NotifyStatus, Problem, PromotionStatus, Status};
 
 /// The holder's region is lost and nobody has answered yet, for so many seconds after it was noticed.
@@ -19,6 +20,29 @@ async fn lost(story: &mut Story, seconds: u64) {
     }
 }
 
+/// With several such scopes, the region's page covers their requests.
+fn one_scope_to_approve() -> World {
+    let mut world = World::empty();
+    world.config.scopes.get_mut(&"cold/global".parse().unwrap()).unwrap().mode = Mode::Observe;
+    world
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_lost_region_with_several_scopes_sends_one_page() {
+    let mut story = Story::start().await;
+    lost(&mut story, 20).await;
+    let told = story.world.notification_sender.told.lock().unwrap().clone();
+    let pages: Vec<_> = told.iter().filter(|(_, notice)| notice.urgent).collect();
+    assert_eq!(pages.len(), 1, "{pages:?}");
+    assert!(
+        pages[0].1.command.as_ref().unwrap().contains("region failover us-east-1"),
+        "{pages:?}"
+    );
+    let (_, request): (u16, PromotionStatus) =
+        story.world.json(&person("ana"), "GET", "/v1/promotions/P-1", "").await;
+    assert!(request.promotion.rung.is_some(), "the page starts the time of `on_silence`");
+}
+
 fn asked(story: &Story) -> Vec<(String, String)> {
     let told = story.world.notification_sender.told.lock().unwrap();
     let asked = told.iter().filter(|(_, notice)| notice.event == "asked");
@@ -27,7 +51,7 @@ fn asked(story: &Story) -> Vec<(String, String)> {
 
 #[tokio::test(start_paused = true)]
 async fn whoever_must_answer_is_notified_once_and_the_next_when_nobody_does() {
-    let mut story = Story::start().await;
+    let mut story = Story::on(one_scope_to_approve()).await;
     lost(&mut story, 20).await;
     let pager = ("/bin/pager".to_owned(), "P-1".to_owned());
     assert_eq!(asked(&story), std::slice::from_ref(&pager));
@@ -55,7 +79,7 @@ async fn whoever_must_answer_is_notified_once_and_the_next_when_nobody_does() {
 
 #[tokio::test(start_paused = true)]
 async fn an_alertmanager_is_told_again_what_stands_and_the_audit_is_not() {
-    let mut world = World::empty();
+    let mut world = one_scope_to_approve();
     let way = Way::Alertmanager { url: "http://alerts.example".to_owned() };
     let driver = Driver { way, bearer_file: None, may_refuse: false };
     world.config.notify.drivers.insert("alerts".into(), driver);
@@ -109,7 +133,7 @@ async fn a_balancer_that_has_followed_is_told_again_each_minute() {
 
 #[tokio::test(start_paused = true)]
 async fn that_nobody_can_be_notified_is_said_where_people_look() {
-    let mut story = Story::start().await;
+    let mut story = Story::on(one_scope_to_approve()).await;
     *story.world.notification_sender.failing.lock().unwrap() =
         Some("connection refused".to_owned());
     lost(&mut story, 20).await;

@@ -62,54 +62,57 @@ fn created(schemas: &mut Schemas) -> Value {
 }
 
 const READ: &[(&str, bool, &str)] = &[
-    ("consistency", false, "`linearizable`, the default, `lease` or `stale`"),
-    ("wait_index", false, "not before this log index is applied here"),
+    ("consistency", false, "`linearizable` (default), `lease` or `stale`"),
+    ("wait_index", false, "wait until this node has applied this log index"),
 ];
 const EXPLAIN: &[(&str, bool, &str)] = &[
     ("tier", true, "`hot`, `warm` or `cold`"),
-    ("group", false, "`global` when absent"),
+    ("group", false, "default: `global`"),
     ("target", true, "a region, by name or alias"),
-    ("consistency", false, "`linearizable`, the default, `lease` or `stale`"),
-    ("wait_index", false, "not before this log index is applied here"),
+    ("consistency", false, "`linearizable` (default), `lease` or `stale`"),
+    ("wait_index", false, "wait until this node has applied this log index"),
 ];
 const REFUSALS: &[(&str, bool, &str)] = &[
     ("tier", true, "`hot`, `warm` or `cold`"),
-    ("group", false, "`global` when absent"),
-    ("since", false, "as `2025-01-01T00:00:00Z`; a day before the end when absent"),
-    ("until", false, "the end; now when absent"),
+    ("group", false, "default: `global`"),
+    ("since", false, "as `2025-01-01T00:00:00Z`; default: one day before `until`"),
+    ("until", false, "the end of the window; default: now"),
 ];
 const WINDOW: &[(&str, bool, &str)] = &[
-    ("since", true, "from this moment on, as `2025-01-01T00:00:00Z`"),
-    ("until", true, "up to this moment"),
+    ("since", true, "the earliest time, as `2025-01-01T00:00:00Z`"),
+    ("until", true, "the latest time"),
 ];
 const RENEW: &[(&str, bool, &str)] = &[
-    ("directed", false, "the `directed` of an earlier answer: what has not changed is left out"),
-    ("people", false, "the version of the people table that came with an earlier answer"),
+    ("directed", false, "`directed` from the previous response; unchanged directives are omitted"),
+    ("people", false, "the version of `people` from the previous response"),
 ];
 const SCOPE: &[(&str, bool, &str)] =
-    &[("tier", true, "`hot`, `warm` or `cold`"), ("group", false, "`global` when absent")];
-const WATCH: &[(&str, bool, &str)] =
-    &[("watch_from", false, "the last index seen; the whole state comes first when absent")];
+    &[("tier", true, "`hot`, `warm` or `cold`"), ("group", false, "default: `global`")];
+const WATCH: &[(&str, bool, &str)] = &[(
+    "watch_from",
+    false,
+    "resume after this index; without it, the stream starts with the full state",
+)];
 const JOURNAL: &[(&str, bool, &str)] = &[
     ("scope", true, "such as `warm/global`"),
-    ("region", false, "whose sink; this node's when absent"),
+    ("region", false, "the sink's region; default: this node's"),
 ];
 const BACKUP: &[(&str, bool, &str)] =
-    &[("alone", false, "everything this node has, committed or not; needs no quorum")];
+    &[("alone", false, "back up this node alone, including uncommitted entries; needs no quorum")];
 const AUDIT: &[(&str, bool, &str)] = &[
-    ("from", false, "first entry; the newest page when absent"),
-    ("limit", false, "how many, at most 1000"),
-    ("by", false, "only whose acts: `ana`, `worker w1`, `the controller`"),
-    ("about", false, "only what is about this or names it: `P-7`, `warm/global`"),
-    ("since", false, "only from this moment on, as `2025-01-01T00:00:00Z`"),
-    ("until", false, "only up to this moment"),
-    ("consistency", false, "`linearizable`, the default, `lease` or `stale`"),
+    ("from", false, "the first sequence number; default: the newest page"),
+    ("limit", false, "the page size, at most 1000"),
+    ("by", false, "filter by actor: `ana`, `worker w1`, `the controller`"),
+    ("about", false, "filter by subject or mention: `P-7`, `warm/global`"),
+    ("since", false, "the earliest time, as `2025-01-01T00:00:00Z`"),
+    ("until", false, "the latest time"),
+    ("consistency", false, "`linearizable` (default), `lease` or `stale`"),
 ];
 
 fn shape(method: &str, path: &str) -> Option<Shape> {
     let read = |answer| Shape { query: READ, body: None, answer, status: "200" };
     let change = |body| Shape { query: &[], body, answer: of::<wire::Accepted>, status: "200" };
-    let word: Option<fn(&mut Schemas) -> Value> = Some(of::<wire::WordRequest>);
+    let word: Option<fn(&mut Schemas) -> Value> = Some(of::<wire::ReasonRequest>);
     Some(match (method, path) {
         ("get", "/v1/status") => read(of::<wire::Status>),
         ("get", "/v1/scopes") => read(list::<wire::ScopeStatus>),
@@ -224,7 +227,7 @@ fn build() -> Value {
             "title": "cryptorun admin API",
             "version": "1",
             "license": { "name": "Apache-2.0", "identifier": "Apache-2.0" },
-            "description": "Who may write which data tier, and why. Mutual TLS; the certificate's \
+            "description": "Manages leases, promotions and cluster membership. It requires mutual TLS; the certificate's \
                 SPIFFE id is the identity.",
         },
         "paths": paths,
@@ -264,7 +267,7 @@ fn operation(route: &Route, shape: &Shape, problem: &Value, schemas: &mut Schema
     if mutates && !READS.contains(&route.path) {
         parameters.push(json!({
             "name": "Idempotency-Key", "in": "header", "required": false,
-            "description": "the same key does it once; with another body it is refused (422)",
+            "description": "makes a retry safe; the same key with another body is refused (422)",
             "schema": { "type": "string", "maxLength": 128 },
         }));
     }
@@ -281,16 +284,16 @@ fn operation(route: &Route, shape: &Shape, problem: &Value, schemas: &mut Schema
         "description": format!("Needs {need}."),
         "parameters": parameters,
         "responses": {
-            shape.status: { "description": "done", "content": { media: { "schema": answer } } },
+            shape.status: { "description": "success", "content": { media: { "schema": answer } } },
             "default": {
-                "description": "not done, or not known to be",
+                "description": "failure, or an unknown outcome",
                 "content": { "application/problem+json": { "schema": problem } },
             },
         },
     });
     if route.path == "/v1/promotions" && route.method == "post" {
         let content = json!({ "application/json": { "schema": created(schemas) } });
-        operation["responses"]["202"] = json!({ "description": "asked for", "content": content });
+        operation["responses"]["202"] = json!({ "description": "requested", "content": content });
     }
     if let Some(body) = shape.body {
         let mut content = json!({ "application/json": { "schema": body(schemas) } });

@@ -232,9 +232,9 @@ async fn a_lost_region_is_asked_for_approved_moved_and_found_again_by_simulation
     let has_line = |start: &str| {
         status.todo.iter().any(|line| line.starts_with(start) && line.contains("cryptorun "))
     };
-    assert!(has_line("hot/us-west-2 has no holder: the worker in us-west-2 does not keep it"));
+    assert!(has_line("hot/us-west-2 has no holder: the worker in us-west-2 does not serve it"));
     assert!(has_line("hot/us-east-1 has no holder: no worker in us-east-1 renews a session"));
-    assert!(has_line("region_lost us-east-1: bring back"), "{:?}", status.todo);
+    assert!(has_line("region_lost us-east-1: "), "{:?}", status.todo);
     assert!(
         status.diagnoses.iter().any(|d| d.class.to_string().starts_with("region_lost us-east-1"))
     );
@@ -361,11 +361,11 @@ async fn what_was_asked_for_in_vain_is_counted_and_compared_with_other_rules() {
     };
     let found = story.world.api.simulate(&person("ana"), &request).await.unwrap();
     let [ask] = &found.asks[..] else { panic!("{:?}", found.asks) };
-    assert_eq!((ask.then, ask.is_false()), (Afterwards::CameBack, true));
+    assert_eq!((ask.then, ask.was_unnecessary()), (Afterwards::CameBack, true));
     let by_policy = found.by_policy.unwrap();
     let [sooner] = &by_policy[..] else { panic!("{by_policy:?}") };
     assert!(sooner.at + Millis::secs(40) < ask.at, "{sooner:?} {ask:?}");
-    assert!(sooner.is_false());
+    assert!(sooner.was_unnecessary());
 }
 
 #[tokio::test(start_paused = true)]

@@ -4,11 +4,11 @@ use super::solo_log::SoloLog;
 use crate::api::{Api, ApiParts, PeerAddress};
 use crate::caller::Caller;
 use crate::drivers::{DeliveryError, NotificationSender, shown};
-use crate::forward::PeerHandler;
 use crate::health::Health;
 use crate::history::History;
 use crate::http::{Limiter, router};
 use crate::log::{Log, Proposal};
+use crate::peer_rpc::PeerHandler;
 use crate::settings::read_cluster_text;
 use crate::watch::LeaseWatch;
 use axum::Router;
@@ -41,6 +41,8 @@ pub(crate) fn config() -> ClusterConfig {
     let text = include_str!("../../../config/cluster.yaml");
     let mut config = read_cluster_text("cluster.yaml", text, None).unwrap();
     config.name = "test".to_owned();
+    // These clusters start at version 1.
+    config.market = Default::default();
     let driver = |name: &str| {
         let way = Way::Command { argv: vec![format!("/bin/{name}")] };
         (name.into(), Driver { way, bearer_file: None, may_refuse: false })

@@ -189,7 +189,7 @@ impl Advice<'_> {
         let listings = self.machine.cluster().map(|cluster| &cluster.config.market.scopes);
         let is_listed = listings.is_some_and(|all| all.contains_key(&self.scope.id));
         match is_listed || self.scope.id.tier == Tier::Hot {
-            true => "if that worker's file has `scopes`, add it there and restart the worker",
+            true => "if that worker's file has `scopes`, add it there, run `cryptorun config check` on it and restart the worker",
             false => {
                 "give it `symbols` in cluster.yaml, or add it to `scopes` in that worker's file"
             }

@@ -70,7 +70,7 @@ impl Proof {
         let before = self.entry.seq.checked_sub(1).ok_or("entries are counted from one")?;
         let start = Position { seq: before, hash: self.before };
         if Chain::Audit.append(start, &self.entry.body()).hash != self.entry.hash {
-            return Err("the entry's text is not what its hash was made of");
+            return Err("the entry's content does not match its hash");
         }
         match root_above(self.entry.hash, &self.beside) == self.under.checkpoint.root {
             true => Ok(()),

@@ -258,6 +258,11 @@ impl Edit {
             }
             Self::Placement { id, was, becomes } => {
                 let policy = config.scopes.get_mut(id).filter(|it| Placement::of(it) == *was);
+                if let Some(home) = policy.as_ref().and_then(|it| it.residency.as_ref())
+                    && becomes.members.iter().any(|member| member != home)
+                {
+                    return Err(format!("scopes.{id}.members: its data may not leave {home}"));
+                }
                 policy.map(|policy| becomes.place(policy)).is_some()
             }
         };

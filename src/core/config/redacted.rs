@@ -184,9 +184,7 @@ impl Secrets<'_> {
                 let Some(which) = stars(url) else { continue };
                 let known = self.find(name, which).filter(|known| masked(known, which) == *url);
                 *url = known.cloned().ok_or_else(|| {
-                    format!(
-                        "{name}: {url} stands for no address that there is: write the whole one"
-                    )
+                    format!("{name}: {url} refers to no known address; write the full URL")
                 })?;
             }
         }

@@ -99,13 +99,7 @@ fn what_leases_certificates_and_disks_were_made_by_is_no_edit() {
     other.people.clear();
     let found = config.edits_to(&other).unwrap_err();
     let places: Vec<&str> = found.iter().map(|line| line.split(": ").next().unwrap()).collect();
-    let wanted = [
-        "cluster",
-        "profile",
-        "regions.us-west-2",
-        "scopes.warm/global.primary",
-        "scopes.warm/global",
-    ];
+    let wanted = ["cluster", "profile", "regions.us-west-2", "scopes.warm/global.primary"];
     assert_eq!(places, wanted, "{found:#?}");
 }
 
@@ -126,14 +120,14 @@ fn the_timeline_says_what_follows_a_loss() {
     };
     assert_eq!(
         text(&config, "warm/global"),
-        "9.4 s the holder has stopped writing, by its own clock, if it lives (profile)\n\
-         10 s its lease has run out: a worker of the same region is granted again (profile)\n\
-         60 s it counts as lost: the controller asks 2 people (limits.detection)\n\
-         300 s an emergency opens where a failover is refused (limits.emergency_age)\n\
-         360 s phone is notified, while it waits (notify.ladder)\n\
+        "9.4 s the holder, if it is alive, has stopped writing by its own clock (profile)\n\
+         10 s its lease has expired: a worker in the same region can be granted the scope (profile)\n\
+         60 s it counts as lost: the controller asks for 2 approvals (limits.detection)\n\
+         300 s an emergency promotion becomes possible if a failover is refused (limits.emergency_age)\n\
+         360 s phone is notified if the request is still waiting (notify.ladder)\n\
          30 min a region that is still cut off is critical (built in)\n\
-         31 min the request expires, and is made again while the cause stands (limits.approval)"
+         31 min the request expires, and is repeated while the cause lasts (limits.approval)"
     );
-    assert!(text(&config, "warm/eu").contains("its data stays where it is"));
+    assert!(text(&config, "warm/eu").contains("the scope cannot leave its region"));
     assert_eq!(config.timeline(&"cold/global".parse().unwrap()), None);
 }

@@ -15,5 +15,6 @@ mod schedule;
 mod scripts;
 mod sentences;
 mod several_workers;
+mod topology;
 mod validation;
 pub(crate) mod world;

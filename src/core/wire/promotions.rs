@@ -93,7 +93,9 @@ pub struct PromotionStatus {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-pub struct WordRequest {
+// The released schema name.
+#[cfg_attr(feature = "openapi", schema(as = WordRequest))]
+pub struct ReasonRequest {
     /// The reason.
     #[serde(default)]
     pub reason: Option<String>,

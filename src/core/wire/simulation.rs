@@ -111,7 +111,7 @@ pub enum Afterwards {
 
 impl SimulatedAsk {
     /// Whether it turned out not to have been needed.
-    pub fn is_false(&self) -> bool {
+    pub fn was_unnecessary(&self) -> bool {
         self.then == Afterwards::CameBack
     }
 }

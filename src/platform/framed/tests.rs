@@ -348,7 +348,7 @@ async fn frames_that_have_no_place_end_the_connection() {
         frame.put(&mut bytes);
         far.write_all(&bytes).await.unwrap();
         tokio::time::timeout(PATIENCE, mux.closed.cancelled()).await.unwrap();
-        assert!(mux.why().contains("has no place here"), "{}", mux.why());
+        assert!(mux.why().contains("unexpected"), "{}", mux.why());
     }
 }
 

@@ -491,7 +491,7 @@ fn while_an_authority_is_replaced_both_are_trusted_each_with_its_list() {
     assert!(matches!(store.reload(), Err(TlsError::NotValid { .. })));
     let seen = store.credentials();
     assert_eq!(seen.presents.authority, seen.trusts[0].authority);
-    assert!(seen.not_taken.is_some_and(|why| why.contains("does not hold")));
+    assert!(seen.not_taken.is_some_and(|why| why.contains("cannot be verified")));
 }
 
 #[test]
@@ -508,7 +508,7 @@ fn two_authorities_of_one_name_with_lists_are_refused_with_the_reason() {
     let roots = [world.authority.cert_pem(), &namesake(), &namesake()].concat();
     std::fs::write(&files.ca, roots).unwrap();
     let error = TlsStore::load(files.clone()).err().unwrap().to_string();
-    assert!(error.contains("two authorities by the name of CN=corporate"), "{error}");
+    assert!(error.contains("two CAs named CN=corporate"), "{error}");
     assert!(TlsStore::load(TlsFiles { crl: None, ..files }).is_ok(), "nothing to confuse");
 }
 

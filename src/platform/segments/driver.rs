@@ -16,8 +16,8 @@ use super::space::{RETRY, Space};
 use super::spare::Spares;
 use super::writer::{Writer, Written, record_bytes};
 use super::{
-    Driver, Failure, MAX_QUEUED, MAX_RECORD, OnDurable, OnDurableAt, OpenError, Position, Settings,
-    SyncDelay,
+    Driver, Failure, LogOffset, MAX_QUEUED, MAX_RECORD, OnDurable, OnDurableAt, OpenError,
+    Settings, SyncDelay,
 };
 use crate::disk::{BLOCK, Disk};
 
@@ -47,7 +47,7 @@ pub struct Shared {
 pub struct View {
     pub segments: BTreeMap<u64, Segment>,
     /// Where the last batch on it ends.
-    pub end: Position,
+    pub end: LogOffset,
 }
 
 impl View {
@@ -87,7 +87,7 @@ pub enum Completion {
 }
 
 impl Completion {
-    fn call(self, result: io::Result<Position>) {
+    fn call(self, result: io::Result<LogOffset>) {
         match self {
             Self::Done(done) => done(result.map(drop)),
             Self::Placed(placed) => placed(result),
@@ -121,12 +121,12 @@ pub fn start(
         Driver::Task { .. } => Spares::inline(disk.clone(), dir.clone(), size, space.clone()),
     };
     let (writer, founded) = Writer::new(recovered, settings, spares)?;
-    let mut view = View { segments, end: Position::default() };
+    let mut view = View { segments, end: LogOffset::default() };
     view.segments.extend(founded.map(|segment| (0, segment)));
     let mut newest = view.segments.iter().rev();
     let last = newest.find(|(_, state)| state.has_records).or(view.segments.first_key_value());
     if let Some((&segment, state)) = last {
-        view.end = Position { segment, offset: state.end };
+        view.end = LogOffset { segment, offset: state.end };
     }
     let shared = Arc::new(Shared {
         disk,
@@ -408,7 +408,7 @@ impl Shared {
             Ok(Some(written)) => {
                 let mut view = self.view();
                 view.segments.insert(written.segment, written.state);
-                view.end = Position { segment: written.segment, offset: written.state.end };
+                view.end = LogOffset { segment: written.segment, offset: written.state.end };
                 written.places
             }
             Ok(None) => Vec::new(),

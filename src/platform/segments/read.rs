@@ -7,23 +7,23 @@ use super::format::{
     BEGIN, END, Frame, HEADER, Header, MAX_KIND, all_zero, file_name, size_claimed,
 };
 use super::recover::{Segment, check, record};
-use super::{Position, ReadError, Record};
+use super::{LogOffset, ReadError, Record};
 use crate::disk::{BLOCK, DiskFile, Open};
 
 /// What is read from the disk at once.
 const WINDOW: usize = 256 << 10;
 
-pub fn read(shared: &Shared, from: Position, max: usize) -> Result<Vec<Record>, ReadError> {
+pub fn read(shared: &Shared, from: LogOffset, max: usize) -> Result<Vec<Record>, ReadError> {
     let (first, end) = {
         let view = shared.view();
         (view.first(), view.end)
     };
-    if from.segment < first && from != Position::default() {
+    if from.segment < first && from != LogOffset::default() {
         return Err(ReadError::Removed { segment: from.segment, oldest: first });
     }
     let mut records = Vec::new();
     let mut left = max;
-    let mut at = from.max(Position { segment: first, offset: 0 });
+    let mut at = from.max(LogOffset { segment: first, offset: 0 });
     while at < end {
         let Some(mut segment) = shared.view().segments.get(&at.segment).copied() else {
             let oldest = shared.view().first();
@@ -43,7 +43,7 @@ pub fn read(shared: &Shared, from: Position, max: usize) -> Result<Vec<Record>, 
                 return Ok(records);
             }
         }
-        at = Position { segment: at.segment + 1, offset: 0 };
+        at = LogOffset { segment: at.segment + 1, offset: 0 };
     }
     Ok(records)
 }
@@ -65,7 +65,7 @@ struct Reader {
 }
 
 impl Reader {
-    fn open(shared: &Shared, from: Position, segment: Segment) -> Result<Self, ReadError> {
+    fn open(shared: &Shared, from: LogOffset, segment: Segment) -> Result<Self, ReadError> {
         let path = shared.dir.join(file_name(from.segment));
         let shown = shared.disk.show(&path);
         let io = |source| ReadError::Io { path: shown.clone(), source };

@@ -13,7 +13,7 @@ use super::format::{
     self, AROUND, AROUND_BATCH, BEGIN_SIZE, END, FORMAT, HEADER, Header, MAX_KIND, Salt, all_zero,
     file_name, find_begin_above, segment_of,
 };
-use super::{OpenError, Owner, Position, ReadError, Record, Replay, Settings};
+use super::{LogOffset, OpenError, Owner, ReadError, Record, Replay, Settings};
 use crate::disk::{BLOCK, Disk, DiskFile, DiskLock, Open};
 
 /// Read of a segment that is not read whole: most first batches are smaller.
@@ -240,11 +240,11 @@ impl<'a> Scan<'a> {
         }
         if header.size != self.size {
             let end = usize::try_from(self.size).unwrap_or(usize::MAX);
-            return Err(self.corrupt(end, "the file is not as long as it was made"));
+            return Err(self.corrupt(end, "the file's length differs from its header"));
         }
         let starts = [HEADER as u64, BLOCK];
         if !starts.contains(&u64::from(header.start)) || u64::from(header.start) > header.size {
-            return Err(self.corrupt(12, "the header says that batches begin where none can"));
+            return Err(self.corrupt(12, "the header has an invalid start offset"));
         }
         if batch.is_some_and(|batch| batch != header.first_batch) {
             return Err(self.corrupt(0, "batches are missing between this segment and the last"));
@@ -398,8 +398,8 @@ fn lost_a_sector(bytes: &[u8], batch: Range<usize>) -> bool {
 pub fn record(segment: u64, offset: u64, frame: &format::Frame<'_>) -> Record {
     debug_assert_eq!(frame.size, frame.body.len() + AROUND);
     Record {
-        at: Position { segment, offset },
-        next: Position { segment, offset: offset + frame.size as u64 },
+        at: LogOffset { segment, offset },
+        next: LogOffset { segment, offset: offset + frame.size as u64 },
         kind: frame.kind,
         version: frame.version,
         body: Bytes::copy_from_slice(frame.body),

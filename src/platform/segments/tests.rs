@@ -72,7 +72,7 @@ fn a_log_that_opens_by_its_newest_segments_reads_the_others_when_asked_and_then_
         let (new, old): (Vec<_>, Vec<_>) = records.iter().partition(whole);
         assert_eq!(old.iter().filter(|r| r.kind != RESTATED).count() as u64, last - 1);
         assert_eq!(ids(&records).last(), Some(&199));
-        let read = log.read(Position::default(), usize::MAX).unwrap();
+        let read = log.read(LogOffset::default(), usize::MAX).unwrap();
         assert_eq!(ids(&read), Vec::from_iter(0..200));
         assert!(new.iter().all(|record| read.contains(record)));
         log.append_durable(1, &body(200, 5)).await.unwrap();
@@ -82,9 +82,9 @@ fn a_log_that_opens_by_its_newest_segments_reads_the_others_when_asked_and_then_
         disk.corrupt(&second, |bytes| bytes[9_000] ^= 1).unwrap();
         assert!(matches!(open(&disk, &all), Err(OpenError::Corrupt { segment: 2, .. })));
         let (log, _) = open(&disk, &newest).unwrap();
-        let third = Position { segment: 3, offset: 0 };
+        let third = LogOffset { segment: 3, offset: 0 };
         assert!(ids(&log.read(third, usize::MAX).unwrap()).ends_with(&[199, 200]));
-        let error = log.read(Position::default(), usize::MAX).unwrap_err();
+        let error = log.read(LogOffset::default(), usize::MAX).unwrap_err();
         assert!(matches!(error, ReadError::Corrupt { segment: 2, .. }), "{error}");
     });
 }
@@ -104,7 +104,7 @@ async fn keeps_records(disk: Arc<dyn Disk>, driver: fn() -> Driver) {
             places.push(log.append_durable(2, &body(2 * id + 1, id as usize * 17)).await.unwrap());
         }
         assert!(log.current_segment() >= 2);
-        let read = log.read(Position::default(), usize::MAX).unwrap();
+        let read = log.read(LogOffset::default(), usize::MAX).unwrap();
         assert_eq!(ids(&read), Vec::from_iter(0..120));
         assert!(read.iter().filter(|r| r.kind == 2).map(|r| r.at).eq(places));
         log.close().await.unwrap();
@@ -117,13 +117,13 @@ async fn keeps_records(disk: Arc<dyn Disk>, driver: fn() -> Driver) {
         assert_eq!(ids(&newest), [120]);
         let current = log.current_segment();
         assert_eq!(log.remove_segments_below(u64::MAX).unwrap(), current);
-        let state = log.read(Position::default(), 1).unwrap();
+        let state = log.read(LogOffset::default(), 1).unwrap();
         assert_eq!((state[0].kind, &state[0].body[..]), (RESTATED, &b"state"[..]));
         let error = log.read(read[2].at, 1).unwrap_err();
         assert!(matches!(error, ReadError::Removed { segment: 0, oldest } if oldest == current));
         log.close().await.unwrap();
         let (log, records) = open().unwrap();
-        assert_eq!(records, log.read(Position::default(), usize::MAX).unwrap());
+        assert_eq!(records, log.read(LogOffset::default(), usize::MAX).unwrap());
         assert_eq!(log.first_segment(), current);
         log.close().await.unwrap();
     }
@@ -158,7 +158,7 @@ async fn a_log_goes_on_in_the_other_mode() {
             log.append_durable(1, &body(sent, len + 50 * round)).await.unwrap();
             sent += 1;
         }
-        assert_eq!(ids(&log.read(Position::default(), usize::MAX).unwrap()).len() as u32, sent);
+        assert_eq!(ids(&log.read(LogOffset::default(), usize::MAX).unwrap()).len() as u32, sent);
         if round % 3 == 0 {
             log.close().await.unwrap();
         }
@@ -200,12 +200,12 @@ async fn a_lazy_record_waits_for_somebody_elses_sync() {
         tokio::task::yield_now().await;
     }
     assert_eq!(disk.changes(), before);
-    assert_eq!(log.read(Position::default(), 1).unwrap(), []);
+    assert_eq!(log.read(LogOffset::default(), 1).unwrap(), []);
     log.append_durable(1, &body(1, 9)).await.unwrap();
-    assert_eq!(ids(&log.read(Position::default(), 1000).unwrap()), [0, 1]);
+    assert_eq!(ids(&log.read(LogOffset::default(), 1000).unwrap()), [0, 1]);
     log.append(1, |buf| buf.extend(body(2, 9)), None);
     log.flush().await.unwrap();
-    assert_eq!(ids(&log.read(Position::default(), 1000).unwrap()), [0, 1, 2]);
+    assert_eq!(ids(&log.read(LogOffset::default(), 1000).unwrap()), [0, 1, 2]);
 }
 
 #[tokio::test]
@@ -232,7 +232,7 @@ async fn a_record_larger_than_a_segment_gets_a_larger_file() {
             let len = if id == 2 { 100_000 } else { 10 };
             log.append_durable(1, &body(id, len)).await.unwrap();
         }
-        assert_eq!(ids(&log.read(Position::default(), usize::MAX).unwrap()), [0, 1, 2, 3]);
+        assert_eq!(ids(&log.read(LogOffset::default(), usize::MAX).unwrap()), [0, 1, 2, 3]);
         log.close().await.unwrap();
         assert_eq!(ids(&open().1), [0, 1, 2, 3]);
     }

@@ -10,7 +10,7 @@ use super::format::{
 };
 use super::recover::{LastSegment, Recovered, Segment};
 use super::spare::Spares;
-use super::{MAX_RECORD, Position, Restate, Settings};
+use super::{LogOffset, MAX_RECORD, Restate, Settings};
 use crate::disk::{BLOCK, Disk, DiskFile, DiskLock, Open, SyncMode};
 
 /// What one sync covers at most, unless one record alone is larger: keeps the pause of those who
@@ -48,7 +48,7 @@ pub struct Writer {
     buf: Vec<u8>,
     /// A batch in `buf` that found no room: the same bytes go to the same place, or what a part of
     /// them left there would stand behind another batch.
-    waiting: Option<(usize, Vec<Position>)>,
+    waiting: Option<(usize, Vec<LogOffset>)>,
     /// Held while anything of this may write.
     _lock: Box<dyn DiskLock>,
 }
@@ -75,7 +75,7 @@ pub struct Written {
     pub state: Segment,
     next: u64,
     /// One place for each record of the caller.
-    pub places: Vec<Position>,
+    pub places: Vec<LogOffset>,
 }
 
 impl Writer {
@@ -179,12 +179,12 @@ impl Writer {
         self.sealed = false;
         let first = self.active.next + (BEGIN_SIZE + restated.bytes.len()) as u64;
         let segment = self.active.header.segment;
-        let place = |start: &usize| Position { segment, offset: first + *start as u64 };
+        let place = |start: &usize| LogOffset { segment, offset: first + *start as u64 };
         let places = self.starts.iter().map(place).collect();
         self.put_batch(size, places).map(Some)
     }
 
-    fn put_batch(&mut self, size: usize, places: Vec<Position>) -> Result<Written, FileFailure> {
+    fn put_batch(&mut self, size: usize, places: Vec<LogOffset>) -> Result<Written, FileFailure> {
         let written = match self.put(size, places.clone()) {
             Err(failed) if failed.can_wait() => {
                 self.waiting = Some((size, places));
@@ -287,7 +287,7 @@ impl Writer {
         }
     }
 
-    fn put(&mut self, size: usize, places: Vec<Position>) -> Result<Written, FileFailure> {
+    fn put(&mut self, size: usize, places: Vec<LogOffset>) -> Result<Written, FileFailure> {
         let path = self.path();
         let at = self.active.next;
         self.active.file.write_at(&self.buf, at).doing(self.disk.as_ref(), "write", &path)?;

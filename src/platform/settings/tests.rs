@@ -177,7 +177,7 @@ fn a_file_reads_alike_in_every_encoding_that_editors_save() {
     }
     let said = |bytes: &[u8]| Reader::decode("x", bytes).err().unwrap().to_string();
     assert!(said(b"a: 1\nb: \xB7").contains("line 2): save it as UTF-8"));
-    assert!(said(b"a: 1\nb: 2 \0").contains("line 2 holds a zero byte"));
+    assert!(said(b"a: 1\nb: 2 \0").contains("line 2 has a zero byte"));
     assert!(said(b"\xFF\xFEa").contains("UTF-16 and is damaged"));
 }
 
@@ -186,8 +186,8 @@ fn what_is_indented_by_a_tab_or_a_false_space_is_told_so_with_its_line() {
     let said = |text: &str| read(text).unwrap_err().to_string();
     assert!(said("listen:\n\tapi: x\n").contains("line 2 is indented by a tab"));
     assert!(said("listen:\n  api: x\n\u{a0} y: z\n").contains("line 3 is indented by a character"));
-    assert!(said("a: 1\nb:\u{a0}2\nc: 3\n").contains("line 2 has a character behind its colon"));
-    assert!(said("```yaml\na: 1\n```\n").contains("line 1 is a fence"));
+    assert!(said("a: 1\nb:\u{a0}2\nc: 3\n").contains("line 2 has a character after its colon"));
+    assert!(said("```yaml\na: 1\n```\n").contains("line 1 is a Markdown fence"));
     assert!(said("region: “us-east-1”").contains("typographic quotes: write \"us-east-1\""));
 }
 
@@ -249,10 +249,10 @@ fn an_address_is_where_others_reach_a_process() {
         assert_eq!(parse_address(text).as_deref(), Ok(meant));
     }
     for (text, why) in [
-        ("0.0.0.0:7400", "where others reach it"),
-        ("[::]:7400", "where others reach it"),
-        ("::1:7400", "in brackets before its port: [::1]:7400"),
-        ("fe80::a:b", "in brackets"),
+        ("0.0.0.0:7400", "at which other hosts reach it"),
+        ("[::]:7400", "at which other hosts reach it"),
+        ("::1:7400", "brackets before its port: [::1]:7400"),
+        ("fe80::a:b", "needs brackets"),
         ("http://node:7400", "mutual TLS"),
         ("node:7400/v1", "without a path"),
         ("node:0", "port from 1 to 65535"),
@@ -274,6 +274,6 @@ fn a_path_means_the_same_to_whoever_checks_and_to_the_service() {
     };
     assert_eq!(path("data/node~1"), Ok(PathBuf::from("data/node~1")));
     for text in ["~/data", "$HOME/data", "${HOME}/data"] {
-        assert!(path(text).unwrap_err().contains("write the whole path"), "{text}");
+        assert!(path(text).unwrap_err().contains("write the full path"), "{text}");
     }
 }

@@ -160,18 +160,18 @@ fn what_is_wrong_with_a_certificate_or_key_is_said_by_name_and_with_dates() {
     let encrypted = pem.replace("PRIVATE KEY", "ENCRYPTED PRIVATE KEY");
     let revoked = root.revoke(&[77]);
     for (cert, key, crl, said) in [
-        (&*expired, &*pem, None, "ended at 2021-01-01T00:00:00Z"),
+        (&*expired, &*pem, None, "expired at 2021-01-01T00:00:00Z"),
         (&early, &pem, None, "is not valid before 2999-01-01T00:00:00Z"),
         (&client, &pem, None, "is for clients only"),
         (&server, &pem, None, "is not for clients"),
-        (&stranger, &pem, None, "CN=other, is not there"),
+        (&stranger, &pem, None, "CN=other, is neither there"),
         (&good, &pem, Some(&*revoked), "is revoked"),
         (&good, &encrypted, None, "is encrypted"),
         (&good, P521, None, "P-256, P-384"),
         (P521, P521, None, "the curve secp521r1"),
         (&good, &KeyPair::generate().unwrap().serialize_pem(), None, "does not belong to"),
         (&good, &good, None, "holds no private key"),
-        (&good, &pem, Some(&*good), "only a revocation list"),
+        (&good, &pem, Some(&*good), "not a revocation list"),
     ] {
         let refused = load(cert.as_bytes(), key.as_bytes(), &root.pem, crl).expect_err(said);
         assert!(refused.contains(said), "{said:?}: {refused}");
@@ -252,7 +252,7 @@ fn files_that_went_wrong_elsewhere_give_what_is_right() {
         ("tls-cert-bom", None),
         ("tls-chain-reversed", None),
         ("tls-client-only", Some("is for clients only")),
-        ("tls-expired", Some("ended at 2021-01-01T00:00:00Z")),
+        ("tls-expired", Some("expired at 2021-01-01T00:00:00Z")),
         ("tls-key-encrypted", Some("is encrypted")),
     ] {
         let Some(folder) = shared(name) else {
@@ -261,7 +261,7 @@ fn files_that_went_wrong_elsewhere_give_what_is_right() {
         };
         match (said, check(folder.path())) {
             // These are good for some months after they were made.
-            (None, Err(error)) if error.contains("ended at 2027") => println!("{name}: {error}"),
+            (None, Err(error)) if error.contains("expired at 2027") => println!("{name}: {error}"),
             (None, found) => assert!(found.is_ok(), "{name}: {found:?}"),
             (Some(said), found) => {
                 assert!(found.as_ref().is_err_and(|e| e.contains(said)), "{found:?}")

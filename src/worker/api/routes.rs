@@ -3,7 +3,7 @@
 //! The rules are those of the nodes (`Access::may`). A route that names no tier serves several, and its handler
 //! checks each scope.
 
-use super::{Api, Refusal, cold, data, feeds, hot, problem, stream, warm};
+use super::{Api, Refusal, cold, data, feeds, forks, hot, problem, stream, warm};
 use axum::Router;
 use axum::extract::{ConnectInfo, DefaultBodyLimit, Request, State};
 use axum::http::Method;
@@ -47,8 +47,8 @@ pub(super) fn table() -> Vec<Route> {
         GET get "/v1/warm/candles" Reader Some(Warm) => warm::candles;
         GET get "/v1/warm/digest" Reader Some(Warm) => warm::digest;
         GET get "/v1/warm/cache" Reader Some(Warm) => warm::cache;
-        GET get "/v1/warm/forks" Reader None => super::forks;
-        GET get "/v1/warm/reconciliation" Reader None => super::reconciliation;
+        GET get "/v1/warm/forks" Reader None => forks::list;
+        GET get "/v1/warm/reconciliation" Reader None => forks::reconciliation;
         GET get "/v1/cold/tables" Reader Some(Cold) => cold::tables;
         POST post "/v1/cold/backfill" Operator Some(Cold) => cold::backfill;
         POST post "/v1/cold/verify" Operator Some(Cold) => cold::verify;
@@ -59,8 +59,8 @@ pub(super) fn table() -> Vec<Route> {
         GET get "/v1/data/checks" Reader None => data::checks;
         GET get "/v1/data/conflicts" Reader Some(Hot) => data::conflicts;
         GET get "/v1/slo" Reader None => data::service_levels;
-        GET get "/v1/journal" Reader None => super::journal;
-        GET get "/v1/beliefs" Reader None => super::beliefs;
+        GET get "/v1/journal" Reader None => forks::journal;
+        GET get "/v1/beliefs" Reader None => super::lease_history;
         GET get "/v1/certs" Reader None => super::certs;
     }
 }

@@ -29,7 +29,7 @@ pub type Records = BTreeMap<String, IdSet>;
 
 /// What closed since the last version, or changed after that.
 pub struct Closed {
-    pub rows: Vec<candles::Candle>,
+    pub rows: Vec<candles::TableCandle>,
     /// The records that said so.
     pub records: Records,
     pub reach: ChainEnd,
@@ -146,10 +146,10 @@ fn decode(store: &CandleStore, record: &[u8]) -> Result<Batch, StoreError> {
     Batch::decode(record).map_err(|error| store.damaged(error))
 }
 
-fn row(candle: &Candle) -> candles::Candle {
+fn row(candle: &Candle) -> candles::TableCandle {
     let Candle { price_scale, qty_scale, .. } = *candle;
     let price = |mantissa: i64| in_tables(mantissa.into(), price_scale);
-    candles::Candle {
+    candles::TableCandle {
         venue: candle.source.venue.as_str().into(),
         symbol: candle.source.symbol.clone(),
         open_us: candle.open_us,

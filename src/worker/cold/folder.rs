@@ -200,8 +200,8 @@ impl Folder {
         }
     }
 
-    /// Shows those again of which readers see nothing, or not what was written.
-    pub fn show_again(&self, entries: &[Entry]) -> io::Result<()> {
+    /// Republishes missing or corrupt log entries.
+    pub fn republish(&self, entries: &[Entry]) -> io::Result<()> {
         let show = |entry: &Entry| match self.shows(entry)? {
             true => Ok(()),
             false => {
@@ -580,7 +580,7 @@ mod tests {
             write(folder, &entry_name("trades", 1), b"{}");
             folder.storage.remove(&entry_name("trades", 0)).unwrap();
             assert_ne!(folder.entries("trades").unwrap(), lengths);
-            folder.show_again(&versions).unwrap();
+            folder.republish(&versions).unwrap();
             assert_eq!(folder.entries("trades").unwrap(), lengths);
             assert!(versions.iter().all(|entry| folder.shows(entry).unwrap()));
 

@@ -34,7 +34,7 @@ use tokio::time::{Instant, timeout};
 /// Batches that wait for the writer.
 const WAITING_MAX: usize = 4;
 /// Looked at even if nobody says that something changed: a lease may have run out.
-const LOOK_EVERY: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Within the time that the API allows a request.
 const SECOND_COPY_WITHIN: Duration = Duration::from_secs(90);
 /// Times in files may be no finer.
@@ -221,7 +221,7 @@ impl Copier {
         let (answer, mut answered) = oneshot::channel();
         self.imports.add(Import { groups, numbered_from, answer })?;
         let told = loop {
-            match timeout(LOOK_EVERY, &mut answered).await {
+            match timeout(POLL_INTERVAL, &mut answered).await {
                 Ok(told) => break told.map_err(|_| BatchImportError::NotWriter)?,
                 Err(_) if writes() => {}
                 Err(_) => return Err(BatchImportError::NotWriter),
@@ -236,7 +236,7 @@ impl Copier {
             if !writes() {
                 return Err(BatchImportError::NotWriter);
             }
-            let _ = timeout(LOOK_EVERY, views.changed()).await;
+            let _ = timeout(POLL_INTERVAL, views.changed()).await;
         }
         Ok(told)
     }

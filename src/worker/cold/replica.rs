@@ -310,7 +310,7 @@ impl TableReplica {
             if read {
                 let mut shown = page;
                 shown.retain(|it| it.version.number >= reach.first);
-                self.copier.in_folder(move |folder| folder.show_again(&shown)).await?;
+                self.copier.in_folder(move |folder| folder.republish(&shown)).await?;
             }
         }
         now.followed = head.map(|head| (next, head));
@@ -324,7 +324,7 @@ impl TableReplica {
                 continue;
             }
             if let Some(entry) = self.version(table, number).await? {
-                self.copier.in_folder(move |folder| folder.show_again(&[entry])).await?;
+                self.copier.in_folder(move |folder| folder.republish(&[entry])).await?;
             }
         }
         Ok(())

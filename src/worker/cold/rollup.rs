@@ -17,7 +17,7 @@ use crate::cold::writer::WriterError;
 use crate::cold::{CANDLES, day};
 use crate::ingest::ids::IdSet;
 use crate::ingest::model::IdRange;
-use cryptorun_archive::candles::{self, Candle};
+use cryptorun_archive::candles::{self, TableCandle};
 use cryptorun_archive::intervals::Interval;
 use cryptorun_archive::merge::InputFile;
 use cryptorun_archive::version::DataFile;
@@ -43,8 +43,8 @@ pub struct Rollup {
 #[derive(Default)]
 pub struct RollupOutput {
     /// Under revisions above those that the table has.
-    pub minutes: Vec<Candle>,
-    pub longer: Vec<(Interval, Candle)>,
+    pub minutes: Vec<TableCandle>,
+    pub longer: Vec<(Interval, TableCandle)>,
     /// What the table is whole of with them and was not before.
     pub whole: CompleteMinutes,
 }
@@ -61,7 +61,7 @@ impl Rollup {
     /// A file that it takes cannot be read. Then it must begin again.
     pub async fn take(
         &mut self,
-        minutes: Vec<Candle>,
+        minutes: Vec<TableCandle>,
         reach: ChainEnd,
         copier: &Copier,
     ) -> Result<RollupOutput, WriterError> {
@@ -96,7 +96,7 @@ impl Rollup {
     /// What to do for each day, and what the table is whole of afterwards.
     fn plan(
         &mut self,
-        minutes: Vec<Candle>,
+        minutes: Vec<TableCandle>,
         reach: ChainEnd,
     ) -> (BTreeMap<u64, Work>, CompleteMinutes) {
         let (mut days, mut gained) = (BTreeMap::<u64, Work>::new(), CompleteMinutes::new());
@@ -168,7 +168,7 @@ fn gain(
 /// Of one day.
 #[derive(Default)]
 struct Work {
-    new: Vec<Candle>,
+    new: Vec<TableCandle>,
     /// What to sum, by pair.
     due: BTreeMap<String, Due>,
     /// What the table has of these minutes counts as well.
@@ -217,19 +217,19 @@ impl Work {
 struct Sums {
     due: BTreeMap<String, Due>,
     /// The last minute, which another revision may still take the place of.
-    last: Option<Candle>,
+    last: Option<TableCandle>,
     /// What its pair has to have, and what that comes to so far.
     wanted: Due,
-    sums: BTreeMap<(Interval, u64), Candle>,
+    sums: BTreeMap<(Interval, u64), TableCandle>,
     done: RollupOutput,
 }
 
 impl Sums {
     /// One that the table does not have yet. After a cut of the warm chain it may have another one under the same
     /// revision, and readers must take this one.
-    fn write(&mut self, mut candle: Candle) {
+    fn write(&mut self, mut candle: TableCandle) {
         if let Some(last) = self.last.as_ref().filter(|last| in_order(last, &candle).is_eq())
-            && (Candle { revision: candle.revision, ..last.clone() }) != candle
+            && (TableCandle { revision: candle.revision, ..last.clone() }) != candle
         {
             candle.revision = candle.revision.max(last.revision + 1);
         }
@@ -237,7 +237,7 @@ impl Sums {
         self.see(candle);
     }
 
-    fn see(&mut self, candle: Candle) {
+    fn see(&mut self, candle: TableCandle) {
         match &mut self.last {
             Some(last) if in_order(last, &candle).is_eq() => {
                 if candle.revision >= last.revision {
@@ -252,7 +252,7 @@ impl Sums {
     }
 
     /// Nothing else comes of that minute.
-    fn add(&mut self, minute: Option<Candle>) {
+    fn add(&mut self, minute: Option<TableCandle>) {
         let Some(minute) = minute else {
             return self.turn();
         };
@@ -265,12 +265,13 @@ impl Sums {
                 None => {
                     let (open_us, revision) = (first * MINUTE_US, minute.revision + 1);
                     let complete = minute.complete && *is_whole;
-                    let sum = Candle { open_us, revision, complete, ..minute.clone() };
+                    let sum = TableCandle { open_us, revision, complete, ..minute.clone() };
                     self.sums.insert((interval, first), sum);
                 }
             }
         }
-        let is_next = |last: &Candle| last.venue != minute.venue || last.symbol != minute.symbol;
+        let is_next =
+            |last: &TableCandle| last.venue != minute.venue || last.symbol != minute.symbol;
         if self.last.as_ref().is_none_or(is_next) {
             self.turn();
         }
@@ -292,7 +293,7 @@ impl Sums {
 }
 
 /// The next minute of a longer candle.
-fn add(sum: &mut Candle, minute: &Candle) {
+fn add(sum: &mut TableCandle, minute: &TableCandle) {
     sum.high = sum.high.max(minute.high);
     sum.low = sum.low.min(minute.low);
     sum.close = minute.close;
@@ -305,11 +306,11 @@ fn add(sum: &mut Candle, minute: &Candle) {
 }
 
 /// As the table is sorted, whatever the revision.
-fn in_order(a: &Candle, b: &Candle) -> Ordering {
+fn in_order(a: &TableCandle, b: &TableCandle) -> Ordering {
     (&a.venue, &a.symbol, a.open_us).cmp(&(&b.venue, &b.symbol, b.open_us))
 }
 
 /// As [`crate::ingest::model::Source`] is written.
-fn pair(candle: &Candle) -> String {
+fn pair(candle: &TableCandle) -> String {
     format!("{}:{}", candle.venue, candle.symbol)
 }

@@ -235,7 +235,7 @@ impl Site {
 
     /// Writes what has come; says how many versions that made.
     async fn commit(&self, writer: &mut TableWriter) -> u32 {
-        writer.take_all().await.unwrap();
+        writer.drain_input().await.unwrap();
         let ready = writer.drain(WallTime(0), token(1)).await.unwrap();
         self.write(ready).await
     }

@@ -44,7 +44,7 @@ use cryptorun_core::time::WallTime;
 use cryptorun_core::token::Token;
 use cryptorun_core::wire::IdSpan;
 use cryptorun_platform::clock::Clock;
-use cryptorun_platform::segments::Position;
+use cryptorun_platform::segments::LogOffset;
 use futures_util::future::{BoxFuture, OptionFuture};
 use imported::PendingImport;
 use std::collections::{BTreeMap, BTreeSet};
@@ -457,7 +457,7 @@ impl EventReader for TableWriter {
         Ok(())
     }
 
-    async fn take_all(&mut self) -> Result<(), TierError> {
+    async fn drain_input(&mut self) -> Result<(), TierError> {
         while !self.is_full() {
             let events = self.consumer.poll(READ_BYTES).map_err(WriterError::from)?;
             if events.is_empty() {
@@ -477,7 +477,7 @@ impl EventReader for TableWriter {
         None
     }
 
-    fn written(&mut self, upto: Position) {
+    fn written(&mut self, upto: LogOffset) {
         self.reply_to_import();
         self.consumer.acknowledge(upto);
     }

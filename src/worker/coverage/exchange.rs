@@ -10,7 +10,7 @@ use crate::replication::protocol::{COVERAGE, TRADES};
 use bytes::Bytes;
 use cryptorun_core::position::Hash;
 use cryptorun_core::region::RegionName;
-use cryptorun_platform::segments::Position;
+use cryptorun_platform::segments::LogOffset;
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 use tokio::time::timeout;
@@ -141,7 +141,7 @@ impl Coverage {
             (!ids.is_empty()).then_some((source, ids))
         };
         let mut wanted: SourceIds = request.wanted.into_iter().filter_map(held).collect();
-        let from = request.cursor.map(|(segment, offset)| Position { segment, offset });
+        let from = request.cursor.map(|(segment, offset)| LogOffset { segment, offset });
         let found = self.parts.hot.search_log(&wanted, from).await;
         let (mut trades, next) = found.ok_or("the event log cannot be read")?;
         trades

@@ -16,7 +16,7 @@ use cryptorun_core::scope::ScopeId;
 use cryptorun_core::time::{Millis, WallTime};
 use cryptorun_platform::clock::BootTime;
 use cryptorun_platform::disk::{self, Disk};
-use cryptorun_platform::segments::Position;
+use cryptorun_platform::segments::LogOffset;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -479,7 +479,7 @@ fn oldest_trades(
     log: &EventLog,
     mut sources: BTreeSet<Source>,
 ) -> Result<BTreeMap<Source, (u64, u64)>, EventLogError> {
-    let (mut found, mut at) = (BTreeMap::new(), Position::default());
+    let (mut found, mut at) = (BTreeMap::new(), LogOffset::default());
     while let Some(start) = sources.iter().map(|source| log.holding(source, 0)).min() {
         let from = at.max(start);
         let (events, next) = log.read(from)?;

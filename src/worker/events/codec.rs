@@ -4,9 +4,9 @@
 
 use std::collections::BTreeMap;
 
-use cryptorun_platform::segments::Position;
+use cryptorun_platform::segments::LogOffset;
 
-use super::Small;
+use super::LogSummary;
 use crate::ingest::feed::{BookGap, FeedEvent, Gap, Via};
 use crate::ingest::model::{IdRange, Side, Source, Symbol, Trade, VenueId};
 use crate::ingest::sequence::{MissingIds, ResumePoint, TradeMark};
@@ -20,7 +20,7 @@ pub const GAP_CLOSED: u8 = 4;
 pub const GAP_LOST: u8 = 5;
 /// A trade, with how it came here.
 pub const TRADE_VIA: u8 = 6;
-/// The queue's own small state, restated at the start of each segment.
+/// The queue's own summary, restated at the start of each segment.
 pub const SMALL: u8 = 16;
 /// A consumer has what lies before a position.
 pub const ACKNOWLEDGED: u8 = 17;
@@ -131,13 +131,13 @@ pub fn read_event(kind: u8, version: u8, body: &[u8]) -> Result<Option<FeedEvent
     Ok(Some(event))
 }
 
-pub fn write_small(small: &Small, to: &mut Vec<u8>) {
-    write_count(small.acknowledged.len(), to);
-    for (consumer, position) in &small.acknowledged {
+pub fn write_summary(summary: &LogSummary, to: &mut Vec<u8>) {
+    write_count(summary.acknowledged.len(), to);
+    for (consumer, position) in &summary.acknowledged {
         write_acknowledged(consumer, *position, to);
     }
-    write_count(small.resume.len(), to);
-    for (source, resume) in &small.resume {
+    write_count(summary.resume.len(), to);
+    for (source, resume) in &summary.resume {
         write_source(source, to);
         to.extend_from_slice(&resume.last.id.to_le_bytes());
         to.extend_from_slice(&resume.last.at_us.to_le_bytes());
@@ -149,7 +149,7 @@ pub fn write_small(small: &Small, to: &mut Vec<u8>) {
     }
 }
 
-pub fn read_small(body: &[u8]) -> Result<Small, CodecError> {
+pub fn read_summary(body: &[u8]) -> Result<LogSummary, CodecError> {
     let mut from = Reader { kind: SMALL, rest: body };
     let mut acknowledged = BTreeMap::new();
     for _ in 0..from.u32()? {
@@ -167,16 +167,16 @@ pub fn read_small(body: &[u8]) -> Result<Small, CodecError> {
         resume.insert(source, ResumePoint { last, missing });
     }
     from.end()?;
-    Ok(Small { acknowledged, resume })
+    Ok(LogSummary { acknowledged, resume })
 }
 
-pub fn write_acknowledged(consumer: &str, position: Position, to: &mut Vec<u8>) {
+pub fn write_acknowledged(consumer: &str, position: LogOffset, to: &mut Vec<u8>) {
     write_text(consumer, to);
     to.extend_from_slice(&position.segment.to_le_bytes());
     to.extend_from_slice(&position.offset.to_le_bytes());
 }
 
-pub fn read_acknowledged(body: &[u8]) -> Result<(String, Position), CodecError> {
+pub fn read_acknowledged(body: &[u8]) -> Result<(String, LogOffset), CodecError> {
     let mut from = Reader { kind: ACKNOWLEDGED, rest: body };
     let acknowledged = from.acknowledged()?;
     from.end()?;
@@ -282,9 +282,9 @@ impl Reader<'_> {
         })
     }
 
-    fn acknowledged(&mut self) -> Result<(String, Position), CodecError> {
+    fn acknowledged(&mut self) -> Result<(String, LogOffset), CodecError> {
         let consumer = self.text()?.to_owned();
-        Ok((consumer, Position { segment: self.u64()?, offset: self.u64()? }))
+        Ok((consumer, LogOffset { segment: self.u64()?, offset: self.u64()? }))
     }
 
     fn unknown(&self, what: &'static str) -> CodecError {

@@ -5,7 +5,7 @@ use super::{EventLog, EventLogError, LoggedEvent, codec, event_in, lock};
 use crate::coverage::SourceIds;
 use crate::ingest::model::{Source, Trade};
 use cryptorun_platform::boxed;
-use cryptorun_platform::segments::Position;
+use cryptorun_platform::segments::LogOffset;
 use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -18,7 +18,7 @@ const READ_EVERY: Duration = Duration::from_millis(250);
 pub struct Consumer {
     queue: EventLog,
     name: String,
-    at: Position,
+    at: LogOffset,
     /// When it is to wait for events no longer.
     due: Instant,
     /// While another region writes what is made of these events.
@@ -26,7 +26,7 @@ pub struct Consumer {
 }
 
 impl Consumer {
-    pub(super) fn new(queue: EventLog, name: &str, at: Position) -> Self {
+    pub(super) fn new(queue: EventLog, name: &str, at: LogOffset) -> Self {
         let (name, unconfirmed) = (name.to_owned(), Unconfirmed::default());
         Self { queue, name, at, due: Instant::now(), unconfirmed }
     }
@@ -53,7 +53,7 @@ impl Consumer {
     /// As [`Consumer::next`], without waiting. Blocks for a read from the disk.
     pub fn poll(&mut self, max_bytes: usize) -> Result<Vec<LoggedEvent>, EventLogError> {
         loop {
-            let kept = lock(&self.queue.inner.small).acknowledged.get(&self.name).copied();
+            let kept = lock(&self.queue.inner.summary).acknowledged.get(&self.name).copied();
             self.at = self.at.max(kept.unwrap_or_default()); // It may have been passed over.
             let records = self.queue.inner.log().read(self.at, max_bytes)?;
             let Some(last) = records.last() else { return Ok(Vec::new()) };
@@ -72,11 +72,11 @@ impl Consumer {
 
     /// Everything before `next` is safe elsewhere. Written with the next sync: after a crash the
     /// last few may have to be acknowledged again.
-    pub fn acknowledge(&self, next: Position) {
+    pub fn acknowledge(&self, next: LogOffset) {
         let inner = &self.queue.inner;
         {
-            let mut small = lock(&inner.small);
-            let Some(at) = small.acknowledged.get_mut(&self.name) else { return };
+            let mut summary = lock(&inner.summary);
+            let Some(at) = summary.acknowledged.get_mut(&self.name) else { return };
             if *at >= next {
                 return;
             }
@@ -110,8 +110,8 @@ impl Consumer {
     /// Back to what was acknowledged: after a takeover everything else is read again.
     pub fn rewind(&mut self) {
         self.unconfirmed = Unconfirmed::default();
-        let small = lock(&self.queue.inner.small);
-        self.at = small.acknowledged.get(&self.name).copied().unwrap_or_default();
+        let summary = lock(&self.queue.inner.summary);
+        self.at = summary.acknowledged.get(&self.name).copied().unwrap_or_default();
     }
 
     /// Returns the highest trade id that the log has received of each source.
@@ -119,7 +119,7 @@ impl Consumer {
         self.queue.resume_all().into_iter().map(|(source, it)| (source, it.last.id)).collect()
     }
 
-    pub fn position(&self) -> Position {
+    pub fn position(&self) -> LogOffset {
         self.at
     }
 }

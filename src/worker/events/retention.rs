@@ -1,20 +1,20 @@
 //! Which segments of the event log are deleted, and when.
 
 use super::{Inner, codec, lock};
-use cryptorun_platform::segments::{Log, Position};
+use cryptorun_platform::segments::{Log, LogOffset};
 use std::time::Duration;
 
 impl Inner {
     /// Bytes that some consumer still needs, and the end of the log.
-    pub(super) fn waiting(&self) -> (u64, Position) {
+    pub(super) fn waiting(&self) -> (u64, LogOffset) {
         let log = self.log();
         let end = log.end();
-        let oldest = lock(&self.small).acknowledged.values().min().copied().unwrap_or_default();
+        let oldest = lock(&self.summary).acknowledged.values().min().copied().unwrap_or_default();
         (self.bytes_from(oldest, &log), end)
     }
 
-    pub(super) fn bytes_from(&self, at: Position, log: &Log) -> u64 {
-        let (end, first) = (log.end(), Position { segment: log.first_segment(), offset: 0 });
+    pub(super) fn bytes_from(&self, at: LogOffset, log: &Log) -> u64 {
+        let (end, first) = (log.end(), LogOffset { segment: log.first_segment(), offset: 0 });
         let at = at.max(first);
         let segments = end.segment.saturating_sub(at.segment);
         let whole = segments.saturating_mul(self.settings.segment_bytes).saturating_add(end.offset);
@@ -26,20 +26,20 @@ impl Inner {
         let log = self.log();
         let (end, half) = (log.end(), self.settings.bytes_max / 2);
         let segments = half.saturating_sub(end.offset) / self.settings.segment_bytes.max(1);
-        let from = Position { segment: end.segment.saturating_sub(segments), offset: 0 };
+        let from = LogOffset { segment: end.segment.saturating_sub(segments), offset: 0 };
         let behind: Vec<String> = {
-            let small = lock(&self.small);
+            let summary = lock(&self.summary);
             let behind =
-                small.acknowledged.iter().filter(|(_, at)| self.bytes_from(**at, &log) > half);
+                summary.acknowledged.iter().filter(|(_, at)| self.bytes_from(**at, &log) > half);
             let behind: Vec<_> = behind.map(|(name, _)| name.clone()).collect();
-            if behind.len() == small.acknowledged.len() {
+            if behind.len() == summary.acknowledged.len() {
                 return false;
             }
             behind
         };
         for name in &behind {
             self.record_skip(name, from);
-            if let Some(at) = lock(&self.small).acknowledged.get_mut(name) {
+            if let Some(at) = lock(&self.summary).acknowledged.get_mut(name) {
                 *at = from.max(*at);
             }
             let fill = |to: &mut Vec<u8>| codec::write_acknowledged(name, from, to);
@@ -51,7 +51,7 @@ impl Inner {
 
     /// Deletes what all have acknowledged and is that old; older ones go first.
     pub(super) fn delete_acknowledged(&self, keep: Duration) {
-        let Some(done) = lock(&self.small).acknowledged.values().min().copied() else { return };
+        let Some(done) = lock(&self.summary).acknowledged.values().min().copied() else { return };
         let log = self.log();
         let (first, end) = (log.first_segment(), log.current_segment());
         let most = self.settings.bytes_max / 2 / self.settings.segment_bytes.max(1);
@@ -73,8 +73,8 @@ impl Inner {
     }
 
     /// Counts and logs that a consumer is about to be moved to `to` without being done.
-    pub(super) fn record_skip(&self, name: &str, to: Position) {
-        let (log, at) = (self.log(), lock(&self.small).acknowledged.get(name).copied());
+    pub(super) fn record_skip(&self, name: &str, to: LogOffset) {
+        let (log, at) = (self.log(), lock(&self.summary).acknowledged.get(name).copied());
         let needed = self.bytes_from(at.unwrap_or(to), &log);
         let bytes = needed.saturating_sub(self.bytes_from(to, &log));
         *lock(&self.status).skipped_bytes.entry(name.to_owned()).or_default() += bytes;

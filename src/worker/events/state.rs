@@ -4,18 +4,18 @@ use super::codec::{self, CodecError};
 use crate::ingest::feed::{FeedEvent, Gap};
 use crate::ingest::model::Source;
 use crate::ingest::sequence::{MissingIds, ResumePoint, TradeMark};
-use cryptorun_platform::segments::{Position, Record};
+use cryptorun_platform::segments::{LogOffset, Record};
 use std::collections::BTreeMap;
 
 /// What has to survive the deletion of old segments.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(super) struct Small {
+pub(super) struct LogSummary {
     /// By consumer: everything before it is done.
-    pub acknowledged: BTreeMap<String, Position>,
+    pub acknowledged: BTreeMap<String, LogOffset>,
     pub resume: BTreeMap<Source, ResumePoint>,
 }
 
-impl Small {
+impl LogSummary {
     /// What a stored record says.
     pub(super) fn take(&mut self, record: &Record) -> Result<(), CodecError> {
         if let Some(event) = codec::read_event(record.kind, record.version, &record.body)? {
@@ -23,7 +23,7 @@ impl Small {
             return Ok(());
         }
         match record.kind {
-            codec::SMALL => self.merge(codec::read_small(&record.body)?),
+            codec::SMALL => self.merge(codec::read_summary(&record.body)?),
             codec::ACKNOWLEDGED => {
                 let (consumer, position) = codec::read_acknowledged(&record.body)?;
                 self.acknowledged.insert(consumer, position);
@@ -36,7 +36,7 @@ impl Small {
     /// What every consumer acknowledged is deleted at once, and the acknowledgements ride with the next
     /// sync: a crash in between takes them back to where nothing is any more.
     pub(super) fn skip_deleted(&mut self, first: u64) {
-        let oldest = Position { segment: first, offset: 0 };
+        let oldest = LogOffset { segment: first, offset: 0 };
         for at in self.acknowledged.values_mut() {
             *at = oldest.max(*at);
         }

@@ -3,7 +3,7 @@
 use super::{EventLog, Inner, lock};
 use cryptorun_core::report::DiskState;
 use cryptorun_platform::clock::BootTime;
-use cryptorun_platform::segments::Position;
+use cryptorun_platform::segments::LogOffset;
 use std::collections::BTreeMap;
 use std::io;
 use std::time::Duration;
@@ -42,7 +42,7 @@ pub struct QueueStatus {
     /// Syncs that succeeded since start.
     pub syncs: u64,
     pub synced_at: Option<BootTime>,
-    pub end: Position,
+    pub end: LogOffset,
 }
 
 #[derive(Debug, Clone)]
@@ -131,8 +131,8 @@ impl Inner {
         }
         let bytes_max = self.settings.bytes_max;
         // Whoever is furthest behind: nothing is deleted before it is done.
-        let small = lock(&self.small);
-        let last = small.acknowledged.iter().min_by_key(|(_, at)| **at);
+        let summary = lock(&self.summary);
+        let last = summary.acknowledged.iter().min_by_key(|(_, at)| **at);
         let held_by = last.map(|(name, _)| name.as_str());
         match level {
             FillLevel::Ok => {

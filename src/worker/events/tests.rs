@@ -67,7 +67,7 @@ async fn it_is_known_behind_which_trade_nothing_is_deleted() {
         consumer.acknowledge(queued.last().expect("events").next);
     }
     let behind = queue.complete_after().expect("a read")[&source()];
-    let (events, _) = queue.read(Position::default()).expect("a read");
+    let (events, _) = queue.read(LogOffset::default()).expect("a read");
     let first = trades(behind + 1..behind + 2).remove(0);
     assert!(behind > 400 && events.contains(&first), "{behind}");
 }
@@ -468,7 +468,7 @@ proptest! {
     #[test]
     fn arbitrary_bodies_never_panic(kind: u8, body in prop::collection::vec(any::<u8>(), 0..80)) {
         let _ = codec::read_event(kind, 1, &body);
-        let _ = codec::read_small(&body);
+        let _ = codec::read_summary(&body);
         let _ = codec::read_acknowledged(&body);
     }
 
@@ -549,7 +549,7 @@ async fn how_a_trade_came_is_kept_once_no_older_program_has_to_read_it() {
     queue.append(&events(0)).await.expect("stored");
     queue.enable_provenance();
     queue.append(&events(10)).await.expect("stored");
-    let (stored, _) = queue.read(Position::default()).expect("a read");
+    let (stored, _) = queue.read(LogOffset::default()).expect("a read");
     let unknown = |id| FeedEvent::Trade(trade(id), Via::Log);
     assert_eq!(stored[..4], [0, 1, 2, 3].map(unknown));
     assert_eq!(stored[4..], events(10));

@@ -4,7 +4,7 @@
 
 use crate::coverage::SourceIds;
 use crate::ingest::model::Trade;
-use cryptorun_platform::segments::Position;
+use cryptorun_platform::segments::LogOffset;
 use std::collections::VecDeque;
 
 /// Beyond this, the newest run keeps growing.
@@ -13,13 +13,13 @@ const RUNS_MAX: usize = 10_000;
 /// Runs of events, oldest first: where each ends, and its trades that are not stored yet.
 #[derive(Default)]
 pub struct Unconfirmed {
-    runs: VecDeque<(Position, SourceIds)>,
+    runs: VecDeque<(LogOffset, SourceIds)>,
     /// Whether the newest run still takes events.
     is_open: bool,
 }
 
 impl Unconfirmed {
-    pub fn add<'a>(&mut self, end: Position, trades: impl Iterator<Item = &'a Trade>) {
+    pub fn add<'a>(&mut self, end: LogOffset, trades: impl Iterator<Item = &'a Trade>) {
         if self.runs.is_empty() || !self.is_open && self.runs.len() < RUNS_MAX {
             self.runs.push_back((end, SourceIds::new()));
         }
@@ -32,7 +32,7 @@ impl Unconfirmed {
     }
 
     /// Returns the position before which every trade is among the `stored` ids, if it has moved.
-    pub fn confirm(&mut self, stored: &SourceIds) -> Option<Position> {
+    pub fn confirm(&mut self, stored: &SourceIds) -> Option<LogOffset> {
         self.is_open = false;
         for (_, run) in &mut self.runs {
             run.retain(|source, ids| {
@@ -46,7 +46,7 @@ impl Unconfirmed {
     }
 
     /// Drops the oldest runs, and returns where the last of them ends.
-    pub fn give_up(&mut self, is_too_old: impl Fn(Position) -> bool) -> Option<Position> {
+    pub fn give_up(&mut self, is_too_old: impl Fn(LogOffset) -> bool) -> Option<LogOffset> {
         std::iter::from_fn(|| self.runs.pop_front_if(|(end, _)| is_too_old(*end)))
             .last()
             .map(|it| it.0)
@@ -61,7 +61,7 @@ mod tests {
 
     #[test]
     fn events_are_confirmed_only_up_to_the_first_trade_that_is_not_stored() {
-        let at = |offset| Position { segment: 0, offset };
+        let at = |offset| LogOffset { segment: 0, offset };
         let stored = |ids: IdSet| SourceIds::from([(trade(0).source, ids)]);
         let mut unconfirmed = Unconfirmed::default();
         for id in 1..=3 {

@@ -87,7 +87,7 @@ pub struct Entry {
     /// Rows in the chain up to and with this record.
     pub rows: u64,
     /// Where it is on the disk: here, or not far behind.
-    pub behind: segments::Position,
+    pub behind: segments::LogOffset,
 }
 
 /// Why a record cannot follow another.
@@ -137,8 +137,8 @@ struct Memory {
     /// Kept for those who follow closely; older records come from the store.
     bytes_max: usize,
     /// What the disk has before these is no part of it.
-    from: segments::Position,
-    noted: segments::Position,
+    from: segments::LogOffset,
+    noted: segments::LogOffset,
     /// The record before the first in `entries`.
     base: Position,
     base_rows: u64,
@@ -516,7 +516,7 @@ impl Memory {
 pub(crate) fn replay_any(entries: &[(u8, Bytes)]) {
     let mut memory = Memory::default();
     for (number, (kind, body)) in (1..).zip(entries) {
-        let (at, body) = (segments::Position { segment: 1, offset: number }, body.clone());
+        let (at, body) = (segments::LogOffset { segment: 1, offset: number }, body.clone());
         let record = segments::Record { at, next: at, kind: *kind, version: 1, body };
         let _ = memory.replay(number, &record);
     }
@@ -528,7 +528,7 @@ fn read_all<E: From<LogError>>(
     log: &Log,
     mut visit: impl FnMut(u64, segments::Record) -> Result<(), E>,
 ) -> Result<(), E> {
-    let (mut at, mut number) = (segments::Position::default(), 0);
+    let (mut at, mut number) = (segments::LogOffset::default(), 0);
     loop {
         let records = log.read(at, READ_BYTES).map_err(LogError::from)?;
         let Some(last) = records.last() else { return Ok(()) };

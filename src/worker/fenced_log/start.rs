@@ -19,9 +19,9 @@ const MAGIC: &[u8; 8] = b"crstart1";
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct LogStart {
     /// Records and cuts before this place are done with.
-    pub from: segments::Position,
+    pub from: segments::LogOffset,
     /// Notes before this place are in `journal`.
-    pub noted: segments::Position,
+    pub noted: segments::LogOffset,
     /// The record before the first behind `from`, its header, and the rows up to and with it.
     pub base: Position,
     pub last: Option<Header>,
@@ -86,7 +86,7 @@ impl LogStart {
         }
         let mut take = FieldReader { bytes, at: MAGIC.len() };
         let mut place = || -> Result<_, RecordError> {
-            Ok(segments::Position { segment: take.u64("place")?, offset: take.u64("place")? })
+            Ok(segments::LogOffset { segment: take.u64("place")?, offset: take.u64("place")? })
         };
         let (from, noted) = (place()?, place()?);
         let (base, rows, fence) = (take.position()?, take.u64("rows")?, take.token()?);
@@ -120,8 +120,8 @@ mod tests {
         }
         let base = Position { seq: 41, hash: Hash::of(b"41") };
         let start = LogStart {
-            from: segments::Position { segment: 3, offset: 4096 },
-            noted: segments::Position { segment: 4, offset: 64 },
+            from: segments::LogOffset { segment: 3, offset: 4096 },
+            noted: segments::LogOffset { segment: 4, offset: 64 },
             base,
             last: Some(batch(token, base, Kind::Barrier, vec![]).header),
             rows: 12_000,

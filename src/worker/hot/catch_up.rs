@@ -7,7 +7,7 @@ use crate::events::{EventLog, EventLogError};
 use crate::ingest::feed::{FeedEvent, Via};
 use crate::ingest::ids::IdSet;
 use crate::ingest::model::{IdRange, Source, Trade};
-use cryptorun_platform::segments::Position;
+use cryptorun_platform::segments::LogOffset;
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 
@@ -17,9 +17,9 @@ const LOOK_AHEAD: usize = 100_000;
 /// A way through the event log for a region that lacks much.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CatchUpCursor {
-    at: Position,
+    at: LogOffset,
     /// What came later is at hand.
-    until: Position,
+    until: LogOffset,
 }
 
 impl Hot {
@@ -65,8 +65,8 @@ impl Hot {
     pub(crate) async fn search_log(
         &self,
         wanted: &SourceIds,
-        from: Option<Position>,
-    ) -> Option<(Vec<Trade>, Option<Position>)> {
+        from: Option<LogOffset>,
+    ) -> Option<(Vec<Trade>, Option<LogOffset>)> {
         let first = |(source, ids): (&Source, &IdSet)| Some((source.clone(), ids.first()?));
         let lacking: Vec<_> = wanted.iter().filter_map(first).collect();
         let Some(start) = self.catch_up_cursor(&lacking) else { return Some((Vec::new(), None)) };

@@ -23,7 +23,7 @@ const ANNOUNCE_EVERY: Duration = Duration::from_millis(90);
 /// What is due to be pushed may wait this long: in a busy market the next trades wake the link before.
 const PUSH_STEP: Duration = Duration::from_millis(60);
 /// Between two looks at what changes rarely: the ways, the feed, where data may go.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// A wait before a push that differs by less is the same.
 const AFTER_STEP_MS: u32 = 50;
 /// In one message.
@@ -82,7 +82,7 @@ async fn send_updates(
     loop {
         let now = hot.now();
         let mut out = Vec::new();
-        if looked.is_none_or(|at| now - at >= LOOK_EVERY) {
+        if looked.is_none_or(|at| now - at >= POLL_INTERVAL) {
             looked = Some(now);
             let state = hot.state_for(venue, region);
             out.extend(own.anew(state, hot.recent().first()).map(Message::State));
@@ -115,7 +115,7 @@ async fn send_updates(
             let announce = own.next_due(&recent).map(|at| at - now);
             match rest {
                 Some(_) => Duration::ZERO,
-                None => push.into_iter().chain(announce).fold(LOOK_EVERY, Duration::min),
+                None => push.into_iter().chain(announce).fold(POLL_INTERVAL, Duration::min),
             }
         };
         let is_deaf = lock(peer).has_no_feed();

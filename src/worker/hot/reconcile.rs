@@ -11,7 +11,7 @@ mod session;
 #[cfg(test)]
 mod tests;
 
-use super::{Hot, LOOK_EVERY};
+use super::{Hot, POLL_INTERVAL};
 use crate::ingest::model::{IdRange, Source, Trade};
 use cryptorun_core::region::RegionName;
 use cryptorun_core::time::WallTime;
@@ -100,7 +100,7 @@ impl Hot {
     /// Compares with each region that nothing was compared with for long.
     pub(super) async fn run_anti_entropy(self: Arc<Self>, stop: CancellationToken) {
         let (began, every) = (self.now(), self.parts.compare_every);
-        let look_every = LOOK_EVERY.max(every / 1_000);
+        let look_every = POLL_INTERVAL.max(every / 1_000);
         while stop.run_until_cancelled(tokio::time::sleep(look_every)).await.is_some() {
             let mut due = self.partners();
             let before = due.iter().filter(|(region, _)| *region < self.parts.region).count();

@@ -3,7 +3,7 @@
 //!
 //! The symbols come from the other region's coverage summaries, which leave out what may not leave that region.
 
-use super::{Hot, LOOK_EVERY, lock};
+use super::{Hot, POLL_INTERVAL, lock};
 use crate::ingest::feed::{FeedEvent, FeedReport};
 use crate::ingest::model::{Source, VenueId};
 use crate::ingest::sequence::{ResumePoint, ResumePoints, TradeMark};
@@ -36,7 +36,7 @@ impl StandIn {
     /// Opens and closes the standby connections as leases come and go.
     pub async fn run(self, stop: CancellationToken) {
         let mut connections = stop.child_token();
-        while stop.run_until_cancelled(tokio::time::sleep(LOOK_EVERY)).await.is_some() {
+        while stop.run_until_cancelled(tokio::time::sleep(POLL_INTERVAL)).await.is_some() {
             let mut sources = self.hot.uncovered_sources();
             sources.retain(|source| {
                 self.settings.iter().any(|it| it.venue == source.venue && it.connects)

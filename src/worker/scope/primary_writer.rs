@@ -38,7 +38,7 @@ const KEEP_FOR: Millis = Millis::secs(60);
 /// Behind a barrier that an earlier turn sealed.
 const RESUME_AFTER: Duration = Duration::from_secs(30);
 /// Looked at even if nobody says that something changed: a deadline may have passed.
-const LOOK_EVERY: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Why an epoch ended.
 #[derive(Debug, PartialEq, Eq)]
@@ -126,7 +126,7 @@ impl<'a, T: Tier> PrimaryWriter<'a, T> {
         }
         self.say(Role::Primary);
         self.tier.begin().await?;
-        self.take_all().await?;
+        self.drain_input().await?;
         // After a failure the next attempt is made at once: the cause may have passed.
         let is_retry = self.parts.status.borrow().failing.is_some();
         let first = if is_retry { Duration::ZERO } else { self.parts.seal_every };
@@ -160,7 +160,7 @@ impl<'a, T: Tier> PrimaryWriter<'a, T> {
                 }
                 _ = directives.changed() => {}
                 _ = changes.changed() => {}
-                () = tokio::time::sleep(LOOK_EVERY) => {}
+                () = tokio::time::sleep(POLL_INTERVAL) => {}
             }
         }
     }
@@ -260,7 +260,7 @@ impl<'a, T: Tier> PrimaryWriter<'a, T> {
             return Ok(());
         }
         loop {
-            self.take_all().await?;
+            self.drain_input().await?;
             let ready = self.tier.drain(self.watermark(), self.token).await?;
             let kind = if ready.count == 0 { Kind::Heartbeat } else { Kind::Data };
             self.write(kind, ready).await?;
@@ -270,9 +270,9 @@ impl<'a, T: Tier> PrimaryWriter<'a, T> {
         }
     }
 
-    async fn take_all(&mut self) -> Result<(), TierError> {
+    async fn drain_input(&mut self) -> Result<(), TierError> {
         match self.tier.reader() {
-            Some(reader) => reader.take_all().await,
+            Some(reader) => reader.drain_input().await,
             None => Ok(()),
         }
     }
@@ -304,7 +304,7 @@ impl<'a, T: Tier> PrimaryWriter<'a, T> {
         promotion: Option<PromotionId>,
         deadline: Millis,
     ) -> Result<(), TierError> {
-        self.take_all().await?;
+        self.drain_input().await?;
         while self.has_backlog() {
             self.seal_batch().await?;
         }

@@ -11,7 +11,7 @@ use cryptorun_core::reconcile::Fates;
 use cryptorun_core::region::RegionName;
 use cryptorun_core::time::WallTime;
 use cryptorun_core::token::Token;
-use cryptorun_platform::segments::Position;
+use cryptorun_platform::segments::LogOffset;
 use futures_util::future::BoxFuture;
 use std::error::Error;
 use std::sync::Arc;
@@ -36,7 +36,7 @@ pub struct PendingWrite {
     /// Everything at or below it has been taken in.
     pub watermark: WallTime,
     /// Of the event log, to be acknowledged once the rows are visible.
-    pub upto: Position,
+    pub upto: LogOffset,
 }
 
 /// What came of taking rows of forks in.
@@ -108,7 +108,7 @@ pub trait EventReader: Send {
     async fn take(&mut self, input: Input) -> Result<(), TierError>;
 
     /// Takes all events that the log has now.
-    async fn take_all(&mut self) -> Result<(), TierError>;
+    async fn drain_input(&mut self) -> Result<(), TierError>;
 
     /// Returns whether more has changed than fitted into one record.
     fn has_backlog(&self) -> bool;
@@ -117,7 +117,7 @@ pub trait EventReader: Send {
     fn in_flight(&mut self, before: WallTime) -> Option<PendingWrite>;
 
     /// Acknowledges the events up to `upto`, whose rows are now visible.
-    fn written(&mut self, upto: Position);
+    fn written(&mut self, upto: LogOffset);
 
     /// Acknowledges the events whose trades the followed chain now holds.
     async fn followed(&mut self) -> Result<(), TierError>;

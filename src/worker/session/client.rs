@@ -53,7 +53,7 @@ const RETRY_AFTER: Duration = Duration::from_millis(20);
 const STREAM_AGAIN: Duration = Duration::from_millis(300);
 /// Renewals away from our own region's node before it is tried first again.
 const HOME_EVERY: u64 = 15;
-/// An answer to giving something back is asked for this long; then the log will tell by itself.
+/// The retry deadline for releasing a lease. After it, the lease expires by itself.
 const GIVE_BACK_FOR: Duration = Duration::from_secs(10);
 /// Between attempts to tell what nobody waits for.
 const TELL_AGAIN: Duration = Duration::from_secs(10);

@@ -80,7 +80,7 @@ pub(super) fn fanout(r: &Reader, base: &Path, own: Option<&RegionName>) -> Vec<F
     [to("nats", HAS_NATS, nats), to("kafka", HAS_KAFKA, kafka)].into_iter().flatten().collect()
 }
 
-/// What a broker calls something: no spaces, and nothing that means others as well.
+/// Validates a topic name: no spaces or wildcards.
 fn broker_name(text: &str) -> Option<String> {
     let fits = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_');
     let fits = text.split('.').all(|part| !part.is_empty() && part.chars().all(fits));

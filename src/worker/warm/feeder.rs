@@ -31,7 +31,7 @@ use cryptorun_core::position::Hash;
 use cryptorun_core::region::RegionName;
 use cryptorun_core::time::WallTime;
 use cryptorun_core::token::Token;
-use cryptorun_platform::segments::Position;
+use cryptorun_platform::segments::LogOffset;
 use futures_util::future::BoxFuture;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -81,7 +81,7 @@ pub struct Drained {
     pub rows: Vec<Candle>,
     pub watermark: WallTime,
     /// To be acknowledged once the rows are visible.
-    pub upto: Position,
+    pub upto: LogOffset,
 }
 
 impl Feeder {
@@ -232,7 +232,7 @@ impl EventReader for Feeder {
         }?)
     }
 
-    async fn take_all(&mut self) -> Result<(), TierError> {
+    async fn drain_input(&mut self) -> Result<(), TierError> {
         loop {
             let events = self.consumer.poll(READ_BYTES).map_err(FeederError::from)?;
             if events.is_empty() {
@@ -252,7 +252,7 @@ impl EventReader for Feeder {
         Some(PendingWrite { rows: encode_rows(&rows), count, watermark, upto })
     }
 
-    fn written(&mut self, upto: Position) {
+    fn written(&mut self, upto: LogOffset) {
         if !self.has_backlog() {
             self.consumer.acknowledge(upto);
         }

@@ -24,7 +24,7 @@ const SILENT_MAX: Duration = Duration::from_secs(90);
 /// A symbol that nobody has written for so long has left the scope.
 const WRITTEN_WITHIN: Duration = Duration::from_secs(24 * 60 * 60);
 /// How often the chain is asked for its symbols.
-const LOOK_EVERY: Duration = Duration::from_secs(30);
+const POLL_INTERVAL: Duration = Duration::from_secs(30);
 /// Symbols that a report names; the others are counted.
 const NAMED_MAX: usize = 8;
 
@@ -59,7 +59,7 @@ impl FollowedSymbols {
     /// Learns in the background what the chain holds, where that is due: a renewal waits for no disk.
     pub fn refresh(coverage: &Arc<Self>, of: &Candles, spawn: &dyn Spawn, now: BootTime) {
         let mut seen = coverage.seen();
-        if coverage.is_replicated || seen.looked.is_some_and(|at| now - at < LOOK_EVERY) {
+        if coverage.is_replicated || seen.looked.is_some_and(|at| now - at < POLL_INTERVAL) {
             return;
         }
         seen.looked = Some(now);

@@ -130,7 +130,7 @@ impl Writer<'_> {
         feeder.begin().await?;
         let mut kept_at = Instant::now();
         loop {
-            feeder.take_all().await?;
+            feeder.drain_input().await?;
             let before = self.told.isolated().freshness().map(|(_, watermark)| watermark);
             let Drained { rows, watermark, .. } = feeder.drain_candles(before.unwrap_or_default());
             let now = self.parts.platform.clock.wall();

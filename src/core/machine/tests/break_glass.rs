@@ -45,7 +45,7 @@ fn one_person_moves_what_is_lost_and_answers_for_it() {
     world.advance(Millis::secs(30));
     assert_ne!(world.holder(), Some(EAST.into()));
     let told = notices(&world.machine).into_iter().find(|notice| notice.key.event == Event::Alone);
-    assert!(told.unwrap().summary.contains("by ana alone: nobody answers"));
+    assert!(told.unwrap().summary.contains("promotion by ana: nobody answers"));
 
     // The same person does not do it again before somebody else has looked.
     world.lost.clear();

@@ -12,18 +12,18 @@ use crate::rules::{self, Change, RuleId};
 use crate::scope::{Mode, ScopeId};
 use crate::time::Millis;
 
-fn config(world: &World) -> ClusterConfig {
+pub(super) fn config(world: &World) -> ClusterConfig {
     world.machine.cluster().unwrap().config.clone()
 }
 
 /// What turns the configuration into one that was changed by hand.
-fn edits(world: &World, change: impl FnOnce(&mut ClusterConfig)) -> Vec<Edit> {
+pub(super) fn edits(world: &World, change: impl FnOnce(&mut ClusterConfig)) -> Vec<Edit> {
     let (was, mut becomes) = (config(world), config(world));
     change(&mut becomes);
     was.edits_to(&becomes).unwrap()
 }
 
-fn ask(world: &mut World, who: &str, edits: Vec<Edit>) -> Answer {
+pub(super) fn ask(world: &mut World, who: &str, edits: Vec<Edit>) -> Answer {
     world.ask_for(who, Change::Configuration { edits })
 }
 
@@ -131,6 +131,10 @@ fn nobody_is_locked_out_and_no_data_leaves_by_an_edit() {
     let eu = ScopeId::new(crate::scope::Tier::Warm, "eu");
     let (was, mut moved) = (config(&world), config(&world));
     moved.scopes.get_mut(&eu).unwrap().members.push("us-east-1".into());
+    let edits = was.edits_to(&moved).unwrap();
+    let spread = ask(&mut world, "root", edits).unwrap_err().to_string();
+    assert!(spread.contains("eu-west-1"), "{spread}");
+    moved.scopes.get_mut(&eu).unwrap().residency = None;
     assert!(was.edits_to(&moved).is_err());
 }
 
@@ -166,7 +170,7 @@ fn the_audit_holds_no_address_that_lets_somebody_in() {
 }
 
 #[test]
-fn a_scope_is_added_while_the_cluster_lives_and_stays() {
+fn a_scope_is_added_while_the_cluster_runs() {
     let mut world = World::current(Mode::Approve);
     let cold = ScopeId::new(crate::scope::Tier::Cold, "global");
     let new = |config: &mut ClusterConfig| {
@@ -180,12 +184,9 @@ fn a_scope_is_added_while_the_cluster_lives_and_stays() {
     }
     let strange = ask(&mut world, "root", lost).unwrap_err().to_string();
     assert!(strange.contains("mars-1, which is no region"), "{strange}");
-    ask(&mut world, "root", edits.clone()).unwrap();
+    ask(&mut world, "root", edits).unwrap();
     assert!(!world.machine.scopes().contains_key(&cold), "one person is not enough");
     world.agree("ben", 1).unwrap();
     let scope = &world.machine.scopes()[&cold];
     assert_eq!(scope.policy, config(&world).scopes[&cold]);
-    let back: Vec<Edit> = edits.into_iter().map(Edit::inverse).collect();
-    let stays = ask(&mut world, "root", back).unwrap_err().to_string();
-    assert!(stays.contains("a scope is not taken away"), "{stays}");
 }

@@ -42,7 +42,7 @@ pub fn story_beside(
             knows.acked = knows.sent;
             if len == 90 {
                 let current = log.current_segment();
-                let here = log.read(Position { segment: current, offset: 0 }, usize::MAX);
+                let here = log.read(LogOffset { segment: current, offset: 0 }, usize::MAX);
                 knows.kept_from = here.map_or(0, |here| ids(&here).first().copied().unwrap_or(0));
                 if log.remove_segments_below(current).is_err() {
                     return;
@@ -70,7 +70,7 @@ pub fn check(disk: &SimDisk, settings: &Settings, knows: &Knows, what: &str) {
     block(async {
         let (log, _) = open(&disk.restarted(), settings).unwrap();
         log.append_durable(1, &body(to, 70)).await.unwrap();
-        let now = ids(&log.read(Position::default(), usize::MAX).unwrap());
+        let now = ids(&log.read(LogOffset::default(), usize::MAX).unwrap());
         assert_eq!(now, Vec::from_iter(from..=to), "{what}");
     });
     disk.crash(Keep::Nothing);

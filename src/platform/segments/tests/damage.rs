@@ -5,11 +5,11 @@ use crate::disk::{Fault, Keep};
 use format::{FORMAT, Header, file_name};
 
 /// A log of some segments that died without a farewell, and where its last batch begins.
-fn log_of(settings: &Settings, sealed: bool) -> (SimDisk, Vec<Record>, Position) {
+fn log_of(settings: &Settings, sealed: bool) -> (SimDisk, Vec<Record>, LogOffset) {
     let disk = SimDisk::new();
     let last = block(async {
         let (log, _) = open(&disk, settings).unwrap();
-        let mut before_last = Position::default();
+        let mut before_last = LogOffset::default();
         for (id, len) in
             [40, 700, 1100, 90, 1600, 1900, 30, 800, 1200, 20, 900, 700].into_iter().enumerate()
         {
@@ -33,7 +33,7 @@ fn each_byte(
     settings: &Settings,
     sealed: bool,
     change: fn(&mut u8, usize),
-    mut verdict: impl FnMut(Position, Position, &[Record], Result<Vec<Record>, OpenError>),
+    mut verdict: impl FnMut(LogOffset, LogOffset, &[Record], Result<Vec<Record>, OpenError>),
 ) {
     let (disk, records, last) = log_of(settings, sealed);
     for segment in 0..=last.segment {
@@ -55,7 +55,7 @@ fn each_byte(
             disk.corrupt(&path, alter).unwrap();
             if changed {
                 let opened = block(async { open(&disk, settings).map(|(_, records)| records) });
-                let here = Position { segment, offset: at as u64 };
+                let here = LogOffset { segment, offset: at as u64 };
                 verdict(here, last, &records, opened);
             }
         }
@@ -127,7 +127,7 @@ fn a_lost_sector_is_damage_in_a_log_that_was_closed() {
     disk.corrupt(&path, |bytes| bytes[sector..sector + 512].fill(0)).unwrap();
     let error = block(async { open(&disk, &settings).err().unwrap() });
     let OpenError::Corrupt { segment, offset, .. } = error else { panic!("{error}") };
-    assert_eq!(Position { segment, offset }, last);
+    assert_eq!(LogOffset { segment, offset }, last);
 }
 
 #[test]
@@ -224,11 +224,11 @@ async fn damage_under_a_running_log_is_not_handed_out() {
     for change in [hole..hole + 1, hole + 500..hole + 501, hole - 25..hole + 1021] {
         let copy = disk.read(&path).unwrap();
         disk.corrupt(&path, |bytes| bytes[change].fill(0)).unwrap();
-        let error = log.read(Position::default(), usize::MAX).unwrap_err();
+        let error = log.read(LogOffset::default(), usize::MAX).unwrap_err();
         assert!(matches!(error, ReadError::Corrupt { segment: 0, .. }), "{error}");
         disk.corrupt(&path, |bytes| *bytes = copy).unwrap();
     }
-    let error = log.read(Position { segment: 0, offset: places[1].offset + 1 }, 1).unwrap_err();
+    let error = log.read(LogOffset { segment: 0, offset: places[1].offset + 1 }, 1).unwrap_err();
     assert!(matches!(error, ReadError::Corrupt { .. }), "{error}");
     assert_eq!(ids(&log.read(places[3], usize::MAX).unwrap()), [3, 4]);
 }
@@ -264,13 +264,13 @@ fn what_cannot_be_a_log_is_refused_with_its_reason() {
     };
     type Change = Box<dyn Fn(&mut Vec<u8>)>;
     let wrongs: [(Change, &str); 9] = [
-        (Box::new(|bytes| bytes.truncate(0)), "shorter than a segment's header"),
-        (Box::new(|bytes| bytes.truncate(63)), "shorter than a segment's header"),
-        (Box::new(|bytes| bytes[0] = b'x'), "does not begin like a segment"),
+        (Box::new(|bytes| bytes.truncate(0)), "shorter than a segment header"),
+        (Box::new(|bytes| bytes.truncate(63)), "shorter than a segment header"),
+        (Box::new(|bytes| bytes[0] = b'x'), "has no segment header"),
         (Box::new(|bytes| bytes[20] ^= 1), "the header's checksum is wrong"),
-        (Box::new(header(|h| h.start = 65)), "batches begin where none can"),
-        (Box::new(header(|h| h.start = u32::MAX)), "batches begin where none can"),
-        (Box::new(header(|h| h.size = 1 << 40)), "not as long as it was made"),
+        (Box::new(header(|h| h.start = 65)), "invalid start offset"),
+        (Box::new(header(|h| h.start = u32::MAX)), "invalid start offset"),
+        (Box::new(header(|h| h.size = 1 << 40)), "length differs from its header"),
         (Box::new(begin(u32::MAX)), "does not fit its segment"),
         (Box::new(begin(3)), "does not fit its segment"),
     ];

@@ -76,7 +76,7 @@ impl Model {
                 self.acked = self.sent;
             }
             Step::Remove => {
-                let at = Position { segment: self.log.current_segment(), offset: 0 };
+                let at = LogOffset { segment: self.log.current_segment(), offset: 0 };
                 let current = self.log.read(at, usize::MAX).unwrap();
                 if at.segment > 0 {
                     assert_eq!(current[0].kind, RESTATED, "a segment opens with the state");
@@ -100,7 +100,7 @@ impl Model {
                 self.crash(keep, direct, segment_bytes);
             }
         }
-        let read = ids(&self.log.read(Position::default(), usize::MAX).unwrap());
+        let read = ids(&self.log.read(LogOffset::default(), usize::MAX).unwrap());
         assert!(read.iter().copied().eq(read.first().copied().unwrap_or(0)
             ..self.acked.max(read.last().map_or(0, |last| last + 1))));
     }

@@ -42,7 +42,7 @@ fn a_full_disk_is_said_while_the_reserve_lasts_then_waited_out() {
         waiting.await.unwrap().unwrap();
         space.wait_for(Option::is_none).await.unwrap();
         log.append_durable(1, &body(sent + 1, 1000)).await.unwrap();
-        let read = log.read(Position::default(), usize::MAX).unwrap();
+        let read = log.read(LogOffset::default(), usize::MAX).unwrap();
         assert_eq!(ids(&read), Vec::from_iter(0..sent + 2));
     });
 }

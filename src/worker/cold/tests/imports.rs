@@ -52,7 +52,7 @@ async fn bring(site: &Site, writer: &mut TableWriter, by: Token, group: Group) -
     if ready.count > 0 {
         assert!(answered.try_recv().is_err(), "nothing is told before it is written");
         site.write_as(by, ready).await;
-        writer.written(segments::Position::default());
+        writer.written(segments::LogOffset::default());
     }
     counts(&answered.await.unwrap())
 }
@@ -61,7 +61,7 @@ async fn bring(site: &Site, writer: &mut TableWriter, by: Token, group: Group) -
 async fn each_trade_is_there_once_whoever_brings_it_and_whoever_writes() {
     let (east, west, mut writer, mut follower) = pair().await;
     east.hear(100..120).await;
-    writer.take_all().await.unwrap();
+    writer.drain_input().await.unwrap();
     assert_eq!(bring(&east, &mut writer, token(1), numbered(90..110)).await, (10, 10, 0));
     assert_eq!(east.commit(&mut writer).await, 1, "live ones come in their own version");
     assert_eq!(bring(&east, &mut writer, token(1), numbered(90..110)).await, (0, 20, 0));
@@ -85,7 +85,7 @@ async fn each_trade_is_there_once_whoever_brings_it_and_whoever_writes() {
     west.hear(100..125).await;
     assert_eq!(bring(&west, &mut writer, token(2), numbered(80..90)).await, (10, 0, 0));
     assert_eq!(bring(&west, &mut writer, token(2), timed(50..70)).await, (10, 10, 0));
-    writer.take_all().await.unwrap();
+    writer.drain_input().await.unwrap();
     let ready = writer.drain(WallTime(0), token(2)).await.unwrap();
     west.write_as(token(2), ready).await;
 

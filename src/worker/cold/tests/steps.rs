@@ -101,7 +101,7 @@ async fn work(
     heard: &mut u64,
 ) -> bool {
     loop {
-        writer.take_all().await.unwrap();
+        writer.drain_input().await.unwrap();
         let Ok(ready) = writer.drain(WallTime(0), token(1)).await else { return false };
         if ready.count > 0 {
             sites[0].write(ready).await;

@@ -179,11 +179,11 @@ impl CandleValidator {
     async fn repair_fault(&self, at: Position, fault: &Fault) -> Result<bool, StoreError> {
         let Compared { mut patch, is_exhaustive, .. } =
             self.compare_rows(at, Some(fault.source.clone()), fault.times.clone()).await?;
-        let gives_up = patch.is_empty() && is_exhaustive;
-        if gives_up && fault.flaw != Flaw::Gone {
+        let is_unrepairable = patch.is_empty() && is_exhaustive;
+        if is_unrepairable && fault.flaw != Flaw::Gone {
             patch.insert((fault.source.clone(), fault.times.start), None);
         }
-        self.apply(at, patch, Some(fault.clone()).filter(|_| gives_up)).await
+        self.apply(at, patch, Some(fault.clone()).filter(|_| is_unrepairable)).await
     }
 
     async fn apply(

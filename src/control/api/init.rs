@@ -5,9 +5,10 @@
 //! finished by asking again.
 
 use super::Api;
+use crate::authz::authorize;
 use crate::caller::Caller;
-use crate::forward::{self, Forwarded, Hello, Reply, authorize};
 use crate::log::Member;
+use crate::peer_rpc::{self, Forwarded, Hello, Reply};
 use crate::problem::ApiError;
 use cryptorun_core::command::{Command, Found, Initialize, Outcome, SetClusterVersion};
 use cryptorun_core::config::market::MARKET_SINCE;
@@ -21,7 +22,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// How long founding waits for the other nodes to answer.
-pub const FOUND_PATIENCE: Duration = Duration::from_secs(60);
+pub const INIT_TIMEOUT: Duration = Duration::from_secs(60);
 pub(super) const ASK_AGAIN: Duration = Duration::from_millis(500);
 const HELLO_TTL: Duration = Duration::from_secs(2);
 /// The first election and the first commit.
@@ -163,7 +164,7 @@ impl Api {
             }
             Ok::<(), ApiError>(())
         };
-        match tokio::time::timeout(FOUND_PATIENCE, asking).await {
+        match tokio::time::timeout(INIT_TIMEOUT, asking).await {
             Ok(done) => done?,
             Err(_) => {
                 let missing: Vec<String> = addresses
@@ -174,7 +175,7 @@ impl Api {
                 return Err(ApiError::NotReady {
                     why: format!(
                         "these nodes did not respond with an empty disk within {} s: {}; nothing was initialized",
-                        FOUND_PATIENCE.as_secs(),
+                        INIT_TIMEOUT.as_secs(),
                         missing.join(", ")
                     ),
                 });
@@ -187,7 +188,7 @@ impl Api {
         if node == self.log().node() {
             return Some(self.hello());
         }
-        match forward::ask(self.log(), node, &Forwarded::Hello, HELLO_TTL).await {
+        match peer_rpc::ask(self.log(), node, &Forwarded::Hello, HELLO_TTL).await {
             Ok(Reply::Hello(hello)) => Some(hello),
             _ => None,
         }

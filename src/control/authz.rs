@@ -1,0 +1,228 @@
+//! Decides which actor may submit which command, by the roles in the route table.
+
+use crate::caller::{Permission, check};
+use crate::http::{Route, route};
+use crate::problem::ApiError;
+use cryptorun_core::command::{Command, Initialize};
+use cryptorun_core::machine::Machine;
+use cryptorun_core::people::{Actor, Role};
+use cryptorun_core::promotion::PromotionId;
+use cryptorun_core::region::RegionName;
+use cryptorun_core::scope::ScopeId;
+use cryptorun_core::session::{SessionKey, worker_name, worker_named};
+
+/// Returns whether a command may reach the leader through another node.
+pub fn is_forwardable(command: &Command) -> bool {
+    match command {
+        Command::Found(_)
+        | Command::Initialize(_)
+        | Command::OpenSession(_)
+        | Command::Renew(_)
+        | Command::EndSession(_)
+        | Command::Release(_)
+        | Command::Handover(_)
+        | Command::RequestPromotion(_)
+        | Command::Cancel(_)
+        | Command::Report(_)
+        | Command::Pause(_)
+        | Command::Unpause(_)
+        | Command::OpenReview(_)
+        | Command::DecideReview(_)
+        | Command::SetClusterVersion(_)
+        | Command::ProposeRules(_)
+        | Command::CancelRules(_)
+        | Command::Restore(_)
+        | Command::SetNodeAddress(_)
+        | Command::RemoveNode(_)
+        | Command::PreferLeader(_)
+        | Command::RestoreRegion(_)
+        | Command::Reconcile(_)
+        | Command::ClaimReview(_)
+        | Command::CompareTrades(_)
+        | Command::AuditDataAct(_)
+        | Command::TurnedAway(_) => true,
+        Command::Approve(_)
+        | Command::Deny(_)
+        | Command::BreakGlass(_)
+        | Command::ReviewGlass(_)
+        | Command::ApproveRules(_)
+        | Command::DenyRules(_)
+        | Command::Reserve(_)
+        | Command::Grant(_)
+        | Command::StepStarted(_)
+        | Command::StepDone(_)
+        | Command::StepFailed(_)
+        | Command::Rollback(_)
+        | Command::SetLink(_)
+        | Command::NotificationResult(_)
+        | Command::Tick => false,
+    }
+}
+
+/// Checks the actor's role for a command's scope and region. The state machine checks everything else.
+///
+/// # Errors
+/// The actor lacks the role.
+pub fn authorize(machine: &Machine, actor: &Actor, command: &Command) -> Result<(), ApiError> {
+    let needs = |route: &Route| match route.need {
+        Permission::Role(role) if route.everywhere => everywhere(machine, actor, role),
+        need => check(actor, machine, need, None, None),
+    };
+    let about = |route: &Route, scope| about_scope(machine, actor, route.need, scope);
+    let moves = |route: &Route, id| about_promotion(machine, actor, route.need, id);
+    let review = |id| machine.reviews().get(&id).map(|review| &review.scope);
+    match command {
+        Command::OpenSession(c) => own(machine, actor, &c.session, Some(&c.region)),
+        Command::Renew(c) => own(machine, actor, &c.session, None),
+        Command::EndSession(c) => own(machine, actor, &c.session, None),
+        Command::Release(c) => own(machine, actor, &c.session, None),
+        Command::Handover(c) => own(machine, actor, &c.session, None),
+        Command::AuditDataAct(c) => own(machine, actor, &c.session, None),
+        Command::CompareTrades(c) => own(machine, actor, &c.session, None),
+        Command::Found(c) | Command::Initialize(Initialize { cluster: c, .. }) => match actor {
+            Actor::Person(id)
+                if c.config.people.get(id).is_some_and(|p| p.has_everywhere(Role::Admin)) =>
+            {
+                Ok(())
+            }
+            _ => Err(ApiError::not_allowed(actor, Role::Admin)),
+        },
+        // Its route is open to readers, who may try it.
+        Command::RequestPromotion(c) => {
+            check(actor, machine, Permission::Role(Role::Operator), Some(&c.scope), Some(&c.to))
+        }
+        Command::Approve(c) => {
+            moves(const { route("post", "/v1/promotions/{id}/approve") }, c.promotion)
+        }
+        Command::Deny(c) => moves(const { route("post", "/v1/promotions/{id}/deny") }, c.promotion),
+        Command::BreakGlass(c) => {
+            moves(const { route("post", "/v1/promotions/{id}/break-glass") }, c.promotion)
+        }
+        Command::ReviewGlass(c) => {
+            moves(const { route("post", "/v1/promotions/{id}/review") }, c.promotion)
+        }
+        Command::Cancel(c) => {
+            moves(const { route("post", "/v1/promotions/{id}/cancel") }, c.promotion)
+        }
+        Command::Pause(c) => about(const { route("post", "/v1/pauses") }, Some(&c.scope)),
+        Command::Unpause(c) => about(const { route("delete", "/v1/pauses") }, Some(&c.scope)),
+        Command::ClaimReview(c) => {
+            about(const { route("post", "/v1/reviews/{id}/claim") }, review(c.review))
+        }
+        Command::DecideReview(c) => {
+            about(const { route("post", "/v1/reviews/{id}/decide") }, review(c.review))
+        }
+        Command::Reconcile(c) => {
+            about(const { route("post", "/v1/reconciliations") }, Some(&c.scope))
+        }
+        // Who may ask depends on what for: some of it has a route of its own.
+        Command::ProposeRules(c) => everywhere(machine, actor, c.change.asked_by()),
+        Command::ApproveRules(_) => needs(const { route("post", "/v1/rules/{id}/approve") }),
+        Command::DenyRules(_) => needs(const { route("post", "/v1/rules/{id}/deny") }),
+        Command::CancelRules(_) => needs(const { route("post", "/v1/rules/{id}/cancel") }),
+        Command::RestoreRegion(_) => needs(const { route("delete", "/v1/regions/{region}/drain") }),
+        Command::SetNodeAddress(_) | Command::SetClusterVersion(_) => {
+            needs(const { route("post", "/v1/cluster/members") })
+        }
+        Command::RemoveNode(_) => needs(const { route("delete", "/v1/cluster/members/{node}") }),
+        Command::PreferLeader(_) => needs(const { route("post", "/v1/cluster/preference") }),
+        // The machine holds them to the backup's own people.
+        Command::Restore(_) => match actor {
+            Actor::Person(_) => Ok(()),
+            _ => Err(ApiError::not_allowed(actor, Role::Admin)),
+        },
+        Command::Report(c) => match actor {
+            Actor::Node(id)
+                if machine
+                    .cluster()
+                    .is_none_or(|cluster| cluster.config.region_of(*id) == Some(&c.region)) =>
+            {
+                Ok(())
+            }
+            _ => Err(ApiError::forbidden(format!("{actor} may not report for {}", c.region))),
+        },
+        Command::TurnedAway(_) => match actor {
+            Actor::Node(_) => Ok(()),
+            _ => Err(ApiError::forbidden(format!("{actor} is not a node"))),
+        },
+        // A person tries the drivers; the machine tells the two apart.
+        Command::NotificationResult(_) if matches!(actor, Actor::Person(_)) => {
+            needs(const { route("post", "/v1/notify/test") })
+        }
+        Command::Reserve(_)
+        | Command::Grant(_)
+        | Command::StepStarted(_)
+        | Command::StepDone(_)
+        | Command::StepFailed(_)
+        | Command::Rollback(_)
+        | Command::SetLink(_)
+        | Command::OpenReview(_)
+        | Command::NotificationResult(_)
+        | Command::Tick => match actor {
+            Actor::Controller => Ok(()),
+            _ => Err(ApiError::forbidden(format!("{actor} is not the controller"))),
+        },
+    }
+}
+
+/// A worker acts for its own sessions alone; the same id in another region is another worker.
+fn own(
+    machine: &Machine,
+    actor: &Actor,
+    session: &SessionKey,
+    region: Option<&RegionName>,
+) -> Result<(), ApiError> {
+    let Actor::Worker(name) = actor else {
+        return check(actor, machine, Permission::Worker, None, None);
+    };
+    let region = region.or_else(|| machine.sessions().get(session).map(|known| &known.region));
+    let (of, id) = worker_named(name);
+    let elsewhere = of.zip(region).is_some_and(|(of, region)| of != region.as_str());
+    if *id == *session.worker && !elsewhere {
+        return Ok(());
+    }
+    let worker = region.map_or_else(
+        || session.worker.to_string(),
+        |region| worker_name(region.as_str(), &session.worker),
+    );
+    Err(ApiError::forbidden(format!("{actor} may not act for worker {worker}")))
+}
+
+/// Requires a person whose role is not limited to a tier or region.
+fn everywhere(machine: &Machine, actor: &Actor, role: Role) -> Result<(), ApiError> {
+    check(actor, machine, Permission::Role(role), None, None)?;
+    let people = machine.cluster().map(|cluster| &cluster.config.people);
+    match actor {
+        Actor::Person(id)
+            if people.and_then(|all| all.get(id)).is_some_and(|p| p.has_everywhere(role)) =>
+        {
+            Ok(())
+        }
+        _ => Err(ApiError::not_allowed(actor, role)),
+    }
+}
+
+/// Requires a role that covers every member region of the scope.
+fn about_scope(
+    machine: &Machine,
+    actor: &Actor,
+    need: Permission,
+    scope: Option<&ScopeId>,
+) -> Result<(), ApiError> {
+    check(actor, machine, need, scope, None)?;
+    let known = scope.and_then(|id| machine.scopes().get(id));
+    let mut members = known.iter().flat_map(|scope| &scope.policy.members);
+    members.try_for_each(|region| check(actor, machine, need, scope, Some(region)))
+}
+
+/// Roles for a promotion are those for its scope and target.
+fn about_promotion(
+    machine: &Machine,
+    actor: &Actor,
+    need: Permission,
+    id: PromotionId,
+) -> Result<(), ApiError> {
+    let promotion = machine.promotions().get(&id);
+    let (scope, region) = (promotion.map(|p| &p.scope), promotion.map(|p| &p.to));
+    check(actor, machine, need, scope, region)
+}

@@ -1,0 +1,54 @@
+//! Sends requests to other nodes.
+
+use super::messages::{Forwarded, Propose, Reply, decode, encode};
+use crate::log::{CallError, Committed, Log, Proposal};
+use crate::problem::ApiError;
+use bytes::Bytes;
+use std::time::Duration;
+
+/// A proposal's way to the leader, its commit and the way back.
+pub const PROPOSE_TTL: Duration = Duration::from_secs(5);
+
+/// Forwards a proposal to the leader.
+///
+/// # Errors
+/// Nothing was done, or it is not known whether it was.
+pub async fn propose(
+    log: &dyn Log,
+    leader: u64,
+    proposal: Proposal,
+    as_the_log: bool,
+) -> Result<Committed, ApiError> {
+    let propose = Propose::from(proposal);
+    let body = match as_the_log {
+        true => propose.encode()?,
+        false => encode(&Forwarded::Propose(Box::new(propose)))?,
+    };
+    send(log, leader, body, PROPOSE_TTL).await?.committed()
+}
+
+/// Sends a request to another node.
+///
+/// # Errors
+/// Nothing was done, or it is not known whether it was.
+pub async fn ask(
+    log: &dyn Log,
+    to: u64,
+    message: &Forwarded,
+    ttl: Duration,
+) -> Result<Reply, ApiError> {
+    send(log, to, encode(message)?, ttl).await
+}
+
+async fn send(log: &dyn Log, to: u64, body: Bytes, ttl: Duration) -> Result<Reply, ApiError> {
+    match log.forward(to, body, ttl).await {
+        Ok(reply) => decode(&reply).map_err(|_| ApiError::OutcomeUnknown),
+        Err(CallError::Unreachable) => Err(ApiError::NoLeader),
+        Err(CallError::TimedOut) => Err(ApiError::OutcomeUnknown),
+        // One of the two nodes was wiped or replaced, so that node is not this one's leader.
+        Err(CallError::Refused(why)) => {
+            tracing::warn!(to, why, "the leader rejected this node");
+            Err(ApiError::NoLeader)
+        }
+    }
+}

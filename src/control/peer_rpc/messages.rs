@@ -1,0 +1,277 @@
+//! The messages between nodes, and their encoding.
+//!
+//! A message is a version byte followed by JSON. From cluster version 3 on, a proposal has another version byte and
+//! its command is encoded as in the log, because older programs use source names in JSON.
+
+use crate::history::OwnReport;
+use crate::log::{Committed, MemberView, Proposal, ProposeError};
+use crate::problem::ApiError;
+use bytes::Bytes;
+use cryptorun_core::command::{Answer, Command, codec};
+use cryptorun_core::config::ClusterId;
+use cryptorun_core::people::Actor;
+use cryptorun_core::position::Hash;
+use cryptorun_core::record::RequestKey;
+use cryptorun_core::region::RegionName;
+use cryptorun_core::time::{Millis, Stamp, WallTime};
+use cryptorun_core::wire::{Credentials, NodeStatus, Versions};
+use serde::{Deserialize, Serialize};
+use std::borrow::Cow;
+
+/// Before the JSON.
+const VERSION: u8 = 1;
+/// Before a proposal: the length of its head u32, the head as JSON, the command as the log has it.
+const PROPOSAL_VERSION: u8 = 2;
+
+/// A message to another node.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Forwarded {
+    /// Proposes a command to the leader.
+    Propose(Box<Propose>),
+    /// Probes the node and reads its clock.
+    Ping,
+    /// Requests the node's identity and whether its disk is empty.
+    Hello,
+    /// Requests the node's status and its state hash at an index.
+    Standing {
+        /// Whose state hash is wanted, if any.
+        hash_at: Option<u64>,
+    },
+    /// Requests the node's certificates.
+    Credentials,
+    /// Requests the members' replication progress from the leader.
+    Members,
+    /// Delivers reports that the sender recorded without a quorum.
+    Late(Vec<OwnReport>),
+}
+
+/// See [`Forwarded::Propose`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Propose {
+    /// Verified by the sender.
+    pub actor: Actor,
+    /// Idempotency.
+    pub request: Option<RequestKey>,
+    /// What to do.
+    pub command: Command,
+}
+
+/// The response to a [`Forwarded`] message.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Reply {
+    /// The proposal was committed.
+    Committed {
+        /// Where.
+        index: u64,
+        /// When.
+        stamp: Stamp,
+        /// What the machine said.
+        answer: Answer,
+    },
+    /// The proposal failed, or its outcome is unknown.
+    Failed(ForwardError),
+    /// The response to a probe.
+    Pong {
+        /// The wall clock.
+        wall: WallTime,
+        /// Nodes whose own probes came in lately.
+        hears: Vec<u64>,
+    },
+    /// The reports were recorded.
+    Kept,
+    /// The node's identity.
+    Hello(Hello),
+    /// The node's status.
+    Standing {
+        /// In full.
+        standing: Box<NodeStatus>,
+        /// The state hash asked for, while it is remembered.
+        hash: Option<Hash>,
+    },
+    /// The node's certificates; `None` without TLS.
+    Credentials(Option<Box<Credentials>>),
+    /// The members' progress, which only the leader knows.
+    Members(Vec<MemberProgress>),
+}
+
+/// How far a member has come, as the leader sees it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MemberProgress {
+    /// Which.
+    pub node: u64,
+    /// Highest index known to be on its disk.
+    pub matched: Option<u64>,
+    /// How long ago it last answered.
+    pub answered: Option<Millis>,
+}
+
+/// Why a forwarded proposal has no answer.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum ForwardError {
+    /// Another node leads now.
+    NotLeader {
+        /// Which.
+        leader: u64,
+    },
+    /// There is no leader.
+    NoLeader,
+    /// Too much is waiting.
+    Overloaded,
+    /// It does not fit a log entry.
+    TooLarge {
+        /// How so.
+        why: String,
+    },
+    /// It may have happened.
+    OutcomeUnknown,
+    /// The leader is going down.
+    Stopped,
+    /// Its disk is full.
+    NoSpace {
+        /// Which, and how full.
+        why: String,
+    },
+    /// It may not be forwarded, or its actor may not.
+    Refused {
+        /// Why.
+        why: String,
+    },
+}
+
+/// A node's identity, available before initialization.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Hello {
+    /// Its number.
+    pub node: u64,
+    /// Its region.
+    pub region: RegionName,
+    /// The id in its certificate.
+    pub name: String,
+    /// Whether its disk holds no log.
+    pub empty: bool,
+    /// The cluster it belongs to, once founded.
+    pub cluster: Option<ClusterId>,
+    /// The id of its disk.
+    #[serde(default)]
+    pub disk: Option<u64>,
+    /// Cluster versions that its program takes part in.
+    #[serde(default)]
+    pub versions: Versions,
+}
+
+impl From<Proposal> for Propose {
+    fn from(Proposal { actor, via: _, request, command }: Proposal) -> Self {
+        Self { actor, request, command }
+    }
+}
+
+impl MemberProgress {
+    pub(super) fn of(member: &MemberView) -> Self {
+        Self { node: member.node, matched: member.matched, answered: member.answered }
+    }
+}
+
+impl Reply {
+    /// The answer to a proposal.
+    ///
+    /// # Errors
+    /// Why there is none.
+    pub fn committed(self) -> Result<Committed, ApiError> {
+        match self {
+            Self::Committed { index, stamp, answer } => Ok(Committed { index, stamp, answer }),
+            Self::Failed(failed) => Err(match failed {
+                ForwardError::NotLeader { leader } => {
+                    ApiError::Elsewhere { node: leader, api: None }
+                }
+                ForwardError::NoLeader => ApiError::NoLeader,
+                ForwardError::NoSpace { why } => ApiError::NoSpace { why },
+                ForwardError::Overloaded => ApiError::Overloaded,
+                ForwardError::TooLarge { why } => ApiError::bad(why),
+                ForwardError::OutcomeUnknown => ApiError::OutcomeUnknown,
+                // Another leader will be found by trying again.
+                ForwardError::Stopped => ApiError::NoLeader,
+                ForwardError::Refused { why } => ApiError::forbidden(why),
+            }),
+            Self::Pong { .. }
+            | Self::Kept
+            | Self::Hello(_)
+            | Self::Standing { .. }
+            | Self::Credentials(_)
+            | Self::Members(_) => Err(ApiError::OutcomeUnknown),
+        }
+    }
+}
+
+impl From<ProposeError> for ForwardError {
+    fn from(error: ProposeError) -> Self {
+        match error {
+            ProposeError::NotLeader { leader } => Self::NotLeader { leader },
+            ProposeError::NoLeader => Self::NoLeader,
+            full @ ProposeError::NoSpace(_) => Self::NoSpace { why: full.to_string() },
+            ProposeError::Overloaded => Self::Overloaded,
+            ProposeError::TooLarge(why) => Self::TooLarge { why },
+            ProposeError::OutcomeUnknown => Self::OutcomeUnknown,
+            ProposeError::Stopped => Self::Stopped,
+        }
+    }
+}
+
+/// The part of a proposal that precedes its command.
+#[derive(Serialize, Deserialize)]
+struct Head<'a> {
+    actor: Cow<'a, Actor>,
+    request: Cow<'a, Option<RequestKey>>,
+}
+
+impl Propose {
+    pub(crate) fn encode(&self) -> Result<Bytes, ApiError> {
+        let unwritten =
+            |why: String| ApiError::Internal { why: format!("cannot encode a message: {why}") };
+        let head =
+            Head { actor: Cow::Borrowed(&self.actor), request: Cow::Borrowed(&self.request) };
+        let head = serde_json::to_vec(&head).map_err(|e| unwritten(e.to_string()))?;
+        let command = codec::encode(&self.command).map_err(|e| unwritten(e.to_string()))?;
+        let length = u32::try_from(head.len()).map_err(|e| unwritten(e.to_string()))?;
+        Ok([&[PROPOSAL_VERSION], &length.to_le_bytes()[..], &head, &command].concat().into())
+    }
+
+    /// Decodes the bytes after the version byte.
+    fn decode(bytes: &[u8]) -> Result<Self, String> {
+        let short = || "a truncated proposal".to_owned();
+        let (length, rest) = bytes.split_first_chunk().ok_or_else(short)?;
+        let length = usize::try_from(u32::from_le_bytes(*length)).unwrap_or(usize::MAX);
+        let (head, command) = rest.split_at_checked(length).ok_or_else(short)?;
+        let head: Head<'_> = serde_json::from_slice(head).map_err(|e| e.to_string())?;
+        let command = codec::decode(command).map_err(|e| e.to_string())?;
+        Ok(Self { actor: head.actor.into_owned(), request: head.request.into_owned(), command })
+    }
+}
+
+impl Forwarded {
+    pub(crate) fn decode(bytes: &[u8]) -> Result<Self, String> {
+        match bytes.split_first() {
+            Some((&PROPOSAL_VERSION, proposal)) => {
+                Propose::decode(proposal).map(|it| Self::Propose(Box::new(it)))
+            }
+            _ => decode(bytes),
+        }
+    }
+}
+
+pub(super) fn encode<T: Serialize>(message: &T) -> Result<Bytes, ApiError> {
+    let mut bytes = vec![VERSION];
+    serde_json::to_writer(&mut bytes, message)
+        .map_err(|e| ApiError::Internal { why: format!("cannot encode a message: {e}") })?;
+    Ok(bytes.into())
+}
+
+pub(super) fn decode<T: for<'de> Deserialize<'de>>(bytes: &[u8]) -> Result<T, String> {
+    match bytes.split_first() {
+        Some((&VERSION, json)) => serde_json::from_slice(json).map_err(|e| e.to_string()),
+        Some((version, _)) => Err(format!("message version {version} is not known here")),
+        None => Err("an empty message".to_owned()),
+    }
+}

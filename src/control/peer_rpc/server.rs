@@ -1,0 +1,144 @@
+//! Handles requests from other nodes.
+
+use super::messages::{ForwardError, Forwarded, MemberProgress, Propose, Reply, encode};
+use crate::api::Api;
+use crate::authz::{authorize, is_forwardable};
+use crate::history::{Line, LineBody, OwnReport};
+use crate::log::{Committed, ForwardHandler, Proposal};
+use async_trait::async_trait;
+use bytes::Bytes;
+use cryptorun_core::people::Actor;
+
+/// Why a node's forwarded command was rejected; the label of its counter.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum RejectReason {
+    LeaderOnly,
+    OtherNode,
+    Controller,
+    NotAllowed,
+}
+
+impl RejectReason {
+    pub const ALL: [Self; 4] =
+        [Self::LeaderOnly, Self::OtherNode, Self::Controller, Self::NotAllowed];
+
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::LeaderOnly => "leader_only",
+            Self::OtherNode => "other_node",
+            Self::Controller => "controller",
+            Self::NotAllowed => "not_allowed",
+        }
+    }
+}
+
+/// Responds to the requests of other nodes.
+pub struct PeerHandler(pub Api);
+
+#[async_trait]
+impl ForwardHandler for PeerHandler {
+    async fn handle(&self, from: u64, body: Bytes) -> Bytes {
+        let reply = match Forwarded::decode(&body) {
+            Ok(message) => self.answer(from, message).await,
+            Err(why) => Reply::Failed(ForwardError::Refused { why }),
+        };
+        // A reply that cannot be written is an answer that did not come.
+        encode(&reply).unwrap_or_default()
+    }
+}
+
+impl PeerHandler {
+    /// Another node's reports of a time without a quorum: its own alone.
+    fn keep_late(&self, from: u64, reports: Vec<OwnReport>) -> Reply {
+        let region =
+            self.0.read_machine(|machine, _| machine.cluster()?.config.region_of(from).cloned());
+        if reports.iter().any(|report| Some(&report.region) != region.as_ref()) {
+            let why = format!("node {from} may report only for its own region");
+            return Reply::Failed(ForwardError::Refused { why });
+        }
+        let at = self.0.parts().platform.clock.wall();
+        for report in reports {
+            let line = Line { at, what: LineBody::Late(Box::new(report)) };
+            if let Err(error) = self.0.parts().history.append(&line) {
+                tracing::warn!(%error, "late reports are not recorded");
+                return Reply::Failed(ForwardError::NoSpace { why: error.to_string() });
+            }
+        }
+        Reply::Kept
+    }
+
+    async fn answer(&self, from: u64, message: Forwarded) -> Reply {
+        let parts = self.0.parts();
+        match message {
+            Forwarded::Ping => {
+                self.0.record_probe(from);
+                Reply::Pong { wall: parts.platform.clock.wall(), hears: self.0.recent_probers() }
+            }
+            Forwarded::Late(reports) => self.keep_late(from, reports),
+            Forwarded::Hello => Reply::Hello(self.0.hello()),
+            Forwarded::Standing { hash_at } => Reply::Standing {
+                standing: Box::new(self.0.local_status()),
+                hash: hash_at.and_then(|index| parts.log.state_hash_at(index)),
+            },
+            Forwarded::Credentials => Reply::Credentials(self.0.own_credentials().map(Box::new)),
+            Forwarded::Members => {
+                let members = parts.log.members().into_iter();
+                Reply::Members(members.map(|m| MemberProgress::of(&m)).collect())
+            }
+            Forwarded::Propose(propose) => match self.admit(from, &propose) {
+                Ok(()) => self.propose(from, *propose).await,
+                Err((reason, why)) => {
+                    self.reject(from, &propose, reason, &why);
+                    Reply::Failed(ForwardError::Refused { why })
+                }
+            },
+        }
+    }
+
+    /// Counts, logs and audits a rejection. The entry names the node, because the actor is only its claim.
+    fn reject(&self, from: u64, propose: &Propose, reason: RejectReason, why: &str) {
+        let reason = reason.as_str();
+        let Propose { actor, command, .. } = propose;
+        self.0.parts().metrics.forwards_refused_total.inc([reason]);
+        tracing::warn!(from, %actor, reason, "forwarded command rejected");
+        let subject = command.subject().unwrap_or_else(|| "cluster".to_owned());
+        let text = format!("{reason}: {} in the name of {actor}: {why}", command.as_str());
+        self.0.record_denial(Actor::Node(from), &subject, &text);
+    }
+
+    /// Checks that a node may forward this command for its actor.
+    fn admit(&self, from: u64, propose: &Propose) -> Result<(), (RejectReason, String)> {
+        let Propose { actor, command, .. } = propose;
+        if !is_forwardable(command) {
+            let text = "only the leader can verify this command; it cannot be forwarded";
+            return Err((RejectReason::LeaderOnly, text.to_owned()));
+        }
+        match actor {
+            Actor::Node(id) if *id != from => {
+                return Err((
+                    RejectReason::OtherNode,
+                    format!("node {from} may not act for node {id}"),
+                ));
+            }
+            Actor::Controller | Actor::Time => {
+                return Err((
+                    RejectReason::Controller,
+                    format!("node {from} is not the controller"),
+                ));
+            }
+            Actor::Node(_) | Actor::Person(_) | Actor::Service(_) | Actor::Worker(_) => {}
+        }
+        self.0
+            .read_machine(|machine, _| authorize(machine, actor, command))
+            .map_err(|error| (RejectReason::NotAllowed, error.to_string()))
+    }
+
+    async fn propose(&self, from: u64, propose: Propose) -> Reply {
+        let Propose { actor, request, command } = propose;
+        let proposal = Proposal { actor, via: Some(from), request, command };
+        match self.0.parts().log.propose(proposal).await {
+            Ok(Committed { index, stamp, answer }) => Reply::Committed { index, stamp, answer },
+            Err(error) => Reply::Failed(error.into()),
+        }
+    }
+}

@@ -1,0 +1,144 @@
+//! Symbols, scopes and regions change while the cluster runs, and a new cluster adopts the workers' data.
+
+use super::configuration::{ask, config, edits};
+use super::world::{self, World, warm};
+use crate::command::{Command, Found, Outcome, codec};
+use crate::config::market::{Assignment, Listing};
+use crate::config::{ClusterConfig, ClusterId, RegionConfig};
+use crate::people::Actor;
+use crate::refusal::Refusal;
+use crate::region::RegionName;
+use crate::rules::Change;
+use crate::scope::Mode;
+use crate::time::Millis;
+
+fn listing(symbols: &[&str]) -> Listing {
+    let symbols = symbols.iter().map(|symbol| symbol.parse().unwrap()).collect();
+    Listing { symbols, venues: ["kraken".to_owned()].into(), quotes: false }
+}
+
+fn apply(world: &mut World, change: impl FnOnce(&mut ClusterConfig)) {
+    let edits = edits(world, change);
+    let Outcome::Rule { id, .. } = ask(world, "root", edits).unwrap() else { panic!() };
+    world.agree("ben", id.0).unwrap();
+}
+
+fn assignment(world: &World, region: &str) -> Assignment {
+    Assignment::of(&world.machine, &region.into()).unwrap()
+}
+
+#[test]
+fn an_approved_symbol_reaches_every_region_and_moves_no_lease() {
+    let mut world = World::current(Mode::Approve);
+    let token = world.scope().highest;
+    for symbols in [&["BTC/USD"][..], &["BTC/USD", "SOL/USD"], &["SOL/USD"]] {
+        apply(&mut world, |config| drop(config.market.scopes.insert(warm(), listing(symbols))));
+        for region in ["us-east-1", "us-west-2", "eu-west-1"] {
+            assert_eq!(assignment(&world, region).market.scopes[&warm()], listing(symbols));
+        }
+    }
+    world.advance(Millis::secs(30));
+    assert_eq!((world.scope().highest, world.holder()), (token, Some("us-east-1".into())));
+}
+
+#[test]
+fn symbols_wait_for_the_cluster_version_that_older_nodes_cannot_join() {
+    let mut world = World::current(Mode::Approve);
+    world.machine.cluster.as_mut().unwrap().version = 3;
+    let edits =
+        edits(&world, |config| drop(config.market.scopes.insert(warm(), listing(&["BTC/USD"]))));
+    assert_eq!(ask(&mut world, "root", edits), Err(Refusal::Version { needs: 4, has: 3 }));
+    assert_eq!(Assignment::of(&world.machine, &"us-east-1".into()), None);
+}
+
+#[test]
+fn a_configuration_with_symbols_survives_the_log_encoding() {
+    let mut config = world::config(Mode::Approve);
+    config.market.scopes.insert(warm(), listing(&["BTC/USD"]));
+    config.market.maps.insert("okx".into(), [("USD".into(), "USDC".into())].into());
+    let command = Command::Found(Found { id: ClusterId(1), config });
+    assert_eq!(codec::decode(&codec::encode(&command).unwrap()).unwrap(), command);
+}
+
+#[test]
+fn a_retired_scope_writes_its_last_batch_and_its_tokens_continue_if_it_returns() {
+    let mut world = World::current(Mode::Approve);
+    let (policy, token) = (config(&world).scopes[&warm()].clone(), world.scope().highest);
+    let written = world.workers[&RegionName::from("us-west-2")].end.seq;
+    apply(&mut world, |config| drop(config.scopes.remove(&warm())));
+    assert_eq!(world.holder(), Some("us-east-1".into()), "the last batch is not written yet");
+
+    world.advance(Millis::secs(60));
+    assert!(!world.machine.scopes().contains_key(&warm()));
+    assert!(world.workers[&RegionName::from("us-west-2")].end.seq > written);
+    let assigned = assignment(&world, "us-east-1");
+    assert!(assigned.retired.contains(&warm()) && !assigned.scopes.contains(&warm()));
+
+    apply(&mut world, |config| drop(config.scopes.insert(warm(), policy)));
+    world.advance(Millis::secs(30));
+    assert_eq!(world.holder(), Some("us-east-1".into()));
+    assert!(world.scope().highest > token);
+    assert!(world.machine.retired_scopes().is_empty());
+}
+
+#[test]
+fn a_region_is_replaced_only_after_its_scopes_have_left() {
+    let mut world = World::current(Mode::Approve);
+    let (old, new) = (RegionName::from("us-east-1"), RegionName::from("ap-south-1"));
+    let replace = |config: &mut ClusterConfig| {
+        let region = config.regions.remove(&old).unwrap();
+        let (raft, api) = ("10.0.4.1:7401".to_owned(), "10.0.4.1:7400".to_owned());
+        assert_ne!(region.node, 4);
+        config
+            .regions
+            .insert(new.clone(), RegionConfig { aliases: Vec::new(), node: 4, raft, api });
+        let policy = config.scopes.get_mut(&warm()).unwrap();
+        policy.members.retain(|member| *member != old);
+        policy.members.push(new.clone());
+        policy.primary = "us-west-2".into();
+    };
+    let early = edits(&world, replace);
+    let refusal = ask(&mut world, "root", early).unwrap_err().to_string();
+    assert!(refusal.contains("region failover us-east-1"), "{refusal}");
+
+    let moved = world.switchover("us-west-2");
+    world.approve("ben", moved).unwrap();
+    world.advance(Millis::secs(60));
+    world.lost.insert(old.clone(), world.now);
+    apply(&mut world, replace);
+    world.advance(Millis::secs(20));
+    assert!(
+        world.machine.regions().contains_key(&new) && !world.machine.regions().contains_key(&old)
+    );
+    assert!(assignment(&world, "ap-south-1").scopes.contains(&warm()));
+    assert_eq!(world.holder(), Some("us-west-2".into()));
+}
+
+#[test]
+fn a_new_cluster_adopts_the_workers_data_under_a_higher_token() {
+    let mut world = World::current(Mode::Approve);
+    let nothing = world.ask_for("root", Change::Adopt).unwrap_err().to_string();
+    assert!(nothing.contains("no worker reports data from another cluster"), "{nothing}");
+    let moved = world.switchover("us-west-2");
+    world.approve("ben", moved).unwrap();
+    world.advance(Millis::secs(60));
+    let (token, written) =
+        (world.scope().highest, world.workers[&RegionName::from("us-west-2")].end.seq);
+
+    world.lose_the_cluster();
+    let found = Found { id: ClusterId(2), config: world::config(Mode::Approve) };
+    world.propose(Actor::Node(1), Command::Found(found)).answer.unwrap();
+    world.upgrade();
+    world.advance(Millis::secs(30));
+    assert_eq!(world.holder(), None);
+    assert_eq!(world.machine.foreign_token(world.scope()), Some(token));
+
+    world.ask_for("root", Change::Adopt).unwrap();
+    world.advance(Millis::secs(30));
+    assert_eq!(world.holder(), None, "one approval is not enough");
+    world.agree("ben", 1).unwrap();
+    assert_eq!(world.holder(), None, "a lease of the earlier cluster may still be live");
+    world.advance(Millis::secs(90));
+    assert!(world.holder().is_some() && world.scope().highest > token);
+    assert!(world.workers.values().all(|worker| worker.end.seq > written));
+}

@@ -1,0 +1,42 @@
+//! Error responses in RFC 9457 format.
+
+use crate::access::Denied;
+use axum::Json;
+use axum::http::{HeaderValue, StatusCode, header};
+use axum::response::{IntoResponse, Response};
+use cryptorun_core::wire::Problem;
+
+/// An error response. It is boxed because it is rare and large.
+pub(super) struct Refusal(pub(super) Box<Response>);
+
+impl IntoResponse for Refusal {
+    fn into_response(self) -> Response {
+        *self.0
+    }
+}
+
+impl From<Denied> for Refusal {
+    fn from(denied: Denied) -> Self {
+        let (status, kind) = match denied {
+            Denied::Role { .. } | Denied::Machine(_) => (403, "not_allowed"),
+            Denied::Stays { .. } => (403, "residency"),
+            Denied::Unheard(_) | Denied::Undirected { .. } => (503, "not_ready"),
+        };
+        problem(status, kind, &denied.to_string())
+    }
+}
+
+pub(super) fn problem(status: u16, kind: &str, detail: &str) -> Refusal {
+    let body = Problem {
+        kind: format!("https://cryptorun.dev/problems/{kind}"),
+        title: kind.replace('_', " "),
+        status,
+        detail: detail.to_owned(),
+        ..Problem::default()
+    };
+    let code = StatusCode::from_u16(status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
+    let mut response = (code, Json(body)).into_response();
+    let kind = HeaderValue::from_static("application/problem+json");
+    response.headers_mut().insert(header::CONTENT_TYPE, kind);
+    Refusal(Box::new(response))
+}

@@ -1,0 +1,146 @@
+//! The routes for load balancers and Prometheus.
+
+use super::{Api, ScopeQuery, problem};
+use axum::extract::{Query, State};
+use axum::http::{StatusCode, header};
+use axum::response::{IntoResponse, Response};
+use axum::routing::get;
+use axum::{Json, Router};
+use cryptorun_core::checks::CheckStatus;
+use cryptorun_core::region::RegionName;
+use cryptorun_core::scope::{Role, ScopeId, Tier};
+use cryptorun_core::time::Millis;
+use cryptorun_core::wire::PartitionState;
+use cryptorun_platform::metrics::CONTENT_TYPE;
+use cryptorun_platform::settings::parse_seconds;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+
+pub(super) fn routes() -> Router<Api> {
+    Router::new()
+        .route("/live", get(|| async { "live\n" }))
+        .route("/ready", get(ready))
+        .route("/holder", get(holder))
+        .route("/lag", get(lag))
+        .route("/partition", get(partition))
+        .route("/health", get(health_page))
+        .route("/metrics", get(metrics))
+}
+
+async fn ready(State(api): State<Api>) -> Response {
+    let why = api.session.trouble();
+    match api.session.answered_ago() {
+        // What it keeps can be read, whatever became of the session since.
+        Some(_) => match why {
+            None => "ready\n".into_response(),
+            Some(why) => format!("ready\nno session with the cluster: {why}\n").into_response(),
+        },
+        None => {
+            let why = why.map(|why| format!(": {why}")).unwrap_or_default();
+            let text = format!("no session with the cluster yet{why}\n");
+            (StatusCode::SERVICE_UNAVAILABLE, text).into_response()
+        }
+    }
+}
+
+async fn holder(State(api): State<Api>, Query(q): Query<ScopeQuery>) -> Response {
+    match api.kept(q.scope.as_deref(), q.group.as_deref()) {
+        Ok(handle) if api.facts(handle).authority == "primary" => "holder\n".into_response(),
+        Ok(_) => (StatusCode::SERVICE_UNAVAILABLE, "not the holder\n").into_response(),
+        Err(refusal) => refusal.into_response(),
+    }
+}
+
+#[derive(Deserialize)]
+struct LagQuery {
+    tier: Option<String>,
+    scope: Option<String>,
+    group: Option<String>,
+    max: Option<String>,
+}
+
+async fn lag(State(api): State<Api>, Query(q): Query<LagQuery>) -> Response {
+    let tier = q.tier.as_deref().unwrap_or(Tier::Warm.as_str());
+    if !api.handles.keys().any(|scope| scope.tier.as_str() == tier) {
+        let text = format!("this worker serves no scope of tier {tier}");
+        return problem(404, "no_such_scope", &text).into_response();
+    }
+    let scope = q.scope.or_else(|| {
+        let group = q.group.as_deref().unwrap_or("global");
+        (tier != Tier::Warm.as_str()).then(|| format!("{tier}/{group}"))
+    });
+    let handle = match api.kept(scope.as_deref(), q.group.as_deref()) {
+        Ok(handle) => handle,
+        Err(refusal) => return refusal.into_response(),
+    };
+    let max = match q.max.as_deref().map(parse_seconds).transpose() {
+        Ok(max) => max.map(Millis::from),
+        Err(why) => {
+            let text = format!("max {why}, for example 90s");
+            return problem(400, "malformed_span", &text).into_response();
+        }
+    };
+    let staleness = api.facts(handle).staleness;
+    let status = match max.is_some_and(|max| staleness > max) {
+        true => StatusCode::SERVICE_UNAVAILABLE,
+        false => StatusCode::OK,
+    };
+    (status, format!("{}.{:03}\n", staleness.0 / 1000, staleness.0 % 1000)).into_response()
+}
+
+async fn partition(State(api): State<Api>) -> Json<PartitionState> {
+    Json(api.partition())
+}
+
+#[derive(Serialize)]
+struct Health {
+    region: RegionName,
+    partition: PartitionState,
+    scopes: BTreeMap<ScopeId, ScopeHealth>,
+    /// Links above their `lag_threshold_ms`, such as `warm from us-east-1`.
+    lagging: Vec<String>,
+}
+
+#[derive(Serialize)]
+struct ScopeHealth {
+    role: Role,
+    authority: &'static str,
+    token: cryptorun_core::token::Token,
+    position: u64,
+    staleness: Millis,
+    /// Why the scope is read-only, or its chain is not to be trusted.
+    degraded: Option<String>,
+    failing: Vec<CheckStatus>,
+}
+
+async fn health_page(State(api): State<Api>) -> Json<Health> {
+    let scopes = api.handles.iter().map(|(scope, handle)| {
+        let (facts, view) = (api.facts_here(handle), handle.sink.view());
+        let failing = handle.results.latest().into_iter().filter(|(_, result)| result.is_failure());
+        let health = ScopeHealth {
+            role: handle.status.borrow().role,
+            authority: facts.authority,
+            token: facts.token,
+            position: view.end.seq,
+            staleness: facts.staleness,
+            degraded: handle.read_only(api.platform.clock.boot()).or(view.degraded),
+            failing: failing.map(|(check, result)| CheckStatus::new(check, &result)).collect(),
+        };
+        (scope.clone(), health)
+    });
+    Json(Health {
+        region: api.region.clone(),
+        partition: api.partition(),
+        scopes: scopes.collect(),
+        lagging: api
+            .links()
+            .into_iter()
+            .filter(|it| it.1)
+            .map(|((tier, from), _)| format!("{tier} from {from}"))
+            .collect(),
+    })
+}
+
+async fn metrics(State(api): State<Api>) -> Response {
+    ([(header::CONTENT_TYPE, CONTENT_TYPE)], api.metrics.render()).into_response()
+}
