@@ -1,11 +1,15 @@
-//! The built program, run as a person or a supervisor runs it: arguments, files, exit codes.
+//! Tests of the built program's arguments, files and exit codes, in one binary.
 //!
-//! One binary for all of them. Whole clusters are run by `cryptorun demo` and `chaos/scenarios`.
+//! Whole clusters are tested by `cryptorun demo` and `chaos/scenarios`.
 
 mod bad_input;
+mod deploy;
 mod given_files;
+mod manual;
 mod pki;
 mod program;
 mod proxy;
+mod setup_mistakes;
 mod shipped_files;
+mod site;
 mod written_forms;

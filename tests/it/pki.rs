@@ -58,7 +58,7 @@ fn no_command_takes_another_files_place() {
         let before = held(&folder.path().join(changes));
         let again = run(words);
         assert_eq!(again.code, 3, "{words:?}: {}", again.err);
-        assert!(again.err.contains("is there already"), "{}", again.err);
+        assert!(again.err.contains("already exists"), "{}", again.err);
         assert_eq!(held(&folder.path().join(changes)), before, "{words:?}");
     }
     // One file is enough, and then none of the others is made.

@@ -26,7 +26,11 @@ pub fn cryptorun(words: &[&str]) -> Command {
     for (name, _) in std::env::vars().filter(|(name, _)| name.starts_with("CRYPTORUN_")) {
         command.env_remove(name);
     }
-    command.args(words).env("NO_COLOR", "1").stdin(Stdio::null());
+    command
+        .args(words)
+        .env("NO_COLOR", "1")
+        .env("XDG_CONFIG_HOME", "/nonexistent")
+        .stdin(Stdio::null());
     command
 }
 

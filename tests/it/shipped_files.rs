@@ -4,12 +4,17 @@ use crate::program::{file, run};
 use cryptorun_platform::metrics::DECLARED;
 
 #[test]
-fn every_shipped_file_checks() {
-    for name in ["node.yaml", "worker.yaml", "cluster.yaml", "data_sources.yaml"] {
-        let path = format!("{}/config/{name}", env!("CARGO_MANIFEST_DIR"));
-        let ran = run(&["config", "check", &path]);
-        assert_eq!(ran.code, 0, "{name}: {}{}", ran.out, ran.err);
-    }
+fn the_shipped_files_are_valid_and_fit_together() {
+    let paths = ["node", "worker", "cluster", "data_sources"]
+        .map(|name| format!("{}/config/{name}.yaml", env!("CARGO_MANIFEST_DIR")));
+    let ran = run(&[&["config", "check"], &paths.each_ref().map(String::as_str)[..]].concat());
+    assert_eq!(ran.code, 0, "{}{}", ran.out, ran.err);
+    // The example certificates do not exist here.
+    assert!(
+        ran.out.lines().all(|line| !line.contains("note:") || line.contains("tls.")),
+        "{}",
+        ran.out
+    );
 }
 
 #[test]

@@ -1,6 +1,7 @@
 //! The shipped files as people, editors and template engines save them again: each form is read alike, or
 //! refused by a message that names the cause.
 
+use crate::site::{EAST, Site};
 use cryptorun_control::settings::{cluster_of, node_of, sources_of};
 use cryptorun_platform::settings::{Problems, Reader};
 use cryptorun_worker::settings::worker_of;
@@ -83,56 +84,70 @@ const WORDS: [&str; 8] = [
     "conflict_resolution",
 ];
 
+fn other_forms(text: &str) -> Vec<(&'static str, Vec<u8>)> {
+    let yaml = |value: Value| serde_yaml_ng::to_string(&value).unwrap().into_bytes();
+    let respelled = |spell: fn(&str, &str) -> String| {
+        yaml(values(text, &|_, value| measure(value).map(|(number, unit)| spell(number, unit))))
+    };
+    vec![
+        ("with a byte-order mark", [b"\xEF\xBB\xBF", text.as_bytes()].concat()),
+        ("in UTF-16 as Windows saves it", [b"\xFF\xFE", &*wide(text, u16::to_le_bytes)].concat()),
+        ("in UTF-16, big end first", [b"\xFE\xFF", &*wide(text, u16::to_be_bytes)].concat()),
+        ("with CRLF", lines(text, "\r\n", str::to_owned)),
+        ("with CR", lines(text, "\r", str::to_owned)),
+        ("without an end of its last line", text.trim_end().as_bytes().to_vec()),
+        ("with blanks after each line", lines(text, "\n", |line| format!("{line} \t"))),
+        ("with empty lines between", lines(text, "\n\n", str::to_owned)),
+        ("as a document of several", format!("---\n{text}\n...\n---\n").into_bytes()),
+        ("written by a program", yaml(values(text, &|_, _| None))),
+        ("with every value quoted", yaml(values(text, &|_, value| Some(value.to_owned())))),
+        ("with blanks in its quotes", yaml(values(text, &|_, value| Some(format!(" {value} "))))),
+        ("as JSON", serde_json::to_vec_pretty(&values(text, &|_, _| None)).unwrap()),
+        ("with a blank before units", respelled(|number, unit| format!("{number} {unit}"))),
+        (
+            "with units in small letters",
+            respelled(|number, unit| format!("{number}{}", unit.to_lowercase())),
+        ),
+        ("with fractions", respelled(|number, unit| format!("{number}.0{unit}"))),
+        (
+            "with words in capitals",
+            yaml(values(text, &|key, value| WORDS.contains(&key).then(|| value.to_uppercase()))),
+        ),
+        (
+            "with yes and no",
+            yaml(values(text, &|_, value| match value {
+                "true" => Some("Yes".to_owned()),
+                "false" => Some("No".to_owned()),
+                _ => None,
+            })),
+        ),
+    ]
+}
+
+#[test]
+fn a_deployment_file_saved_in_other_forms_renders_the_same_cluster() {
+    let site = Site::new();
+    site.append(
+        "deploy.yaml",
+        "certificates: { lifetime: 90d }\nlimits: { detection: 45s }\nquotes: true\n",
+    );
+    let rendered = || {
+        site.ok("deploy render");
+        let cluster = read("cluster.yaml", site.read("deploy/cluster.yaml").as_bytes(), FILES[2].2);
+        (cluster.unwrap(), site.read(&format!("{EAST}/node.yaml")))
+    };
+    let good = rendered();
+    for (form, bytes) in other_forms(&site.read("deploy.yaml")) {
+        std::fs::write(site.path("deploy.yaml"), bytes).unwrap();
+        assert_eq!(rendered(), good, "{form}");
+    }
+}
+
 #[test]
 fn shipped_files_saved_in_other_forms_are_read_alike() {
     for (name, text, of) in FILES {
-        let yaml = |value: Value| serde_yaml_ng::to_string(&value).unwrap().into_bytes();
-        let respelled = |spell: fn(&str, &str) -> String| {
-            yaml(values(text, &|_, value| measure(value).map(|(number, unit)| spell(number, unit))))
-        };
-        let forms: Vec<(&str, Vec<u8>)> = vec![
-            ("with a byte-order mark", [b"\xEF\xBB\xBF", text.as_bytes()].concat()),
-            (
-                "in UTF-16 as Windows saves it",
-                [b"\xFF\xFE", &*wide(text, u16::to_le_bytes)].concat(),
-            ),
-            ("in UTF-16, big end first", [b"\xFE\xFF", &*wide(text, u16::to_be_bytes)].concat()),
-            ("with CRLF", lines(text, "\r\n", str::to_owned)),
-            ("with CR", lines(text, "\r", str::to_owned)),
-            ("without an end of its last line", text.trim_end().as_bytes().to_vec()),
-            ("with blanks after each line", lines(text, "\n", |line| format!("{line} \t"))),
-            ("with empty lines between", lines(text, "\n\n", str::to_owned)),
-            ("as a document of several", format!("---\n{text}\n...\n---\n").into_bytes()),
-            ("written by a program", yaml(values(text, &|_, _| None))),
-            ("with every value quoted", yaml(values(text, &|_, value| Some(value.to_owned())))),
-            (
-                "with blanks in its quotes",
-                yaml(values(text, &|_, value| Some(format!(" {value} ")))),
-            ),
-            ("as JSON", serde_json::to_vec_pretty(&values(text, &|_, _| None)).unwrap()),
-            ("with a blank before units", respelled(|number, unit| format!("{number} {unit}"))),
-            (
-                "with units in small letters",
-                respelled(|number, unit| format!("{number}{}", unit.to_lowercase())),
-            ),
-            ("with fractions", respelled(|number, unit| format!("{number}.0{unit}"))),
-            (
-                "with words in capitals",
-                yaml(values(text, &|key, value| {
-                    WORDS.contains(&key).then(|| value.to_uppercase())
-                })),
-            ),
-            (
-                "with yes and no",
-                yaml(values(text, &|_, value| match value {
-                    "true" => Some("Yes".to_owned()),
-                    "false" => Some("No".to_owned()),
-                    _ => None,
-                })),
-            ),
-        ];
         let good = read(name, text.as_bytes(), of).unwrap();
-        for (form, bytes) in forms {
+        for (form, bytes) in other_forms(text) {
             assert_eq!(read(name, &bytes, of).as_ref(), Ok(&good), "{name} {form}");
         }
     }

@@ -1,0 +1,147 @@
+//! `deploy`, `pki renew` and contexts.
+
+use crate::site::{EAST, Site};
+use cryptorun_platform::pki::IssuedCertificate;
+use std::os::unix::fs::PermissionsExt;
+
+fn certificate(site: &Site, path: &str) -> IssuedCertificate {
+    IssuedCertificate::read(&site.path(path)).unwrap()
+}
+
+#[test]
+fn rendered_bundles_fit_together_and_only_the_operator_has_the_ca_key() {
+    let site = Site::rendered();
+    assert!(site.read("deploy.yaml").lines().count() <= 25);
+    let said = site.ok(&format!(
+        "config check deploy.yaml deploy/cluster.yaml {EAST}/node.yaml {EAST}/worker.yaml"
+    ));
+    assert!(!said.contains("note"), "{said}");
+    assert_eq!(
+        certificate(&site, &format!("{EAST}/node/cert.pem")).hosts,
+        [format!("{}1", site.network)]
+    );
+    let (files, ca_key) = (site.files(), site.read("deploy/ca/ca.key").into_bytes());
+    assert_eq!(files.values().filter(|content| **content == ca_key).count(), 1);
+    for path in files.keys().filter(|path| path.ends_with("key.pem") || path.ends_with("ca.key")) {
+        assert_eq!(path.metadata().unwrap().permissions().mode() & 0o077, 0, "{path:?}");
+    }
+}
+
+#[test]
+fn rendering_again_changes_only_what_the_file_changed() {
+    let site = Site::rendered();
+    let before = site.files();
+    assert!(site.ok("deploy render").contains("up to date"));
+    assert_eq!(site.files(), before);
+    site.exits(3, "deploy init");
+
+    site.edit("deploy.yaml", "ETH/USD", "ETH/USD, SOL/USD");
+    assert!(site.ok("deploy render").contains("config apply"));
+    let changed: Vec<_> =
+        site.files().into_iter().filter(|(path, now)| before.get(path) != Some(now)).collect();
+    assert_eq!(
+        changed.iter().map(|it| &it.0).collect::<Vec<_>>(),
+        [&site.path("deploy/cluster.yaml")]
+    );
+}
+
+#[test]
+fn the_ca_is_never_replaced() {
+    let site = Site::rendered();
+    site.edit("deploy.yaml", "cluster: prod", "cluster: other");
+    let before = site.files();
+    site.exits(3, "deploy render");
+    assert_eq!(site.files(), before);
+
+    site.edit("deploy.yaml", "cluster: other", "cluster: prod");
+    std::fs::remove_dir_all(site.path("deploy/ca")).unwrap();
+    assert!(site.exits(3, "deploy render").contains("restore it from your backup"));
+    assert!(!site.path("deploy/ca").exists());
+}
+
+#[test]
+fn a_replaced_region_gets_a_new_node_id_and_the_old_one_is_revoked_on_request() {
+    let site = Site::rendered();
+    std::fs::create_dir(site.path("old")).unwrap();
+    for name in ["cert.pem", "key.pem"] {
+        site.copy(&format!("{EAST}/worker/{name}"), &format!("old/{name}"));
+    }
+    site.edit("deploy.yaml", "us-east-1:", "ap-south-1:");
+    let before = site.files();
+    assert!(site.exits(3, "deploy render").contains("--prune"));
+    assert_eq!(site.files(), before);
+
+    site.ok("deploy render --prune");
+    assert!(!site.path(EAST).exists());
+    assert!(site.read("deploy/hosts/ap-south-1/node.yaml").contains("\nnode: 4\n"));
+    for name in ["ca.pem", "crl.pem"] {
+        site.copy(&format!("deploy/hosts/us-west-2/{name}"), &format!("old/{name}"));
+    }
+    let said = site.exits(1, "pki check old");
+    assert!(said.contains("revoked"), "{said}");
+}
+
+#[test]
+fn renewal_extends_every_certificate_and_the_ca_and_keeps_the_keys() {
+    let site = Site::new();
+    site.append("deploy.yaml", "certificates: { lifetime: 2h, ca_lifetime: 3h }\n");
+    site.exits(3, "pki renew");
+    site.ok("deploy render");
+    let paths =
+        ["deploy/ca/ca.pem", &format!("{EAST}/worker/cert.pem"), "deploy/users/ben/cert.pem"];
+    let before = paths.map(|path| certificate(&site, path));
+    assert_eq!((before[0].until_unix_s - before[1].until_unix_s + 1800) / 3600, 1);
+
+    site.edit("deploy.yaml", "2h, ca_lifetime: 3h", "90d, ca_lifetime: 900d");
+    site.ok("pki renew");
+    for (path, old) in paths.iter().zip(before) {
+        let new = certificate(&site, path);
+        assert_eq!(new.public_key, old.public_key, "{path}");
+        assert!(new.until_unix_s > old.until_unix_s + 80 * 86_400, "{path}");
+    }
+    site.ok("pki check deploy/users/ben");
+}
+
+#[test]
+fn with_an_external_ca_the_bundles_wait_for_signed_requests() {
+    let site = Site::new();
+    site.ok("pki init company --cluster prod --trust-domain example.org");
+    site.append("deploy.yaml", "certificates: { ca: company/ca.pem, trust_domain: example.org }\n");
+    assert_eq!(site.exits(6, "deploy render").matches("request.pem").count(), 9);
+    assert!(!site.path("deploy/ca/ca.key").exists());
+
+    let sign = |id: &str, folder: &str| {
+        let id = format!("spiffe://example.org/cryptorun/prod/{id}");
+        site.ok(&format!(
+            "pki sign company {id} deploy/{folder}/request.pem deploy/{folder}/cert.pem"
+        ));
+    };
+    for (node, region) in (1..).zip(["us-east-1", "us-west-2", "eu-west-1"]) {
+        sign(&format!("node/{region}/{node}"), &format!("hosts/{region}/node"));
+        sign(&format!("worker/{region}/w-{region}"), &format!("hosts/{region}/worker"));
+    }
+    sign("person/any/ana", "users/ana");
+    sign("service/any/prometheus", "prometheus");
+    assert_eq!(site.exits(6, "deploy render").matches("request.pem").count(), 1);
+    sign("person/any/ben", "users/ben");
+    site.ok("deploy render");
+    site.ok(&format!("config check {EAST}/node.yaml {EAST}/worker.yaml"));
+}
+
+#[test]
+fn a_context_supplies_the_endpoints_and_certificate() {
+    let site = Site::new();
+    site.ok("deploy render --as ana");
+    site.ok("context add deploy/users/ben");
+    let current =
+        || site.ok("context list").lines().find(|line| line.starts_with('*')).map(str::to_owned);
+    assert!(current().unwrap().contains("ana@prod"));
+    assert!(site.exits(4, "status").contains(&format!("{}3:7400", site.network)));
+    assert!(site.exits(2, "status --context bem").contains("known: ana@prod, ben@prod"));
+
+    site.ok("context use ben@prod");
+    assert!(current().unwrap().contains("ben@prod"));
+    site.ok("context remove ben@prod");
+    assert_eq!(current(), None);
+    assert!(site.path("deploy/users/ben/context.yaml").exists());
+}

@@ -1,0 +1,97 @@
+//! An operator's folder with a deployment file.
+
+use crate::program::{Ran, cryptorun};
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU8, Ordering};
+
+pub const EAST: &str = "deploy/hosts/us-east-1";
+
+pub struct Site {
+    folder: tempfile::TempDir,
+    /// The hosts are this prefix followed by 1, 2 and 3. Each site has its own loopback addresses.
+    pub network: String,
+}
+
+impl Site {
+    /// Runs `deploy init` and fills in the hosts.
+    pub fn new() -> Self {
+        static NEXT: AtomicU8 = AtomicU8::new(1);
+        let network = format!(
+            "127.{}.{}.",
+            100 + std::process::id() % 100,
+            NEXT.fetch_add(1, Ordering::Relaxed)
+        );
+        let site = Self { folder: tempfile::tempdir().unwrap(), network };
+        site.ok("deploy init");
+        for host in 1..=3 {
+            site.edit(
+                "deploy.yaml",
+                &format!("host{host}.example.com"),
+                &format!("{}{host}", site.network),
+            );
+        }
+        // `doctor` must never reach a real venue.
+        let venue = "{ ws: 'ws://127.0.0.1:9/v2', rest: 'http://127.0.0.1:9' }";
+        site.append("deploy.yaml", &format!("worker: {{ venues: {{ kraken: {venue} }} }}\n"));
+        site
+    }
+
+    pub fn rendered() -> Self {
+        let site = Self::new();
+        site.ok("deploy render");
+        site
+    }
+
+    pub fn path(&self, name: &str) -> PathBuf {
+        self.folder.path().join(name)
+    }
+
+    pub fn read(&self, name: &str) -> String {
+        std::fs::read_to_string(self.path(name)).unwrap_or_else(|error| panic!("{name}: {error}"))
+    }
+
+    pub fn edit(&self, name: &str, old: &str, new: &str) {
+        let text = self.read(name);
+        assert!(text.contains(old), "{name} has no {old:?}:\n{text}");
+        std::fs::write(self.path(name), text.replacen(old, new, 1)).unwrap();
+    }
+
+    pub fn append(&self, name: &str, lines: &str) {
+        std::fs::write(self.path(name), self.read(name) + lines).unwrap();
+    }
+
+    pub fn copy(&self, from: &str, to: &str) {
+        std::fs::copy(self.path(from), self.path(to)).unwrap();
+    }
+
+    pub fn run(&self, line: &str) -> Ran {
+        let mut command = cryptorun(&line.split(' ').collect::<Vec<_>>());
+        command.current_dir(self.folder.path()).env("XDG_CONFIG_HOME", self.path("config"));
+        command.output().unwrap().into()
+    }
+
+    pub fn ok(&self, line: &str) -> String {
+        self.exits(0, line)
+    }
+
+    /// Returns stdout followed by stderr.
+    pub fn exits(&self, code: i32, line: &str) -> String {
+        let ran = self.run(line);
+        assert_eq!(ran.code, code, "{line}: {}{}", ran.out, ran.err);
+        ran.out + &ran.err
+    }
+
+    /// Returns every rendered file with its content.
+    pub fn files(&self) -> BTreeMap<PathBuf, Vec<u8>> {
+        fn walk(path: &Path, files: &mut BTreeMap<PathBuf, Vec<u8>>) {
+            match path.read_dir() {
+                Ok(entries) => entries.for_each(|entry| walk(&entry.unwrap().path(), files)),
+                Err(_) => drop(files.insert(path.to_owned(), std::fs::read(path).unwrap())),
+            }
+        }
+        let mut files = BTreeMap::new();
+        walk(&self.path("deploy"), &mut files);
+        files
+    }
+}
