@@ -11,7 +11,6 @@ ADDRESSES = {
     "europe.internal": "10.0.3.5",
     "asia.internal": "10.0.4.5",
 }
-ONE_WAY_DELAY = "35ms"
 SHIMS = Path(__file__).resolve().parent / "bin"
 BOOT = """
 set -e
@@ -61,8 +60,6 @@ class Machines:
         (home / "pid").write_text(str(process.pid))
         shell(f"ip link add {link} type veth peer name eth0 netns {process.pid}; ip link set {link} master lan up")
         self.check(name, f"ip address add {ADDRESSES[name]}/16 dev eth0; ip link set eth0 up; ip link set lo up")
-        if name != "desk" and self.run(name, f"tc qdisc add dev eth0 root netem delay {ONE_WAY_DELAY}")[0] != 0:
-            print(f"note  {name} has no network delay: this kernel lacks netem")
 
     @staticmethod
     def _link(name: str) -> str:

@@ -16,10 +16,11 @@ from collections.abc import Callable
 from pathlib import Path
 
 import market
-from machines import Failure, Machines, shell
+from machines import ADDRESSES, Failure, Machines, shell
 from manual import Operator, commands, section
 
 EAST, WEST, EUROPE, ASIA = "east.internal", "west.internal", "europe.internal", "asia.internal"
+EUROPE_MOVED = "10.0.3.6"
 HOSTS = {"us-east-1": EAST, "us-west-2": WEST, "eu-west-1": EUROPE}
 SYMBOLS, CERTIFICATES = "runbooks/symbols-and-scopes.md", "runbooks/renew-certificates.md"
 LOST, REPLACE = "runbooks/lost-region.md", "runbooks/replace-region.md"
@@ -161,6 +162,16 @@ class Scenario:
         self.operator.follow(REPLACE, "Procedure")
         self.operator.follow(REPLACE, "Verification")
 
+    def change_an_address(self) -> None:
+        old = f"{ADDRESSES[EUROPE]}/16 dev eth0"
+        self.machines.check(EUROPE, "echo 1 > /proc/sys/net/ipv4/conf/eth0/promote_secondaries")
+        self.machines.check(EUROPE, f"ip address add {EUROPE_MOVED}/16 dev eth0")
+        self.operator.edit(EUROPE, EUROPE_MOVED)
+        self.operator.follow(REPLACE, "Change an address")
+        self.machines.check(EUROPE, f"ip address delete {old}")
+        time.sleep(15)  # Connections from the old address must time out first.
+        self.operator.follow(REPLACE, "Verification")
+
     def run(self) -> None:
         self.install()
         started = time.time()
@@ -168,7 +179,8 @@ class Scenario:
         added = self.symbols_and_scopes()
         self.renew()
         self.lose_and_replace_a_region()
-        hosts, ended = [WEST, EUROPE, ASIA], time.time() + 60
+        self.change_an_address()
+        hosts, ended = [WEST, EUROPE_MOVED, ASIA], time.time() + 60
         time.sleep(65)
         self.counts_match(hosts, "warm/global", "BTC/USD", market.whole_minutes(started, ended))
         self.counts_match(hosts, "warm/global", "C002/USD", market.whole_minutes(added, ended))

@@ -116,7 +116,7 @@ tests:
         exp_alerts:
           - exp_labels: { severity: ticket, from: us-east-1, to: us-west-2 }
             exp_annotations:
-              summary: us-east-1 to us-west-2 takes 300ms and back
+              summary: us-east-1 to us-west-2 takes 300ms per round trip
               do: check the network; leases may expire above the profile's round-trip limit
               runbook: docs/runbooks/link-cut.md
       - { eval_time: 8m, alertname: CryptorunRoundTripCritical, exp_alerts: [] }
@@ -125,7 +125,7 @@ tests:
         exp_alerts:
           - exp_labels: { severity: page, from: us-east-1, to: us-west-2 }
             exp_annotations:
-              summary: us-east-1 to us-west-2 takes 700ms and back
+              summary: us-east-1 to us-west-2 takes 700ms per round trip
               do: check the network; leases may expire above the profile's round-trip limit
               runbook: docs/runbooks/link-cut.md
 
