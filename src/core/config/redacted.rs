@@ -303,6 +303,6 @@ mod tests {
         assert_eq!(secrets.restore(back), Ok(edits.into_iter().map(Edit::inverse).collect()));
         let unknown =
             new.shown().edits_to(&with("https://other.example/***", Millis::ZERO)).unwrap();
-        assert!(secrets.restore(unknown).unwrap_err().contains("write the whole one"));
+        assert!(secrets.restore(unknown).unwrap_err().contains("write the full URL"));
     }
 }
