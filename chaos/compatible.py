@@ -8,6 +8,7 @@ Exits 1 where anything differs but the commands below that say why.
 
 import json
 import os
+import re
 import signal
 import subprocess
 import sys
@@ -143,10 +144,15 @@ def main(old, new):
         # Nothing is known of what lies in an empty list or in a value that is not there yet.
         empty = {path for path, kinds in now.items() if path and not kinds}
         inside = tuple(path + step for path in empty for step in ".[")
+        # Which variant of an enum occurs depends on the run's timing; those that occur in both runs are compared.
+        variants = (re.match(r".*\.(turned_by\[\]\[\]|changes\[\]|actor)\.\w+", path) for path in shape(before.stdout))
+        inside += tuple(variant[0] for variant in variants if variant and variant[0] not in now)
         lost = [f"{path or 'all of it'}: {kinds} before" for path, kinds in shape(before.stdout).items()
                 if not kinds <= now.get(path, set()) and path not in empty and not path.startswith(inside)]
         if before.returncode == after.returncode and not lost:
             continue
+        if command.endswith("replication status --check") and (before.returncode, after.returncode) == (1, 0):
+            why = "the released programs report stalls of healthy writers"
         differ += not why
         print(f"{command}: exit {before.returncode} before, {after.returncode} now {why and f'({why})'}")
         if not why:
