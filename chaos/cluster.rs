@@ -8,7 +8,7 @@ use crate::net::spawn;
 use crate::network::{PERSON, WORKER};
 use crate::stories::{self, Story};
 use crate::world::{Theme, World};
-use crate::{boundaries, line, node, pager, people, worker};
+use crate::{application, boundaries, line, node, pager, people, worker};
 use cryptorun_control::api::ReadQuery;
 use cryptorun_core::config::{ClusterConfig, Limits, RegionConfig};
 use cryptorun_core::machine::Machine;
@@ -103,10 +103,11 @@ fn config(world: &World) -> ClusterConfig {
     let quiet = matches!(world.theme, Theme::OneLink | Theme::ControlOnly);
     let people_needed = if world.below(4) == 0 && !directed { 1 } else { 2 };
     let mut scopes = BTreeMap::from([(warm(), policy(&REGIONS, mode, people_needed))]);
-    for id in world.scopes.iter().filter(|id| **id != warm()) {
+    let application = (!world.theme.is_directed()).then(application::scope);
+    for id in world.scopes.iter().filter(|id| **id != warm()).chain(&application) {
         let (primary, mode, people) = match id.tier {
             Tier::Hot => (id.group.as_str(), Mode::Auto, 1),
-            Tier::Warm | Tier::Cold => (*world.pick(&REGIONS), mode, people_needed),
+            Tier::Warm | Tier::Cold | Tier::App => (*world.pick(&REGIONS), mode, people_needed),
         };
         let (partition_writes, on_silence) = (PartitionWrites::Stop, None);
         let shared = policy(&REGIONS, mode, people);
@@ -157,6 +158,10 @@ fn config(world: &World) -> ClusterConfig {
         notify: pager::notify(world),
         traffic: BTreeMap::new(),
         market: Default::default(),
+        services: application
+            .into_iter()
+            .map(|id| (id, [application::SERVICE.to_owned()].into()))
+            .collect(),
     }
 }
 
@@ -435,7 +440,12 @@ impl Cluster {
                 && ends().max().zip(ends().min()).is_some_and(|(a, b)| a - b <= 2)
                 && views.iter().all(|view| view.degraded.is_none())
         };
-        agreed && self.world.scopes.iter().all(is_level) && state.workers.len() == NODES.len()
+        let is_held = self.world.theme.is_directed()
+            || first.with_machine(|it| is_settled(it, &application::scope()));
+        agreed
+            && is_held
+            && self.world.scopes.iter().all(is_level)
+            && state.workers.len() == NODES.len()
     }
 
     fn standing(&self) -> String {
@@ -499,6 +509,9 @@ pub(crate) async fn story(world: Arc<World>) {
         Theme::Story(story) => stories::run(&world, &mut cluster, story).await,
         _ => {
             clients = people::start(&world);
+            for place in NODES {
+                spawn(&world, application::supervise(world.clone(), place));
+            }
             let end = world.now() + Duration::from_secs(world.options.seconds);
             while world.now() < end && !world.is_bad() {
                 nemesis.next(&mut cluster).await;

@@ -20,6 +20,7 @@ mod linearizable;
 mod no_false_failover;
 mod one_holder;
 mod one_leader;
+mod one_program;
 mod pauses_respected;
 mod people_agree;
 mod promotions_end;
@@ -118,6 +119,20 @@ pub enum Event<'a> {
         /// The worker's end.
         worker: u64,
     },
+    /// An application's program runs, and is killed at `until` unless its lease is renewed.
+    ProgramRuns {
+        /// The application's end.
+        worker: u64,
+        /// Its token.
+        token: Token,
+        /// In true time.
+        until: Duration,
+    },
+    /// An application's program has exited.
+    ProgramStopped {
+        /// The application's end.
+        worker: u64,
+    },
     /// A worker's process is gone, and what it held with it.
     Died {
         /// The worker's end.
@@ -198,12 +213,17 @@ pub fn all(theme: Theme, scopes: &[ScopeId]) -> Vec<Box<dyn Invariant>> {
         all.push(Box::<deadlines_honest::DeadlinesHonest>::default());
         all.push(Box::<steps_in_time::StepsInTime>::default());
     }
-    for scope in scopes {
+    let application = (!theme.is_directed()).then(crate::application::scope);
+    for scope in scopes.iter().chain(&application) {
         all.push(Box::new(one_holder::OneHolder::new(scope.clone(), in_time)));
-        all.push(Box::new(visible_once::VisibleOnce::new(scope.clone(), in_time)));
-        all.push(Box::new(accepted_in_range::AcceptedInRange::new(scope.clone())));
-        all.push(Box::new(fence_holds::FenceHolds::new(scope.clone())));
-        all.push(Box::new(grants_sealed::GrantsSealed::new(scope.clone())));
+        if scope.is_application() {
+            all.push(Box::new(one_program::OneProgram::new(scope.clone(), in_time)));
+        } else {
+            all.push(Box::new(visible_once::VisibleOnce::new(scope.clone(), in_time)));
+            all.push(Box::new(accepted_in_range::AcceptedInRange::new(scope.clone())));
+            all.push(Box::new(fence_holds::FenceHolds::new(scope.clone())));
+            all.push(Box::new(grants_sealed::GrantsSealed::new(scope.clone())));
+        }
         // A hot scope moves away from a live holder whose feed is down.
         if in_time && scope.tier != Tier::Hot {
             all.push(Box::new(no_false_failover::NoFalseFailover::new(scope.clone())));

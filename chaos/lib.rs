@@ -11,6 +11,7 @@
 //!
 //! Sockets, TLS, HTTP, real fsync and threads are not simulated; the scenarios with real processes cover them.
 
+mod application;
 pub mod batch;
 pub mod bend;
 pub mod boundaries;
@@ -34,6 +35,7 @@ mod pager;
 mod people;
 mod rare;
 mod reader;
+mod session;
 mod spawn;
 pub mod stories;
 pub mod tally;

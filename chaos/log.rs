@@ -14,7 +14,7 @@ use cryptorun_core::audit::AuditEntry;
 use cryptorun_core::machine::Machine;
 use cryptorun_core::position::Hash;
 use cryptorun_core::record::RecordKey;
-use cryptorun_core::time::Millis;
+use cryptorun_core::time::{LogTime, Millis};
 use cryptorun_core::wire::Consistency;
 use std::collections::BTreeMap;
 use std::io;
@@ -123,6 +123,10 @@ impl Log for SimLog {
 
     fn leadership(&self) -> watch::Receiver<Leadership> {
         self.inner.leadership()
+    }
+
+    fn log_time(&self) -> Option<LogTime> {
+        self.inner.log_time()
     }
 
     fn quorum_lost_for(&self) -> Option<Millis> {

@@ -122,6 +122,7 @@ pub const ALL: &[Mutant] = &[
         "holder_back_unnoticed",
         "neither renewals nor a live lease keep the controller from asking",
     ),
+    seeded("program_outlasts_hand_over", "an application hands over while its program still runs"),
     // Hot and cold data.
     seeded("gap_counted_as_received", "the coverage record takes the ids of a gap for received"),
     seeded(

@@ -4,7 +4,7 @@
 //! ends of the way; a frozen process takes and sends nothing until it goes on.
 
 use crate::invariants::durable_at_send;
-use crate::network::{PERSON, WORKER, place};
+use crate::network::{APPLICATION, PERSON, WORKER, place};
 use crate::spawn::SimSpawn;
 use crate::world::World;
 use async_trait::async_trait;
@@ -40,7 +40,8 @@ pub(crate) fn identity(end: u64, name: &str) -> SpiffeId {
     let class = match end {
         0..WORKER => Class::Node,
         WORKER..PERSON => Class::Worker,
-        _ => Class::Person,
+        PERSON..APPLICATION => Class::Person,
+        _ => Class::Service,
     };
     SpiffeId {
         trust_domain: "sim".to_owned(),

@@ -8,6 +8,8 @@ use std::time::Duration;
 pub(crate) const WORKER: u64 = 100;
 /// And for people there.
 pub(crate) const PERSON: u64 = 200;
+/// And for its candidate for the application scope.
+pub(crate) const APPLICATION: u64 = 300;
 
 /// The region's number of an end.
 pub(crate) fn place(end: u64) -> u64 {
@@ -15,8 +17,8 @@ pub(crate) fn place(end: u64) -> u64 {
 }
 
 /// Every end of a region.
-pub(crate) fn ends_of(place: u64) -> [u64; 3] {
-    [place, WORKER + place, PERSON + place]
+pub(crate) fn ends_of(place: u64) -> [u64; 4] {
+    [place, WORKER + place, PERSON + place, APPLICATION + place]
 }
 
 /// The state of all links.

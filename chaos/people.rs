@@ -268,7 +268,7 @@ async fn request(world: &Arc<World>, me: u64, caller: Caller, key: String) {
         _ => None,
     };
     let to: &&str = world.pick(&REGIONS);
-    let tier = if world.below(4) == 0 { Tier::Cold } else { Tier::Warm };
+    let tier = *world.pick(&[Tier::Warm, Tier::Warm, Tier::Warm, Tier::Cold, Tier::App]);
     let request = PromotionRequest { tier, ..request_for(kind, to) };
     if let Some(Outcome::Promotion { id, people_missing }) =
         ask_for(world, me, &caller, key, request).await

@@ -3,15 +3,19 @@
 use crate::clock::SimClock;
 use crate::cluster::{NAME, REGIONS, region, warm};
 use crate::invariants::{Event, data_complete};
-use crate::line::{Line, caller};
+use crate::line::Line;
 use crate::market;
 use crate::net::{SimPeers, spawn};
-use crate::network::{WORKER, place};
+use crate::network::{APPLICATION, WORKER, place};
 use crate::node::CollectorGuard;
 use crate::reader::{Reader, SourceIds};
+use crate::session::{SimSession, push, watch_leases};
 use crate::spawn::{Life, SimSpawn};
 use crate::venue::SimVenue;
 use crate::world::World;
+use cryptorun_client::session::client::SessionClient;
+use cryptorun_client::session::control::Caller;
+use cryptorun_client::session::state::SessionState;
 use cryptorun_core::position::Hash;
 use cryptorun_core::scope::{ScopeId, Tier};
 use cryptorun_core::wire::Fate;
@@ -28,9 +32,6 @@ use cryptorun_worker::ingest::model::Source;
 use cryptorun_worker::scope::Status;
 use cryptorun_worker::scope::handle::{Rows, ScopeHandle};
 use cryptorun_worker::scope::tier_store::StoreOptions;
-use cryptorun_worker::session::client::SessionClient;
-use cryptorun_worker::session::control::Caller;
-use cryptorun_worker::session::state::SessionState;
 use cryptorun_worker::settings::{WorkerSettings, read_worker_text};
 use cryptorun_worker::warm::candles::Candles;
 use futures_util::FutureExt;
@@ -82,9 +83,12 @@ pub(crate) struct Remains {
     pub omitted: BTreeSet<(ScopeId, Source)>,
 }
 
-/// A worker's id.
+/// Returns the id in the certificate of a worker or an application.
 pub(crate) fn name(end: u64) -> String {
-    format!("w-{}", region(place(end)))
+    match end {
+        APPLICATION.. => crate::application::SERVICE.to_owned(),
+        _ => format!("w-{}", region(place(end))),
+    }
 }
 
 fn owner(end: u64) -> Owner {
@@ -143,16 +147,19 @@ pub(crate) fn start(world: &Arc<World>, place: u64, remains: &mut Remains) -> Re
         state.services.insert(end, Arc::new(worker.data_service()));
         state.workers.insert(end, handle.clone());
     }
+    let (state, client, clock) =
+        (handle.state.clone(), handle.client.clone(), handle.clock.clone());
+    let session = SimSession { end, life, state, client, clock };
     for (id, scope) in handle.shared.handles.iter() {
         spawn(world, watch_sink(world.clone(), handle.clone(), scope.sink.clone()));
-        spawn(world, watch_leases(world.clone(), handle.clone(), id.clone()));
+        spawn(world, watch_leases(world.clone(), session.clone(), id.clone()));
     }
     if !world.theme.is_directed() {
         platform
             .spawn
             .spawn("reader", Box::pin(data_complete::watch(world.clone(), handle.clone())));
     }
-    spawn(world, push(world.clone(), handle));
+    spawn(world, push(world.clone(), session));
     Ok(())
 }
 
@@ -162,7 +169,7 @@ fn settings(world: &World, place: u64, remains: &Remains) -> Result<WorkerSettin
         sources.retain(|source| !remains.omitted.contains(&(id.clone(), source.clone())));
         let symbols: Vec<&str> = sources.iter().map(|source| source.symbol.as_str()).collect();
         match id.tier {
-            Tier::Hot => format!("{id}: {{}}"),
+            Tier::Hot | Tier::App => format!("{id}: {{}}"),
             Tier::Warm | Tier::Cold => format!("{id}: {{symbols: [{}]}}", symbols.join(", ")),
         }
     };
@@ -300,77 +307,4 @@ fn visible(sink: &Sink) -> Option<(cryptorun_core::token::Token, u64)> {
     let journal = sink.journal();
     let newest = journal.iter().rev().find(|range| range.fate == Fate::Visible)?;
     Some((newest.token, newest.to_seq))
-}
-
-/// Shows what the worker believes that it holds, in true time.
-async fn watch_leases(world: Arc<World>, worker: WorkerHandle, scope: ScopeId) {
-    let mut changes = worker.state.watch_changes();
-    let mut held = false;
-    let mut barred = false;
-    loop {
-        changes.borrow_and_update();
-        if !world.is_alive(worker.end, worker.life) {
-            return;
-        }
-        match worker.state.holds(&scope) {
-            Some(lease) => {
-                held = true;
-                let until = worker.clock.true_time(lease.deadline);
-                world.show_in(
-                    &scope,
-                    &Event::Holds { worker: worker.end, token: lease.token, until },
-                );
-            }
-            None if held => {
-                held = false;
-                world.show_in(&scope, &Event::Stopped { worker: worker.end });
-            }
-            None => {}
-        }
-        let now_barred = worker.state.suspended().is_some();
-        if now_barred && !barred {
-            world.tally("lease_dropped_by_clock");
-        }
-        barred = now_barred;
-        if changes.changed().await.is_err() {
-            return;
-        }
-    }
-}
-
-/// Brings directives as the event stream would, from the own region's node or another.
-async fn push(world: Arc<World>, worker: WorkerHandle) {
-    let mut turn = 0;
-    while world.is_alive(worker.end, worker.life) {
-        tokio::time::sleep(Duration::from_millis(300)).await;
-        turn += 1;
-        let Some(session) = worker.client.session() else { continue };
-        let node = Line::node(worker.end, if turn % 4 == 0 { 1 } else { 0 });
-        let Some(handle) = world.state().nodes.get(&node).cloned() else { continue };
-        let Some(caller) = caller(worker.end, &name(worker.end)) else { return };
-        if !world.hop(worker.end, node, false).await {
-            continue;
-        }
-        let Ok(mut sets) = handle.api.directives(&caller, session.clone()) else { continue };
-        loop {
-            let set = tokio::time::timeout(Duration::from_secs(5), sets.recv()).await;
-            if worker.client.session().as_ref() != Some(&session)
-                || !world.is_alive(node, handle.life)
-            {
-                break;
-            }
-            match set {
-                Ok(Some(set)) => {
-                    if !world.hop(node, worker.end, true).await {
-                        break;
-                    }
-                    if world.is_alive(worker.end, worker.life) {
-                        worker.state.direct(set);
-                    }
-                }
-                Ok(None) => break,
-                Err(_) => {}
-            }
-        }
-    }
 }

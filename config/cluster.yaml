@@ -37,6 +37,8 @@ scopes:
   hot/us-east-1: {}
   hot/us-west-2: {}
   hot/eu-west-1: {}
+  # Your own program, under `cryptorun lease run` (docs/leases.md).
+  # app/scanner: { primary: us-east-1, services: [scanner] }
   warm/eu:
     symbols: [BTC/EUR]
     primary: eu-west-1

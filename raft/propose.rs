@@ -16,7 +16,7 @@ use crate::types::{Payload, TypeConfig};
 use cryptorun_core::command::{Answer, Command, Entry};
 use cryptorun_core::people::Actor;
 use cryptorun_core::record::RequestKey;
-use cryptorun_core::time::Stamp;
+use cryptorun_core::time::{LogTime, Stamp};
 use cryptorun_platform::boxed;
 use openraft::errors::{ClientWriteError, ForwardReason, ForwardToLeader};
 use openraft::impls::ProgressResponder;
@@ -141,6 +141,13 @@ impl Node {
     #[boxed]
     pub async fn propose(&self, proposal: Proposal) -> Result<Committed, ProposeError> {
         self.0.propose(proposal).await
+    }
+
+    /// Returns the time that an entry would be stamped with now, or `None` unless this node is the leader.
+    pub fn log_time(&self) -> Option<LogTime> {
+        let anchor =
+            (*self.0.anchor.borrow()).filter(|_| self.0.leadership.borrow().may_propose)?;
+        Some(anchor.stamp(self.0.platform.clock.as_ref()).log)
     }
 
     /// What is in flight. Asked before a look at the machine, the two leave nothing out between them;

@@ -317,7 +317,7 @@ pub fn rewrite(lab: &Lab, change: impl FnOnce(String) -> String) -> Result<(), B
 /// What opens a session, and where it is renewed.
 fn opening(worker: &str, boot: u64) -> (Asked, String) {
     let addresses = WorkerAddresses { api: "127.0.0.1:1".into(), data: "127.0.0.1:2".into() };
-    let open = OpenSessionRequest { boot: format!("{boot:016x}"), addresses };
+    let open = OpenSessionRequest { boot: format!("{boot:016x}"), addresses, scope: None };
     let path = "/v1/sessions".to_owned();
     let asked = Asked { method: Method::POST, path, body: json(&open) };
     (asked, format!("/v1/sessions/{worker}.{boot:016x}/renew"))

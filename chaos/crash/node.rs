@@ -189,5 +189,6 @@ fn config() -> ClusterConfig {
         notify: Notify::default(),
         traffic: Default::default(),
         market: Default::default(),
+        services: Default::default(),
     }
 }

@@ -1,6 +1,7 @@
 //! A sink: its batch log and fence, its forks, and the store that is rebuilt from the log.
 
 use super::part::{Part, Wrong, block, chain};
+use cryptorun_client::session::state::ClockState;
 use cryptorun_core::position::Position;
 use cryptorun_core::region::RegionName;
 use cryptorun_core::scope::{Epoch, ScopeId, Tier};
@@ -16,7 +17,6 @@ use cryptorun_worker::fenced_log::fence::{LeaseCheck, OpenError, Sink, SinkError
 use cryptorun_worker::fenced_log::record::{Header, Kind, position_after};
 use cryptorun_worker::fenced_log::store::Store as _;
 use cryptorun_worker::ingest::model::{Source, Symbol, VenueId};
-use cryptorun_worker::session::state::ClockState;
 use cryptorun_worker::warm::batch::{self, Batch};
 use cryptorun_worker::warm::candle::{Candle, CandleState};
 use cryptorun_worker::warm::candles::Candles;

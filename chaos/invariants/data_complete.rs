@@ -127,6 +127,7 @@ impl Sample {
             Tier::Hot => &self.logged,
             Tier::Warm => &self.counted,
             Tier::Cold => &self.tables.trades,
+            Tier::App => return IdSet::new(),
         };
         held.get(source).map_or_else(|| ids.clone(), |held| ids.without(held))
     }

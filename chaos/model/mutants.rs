@@ -147,7 +147,7 @@ fn seal_without_holder(before: &Machine, failed: &StepFailed, after: &mut Machin
     let Some(mut scope) = before.scopes().get(&promotion.scope).cloned() else { return };
     let Some(mut reservation) = scope.reservation.clone() else { return };
     let ends = before.seals(&scope, &reservation);
-    if failed.step != Step::Seal || ends.len() < scope.policy.sinks_needed() {
+    if failed.step != Step::Seal || ends.len() < scope.sinks_needed() {
         return;
     }
     reservation.required = ends.keys().cloned().collect();

@@ -61,6 +61,7 @@ pub fn config(timing: Timing, limits: Limits, count: usize, mode: Mode) -> Clust
         notify: Notify::default(),
         traffic: Default::default(),
         market: Default::default(),
+        services: Default::default(),
     }
 }
 

@@ -188,6 +188,7 @@ impl Cluster {
             notify: Notify::default(),
             traffic: Default::default(),
             market: Default::default(),
+            services: Default::default(),
         };
         let found = Command::Found(Found { id: ClusterId(7), config });
         self.propose(Actor::Node(1), found).await
@@ -622,6 +623,7 @@ async fn real_disks_threads_and_sled_come_back_with_everything() {
         notify: Notify::default(),
         traffic: Default::default(),
         market: Default::default(),
+        services: Default::default(),
     };
     let found = Command::Found(Found { id: ClusterId(7), config });
     let done = nodes[0].propose(Proposal::new(Actor::Node(1), found)).await.expect("commits");

@@ -97,6 +97,7 @@ pub fn config() -> ClusterConfig {
         notify: notify(),
         traffic: notify().drivers,
         market: Default::default(),
+        services: Default::default(),
     }
 }
 

@@ -132,7 +132,7 @@ pub struct ScopeArgs {
 /// [`ScopeArgs`] as typed.
 #[derive(Clone, Debug, Args)]
 struct TypedScope {
-    /// Tier (hot, warm or cold) or scope, such as warm/global
+    /// Tier (hot, warm, cold or app) or scope, such as warm/global
     #[arg(long, value_parser = TierOrScope::from_str)]
     tier: TierOrScope,
     /// Group within the tier [default: global]

@@ -63,7 +63,8 @@ pub async fn run(verb: Verb, context: &mut Context) -> Ended {
 
 /// By what workers report, wherever they are; and of a worker that is away, by what the cluster last knew.
 fn copies(scope: &ScopeStatus, sessions: &[SessionStatus]) -> Vec<Copy> {
-    let Some(residency) = &scope.residency else { return Vec::new() };
+    let residency = scope.residency.as_ref().filter(|_| !scope.scope.is_application());
+    let Some(residency) = residency else { return Vec::new() };
     let copy = |region: &RegionName, worker: Option<String>| Copy {
         scope: scope.scope.clone(),
         residency: residency.clone(),

@@ -9,12 +9,12 @@ mod revert;
 mod show;
 
 use crate::Ended;
-use crate::client::transport::Method;
 use crate::context::{Context, Host};
 use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::replication::rules;
 use clap::Subcommand;
+use cryptorun_client::api::transport::Method;
 use cryptorun_core::config::ClusterConfig;
 use cryptorun_core::config::edit::Edit;
 use cryptorun_core::wire::{RuleAsked, RuleRequest};

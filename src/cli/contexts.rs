@@ -155,7 +155,7 @@ fn save(name: String, client: &ClientArgs) -> Result<String, Failure> {
     let missing =
         |option| Failure::usage(format!("a context needs a bundle, or the option {option}"));
     let profile = Profile {
-        endpoints: crate::client::production::endpoints(&client.endpoints)?,
+        endpoints: crate::client::endpoints(&client.endpoints)?,
         ca: absolute(&client.ca).ok_or_else(|| missing("--ca"))?,
         cert: absolute(&client.cert).ok_or_else(|| missing("--cert"))?,
         key: absolute(&client.key).ok_or_else(|| missing("--key"))?,

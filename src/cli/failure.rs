@@ -4,17 +4,10 @@
 //! came; hints are data beside it.
 
 use crate::exit::Exit;
+use cryptorun_client::api::ApiError;
+pub use cryptorun_client::api::FailedEndpoint;
 use cryptorun_core::wire::Problem;
 use std::fmt;
-
-/// An endpoint that gave no usable answer, and why.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct FailedEndpoint {
-    /// `host:port`.
-    pub endpoint: String,
-    /// In words.
-    pub cause: String,
-}
 
 /// Why there is no result.
 #[derive(Debug, thiserror::Error)]
@@ -135,12 +128,17 @@ const MISTAKES: [&str; 6] =
     ["unknown_region", "no_scope", "invalid", "malformed", "usage", "reason_missing"];
 
 fn is_mistake(problem: &Problem) -> bool {
-    problem.status == 400 || MISTAKES.contains(&problem_kind(problem))
+    problem.status == 400 || MISTAKES.contains(&problem.name())
 }
 
-/// The last part of a problem's `type`: `not_the_holder`.
-pub fn problem_kind(problem: &Problem) -> &str {
-    problem.kind.rsplit('/').next().unwrap_or_default()
+impl From<ApiError> for Failure {
+    fn from(error: ApiError) -> Self {
+        match error {
+            ApiError::Refused(problem) => Self::Refused(problem),
+            ApiError::Unreachable { tried, hint } => Self::Unreachable { tried, hint },
+            ApiError::Unknown { key, tried } => Self::Unknown { key, tried },
+        }
+    }
 }
 
 impl From<std::io::Error> for Failure {

@@ -25,6 +25,7 @@ pub mod doctor;
 pub mod exit;
 pub mod failure;
 mod hot;
+pub mod lease;
 mod lines;
 mod notify;
 mod reconcile;
@@ -66,7 +67,7 @@ pub fn run(verb: Verb, host: &Host) -> Exit {
             return Exit::CannotStart;
         }
     };
-    runtime.block_on(dispatch(verb, host, screen, &client::production::connect))
+    runtime.block_on(dispatch(verb, host, screen, &client::connect))
 }
 
 /// Makes the client that settings describe.

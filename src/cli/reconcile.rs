@@ -2,7 +2,6 @@
 
 use crate::Ended;
 use crate::args::ScopeArgs;
-use crate::client::transport::Method;
 use crate::context::Context;
 use crate::exit::Exit;
 use crate::failure::Failure;
@@ -10,6 +9,7 @@ use crate::render::table::Table;
 use crate::render::text::{list, moment};
 use crate::screen::TerminalInfo;
 use clap::{Args, Subcommand};
+use cryptorun_client::api::transport::Method;
 use cryptorun_core::reconcile::{End, Reconciliation};
 use cryptorun_core::wire::{
     Accepted, CandleRow, ReconcileRequest, ReconciledRow, ReconciliationPlan,

@@ -1,12 +1,12 @@
 //! `cryptorun reviews`: what only a person may settle.
 
 use crate::Ended;
-use crate::client::transport::Method;
 use crate::context::Context;
 use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::render::text::moment;
 use clap::{Args, Subcommand};
+use cryptorun_client::api::transport::Method;
 use cryptorun_core::record::Review;
 use cryptorun_core::wire::{Accepted, ReasonRequest};
 

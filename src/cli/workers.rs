@@ -131,7 +131,8 @@ pub(crate) async fn without_worker(
 ) -> Result<BTreeMap<RegionName, String>, Failure> {
     let (only, status) =
         (named(only, context).await?, context.client.get::<Status>("/v1/status").await?);
-    let members = status.scopes.into_iter().flat_map(|scope| scope.regions.into_keys());
+    let data = status.scopes.into_iter().filter(|it| !it.scope.is_application());
+    let members = data.flat_map(|scope| scope.regions.into_keys());
     let absent = members.filter(|region| {
         only.as_ref().is_none_or(|only| only == region)
             && reached.iter().all(|it| it.region != *region)

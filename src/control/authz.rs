@@ -72,7 +72,11 @@ pub fn authorize(machine: &Machine, actor: &Actor, command: &Command) -> Result<
     let moves = |route: &Route, id| about_promotion(machine, actor, route.need, id);
     let review = |id| machine.reviews().get(&id).map(|review| &review.scope);
     match command {
-        Command::OpenSession(c) => own(machine, actor, &c.session, Some(&c.region)),
+        Command::OpenSession(c) => {
+            own(machine, actor, &c.session, Some(&c.region))?;
+            let Some((scope, service)) = c.session.application() else { return Ok(()) };
+            Ok(machine.may_hold(service, &scope, &c.region)?)
+        }
         Command::Renew(c) => own(machine, actor, &c.session, None),
         Command::EndSession(c) => own(machine, actor, &c.session, None),
         Command::Release(c) => own(machine, actor, &c.session, None),
@@ -165,27 +169,33 @@ pub fn authorize(machine: &Machine, actor: &Actor, command: &Command) -> Result<
     }
 }
 
-/// A worker acts for its own sessions alone; the same id in another region is another worker.
+/// Requires the session's own worker or service. The same id in another region is another owner.
 fn own(
     machine: &Machine,
     actor: &Actor,
     session: &SessionKey,
     region: Option<&RegionName>,
 ) -> Result<(), ApiError> {
-    let Actor::Worker(name) = actor else {
-        return check(actor, machine, Permission::Worker, None, None);
+    let (name, owner) = match (actor, session.application()) {
+        (Actor::Service(name), Some((_, service))) => (name, service),
+        (Actor::Worker(name), _) => (name, session.worker.as_str()),
+        _ => return check(actor, machine, Permission::Worker, None, None),
     };
     let region = region.or_else(|| machine.sessions().get(session).map(|known| &known.region));
     let (of, id) = worker_named(name);
     let elsewhere = of.zip(region).is_some_and(|(of, region)| of != region.as_str());
-    if *id == *session.worker && !elsewhere {
-        return Ok(());
+    if id == owner && !elsewhere {
+        // A service without any grant must not fill the log with refused commands.
+        return match session.application().filter(|_| !machine.is_granted_a_scope(owner)) {
+            Some((scope, _)) => {
+                Ok(machine.may_hold(owner, &scope, &of.unwrap_or_default().into())?)
+            }
+            None => Ok(()),
+        };
     }
-    let worker = region.map_or_else(
-        || session.worker.to_string(),
-        |region| worker_name(region.as_str(), &session.worker),
-    );
-    Err(ApiError::forbidden(format!("{actor} may not act for worker {worker}")))
+    let kind = if session.is_worker() { "worker" } else { "service" };
+    let owner = region.map_or_else(|| owner.to_owned(), |it| worker_name(it.as_str(), owner));
+    Err(ApiError::forbidden(format!("{actor} may not act for {kind} {owner}")))
 }
 
 /// Requires a person whose role is not limited to a tier or region.

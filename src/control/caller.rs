@@ -30,10 +30,12 @@ pub enum Permission {
     Any,
     /// At least this role; workers may not.
     Role(Role),
-    /// At least this role, or a worker.
+    /// At least this role, a worker, or a service that is granted an application scope.
     RoleOrWorker(Role),
     /// A worker, and only about its own session.
     Worker,
+    /// A worker or a service, and only about its own session.
+    SessionOwner,
 }
 
 impl Caller {
@@ -107,11 +109,16 @@ pub fn check(
     region: Option<&RegionName>,
 ) -> Result<(), ApiError> {
     let worker = matches!(actor, Actor::Worker(_));
+    let is_candidate = matches!(actor, Actor::Service(name) if machine.is_granted_a_scope(name));
     let role = match need {
         Permission::Any => return Ok(()),
         Permission::Worker if worker => return Ok(()),
         Permission::Worker => return Err(ApiError::forbidden(format!("{actor} is not a worker"))),
-        Permission::RoleOrWorker(_) if worker => return Ok(()),
+        Permission::SessionOwner if worker || matches!(actor, Actor::Service(_)) => return Ok(()),
+        Permission::SessionOwner => {
+            return Err(ApiError::forbidden(format!("{actor} is not a worker or a service")));
+        }
+        Permission::RoleOrWorker(_) if worker || is_candidate => return Ok(()),
         Permission::RoleOrWorker(role) | Permission::Role(role) => role,
     };
     let unfounded = machine.cluster().is_none();

@@ -192,7 +192,7 @@ fn links(machine: &Machine) -> Vec<Command> {
     for (name, record) in machine.regions() {
         let heard = record.reported_at.is_some_and(|at| now.since(at) < fresh);
         let queued = || {
-            let own = machine.live_sessions().filter(|session| session.region == *name);
+            let own = machine.live_workers().filter(|session| session.region == *name);
             own.map(|session| session.report.queue_bytes).sum::<u64>()
         };
         let link = match record.link {

@@ -138,7 +138,7 @@ fn compose(
     let region_of = |node| config.region_of(node).cloned();
     let own = api.region();
     let workers: Vec<(&Session, Millis)> = machine
-        .live_sessions()
+        .live_workers()
         .filter(|session| session.region == *own)
         .map(|session| (session, machine.now().log.since(session.renewed_at)))
         .collect();

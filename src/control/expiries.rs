@@ -42,7 +42,7 @@ pub(crate) async fn poll(api: Api, workers: HttpsClient) {
             .filter_map(|it| Some((format!("node in {}", it.region), it.credentials?.expiries)))
             .collect();
         let sessions: Vec<(String, String)> = api.read_machine(|machine, _| {
-            let sessions = machine.live_sessions();
+            let sessions = machine.live_workers();
             sessions
                 .map(|it| (format!("worker in {}", it.region), it.addresses.api.clone()))
                 .collect()

@@ -34,6 +34,7 @@ pub mod simulate;
 #[cfg(test)]
 mod tests;
 pub mod upkeep;
+pub mod validity;
 pub mod views;
 pub mod watch;
 

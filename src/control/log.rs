@@ -16,7 +16,7 @@ use cryptorun_core::audit::AuditEntry;
 use cryptorun_core::machine::Machine;
 use cryptorun_core::position::Hash;
 use cryptorun_core::record::RecordKey;
-use cryptorun_core::time::Millis;
+use cryptorun_core::time::{LogTime, Millis};
 use cryptorun_core::wire::Consistency;
 pub use cryptorun_platform::net::CallError;
 pub use cryptorun_raft::state_machine::changes::Changes;
@@ -94,6 +94,8 @@ pub trait Log: Send + Sync + 'static {
     fn appended(&self) -> watch::Receiver<u64>;
     /// Who leads, as it changes.
     fn leadership(&self) -> watch::Receiver<Leadership>;
+    /// Returns the current LogTime, which only the leader knows.
+    fn log_time(&self) -> Option<LogTime>;
     /// For how long this node has been without a quorum; none while it has one.
     fn quorum_lost_for(&self) -> Option<Millis>;
     /// Whether this node's disk holds no log at all.

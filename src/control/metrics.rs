@@ -95,6 +95,8 @@ fn scopes(machine: &Machine, wall: WallTime, metrics: &Metrics) {
         match views::lease_left(machine, scope) {
             // Nobody holds what stays in a drained region while it is switched off, and that is well.
             None if machine.quiet(&scope.assigned).is_some() => {}
+            // An application scope is configured before its program is deployed.
+            None if scope.id.is_application() && scope.history.is_empty() => {}
             left => {
                 let left = seconds(left.unwrap_or_default());
                 metrics.lease_remaining_seconds.set([tier, group], left);

@@ -289,7 +289,7 @@ fn lacking(who: &str, role: Role) -> Refusal {
 
 fn refusal_status(refusal: &Refusal) -> u16 {
     match refusal {
-        Refusal::NotAllowed { .. } => 403,
+        Refusal::NotAllowed { .. } | Refusal::NotGranted { .. } => 403,
         Refusal::NoSession { .. }
         | Refusal::NoScope { .. }
         | Refusal::NoPromotion { .. }

@@ -12,7 +12,7 @@ use cryptorun_core::machine::Machine;
 use cryptorun_core::position::Hash;
 use cryptorun_core::record::RecordKey;
 use cryptorun_core::region::RegionName;
-use cryptorun_core::time::Millis;
+use cryptorun_core::time::{LogTime, Millis};
 use cryptorun_core::wire::Consistency;
 use cryptorun_raft::Node;
 use std::collections::BTreeMap;
@@ -74,6 +74,10 @@ impl Log for Node {
 
     fn leadership(&self) -> watch::Receiver<Leadership> {
         self.leadership()
+    }
+
+    fn log_time(&self) -> Option<LogTime> {
+        self.log_time()
     }
 
     fn quorum_lost_for(&self) -> Option<Millis> {

@@ -228,6 +228,8 @@ pub fn sessions(machine: &Machine) -> Vec<SessionStatus> {
     machine
         .sessions()
         .values()
+        // Clients call each listed session's address, and an application has none.
+        .filter(|session| session.key.is_worker())
         .map(|session| SessionStatus {
             session: session.key.clone(),
             region: session.region.clone(),

@@ -10,6 +10,7 @@
 //! Renewals are no events: a lease that goes on has not changed.
 
 use crate::log::{Log, read_machine};
+use crate::validity::LogClock;
 use crate::views::live_holder;
 use cryptorun_core::machine::Machine;
 use cryptorun_core::scope::ScopeId;
@@ -34,6 +35,7 @@ struct Shared {
     kept: Mutex<Kept>,
     /// The index that has been looked at.
     seen: watch::Sender<u64>,
+    clock: LogClock,
 }
 
 #[derive(Default)]
@@ -57,7 +59,11 @@ pub enum Start {
 
 impl Default for LeaseWatch {
     fn default() -> Self {
-        Self(Arc::new(Shared { kept: Mutex::default(), seen: watch::Sender::new(0) }))
+        Self(Arc::new(Shared {
+            kept: Mutex::default(),
+            seen: watch::Sender::new(0),
+            clock: LogClock::default(),
+        }))
     }
 }
 
@@ -124,6 +130,11 @@ impl LeaseWatch {
     /// The index up to which changes are known, as it grows.
     pub fn seen(&self) -> watch::Receiver<u64> {
         self.0.seen.subscribe()
+    }
+
+    /// Returns the clock that the validity of leases is counted on.
+    pub fn clock(&self) -> &LogClock {
+        &self.0.clock
     }
 
     fn kept(&self) -> MutexGuard<'_, Kept> {

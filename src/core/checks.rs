@@ -175,7 +175,7 @@ pub fn round(promotion: PromotionId, step: Step) -> Option<u64> {
 
 /// Returns whether a region's copies have been validated since its partition and match another region's.
 pub fn is_verified(machine: &Machine, region: &RegionName) -> bool {
-    let sessions = machine.live_sessions().filter(|session| session.region == *region);
+    let sessions = machine.live_workers().filter(|session| session.region == *region);
     sessions.flat_map(|session| session.report.scopes.values()).all(|report| {
         report.validated().is_none_or(|validated| validated.is_current)
             && report.failures().all(|(check, _)| check != Check::Digest)
@@ -194,10 +194,14 @@ pub struct Validated {
 impl ScopeReport {
     /// Records a check's result, replacing an earlier one.
     pub fn set_check(&mut self, check: Check, result: &CheckResult) {
-        self.checks.retain(|key, _| split(key).0 != check.as_str());
+        self.set_named_check(check.as_str(), result);
+    }
+
+    pub(crate) fn set_named_check(&mut self, check: &str, result: &CheckResult) {
+        self.checks.retain(|key, _| split(key).0 != check);
         let cause = result.cause().replace(char::is_control, " ");
         let key = match &cause[..cause.floor_char_boundary(CAUSE_BYTES_MAX)] {
-            "" => check.to_string(),
+            "" => check.to_owned(),
             cause => format!("{check}: {cause}"),
         };
         self.checks.insert(key, result.verdict());
@@ -205,7 +209,11 @@ impl ScopeReport {
 
     /// Returns a check's result, or `None` if the worker does not run that check.
     pub fn check(&self, check: Check) -> Option<CheckResult> {
-        let (key, verdict) = self.checks.iter().find(|(key, _)| split(key).0 == check.as_str())?;
+        self.named_check(check.as_str())
+    }
+
+    pub(crate) fn named_check(&self, check: &str) -> Option<CheckResult> {
+        let (key, verdict) = self.checks.iter().find(|(key, _)| split(key).0 == check)?;
         let cause = split(key).1.to_owned();
         Some(match verdict {
             Verdict::Yes => CheckResult::Pass,

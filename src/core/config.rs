@@ -10,6 +10,7 @@ pub mod sources;
 mod tests;
 pub mod timeline;
 
+use crate::application::ServiceGrants;
 use crate::name::Name;
 use crate::notify::{Driver, Notify};
 use crate::people::{OperatorId, Person};
@@ -130,12 +131,27 @@ pub struct ClusterConfig {
     /// Symbols and venues.
     #[serde(default, skip_serializing_if = "market::Market::is_empty")]
     pub market: market::Market,
+    /// The services that may hold each application scope.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    #[cfg_attr(feature = "openapi", schema(value_type = BTreeMap<String, Vec<String>>))]
+    pub services: ServiceGrants,
 }
 
 impl ClusterConfig {
     /// A driver by its name, whatever it is for.
     pub fn driver(&self, name: &Name) -> Option<&Driver> {
         self.notify.drivers.get(name).or_else(|| self.traffic.get(name))
+    }
+
+    /// Returns the first cluster version that can store this configuration.
+    pub fn since(&self) -> u32 {
+        let has_applications =
+            !self.services.is_empty() || self.people.values().any(Person::names_applications);
+        if self.market.is_empty() && !has_applications {
+            CLUSTER_VERSION_MIN
+        } else {
+            market::MARKET_SINCE
+        }
     }
 
     /// Names and aliases, for [`crate::region::resolve`].

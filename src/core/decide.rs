@@ -297,6 +297,7 @@ pub fn decide(machine: &Machine, ask: &MoveRequest) -> Result<Decision, Refusal>
 fn judge(machine: &Machine, scope: &Scope, ask: &MoveRequest) -> Decision {
     let view = View::new(machine, scope, ask);
     let loss = match ask.kind {
+        _ if scope.id.is_application() => Loss::unknown(),
         Kind::Switchover => Loss::none(),
         Kind::Failover | Kind::Emergency => loss::at_risk(machine, scope, &ask.to),
     };
@@ -384,7 +385,7 @@ pub fn fitting_kind(machine: &Machine, id: &ScopeId, to: &RegionName) -> Kind {
         return Kind::Switchover;
     }
     let loss = behind(machine, scope, to);
-    match loss.known && loss.span < machine.limits().behind_max {
+    match id.is_application() || loss.known && loss.span < machine.limits().behind_max {
         true => Kind::Failover,
         false => Kind::Emergency,
     }

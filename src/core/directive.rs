@@ -177,7 +177,7 @@ pub fn for_session(machine: &Machine, key: &SessionKey) -> Vec<Directive> {
     machine
         .scopes()
         .values()
-        .filter(|scope| scope.policy.members.contains(&session.region))
+        .filter(|scope| key.may_serve(&scope.id) && scope.policy.members.contains(&session.region))
         .map(|scope| {
             let epochs = scope.history.len().saturating_sub(EPOCHS_SENT);
             let want = want(machine, scope, session);
@@ -215,6 +215,9 @@ fn validation_round(machine: &Machine, scope: &Scope, region: &RegionName) -> Op
 /// Whose copies it may go by: one in each region, live sessions only. In its own there is one where another worker
 /// keeps the scope as well.
 fn peers(machine: &Machine, scope: &Scope, own: &Session) -> Vec<DirectivePeer> {
+    if scope.id.is_application() {
+        return Vec::new();
+    }
     // To older programs nobody else is in the same region.
     let others = |region: &&RegionName| machine.has_cluster_version(3) || **region != own.region;
     let members = scope.policy.members.iter().filter(others);

@@ -53,6 +53,11 @@ impl Machine {
         self.sessions.values().filter(|session| self.is_live(session))
     }
 
+    /// Returns the live sessions of workers, without those of applications.
+    pub fn live_workers(&self) -> impl Iterator<Item = &Session> {
+        self.live_sessions().filter(|session| session.key.is_worker())
+    }
+
     fn is_live(&self, session: &Session) -> bool {
         let now = self.clock.now.log;
         let in_time = |timing| now < session_expires(session, timing);

@@ -8,6 +8,7 @@
 
 #![warn(missing_docs)]
 
+pub mod application;
 pub mod audit;
 pub mod break_glass;
 pub mod chain;

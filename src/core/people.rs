@@ -86,6 +86,11 @@ impl Person {
         })
     }
 
+    /// Returns whether a grant is limited to the tier `app`, which older programs cannot read.
+    pub fn names_applications(&self) -> bool {
+        self.grants.iter().any(|grant| grant.tier == Some(Tier::App))
+    }
+
     /// Whether this person has at least `role` whatever it is about.
     pub fn has_everywhere(&self, role: Role) -> bool {
         self.grants

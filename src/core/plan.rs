@@ -132,7 +132,7 @@ impl Plan {
             to: to.clone(),
             steps,
             sinks: policy.members.clone(),
-            sinks_needed: u32::try_from(policy.sinks_needed()).unwrap_or(u32::MAX),
+            sinks_needed: u32::try_from(policy.sinks_needed(scope)).unwrap_or(u32::MAX),
             policy_version,
         }
     }

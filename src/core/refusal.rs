@@ -380,7 +380,20 @@ pub enum Refusal {
         /// The other process's API address.
         address: String,
     },
+    /// A service asks for an application scope that the configuration does not grant it.
+    #[error(
+        "service {service} may not hold {scope}; add it to that scope's `services` in cluster.yaml"
+    )]
+    NotGranted {
+        /// The service's name.
+        service: String,
+        /// The scope.
+        scope: ScopeId,
+    },
 }
+
+/// The [`Refusal::kind`] of [`Refusal::NotGranted`].
+pub const NOT_GRANTED: &str = "not_granted";
 
 /// The [`Refusal::kind`] that tells a worker to exit.
 pub const DUPLICATE_WORKER: &str = "duplicate_worker";
@@ -444,6 +457,7 @@ impl Refusal {
             Self::Invalid { .. } => "invalid",
             Self::SessionOpen { .. } => "session_open",
             Self::DuplicateWorker { .. } => DUPLICATE_WORKER,
+            Self::NotGranted { .. } => NOT_GRANTED,
         }
     }
 

@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::str::FromStr;
 
-/// A data tier.
+/// A data tier, or `app` for the scopes of users' own programs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
@@ -24,6 +24,8 @@ pub enum Tier {
     Warm,
     /// History files.
     Cold,
+    /// A lease for a user's program. The cluster tracks no data for it.
+    App,
 }
 
 impl Tier {
@@ -33,6 +35,7 @@ impl Tier {
             Self::Hot => "hot",
             Self::Warm => "warm",
             Self::Cold => "cold",
+            Self::App => "app",
         }
     }
 }
@@ -46,10 +49,10 @@ impl fmt::Display for Tier {
 impl FromStr for Tier {
     type Err = String;
     fn from_str(text: &str) -> Result<Self, String> {
-        let mut tiers = [Self::Hot, Self::Warm, Self::Cold].into_iter();
+        let mut tiers = [Self::Hot, Self::Warm, Self::Cold, Self::App].into_iter();
         tiers
             .find(|tier| tier.as_str().eq_ignore_ascii_case(text))
-            .ok_or_else(|| format!("no tier '{text}'; known: hot, warm, cold"))
+            .ok_or_else(|| format!("no tier '{text}'; known: hot, warm, cold, app"))
     }
 }
 
@@ -66,6 +69,11 @@ impl ScopeId {
     /// Names a scope.
     pub fn new(tier: Tier, group: &str) -> Self {
         Self { tier, group: group.into() }
+    }
+
+    /// Returns whether a user's program holds this scope, instead of a worker.
+    pub fn is_application(&self) -> bool {
+        self.tier == Tier::App
     }
 
     /// Finds the one of these that somebody meant, in any letter case.
@@ -235,9 +243,10 @@ pub struct ScopePolicy {
 }
 
 impl ScopePolicy {
-    /// Sinks that must answer a seal before anyone may write: two where there are three or more.
-    pub fn sinks_needed(&self) -> usize {
-        if self.members.len() >= 3 { 2 } else { 1 }
+    /// Returns how many sinks must answer a seal before anyone may write: two where there are three or more. An
+    /// application has no data to find, so its candidate is enough.
+    pub fn sinks_needed(&self, scope: &ScopeId) -> usize {
+        if self.members.len() >= 3 && !scope.is_application() { 2 } else { 1 }
     }
 
     /// Names what people have a say in, so that a plan made under other rules is another plan. Every
@@ -441,6 +450,11 @@ impl Scope {
             rev: index,
             policy,
         }
+    }
+
+    /// See [`ScopePolicy::sinks_needed`].
+    pub fn sinks_needed(&self) -> usize {
+        self.policy.sinks_needed(&self.id)
     }
 
     /// Whether a token above the lease's is out: the lease will not be extended any more.

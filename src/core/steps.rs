@@ -407,7 +407,7 @@ impl<'a> Run<'a> {
             .filter(|region| !ends.contains_key(*region))
             .cloned()
             .partition(|region| self.sink(region).is_some() || *region == reservation.region);
-        if waiting.is_empty() && ends.len() >= self.scope.policy.sinks_needed() {
+        if waiting.is_empty() && ends.len() >= self.scope.sinks_needed() {
             return Some(self.ended(Done::Sealed { ends: Vec::new(), unsealed: silent }));
         }
         self.late("sinks did not seal")

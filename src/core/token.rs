@@ -18,6 +18,13 @@ impl Token {
     /// The token before any: below every token that was ever reserved.
     pub const NONE: Self = Self { incarnation: 0, epoch: 0 };
 
+    /// Returns the token as one integer with the same order, `incarnation · 2³¹ + epoch`, which fits a signed 64-bit
+    /// column. Returns `None` from epoch 2³¹ on.
+    pub fn to_integer(self) -> Option<i64> {
+        let epoch = i32::try_from(self.epoch).ok()?;
+        Some(i64::from(self.incarnation) << 31 | i64::from(epoch))
+    }
+
     /// The next epoch of the same incarnation.
     pub fn next(self) -> Self {
         Self { epoch: self.epoch + 1, ..self }
@@ -51,5 +58,14 @@ mod tests {
         let restored = Token { incarnation: 1, epoch: 1 };
         assert!(restored > old && old.next() > old && old > Token::NONE);
         assert_eq!("1.1".parse(), Ok(restored));
+    }
+
+    #[test]
+    fn integers_keep_the_order_of_tokens() {
+        let integer = |text: &str| text.parse::<Token>().unwrap().to_integer();
+        let ordered = ["0.9", "0.10", "0.2147483647", "1.1", "4294967295.2147483647"].map(integer);
+        assert!(ordered.is_sorted_by(|a, b| a < b), "{ordered:?}");
+        assert_eq!((ordered[0], ordered[4]), (Some(9), Some(i64::MAX)));
+        assert_eq!(integer("0.2147483648"), None);
     }
 }

@@ -197,6 +197,13 @@ pub struct Problem {
     pub leader: Option<String>,
 }
 
+impl Problem {
+    /// Returns the last part of the problem's type, such as `not_the_holder`.
+    pub fn name(&self) -> &str {
+        self.kind.rsplit('/').next().unwrap_or_default()
+    }
+}
+
 /// The group that is meant where none is named.
 fn global() -> String {
     "global".to_owned()

@@ -94,6 +94,16 @@ impl<'a> Bundles<'a> {
                 folder,
             });
         }
+        for (service, region) in deployment.candidates() {
+            let (id, folder) =
+                (id(Class::Service, region, &service)?, bundles.candidate_folder(&service, region));
+            bundles.identities.push(Identity {
+                id,
+                hosts: Vec::new(),
+                bundle: folder.clone(),
+                folder,
+            });
+        }
         Ok(bundles)
     }
 
@@ -152,21 +162,14 @@ impl<'a> Bundles<'a> {
                 self.put(folder.join(format!("cryptorun-{role}.service")), &unit, 0o644)?;
             }
         }
-        let endpoints: Vec<String> =
-            deployment.hosts.iter().map(|host| host.at(NODE_PORT)).collect();
         for user in deployment.users.iter().filter(|user| user.name != PROMETHEUS) {
-            let context = ordered([
-                ("name", json!(format!("{}@{}", user.name.replace(':', "-"), deployment.cluster))),
-                ("endpoints", json!(endpoints)),
-                ("ca", json!("ca.pem")),
-                ("crl", json!(settings::crl(deployment))),
-                ("cert", json!("cert.pem")),
-                ("key", json!("key.pem")),
-            ]);
-            self.put(
-                self.user_folder(&user.name).join(BUNDLE_FILE),
-                &settings::text(&context),
-                0o644,
+            self.put_context(&self.user_folder(&user.name), &user.name.replace(':', "-"), None)?;
+        }
+        for (service, region) in deployment.candidates() {
+            self.put_context(
+                &self.candidate_folder(&service, region),
+                &format!("service-{service}"),
+                Some(region),
             )?;
         }
         self.put(self.user_folder(PROMETHEUS).join("alerts.yaml"), ALERTS, 0o644)?;
@@ -194,6 +197,11 @@ impl<'a> Bundles<'a> {
             };
             steps.push((self.user_folder(name), step));
         }
+        for (service, region) in self.deployment.candidates() {
+            let step =
+                format!("copy to the host of {service} in {region}, for `cryptorun context add`");
+            steps.push((self.candidate_folder(&service, region), step));
+        }
         let cluster = self.out.join("cluster.yaml");
         let command = match is_first {
             true => format!("cryptorun cluster init --config {} --wait", cluster.display()),
@@ -207,6 +215,32 @@ impl<'a> Bundles<'a> {
             .iter()
             .map(|(path, step)| format!("{:width$}  {step}\n", path.display().to_string()))
             .collect()
+    }
+
+    /// Writes a client's context, with the node of `region` as its first endpoint.
+    fn put_context(
+        &mut self,
+        folder: &Path,
+        name: &str,
+        region: Option<&str>,
+    ) -> Result<(), DeployError> {
+        let deployment = self.deployment;
+        let mut hosts: Vec<_> = deployment.hosts.iter().collect();
+        hosts.sort_by_key(|host| Some(host.region.as_str()) != region);
+        let endpoints: Vec<String> = hosts.iter().map(|host| host.at(NODE_PORT)).collect();
+        let context = ordered([
+            ("name", json!(format!("{name}@{}", deployment.cluster))),
+            ("endpoints", json!(endpoints)),
+            ("ca", json!("ca.pem")),
+            ("crl", json!(settings::crl(deployment))),
+            ("cert", json!("cert.pem")),
+            ("key", json!("key.pem")),
+        ]);
+        self.put(folder.join(BUNDLE_FILE), &settings::text(&context), 0o644)
+    }
+
+    fn candidate_folder(&self, service: &str, region: &str) -> PathBuf {
+        self.out.join("services").join(format!("{service}@{region}"))
     }
 
     fn host_folder(&self, region: &str) -> PathBuf {

@@ -5,12 +5,15 @@ use cryptorun_core::config::market::Listing;
 use cryptorun_platform::pki::CA_LIFETIME;
 use cryptorun_platform::settings::{Problems, Reader, read_listing};
 use serde_yaml_ng::{Mapping, Value};
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 /// The service that scrapes the metrics; every deployment has it.
 pub const PROMETHEUS: &str = "service:prometheus";
+/// Starts the name of an application scope.
+pub const APP: &str = "app/";
 const CERTIFICATE_LIFETIME: Duration = Duration::from_secs(365 * 86_400);
 const LIFETIME_MIN: Duration = Duration::from_secs(60);
 const ROLES: [&str; 4] = ["reader", "operator", "approver", "admin"];
@@ -28,7 +31,7 @@ pub struct Deployment {
     pub listing: Option<Listing>,
     /// The default `mode` and `people` of each scope.
     pub scope_defaults: Mapping,
-    /// Warm and cold scopes, each with the keys of `cluster.yaml`.
+    /// Warm, cold and application scopes, each with the keys of `cluster.yaml`.
     pub scopes: Vec<(String, Mapping)>,
     pub symbol_maps: Mapping,
     pub cluster_keys: Mapping,
@@ -101,6 +104,29 @@ impl Deployment {
                 certificates,
             })
         })
+    }
+
+    /// Returns each service of an application scope, once for every region in which it may hold the scope.
+    pub fn candidates(&self) -> BTreeSet<(String, &str)> {
+        let texts = |value: Option<&Value>| -> Vec<String> {
+            let items = value
+                .into_iter()
+                .flat_map(|it| it.as_sequence().map_or(std::slice::from_ref(it), Vec::as_slice));
+            items.filter_map(Value::as_str).map(str::to_owned).collect()
+        };
+        let mut found = BTreeSet::new();
+        for (_, keys) in self.scopes.iter().filter(|(name, _)| name.starts_with(APP)) {
+            let members = texts(keys.get("members").or(keys.get("residency")));
+            let is_member = |host: &&HostEntry| {
+                members.is_empty() || members.iter().any(|it| it.eq_ignore_ascii_case(&host.region))
+            };
+            for service in texts(keys.get("services")) {
+                let service = service.strip_prefix("service:").unwrap_or(&service);
+                let hosts = self.hosts.iter().filter(is_member);
+                found.extend(hosts.map(|host| (service.to_owned(), host.region.as_str())));
+            }
+        }
+        found
     }
 }
 
@@ -218,7 +244,7 @@ fn scopes(r: &Reader, has_symbols: bool) -> Vec<(String, Mapping)> {
     let scopes: Vec<_> =
         names.into_iter().map(|name| (name.to_owned(), mapping(&all, name))).collect();
     let needs_default = |(name, keys): &(String, Mapping)| {
-        !name.starts_with("hot/") && !keys.contains_key("symbols")
+        !name.starts_with("hot/") && !name.starts_with(APP) && !keys.contains_key("symbols")
     };
     if !has_symbols && scopes.iter().any(needs_default) {
         r.problem("symbols", "names no symbol", "[BTC/USD, ETH/USD]");

@@ -2,7 +2,7 @@
 //!
 //! Each result is validated by the reader that its process uses.
 
-use super::file::{Deployment, HostEntry};
+use super::file::{APP, Deployment, HostEntry};
 use super::state::State;
 use cryptorun_control::settings::{cluster_of, node_of, read_sources, sources_beside};
 use cryptorun_platform::settings::{Problems, Reader, SettingsError};
@@ -127,8 +127,10 @@ fn scope(deployment: &Deployment, state: &State, name: &str, own: &Mapping) -> M
     if name.starts_with("hot/") {
         return own.clone();
     }
-    let (listing, home) =
-        (deployment.listing.as_ref(), own.get("residency").and_then(Value::as_str));
+    let (listing, home) = (
+        deployment.listing.as_ref().filter(|_| !name.starts_with(APP)),
+        own.get("residency").and_then(Value::as_str),
+    );
     let members = own.get("members").and_then(Value::as_sequence);
     let members: Vec<&str> = members.into_iter().flatten().filter_map(Value::as_str).collect();
     let first_member =

@@ -104,7 +104,7 @@ fn worker_in(
     let serves = |worker: &WorkerSettings, id| {
         worker.declared.as_ref().is_none_or(|scopes| scopes.contains_key(id))
     };
-    for (id, policy) in &cluster.scopes {
+    for (id, policy) in cluster.scopes.iter().filter(|(id, _)| !id.is_application()) {
         let own = worker.declared.as_ref().and_then(|scopes| scopes.get(id));
         let has_symbols = id.tier == Tier::Hot
             || cluster.market.scopes.contains_key(id)

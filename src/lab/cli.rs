@@ -38,6 +38,9 @@ pub struct DemoArgs {
     /// Start the cluster without running the scenario; use with --hold
     #[arg(long)]
     pub setup_only: bool,
+    /// Add the scope app/scanner, and credentials for `cryptorun lease` in each region
+    #[arg(long, requires_all = ["hold", "setup_only"])]
+    pub app: bool,
     /// Folder for data, logs and the report; an earlier demo's content is deleted
     #[arg(long, default_value = "demo-data", value_name = "DIR")]
     pub data: PathBuf,
@@ -232,6 +235,7 @@ impl DemoArgs {
             tables: true,
             all_venues: !self.live,
             feeds: true,
+            application: self.app,
             // Only the first two pairs are real.
             pairs: if self.live { 2 } else { self.pairs },
             automatic: vec![Tier::Cold],

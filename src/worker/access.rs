@@ -12,7 +12,7 @@
 //!
 //! Next: `api.rs` and `replication/server.rs` for the ports that ask.
 
-use crate::session::state::{KnownPeople, SessionState};
+use cryptorun_client::session::state::{KnownPeople, SessionState};
 use cryptorun_core::people::{Actor, OperatorId, Role, line_of};
 use cryptorun_core::region::RegionName;
 use cryptorun_core::scope::ScopeId;

@@ -28,13 +28,13 @@ use crate::run::StartError;
 use crate::scope::handle::{Rows, ScopeHandle};
 use crate::scope::tier_store::{self, StoreOptions, TierStore};
 use crate::service_levels::ServiceLevels;
-use crate::session::client::SessionClient;
-use crate::session::control::Caller;
-use crate::session::state::SessionState;
 use crate::settings::WorkerSettings;
 use crate::validation::{CheckResults, Schedule};
 use crate::venues::{OpenedVenue, Venues};
 use crate::{cold, removed_scopes, warm};
+use cryptorun_client::session::client::{Participant, SessionClient};
+use cryptorun_client::session::control::Caller;
+use cryptorun_client::session::state::SessionState;
 use cryptorun_core::config::CLUSTER_VERSION_MIN;
 use cryptorun_core::region::RegionName;
 use cryptorun_core::scope::ScopeId;
@@ -160,8 +160,7 @@ impl Worker {
             control,
             Arc::clone(&session),
             reporter.clone(),
-            addresses,
-            instance,
+            Participant::Worker { addresses, instance },
         );
         let (compared, comparisons) = mpsc::unbounded_channel();
         let hot = HotParts {

@@ -3,8 +3,8 @@
 //! The last assignment is saved, so a worker starts without the control plane. A change takes effect by a reload
 //! (`docs/adr/0015-workers-reload-on-a-new-assignment.md`). Regions reload in turn, so the others keep ingesting.
 
-use crate::session::state::SessionState;
 use crate::settings::WorkerSettings;
+use cryptorun_client::session::state::SessionState;
 use cryptorun_core::config::market::{Assignment, Listing};
 use cryptorun_core::scope::ScopeId;
 use cryptorun_platform::Platform;

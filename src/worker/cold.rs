@@ -42,12 +42,12 @@ pub(crate) use assemble::assemble;
 
 use crate::fenced_log::fence::Sink;
 use crate::ingest::decimal::rescale;
-use crate::session::state::SessionState;
 use cryptorun_archive::file::SCALE;
 pub use cryptorun_archive::{
     candles::TABLE as CANDLES, intervals::TABLE as INTERVALS, quotes::TABLE as QUOTES,
     trades::TABLE as TRADES,
 };
+use cryptorun_client::session::state::SessionState;
 use cryptorun_core::time::WallTime;
 
 /// All tables that a holder may write.

@@ -41,7 +41,6 @@ pub mod report;
 pub mod run;
 pub mod scope;
 pub mod service_levels;
-pub mod session;
 pub mod settings;
 pub mod symbol_map;
 pub mod validation;

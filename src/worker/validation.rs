@@ -6,9 +6,9 @@
 use crate::hot::message::{decode, encode};
 use crate::replication::peers::Regions;
 use crate::replication::protocol::COMPARE_ROWS;
-use crate::session::state::SessionState;
 use async_trait::async_trait;
 use bytes::Bytes;
+use cryptorun_client::session::state::SessionState;
 use cryptorun_core::checks::{Check, CheckResult, Validated};
 use cryptorun_core::position::Position;
 use cryptorun_core::region::RegionName;

@@ -11,7 +11,7 @@ use crate::Ended;
 use crate::args::Format;
 use crate::context::{Context, show};
 use crate::exit::Exit;
-use crate::failure::{Failure, problem_kind};
+use crate::failure::Failure;
 use crate::render::audit as render;
 use crate::screen::Screen;
 use clap::Args;
@@ -89,7 +89,7 @@ pub async fn run(args: ReportArgs, context: &mut Context) -> Ended {
     let path = format!("/v1/promotions/{id}");
     let record = match context.client.get::<PromotionStatus>(&path).await {
         Ok(status) => Some(status),
-        Err(Failure::Refused(problem)) if problem_kind(&problem) == "not_found" => None,
+        Err(Failure::Refused(problem)) if problem.name() == "not_found" => None,
         Err(failure) => return Err(failure),
     };
     let report = Report::new(args.id, found, record)?;

@@ -1,11 +1,11 @@
 //! `cluster add`: a node with an empty disk joins as a learner, and votes once it has caught up.
 
 use crate::Ended;
-use crate::client::transport::Method;
 use crate::context::Context;
 use crate::exit::Exit;
 use crate::failure::Failure;
 use clap::Args;
+use cryptorun_client::api::transport::Method;
 use cryptorun_core::config::ClusterConfig;
 use cryptorun_core::region::{RegionName, resolve};
 use cryptorun_core::wire::AddMemberRequest;

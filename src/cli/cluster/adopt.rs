@@ -1,11 +1,11 @@
 //! `cluster adopt`: a newly initialized cluster takes over the data that its workers already have.
 
 use crate::Ended;
-use crate::client::transport::Method;
 use crate::context::Context;
 use crate::exit::Exit;
 use crate::replication::{reason_needed, rules};
 use clap::Args;
+use cryptorun_client::api::transport::Method;
 use cryptorun_core::wire::{RuleAsked, RuleRequest};
 
 #[derive(Clone, Debug, Args)]

@@ -4,12 +4,12 @@ pub mod file;
 
 use crate::Ended;
 use crate::client::Client;
-use crate::client::transport::Method;
 use crate::context::Context;
 use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::lines::Writer;
 use clap::Args;
+use cryptorun_client::api::transport::Method;
 use cryptorun_core::position::Hash;
 use cryptorun_core::wire::{AuditPage, Backup};
 use file::Line;

@@ -1,13 +1,13 @@
 //! `cluster init`: sent once, to any node, which waits for the others and initializes the cluster.
 
 use crate::Ended;
-use crate::client::transport::Method;
 use crate::config::problem;
 use crate::context::{Context, Host};
 use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::render::status::problems;
 use clap::Args;
+use cryptorun_client::api::transport::Method;
 use cryptorun_core::wire::{InitRequest, Status};
 use std::path::PathBuf;
 use std::time::{Duration, Instant};

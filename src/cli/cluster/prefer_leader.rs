@@ -1,10 +1,10 @@
 //! `cluster prefer-leader`: which regions' nodes shall lead.
 
 use crate::Ended;
-use crate::client::transport::Method;
 use crate::context::Context;
 use crate::exit::Exit;
 use clap::Args;
+use cryptorun_client::api::transport::Method;
 use cryptorun_core::region::RegionName;
 use cryptorun_core::wire::PreferenceRequest;
 

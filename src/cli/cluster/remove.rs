@@ -1,10 +1,10 @@
 //! `cluster remove`: a member leaves for good.
 
 use crate::Ended;
-use crate::client::transport::Method;
 use crate::context::Context;
 use crate::exit::Exit;
 use clap::Args;
+use cryptorun_client::api::transport::Method;
 use std::time::Duration;
 
 /// Two commits, and a leader that may have to be found.

@@ -2,11 +2,11 @@
 
 use super::backup::file;
 use crate::Ended;
-use crate::client::transport::Method;
 use crate::context::Context;
 use crate::exit::Exit;
 use crate::failure::Failure;
 use clap::Args;
+use cryptorun_client::api::transport::Method;
 use cryptorun_core::audit::AuditEntry;
 use cryptorun_core::command::Outcome;
 use cryptorun_core::people::more_people;

@@ -1,10 +1,10 @@
 //! `cluster transfer-leader`: before maintenance, without an election's pause.
 
 use crate::Ended;
-use crate::client::transport::Method;
 use crate::context::Context;
 use crate::exit::Exit;
 use clap::Args;
+use cryptorun_client::api::transport::Method;
 use cryptorun_core::region::RegionName;
 use cryptorun_core::wire::TransferRequest;
 

@@ -2,11 +2,11 @@
 
 use super::nodes;
 use crate::Ended;
-use crate::client::transport::Method;
 use crate::context::Context;
 use crate::exit::Exit;
 use crate::replication::rules;
 use clap::Args;
+use cryptorun_client::api::transport::Method;
 use cryptorun_core::wire::{ClusterStatus, NodeSeen, RuleAsked, RuleRequest, Versions};
 
 #[derive(Clone, Debug, Args)]

@@ -12,7 +12,7 @@ use crate::Ended;
 use crate::client::query;
 use crate::context::Context;
 use crate::exit::Exit;
-use crate::failure::{Failure, problem_kind};
+use crate::failure::Failure;
 use bytes::Bytes;
 use clap::Args;
 use cryptorun_archive::import::ImportOptions;
@@ -212,7 +212,7 @@ impl Writer {
                 Err(failure) => failure,
             };
             let may_end = match &failure {
-                Failure::Refused(problem) => problem_kind(problem) == "not_the_writer",
+                Failure::Refused(problem) => problem.name() == "not_the_writer",
                 Failure::Unreachable { .. } | Failure::Check { .. } => is_under_way,
                 _ => false,
             };

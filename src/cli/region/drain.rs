@@ -3,12 +3,12 @@
 use super::{fetch, is_empty, path, staying, until};
 use crate::Ended;
 use crate::args::{WaitArgs, span};
-use crate::client::transport::Method;
 use crate::context::Context;
 use crate::exit::Exit;
 use crate::render::text::moment;
 use crate::replication::rules;
 use clap::Args;
+use cryptorun_client::api::transport::Method;
 use cryptorun_core::region::RegionName;
 use cryptorun_core::time::Millis;
 use cryptorun_core::wire::{DrainRequest, DrainStatus};

@@ -3,12 +3,12 @@
 
 use crate::Ended;
 use crate::args::WaitArgs;
-use crate::client::transport::Method;
 use crate::context::Context;
 use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::replication::{follow, reason_needed};
 use clap::Args;
+use cryptorun_client::api::transport::Method;
 use cryptorun_core::people::more_people;
 use cryptorun_core::position::Hash;
 use cryptorun_core::promotion::PromotionId;

@@ -3,10 +3,10 @@
 use super::{is_restored, path, until};
 use crate::Ended;
 use crate::args::WaitArgs;
-use crate::client::transport::Method;
 use crate::context::Context;
 use crate::exit::Exit;
 use clap::Args;
+use cryptorun_client::api::transport::Method;
 use cryptorun_core::region::RegionName;
 
 #[derive(Clone, Debug, Args)]

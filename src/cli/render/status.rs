@@ -3,6 +3,7 @@
 use super::table::{Cell, Table, Tone, painted};
 use super::text::{NONE, list, moment, or_none};
 use crate::screen::TerminalInfo;
+use cryptorun_core::application::{NOT_TRACKED, PROGRAM_CHECK};
 use cryptorun_core::diagnose::{Class, Diagnosis, Severity};
 use cryptorun_core::region::RegionName;
 use cryptorun_core::scope::{Phase, Role};
@@ -122,6 +123,10 @@ fn past_target(status: &Status) -> Option<String> {
             Phase::Active | Phase::Draining | Phase::Sealing => {}
         }
         for (region, sink) in scope.regions.iter().filter(|(_, s)| s.level != Level::Ok) {
+            if scope.scope.is_application() {
+                past.push(format!("{} in {region}: {}", scope.scope, candidate(sink)));
+                continue;
+            }
             past.push(format!(
                 "{} in {region} {} {}{}",
                 scope.scope,
@@ -171,7 +176,11 @@ fn overview(scopes: &[ScopeStatus]) -> Table {
             scope.token.epoch.to_string().into(),
             or_none(scope.lease).into(),
         ];
-        row.extend(regions.iter().map(|region| scope.regions.get(*region).map_or_else(none, sink)));
+        let cell = |it: &SinkStatus| match scope.scope.is_application() {
+            true => Cell::toned(candidate(it), tone(it.level)),
+            false => sink(it),
+        };
+        row.extend(regions.iter().map(|region| scope.regions.get(*region).map_or_else(none, cell)));
         row.push(next(scope).into());
         table.row(row);
     }
@@ -188,14 +197,17 @@ fn of_region(scopes: &[ScopeStatus], region: &RegionName) -> Table {
     }
     for scope in scopes {
         let Some(sink) = scope.regions.get(region) else { continue };
+        let is_application = scope.scope.is_application();
+        let tracked =
+            |value: String| Cell::from(if is_application { NOT_TRACKED.to_owned() } else { value });
         table.row(vec![
             scope.scope.to_string().into(),
             region.to_string().into(),
-            sink.role.to_string().into(),
+            if is_application { candidate(sink) } else { sink.role.to_string() }.into(),
             Cell::toned(sink.level, tone(sink.level)),
-            or_none(sink.age).into(),
-            or_none(sink.behind.as_ref()).into(),
-            sink.end.to_string().into(),
+            tracked(or_none(sink.age)),
+            tracked(or_none(sink.behind.as_ref())),
+            tracked(sink.end.to_string()),
             sink.reported.map_or(NONE.to_owned(), |age| format!("{age} ago")).into(),
             sink.fenced.to_string().into(),
             mode(scope).into(),
@@ -242,6 +254,19 @@ fn sink(sink: &SinkStatus) -> Cell {
         }
     };
     Cell::toned(text, tone(sink.level))
+}
+
+/// Describes a region's candidate for an application scope.
+fn candidate(sink: &SinkStatus) -> String {
+    let is_failing = sink.checks.iter().any(|it| it.check == PROGRAM_CHECK);
+    let text = match (sink.reported, sink.role) {
+        (None, _) => "absent",
+        _ if is_failing => "restarting",
+        _ if sink.level != Level::Ok => "silent",
+        (_, Role::Primary) => "running",
+        _ => "standby",
+    };
+    text.to_owned()
 }
 
 fn mode(scope: &ScopeStatus) -> String {

@@ -3,12 +3,12 @@
 use super::{follow, rules};
 use crate::Ended;
 use crate::args::{Proposal, WaitArgs};
-use crate::client::transport::Method;
 use crate::context::Context;
 use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::render::promotion as render;
 use clap::Args;
+use cryptorun_client::api::transport::Method;
 use cryptorun_core::promotion::{PromotionId, State};
 use cryptorun_core::wire::{PromotionStatus, ReasonRequest, RuleStatus, WhoAmI};
 use serde::Serialize;

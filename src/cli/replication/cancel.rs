@@ -3,11 +3,11 @@
 use super::{follow, rules};
 use crate::Ended;
 use crate::args::Proposal;
-use crate::client::transport::Method;
 use crate::context::Context;
 use crate::exit::Exit;
 use crate::render::promotion as render;
 use clap::Args;
+use cryptorun_client::api::transport::Method;
 use cryptorun_core::promotion::PromotionId;
 use cryptorun_core::wire::ReasonRequest;
 use std::str::FromStr;

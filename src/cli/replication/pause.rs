@@ -2,10 +2,10 @@
 
 use crate::Ended;
 use crate::args::{ScopeArgs, span};
-use crate::client::transport::Method;
 use crate::context::Context;
 use crate::exit::Exit;
 use clap::Args;
+use cryptorun_client::api::transport::Method;
 use cryptorun_core::time::Millis;
 use cryptorun_core::wire::PauseRequest;
 use std::time::Duration;

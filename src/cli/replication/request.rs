@@ -91,7 +91,7 @@ pub async fn run(
     }
     let accepted = context
         .client
-        .change(crate::client::transport::Method::Post, "/v1/promotions", &body)
+        .change(cryptorun_client::api::transport::Method::Post, "/v1/promotions", &body)
         .await?;
     if let Some(at) = at {
         let (id, missing) = rules::asked(&accepted)?;

@@ -2,11 +2,11 @@
 
 use crate::Ended;
 use crate::args::ScopeArgs;
-use crate::client::transport::Method;
 use crate::context::Context;
 use crate::exit::Exit;
 use crate::failure::Failure;
 use clap::Args;
+use cryptorun_client::api::transport::Method;
 use cryptorun_core::command::Outcome;
 use cryptorun_core::wire::{Accepted, Status};
 

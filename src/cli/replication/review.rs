@@ -1,10 +1,10 @@
 //! `review`: somebody else looks at what one person moved alone.
 
 use crate::Ended;
-use crate::client::transport::Method;
 use crate::context::Context;
 use crate::exit::Exit;
 use clap::Args;
+use cryptorun_client::api::transport::Method;
 use cryptorun_core::promotion::PromotionId;
 use cryptorun_core::wire::ReasonRequest;
 

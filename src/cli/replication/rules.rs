@@ -2,13 +2,13 @@
 //! in the same way.
 
 use crate::Ended;
-use crate::client::transport::Method;
 use crate::context::Context;
 use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::render::table::Table;
 use crate::render::text::{NONE, moment, one_line};
 use crate::screen::TerminalInfo;
+use cryptorun_client::api::transport::Method;
 use cryptorun_core::people::more_people;
 use cryptorun_core::rules::{Outcome, RuleId, State};
 use cryptorun_core::wire::{Accepted, ReasonRequest, RuleStatus};

@@ -5,12 +5,12 @@
 
 use crate::Ended;
 use crate::args::{Format, ScopeFilter};
-use crate::client::transport::Event;
 use crate::context::Context;
 use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::render::text::or_none;
 use clap::Args;
+use cryptorun_client::api::transport::Event;
 use cryptorun_core::wire::{LeaseEvent, LeaseState};
 use futures_util::StreamExt;
 use std::time::Duration;
@@ -59,6 +59,9 @@ pub async fn run(args: Watch, context: &mut Context) -> Ended {
                 Err(cause) => context.screen.say(format_args!("stream broke: {cause}")),
             }
         }
+        context
+            .screen
+            .say(format_args!("the stream has ended; leases are unknown until it is open again"));
         tokio::time::sleep(PAUSE).await;
     }
 }

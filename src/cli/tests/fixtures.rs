@@ -49,6 +49,7 @@ pub fn config() -> ClusterConfig {
         notify: Notify::default(),
         traffic: Default::default(),
         market: Default::default(),
+        services: Default::default(),
     }
 }
 

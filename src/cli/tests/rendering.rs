@@ -497,7 +497,13 @@ async fn leases(Query(query): Query<BTreeMap<String, u64>>) -> Response {
         if index.is_multiple_of(2) {
             (lease.phase, lease.holder) = (Phase::Vacant, None);
         }
-        let data = serde_json::to_string(&LeaseEvent { index, leases: vec![lease] }).unwrap();
+        let data = serde_json::to_string(&LeaseEvent {
+            index,
+            leases: vec![lease],
+            valid: Vec::new(),
+            elapsed_ms: 0,
+        })
+        .unwrap();
         format!("event: change\nid: {index}\ndata: {data}\n\n")
     };
     let from = query.get("watch_from").copied().unwrap_or(0);

@@ -2,7 +2,7 @@
 
 use super::fixtures::status;
 use super::world::{Ran, run_with};
-use crate::client::production::connect;
+use crate::client::connect;
 use crate::exit::Exit;
 use crate::screen::TerminalInfo;
 use axum::extract::ConnectInfo;

@@ -2,7 +2,6 @@
 
 use crate::args::ClientArgs;
 use crate::client::Client;
-use crate::client::transport::{Event, Events, Method, Reply, Request, SendError, Transport};
 use crate::context::{Checker, Host};
 use crate::exit::Exit;
 use crate::failure::Failure;
@@ -11,6 +10,9 @@ use async_trait::async_trait;
 use axum::Router;
 use axum::body::Body;
 use clap::{CommandFactory, Parser};
+use cryptorun_client::api::transport::{
+    Event, Events, Method, Reply, Request, SendError, Transport,
+};
 use cryptorun_core::config::ClusterConfig;
 use cryptorun_core::wire::{Simulation, SimulationRequest};
 use cryptorun_platform::random::SeededRandom;

@@ -11,7 +11,6 @@ use crate::log::Member;
 use crate::peer_rpc::{self, Forwarded, Hello, Reply};
 use crate::problem::ApiError;
 use cryptorun_core::command::{Command, Found, Initialize, Outcome, SetClusterVersion};
-use cryptorun_core::config::market::MARKET_SINCE;
 use cryptorun_core::config::{CLUSTER_VERSION_MIN, ClusterConfig, ClusterId};
 use cryptorun_core::refusal::Refusal;
 use cryptorun_core::restore::NodeAddress;
@@ -53,9 +52,8 @@ impl Api {
         self.fits(&config, request.expect)?;
         let gathered = self.gather(&node_addresses(&config)).await?;
         let version = gathered.version;
-        if version < MARKET_SINCE && !config.market.is_empty() {
-            let why =
-                "a node runs an older program that cannot replicate symbols; upgrade it first";
+        if version < config.since() {
+            let why = "a node runs an older program that cannot replicate symbols or application scopes; upgrade it first";
             return Err(ApiError::Conflict { why: why.to_owned() });
         }
         self.start(&gathered).await?;

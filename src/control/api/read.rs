@@ -236,7 +236,8 @@ impl Api {
                 None => self.parts().region.clone(),
             };
             let sinks = views::sinks_of(machine, &scope);
-            let (session, _) = sinks.get(&region).ok_or_else(|| {
+            let sink = sinks.get(&region).filter(|(session, _)| session.key.is_worker());
+            let (session, _) = sink.ok_or_else(|| {
                 ApiError::not_found(format!("no worker of {region} reports a sink of {scope}"))
             })?;
             Err(ApiError::Moved {

@@ -1,8 +1,8 @@
-//! Workers' sessions: open, renew, give back, and what to be.
+//! The sessions of workers and applications: open, renew, release and directives.
 
-use super::Api;
 use super::submit::Submitted;
-use crate::caller::{Caller, Permission};
+use super::{Api, ReadQuery};
+use crate::caller::Caller;
 use crate::log::{read_machine, wait_applied};
 use crate::problem::ApiError;
 use cryptorun_core::command::{
@@ -13,7 +13,7 @@ use cryptorun_core::config::ClusterConfig;
 use cryptorun_core::config::market::Assignment;
 use cryptorun_core::directive::{Directive, for_session};
 use cryptorun_core::machine::Machine;
-use cryptorun_core::people::PeopleTable;
+use cryptorun_core::people::{Actor, PeopleTable};
 use cryptorun_core::refusal::Refusal;
 use cryptorun_core::region::RegionName;
 use cryptorun_core::session::SessionKey;
@@ -48,15 +48,25 @@ impl Api {
         caller: &Caller,
         request: OpenSessionRequest,
     ) -> Result<SessionOpened, ApiError> {
-        let session = SessionKey {
-            worker: worker_of(caller)?.into(),
-            boot: u64::from_str_radix(&request.boot, 16)
-                .ok()
-                .filter(|_| request.boot.len() == 16)
-                .ok_or_else(|| {
-                    ApiError::bad(format!("boot '{}' is not 16 hex digits", request.boot))
-                })?,
+        let boot = u64::from_str_radix(&request.boot, 16).ok().filter(|_| request.boot.len() == 16);
+        let session = match (&caller.actor, &request.scope) {
+            (Actor::Worker(id), None) => SessionKey { worker: id.as_str().into(), boot: 0 },
+            (Actor::Service(name), Some(scope)) if scope.is_application() => {
+                // This node may not have applied a new scope or grant yet.
+                self.ready(ReadQuery::default()).await?;
+                SessionKey::of_application(scope, name, 0)
+            }
+            (other, _) => {
+                return Err(ApiError::forbidden(format!(
+                    "{other} may not open this session: a worker names no scope, and a service names \
+                     an application scope"
+                )));
+            }
         };
+        let boot = boot.ok_or_else(|| {
+            ApiError::bad(format!("boot '{}' is not 16 hex digits", request.boot))
+        })?;
+        let session = SessionKey { boot, ..session };
         let command = Command::OpenSession(OpenSession {
             session: session.clone(),
             region: RegionName::from(caller.spiffe.region.as_str()),
@@ -73,7 +83,7 @@ impl Api {
                 timing: config.timing,
                 limits: config.limits,
                 directives: for_session(machine, &session),
-                people: people_since(machine, None),
+                people: people_since(machine, caller, None),
                 assignment: assignment_since(machine, caller, None),
             })
         })
@@ -111,7 +121,7 @@ impl Api {
                 true => Vec::new(),
                 false => for_session(machine, &session),
             },
-            people: people_since(machine, known.people),
+            people: people_since(machine, caller, known.people),
             assignment: assignment_since(machine, caller, known.people),
         }))
     }
@@ -204,19 +214,20 @@ impl Api {
         caller: &Caller,
         session: SessionKey,
     ) -> Result<mpsc::Receiver<Vec<Directive>>, ApiError> {
-        let worker = worker_of(caller)?;
-        if worker != session.worker {
-            return Err(ApiError::forbidden(format!(
-                "worker {worker} may not read the directives of worker {}",
-                session.worker
-            )));
+        let owner = match session.application() {
+            Some((_, service)) => Actor::Service(service.to_owned()),
+            None => Actor::Worker(session.worker.to_string()),
+        };
+        if caller.actor != owner {
+            let why = format!("{} may not read the directives of {owner}", caller.actor);
+            return Err(ApiError::forbidden(why));
         }
         let here = RegionName::from(caller.spiffe.region.as_str());
         let own = |machine: &Machine, _| Some(machine.live_session(&session)?.region == here);
         match self.read_machine(own) {
             Some(true) => {}
             Some(false) => {
-                let why = format!("session {session} belongs to another region's worker {worker}");
+                let why = format!("session {session} belongs to another region's {owner}");
                 return Err(ApiError::forbidden(why));
             }
             None => return Err(Refusal::NoSession { session: session.to_string() }.into()),
@@ -249,26 +260,21 @@ impl Api {
 }
 
 /// The people table, if it is newer than that version.
-fn people_since(machine: &Machine, known: Option<u64>) -> Option<PeopleTable> {
+fn people_since(machine: &Machine, caller: &Caller, known: Option<u64>) -> Option<PeopleTable> {
     let ClusterConfig { version, people, .. } = &machine.cluster()?.config;
-    let is_newer = known.is_none_or(|known| *version > known);
+    let is_newer = is_worker(caller) && known.is_none_or(|known| *version > known);
     is_newer.then(|| PeopleTable { version: *version, people: people.clone() })
 }
 
 /// Returns the assignment of the caller's region, if the configuration is newer than that version.
 fn assignment_since(machine: &Machine, caller: &Caller, known: Option<u64>) -> Option<Assignment> {
-    let is_newer = known < Some(machine.cluster()?.config.version);
+    let is_newer = is_worker(caller) && known < Some(machine.cluster()?.config.version);
     is_newer.then(|| Assignment::of(machine, &caller.spiffe.region.as_str().into()))?
 }
 
-fn worker_of(caller: &Caller) -> Result<&str, ApiError> {
-    match &caller.actor {
-        cryptorun_core::people::Actor::Worker(id) => Ok(id),
-        other => Err(ApiError::forbidden(format!(
-            "{other} is not a worker; sessions are for workers ({:?})",
-            Permission::Worker
-        ))),
-    }
+/// An application is sent neither users nor symbols.
+fn is_worker(caller: &Caller) -> bool {
+    matches!(caller.actor, Actor::Worker(_))
 }
 
 fn renewed(outcome: Outcome) -> Result<Renewed, ApiError> {

@@ -35,14 +35,15 @@ impl Api {
     ) -> Result<Submitted, ApiError> {
         let request = key.map(|key| request_key(caller, key)).transpose()?;
         let actor = self.read_machine(|machine, _| {
-            authorize(machine, &in_full(caller), &command)?;
+            let candidate = as_candidate(caller, &command);
+            authorize(machine, &candidate.clone().unwrap_or_else(|| in_full(caller)), &command)?;
             // An older program could not even decode the entry in order to refuse it.
             if let Some(cluster) = machine.cluster().filter(|it| command.since() > it.version) {
                 return Err(
                     Refusal::Version { needs: command.since(), has: cluster.version }.into()
                 );
             }
-            Ok::<_, ApiError>(in_log(machine, caller))
+            Ok::<_, ApiError>(candidate.unwrap_or_else(|| in_log(machine, caller)))
         })?;
         let committed = self.propose(actor, request, command).await?;
         Ok((committed.index, committed.answer?))
@@ -113,6 +114,20 @@ fn in_full(caller: &Caller) -> Actor {
         Actor::Worker(id) => Actor::Worker(worker_name(&caller.spiffe.region, id)),
         other => other.clone(),
     }
+}
+
+/// Returns a service with its region, if the command is about an application's session.
+fn as_candidate(caller: &Caller, command: &Command) -> Option<Actor> {
+    let Actor::Service(name) = &caller.actor else { return None };
+    let session = match command {
+        Command::OpenSession(it) => &it.session,
+        Command::Renew(it) => &it.session,
+        Command::EndSession(it) => &it.session,
+        Command::Release(it) => &it.session,
+        Command::Handover(it) => &it.session,
+        _ => return None,
+    };
+    (!session.is_worker()).then(|| Actor::Service(worker_name(&caller.spiffe.region, name)))
 }
 
 /// As the log names them: older programs take a worker's region for a part of its id.

@@ -1,18 +1,23 @@
 //! `GET /v1/leases?watch_from=`: changes of leases as events.
 //!
-//! `state` carries all leases and comes first when no index is named; `change` carries one; `progress`
-//! says every ten seconds up to which index nothing was missed. An index that is no longer covered is
-//! answered 410, with one `state` event as its body, so that the client goes on from there.
+//! `state` carries all leases and comes first when no index is named; `change` carries one; `progress` names the
+//! index up to which nothing was missed. Every event lists the leases that are valid. An index that is no longer
+//! covered is answered 410, with one `state` event as its body.
+//!
+//! A node without a quorum would miss changes, so it ends its streams and opens none.
 
 use super::HttpState;
 use super::extract::QueryParams;
 use super::sessions::SSE_ALIVE;
+use crate::api::Api;
 use crate::problem::ApiError;
 use crate::watch::{LeaseWatch, Start};
 use axum::http::{StatusCode, header};
 use axum::response::sse::{Event, KeepAlive, Sse};
 use axum::response::{IntoResponse, Response};
+use cryptorun_core::time::Millis;
 use cryptorun_core::wire::{LeaseEvent, LeaseState};
+use cryptorun_platform::clock::BootTime;
 use futures_util::StreamExt;
 use serde::Deserialize;
 use std::convert::Infallible;
@@ -20,7 +25,9 @@ use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
-const PROGRESS_EVERY: Duration = Duration::from_secs(10);
+/// Until the cluster is initialized and has timings.
+const DEFAULT_PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
+const QUORUM_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Events that wait for a slow reader before following pauses; the watch itself keeps 4096.
 const READER_BOUND: usize = 64;
 
@@ -29,65 +36,74 @@ pub(super) struct WatchQuery {
     watch_from: Option<u64>,
 }
 
+/// An event's name, index and leases. Validity is added when it is sent.
+type Queued = (&'static str, u64, Vec<LeaseState>);
+
 pub(super) async fn watch(
     axum::extract::State(web): axum::extract::State<HttpState>,
     QueryParams(asked): QueryParams<WatchQuery>,
 ) -> Result<Response, ApiError> {
-    let leases = web.api.parts().leases.clone();
-    let (first, from) = match leases.start(asked.watch_from) {
-        Start::Gone(index, state) => return gone(index, state),
-        Start::Fresh(index, state) => (vec![event("state", index, state)], index),
-        Start::Changes(changes) => {
-            let from = changes.last().map_or(asked.watch_from.unwrap_or(0), |(index, _)| *index);
-            (changes.into_iter().map(|(i, state)| event("change", i, vec![state])).collect(), from)
-        }
+    let api = web.api.clone();
+    let opened = api.parts().platform.clock.boot();
+    if api.partition().partition_mode {
+        return Err(ApiError::NotReady { why: "this node has no quorum".to_owned() });
+    }
+    refresh_clock(&api).await;
+    let (first, from) = match api.parts().leases.start(asked.watch_from) {
+        Start::Gone(index, state) => return gone(&data(&api, opened, index, state)),
+        Start::Fresh(index, state) => (Some(("state", index, state)), index),
+        Start::Changes(_) => (None, asked.watch_from.unwrap_or(0)),
     };
     let (tx, rx) = mpsc::channel(READER_BOUND);
-    let follow = async move {
-        for event in first {
-            if tx.send(event).await.is_err() {
-                return;
-            }
+    let task = async move {
+        tokio::select! {
+            () = follow(&api, from, &tx) => {}
+            () = quorum_lost(&api) => {}
+            () = keep_clock_fresh(&api) => {}
         }
-        follow(leases, from, tx).await;
     };
-    web.api.parts().platform.spawn.spawn("lease watcher", Box::pin(follow));
-    let events = ReceiverStream::new(rx)
-        .map(Ok::<_, Infallible>)
+    web.api.parts().platform.spawn.spawn("lease watcher", Box::pin(task));
+    let api = web.api.clone();
+    let events = futures_util::stream::iter(first)
+        .chain(ReceiverStream::new(rx))
+        .map(move |(name, index, leases)| {
+            let event = Event::default().event(name).id(index.to_string());
+            Ok::<_, Infallible>(
+                event.json_data(data(&api, opened, index, leases)).unwrap_or_default(),
+            )
+        })
         .take_until(web.stop.clone().cancelled_owned());
     Ok(Sse::new(events).keep_alive(KeepAlive::new().interval(SSE_ALIVE)).into_response())
 }
 
-/// Sends what comes after `from` until nobody listens.
-async fn follow(leases: LeaseWatch, mut from: u64, tx: mpsc::Sender<Event>) {
+/// Sends the changes after `from` until the reader is gone.
+async fn follow(api: &Api, mut from: u64, tx: &mpsc::Sender<Queued>) {
+    let leases = &api.parts().leases;
     let mut seen = leases.seen();
-    let mut progress = tokio::time::interval(PROGRESS_EVERY);
-    progress.tick().await; // The first comes at once.
-    loop {
+    let every = progress_interval(api);
+    let mut progress = tokio::time::interval_at(tokio::time::Instant::now() + every, every);
+    progress.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    while send_changes(leases, &mut from, tx).await {
         tokio::select! {
             changed = seen.changed() => if changed.is_err() { return },
             _ = progress.tick() => {
-                // Read before the changes: what is named here has been sent by then or is below.
+                // Read before the changes, so that every change up to it has been sent.
                 let index = *seen.borrow_and_update();
-                if !send_changes(&leases, &mut from, &tx).await { return }
-                if tx.send(event("progress", index.max(from), vec![])).await.is_err() { return }
-                continue;
+                if !send_changes(leases, &mut from, tx).await { return }
+                if tx.send(("progress", index.max(from), vec![])).await.is_err() { return }
             }
             () = tx.closed() => return,
-        }
-        if !send_changes(&leases, &mut from, &tx).await {
-            return;
         }
     }
 }
 
-/// False when nobody listens, or when the reader fell too far behind to go on without a gap.
-async fn send_changes(leases: &LeaseWatch, from: &mut u64, tx: &mpsc::Sender<Event>) -> bool {
+/// Returns false when the reader is gone.
+async fn send_changes(leases: &LeaseWatch, from: &mut u64, tx: &mpsc::Sender<Queued>) -> bool {
     match leases.start(Some(*from)) {
         Start::Changes(changes) => {
             for (index, state) in changes {
                 *from = index;
-                if tx.send(event("change", index, vec![state])).await.is_err() {
+                if tx.send(("change", index, vec![state])).await.is_err() {
                     return false;
                 }
             }
@@ -95,22 +111,44 @@ async fn send_changes(leases: &LeaseWatch, from: &mut u64, tx: &mpsc::Sender<Eve
         }
         Start::Fresh(index, state) | Start::Gone(index, state) => {
             *from = index;
-            tx.send(event("state", index, state)).await.is_ok()
+            tx.send(("state", index, state)).await.is_ok()
         }
     }
 }
 
-fn event(name: &str, index: u64, leases: Vec<LeaseState>) -> Event {
-    Event::default()
-        .event(name)
-        .id(index.to_string())
-        .json_data(LeaseEvent { index, leases })
-        .unwrap_or_default()
+/// Twice per renewal, so that a live lease's validity is extended well before it ends.
+fn progress_interval(api: &Api) -> Duration {
+    let every = api.read_machine(|machine, _| machine.timing().map(|timing| timing.renew_every));
+    every.map_or(DEFAULT_PROGRESS_INTERVAL, |every| every.to_duration() / 2)
 }
 
-fn gone(index: u64, leases: Vec<LeaseState>) -> Result<Response, ApiError> {
-    let data = serde_json::to_string(&LeaseEvent { index, leases })
-        .map_err(|e| ApiError::Internal { why: e.to_string() })?;
-    let body = format!("event: state\nid: {index}\ndata: {data}\n\n");
+async fn quorum_lost(api: &Api) {
+    while !api.partition().partition_mode {
+        tokio::time::sleep(QUORUM_POLL_INTERVAL).await;
+    }
+}
+
+async fn keep_clock_fresh(api: &Api) {
+    loop {
+        tokio::time::sleep(progress_interval(api)).await;
+        refresh_clock(api).await;
+    }
+}
+
+async fn refresh_clock(api: &Api) {
+    let parts = api.parts();
+    parts.leases.clock().refresh(api.log(), &*parts.platform.clock).await;
+}
+
+fn data(api: &Api, opened: BootTime, index: u64, leases: Vec<LeaseState>) -> LeaseEvent {
+    let now = api.parts().platform.clock.boot();
+    let valid = api.parts().leases.clock().valid_leases(api.log(), now);
+    LeaseEvent { index, leases, valid, elapsed_ms: Millis::from(now - opened).0 }
+}
+
+fn gone(event: &LeaseEvent) -> Result<Response, ApiError> {
+    let data =
+        serde_json::to_string(event).map_err(|e| ApiError::Internal { why: e.to_string() })?;
+    let body = format!("event: state\nid: {}\ndata: {data}\n\n", event.index);
     Ok((StatusCode::GONE, [(header::CONTENT_TYPE, "text/event-stream")], body).into_response())
 }

@@ -46,6 +46,7 @@ const READER_OR_WORKER: Permission = Permission::RoleOrWorker(Role::Reader);
 const OPERATOR: Permission = Permission::Role(Role::Operator);
 const APPROVER: Permission = Permission::Role(Role::Approver);
 const WORKER: Permission = Permission::Worker;
+const SESSION_OWNER: Permission = Permission::SessionOwner;
 const ADMIN: Permission = Permission::Role(Role::Admin);
 
 const fn given(words: &[&str]) -> bool {
@@ -91,23 +92,23 @@ routes! {
     post "/v1/regions/{region}/failover" OPERATOR at leader => regions::failover;
     "List workers' sessions"
     get "/v1/sessions" READER => sessions::list;
-    "Open a worker's session"
-    post "/v1/sessions" WORKER => sessions::open;
+    "Open the session of a worker or an application"
+    post "/v1/sessions" SESSION_OWNER => sessions::open;
     "Renew a session and its leases"
-    post "/v1/sessions/{id}/renew" WORKER => sessions::renew;
+    post "/v1/sessions/{id}/renew" SESSION_OWNER => sessions::renew;
     "Release a lease"
-    post "/v1/sessions/{id}/release" WORKER => sessions::release;
+    post "/v1/sessions/{id}/release" SESSION_OWNER => sessions::release;
     "Hand a lease over during a switchover"
-    post "/v1/sessions/{id}/handover" WORKER => sessions::handover;
+    post "/v1/sessions/{id}/handover" SESSION_OWNER => sessions::handover;
     "Record the result of a trade comparison between regions"
     post "/v1/sessions/{id}/comparisons" WORKER => sessions::compared;
     "Audit a destructive request before a worker carries it out"
     post "/v1/sessions/{id}/acts" WORKER => sessions::act;
     "End a session and release its leases"
-    delete "/v1/sessions/{id}" WORKER => sessions::end;
+    delete "/v1/sessions/{id}" SESSION_OWNER => sessions::end;
     "Stream a session's directives"
-    get "/v1/sessions/{id}/directives" WORKER => sessions::directives;
-    "Stream lease changes"
+    get "/v1/sessions/{id}/directives" SESSION_OWNER => sessions::directives;
+    "Stream lease changes and validity; ends when this node loses the quorum"
     get "/v1/leases" READER_OR_WORKER => leases::watch;
     "Request a promotion, or plan it with dry_run (the default)"
     post "/v1/promotions" READER => promotions::create;

@@ -13,7 +13,7 @@ use cryptorun_core::people::Actor;
 use cryptorun_core::position::Hash;
 use cryptorun_core::record::RequestKey;
 use cryptorun_core::region::RegionName;
-use cryptorun_core::time::{Millis, Stamp, WallTime};
+use cryptorun_core::time::{LogTime, Millis, Stamp, WallTime};
 use cryptorun_core::wire::{Credentials, NodeStatus, Versions};
 use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
@@ -44,6 +44,8 @@ pub enum Forwarded {
     Members,
     /// Delivers reports that the sender recorded without a quorum.
     Late(Vec<OwnReport>),
+    /// Requests the current LogTime from the leader.
+    LogTime,
 }
 
 /// See [`Forwarded::Propose`].
@@ -94,6 +96,8 @@ pub enum Reply {
     Credentials(Option<Box<Credentials>>),
     /// The members' progress, which only the leader knows.
     Members(Vec<MemberProgress>),
+    /// The current LogTime; `None` unless the node is the leader.
+    LogTime(Option<LogTime>),
 }
 
 /// How far a member has come, as the leader sees it.
@@ -197,6 +201,7 @@ impl Reply {
             }),
             Self::Pong { .. }
             | Self::Kept
+            | Self::LogTime(_)
             | Self::Hello(_)
             | Self::Standing { .. }
             | Self::Credentials(_)

@@ -75,6 +75,7 @@ impl PeerHandler {
                 Reply::Pong { wall: parts.platform.clock.wall(), hears: self.0.recent_probers() }
             }
             Forwarded::Late(reports) => self.keep_late(from, reports),
+            Forwarded::LogTime => Reply::LogTime(parts.log.log_time()),
             Forwarded::Hello => Reply::Hello(self.0.hello()),
             Forwarded::Standing { hash_at } => Reply::Standing {
                 standing: Box::new(self.0.local_status()),

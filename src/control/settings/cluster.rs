@@ -4,6 +4,7 @@ use super::node::{host_port, is_name, region_field};
 use super::notify::{check_on_silence, notify, on_silence, traffic};
 use super::printed;
 use super::sources::{DataSources, is_rate, permille, read_sources};
+use cryptorun_core::application::ServiceGrants;
 use cryptorun_core::config::edit::exact;
 use cryptorun_core::config::market::Market;
 use cryptorun_core::config::{ClusterConfig, Limits, RegionConfig};
@@ -14,7 +15,7 @@ use cryptorun_core::time::{Millis, Profile, Timing};
 use cryptorun_platform::settings::{
     Problems, Reader, SettingsError, read_listing, read_symbol_maps,
 };
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
 
@@ -78,7 +79,8 @@ pub(super) fn cluster(r: &Reader, sources: Option<&DataSources>) -> Option<Clust
     let regions = regions(r);
     let people = people(r, &regions);
     let mut market = Market { maps: read_symbol_maps(&r.map("venues")), ..Market::default() };
-    let scopes = scopes(r, &regions, &mut market);
+    let mut services = ServiceGrants::new();
+    let scopes = scopes(r, &regions, &mut market, &mut services);
     let limits = limits(r, sources);
     let notify = notify(r);
     let traffic = traffic(r, &notify);
@@ -95,6 +97,7 @@ pub(super) fn cluster(r: &Reader, sources: Option<&DataSources>) -> Option<Clust
         notify,
         traffic,
         market,
+        services,
     };
     for line in config.stuck() {
         r.problem("people", line, "ben: {roles: [approver]}");
@@ -235,6 +238,7 @@ fn scopes(
     r: &Reader,
     regions: &BTreeMap<RegionName, RegionConfig>,
     market: &mut Market,
+    grants: &mut ServiceGrants,
 ) -> BTreeMap<ScopeId, ScopePolicy> {
     let mut scopes = BTreeMap::new();
     for (name, entry) in r.entries("scopes") {
@@ -290,6 +294,14 @@ fn scopes(
         let residency = region_field(&entry, "residency").optional().map(named);
         let on_silence = on_silence(&entry, people);
         let listing = read_listing(&entry, tier);
+        let services = services(&entry, tier);
+        if tier == Some(Tier::App) && partition_writes == PartitionWrites::Fork {
+            entry.problem(
+                "partition_writes",
+                "an application always stops without a lease",
+                "stop",
+            );
+        }
 
         for (key, region) in members
             .iter()
@@ -315,12 +327,40 @@ fn scopes(
         let policy =
             ScopePolicy { primary, members, mode, people, partition_writes, residency, on_silence };
         market.scopes.extend(listing.map(|listing| (id.clone(), listing)));
+        grants.extend(services.map(|services| (id.clone(), services)));
         scopes.insert(id, policy);
     }
     if scopes.is_empty() && !r.has("scopes") {
         r.problem("scopes", "is missing", "scopes: {warm/global: {primary: us-east-1}}");
     }
     scopes
+}
+
+/// Reads the services that may hold an application scope.
+fn services(scope: &Reader, tier: Option<Tier>) -> Option<BTreeSet<String>> {
+    let names = scope.strings("services").into_iter();
+    let names: BTreeSet<String> =
+        names.map(|it| it.strip_prefix("service:").unwrap_or(&it).to_owned()).collect();
+    if tier != Some(Tier::App) {
+        if scope.has("services") {
+            scope.problem(
+                "services",
+                "only an application scope, such as app/scanner, has this key",
+                "",
+            );
+        }
+        return None;
+    }
+    if names.is_empty() {
+        scope.problem("services", "must name the services that may hold this scope", "[scanner]");
+    } else if !names.iter().all(|name| is_name(name)) {
+        scope.problem(
+            "services",
+            "a service's name may contain only A-Z a-z 0-9 . _ -",
+            "[scanner]",
+        );
+    }
+    Some(names)
 }
 
 /// The region that somebody means, in any letter case or by another of its names.

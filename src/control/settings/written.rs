@@ -20,7 +20,10 @@ pub fn write_cluster(config: &ClusterConfig) -> String {
     );
     section(&mut text, "regions", config.regions.iter().map(|(name, it)| (name, region(it))));
     section(&mut text, "people", config.people.iter().map(|(id, it)| (quoted(id), person(it))));
-    let scopes = config.scopes.iter().map(|(id, it)| (id, scope(it, config.market.scopes.get(id))));
+    let scopes = config.scopes.iter().map(|(id, it)| {
+        let services = config.services.get(id).map(|it| format!("\n    services: {}", list(it)));
+        (id, scope(it, config.market.scopes.get(id)) + &services.unwrap_or_default())
+    });
     section(&mut text, "scopes", scopes);
     if !config.market.maps.is_empty() {
         let maps = config

@@ -239,7 +239,10 @@ fn operation(route: &Route, shape: &Shape, problem: &Value, schemas: &mut Schema
     let need = match route.need {
         Permission::Any => "any certificate of this cluster".to_owned(),
         Permission::Role(role) => format!("role {role}"),
-        Permission::RoleOrWorker(role) => format!("role {role}, or a worker"),
+        Permission::RoleOrWorker(role) => {
+            format!("role {role}, a worker, or a service with an application scope")
+        }
+        Permission::SessionOwner => "a worker or a service, for its own session".to_owned(),
         Permission::Worker => "a worker, for its own session".to_owned(),
     };
     let mut parameters: Vec<Value> = route
@@ -263,7 +266,8 @@ fn operation(route: &Route, shape: &Shape, problem: &Value, schemas: &mut Schema
             "schema": { "type": kind },
         })
     }));
-    let mutates = route.method != "get" && route.need != Permission::Worker;
+    let mutates = route.method != "get"
+        && !matches!(route.need, Permission::Worker | Permission::SessionOwner);
     if mutates && !READS.contains(&route.path) {
         parameters.push(json!({
             "name": "Idempotency-Key", "in": "header", "required": false,

@@ -53,7 +53,8 @@ fn may(who: &Caller, role: Option<Role>, need: Permission) -> bool {
     let worker = matches!(who.actor, cryptorun_core::people::Actor::Worker(_));
     match need {
         Permission::Any => true,
-        Permission::Worker => worker,
+        // These requests are about a worker's session.
+        Permission::Worker | Permission::SessionOwner => worker,
         Permission::RoleOrWorker(least) => worker || role.is_some_and(|role| role >= least),
         Permission::Role(least) => role.is_some_and(|role| role >= least),
     }

@@ -13,6 +13,7 @@ pub(super) fn open() -> OpenSessionRequest {
     OpenSessionRequest {
         boot: format!("{:016x}", 0xab),
         addresses: WorkerAddresses { api: "h:1".into(), data: "h:2".into() },
+        scope: None,
     }
 }
 

@@ -210,6 +210,10 @@ impl Log for SoloLog {
         self.leadership.subscribe()
     }
 
+    fn log_time(&self) -> Option<LogTime> {
+        self.leadership.borrow().may_propose.then(|| self.stamp().log)
+    }
+
     fn quorum_lost_for(&self) -> Option<Millis> {
         self.state().quorum_lost
     }

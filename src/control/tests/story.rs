@@ -44,7 +44,7 @@ struct Hand {
 impl Hand {
     async fn start(world: &World, region: &'static str) -> Self {
         let boot = format!("{:016x}", 1);
-        let open = OpenSessionRequest { boot, addresses: WorkerAddresses::default() };
+        let open = OpenSessionRequest { boot, addresses: WorkerAddresses::default(), scope: None };
         world.api.open_session(&worker(region), open).await.unwrap();
         let mut report = WorkerReport::default();
         report.scopes.insert(warm(), Default::default());
@@ -234,7 +234,7 @@ async fn a_lost_region_is_asked_for_approved_moved_and_found_again_by_simulation
     };
     assert!(has_line("hot/us-west-2 has no holder: the worker in us-west-2 does not serve it"));
     assert!(has_line("hot/us-east-1 has no holder: no worker in us-east-1 renews a session"));
-    assert!(has_line("region_lost us-east-1: "), "{:?}", status.todo);
+    assert!(has_line("region_lost us-east-1: restart its node"), "{:?}", status.todo);
     assert!(
         status.diagnoses.iter().any(|d| d.class.to_string().starts_with("region_lost us-east-1"))
     );

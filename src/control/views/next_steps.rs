@@ -25,6 +25,7 @@ pub fn next_steps(
     };
     lines.extend(diagnoses.iter().filter(needs_operator).filter_map(|it| remedy(&it.class)));
     lines.extend(scopes().flat_map(|it| it.missing_copies()));
+    lines.extend(scopes().filter_map(|it| it.failing_program()));
     lines.extend(scopes().filter_map(|it| it.hand_back()));
     lines
 }
@@ -143,18 +144,23 @@ impl Advice<'_> {
     fn without_worker(&self) -> (String, String) {
         let Self { machine, scope, .. } = *self;
         let region = &scope.assigned;
-        if self.is_unconfigured(region) {
+        let is_application = scope.id.is_application();
+        if !is_application && self.is_unconfigured(region) {
             return (format!("the worker in {region} does not serve it"), self.how_to_configure());
         }
         let is_restarting = scope.kept_until.is_some_and(|until| machine.now().log < until);
         let cause = match is_restarting {
+            _ if is_application => format!("no program in {region} is a candidate for it"),
             true => format!("its worker in {region} has stopped cleanly"),
             false => format!("no worker in {region} renews a session"),
         };
-        let start = "start the worker: systemctl start cryptorun-worker";
+        let start = match is_application {
+            true => self.how_to_start(),
+            false => "start the worker: systemctl start cryptorun-worker".to_owned(),
+        };
         let detection = machine.limits().detection;
         let next = match gone(machine, scope).filter(|_| scope.policy.members.len() > 1) {
-            None => start.to_owned(),
+            None => start,
             Some(found) if !found.confirmed => {
                 let left = Millis(detection.0.saturating_sub(found.lasting.0));
                 let what = match scope.mode {
@@ -173,16 +179,30 @@ impl Advice<'_> {
 
     /// Returns whether a region's workers report, and none of them keeps the scope.
     fn is_unconfigured(&self, region: &RegionName) -> bool {
-        let sessions = self.machine.live_sessions();
+        let sessions = self.machine.live_workers();
         let mut own = sessions.filter(|it| it.region == *region && it.renew_seq > 0).peekable();
         own.peek().is_some() && own.all(|it| !it.report.scopes.contains_key(&self.scope.id))
     }
 
     fn missing_copies(&self) -> Vec<String> {
         let (id, members) = (&self.scope.id, self.scope.policy.members.iter());
-        let missing = members.filter(|it| **it != self.scope.assigned && self.is_unconfigured(it));
+        let others = members.filter(|it| **it != self.scope.assigned);
+        if id.is_application() {
+            let line = |region| format!("{id} has no standby in {region}: {}", self.how_to_start());
+            return others.filter(|it| self.machine.sink_of(it, id).is_none()).map(line).collect();
+        }
         let line = |region| format!("{id} has no copy in {region}: {}", self.how_to_configure());
-        missing.map(line).collect()
+        others.filter(|it| self.is_unconfigured(it)).map(line).collect()
+    }
+
+    fn how_to_start(&self) -> String {
+        format!("start one there: cryptorun lease run {} -- PROGRAM", self.scope.id)
+    }
+
+    fn failing_program(&self) -> Option<String> {
+        let Scope { id, assigned, .. } = self.scope;
+        let cause = self.machine.sink_of(assigned, id)?.1.program_failure()?;
+        Some(format!("{id} in {assigned}: {cause}; read the program's log there"))
     }
 
     fn how_to_configure(&self) -> String {

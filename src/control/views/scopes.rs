@@ -1,7 +1,10 @@
 //! One line of the table that tells the truth: a scope, its holder, its sinks, where it could go.
 
+use cryptorun_core::application::PROGRAM_CHECK;
 use cryptorun_core::checks::CheckStatus;
-use cryptorun_core::decide::{Loss, MoveRequest, Predicate, age, behind, decide, fitting_kind};
+use cryptorun_core::decide::{
+    Loss, MoveRequest, Predicate, Verdict, age, behind, decide, fitting_kind,
+};
 use cryptorun_core::machine::Machine;
 use cryptorun_core::people::OperatorId;
 use cryptorun_core::region::RegionName;
@@ -65,9 +68,12 @@ pub fn lease_left(machine: &Machine, scope: &Scope) -> Option<Millis> {
 /// The newest session of each region that reports a sink of this scope.
 pub fn sinks_of<'m>(machine: &'m Machine, scope: &ScopeId) -> RegionSinks<'m> {
     let mut found: RegionSinks<'m> = BTreeMap::new();
-    for session in machine.sessions().values() {
+    for session in machine.sessions().values().filter(|it| it.key.may_serve(scope)) {
         let Some(report) = session.report.scopes.get(scope) else { continue };
-        let rank = |s: &Session| (!s.barred, s.opened_at, s.renewed_at);
+        // A newer standby of an application does not replace the holder.
+        let holds =
+            |s: &Session| scope.is_application() && machine.held_by(&s.key).next().is_some();
+        let rank = |s: &Session| (holds(s), !s.barred, s.opened_at, s.renewed_at);
         match found.get(&session.region) {
             Some((known, _)) if rank(known) >= rank(session) => {}
             _ => drop(found.insert(session.region.clone(), (session, report))),
@@ -92,7 +98,7 @@ pub fn sinks(machine: &Machine, scope: &Scope, wall: WallTime) -> BTreeMap<Regio
                     end: cryptorun_core::position::Position::START,
                     age: None,
                     behind: None,
-                    level: Level::Crit,
+                    level: if scope.id.is_application() { Level::Warn } else { Level::Crit },
                     reported: None,
                     fenced: 0,
                     uncovered: Vec::new(),
@@ -123,18 +129,26 @@ fn sink(
         None => Level::Crit,
     };
     let uncovered: Vec<String> = report.uncovered().map(str::to_owned).collect();
-    let holds = holder == Some(&session.key);
+    let (holds, program) = (holder == Some(&session.key), report.program_failure());
     let level = level.max(level_of_feeds(holds, &uncovered));
     let level = match report.failures().any(|(check, _)| check.is_about_integrity()) {
         _ if holds && report.read_only().is_some() => Level::Crit,
         true => level.max(Level::Warn),
+        false if program.is_some() => level.max(Level::Warn),
         false => level,
     };
+    let checks = report.results().map(|(check, result)| CheckStatus::new(check, &result));
+    let program = program.map(|cause| CheckStatus {
+        check: PROGRAM_CHECK.to_owned(),
+        verdict: Verdict::No,
+        cause,
+    });
     SinkStatus {
         role: report.role,
         end: report.end,
         age,
         behind: match holds {
+            _ if scope.id.is_application() => None,
             true => Some(Loss::none()),
             false => Some(behind(machine, scope, &session.region)).filter(|loss| loss.known),
         },
@@ -142,7 +156,7 @@ fn sink(
         reported: Some(reported),
         fenced: session.report.fenced.get(&scope.id).copied().unwrap_or(0),
         uncovered,
-        checks: report.results().map(|(check, result)| CheckStatus::new(check, &result)).collect(),
+        checks: checks.chain(program).collect(),
     }
 }
 
@@ -150,7 +164,7 @@ fn sink(
 fn level_of(tier: Tier, age: Millis) -> Level {
     let (warn, crit) = match tier {
         // Of a feed's scope: whose it is, not its trades.
-        Tier::Hot | Tier::Warm => (Millis::secs(90), Millis::secs(300)),
+        Tier::Hot | Tier::Warm | Tier::App => (Millis::secs(90), Millis::secs(300)),
         Tier::Cold => (Millis::mins(10), Millis::mins(30)),
     };
     match age {

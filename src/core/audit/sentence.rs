@@ -66,7 +66,7 @@ impl RequestSummary {
             to: p.to.clone(),
             reason: p.reason.clone().unwrap_or_else(|| "none given".to_owned()),
             plan: p.bound.plan.short(),
-            loss: p.loss.to_string(),
+            loss: p.loss.audited(&p.scope),
             evidence: p.evidence.short(),
             missing: p.people_missing(),
         }

@@ -73,7 +73,9 @@ impl ClusterConfig {
         }
         let listings = differences(&self.market.scopes, &other.market.scopes);
         let listings = listings.map(|(id, was, becomes)| Edit::Listing { id, was, becomes });
-        edits.into_iter().chain(added).chain(listings).chain(retired).collect()
+        let services = differences(&self.services, &other.services);
+        let services = services.map(|(id, was, becomes)| Edit::Services { id, was, becomes });
+        edits.into_iter().chain(added).chain(listings).chain(services).chain(retired).collect()
     }
 
     fn fixed(&self, other: &Self) -> Vec<String> {

@@ -7,6 +7,7 @@
 
 use super::market::{Listing, MARKET_SINCE, SymbolMaps};
 use super::{ClusterConfig, Limits, RegionConfig};
+use crate::application::APPLICATIONS_SINCE;
 use crate::name::Name;
 use crate::notify::silence::OnSilence;
 use crate::notify::{Driver, Notify, Way};
@@ -180,6 +181,15 @@ pub enum Edit {
         /// The new value.
         becomes: Placement,
     },
+    /// Changes the services that may hold an application scope.
+    Services {
+        /// The scope.
+        id: ScopeId,
+        /// The old value; absent for a new scope.
+        was: Option<BTreeSet<String>>,
+        /// The new value; absent for a scope that is retired.
+        becomes: Option<BTreeSet<String>>,
+    },
 }
 
 impl Edit {
@@ -204,12 +214,18 @@ impl Edit {
             Self::Placement { id, was, becomes } => {
                 Self::Placement { id, was: becomes, becomes: was }
             }
+            Self::Services { id, was, becomes } => {
+                Self::Services { id, was: becomes, becomes: was }
+            }
         }
     }
 
     /// Returns the first cluster version that has this edit.
     pub fn since(&self) -> u32 {
         match self {
+            Self::Services { .. } => APPLICATIONS_SINCE,
+            Self::NewScope { id, .. } if id.is_application() => APPLICATIONS_SINCE,
+            Self::Person { becomes: Some(it), .. } if it.names_applications() => APPLICATIONS_SINCE,
             Self::Person { .. }
             | Self::Scope { .. }
             | Self::Limits { .. }
@@ -250,6 +266,9 @@ impl Edit {
             Self::Listing { id, was, becomes } => {
                 swap_entry(&mut config.market.scopes, id, was, becomes)
             }
+            Self::Services { id, was, becomes } => {
+                swap_entry(&mut config.services, id, was, becomes)
+            }
             Self::SymbolMaps { was, becomes } => swap(&mut config.market.maps, was, becomes),
             Self::Region { name, was, becomes } => {
                 let keeps_node =
@@ -281,6 +300,7 @@ impl Edit {
             | Self::RetireScope { id, .. }
             | Self::Listing { id, .. }
             | Self::Placement { id, .. } => format!("scopes.{id}"),
+            Self::Services { id, .. } => format!("scopes.{id}.services"),
             Self::SymbolMaps { .. } => "venues".to_owned(),
             Self::Region { name, .. } => format!("regions.{name}"),
             Self::Limits { .. } => "limits".to_owned(),
@@ -307,6 +327,12 @@ impl Edit {
             }
             Self::Listing { was, becomes, .. } => {
                 return listing_lines(&self.place(), was.as_ref(), becomes.as_ref());
+            }
+            Self::Services { was, becomes, .. } => {
+                let names = |all: &Option<BTreeSet<String>>| {
+                    all.iter().flatten().cloned().collect::<Vec<_>>()
+                };
+                (plain(names(was).join(", ")), plain(names(becomes).join(", ")))
             }
             Self::SymbolMaps { was, becomes } => (symbol_maps(was), symbol_maps(becomes)),
             Self::Region { was, becomes, .. } => (region(was.as_ref()), region(becomes.as_ref())),

@@ -1,7 +1,7 @@
 //! The serialized forms of [`ClusterConfig`].
 //!
-//! Released programs store it in bincode, which cannot skip a field. A configuration without `market` keeps their
-//! bytes. One with it sets [`EXTENDED`] in `version` and appends the field.
+//! Released programs store it in bincode, which cannot skip a field. A configuration without `market` and
+//! `services` keeps their bytes. Each of these fields that is present sets a flag in `version` and is appended.
 
 use super::ClusterConfig;
 use serde::de::{self, SeqAccess, Visitor};
@@ -9,8 +9,10 @@ use serde::ser::SerializeTuple;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use std::fmt;
 
-const EXTENDED: u64 = 1 << 63;
-const FIELDS: usize = 10;
+const HAS_MARKET: u64 = 1 << 63;
+const HAS_SERVICES: u64 = 1 << 62;
+const FLAGS: u64 = HAS_MARKET | HAS_SERVICES;
+const FIELDS: usize = 11;
 
 impl Serialize for ClusterConfig {
     fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
@@ -28,14 +30,19 @@ impl Serialize for ClusterConfig {
             notify,
             traffic,
             market,
+            services,
         } = self;
-        let flag = if market.is_empty() { 0 } else { EXTENDED };
+        let flag = |is_empty: bool, flag: u64| if is_empty { 0 } else { flag };
+        let flags = flag(market.is_empty(), HAS_MARKET) | flag(services.is_empty(), HAS_SERVICES);
         let mut fields = to.serialize_tuple(FIELDS)?;
-        fields.serialize_element(&((version & !EXTENDED) | flag))?;
+        fields.serialize_element(&((version & !FLAGS) | flags))?;
         fields
             .serialize_element(&(name, timing, regions, people, scopes, limits, notify, traffic))?;
         if !market.is_empty() {
             fields.serialize_element(market)?;
+        }
+        if !services.is_empty() {
+            fields.serialize_element(services)?;
         }
         fields.end()
     }
@@ -64,11 +71,15 @@ impl<'de> Visitor<'de> for Binary {
         let flagged: u64 = fields.next_element()?.ok_or_else(short)?;
         let (name, timing, regions, people, scopes, limits, notify, traffic) =
             fields.next_element()?.ok_or_else(short)?;
-        let market = match flagged & EXTENDED {
+        let market = match flagged & HAS_MARKET {
             0 => Default::default(),
             _ => fields.next_element()?.ok_or_else(short)?,
         };
-        let version = flagged & !EXTENDED;
+        let services = match flagged & HAS_SERVICES {
+            0 => Default::default(),
+            _ => fields.next_element()?.ok_or_else(short)?,
+        };
+        let version = flagged & !FLAGS;
         Ok(ClusterConfig {
             version,
             name,
@@ -80,11 +91,12 @@ impl<'de> Visitor<'de> for Binary {
             notify,
             traffic,
             market,
+            services,
         })
     }
 }
 
-/// Before cluster version 3 a hash of this text is part of the state, so an empty `market` is left out.
+/// Before cluster version 3 a hash of this text is part of the state, so empty new fields are left out.
 impl fmt::Debug for ClusterConfig {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut fields = f.debug_struct("ClusterConfig");
@@ -100,6 +112,9 @@ impl fmt::Debug for ClusterConfig {
             .field("traffic", &self.traffic);
         if !self.market.is_empty() {
             fields.field("market", &self.market);
+        }
+        if !self.services.is_empty() {
+            fields.field("services", &self.services);
         }
         fields.finish()
     }

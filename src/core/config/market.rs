@@ -74,7 +74,8 @@ impl Assignment {
     pub fn of(machine: &Machine, region: &RegionName) -> Option<Self> {
         let cluster = machine.cluster().filter(|cluster| cluster.version >= MARKET_SINCE)?;
         let ClusterConfig { version, regions, market, .. } = &cluster.config;
-        let own = machine.scopes().values().filter(|scope| scope.policy.members.contains(region));
+        let data = machine.scopes().values().filter(|scope| !scope.id.is_application());
+        let own = data.filter(|scope| scope.policy.members.contains(region));
         let resident = own.clone().filter(|scope| scope.policy.residency.is_some());
         let resident = resident.map(|scope| scope.id.clone()).collect();
         let scopes: BTreeSet<ScopeId> = own.map(|scope| scope.id.clone()).collect();
@@ -86,7 +87,12 @@ impl Assignment {
             regions: regions.keys().cloned().collect(),
             scopes,
             resident,
-            retired: machine.retired_scopes().keys().cloned().collect(),
+            retired: machine
+                .retired_scopes()
+                .keys()
+                .filter(|id| !id.is_application())
+                .cloned()
+                .collect(),
             market,
         })
     }

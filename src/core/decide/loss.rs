@@ -4,10 +4,11 @@
 //! emergency line; *behind* freezes then and shrinks as the tail is fetched, and is what the gate of a
 //! failover stands on.
 
+use crate::application::NOT_TRACKED;
 use crate::machine::Machine;
 use crate::region::RegionName;
 use crate::report::ScopeReport;
-use crate::scope::{Scope, Tier};
+use crate::scope::{Scope, ScopeId, Tier};
 use crate::time::{Millis, WallTime};
 use serde::{Deserialize, Serialize};
 use std::fmt;
@@ -59,6 +60,7 @@ impl Loss {
     /// Describes the loss in the unit that a tier's users count in: trades or candles.
     pub fn describe(&self, tier: Tier) -> String {
         let known = match (self.known, self.records, tier) {
+            (.., Tier::App) => return NOT_TRACKED.to_owned(),
             (false, ..) => return "unknown".to_owned(),
             (true, 0, _) => "0".to_owned(),
             (true, _, Tier::Hot) => "0 trades".to_owned(),
@@ -68,6 +70,11 @@ impl Loss {
             Millis::ZERO => known,
             span => format!("{known}, and what was written in the {span} after its last report"),
         }
+    }
+
+    /// Returns the text for the audit chain.
+    pub fn audited(&self, scope: &ScopeId) -> String {
+        if scope.is_application() { NOT_TRACKED.to_owned() } else { self.to_string() }
     }
 }
 
@@ -100,6 +107,9 @@ impl fmt::Display for Loss {
 ///
 /// It freezes when the primary dies and shrinks as the tail is fetched.
 pub fn behind(machine: &Machine, scope: &Scope, region: &RegionName) -> Loss {
+    if scope.id.is_application() {
+        return Loss::unknown();
+    }
     if scope.history.is_empty() {
         return Loss::none();
     }

@@ -5,6 +5,7 @@ use super::loss::{Loss, age, behind, rows_of};
 use super::{
     MoveRequest, Predicate, PredicateName, Requester, Verdict, holder_answers, is_in_place,
 };
+use crate::application::NOT_TRACKED;
 use crate::checks::CHECKS_SINCE;
 use crate::diagnose::{self, CLOCK_CRITICAL_MS, CLOCK_TARGET_MS, Class, Diagnosis};
 use crate::machine::Machine;
@@ -223,11 +224,12 @@ impl<'a> View<'a> {
 
     pub(super) fn candidate(&self) -> Predicate {
         let fresh = self.machine.limits().report_fresh;
+        let process = if self.scope.id.is_application() { "standby" } else { "worker" };
         Predicate {
-            value: self.target.map_or("no live worker".to_owned(), |(session, _)| {
+            value: self.target.map_or(format!("no live {process}"), |(session, _)| {
                 format!("{} renews", session.key.worker)
             }),
-            threshold: format!("a worker renewed within {fresh}"),
+            threshold: format!("a {process} renewed within {fresh}"),
             source: format!("renewals of {}", self.ask.to),
             age: self.report_age(),
             turned_by: either(self.target.is_none(), [self.worker_up(&self.ask.to)]),
@@ -274,7 +276,7 @@ impl<'a> View<'a> {
         let members = || self.scope.policy.members.iter().filter(counts);
         let (reachable, lacking): (Vec<&RegionName>, Vec<&RegionName>) =
             members().partition(|region| self.machine.sink_of(region, &self.scope.id).is_some());
-        let needed = self.scope.policy.sinks_needed();
+        let needed = self.scope.sinks_needed();
         let ok = reachable.len() >= needed;
         let names: Vec<String> = reachable.iter().map(ToString::to_string).collect();
         Predicate {
@@ -295,7 +297,21 @@ impl<'a> View<'a> {
         self.ask.kind != Kind::Switchover && *region == self.scope.assigned && !self.in_place
     }
 
+    /// Returns a predicate about data that does not apply to an application scope.
+    fn untracked(&self, name: PredicateName) -> Predicate {
+        Predicate {
+            value: NOT_TRACKED.to_owned(),
+            threshold: "nothing: shown only".to_owned(),
+            source: "policy".to_owned(),
+            hard: false,
+            ..self.predicate(name, true)
+        }
+    }
+
     pub(super) fn behind(&self, loss: &Loss) -> Predicate {
+        if self.scope.id.is_application() {
+            return self.untracked(PredicateName::Behind);
+        }
         let max = self.machine.limits().behind_max;
         let shown = behind(self.machine, self.scope, &self.ask.to);
         let hard = self.ask.kind == Kind::Failover;
@@ -335,6 +351,9 @@ impl<'a> View<'a> {
 
     /// Shown always; for an emergency the gate that failover's own gate leaves open.
     pub(super) fn age(&self, loss: &Loss) -> Predicate {
+        if self.scope.id.is_application() {
+            return self.untracked(PredicateName::Age);
+        }
         let limits = self.machine.limits();
         let sink = self.machine.sink_of(&self.ask.to, &self.scope.id);
         let age = sink

@@ -59,7 +59,7 @@ pub fn offset(machine: &Machine, region: &RegionName) -> Option<Offset> {
 pub fn worst(machine: &Machine, region: &RegionName) -> Option<(Offset, String)> {
     let node = offset(machine, region);
     let node_ms = node.map_or(0, |offset| offset.ms);
-    let workers = machine.live_sessions().filter(|session| session.region == *region);
+    let workers = machine.live_workers().filter(|session| session.region == *region);
     let workers = workers.map(|session| {
         // Measured against the node it renews with: mostly its own region's, which may be off itself.
         let told = session.report.clock_offset_ms;

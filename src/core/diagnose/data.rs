@@ -26,7 +26,7 @@ pub fn degraded_holder(machine: &Machine, scope: &Scope) -> Option<Diagnosis> {
 
 pub(super) fn failed_checks(machine: &Machine) -> Vec<Diagnosis> {
     let mut found = Vec::new();
-    for session in machine.live_sessions().filter(|_| machine.has_cluster_version(CHECKS_SINCE)) {
+    for session in machine.live_workers().filter(|_| machine.has_cluster_version(CHECKS_SINCE)) {
         for (scope, report) in &session.report.scopes {
             // Without a holder nothing is written, and that has a diagnosis of its own.
             let is_explained =

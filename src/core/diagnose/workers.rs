@@ -20,13 +20,14 @@ pub(super) fn down(machine: &Machine) -> BTreeMap<&RegionName, Diagnosis> {
 
 fn worker_down(machine: &Machine, record: &RegionRecord) -> Option<Diagnosis> {
     let region = &record.name;
-    let keeps_a_scope = machine.scopes().values().any(|it| it.policy.members.contains(region));
+    let mut data = machine.scopes().values().filter(|it| !it.id.is_application());
+    let keeps_a_scope = data.any(|it| it.policy.members.contains(region));
     // The session of a killed worker lives on for a while.
     let renews = |session: &Session| {
         let every = machine.timing().map(|timing| timing.renew_every).unwrap_or_default();
         session.region == *region && machine.now().log.since(session.renewed_at).0 < 2 * every.0
     };
-    if !keeps_a_scope || machine.live_sessions().any(renews) {
+    if !keeps_a_scope || machine.live_workers().any(renews) {
         return None;
     }
     let paths = other_regions(machine, region).filter_map(|other| other.report.data.get(region));

@@ -20,6 +20,7 @@ impl Machine {
     pub(super) fn settle(&mut self, context: &mut ApplyContext, scope: &ScopeId) {
         let open = self.promotions.values().filter(|promotion| {
             promotion.scope == *scope
+                && !scope.is_application()
                 && promotion.is_past_grant()
                 && promotion.measured.lost_rows.is_none()
         });

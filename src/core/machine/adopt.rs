@@ -32,7 +32,7 @@ impl Machine {
         for scope in foreign {
             let members = scope.policy.members.iter();
             let copies = members.filter(|it| self.sink_of(it, &scope.id).is_some()).count();
-            let needed = scope.policy.sinks_needed();
+            let needed = scope.sinks_needed();
             if copies < needed {
                 return refuse(format!(
                     "{} needs the workers of {needed} regions; start them",

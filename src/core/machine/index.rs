@@ -18,12 +18,16 @@ use crate::session::{Session, SessionKey};
 use crate::time::{LogTime, Millis};
 use std::collections::{BTreeMap, BTreeSet};
 
+type SessionsByRegion = BTreeMap<RegionName, BTreeSet<(LogTime, u64, SessionKey)>>;
+
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Index {
     /// Scopes by the session that their lease names.
     held: BTreeMap<SessionKey, BTreeSet<ScopeId>>,
-    /// Sessions that are not barred, by region; who keeps its sinks comes last.
-    sink_sessions: BTreeMap<RegionName, BTreeSet<(LogTime, u64, SessionKey)>>,
+    /// Workers' sessions that are not barred, by region, the newest last.
+    sink_sessions: SessionsByRegion,
+    /// The same for the sessions of each application scope.
+    candidates: BTreeMap<ScopeId, SessionsByRegion>,
     /// Promotions that are open.
     open: BTreeSet<PromotionId>,
     /// The others, by when they ended.
@@ -85,13 +89,20 @@ impl Index {
     }
 
     pub fn opened(&mut self, session: &Session) {
-        self.sink_sessions.entry(session.region.clone()).or_default().insert(place(session));
+        self.pool(&session.key).entry(session.region.clone()).or_default().insert(place(session));
     }
 
     /// It was barred, or is gone.
     pub fn ended(&mut self, session: &Session) {
-        if let Some(sink_sessions) = self.sink_sessions.get_mut(&session.region) {
+        if let Some(sink_sessions) = self.pool(&session.key).get_mut(&session.region) {
             sink_sessions.remove(&place(session));
+        }
+    }
+
+    fn pool(&mut self, key: &SessionKey) -> &mut SessionsByRegion {
+        match key.application() {
+            Some((scope, _)) => self.candidates.entry(scope).or_default(),
+            None => &mut self.sink_sessions,
         }
     }
 
@@ -222,9 +233,14 @@ impl Machine {
         region: &RegionName,
         scope: &Scope,
     ) -> impl Iterator<Item = &'m Session> {
-        let places = self.index.sink_sessions.get(region);
-        // To older programs whoever was opened last kept all scopes of a region.
-        let share = self.has_cluster_version(3) && self.is_shared(region);
+        let (places, share) = match scope.id.is_application() {
+            true => (self.index.candidates.get(&scope.id).and_then(|it| it.get(region)), true),
+            // To older programs whoever was opened last kept all scopes of a region.
+            false => (
+                self.index.sink_sessions.get(region),
+                self.has_cluster_version(3) && self.is_shared(region),
+            ),
+        };
         let there = |key| self.live_session(key).filter(|session| session.region == *region);
         let holder = scope.lease.iter().map(|lease| &lease.holder);
         let candidate = scope.reservation.iter().map(|reservation| &reservation.candidate);

@@ -87,13 +87,18 @@ impl Machine {
             return Err(Refusal::NotAtStep { promotion: id, step: Step::Reserve.to_string() });
         }
         self.still_bound(promotion)?;
+        if scope.id.is_application() {
+            // Other standbys have nothing to seal, so a slow one must not delay the move.
+            let holder = (promotion.kind == Kind::Switchover).then(|| promotion.from.clone());
+            return Ok((holder.into_iter().chain([region.clone()]).collect(), Vec::new()));
+        }
         // A holder that is there and does nothing may never seal: its lease runs out instead.
         let idle = diagnose::stalled_holder(self, scope).map(|_| &promotion.from);
         let (required, unsealed): (Vec<_>, Vec<_>) =
             scope.policy.members.iter().cloned().partition(|member| {
                 Some(member) != idle && self.sink_of(member, &scope.id).is_some()
             });
-        if required.len() < scope.policy.sinks_needed() {
+        if required.len() < scope.sinks_needed() {
             return Err(Refusal::NotSealed { scope: scope.id.clone(), missing: list(&unsealed) });
         }
         Ok((required, unsealed))
@@ -159,6 +164,7 @@ impl Machine {
     /// the chain and has heard for itself what comes behind its end.
     pub fn successor(&self, scope: &Scope) -> Option<&Session> {
         if !self.is_shared(&scope.assigned)
+            || scope.id.is_application()
             || scope.phase != Phase::Active
             || scope.moving.is_some()
         {
@@ -537,11 +543,12 @@ impl Machine {
             .chain(unheard)
             .cloned()
             .collect();
-        if !missing.is_empty() || ends.len() < scope.policy.sinks_needed() {
+        if !missing.is_empty() || ends.len() < scope.sinks_needed() {
             return Err(Refusal::NotSealed { scope: scope.id.clone(), missing: list(&missing) });
         }
+        let sinks = scope.policy.members.iter().filter(|_| !scope.id.is_application());
         let all_unsealed: Vec<RegionName> =
-            scope.policy.members.iter().filter(|r| !ends.contains_key(*r)).cloned().collect();
+            sinks.filter(|r| !ends.contains_key(*r)).cloned().collect();
         let note = format!(
             "{} sinks, highest end {}{}",
             ends.len(),

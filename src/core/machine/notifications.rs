@@ -139,7 +139,7 @@ impl Machine {
             promotion.people_needed,
             names.join(", "),
             silence.after,
-            promotion.loss
+            promotion.loss.audited(&promotion.scope)
         );
         let people = silence.people;
         self.change_promotion(context, id, |promotion| promotion.people_needed = people);

@@ -331,7 +331,7 @@ impl Machine {
                 Some((region.clone(), report.end))
             })
             .collect();
-        if ends.len() < scope.policy.sinks_needed() {
+        if ends.len() < scope.sinks_needed() {
             let heard = |region| ends.iter().any(|(heard, _)| heard == region);
             let silent: Vec<String> = (scope.policy.members.iter())
                 .filter(|region| !heard(*region))

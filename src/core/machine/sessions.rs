@@ -2,6 +2,7 @@
 
 use super::actual_loss::may_settle;
 use super::{ApplyContext, Machine};
+use crate::application::APPLICATIONS_SINCE;
 use crate::command::{Answer, EndSession, Extended, OpenSession, Outcome, Renew, Renewed};
 use crate::lease;
 use crate::people::{Actor, Role};
@@ -31,6 +32,25 @@ impl Machine {
                 false => Err(Refusal::Expired { session: open.session.to_string() }),
             };
         }
+        match open.session.application() {
+            Some((scope, service)) => self.may_hold(service, &scope, &open.region)?,
+            None => self.replace_earlier_sessions(context, open)?,
+        }
+        let session = Session::opened(open, context.now());
+        context.touch(RecordKey::Session(open.session.clone()));
+        self.index.opened(&session);
+        self.index.ends(context.now() + self.session_expiry());
+        self.sessions.insert(open.session.clone(), session);
+        context.direct();
+        Ok(Outcome::Renewed(self.renewed(&open.session)))
+    }
+
+    /// Bars a worker's earlier sessions, unless another process still uses one.
+    fn replace_earlier_sessions(
+        &mut self,
+        context: &mut ApplyContext,
+        open: &OpenSession,
+    ) -> Result<(), Refusal> {
         self.refuse_duplicate(context, open)?;
         let siblings: Vec<SessionKey> = self
             .sessions_of(&open.session)
@@ -45,19 +65,27 @@ impl Machine {
                 context.touch(RecordKey::Session(key));
             }
         }
-        let session = Session::opened(open, context.now());
-        context.touch(RecordKey::Session(open.session.clone()));
-        self.index.opened(&session);
-        self.index.ends(context.now() + self.session_expiry());
-        self.sessions.insert(open.session.clone(), session);
-        context.direct();
-        Ok(Outcome::Renewed(self.renewed(&open.session)))
+        Ok(())
+    }
+
+    /// Checks that an application still has its grant, and reports only on its own scope.
+    fn may_renew_application(&self, renew: &Renew) -> Result<(), Refusal> {
+        let Some((scope, service)) = renew.session.application() else { return Ok(()) };
+        if let Some(region) = self.region_of(&renew.session) {
+            self.may_hold(service, &scope, region)?;
+        }
+        if renew.report.is_of_application(&scope) {
+            return Ok(());
+        }
+        let why = format!("an application may report only its role in {scope}");
+        Err(Refusal::Invalid { what: "report".to_owned(), why })
     }
 
     /// Each session and scope is looked up as seldom as can be: with many of them that is what a
     /// renewal costs.
     pub(super) fn renew(&mut self, context: &mut ApplyContext, renew: &Renew) -> Answer {
         self.owner_only(context, &renew.session, None)?;
+        self.may_renew_application(renew)?;
         let name = || renew.session.to_string();
         let timing = self.timing().copied().ok_or(Refusal::NotFounded)?;
         let mut answer = self.nothing_renewed(&renew.session);
@@ -158,6 +186,10 @@ impl Machine {
                     && region.is_none_or(|region| is_from(context, region))
             }
             Actor::Worker(name) => *name == session.worker,
+            Actor::Service(name) if self.has_cluster_version(APPLICATIONS_SINCE) => {
+                session.application().is_some_and(|(_, service)| service == worker_named(name).1)
+                    && region.is_none_or(|region| is_from(context, region))
+            }
             _ => false,
         };
         if own {
@@ -357,7 +389,9 @@ fn stands_still(before: &ScopeReport, after: &ScopeReport) -> bool {
 /// Whether a worker, where its name tells, is of that region.
 fn is_from(context: &ApplyContext, region: &RegionName) -> bool {
     match context.actor {
-        Actor::Worker(name) => worker_named(name).0.is_none_or(|of| of == region.as_str()),
+        Actor::Worker(name) | Actor::Service(name) => {
+            worker_named(name).0.is_none_or(|of| of == region.as_str())
+        }
         _ => false,
     }
 }

@@ -133,7 +133,8 @@ impl Machine {
 
     /// Returns whether removing a scope now would cut no trade from before its retirement.
     fn may_end_now(&self, scope: &Scope) -> bool {
-        if scope.id.tier == Tier::Hot || self.sink_of(&scope.assigned, &scope.id).is_none() {
+        let has_batches = matches!(scope.id.tier, Tier::Warm | Tier::Cold);
+        if !has_batches || self.sink_of(&scope.assigned, &scope.id).is_none() {
             return true;
         }
         let Some(pause) = scope.pause.as_ref().filter(|it| !it.is_over(self.clock.now)) else {

@@ -47,7 +47,8 @@ impl Silence {
             return None;
         }
         let loss = &promotion.loss;
-        let rows = loss.known.then_some(loss.rows);
+        // An application has no rows that could be counted against the limit.
+        let rows = (loss.known || promotion.scope.is_application()).then_some(loss.rows);
         let fits = rows.is_some_and(|rows| rows <= policy.max_loss_rows);
         Some(Self {
             people: policy.people,

@@ -62,6 +62,9 @@ impl Run<'_> {
 
     /// Waits until every reachable copy follows the new epoch and has been validated since.
     pub(super) fn validate(&self) -> Option<Command> {
+        if self.scope.id.is_application() {
+            return Some(self.skip("an application's data is not tracked"));
+        }
         let (token, start) = (self.promotion.token?, self.promotion.start?);
         let (mut notes, mut behind, mut is_pending, mut has_failed) =
             (vec![], vec![], false, false);

@@ -21,8 +21,12 @@ use serde::{Deserialize, Serialize};
 pub struct OpenSessionRequest {
     /// A random id of this process start, 16 hex digits. The worker's id and region come from its certificate.
     pub boot: String,
-    /// The worker's addresses.
+    /// The worker's addresses. An application has none.
+    #[serde(default)]
     pub addresses: WorkerAddresses,
+    /// The application scope that a service is a candidate for. A worker names none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub scope: Option<ScopeId>,
 }
 
 /// The response to `POST /v1/sessions`.

@@ -189,6 +189,28 @@ pub struct LeaseEvent {
     pub index: u64,
     /// All leases in `state`, one in `change`, none in `progress`.
     pub leases: Vec<LeaseState>,
+    /// Every lease that is live when the event is sent. A lease that is not listed may have expired.
+    #[serde(default)]
+    pub valid: Vec<ValidLease>,
+    /// The time from the request to this event, in milliseconds. It lets a client tell how late it reads the event.
+    #[serde(default)]
+    pub elapsed_ms: u64,
+}
+
+/// A live lease in a [`LeaseEvent`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct ValidLease {
+    /// The scope.
+    pub scope: ScopeId,
+    /// The holder's region.
+    pub holder: RegionName,
+    /// The lease's token.
+    pub token: Token,
+    /// The token as one ordered integer.
+    pub fencing_token: Option<i64>,
+    /// The lease does not expire within this time from the event. Its holder may give it up earlier.
+    pub valid_for_ms: u64,
 }
 
 /// `GET /partition` and the partition half of `/health`.

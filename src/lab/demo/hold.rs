@@ -25,7 +25,7 @@ struct DemoFile {
 
 /// Writes the files, answers `cryptorun lab …`, and waits until somebody stops it.
 pub async fn until(lab: &Lab, options: &DemoOptions, shutdown: &Shutdown) {
-    if let Err(error) = write_files(lab) {
+    if let Err(error) = write_files(lab, options) {
         eprintln!("warning: a file of the held demo cannot be written: {error}");
     }
     let stop = CancellationToken::new();
@@ -53,11 +53,18 @@ pub async fn until(lab: &Lab, options: &DemoOptions, shutdown: &Shutdown) {
     }
 }
 
-fn write_files(lab: &Lab) -> std::io::Result<()> {
+fn write_files(lab: &Lab, options: &DemoOptions) -> std::io::Result<()> {
+    let write = |file: &str, identity: &str, endpoints: &[String]| {
+        std::fs::write(lab.folder.join(format!("{file}.env")), env_of(lab, identity, endpoints))
+    };
+    let endpoints: Vec<String> = lab.sites.iter().map(|site| site.node_api.to_string()).collect();
     for person in PEOPLE {
-        std::fs::write(lab.folder.join(format!("{person}.env")), env_of(lab, person))?;
+        write(person, person, &endpoints)?;
     }
-    std::fs::write(lab.folder.join("demo.env"), env_of(lab, PEOPLE[0]))?;
+    write("demo", PEOPLE[0], &endpoints)?;
+    for site in lab.sites.iter().filter(|_| options.application) {
+        write(&site.service(), &site.service(), &lab.endpoints_from(site))?;
+    }
     let file = DemoFile {
         folder: lab.folder.clone(),
         control: lab.control,
@@ -69,11 +76,10 @@ fn write_files(lab: &Lab) -> std::io::Result<()> {
     std::fs::write(lab.folder.join("demo.json"), text)
 }
 
-fn env_of(lab: &Lab, person: &str) -> String {
-    let endpoints: Vec<String> = lab.sites.iter().map(|site| site.node_api.to_string()).collect();
+fn env_of(lab: &Lab, identity: &str, endpoints: &[String]) -> String {
     let workers: Vec<String> =
         lab.sites.iter().map(|site| format!("{}={}", site.name, site.worker_api)).collect();
-    let folder = lab.identity(person);
+    let folder = lab.identity(identity);
     let folder = folder.display();
     format!(
         "export CRYPTORUN_ENDPOINTS={}\nexport CRYPTORUN_WORKERS={}\n\

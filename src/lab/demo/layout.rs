@@ -28,6 +28,8 @@ use tokio_util::sync::CancellationToken;
 pub const REGIONS: [&str; 3] = ["us-east-1", "us-west-2", "eu-west-1"];
 /// The demo's operators.
 pub const PEOPLE: [&str; 3] = ["ana", "ben", "eve"];
+/// The service that may hold the application scope of the same name.
+pub const SERVICE: &str = "scanner";
 /// Name of the cluster in every certificate.
 pub const CLUSTER: &str = "demo";
 /// Trust domain of every certificate.
@@ -62,6 +64,11 @@ impl Site {
     /// Name of its node's process.
     pub fn node_process(&self) -> String {
         format!("node-{}", self.name)
+    }
+
+    /// Returns the name of its service certificate.
+    pub fn service(&self) -> String {
+        format!("{SERVICE}-{}", self.name)
     }
 
     /// Name of its worker's process.
@@ -149,7 +156,7 @@ impl Lab {
                 }
             }
         }
-        let certificates = certify(&folder, &sites)?;
+        let certificates = certify(&folder, &sites, options.application)?;
         let clock: Arc<dyn Clock> = Arc::new(SystemClock);
         let stop = CancellationToken::new();
         let (links, carried) = carry(options, routes.clone(), clock.clone(), stop.clone()).await?;
@@ -333,7 +340,7 @@ fn empty_folder(path: &Path) -> Result<PathBuf, DemoError> {
 }
 
 /// A throw-away authority and a certificate for everyone.
-fn certify(folder: &Path, sites: &[Site]) -> Result<usize, DemoError> {
+fn certify(folder: &Path, sites: &[Site], application: bool) -> Result<usize, DemoError> {
     let pki = folder.join("pki");
     let broken = |e| DemoError::cannot("cannot create the demo's certificates", e);
     let authority = Authority::new(TRUST_DOMAIN, CLUSTER).map_err(broken)?;
@@ -353,6 +360,9 @@ fn certify(folder: &Path, sites: &[Site]) -> Result<usize, DemoError> {
     for site in sites {
         issue(Class::Node, site.name, &site.node.to_string(), &site.node_process())?;
         issue(Class::Worker, site.name, &format!("w-{}", site.name), &site.worker_process())?;
+        if application {
+            issue(Class::Service, site.name, SERVICE, &site.service())?;
+        }
     }
     for person in PEOPLE {
         issue(Class::Person, "us-east-1", person, person)?;

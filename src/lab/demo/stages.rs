@@ -160,7 +160,7 @@ pub fn scope_of<'a>(status: &'a Status, id: &ScopeId) -> Option<&'a ScopeStatus>
 /// Whether every scope has its holder, every sink is a replica with data, nothing is past a line.
 pub fn is_in_sync(status: &Status) -> bool {
     let level = !status.scopes.is_empty()
-        && status.scopes.iter().all(|scope| {
+        && status.scopes.iter().filter(|it| !it.scope.is_application()).all(|scope| {
             scope.phase == Phase::Active
                 && scope.holder.is_some()
                 && scope.regions.values().all(|sink| {

@@ -348,7 +348,8 @@ async fn frames_that_have_no_place_end_the_connection() {
         frame.put(&mut bytes);
         far.write_all(&bytes).await.unwrap();
         tokio::time::timeout(PATIENCE, mux.closed.cancelled()).await.unwrap();
-        assert!(mux.why().contains("unexpected"), "{}", mux.why());
+        let cause = format!("unexpected {:?} frame", frame.typ);
+        assert!(mux.why().contains(&cause), "{}", mux.why());
     }
 }
 

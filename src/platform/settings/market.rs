@@ -22,14 +22,12 @@ pub fn read_listing(scope: &Reader, tier: Option<Tier>) -> Option<Listing> {
         scope.problem("quotes", "only a cold scope stores quotes; remove this key", "");
     }
     let given = ["symbols", "venues"].into_iter().filter(|key| scope.has(key));
-    if tier == Some(Tier::Hot) {
-        for key in given {
-            scope.problem(
-                key,
-                "a hot scope has the symbols of the other scopes; remove this key",
-                "",
-            );
-        }
+    if let Some(tier @ (Tier::Hot | Tier::App)) = tier {
+        let reason = match tier {
+            Tier::App => "an application scope has no market data; remove this key",
+            _ => "a hot scope has the symbols of the other scopes; remove this key",
+        };
+        given.for_each(|key| scope.problem(key, reason, ""));
         return None;
     }
     if symbols.len() > SYMBOLS_MAX {

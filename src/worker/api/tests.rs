@@ -74,8 +74,10 @@ async fn every_route_about_data_turns_away_whom_the_people_table_does_not_name()
     // She leaves; her certificate lasts for another year.
     let PeopleTable { version, people } = table(2, &[("ben", None)]).table;
     let cluster = table(2, &[]).cluster;
-    let told =
-        crate::session::state::KnownPeople { cluster, table: PeopleTable { version, people } };
+    let told = cryptorun_client::session::state::KnownPeople {
+        cluster,
+        table: PeopleTable { version, people },
+    };
     api.session.set_people(told);
     assert_eq!(ask(&api, id(Class::Person, "ana"), "/v1/journal").await.0, 403);
     assert_eq!(ask(&api, id(Class::Person, "eve"), "/metrics").await.0, 200, "as at the nodes");

@@ -4,7 +4,6 @@ use super::{Api, ROWS, ROWS_MAX, Refusal, Rows, ScopeQuery, WAIT_MAX, asked, pro
 use crate::fenced_log::fence::Sink;
 use crate::ingest::decimal::render;
 use crate::ingest::model::{Source, Symbol};
-use crate::session::state::ClockState;
 use crate::warm::batch::state_word;
 use crate::warm::candle::{Candle, CandleState};
 use crate::warm::candles::CandlesAt;
@@ -14,6 +13,7 @@ use axum::extract::rejection::QueryRejection;
 use axum::extract::{ConnectInfo, Query, State};
 use axum::http::HeaderValue;
 use axum::response::{IntoResponse, Response};
+use cryptorun_client::session::state::ClockState;
 use cryptorun_core::time::{Millis, WallTime};
 use cryptorun_core::wire::{CandleRow, Candles as CandlesAnswer, WarmCache, WarmDigest};
 use cryptorun_platform::net::Peer;

@@ -2,8 +2,9 @@
 
 use super::{QUEUE, Shared, Worker, job};
 use crate::run::StartError;
-use crate::session::client::SessionClient;
 use crate::{access, events, probe, removed_scopes, service_levels, watchdog};
+use cryptorun_client::session::client::SessionClient;
+use cryptorun_client::session::clock_rate::watch_clocks;
 use cryptorun_platform::spawn::Task;
 use cryptorun_platform::tls::error_chain;
 use std::path::PathBuf;
@@ -91,10 +92,7 @@ impl Worker {
             "residency",
             Box::pin(Arc::clone(&self.shared.access).report_contradictions(session.clone())),
         );
-        spawn.spawn(
-            "clocks",
-            Box::pin(watchdog::watch_clocks(platform.clone(), state, session.clone())),
-        );
+        spawn.spawn("clocks", Box::pin(watch_clocks(platform.clone(), state, session.clone())));
         spawn.spawn(
             "probe",
             Box::pin(probe::run(platform.clone(), regions, region, metrics, session.clone())),
@@ -120,7 +118,7 @@ impl Running {
     /// Returns why the worker cannot go on, once it cannot.
     pub async fn failure(&mut self) -> StartError {
         tokio::select! {
-            why = self.client.refused_as_duplicate() => StartError::Duplicate(why),
+            problem = self.client.rejected() => StartError::Duplicate(problem.detail),
             Some(failure) = self.failures.recv() => failure,
         }
     }

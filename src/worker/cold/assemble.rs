@@ -15,7 +15,7 @@ use crate::fenced_log::fence::Sink;
 use crate::hot::Hot;
 use crate::scope::handle::Rows;
 use crate::scope::tier_store::TierStore;
-use crate::session::state::SessionState;
+use cryptorun_client::session::state::SessionState;
 use cryptorun_core::diagnose::CLOCK_QUARANTINE_MS;
 use cryptorun_core::scope::{ScopeId, Tier};
 use cryptorun_core::slo::Objective;

@@ -29,7 +29,6 @@ use crate::scope::ScopeParts;
 use crate::scope::tier::{
     EventReader, ForkMergeResult, ForkMerger, Input, PendingWrite, Tier, TierError, Upkeep,
 };
-use crate::session::state::SessionState;
 use async_trait::async_trait;
 use bytes::Bytes;
 use cryptorun_archive::file::FileError;
@@ -37,6 +36,7 @@ use cryptorun_archive::import::batch::is_timed;
 use cryptorun_archive::schema;
 use cryptorun_archive::trades::{self, Taker, Trade};
 use cryptorun_archive::version::{DataFile, Ids, TableSettings, Version, VersionNotes};
+use cryptorun_client::session::state::SessionState;
 use cryptorun_core::diagnose::CLOCK_WARN_MS;
 use cryptorun_core::position::Hash;
 use cryptorun_core::region::RegionName;

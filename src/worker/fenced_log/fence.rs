@@ -120,8 +120,7 @@ pub enum OpenError {
     Forks { scope: ScopeId, source: io::Error },
 }
 
-/// Asked just before and just after the write: whether the lease under the token lives.
-pub type LeaseCheck = Arc<dyn Fn() -> bool + Send + Sync>;
+pub use cryptorun_client::session::state::LeaseCheck;
 
 /// A cheap handle; clones are the same sink.
 #[derive(Clone)]

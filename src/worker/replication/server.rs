@@ -14,10 +14,10 @@ use crate::replication::protocol::{
     self, ANSWER_BYTES_MAX, COMPARE_ROWS, COVERAGE, FETCH, FORKS, FetchRequest, ForksRequest, PING,
     POSITION, PositionRequest, ROWS, RowsRequest, SinkHead, TAIL, TRADES, TailRequest, WAIT_MS_MAX,
 };
-use crate::session::state::SessionState;
 use crate::validation::Validator;
 use async_trait::async_trait;
 use bytes::Bytes;
+use cryptorun_client::session::state::SessionState;
 use cryptorun_core::scope::ScopeId;
 use cryptorun_platform::clock::Clock;
 use cryptorun_platform::identity::Class;

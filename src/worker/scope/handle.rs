@@ -3,9 +3,9 @@
 use crate::cold::replica::TableReplica;
 use crate::fenced_log::fence::Sink;
 use crate::scope::Status;
-use crate::session::state::SessionState;
 use crate::validation::{CheckResults, Validator};
 use crate::warm::candles::Candles;
+use cryptorun_client::session::state::SessionState;
 use cryptorun_core::checks::{Check, CheckResult};
 use cryptorun_core::scope::Tier;
 use cryptorun_core::slo::Objective;
@@ -60,7 +60,7 @@ impl ScopeHandle {
         self.results
             .set(Check::Writable, self.read_only(now).map_or(CheckResult::Pass, CheckResult::Fail));
         let limit = match self.sink.scope().tier {
-            Tier::Hot => return,
+            Tier::Hot | Tier::App => return,
             Tier::Warm => Millis(Objective::WarmLag.thresholds().warning),
             Tier::Cold => Millis(Objective::ColdLag.thresholds().warning),
         };

@@ -105,6 +105,9 @@ pub fn open_with(
             let kept = TierStore::Tables(versions.clone(), Arc::new(tables.map_err(unusable)?));
             (versions.store(), versions::check as fence::RecordValidator, kept)
         }
+        Tier::App => {
+            return Err(unusable(io::Error::other("a worker cannot serve an application scope")));
+        }
         Tier::Hot => {
             let file = database("chain.sqlite")?;
             let chain = Chain::open(&platform.spawn, file.as_deref()).map_err(damaged)?;

@@ -95,6 +95,13 @@ pub(super) fn read(r: &Reader) -> Option<BTreeMap<ScopeId, DeclaredScope>> {
         let residency =
             scope.string("residency").example("eu-west-1").optional().map(RegionName::from);
         match id {
+            Ok(id) if id.is_application() => {
+                r.problem(
+                    "scopes",
+                    format!("{id} is held by `cryptorun lease`, not by a worker"),
+                    "",
+                );
+            }
             Ok(id) => drop(scopes.insert(id, DeclaredScope { listing, residency })),
             Err(reason) => r.problem("scopes", reason, "warm/global"),
         }

@@ -9,8 +9,8 @@
 
 use crate::fenced_log::record::{FieldReader, Header, Record, RecordError, take_header};
 use crate::ingest::model::{IdRange, Source, Symbol, VenueId};
-use crate::session::state::ClockState;
 use crate::warm::candle::{Candle, CandleState};
+use cryptorun_client::session::state::ClockState;
 
 /// Runs of missing ids one candle may list; a feed with more than this is not a feed.
 const HOLES_MAX: usize = 65_535;

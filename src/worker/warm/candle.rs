@@ -25,7 +25,7 @@ use crate::ingest::decimal::rescale;
 use crate::ingest::ids::IdSet;
 use crate::ingest::model::{IdRange, Source, Trade};
 use crate::ingest::sequence::{MissingIds, ResumePoint, TradeMark};
-use crate::session::state::ClockState;
+use cryptorun_client::session::state::ClockState;
 
 pub use union::{UnionResult, of_trades, settle};
 

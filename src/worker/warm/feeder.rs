@@ -18,7 +18,6 @@ use crate::scope::ScopeParts;
 use crate::scope::tier::{
     EventReader, ForkMergeResult, ForkMerger, Input, PendingWrite, Tier, TierError,
 };
-use crate::session::state::ClockState;
 use crate::warm::batch::encode_rows;
 use crate::warm::candle::{
     Aggregator, ApplyError, Candle, CandleSettings, CandleState, Outcome, SeedError,
@@ -27,6 +26,7 @@ use crate::warm::candles::Candles;
 use crate::warm::isolated_writer;
 use crate::warm::reconcile::{self, Minute, Prepared};
 use async_trait::async_trait;
+use cryptorun_client::session::state::ClockState;
 use cryptorun_core::position::Hash;
 use cryptorun_core::region::RegionName;
 use cryptorun_core::time::WallTime;

@@ -17,11 +17,11 @@ use crate::fenced_log::sqlite::{self, RowObserver, Snapshot, SqliteStore, Table}
 use crate::fenced_log::store::{Page, StoreError};
 use crate::ingest::ids::IdSet;
 use crate::ingest::model::{Source, Symbol, VenueId};
-use crate::session::state::ClockState;
 use crate::warm::batch::{self, Batch};
 use crate::warm::cache::Cache;
 use crate::warm::candle::Candle;
 use crate::warm::damage::{Damage, DamagedRow, Flaw};
+use cryptorun_client::session::state::ClockState;
 use cryptorun_core::position::{Hash, Position};
 use cryptorun_core::token::Token;
 use ids::ids_table;

@@ -152,6 +152,7 @@ pub(crate) fn config(mode: Mode) -> ClusterConfig {
         notify: Notify::default(),
         traffic: Default::default(),
         market: Default::default(),
+        services: Default::default(),
         regions,
     }
 }

@@ -1,6 +1,6 @@
 //! The configuration files of a lab's cluster, nodes and workers.
 
-use super::{CLUSTER, DemoOptions, Lab, Site, VenuePorts};
+use super::{CLUSTER, DemoOptions, Lab, SERVICE, Site, VenuePorts};
 use crate::demo::DemoError;
 use cryptorun_core::scope::Tier;
 use std::net::SocketAddr;
@@ -16,6 +16,16 @@ impl Lab {
             .iter()
             .find(|r| r.from == from && r.to == to.name && r.purpose == purpose)
             .map_or(direct, |route| route.listen)
+    }
+
+    /// Returns the nodes' APIs as a process in a region reaches them, its own region's first.
+    pub fn endpoints_from(&self, site: &Site) -> Vec<String> {
+        let mut nodes: Vec<&Site> = self.sites.iter().collect();
+        nodes.sort_by_key(|other| other.name != site.name);
+        nodes
+            .iter()
+            .map(|node| self.seen(site.name, node, "api", node.node_api).to_string())
+            .collect()
     }
 
     pub(super) fn write_files(
@@ -65,7 +75,12 @@ impl Lab {
             ),
             false => String::new(),
         };
-        let feeds = options.feed_scopes();
+        let mut feeds = options.feed_scopes();
+        if options.application {
+            feeds.push_str(&format!(
+                "  app/{SERVICE}: {{ primary: us-east-1, services: [{SERVICE}] }}\n"
+            ));
+        }
         format!(
             "cluster: {CLUSTER}\nprofile: {profile}\nrtt: {rtt}ms\nregions:\n{regions}people:\n  \
              ana: {{ roles: [admin] }}\n  ben: {{ roles: [approver] }}\n  eve: {{ roles: [approver] }}\n\
@@ -112,12 +127,8 @@ impl Lab {
     }
 
     fn worker_yaml(&self, site: &Site, options: &DemoOptions, venue: VenuePorts) -> String {
-        let mut control: Vec<&Site> = self.sites.iter().collect();
-        control.sort_by_key(|other| other.name != site.name);
-        let control: String = control
-            .iter()
-            .map(|node| format!("  - \"{}\"\n", self.seen(site.name, node, "api", node.node_api)))
-            .collect();
+        let control: String =
+            self.endpoints_from(site).iter().map(|it| format!("  - \"{it}\"\n")).collect();
         let peers: String = self
             .sites
             .iter()

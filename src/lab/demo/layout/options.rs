@@ -63,6 +63,8 @@ pub struct DemoOptions {
     pub all_venues: bool,
     /// With a scope for each region's feed, so that another one can stand in.
     pub feeds: bool,
+    /// Adds an application scope, with a service certificate for each region.
+    pub application: bool,
     /// So many times as many trades as usual.
     pub busy: u32,
     /// How many pairs are traded and followed.
@@ -99,6 +101,7 @@ impl DemoOptions {
             tables: false,
             all_venues: false,
             feeds: false,
+            application: false,
             busy: 1,
             // Enough for a resting book, a pair that trades once a day, and one that never does.
             pairs: 12,

@@ -3,8 +3,8 @@
 use super::{Feeder, FeederError};
 use crate::coverage::{Conflict, SourceIds, StoredIds};
 use crate::ingest::model::{Source, Trade};
-use crate::session::state::ClockState;
 use crate::warm::candle::{Candle, CandleState, Outcome};
+use cryptorun_client::session::state::ClockState;
 use std::collections::BTreeMap;
 
 /// Rows that one batch releases from quarantine.

@@ -1,7 +1,7 @@
 use crate::assembly::testkit::{EAST, EU, Lab, REGIONS, START_MS, WEST, cold, source, warm};
-use crate::session::state::ClockState;
 use crate::warm::batch::encode_row;
 use crate::warm::candle::Candle;
+use cryptorun_client::session::state::ClockState;
 use cryptorun_core::checks::{Check, CheckResult};
 use cryptorun_core::report::ScopeReport;
 use std::sync::atomic::Ordering;

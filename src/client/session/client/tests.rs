@@ -6,7 +6,6 @@ use cryptorun_core::command::Extended;
 use cryptorun_core::config::Limits;
 use cryptorun_core::scope::Tier;
 use cryptorun_core::time::{LogTime, WallTime};
-use cryptorun_core::wire::Problem;
 use cryptorun_platform::clock::{Clock, ManualClock};
 use cryptorun_platform::disk::SimDisk;
 use cryptorun_platform::https::Events;
@@ -15,6 +14,10 @@ use cryptorun_platform::spawn::TokioSpawn;
 use std::collections::VecDeque;
 
 const TOKEN: Token = Token { incarnation: 0, epoch: 4 };
+
+fn worker() -> Participant {
+    Participant::Worker { addresses: WorkerAddresses::default(), instance: 0 }
+}
 
 fn warm() -> ScopeId {
     ScopeId::new(Tier::Warm, "global")
@@ -182,8 +185,7 @@ async fn keep(acts: impl IntoIterator<Item = Act>) -> Kept {
         Caller::new(script.clone()),
         state.clone(),
         Arc::new(Nothing),
-        WorkerAddresses::default(),
-        0,
+        worker(),
     );
     let stop = CancellationToken::new();
     tokio::spawn(client.clone().run(stop.clone()));
@@ -336,8 +338,7 @@ async fn while_no_session_opens_it_is_known_why() {
     };
     let (state, stop) = (SessionState::new(clock), CancellationToken::new());
     let caller = Caller::new(Arc::new(Nobody));
-    let (reporter, addresses) = (Arc::new(Nothing), WorkerAddresses::default());
-    let client = SessionClient::new(platform, caller, state.clone(), reporter, addresses, 0);
+    let client = SessionClient::new(platform, caller, state.clone(), Arc::new(Nothing), worker());
     tokio::spawn(client.run(stop.clone()));
     tokio::time::sleep(Duration::from_secs(1)).await;
     let why = "node-0:7400 was not asked; node-1:7400 was not asked";

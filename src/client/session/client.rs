@@ -22,7 +22,7 @@ use cryptorun_core::directive::Directive;
 use cryptorun_core::people::PeopleTable;
 use cryptorun_core::position::Position;
 use cryptorun_core::promotion::PromotionId;
-use cryptorun_core::refusal::DUPLICATE_WORKER;
+use cryptorun_core::refusal::{DUPLICATE_WORKER, NOT_GRANTED};
 use cryptorun_core::report::WorkerReport;
 use cryptorun_core::scope::ScopeId;
 use cryptorun_core::session::{SessionKey, WorkerAddresses};
@@ -30,7 +30,7 @@ use cryptorun_core::time::{Millis, Profile, Timing};
 use cryptorun_core::token::Token;
 use cryptorun_core::trade_comparison::ComparedTrades;
 use cryptorun_core::wire::{
-    Accepted, DataAct, HandoverRequest, OpenSessionRequest, ReleaseRequest, RenewAnswer,
+    Accepted, DataAct, HandoverRequest, OpenSessionRequest, Problem, ReleaseRequest, RenewAnswer,
     RenewRequest, SessionOpened,
 };
 use cryptorun_platform::Platform;
@@ -57,11 +57,25 @@ const HOME_EVERY: u64 = 15;
 const GIVE_BACK_FOR: Duration = Duration::from_secs(10);
 /// Between attempts to tell what nobody waits for.
 const TELL_AGAIN: Duration = Duration::from_secs(10);
+/// The refusals that only a change of the configuration can lift.
+const APPLICATION_REJECTED: [&str; 3] = ["no_scope", "not_a_member", NOT_GRANTED];
 
 /// Composes what a renewal carries; it may take a sync of the queue, so it is asked for one.
 #[async_trait::async_trait]
 pub trait Reporter: Send + Sync {
     async fn report(&self) -> WorkerReport;
+
+    /// Returns once nothing acts under the leases of a lost session. A worker's sink checks each write itself.
+    async fn stopped(&self) {}
+}
+
+/// The kind of process that a session belongs to.
+#[derive(Clone, Debug)]
+pub enum Participant {
+    /// A worker. See [`SessionKey::instance`].
+    Worker { addresses: WorkerAddresses, instance: u32 },
+    /// A candidate for an application scope.
+    Application(ScopeId),
 }
 
 pub struct SessionClient {
@@ -69,11 +83,9 @@ pub struct SessionClient {
     caller: Caller,
     state: Arc<SessionState>,
     reporter: Arc<dyn Reporter>,
-    addresses: WorkerAddresses,
-    /// See [`SessionKey::instance`].
-    instance: u32,
-    /// Why the cluster refuses this process as a duplicate, if it has never had a session.
-    duplicate: tokio::sync::watch::Sender<Option<String>>,
+    participant: Participant,
+    /// A refusal of the cluster that a retry would not change.
+    rejection: tokio::sync::watch::Sender<Option<Problem>>,
     session: Mutex<Option<Session>>,
     /// The log index of the directives that this session has been told.
     directed: Mutex<Option<u64>>,
@@ -111,17 +123,15 @@ impl SessionClient {
         caller: Caller,
         state: Arc<SessionState>,
         reporter: Arc<dyn Reporter>,
-        addresses: WorkerAddresses,
-        instance: u32,
+        participant: Participant,
     ) -> Arc<Self> {
         Arc::new(Self {
             platform,
             caller,
             state,
             reporter,
-            addresses,
-            instance,
-            duplicate: tokio::sync::watch::Sender::new(None),
+            participant,
+            rejection: tokio::sync::watch::Sender::new(None),
             session: Mutex::default(),
             directed: Mutex::default(),
             session_changed: tokio::sync::watch::Sender::new(None),
@@ -143,11 +153,12 @@ impl SessionClient {
         stream.abort();
     }
 
-    /// Returns the cluster's reason once it has refused this process as a running worker's duplicate.
-    pub async fn refused_as_duplicate(&self) -> String {
-        let mut reasons = self.duplicate.subscribe();
-        let reason = reasons.wait_for(Option::is_some).await;
-        reason.ok().and_then(|reason| reason.clone()).unwrap_or_default()
+    /// Returns the cluster's reason once it has refused a session for good: a worker is a duplicate, or an
+    /// application may not hold its scope.
+    pub async fn rejected(&self) -> Problem {
+        let mut rejections = self.rejection.subscribe();
+        let problem = rejections.wait_for(Option::is_some).await;
+        problem.ok().and_then(|problem| problem.clone()).unwrap_or_default()
     }
 
     async fn keep(&self) {
@@ -174,6 +185,7 @@ impl SessionClient {
             self.state.in_trouble(why.to_owned());
             self.state.closed();
             self.set_session(None);
+            self.reporter.stopped().await;
             // Nothing acts under it any more: its leases are free as soon as this arrives.
             if matches!(lost, Lost::RunOut | Lost::Suspended(_)) {
                 let call = delete(format!("/v1/sessions/{}", session.key));
@@ -187,11 +199,16 @@ impl SessionClient {
         // A timeout for someone who does not know the profile yet.
         let timeout = Timing::of(Profile::Wan).renew_timeout.to_duration();
         loop {
-            let boot = SessionKey::boot_of(self.instance, self.platform.random.next_u64());
-            let request = OpenSessionRequest {
-                boot: format!("{boot:016x}"),
-                addresses: self.addresses.clone(),
+            let random = self.platform.random.next_u64();
+            let (boot, addresses, scope) = match &self.participant {
+                Participant::Worker { addresses, instance } => {
+                    (SessionKey::boot_of(*instance, random), addresses.clone(), None)
+                }
+                Participant::Application(scope) => {
+                    (random, WorkerAddresses::default(), Some(scope.clone()))
+                }
             };
+            let request = OpenSessionRequest { boot: format!("{boot:016x}"), addresses, scope };
             match self.caller.ask::<SessionOpened>(post("/v1/sessions", &request), timeout).await {
                 Answer::Done(opened) if opened.renewed.session.boot == boot => {
                     self.state.opened(&opened.renewed, opened.timing, opened.limits);
@@ -210,9 +227,18 @@ impl SessionClient {
                     ));
                 }
                 Answer::Refused(problem) => {
-                    // A process that has had a session stays: it may have data that the other lacks.
-                    if is_first && problem.kind.ends_with(DUPLICATE_WORKER) {
-                        self.duplicate.send_replace(Some(problem.detail.clone()));
+                    let is_final = match self.participant {
+                        // A worker that has had a session stays: it may have data that the other lacks.
+                        Participant::Worker { .. } => {
+                            is_first && problem.name() == DUPLICATE_WORKER
+                        }
+                        Participant::Application(_) => {
+                            APPLICATION_REJECTED.contains(&problem.name())
+                        }
+                    };
+                    if is_final {
+                        self.rejection.send_replace(Some(problem.clone()));
+                        std::future::pending::<()>().await;
                     }
                     self.no_session(problem.detail);
                 }

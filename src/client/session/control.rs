@@ -5,6 +5,7 @@
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use cryptorun_core::refusal::NOT_GRANTED;
 use cryptorun_core::wire::Problem;
 use cryptorun_platform::https::{Events, HttpError, HttpsClient, Request};
 use hyper::Method;
@@ -162,6 +163,7 @@ impl Caller {
                 // Only these speak for the log; the rest says that this node could not ask it.
                 match status {
                     404 | 409 | 410 | 412 | 422 => Answer::Refused(problem),
+                    403 if problem.name() == NOT_GRANTED => Answer::Refused(problem),
                     _ => {
                         let what = format!("{status}: {}", problem.detail);
                         Answer::NoAnswer(CallFailed { sent: status >= 500, what })

@@ -1,8 +1,7 @@
 //! Learning what became of a change that was sent and not answered.
 
 use super::transport::{Method, Reply, Request};
-use super::{Client, Heard, accepted};
-use crate::failure::{FailedEndpoint, Failure};
+use super::{ApiError, Client, FailedEndpoint, Heard, accepted};
 use cryptorun_core::command::Answer;
 use cryptorun_core::wire::{Accepted, Problem};
 use serde::Deserialize;
@@ -20,19 +19,19 @@ struct Known {
 }
 
 enum Told {
-    Answer(Result<Accepted, Failure>),
+    Answer(Result<Accepted, ApiError>),
     /// A quorum says that no such request has been committed.
     Absent,
     Nothing(FailedEndpoint),
 }
 
-impl Client {
+impl<E: From<ApiError>> Client<E> {
     pub(super) async fn settle(
         &self,
         request: &Request,
         key: &str,
         mut tried: Vec<FailedEndpoint>,
-    ) -> Result<Accepted, Failure> {
+    ) -> Result<Accepted, ApiError> {
         for round in 0..ROUNDS {
             if round > 0 {
                 tokio::time::sleep(PAUSE).await;
@@ -44,13 +43,13 @@ impl Client {
                     // The same key: should the first one still arrive, one of them does nothing.
                     Told::Absent => match self.hear(endpoint, request).await {
                         Heard::Answer(reply) => return accepted(&reply, key),
-                        Heard::No(problem) => return Err(Failure::Refused(problem)),
+                        Heard::No(problem) => return Err(ApiError::Refused(problem)),
                         Heard::Later(one) | Heard::Open(one) => note(&mut tried, one),
                     },
                 }
             }
         }
-        Err(Failure::Unknown { key: key.to_owned(), tried })
+        Err(ApiError::Unknown { key: key.to_owned(), tried })
     }
 
     async fn told(&self, endpoint: &str, key: &str) -> Told {
@@ -71,7 +70,7 @@ fn read(reply: &Reply, endpoint: &str) -> Told {
     match serde_json::from_slice::<Known>(&reply.body) {
         Ok(Known { index, answer: Ok(outcome) }) => Told::Answer(Ok(Accepted { index, outcome })),
         Ok(Known { answer: Err(refusal), .. }) => {
-            Told::Answer(Err(Failure::Refused(Box::new(Problem {
+            Told::Answer(Err(ApiError::Refused(Box::new(Problem {
                 kind: format!("https://cryptorun.dev/problems/{}", refusal.kind()),
                 title: refusal.kind().replace('_', " "),
                 status: 409,

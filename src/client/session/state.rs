@@ -32,7 +32,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::sync::{Notify, watch};
 
-use crate::fenced_log::fence::LeaseCheck;
+/// Returns whether the lease that a write was started under is still live.
+pub type LeaseCheck = Arc<dyn Fn() -> bool + Send + Sync>;
 
 /// Causes of having no session that are told apart; nodes that answer in turns give a few.
 const CAUSES_MAX: usize = 16;
@@ -70,7 +71,7 @@ pub struct SessionState {
 
 /// Renewals by how they ended, since the start.
 #[derive(Default)]
-pub(crate) struct Renewals {
+pub struct Renewals {
     /// At the first attempt.
     pub answered: AtomicU64,
     /// At a later attempt.
@@ -173,7 +174,7 @@ impl SessionState {
     }
 
     /// Returns once leases may be held.
-    pub(crate) async fn resumed(&self) {
+    pub async fn resumed(&self) {
         let mut changes = self.watch_changes();
         while self.suspended().is_some() {
             // The sender is `self`: it cannot be gone.
@@ -188,7 +189,7 @@ impl SessionState {
     }
 
     /// A session was opened; nothing is held yet.
-    pub(crate) fn opened(&self, renewed: &Renewed, timing: Timing, limits: Limits) {
+    pub fn opened(&self, renewed: &Renewed, timing: Timing, limits: Limits) {
         let mut book = self.book();
         let before = book.leases.as_ref().map(HeldLeases::cluster);
         book.leases = Some(HeldLeases::new(timing, renewed));
@@ -204,7 +205,7 @@ impl SessionState {
     }
 
     /// The session is over: nothing is held, and no answer to it counts any more.
-    pub(crate) fn closed(&self) {
+    pub fn closed(&self) {
         let mut book = self.book();
         if let Some(leases) = &mut book.leases {
             leases.drop_all();
@@ -215,13 +216,13 @@ impl SessionState {
     }
 
     /// Before each attempt at a renewal: reads the clock and answers the number to send.
-    pub(crate) fn attempt(&self) -> u64 {
+    pub fn attempt(&self) -> u64 {
         let now = self.clock.boot().0;
         self.book().leases.as_mut().map_or(0, |leases| leases.attempt(now))
     }
 
     /// A renewal was answered; whether it was the outstanding one.
-    pub(crate) fn answered(&self, renewed: &Renewed) -> bool {
+    pub fn answered(&self, renewed: &Renewed) -> bool {
         let mut book = self.book();
         let counts = book.leases.as_mut().is_some_and(|leases| leases.answered(renewed));
         if counts {
@@ -237,7 +238,7 @@ impl SessionState {
         counts
     }
 
-    pub(crate) fn set_clock_offset(&self, node: WallTime, round_trip: Duration) {
+    pub fn set_clock_offset(&self, node: WallTime, round_trip: Duration) {
         let answered = self.clock.wall().0;
         let took = u64::try_from(round_trip.as_millis()).unwrap_or(u64::MAX);
         let rtt_us = u64::try_from(round_trip.as_micros()).unwrap_or(u64::MAX);
@@ -309,7 +310,7 @@ impl SessionState {
     }
 
     /// There is no session, for this reason; whether it is one that was not there before.
-    pub(crate) fn in_trouble(&self, why: String) -> bool {
+    pub fn in_trouble(&self, why: String) -> bool {
         let mut book = self.book();
         book.trouble = Some(why.clone());
         book.causes.len() < CAUSES_MAX && book.causes.insert(why)
@@ -334,13 +335,13 @@ impl SessionState {
     }
 
     /// The version of that cluster's people table that is known here.
-    pub(crate) fn people_version(&self, cluster: ClusterId) -> Option<u64> {
+    pub fn people_version(&self, cluster: ClusterId) -> Option<u64> {
         let known = self.people.borrow();
         known.as_ref().filter(|known| known.cluster == cluster).map(|known| known.table.version)
     }
 
     /// Records an assignment, unless a newer one of the same cluster is known: a node may lag.
-    pub(crate) fn set_assignment(&self, received: Assignment) {
+    pub fn set_assignment(&self, received: Assignment) {
         let version = |it: &Assignment| (it.cluster == received.cluster).then_some(it.version);
         if self.assignment.borrow().as_ref().and_then(version) < Some(received.version) {
             self.assignment.send_replace(Some(received));
@@ -348,15 +349,15 @@ impl SessionState {
     }
 
     /// Returns the configuration version of the last assignment from that cluster.
-    pub(crate) fn assignment_version(&self, cluster: ClusterId) -> Option<u64> {
+    pub fn assignment_version(&self, cluster: ClusterId) -> Option<u64> {
         self.assignment.borrow().as_ref().filter(|it| it.cluster == cluster).map(|it| it.version)
     }
 
-    pub(crate) fn watch_assignment(&self) -> watch::Receiver<Option<Assignment>> {
+    pub fn watch_assignment(&self) -> watch::Receiver<Option<Assignment>> {
         self.assignment.subscribe()
     }
 
-    pub(crate) fn watch_people(&self) -> watch::Receiver<Option<Arc<KnownPeople>>> {
+    pub fn watch_people(&self) -> watch::Receiver<Option<Arc<KnownPeople>>> {
         self.people.subscribe()
     }
 
@@ -428,7 +429,7 @@ impl SessionState {
         self.changes.subscribe()
     }
 
-    pub(crate) fn renewals(&self) -> &Renewals {
+    pub fn renewals(&self) -> &Renewals {
         &self.renewals
     }
 
@@ -437,7 +438,7 @@ impl SessionState {
         self.renew.notify_one();
     }
 
-    pub(crate) async fn renewal_wanted(&self) {
+    pub async fn renewal_wanted(&self) {
         self.renew.notified().await;
     }
 

@@ -1,0 +1,78 @@
+//! No two processes run an application's program under one token. While clocks keep their rates, a token is granted
+//! only after every program with a lower one has exited or been killed at its deadline.
+
+use super::{Event, Invariant, Once};
+use crate::tally::Tally;
+use cryptorun_core::scope::ScopeId;
+use cryptorun_core::token::Token;
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+pub struct OneProgram {
+    scope: ScopeId,
+    in_time: bool,
+    once: Once,
+    granted: Token,
+    /// Each running program's token, and when it is killed.
+    running: BTreeMap<u64, (Token, Duration)>,
+    owners: BTreeMap<Token, u64>,
+    moves: u64,
+}
+
+impl OneProgram {
+    pub fn new(scope: ScopeId, in_time: bool) -> Self {
+        let (once, granted, running, owners, moves) = Default::default();
+        Self { scope, in_time, once, granted, running, owners, moves }
+    }
+
+    fn none_is_stale(&self, now: Duration) -> Result<(), String> {
+        let is_stale = |(token, until): &(Token, Duration)| *token < self.granted && *until > now;
+        match self.running.iter().find(|(_, it)| self.in_time && is_stale(it)) {
+            Some((end, (token, _))) => {
+                Err(format!("{end} runs under {token}, but {} is granted", self.granted))
+            }
+            None => Ok(()),
+        }
+    }
+}
+
+impl Invariant for OneProgram {
+    fn name(&self) -> &'static str {
+        "one_program"
+    }
+
+    fn scope(&self) -> Option<&ScopeId> {
+        Some(&self.scope)
+    }
+
+    fn see(&mut self, now: Duration, event: &Event<'_>) -> Result<(), String> {
+        match event {
+            Event::ProgramRuns { worker, token, until } => {
+                self.running.insert(*worker, (*token, *until));
+                let last = self.owners.last_key_value();
+                self.moves +=
+                    u64::from(last.is_some_and(|(known, end)| known < token && end != worker));
+                match *self.owners.entry(*token).or_insert(*worker) {
+                    owner if owner == *worker => self.none_is_stale(now),
+                    owner => Err(format!("{worker} and {owner} both ran under {token}")),
+                }
+            }
+            Event::ProgramStopped { worker } | Event::Died { worker } => {
+                self.running.remove(worker);
+                Ok(())
+            }
+            Event::Applied { seen, .. } if self.once.is_new(seen) => {
+                let epoch = seen.machine.scopes().get(&self.scope).and_then(|scope| scope.epoch());
+                self.granted = epoch.map_or(Token::NONE, |epoch| epoch.token);
+                self.none_is_stale(now)
+            }
+            _ => Ok(()),
+        }
+    }
+
+    fn reached(&mut self, tally: &mut Tally) {
+        if self.moves > 0 {
+            tally.add("application_moved", std::mem::take(&mut self.moves));
+        }
+    }
+}

@@ -1,0 +1,141 @@
+"""What a user of `lease run` and `lease agent` meets: the manual's examples, mistakes, signals and crashes."""
+
+import json
+import signal
+import socket
+import time
+from pathlib import Path
+from typing import Any
+
+from world import REGIONS, SCOPE, Demo, Started, check, demo, example, wait_for
+
+EAST, WEST, EUROPE = REGIONS
+OPERATOR_COMMANDS = [
+    "status --check",
+    "slo",
+    "cluster status --check",
+    "warm digest",
+    "hot gaps",
+    "hot quotes",
+    "hot feeds",
+    "hot reconcile",
+    "cold ls",
+    "cold verify",
+    "cold backfill",
+    "data coverage",
+    "data checks",
+    "compliance residency",
+    f"replication explain --tier {SCOPE}",
+    "audit verify",
+]
+
+
+def says(process: Started, text: str) -> None:
+    wait_for(f"{text!r} in {process.log}", lambda: text in process.output())
+
+
+def shell(world: Demo, script: str, *options: str) -> Started:
+    return world.lease(EAST, "run", SCOPE, *options, "--", "sh", "-c", script)
+
+
+def mistakes(world: Demo) -> None:
+    def add_scope(config: dict[str, Any]) -> None:
+        config["scopes"]["app/other"] = {"primary": EAST, "services": ["other"]}
+
+    world.configure(add_scope)
+    (world.folder / "plain").write_text("")
+    service = f"scanner-{EAST}"
+    for command, identity, code, message in [
+        ("lease run app/scaner -- true", service, 3, SCOPE),
+        ("lease run app/other -- true", service, 3, "services"),
+        ("lease run warm/global -- true", service, 2, "lease agent"),
+        (f"lease run {SCOPE} -- true", "ana", 2, "service's certificate"),
+        (f"lease run {SCOPE} -- no-such-program", service, 127, "no-such-program"),
+        (f"lease run {SCOPE} -- ./plain", service, 126, "plain"),
+        (f"lease agent {SCOPE} --listen 0.0.0.0:7420", service, 2, "loopback"),
+        ("warm get BTC/USD", service, 3, "scanner"),
+        ("status", service, 3, "scanner"),
+        (f"lease run {SCOPE} --fence false --max-restarts 0 -- touch ran", service, 1, "fence command"),
+    ]:
+        done = world.attempt(*command.split(), by=identity)
+        check(f"{command}: exit code {code}", done.returncode == code and message in done.stderr, done)
+    check("no mistake leaves a lease held", world.holder() is None and not (world.folder / "ran").exists())
+
+
+def exits_and_signals(world: Demo) -> None:
+    check("exit code 0 passes through", shell(world, "true").wait(30) == 0)
+    check("exit code 42 passes through", shell(world, "exit 42", "--max-restarts", "0").wait(30) == 42)
+    script = "trap 'echo reloaded' HUP; trap 'exit 7' TERM; setsid sleep 99 & echo up; while :; do sleep 0.1; done"
+    wrapper = shell(world, script, "--grace", "1s")
+    says(wrapper, "up\n")
+    wrapper.send_signal(signal.SIGHUP)
+    says(wrapper, "reloaded\n")
+    check("signals pass through, and no daemon is left", wrapper.stop() == 7 and not wrapper.family())
+    check("a stopped wrapper releases the lease", world.holder() is None)
+
+
+def crashes(world: Demo) -> None:
+    wrapper = shell(world, "date +%s.%N >>starts; exit 9", "--max-restarts", "4")
+    wait_for("crash in status", lambda: "exited with code 9" in world.run("status"))
+    check("a crashing program ends the wrapper with its code", wrapper.wait(60) == 9)
+    starts = [float(it) for it in (world.folder / "starts").read_text().split()]
+    check("it was retried with backoff", len(starts) == 5 and starts[-1] - starts[0] > 2, starts)
+
+
+def hand_over(world: Demo) -> None:
+    (world.folder / "run.sh").write_text(example("run.sh"))
+    slow = "(trap 'sleep 1; touch drained; exit' TERM; echo up; while :; do sleep 0.1; done) & wait"
+    first = shell(world, slow)
+    says(first, "up\n")
+    second = world.lease(WEST, "run", SCOPE, "--", "sh", "-c", "test -e drained && echo after; sleep 600")
+    third = world.start(["sh", "run.sh"], f"scanner-{EUROPE}")
+    wait_for("healthy status", lambda: world.attempt("status", "--check").returncode == 0, 60)
+    for command in OPERATOR_COMMANDS:
+        world.run(*command.split())
+    check("operator commands work while programs are connected", "not tracked" in world.run("status"))
+    world.switchover(WEST)
+    says(second, "after\n")
+    check("a switchover waits for the whole process group", first.poll() is None)
+    world.switchover(EUROPE)
+    says(third, "running with token")
+    world.switchover(EAST)
+    for wrapper in (third, second, first):
+        wrapper.stop()
+
+
+def ask(path: Path) -> dict[str, Any]:
+    with socket.socket(socket.AF_UNIX) as connection:
+        connection.connect(str(path))
+        connection.sendall(b"GET /watch HTTP/1.0\r\n\r\n")
+        return dict(json.loads(next(line for line in connection.makefile() if line.startswith("{"))))
+
+
+def agents(world: Demo) -> None:
+    (world.folder / "ask.py").write_text(example("ask.py"))
+    sockets = {name: world.folder / f"{name}.sock" for name in ("west", "follower")}
+    east = world.lease(EAST, "agent", SCOPE)
+    west = world.lease(WEST, "agent", SCOPE, "--listen", str(sockets["west"]))
+    follow = ["cryptorun", "lease", "agent", "warm/global", "--listen", str(sockets["follower"])]
+    follower = world.start(follow, "ana")
+    for agent in (east, west, follower):
+        says(agent, "listening")
+    says(world.start(["python3", "ask.py"], "ana"), "scanning with token")
+    check("a standby agent does not hold", not ask(sockets["west"])["held"])
+    world.switchover(WEST)
+    wait_for("lease at the second agent", lambda: ask(sockets["west"])["held"])
+    wait_for("primary at the follower", lambda: ask(sockets["follower"])["held"])
+    world.run("lab", "freeze", f"node-{WEST}")
+    world.run("lab", "freeze", f"node-{EUROPE}")
+    time.sleep(2.5)  # The lease lasts two seconds.
+    answers = [ask(path) for path in sockets.values()]
+    world.run("lab", "thaw", f"node-{WEST}")
+    world.run("lab", "thaw", f"node-{EUROPE}")
+    check("without a quorum, no agent says that it holds", not any(it["held"] for it in answers), answers)
+    wait_for("primary at the follower again", lambda: ask(sockets["follower"])["held"], 60)
+    check("agents stop cleanly", [agent.stop() for agent in (east, west, follower)] == [0, 0, 0])
+
+
+def run(program: Path) -> None:
+    with demo(program, "--fast") as world:
+        for part in (hand_over, mistakes, exits_and_signals, crashes, agents):
+            part(world)

@@ -1,0 +1,215 @@
+//! The agent's local HTTP endpoint: `GET /lease`, and `GET /watch` with one JSON object per line.
+//!
+//! Invariant: [`Answers::withdraw`] returns only after every validity that a client was given has passed.
+
+use axum::Router;
+use axum::body::Body;
+use axum::extract::State;
+use axum::http::{StatusCode, header};
+use axum::response::IntoResponse;
+use axum::routing::get;
+use cryptorun_core::scope::ScopeId;
+use cryptorun_core::time::Millis;
+use cryptorun_platform::clock::{BootTime, Clock};
+use serde::Serialize;
+use std::convert::Infallible;
+use std::io;
+use std::net::{Ipv4Addr, SocketAddr};
+use std::os::unix::fs::FileTypeExt;
+use std::path::PathBuf;
+use std::str::FromStr;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::net::{TcpListener, UnixListener, UnixStream};
+use tokio::sync::watch;
+
+/// A watch repeats its answer this often within `--max-validity`.
+const REPEATS_PER_VALIDITY: u32 = 4;
+
+/// A loopback address or a Unix socket. The endpoint has no authentication.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Address {
+    Loopback(SocketAddr),
+    Unix(PathBuf),
+}
+
+pub enum Listener {
+    Tcp(TcpListener),
+    Unix(UnixListener),
+}
+
+/// The lease that this region has.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Held {
+    pub token: i64,
+    pub until: BootTime,
+}
+
+/// Answers clients, and remembers what they were promised.
+pub struct Answers {
+    scope: ScopeId,
+    max_validity: Duration,
+    clock: Arc<dyn Clock>,
+    state: watch::Sender<Promises>,
+}
+
+struct Promises {
+    held: Option<Held>,
+    promised_until: BootTime,
+    asked_at: BootTime,
+}
+
+#[derive(Debug, PartialEq, Eq, Serialize)]
+struct Answer {
+    scope: ScopeId,
+    held: bool,
+    token: Option<i64>,
+    valid_for_ms: u64,
+}
+
+impl FromStr for Address {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let text = text.strip_prefix("http://").map_or(text, |rest| rest.trim_end_matches('/'));
+        if let Some(path) = text.strip_prefix("unix:").or(text.contains('/').then_some(text)) {
+            return Ok(Self::Unix(path.into()));
+        }
+        let port = text.strip_prefix("localhost").unwrap_or(text).trim_start_matches(':').parse();
+        match port.map(|port| SocketAddr::from((Ipv4Addr::LOCALHOST, port))).or(text.parse()) {
+            Ok(address) if address.ip().is_loopback() => Ok(Self::Loopback(address)),
+            Ok(_) => Err("must be on loopback, because the agent has no authentication".to_owned()),
+            Err(_) => {
+                Err("must be like 127.0.0.1:7420, or a path like /run/scanner.sock".to_owned())
+            }
+        }
+    }
+}
+
+impl Listener {
+    /// Binds the address. Replaces a socket file that no process listens on.
+    pub async fn bind(address: &Address) -> io::Result<Self> {
+        match address {
+            Address::Loopback(address) => {
+                let listener = TcpListener::bind(address).await?;
+                tracing::info!(address = %listener.local_addr()?, "listening");
+                Ok(Self::Tcp(listener))
+            }
+            Address::Unix(path) => {
+                let is_socket = path.metadata().is_ok_and(|file| file.file_type().is_socket());
+                let refused = |error: io::Error| error.kind() == io::ErrorKind::ConnectionRefused;
+                if is_socket && UnixStream::connect(path).await.is_err_and(refused) {
+                    std::fs::remove_file(path)?;
+                }
+                let listener = UnixListener::bind(path)?;
+                tracing::info!(socket = %path.display(), "listening");
+                Ok(Self::Unix(listener))
+            }
+        }
+    }
+
+    pub async fn serve(self, answers: Arc<Answers>) -> io::Result<()> {
+        let routes = Router::new()
+            .route("/lease", get(async |State(it): State<Arc<Answers>>| axum::Json(it.answer())))
+            .route("/watch", get(watch))
+            .fallback(async || (StatusCode::NOT_FOUND, "the routes are /lease and /watch\n"))
+            .with_state(answers);
+        match self {
+            Self::Tcp(listener) => axum::serve(listener, routes).await,
+            Self::Unix(listener) => axum::serve(listener, routes).await,
+        }
+    }
+}
+
+impl Answers {
+    pub fn new(scope: ScopeId, max_validity: Duration, clock: Arc<dyn Clock>) -> Arc<Self> {
+        let now = clock.boot();
+        let state = watch::Sender::new(Promises { held: None, promised_until: now, asked_at: now });
+        Arc::new(Self { scope, max_validity, clock, state })
+    }
+
+    /// Sets the lease that answers are based on. Watches are woken if its token changes.
+    pub fn set(&self, held: Option<Held>) {
+        self.state.send_if_modified(|state| {
+            let before = std::mem::replace(&mut state.held, held);
+            before.map(|it| it.token) != held.map(|it| it.token)
+        });
+    }
+
+    /// Answers "not held" from now on, and waits until the earlier answers have expired.
+    pub async fn withdraw(&self) {
+        self.set(None);
+        let left = self.state.borrow().promised_until - self.clock.boot();
+        tokio::time::sleep(left).await;
+    }
+
+    /// Returns the time since a client last got an answer.
+    pub fn unused_for(&self) -> Duration {
+        self.clock.boot() - self.state.borrow().asked_at
+    }
+
+    fn answer(&self) -> Answer {
+        let mut answer =
+            Answer { scope: self.scope.clone(), held: false, token: None, valid_for_ms: 0 };
+        self.state.send_if_modified(|state| {
+            let now = self.clock.boot();
+            state.asked_at = now;
+            let left = state.held.map_or(Duration::ZERO, |held| held.until - now);
+            let valid = Millis::from(left.min(self.max_validity));
+            if let Some(held) = state.held.filter(|_| valid > Millis::ZERO) {
+                state.promised_until = state.promised_until.max(now + valid.to_duration());
+                (answer.held, answer.token, answer.valid_for_ms) =
+                    (true, Some(held.token), valid.0);
+            }
+            false
+        });
+        answer
+    }
+}
+
+async fn watch(State(answers): State<Arc<Answers>>) -> impl IntoResponse {
+    let mut changes = answers.state.subscribe();
+    changes.mark_changed();
+    let lines = futures_util::stream::unfold((answers, changes), async |(answers, mut changes)| {
+        // After the timeout the answer is repeated with a new validity.
+        drop(
+            tokio::time::timeout(answers.max_validity / REPEATS_PER_VALIDITY, changes.changed())
+                .await,
+        );
+        let line = serde_json::to_string(&answers.answer()).ok()? + "\n";
+        Some((Ok::<_, Infallible>(line), (answers, changes)))
+    });
+    ([(header::CONTENT_TYPE, "application/x-ndjson")], Body::from_stream(lines))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use cryptorun_core::time::WallTime;
+    use cryptorun_platform::clock::TokioClock;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_withdrawal_waits_for_the_validity_that_clients_were_given() {
+        let clock = Arc::new(TokioClock::new(WallTime(0)));
+        let answers = Answers::new("app/a".parse().unwrap(), Duration::from_secs(2), clock.clone());
+        let begun = clock.boot();
+        answers.set(Some(Held { token: 7, until: begun + Duration::from_secs(3) }));
+        assert_eq!((answers.answer().token, answers.answer().valid_for_ms), (Some(7), 2_000));
+        tokio::time::sleep(Duration::from_millis(1_500)).await;
+        assert_eq!(answers.answer().valid_for_ms, 1_500, "never beyond the lease");
+        answers.withdraw().await;
+        assert_eq!(clock.boot() - begun, Duration::from_secs(3));
+        assert_eq!((answers.answer().held, answers.answer().token), (false, None));
+    }
+
+    #[test]
+    fn only_loopback_addresses_and_sockets_are_accepted() {
+        let loopback = Ok(Address::Loopback(([127, 0, 0, 1], 7420).into()));
+        for text in ["127.0.0.1:7420", "localhost:7420", ":7420", "7420", "http://127.0.0.1:7420/"]
+        {
+            assert_eq!(text.parse(), loopback, "{text}");
+        }
+        assert_eq!("unix:a.sock".parse(), Ok(Address::Unix("a.sock".into())));
+        assert!("0.0.0.0:7420".parse::<Address>().unwrap_err().contains("loopback"));
+    }
+}

@@ -1,0 +1,108 @@
+//! Finding, starting and killing a program's processes.
+
+use clap::Args;
+use rustix::io::Errno;
+use rustix::process::{self, Pid, Signal, WaitOptions, WaitStatus};
+use std::ffi::{OsStr, OsString};
+use std::io;
+use std::os::unix::process::CommandExt;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+/// The exit codes that a shell uses for a program that cannot start.
+pub const NOT_EXECUTABLE: u8 = 126;
+pub const NOT_FOUND: u8 = 127;
+
+#[derive(Clone, Debug, Args)]
+pub struct ExecArgs {
+    #[arg(long)]
+    parent: i32,
+    #[arg(last = true, required = true)]
+    program: Vec<OsString>,
+}
+
+/// Returns a command that runs a hidden `lease` subcommand of this executable, even if its file was replaced.
+///
+/// Its name differs, so that `pkill cryptorun` leaves the guard to kill the program.
+pub fn helper(verb: &str) -> Command {
+    let mut command = Command::new("/proc/self/exe");
+    command.arg0(format!("lease-{verb}")).args(["lease", verb]).process_group(0);
+    command
+}
+
+/// Becomes the program, which the kernel then kills if `parent` dies. Returns the exit code if that fails.
+pub fn exec(ExecArgs { parent, program }: &ExecArgs) -> u8 {
+    let Some((name, arguments)) = program.split_first() else { return NOT_FOUND };
+    let is_watched = process::set_parent_process_death_signal(Some(Signal::KILL)).is_ok();
+    if !is_watched || process::getppid() != Pid::from_raw(*parent) {
+        return NOT_EXECUTABLE;
+    }
+    cannot_start(name, &Command::new(name).args(arguments).exec())
+}
+
+/// Checks that a program exists and is executable, so that a standby fails now and not during a failover.
+pub fn find(name: &OsStr) -> io::Result<()> {
+    let candidates: Vec<PathBuf> = match std::env::var_os("PATH") {
+        _ if name.as_encoded_bytes().contains(&b'/') => vec![name.into()],
+        Some(path) => std::env::split_paths(&path).map(|folder| folder.join(name)).collect(),
+        None => return Ok(()),
+    };
+    let is_executable = |path: &Path| {
+        path.is_file() && rustix::fs::access(path, rustix::fs::Access::EXEC_OK).is_ok()
+    };
+    match candidates.iter().any(|path| is_executable(path)) {
+        true => Ok(()),
+        false if candidates.iter().any(|path| path.exists()) => Err(Errno::ACCESS.into()),
+        false => Err(Errno::NOENT.into()),
+    }
+}
+
+/// Prints why a program cannot start, and returns the exit code for that.
+pub fn cannot_start(name: &OsStr, error: &io::Error) -> u8 {
+    eprintln!("error: cannot start {}: {error}", name.display());
+    if error.kind() != io::ErrorKind::NotFound {
+        return NOT_EXECUTABLE;
+    }
+    if Path::new(name).is_file() {
+        eprintln!(
+            "hint: a program in this folder needs ./ before its name, and a script needs a valid #! line with Unix line ends"
+        );
+    }
+    NOT_FOUND
+}
+
+/// Makes this process the parent of every descendant whose own parent exits.
+pub fn adopt_orphans() -> io::Result<()> {
+    Ok(process::set_child_subreaper(Some(process::getpid()))?)
+}
+
+/// Collects the children that have exited. Returns whether any child remains.
+pub fn reap(mut exited: impl FnMut(Pid, WaitStatus)) -> bool {
+    loop {
+        match process::wait(WaitOptions::NOHANG) {
+            Ok(Some((pid, status))) => exited(pid, status),
+            Ok(None) => return true,
+            Err(Errno::INTR) => {}
+            Err(_) => return false,
+        }
+    }
+}
+
+/// Kills this process's children. Repeated after [`adopt_orphans`], it reaches every descendant, in any process group.
+pub fn kill_children() {
+    let own = process::getpid().as_raw_nonzero().get();
+    for entry in std::fs::read_dir("/proc").into_iter().flatten().flatten() {
+        let pid =
+            entry.file_name().to_str().and_then(|name| name.parse().ok()).and_then(Pid::from_raw);
+        if let Some(pid) = pid.filter(|_| parent_of(&entry.path()) == Some(own)) {
+            // It may have exited since.
+            let _ = process::kill_process(pid, Signal::KILL);
+        }
+    }
+}
+
+fn parent_of(process: &Path) -> Option<i32> {
+    let stat = std::fs::read(process.join("stat")).ok()?;
+    // The name before the state may contain anything.
+    String::from_utf8_lossy(&stat).rsplit_once(") ")?.1.split(' ').nth(1)?.parse().ok()
+}

@@ -1,0 +1,25 @@
+//! The errors of a request.
+
+use cryptorun_core::wire::Problem;
+
+/// An endpoint that gave no usable response.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct FailedEndpoint {
+    /// `host:port`.
+    pub endpoint: String,
+    pub cause: String,
+}
+
+/// The reason why a request has no result, by what the caller can do next.
+#[derive(Debug, thiserror::Error)]
+pub enum ApiError {
+    /// The request was refused; a retry changes nothing.
+    #[error("{}", .0.detail)]
+    Refused(Box<Problem>),
+    /// No endpoint responded. It is safe to retry.
+    #[error("no endpoint answered")]
+    Unreachable { tried: Vec<FailedEndpoint>, hint: Option<String> },
+    /// The change may have taken effect. It is safe to retry with the same idempotency key.
+    #[error("outcome unknown: request {key} was sent and no response arrived")]
+    Unknown { key: String, tried: Vec<FailedEndpoint> },
+}

@@ -1,0 +1,88 @@
+//! The production transport: HTTPS with a client certificate.
+
+use super::transport::{Event, Events, Method, Reply, Request, SendError, Transport};
+use super::{ApiError, Client};
+use async_trait::async_trait;
+use cryptorun_platform::https::{self, HttpError, HttpsClient};
+use cryptorun_platform::identity::Class;
+use cryptorun_platform::random::OsRandom;
+use cryptorun_platform::tls::{Expect, TlsStore};
+use futures_util::StreamExt;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// A stream that is silent for this long is dead: servers send a comment every 5 s.
+const EVENTS_IDLE: Duration = Duration::from_secs(30);
+
+impl<E: From<ApiError>> Client<E> {
+    /// Returns a client that tries these `host:port` endpoints in order.
+    pub fn over_tls(endpoints: Vec<String>, tls: &Arc<TlsStore>) -> Self {
+        let expect = Expect::any_of(&tls.id().cluster, &[Class::Node, Class::Worker]);
+        let transport = Https { client: HttpsClient::new(tls, expect) };
+        Self::new(endpoints, Arc::new(transport), Arc::new(OsRandom))
+    }
+}
+
+struct Https {
+    client: HttpsClient,
+}
+
+#[async_trait]
+impl Transport for Https {
+    async fn send(
+        &self,
+        endpoint: &str,
+        request: &Request,
+        timeout: Duration,
+    ) -> Result<Reply, SendError> {
+        let request = https::Request {
+            method: match request.method {
+                Method::Get => hyper::Method::GET,
+                Method::Post => hyper::Method::POST,
+                Method::Delete => hyper::Method::DELETE,
+            },
+            path: request.path.clone(),
+            headers: request.headers.clone(),
+            body: request.body.clone(),
+        };
+        let reply = self.client.send(endpoint, request, timeout).await.map_err(cause)?;
+        Ok(of(reply))
+    }
+
+    async fn events(&self, endpoint: &str, path: &str) -> Result<Result<Events, Reply>, SendError> {
+        match self.client.events(endpoint, path, None, EVENTS_IDLE).await {
+            Ok(events) => Ok(Ok(events
+                .into_stream()
+                .map(|event| {
+                    let event = event.map_err(|e| e.to_string())?;
+                    Ok(Event { name: event.name, data: event.data })
+                })
+                .boxed())),
+            // 410: the index is no longer kept. The body is the one event to go on from.
+            Err(HttpError::NotEvents { response, .. }) if response.status.as_u16() == 410 => {
+                let once = Event::parse(&String::from_utf8_lossy(&response.body));
+                Ok(Ok(futures_util::stream::iter(once.map(Ok)).boxed()))
+            }
+            Err(HttpError::NotEvents { response, .. }) => Ok(Err(of(*response))),
+            Err(other) => Err(cause(other)),
+        }
+    }
+}
+
+fn of(reply: https::Response) -> Reply {
+    let text = |value: &hyper::header::HeaderValue| value.to_str().unwrap_or_default().to_owned();
+    Reply {
+        status: reply.status.as_u16(),
+        headers: reply.headers.iter().map(|(n, v)| (n.as_str().to_owned(), text(v))).collect(),
+        body: reply.body,
+    }
+}
+
+/// The endpoint stands beside the cause already.
+fn cause(error: HttpError) -> SendError {
+    let text = error.cause().map_or_else(|| error.to_string(), ToString::to_string);
+    match error.is_safe_to_retry() {
+        true => SendError::NotSent(text),
+        false => SendError::NoAnswer(text),
+    }
+}

@@ -1,0 +1,276 @@
+//! Holding the lease of an application scope.
+//!
+//! A [`Candidate`] keeps a session and waits for the lease. A [`Tenure`] is the permission to work under one fencing
+//! token, and dropping it tells the cluster that the work has stopped. See `examples/hold.rs`.
+//!
+//! Invariant: a lease is handed over or released only while no [`Tenure`] exists.
+
+mod standing;
+#[cfg(test)]
+mod tests;
+
+use crate::session::client::{Participant, SessionClient};
+use crate::session::clock_rate::watch_clocks;
+use crate::session::control::{Caller, HttpsControl};
+use crate::session::state::SessionState;
+use cryptorun_core::directive::Want;
+use cryptorun_core::position::Position;
+use cryptorun_core::scope::ScopeId;
+use cryptorun_core::time::Timing;
+use cryptorun_core::token::Token;
+use cryptorun_core::wire::Problem;
+use cryptorun_platform::Platform;
+use cryptorun_platform::clock::BootTime;
+use cryptorun_platform::https::HttpsClient;
+use cryptorun_platform::identity::{Class, SpiffeId};
+use cryptorun_platform::tls::{Expect, TlsStore};
+use standing::{Changes, Standing};
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio_util::sync::{CancellationToken, DropGuard};
+
+/// An unreachable cluster must not delay a shutdown for long; the lease then expires by itself.
+const LEAVE_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// The reason why a process cannot hold a scope.
+#[derive(Debug, thiserror::Error)]
+pub enum LeaseError {
+    #[error("{0} is not an application scope, such as app/scanner; only workers can hold it")]
+    NotAnApplication(ScopeId),
+    #[error("a lease needs a service's certificate, but this one is for {0}")]
+    NotAService(Box<SpiffeId>),
+    /// The scope is unknown or not granted, or this region is not one of its members.
+    #[error("{}", .0.detail)]
+    Rejected(Box<Problem>),
+    #[error("token {0} does not fit a 64-bit integer; use a scope with a new name")]
+    TokenOverflow(Token),
+}
+
+/// A process that can hold an application scope for its region. Dropping it stops the renewals.
+pub struct Candidate {
+    standing: Arc<Standing>,
+    client: Arc<SessionClient>,
+    tasks: CancellationToken,
+    _cancel_on_drop: DropGuard,
+}
+
+/// The permission to work under one fencing token. Drop it only after the work has stopped.
+pub struct Tenure {
+    standing: Arc<Standing>,
+    token: Token,
+    fencing_token: i64,
+}
+
+/// The reason why work must stop.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum StopReason {
+    /// The scope is moving. The lease is renewed for up to 30 s while the work finishes.
+    Requested,
+    /// The lease could not be renewed. The work must stop within [`Tenure::valid_for`].
+    Expiring,
+}
+
+impl Candidate {
+    /// Connects to the nodes at `endpoints`. The certificate names the service and its region.
+    ///
+    /// # Errors
+    /// The scope or the certificate is of the wrong kind.
+    pub fn join(
+        scope: ScopeId,
+        endpoints: Vec<String>,
+        tls: &Arc<TlsStore>,
+    ) -> Result<Self, LeaseError> {
+        let id = tls.id();
+        if !scope.is_application() {
+            return Err(LeaseError::NotAnApplication(scope));
+        }
+        if id.class != Class::Service {
+            return Err(LeaseError::NotAService(Box::new(id)));
+        }
+        let platform = Platform::real(PathBuf::new());
+        let control =
+            HttpsControl::new(HttpsClient::new(tls, Expect::nodes(&id.cluster)), endpoints);
+        let candidate = Self::start(scope, Caller::new(Arc::new(control)), &platform);
+        platform.spawn.spawn("tls", Box::pin(Arc::clone(tls).watch(candidate.tasks.clone())));
+        Ok(candidate)
+    }
+
+    /// Starts a candidate on an injected network and clock.
+    pub fn start(scope: ScopeId, control: Caller, platform: &Platform) -> Self {
+        let state = SessionState::new(Arc::clone(&platform.clock));
+        let standing =
+            Standing::new(scope.clone(), Arc::clone(&state), Arc::clone(&platform.clock));
+        let client = SessionClient::new(
+            platform.clone(),
+            control,
+            Arc::clone(&state),
+            standing.clone(),
+            Participant::Application(scope),
+        );
+        let (tasks, spawn) = (CancellationToken::new(), &platform.spawn);
+        spawn.spawn("session", Box::pin(Arc::clone(&client).run(tasks.clone())));
+        spawn.spawn("clocks", Box::pin(watch_clocks(platform.clone(), state, tasks.clone())));
+        let (stop, obeying) = (tasks.clone(), obey(Arc::clone(&standing), Arc::clone(&client)));
+        spawn.spawn(
+            "lease",
+            Box::pin(async move { stop.run_until_cancelled(obeying).await.unwrap_or(()) }),
+        );
+        Self { standing, client, _cancel_on_drop: tasks.clone().drop_guard(), tasks }
+    }
+
+    /// Waits until this process holds the lease and the previous tenure is dropped. Cancel safe.
+    ///
+    /// # Errors
+    /// The cluster does not let this service hold the scope. An unreachable cluster is retried instead.
+    pub async fn acquire(&self) -> Result<Tenure, LeaseError> {
+        let mut changes = Changes::of(&self.standing);
+        loop {
+            if let Some(token) = self.standing.startable() {
+                let fencing_token = token.to_integer().ok_or(LeaseError::TokenOverflow(token))?;
+                if self.standing.begin(token) {
+                    return Ok(Tenure {
+                        standing: Arc::clone(&self.standing),
+                        token,
+                        fencing_token,
+                    });
+                }
+            }
+            tokio::select! {
+                () = changes.next() => {}
+                problem = self.client.rejected() => return Err(LeaseError::Rejected(Box::new(problem))),
+            }
+        }
+    }
+
+    /// Shows a failure of the work in `status`, until [`Candidate::clear_failure`] or until another process holds
+    /// the scope. If it `keeps_failing`, the holder is degraded and the controller starts a failover.
+    pub fn report_failure(&self, cause: String, keeps_failing: bool) {
+        self.standing.set_failure(Some((cause, keeps_failing)));
+    }
+
+    /// Withdraws the last failure.
+    pub fn clear_failure(&self) {
+        self.standing.set_failure(None);
+    }
+
+    /// Returns whether a failure is being reported.
+    pub fn has_failure(&self) -> bool {
+        self.standing.has_failure()
+    }
+
+    /// Returns the session's client and state, for the simulator.
+    pub fn session(&self) -> (&Arc<SessionClient>, &Arc<SessionState>) {
+        (&self.client, &self.standing.state)
+    }
+
+    /// Waits until the tenure is dropped, then releases the lease and ends the session.
+    pub async fn leave(&self) {
+        self.standing.idle().await;
+        let goodbye = async {
+            let scope = &self.standing.scope;
+            let held = self.standing.state.holds(scope);
+            // A session that ended under a running renewal would be opened again.
+            self.tasks.cancel();
+            if let Some(held) = held {
+                self.client.release(scope, held.token, Position::START, None).await;
+            }
+            self.client.end().await;
+        };
+        if tokio::time::timeout(LEAVE_TIMEOUT, goodbye).await.is_err() {
+            tracing::warn!("cannot reach the cluster to end the session; it will expire");
+        }
+    }
+}
+
+impl Tenure {
+    /// Returns the token to send with every write. A later tenure in another process has a higher one.
+    pub fn fencing_token(&self) -> i64 {
+        self.fencing_token
+    }
+
+    /// Returns the token in the form that `status` shows.
+    pub fn token(&self) -> Token {
+        self.token
+    }
+
+    /// Returns the moment on `CLOCK_BOOTTIME` until which the lease is certain, or `None` if it has ended.
+    pub fn deadline(&self) -> Option<BootTime> {
+        self.standing.deadline(self.token)
+    }
+
+    /// Returns how long the lease is certain from now on.
+    pub fn valid_for(&self) -> Duration {
+        self.deadline().map_or(Duration::ZERO, |deadline| deadline - self.standing.clock.boot())
+    }
+
+    /// Returns the cluster's lease timings.
+    pub fn timing(&self) -> Timing {
+        self.standing.timing()
+    }
+
+    /// Reports that the work has begun, which completes a promotion's `activate` step.
+    pub fn started(&self) {
+        self.standing.started(self.token);
+    }
+
+    /// Returns why the work must stop, if it must.
+    pub fn stop_reason(&self) -> Option<StopReason> {
+        self.standing.stop_reason(self.token)
+    }
+
+    /// Waits until the work must stop. Cancel safe.
+    pub async fn must_stop(&self) -> StopReason {
+        let mut changes = Changes::of(&self.standing);
+        loop {
+            if let Some(reason) = self.stop_reason() {
+                return reason;
+            }
+            let notice = self.valid_for().saturating_sub(self.standing.expiry_notice());
+            tokio::select! {
+                () = changes.next() => {}
+                () = tokio::time::sleep(notice) => {}
+            }
+        }
+    }
+
+    /// Waits until the deadline differs from `known`, and returns it. Cancel safe.
+    pub async fn next_deadline(&self, known: Option<BootTime>) -> Option<BootTime> {
+        let mut changes = Changes::of(&self.standing);
+        while self.deadline() == known {
+            changes.next().await;
+        }
+        self.deadline()
+    }
+}
+
+impl Drop for Tenure {
+    fn drop(&mut self) {
+        self.standing.end();
+    }
+}
+
+/// Reports each new directive's result, and gives the lease up when told to.
+async fn obey(standing: Arc<Standing>, client: Arc<SessionClient>) {
+    let (scope, state) = (&standing.scope, &standing.state);
+    let (mut changes, mut reported) = (Changes::of(&standing), None);
+    loop {
+        let report = Some(standing.scope_report());
+        if reported != report {
+            reported = report;
+            state.renew_now();
+        }
+        let held = state.holds(scope).map(|held| held.token).filter(|_| standing.is_idle());
+        match (state.directive(scope).map(|directive| directive.want), held) {
+            (Some(Want::HandOver(order)), Some(token)) if order.token == token => {
+                client.hand_over(scope, order.promotion, token, order.end).await;
+            }
+            // A directive with an older token is from before the grant.
+            (Some(Want::Replica { token: known, .. }), Some(token)) if known == token => {
+                client.release(scope, token, Position::START, None).await;
+            }
+            _ => {}
+        }
+        changes.next().await;
+    }
+}

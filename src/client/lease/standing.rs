@@ -1,0 +1,190 @@
+//! A candidate's state: whether work is running, and what the next renewal reports.
+
+use super::StopReason;
+use crate::session::client::Reporter;
+use crate::session::state::SessionState;
+use cryptorun_core::directive::{Directive, HandOver, Want};
+use cryptorun_core::position::Position;
+use cryptorun_core::report::{ScopeReport, Sealed, WorkerReport};
+use cryptorun_core::scope::{Role, ScopeId};
+use cryptorun_core::time::{Profile, Timing, WallTime};
+use cryptorun_core::token::Token;
+use cryptorun_platform::clock::{BootTime, Clock};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::watch;
+
+/// Work is told to stop when this share of the lease is left. More would stop a healthy holder during an election.
+const NOTICE_PER_TTL: u32 = 20;
+
+pub(super) struct Standing {
+    pub scope: ScopeId,
+    pub state: Arc<SessionState>,
+    pub clock: Arc<dyn Clock>,
+    work: watch::Sender<Work>,
+}
+
+#[derive(Default)]
+struct Work {
+    is_running: bool,
+    /// The highest token that was held or sealed. No work starts under a lower one.
+    highest: Token,
+    started: Option<(Token, WallTime)>,
+    stopped: Option<WallTime>,
+    /// The cause, and whether the work keeps failing.
+    failure: Option<(String, bool)>,
+}
+
+/// Wakes on every change of the directives, the lease or the work.
+pub(super) struct Changes {
+    directives: watch::Receiver<Arc<BTreeMap<ScopeId, Directive>>>,
+    leases: watch::Receiver<u64>,
+    work: watch::Receiver<Work>,
+}
+
+impl Standing {
+    pub fn new(scope: ScopeId, state: Arc<SessionState>, clock: Arc<dyn Clock>) -> Arc<Self> {
+        Arc::new(Self { scope, state, clock, work: watch::Sender::default() })
+    }
+
+    /// Returns the token that work may start under now.
+    pub fn startable(&self) -> Option<Token> {
+        let token = self.state.holds(&self.scope)?.token;
+        let is_told = matches!(self.want()?, Want::Primary { token: told, .. } if told == token);
+        (is_told && self.stop_reason(token).is_none()).then_some(token)
+    }
+
+    /// Marks work as running, unless it runs already or the token is sealed off.
+    pub fn begin(&self, token: Token) -> bool {
+        self.work.send_if_modified(|work| {
+            let may_begin = !work.is_running && token >= work.highest;
+            if may_begin {
+                (work.is_running, work.highest) = (true, token);
+            }
+            may_begin
+        })
+    }
+
+    pub fn started(&self, token: Token) {
+        let now = self.state.cluster_time();
+        self.work.send_modify(|work| {
+            work.started = work.started.filter(|(known, _)| *known == token).or(Some((token, now)));
+        });
+    }
+
+    pub fn end(&self) {
+        let now = self.state.cluster_time();
+        self.work.send_modify(|work| (work.is_running, work.stopped) = (false, Some(now)));
+    }
+
+    pub fn set_failure(&self, failure: Option<(String, bool)>) {
+        self.work.send_modify(|work| work.failure = failure);
+    }
+
+    pub fn has_failure(&self) -> bool {
+        self.work.borrow().failure.is_some()
+    }
+
+    pub fn is_idle(&self) -> bool {
+        !self.work.borrow().is_running
+    }
+
+    pub async fn idle(&self) {
+        // The sender is part of `self`, so the wait cannot fail.
+        drop(self.work.subscribe().wait_for(|work| !work.is_running).await);
+    }
+
+    pub fn deadline(&self, token: Token) -> Option<BootTime> {
+        let held = self.state.holds(&self.scope).filter(|held| held.token == token)?;
+        Some(BootTime(held.deadline))
+    }
+
+    pub fn timing(&self) -> Timing {
+        self.state.timing().unwrap_or(Timing::of(Profile::Wan))
+    }
+
+    pub fn expiry_notice(&self) -> Duration {
+        self.timing().ttl.to_duration() / NOTICE_PER_TTL
+    }
+
+    pub fn stop_reason(&self, token: Token) -> Option<StopReason> {
+        let left = self.deadline(token).map(|deadline| deadline - self.clock.boot());
+        if left.is_none_or(|left| left <= self.expiry_notice()) {
+            return Some(StopReason::Expiring);
+        }
+        let may_continue =
+            matches!(self.want()?, Want::Primary { token: told, .. } if told == token);
+        (!may_continue).then_some(StopReason::Requested)
+    }
+
+    /// Returns the report for the current directive. A barrier or seal is reported only while no work runs.
+    pub fn scope_report(&self) -> ScopeReport {
+        let directive = self.state.directive(&self.scope);
+        let want = directive.as_ref().map(|directive| &directive.want);
+        let held = self.state.holds(&self.scope).map(|held| held.token);
+        let (seal, followed) = match want {
+            Some(Want::Seal { token } | Want::FetchTail { token, .. }) => (Some(*token), None),
+            Some(Want::HandOver(HandOver { seal, .. })) => (*seal, None),
+            Some(Want::Replica { token, upstream }) => (None, upstream.as_ref().map(|_| *token)),
+            _ => (None, None),
+        };
+        let mut report = ScopeReport {
+            role: if held.is_some() { Role::Primary } else { Role::Replica },
+            rev: directive.as_ref().map_or(0, |directive| directive.rev),
+            ..ScopeReport::default()
+        };
+        self.work.send_if_modified(|work| {
+            let seal = seal.filter(|_| !work.is_running);
+            work.highest = work.highest.max(seal.unwrap_or_default());
+            // The failure was this process's as a holder; it must not keep the scope from returning.
+            work.failure.take_if(|_| followed.is_some() && held.is_none());
+            let is_draining = matches!(want, Some(Want::Drain { .. } | Want::HandOver(_)));
+            report.token = held.or(followed).unwrap_or(work.highest);
+            report.highest = work.highest;
+            report.sealed = seal.map(|token| Sealed { token, end: Position::START });
+            report.barrier = (is_draining && !work.is_running).then_some(Position::START);
+            report.first_visible = work.started.filter(|it| Some(it.0) == held).map(|it| it.1);
+            report.last_visible = work.stopped;
+            if let Some((cause, keeps_failing)) = &work.failure {
+                report.set_program_failure(cause, *keeps_failing && held.is_some());
+            }
+            false
+        });
+        report
+    }
+
+    fn want(&self) -> Option<Want> {
+        self.state.directive(&self.scope).map(|directive| directive.want)
+    }
+}
+
+#[async_trait::async_trait]
+impl Reporter for Standing {
+    async fn report(&self) -> WorkerReport {
+        WorkerReport::of_application(self.scope.clone(), self.scope_report())
+    }
+
+    async fn stopped(&self) {
+        self.idle().await;
+    }
+}
+
+impl Changes {
+    pub fn of(standing: &Standing) -> Self {
+        Self {
+            directives: standing.state.watch_directives(),
+            leases: standing.state.watch_changes(),
+            work: standing.work.subscribe(),
+        }
+    }
+
+    /// The caller keeps the [`Standing`] alive, so no sender is gone.
+    pub async fn next(&mut self) {
+        tokio::select! {
+            _ = self.directives.changed() => {}
+            _ = self.leases.changed() => {}
+            _ = self.work.changed() => {}
+        }
+    }
+}

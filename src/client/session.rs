@@ -1,0 +1,7 @@
+//! A session with the cluster: [`client`] opens, renews and ends it, and [`state`] says which leases are held.
+
+pub mod client;
+pub mod clock_rate;
+pub mod control;
+pub mod lease_history;
+pub mod state;

@@ -1,0 +1,169 @@
+//! Application scopes through the API: grants, isolation from the data tiers, promotions and watches.
+
+use super::world::{EAST, WEST, World, caller, config, person};
+use crate::api::{KnownVersions, ReadQuery};
+use crate::caller::Caller;
+use crate::log::Log;
+use crate::problem::ApiError;
+use cryptorun_core::command::{Command, Found, Initialize};
+use cryptorun_core::config::{CLUSTER_VERSION, ClusterId};
+use cryptorun_core::people::Actor;
+use cryptorun_core::position::Position;
+use cryptorun_core::report::{ScopeReport, Sealed, WorkerReport};
+use cryptorun_core::scope::{ScopeId, ScopePolicy};
+use cryptorun_core::session::SessionKey;
+use cryptorun_core::steps::advance;
+use cryptorun_core::time::Millis;
+use cryptorun_core::wire::{
+    LeaseEvent, OpenSessionRequest, RenewAnswer, RenewRequest, SessionOpened,
+};
+use futures_util::StreamExt;
+use std::time::Duration;
+
+fn scanner() -> ScopeId {
+    "app/scanner".parse().unwrap()
+}
+
+fn service(name: &str, region: &str) -> Caller {
+    caller("service", region, name)
+}
+
+async fn world() -> World {
+    let mut config = config();
+    let warm = config.scopes[&"warm/global".parse().unwrap()].clone();
+    let members = vec![EAST.into(), WEST.into()];
+    config.scopes.insert(scanner(), ScopePolicy { members, on_silence: None, ..warm });
+    config.services.insert(scanner(), ["scanner".to_owned()].into());
+    let world = World::empty();
+    world.log.initialize(Default::default()).await.unwrap();
+    let cluster = Found { id: ClusterId(1), config };
+    let init = Command::Initialize(Initialize { cluster, version: CLUSTER_VERSION });
+    world.api.propose(Actor::Node(1), None, init).await.unwrap().answer.unwrap();
+    world
+}
+
+async fn open(
+    world: &World,
+    who: &Caller,
+    scope: &str,
+    boot: u64,
+) -> Result<SessionOpened, ApiError> {
+    let (boot, scope) = (format!("{boot:016x}"), Some(scope.parse().unwrap()));
+    world
+        .api
+        .open_session(who, OpenSessionRequest { boot, addresses: Default::default(), scope })
+        .await
+}
+
+async fn renew(
+    world: &World,
+    who: &Caller,
+    (session, seq): (&SessionKey, u64),
+    report: WorkerReport,
+) -> Result<RenewAnswer, ApiError> {
+    let request = RenewRequest { cluster: ClusterId(1), seq, report };
+    world.api.renew(who, session.clone(), request, KnownVersions::default()).await
+}
+
+async fn run_controller(world: &World) {
+    for command in world.api.read_machine(|machine, _| advance(machine)) {
+        world.api.propose(Actor::Controller, None, command).await.unwrap().answer.unwrap();
+    }
+}
+
+/// Takes a session in the east through its first grant, with two renewals.
+async fn holder(world: &World) -> SessionKey {
+    let east = service("scanner", EAST);
+    let session = open(world, &east, "app/scanner", 1).await.unwrap().renewed.session;
+    let sealed = Some(Sealed { token: "0.1".parse().unwrap(), end: Position::START });
+    for (seq, sealed) in [(1, None), (2, sealed)] {
+        let report =
+            WorkerReport::of_application(scanner(), ScopeReport { sealed, ..Default::default() });
+        renew(world, &east, (&session, seq), report).await.unwrap();
+        run_controller(world).await;
+    }
+    session
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_service_holds_only_what_it_is_granted_and_a_refusal_is_not_logged() {
+    let world = world().await;
+    let index = || world.api.read_machine(|_, index| index);
+    let before = index();
+    for (who, scope, kind) in [
+        (service("scanner", EAST), "app/other", "no_scope"),
+        (service("grafana", EAST), "app/scanner", "not_granted"),
+        (service("scanner", "eu-west-1"), "app/scanner", "not_a_member"),
+        (service("scanner", EAST), "warm/global", "forbidden"),
+        (super::world::worker(EAST), "app/scanner", "forbidden"),
+    ] {
+        let refusal = open(&world, &who, scope, 1).await.unwrap_err();
+        assert_eq!(refusal.problem().name(), kind, "{scope}: {refusal}");
+    }
+    assert_eq!(index(), before);
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_application_sees_and_affects_only_its_own_scope() {
+    let world = world().await;
+    let (east, session) = (service("scanner", EAST), holder(&world).await);
+    let opened = open(&world, &east, "app/scanner", 2).await.unwrap();
+    assert_eq!(opened.directives.iter().map(|it| &it.scope).collect::<Vec<_>>(), [&scanner()]);
+    assert_eq!((opened.people, opened.assignment), (None, None));
+    assert_eq!(world.api.sessions(&person("ana"), ReadQuery::default()).await.unwrap(), []);
+    for path in ["/v1/status", "/v1/config", "/v1/audit", "/v1/sessions"] {
+        assert_eq!(world.send(&east, "GET", path, "").await.status(), 403, "{path}");
+    }
+    let own = WorkerReport::of_application(scanner(), ScopeReport::default());
+    let of_warm =
+        WorkerReport::of_application("warm/global".parse().unwrap(), ScopeReport::default());
+    let refused = renew(&world, &east, (&session, 3), of_warm).await.unwrap_err();
+    assert_eq!(refused.problem().name(), "invalid");
+    let refused = renew(&world, &service("scanner", WEST), (&session, 3), own.clone()).await;
+    assert_eq!(refused.unwrap_err().status(), 403, "the same service in another region");
+    let renewed = renew(&world, &east, (&session, 3), own).await.unwrap().renewed;
+    assert_eq!(renewed.extended.len(), 1, "a second process in the region only stands by");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_failing_program_shows_in_status_and_its_data_is_not_tracked() {
+    let world = world().await;
+    let (session, mut report) = (holder(&world).await, ScopeReport::default());
+    report.set_program_failure("the program exited with code 3", false);
+    let report = WorkerReport::of_application(scanner(), report);
+    renew(&world, &service("scanner", EAST), (&session, 3), report).await.unwrap();
+    let status = world.api.status(&person("ana"), ReadQuery::default()).await.unwrap();
+    let line =
+        "app/scanner in us-east-1: the program exited with code 3; read the program's log there";
+    assert!(status.todo.iter().any(|it| it == line), "{:#?}", status.todo);
+    assert_eq!(status.diagnoses, [], "one crash moves nothing and pages nobody");
+    let scope = (scanner().tier, "scanner");
+    let explained =
+        world.api.explain(&person("ana"), scope, WEST, ReadQuery::default()).await.unwrap();
+    let untracked = explained.decision.predicates.iter().filter(|it| it.value == "not tracked");
+    assert_eq!(untracked.map(|it| it.name.as_str()).collect::<Vec<_>>(), ["behind", "age"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_watch_counts_validity_down_without_new_entries_and_ends_without_a_quorum() {
+    let world = world().await;
+    holder(&world).await;
+    let east = service("scanner", EAST);
+    let mut body = world.send(&east, "GET", "/v1/leases", "").await.into_body().into_data_stream();
+    let mut next = async || loop {
+        let text = String::from_utf8(body.next().await?.unwrap().to_vec()).unwrap();
+        if let Some(data) = text.lines().find_map(|line| line.strip_prefix("data: ")) {
+            let event: LeaseEvent = serde_json::from_str(data).unwrap();
+            return Some(event.valid.iter().map(|it| it.valid_for_ms).collect::<Vec<_>>());
+        }
+    };
+    assert_eq!(next().await, Some(vec![9_400]));
+    world.clock.advance(Duration::from_secs(4));
+    next().await;
+    assert_eq!(next().await, Some(vec![5_400]));
+    world.clock.advance(Duration::from_secs(6));
+    assert_eq!(next().await, Some(vec![]), "the machine still shows the lease");
+    world.log.lose_quorum(Some(Millis::secs(5)));
+    assert_eq!(next().await, None);
+    assert_eq!(world.send(&east, "GET", "/v1/leases", "").await.status(), 503);
+}

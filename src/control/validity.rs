@@ -1,0 +1,83 @@
+//! How long each lease is valid from now on, for watchers.
+//!
+//! A node's machine shows the time of the last entry, which stands still without a quorum. So the node asks the leader
+//! for the current LogTime and counts on from before it asked.
+//!
+//! Invariant: a lease is never reported as valid when it could have expired.
+
+use crate::log::{Log, read_machine};
+use crate::peer_rpc::{Forwarded, Reply, ask};
+use crate::views::holder_session;
+use cryptorun_core::scope::Scope;
+use cryptorun_core::time::{LogTime, Millis};
+use cryptorun_core::wire::ValidLease;
+use cryptorun_platform::clock::{BootTime, Clock};
+use std::sync::{Mutex, PoisonError};
+use std::time::Duration;
+
+/// One reading serves all watchers for this long.
+const READING_REUSED_FOR: Duration = Duration::from_secs(1);
+const LEADER_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// An upper bound of the cluster's LogTime.
+#[derive(Default)]
+pub struct LogClock {
+    /// LogTime was at most this at that moment.
+    reading: Mutex<Option<(LogTime, BootTime)>>,
+    refreshing: tokio::sync::Mutex<()>,
+}
+
+impl LogClock {
+    /// Asks the leader for its time, unless the last reading is recent. A failure leaves the last reading.
+    pub async fn refresh(&self, log: &dyn Log, clock: &dyn Clock) {
+        let Ok(_alone) = tokio::time::timeout(LEADER_TIMEOUT, self.refreshing.lock()).await else {
+            return;
+        };
+        let asked = clock.boot();
+        if self.reading().is_some_and(|(_, at)| asked - at < READING_REUSED_FOR) {
+            return;
+        }
+        let leader = log.leadership().borrow().leader;
+        let time = match leader.filter(|leader| *leader != log.node()) {
+            None => log.log_time(),
+            Some(leader) => match ask(log, leader, &Forwarded::LogTime, LEADER_TIMEOUT).await {
+                Ok(Reply::LogTime(time)) => time,
+                _ => None,
+            },
+        };
+        if let Some(time) = time {
+            *self.reading.lock().unwrap_or_else(PoisonError::into_inner) = Some((time, asked));
+        }
+    }
+
+    /// Returns the leases that are certain not to have expired at `now`.
+    pub fn valid_leases(&self, log: &dyn Log, now: BootTime) -> Vec<ValidLease> {
+        let Some((then, at)) = self.reading() else { return Vec::new() };
+        read_machine(log, |machine, _| {
+            let Some(timing) = machine.timing() else { return Vec::new() };
+            // The leader's clock may be fast and this one slow.
+            let elapsed = Millis::from(now - at).0;
+            let drift = (elapsed * 2 * u64::from(timing.rate_error_permille)).div_ceil(1000);
+            let latest = then + Millis(elapsed + drift);
+            // A holder stops this much before the cluster lets its lease expire.
+            let margin = Millis(timing.expiry().0 - timing.holder_span().0);
+            let valid = |scope: &Scope| {
+                let left = machine.lease_expires(scope)?.since(latest + margin);
+                let (token, holder) =
+                    (scope.lease.as_ref()?.token, holder_session(machine, scope)?);
+                (left > Millis::ZERO).then(|| ValidLease {
+                    scope: scope.id.clone(),
+                    holder: holder.region.clone(),
+                    token,
+                    fencing_token: token.to_integer(),
+                    valid_for_ms: left.0,
+                })
+            };
+            machine.scopes().values().filter_map(valid).collect()
+        })
+    }
+
+    fn reading(&self) -> Option<(LogTime, BootTime)> {
+        *self.reading.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}

@@ -1,0 +1,120 @@
+//! Application scopes: leases that users' own programs hold.
+//!
+//! They use the sessions, directives and promotion steps of the data tiers, with a chain that stays empty. A session
+//! belongs to one service and one scope, and its key names both. Any number of them may stand by in a region.
+//!
+//! Invariant: an application's session has no effect on any other scope, or on the diagnosis of its region's workers.
+
+use crate::checks::{Check, CheckResult};
+use crate::machine::Machine;
+use crate::name::Name;
+use crate::refusal::Refusal;
+use crate::region::RegionName;
+use crate::report::{ScopeReport, WorkerReport};
+use crate::scope::{ScopeId, Tier};
+use crate::session::SessionKey;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// The first cluster version with application scopes.
+pub const APPLICATIONS_SINCE: u32 = 4;
+/// Shown instead of an application scope's data age and loss.
+pub const NOT_TRACKED: &str = "not tracked";
+/// The name of the check that reports a failing program.
+pub const PROGRAM_CHECK: &str = "program";
+
+/// Starts an application's session key. No worker id contains a colon.
+const KEY_PREFIX: &str = "app:";
+
+/// The services that may hold each application scope.
+pub type ServiceGrants = BTreeMap<ScopeId, BTreeSet<String>>;
+
+impl SessionKey {
+    /// Returns the key of a service's session for an application scope.
+    pub fn of_application(scope: &ScopeId, service: &str, boot: u64) -> Self {
+        Self { worker: Name::from(format!("{KEY_PREFIX}{}:{service}", scope.group)), boot }
+    }
+
+    /// Returns the scope and the service, unless this is a worker's session.
+    pub fn application(&self) -> Option<(ScopeId, &str)> {
+        let (group, service) = self.worker.strip_prefix(KEY_PREFIX)?.split_once(':')?;
+        Some((ScopeId::new(Tier::App, group), service))
+    }
+
+    /// Returns whether this is a worker's session.
+    pub fn is_worker(&self) -> bool {
+        !self.worker.starts_with(KEY_PREFIX)
+    }
+
+    /// Returns whether this session can be a candidate for a scope.
+    pub fn may_serve(&self, scope: &ScopeId) -> bool {
+        self.application().map_or(!scope.is_application(), |(own, _)| own == *scope)
+    }
+}
+
+impl Machine {
+    /// Checks that a service may hold an application scope in a region.
+    ///
+    /// # Errors
+    /// The scope is unknown or not granted to the service, or the region is not a member.
+    pub fn may_hold(
+        &self,
+        service: &str,
+        id: &ScopeId,
+        region: &RegionName,
+    ) -> Result<(), Refusal> {
+        let config = &self.cluster().ok_or(Refusal::NotFounded)?.config;
+        let Some(policy) = config.scopes.get(id) else {
+            let known = config.scopes.keys().filter(|it| it.is_application());
+            let known = known.map(ToString::to_string).reduce(|all, it| format!("{all}, {it}"));
+            let known = known.unwrap_or_else(|| "no application scope".to_owned());
+            return Err(Refusal::NoScope { scope: id.clone(), known });
+        };
+        if config.services.get(id).is_none_or(|granted| !granted.contains(service)) {
+            return Err(Refusal::NotGranted { service: service.to_owned(), scope: id.clone() });
+        }
+        if !policy.members.contains(region) {
+            let members: Vec<&str> = policy.members.iter().map(RegionName::as_str).collect();
+            let (region, scope, members) = (region.clone(), id.clone(), members.join(", "));
+            return Err(Refusal::NotAMember { region, scope, members });
+        }
+        Ok(())
+    }
+
+    /// Returns whether a service is granted any application scope.
+    pub fn is_granted_a_scope(&self, service: &str) -> bool {
+        let mut grants = self.cluster().into_iter().flat_map(|it| it.config.services.values());
+        grants.any(|granted| granted.contains(service))
+    }
+}
+
+impl WorkerReport {
+    /// Returns the report of an application, which has only its own scope.
+    pub fn of_application(scope: ScopeId, report: ScopeReport) -> Self {
+        Self { scopes: BTreeMap::from([(scope, report)]), ..Self::default() }
+    }
+
+    /// Returns whether this report says nothing about data, or about any scope but `scope`.
+    pub fn is_of_application(&self, scope: &ScopeId) -> bool {
+        let Some(own) = self.scopes.get(scope) else { return *self == Self::default() };
+        let has_data =
+            own.end != Default::default() || !own.forks.is_empty() || own.carried.is_some();
+        !has_data && *self == Self::of_application(scope.clone(), own.clone())
+    }
+}
+
+impl ScopeReport {
+    /// Records that an application's program has failed. If it `keeps_failing`, the holder is degraded, and the
+    /// scope can be moved at once.
+    pub fn set_program_failure(&mut self, cause: &str, keeps_failing: bool) {
+        let result = CheckResult::Fail(cause.to_owned());
+        self.set_named_check(PROGRAM_CHECK, &result);
+        if keeps_failing {
+            self.set_check(Check::Writable, &result);
+        }
+    }
+
+    /// Returns the recent failure of an application's program.
+    pub fn program_failure(&self) -> Option<String> {
+        self.named_check(PROGRAM_CHECK).map(|result| result.cause().to_owned())
+    }
+}
