@@ -17,7 +17,7 @@ STALE = """SELECT count(*) FROM (SELECT token, max(token) OVER (ORDER BY id) AS 
 
 def automatic(config: dict[str, Any]) -> None:
     config["scopes"][SCOPE]["mode"] = "auto"
-    config["limits"].update(cooldown="1s", daily_budget=100, regrant_max=100)
+    config["limits"].update(cooldown=1000, daily_budget=100, regrant_max=100)
 
 
 class Faults:

@@ -25,7 +25,7 @@ OPERATOR_COMMANDS = [
     "data coverage",
     "data checks",
     "compliance residency",
-    f"replication explain --tier {SCOPE}",
+    f"replication explain --tier {SCOPE} --target {WEST}",
     "audit verify",
 ]
 
@@ -40,20 +40,22 @@ def shell(world: Demo, script: str, *options: str) -> Started:
 
 def mistakes(world: Demo) -> None:
     def add_scope(config: dict[str, Any]) -> None:
-        config["scopes"]["app/other"] = {"primary": EAST, "services": ["other"]}
+        config["scopes"]["app/other"] = config["scopes"][SCOPE]
+        config["services"]["app/other"] = ["other"]
 
     world.configure(add_scope)
     (world.folder / "plain").write_text("")
     service = f"scanner-{EAST}"
+    worker = world.identity(service)["CRYPTORUN_WORKERS"].split(",")[0].split("=")[1]
     for command, identity, code, message in [
-        ("lease run app/scaner -- true", service, 3, SCOPE),
+        ("lease run app/scaner -- true", service, 2, SCOPE),
         ("lease run app/other -- true", service, 3, "services"),
         ("lease run warm/global -- true", service, 2, "lease agent"),
         (f"lease run {SCOPE} -- true", "ana", 2, "service's certificate"),
         (f"lease run {SCOPE} -- no-such-program", service, 127, "no-such-program"),
         (f"lease run {SCOPE} -- ./plain", service, 126, "plain"),
         (f"lease agent {SCOPE} --listen 0.0.0.0:7420", service, 2, "loopback"),
-        ("warm get BTC/USD", service, 3, "scanner"),
+        (f"warm get --symbol BTC/USD --worker {worker}", service, 3, "scanner"),
         ("status", service, 3, "scanner"),
         (f"lease run {SCOPE} --fence false --max-restarts 0 -- touch ran", service, 1, "fence command"),
     ]:
@@ -92,7 +94,8 @@ def hand_over(world: Demo) -> None:
     wait_for("healthy status", lambda: world.attempt("status", "--check").returncode == 0, 60)
     for command in OPERATOR_COMMANDS:
         world.run(*command.split())
-    check("operator commands work while programs are connected", "not tracked" in world.run("status"))
+    plan = world.run("replication", "switchover", "--tier", SCOPE, "--to", WEST)
+    check("operator commands work while programs are connected, and loss is not tracked", "not tracked" in plan, plan)
     world.switchover(WEST)
     says(second, "after\n")
     check("a switchover waits for the whole process group", first.poll() is None)

@@ -122,13 +122,13 @@ class Demo:
 
     def holder(self) -> str | None:
         scope = self.scope()
-        return str(scope["holder"]["region"]) if scope["phase"] == "active" and scope["holder"] else None
+        return str(scope["holder"]) if scope["phase"] == "active" and scope["holder"] else None
 
     def switchover(self, to: str, scope: str = SCOPE) -> None:
         move = ["replication", "switchover", "--tier", scope, "--to", to]
         wait_for(f"plan for {to}", lambda: self.attempt(*move).returncode == 0, 90)
         self.approve("P", self.run(*move, "--execute", "--reason", "scenario", codes=(0, 6)))
-        wait_for(f"holder in {to}", lambda: (self.scope(scope)["holder"] or {}).get("region") == to)
+        wait_for(f"holder in {to}", lambda: self.scope(scope)["holder"] == to)
 
     def approve(self, kind: str, requested: str) -> None:
         request = re.findall(rf"\b{kind}-\d+", requested)[0]
