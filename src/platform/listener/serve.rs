@@ -172,8 +172,8 @@ where
         .header_read_timeout(HEAD_WITHIN)
         .max_buf_size(HEAD_BYTES_MAX)
         .max_headers(HEADERS_MAX)
-        // Answers to pipelined requests leave together.
-        .pipeline_flush(true)
+        // With it, hyper would buffer all of a streamed response for a client that does not read.
+        .pipeline_flush(false)
         .serve_connection(TokioIo::new(io), service);
     let mut connection = std::pin::pin!(connection);
     tokio::select! {
