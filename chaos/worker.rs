@@ -212,6 +212,7 @@ fn environment(
             segment_bytes: Some(SEGMENT_BYTES),
             data: None,
             bucket: None,
+            read_group: None,
         },
         peers: Arc::new(peers),
         locate: Box::new(locate),

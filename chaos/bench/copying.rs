@@ -268,6 +268,7 @@ impl Region {
                 rows: 1,
                 first_us: 1,
                 last_us: 1,
+                ..DataFile::default()
             };
             written.push((TRADES.to_owned(), file.clone(), bytes.into()));
             files.push(file);

@@ -51,6 +51,22 @@ pub struct TableCandle {
     pub revision: u32,
 }
 
+impl TableCandle {
+    /// Returns what the table is sorted by, apart from the revision.
+    pub fn key(&self) -> (&str, &Symbol, u64) {
+        (&self.venue, &self.symbol, self.open_us)
+    }
+
+    pub fn has_source_of(&self, other: &Self) -> bool {
+        self.symbol == other.symbol && self.venue == other.venue
+    }
+
+    /// Returns the source as versions name it: `kraken:BTC/USD`.
+    pub fn source(&self) -> String {
+        format!("{}:{}", self.venue, self.symbol)
+    }
+}
+
 /// One file with these rows, in their order.
 ///
 /// # Errors

@@ -103,7 +103,7 @@ pub fn write(
         texts([settings.id(table).as_str()]),
         texts([table]),
         texts([description(table)]),
-        texts(["parquet"]),
+        texts([crate::schema::provider(table)]),
         Vec::new(), // The format's options: none, by key and by value.
         Vec::new(),
         texts([schema]),
@@ -233,6 +233,7 @@ mod tests {
             rows: 7,
             first_us: 5,
             last_us: 9,
+            ..DataFile::default()
         };
         let files: Vec<_> = (1..=28).map(|day| (file(day), WallTime(day))).collect();
         let settings = TableSettings { created: WallTime(4), keep_s: 60 };

@@ -3,16 +3,18 @@
 //! Numbers of money are `DECIMAL(38,18)`, whatever the scale of a pair: exact, and one type for all. They are
 //! encoded plain, because polars and DuckDB read no other encoding of a decimal of that width.
 
+use bytes::Bytes;
 use cryptorun_core::position::Hash;
 use parquet::basic::{Compression, Encoding, Type, ZstdLevel};
-use parquet::column::reader::get_typed_column_reader;
-use parquet::data_type::{ByteArray, DataType, FixedLenByteArray};
+use parquet::data_type::{
+    ByteArray, ByteArrayType, DataType, FixedLenByteArray, FixedLenByteArrayType,
+};
 use parquet::errors::ParquetError;
 use parquet::file::properties::WriterProperties;
-use parquet::file::reader::RowGroupReader;
 use parquet::file::writer::{SerializedFileWriter, SerializedRowGroupWriter};
 use parquet::schema::parser::parse_message_type;
 use parquet::schema::types::{ColumnPath, TypePtr};
+use std::collections::BTreeMap;
 use std::io::Write;
 use std::sync::Arc;
 
@@ -62,6 +64,12 @@ impl Kind {
         }
     }
 
+    /// Returns a required column in Parquet's schema language.
+    pub fn field(self, name: &str) -> String {
+        let (stored, means) = self.in_files();
+        format!("REQUIRED {stored} {name} {means};")
+    }
+
     fn in_log(self) -> &'static str {
         match self {
             Self::Text => "string",
@@ -95,11 +103,7 @@ impl Layout {
 
     /// The columns as the format's text names them.
     pub fn fields(&self) -> String {
-        let field = |(name, kind): &(&str, Kind)| {
-            let (stored, means) = kind.in_files();
-            format!("REQUIRED {stored} {name} {means};")
-        };
-        self.columns.iter().copied().flatten().map(field).collect()
+        self.columns.iter().copied().flatten().map(|(name, kind)| kind.field(name)).collect()
     }
 
     /// The same as a table's log names them, with the one that folders are named by.
@@ -114,23 +118,32 @@ impl Layout {
         to: W,
         schema: TypePtr,
     ) -> Result<SerializedFileWriter<W>, FileError> {
-        let mut properties = WriterProperties::builder()
-            .set_created_by(concat!("cryptorun ", env!("CARGO_PKG_VERSION")).to_owned())
-            .set_compression(Compression::ZSTD(ZstdLevel::try_new(3)?));
-        let decimals = schema.get_fields().iter().filter(|column| {
-            column.is_primitive() && column.get_physical_type() == Type::FIXED_LEN_BYTE_ARRAY
-        });
-        let plain = decimals.map(|column| (column.name(), Encoding::PLAIN));
-        let deltas = self.grow.iter().map(|column| (*column, Encoding::DELTA_BINARY_PACKED));
-        for (column, encoding) in plain.chain(deltas) {
-            let column = ColumnPath::from(column);
-            properties = properties
-                .set_column_dictionary_enabled(column.clone(), false)
-                .set_column_encoding(column, encoding);
-        }
-        let properties = Arc::new(properties.build());
-        Ok(SerializedFileWriter::new(to, schema, properties)?)
+        begin(to, schema, self.grow)
     }
+}
+
+/// Returns a file without rows. The columns in `grow` have increasing numbers.
+pub(crate) fn begin<W: Write + Send>(
+    to: W,
+    schema: TypePtr,
+    grow: &[&str],
+) -> Result<SerializedFileWriter<W>, FileError> {
+    let mut properties = WriterProperties::builder()
+        .set_created_by(concat!("cryptorun ", env!("CARGO_PKG_VERSION")).to_owned())
+        .set_compression(Compression::ZSTD(ZstdLevel::try_new(3)?));
+    let decimals = schema.get_fields().iter().filter(|column| {
+        column.is_primitive() && column.get_physical_type() == Type::FIXED_LEN_BYTE_ARRAY
+    });
+    let plain = decimals.map(|column| (column.name(), Encoding::PLAIN));
+    let deltas = grow.iter().map(|column| (*column, Encoding::DELTA_BINARY_PACKED));
+    for (column, encoding) in plain.chain(deltas) {
+        let column = ColumnPath::from(column);
+        properties = properties
+            .set_column_dictionary_enabled(column.clone(), false)
+            .set_column_encoding(column, encoding);
+    }
+    let properties = Arc::new(properties.build());
+    Ok(SerializedFileWriter::new(to, schema, properties)?)
 }
 
 /// A file whose columns `fill` puts in their order.
@@ -151,12 +164,41 @@ pub(crate) fn put<T: DataType, R>(
     rows: &[R],
     of: impl Fn(&R) -> T::T,
 ) -> Result<(), FileError> {
-    let values: Vec<T::T> = rows.iter().map(of).collect();
+    put_values::<T>(group, rows.iter().map(of).collect(), None)
+}
+
+/// Writes the next column. For an optional one, `levels` has a 1 for each row with a value.
+pub(crate) fn put_values<T: DataType>(
+    group: &mut Group<'_>,
+    values: Vec<T::T>,
+    levels: Option<&[i16]>,
+) -> Result<(), FileError> {
     if let Some(mut column) = group.next_column()? {
-        column.typed::<T>().write_batch(&values, None, None)?;
+        column.typed::<T>().write_batch(&values, levels, None)?;
         column.close()?;
     }
     Ok(())
+}
+
+/// Writes a column with few distinct texts, without an allocation per row.
+pub(crate) fn put_texts<'a>(
+    group: &mut Group<'_>,
+    texts: impl Iterator<Item = &'a str>,
+) -> Result<(), FileError> {
+    let mut distinct = BTreeMap::new();
+    let values = texts.map(|it| distinct.entry(it).or_insert_with(|| ByteArray::from(it)).clone());
+    put_values::<ByteArrayType>(group, values.collect(), None)
+}
+
+/// Writes a column of decimals, without an allocation per row.
+pub(crate) fn put_decimals(
+    group: &mut Group<'_>,
+    values: impl Iterator<Item = i128>,
+) -> Result<(), FileError> {
+    let bytes = Bytes::from(values.map(i128::to_be_bytes).collect::<Vec<_>>().into_flattened());
+    let values =
+        (0..bytes.len()).step_by(16).map(|at| ByteArray::from(bytes.slice(at..at + 16)).into());
+    put_values::<FixedLenByteArrayType>(group, values.collect(), None)
 }
 
 pub(crate) fn text(text: &str) -> ByteArray {
@@ -165,16 +207,4 @@ pub(crate) fn text(text: &str) -> ByteArray {
 
 pub(crate) fn decimal(value: i128) -> FixedLenByteArray {
     FixedLenByteArray::from(value.to_be_bytes().to_vec())
-}
-
-/// The values of a column that has no empty ones.
-pub(crate) fn take<T: DataType>(
-    group: &dyn RowGroupReader,
-    column: usize,
-) -> Result<Vec<T::T>, FileError> {
-    let rows = usize::try_from(group.metadata().num_rows()).unwrap_or_default();
-    let mut values = Vec::new();
-    let mut reader = get_typed_column_reader::<T>(group.get_column_reader(column)?);
-    reader.read_records(rows, None, None, &mut values)?;
-    Ok(values)
 }

@@ -5,17 +5,20 @@
 //!
 //! `files.rs` unpacks, `text.rs` decodes, `dialect.rs` tells columns apart, `columns.rs` knows what is in them,
 //! `numbers.rs` and `times.rs` read a cell, `columnar.rs` reads Parquet, and `rows.rs` makes trades of it all.
-//! `collect.rs` puts them into batches for the table's writer, in the form of `batch.rs`; `lookup.rs` finds what
+//! `collect.rs` puts them into batches for the table's writer, in the form of `batch.rs`; `compare.rs` finds what
 //! the table has of them.
 
 pub mod batch;
 pub mod collect;
 mod columnar;
 pub mod columns;
+pub mod compare;
 mod dialect;
 pub mod files;
-pub mod lookup;
+mod instrument;
+mod json;
 pub mod numbers;
+mod records;
 pub mod rows;
 pub mod source;
 #[cfg(test)]
@@ -43,6 +46,8 @@ pub struct ImportOptions {
     pub side: Option<SideOf>,
     /// Rows are told apart by their time, whatever numbers they have.
     pub without_ids: bool,
+    /// Later times are in the future.
+    pub latest_us: Option<u64>,
 }
 
 /// Why a file, or a row of it, is not taken.

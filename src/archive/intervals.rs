@@ -27,6 +27,7 @@ pub(crate) const LAYOUT: Layout = Layout {
 /// Of whole minutes, and a whole part of a day in UTC.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Interval {
+    Minute,
     FiveMinutes,
     QuarterHour,
     Hour,
@@ -35,11 +36,13 @@ pub enum Interval {
 }
 
 impl Interval {
-    pub const ALL: [Self; 5] =
+    /// The intervals of this table.
+    pub const LONGER: [Self; 5] =
         [Self::FiveMinutes, Self::QuarterHour, Self::Hour, Self::FourHours, Self::Day];
 
     pub fn as_str(self) -> &'static str {
         match self {
+            Self::Minute => "1m",
             Self::FiveMinutes => "5m",
             Self::QuarterHour => "15m",
             Self::Hour => "1h",
@@ -50,12 +53,44 @@ impl Interval {
 
     pub fn minutes(self) -> u64 {
         match self {
+            Self::Minute => 1,
             Self::FiveMinutes => 5,
             Self::QuarterHour => 15,
             Self::Hour => 60,
             Self::FourHours => 240,
             Self::Day => 1_440,
         }
+    }
+
+    pub fn micros(self) -> u64 {
+        self.minutes() * 60_000_000
+    }
+
+    /// Returns the start of the interval that holds a time.
+    pub fn floor(self, at_us: u64) -> u64 {
+        at_us - at_us % self.micros()
+    }
+
+    /// Returns the first start of an interval that is not before a time.
+    pub fn ceil(self, at_us: u64) -> u64 {
+        self.floor(at_us.saturating_add(self.micros() - 1))
+    }
+
+    /// Returns the table that holds candles of this interval.
+    pub fn table(self) -> &'static str {
+        if self == Self::Minute { candles::TABLE } else { TABLE }
+    }
+}
+
+impl std::str::FromStr for Interval {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        // `1M` is a month at most venues.
+        let name = text.trim().replace('H', "h").replace('D', "d").replace("min", "m");
+        let is_named = |it: &Self| name == it.as_str() || name == format!("{}m", it.minutes());
+        let found = [Self::Minute].into_iter().chain(Self::LONGER).find(is_named);
+        found.ok_or_else(|| "the intervals are 1m, 5m, 15m, 1h, 4h and 1d".to_owned())
     }
 }
 

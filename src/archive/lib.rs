@@ -1,4 +1,4 @@
-//! The formats of history files and tables.
+//! The formats of history files and tables, and the arithmetic of candles and factors.
 //!
 //! A table is a Delta Lake folder: immutable Parquet files and a log with one JSON file per version. Paths are relative,
 //! so a copy in another region is also a valid table.
@@ -7,12 +7,17 @@
 
 pub mod candles;
 pub mod checkpoint;
+pub mod export;
+pub mod factors;
 pub mod file;
 pub mod import;
 pub mod intervals;
 pub mod merge;
 pub mod quotes;
+pub mod responses;
+pub mod scan;
 pub mod schema;
+pub mod series;
 pub mod trades;
 pub mod version;
 

@@ -17,8 +17,14 @@ pub(crate) fn description(table: &str) -> &'static str {
         crate::quotes::TABLE => {
             "Best bid and ask, once a second; none where no verified price was known"
         }
+        crate::trades::CSV_TABLE => "CSV copies of the files of trades",
         _ => "Trades, each once, by the venue's number",
     }
+}
+
+/// Returns the format of a table's files.
+pub(crate) fn provider(table: &str) -> &'static str {
+    if table == crate::trades::CSV_TABLE { "csv" } else { "parquet" }
 }
 
 fn comment(table: &str, column: &str) -> &'static str {

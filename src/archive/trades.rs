@@ -1,16 +1,19 @@
 //! The table `trades`: its columns, and one Parquet file of them.
 
-use crate::file::{self, FileError, Kind, Layout, decimal, put, take, text};
+use crate::file::{self, FileError, Kind, Layout, put, put_decimals, put_texts};
+use crate::scan::{Scanner, Selection};
 use bytes::Bytes;
 use cryptorun_core::position::Hash;
 use cryptorun_core::symbol::Symbol;
-use parquet::data_type::{
-    ByteArray, ByteArrayType, FixedLenByteArray, FixedLenByteArrayType, Int64Type,
-};
-use parquet::file::reader::{FileReader, SerializedFileReader};
+use parquet::data_type::Int64Type;
+use parquet::file::reader::ChunkReader;
 use std::borrow::Cow;
+use std::collections::BTreeSet;
+use std::sync::{Mutex, PoisonError};
 
 pub const TABLE: &str = "trades";
+/// Holds CSV copies of this table's files.
+pub const CSV_TABLE: &str = "trades_csv";
 
 pub(crate) const LAYOUT: Layout = Layout {
     row: "trade",
@@ -46,6 +49,22 @@ impl Trade {
     pub fn source(&self) -> String {
         format!("{}:{}", self.venue, self.symbol)
     }
+
+    pub fn has_source_of(&self, other: &Self) -> bool {
+        self.symbol == other.symbol && self.venue == other.venue
+    }
+}
+
+/// Returns a venue's name in a form that is cloned without an allocation.
+pub fn venue_name(name: &str) -> Cow<'static, str> {
+    /// The names are never freed.
+    const SHARED_MAX: usize = 1_024;
+    static SHARED: Mutex<BTreeSet<&'static str>> = Mutex::new(BTreeSet::new());
+    let mut shared = SHARED.lock().unwrap_or_else(PoisonError::into_inner);
+    if !shared.contains(name) && shared.len() < SHARED_MAX {
+        shared.insert(name.to_owned().leak());
+    }
+    shared.get(name).map_or_else(|| name.to_owned().into(), |name| Cow::Borrowed(*name))
 }
 
 /// The side that took liquidity.
@@ -68,7 +87,7 @@ impl Taker {
         }
     }
 
-    fn named(name: &[u8]) -> Option<Self> {
+    pub(crate) fn named(name: &[u8]) -> Option<Self> {
         Self::ALL.into_iter().find(|taker| taker.as_str().as_bytes() == name)
     }
 }
@@ -82,13 +101,13 @@ pub fn write(trades: &[Trade]) -> Result<Vec<u8>, FileError> {
 }
 
 fn put_rows(group: &mut file::Group<'_>, trades: &[Trade]) -> Result<(), FileError> {
-    put::<ByteArrayType, _>(group, trades, |it| text(&it.venue))?;
-    put::<ByteArrayType, _>(group, trades, |it| text(it.symbol.as_str()))?;
+    put_texts(group, trades.iter().map(|it| &*it.venue))?;
+    put_texts(group, trades.iter().map(|it| it.symbol.as_str()))?;
     put::<Int64Type, _>(group, trades, |it| it.id.cast_signed())?;
     put::<Int64Type, _>(group, trades, |it| it.at_us.cast_signed())?;
-    put::<FixedLenByteArrayType, _>(group, trades, |it| decimal(it.price))?;
-    put::<FixedLenByteArrayType, _>(group, trades, |it| decimal(it.quantity))?;
-    put::<ByteArrayType, _>(group, trades, |it| text(it.taker.as_str()))
+    put_decimals(group, trades.iter().map(|it| it.price))?;
+    put_decimals(group, trades.iter().map(|it| it.quantity))?;
+    put_texts(group, trades.iter().map(|it| it.taker.as_str()))
 }
 
 /// The rows of the file with that hash. Nothing of another one is looked at: the format's reader panics on
@@ -105,17 +124,19 @@ pub fn read(file: Bytes, hash: Hash) -> Result<Vec<Trade>, FileError> {
     Ok(trades)
 }
 
-/// Returns a file with the rows that `keep` accepts, and their number. One row group is in memory at a time.
+/// Returns a file with the rows of a verified file that `keep` accepts, and their number. One row group is in memory
+/// at a time.
 ///
 /// # Errors
-/// It is damaged, or has other columns than this program knows.
-pub fn filter(
-    file: Bytes,
-    hash: Hash,
+/// It has other columns than this program knows.
+pub fn filter<R: ChunkReader + 'static>(
+    file: R,
     mut keep: impl FnMut(&Trade) -> bool,
 ) -> Result<(Vec<u8>, u64), FileError> {
-    let (mut out, mut rows) = (LAYOUT.begin(Vec::new(), LAYOUT.schema()?)?, 0);
-    read_in_parts(file.clone(), hash, |mut part| {
+    let (mut file, schema) = (Scanner::open(file)?, LAYOUT.schema()?);
+    file.ensure_known_columns(TABLE)?;
+    let (mut out, mut rows) = (LAYOUT.begin(Vec::new(), schema)?, 0);
+    while let Some(mut part) = file.trades(&Selection::everything())? {
         part.retain(&mut keep);
         if !part.is_empty() {
             let mut group = out.next_row_group()?;
@@ -123,12 +144,6 @@ pub fn filter(
             group.close()?;
             rows += part.len() as u64;
         }
-        Ok(())
-    })?;
-    let columns =
-        SerializedFileReader::new(file)?.metadata().file_metadata().schema_descr().num_columns();
-    if columns != LAYOUT.schema()?.get_fields().len() {
-        return Err(FileError::OtherColumns);
     }
     Ok((out.into_inner()?, rows))
 }
@@ -145,39 +160,8 @@ pub fn read_in_parts(
     if Hash::of(&file) != hash {
         return Err(FileError::Damaged { hash });
     }
-    let file = SerializedFileReader::new(file)?;
-    for group in 0..file.num_row_groups() {
-        let (group, mut trades) = (file.get_row_group(group)?, Vec::new());
-        let group = group.as_ref();
-        let (venues, symbols) =
-            (take::<ByteArrayType>(group, 0)?, take::<ByteArrayType>(group, 1)?);
-        let (ids, times) = (take::<Int64Type>(group, 2)?, take::<Int64Type>(group, 3)?);
-        let prices = take::<FixedLenByteArrayType>(group, 4)?;
-        let quantities = take::<FixedLenByteArrayType>(group, 5)?;
-        let takers = take::<ByteArrayType>(group, 6)?;
-        let rows = ids.len();
-        let lengths = [venues.len(), symbols.len(), times.len(), prices.len(), quantities.len()];
-        if lengths.iter().any(|len| *len != rows) || takers.len() != rows {
-            return Err(FileError::Ragged);
-        }
-        for row in 0..rows {
-            let wrong = |column| FileError::Malformed { row, column };
-            let number =
-                |bytes: &FixedLenByteArray| bytes.data().try_into().map(i128::from_be_bytes);
-            let word = |bytes: &ByteArray| std::str::from_utf8(bytes.data()).map(str::to_owned);
-            trades.push(Trade {
-                venue: word(&venues[row]).map_err(|_| wrong("venue"))?.into(),
-                symbol: word(&symbols[row])
-                    .ok()
-                    .and_then(|name| Symbol::exact(&name).ok())
-                    .ok_or(wrong("symbol"))?,
-                id: ids[row].cast_unsigned(),
-                at_us: times[row].cast_unsigned(),
-                price: number(&prices[row]).map_err(|_| wrong("price"))?,
-                quantity: number(&quantities[row]).map_err(|_| wrong("quantity"))?,
-                taker: Taker::named(takers[row].data()).ok_or(wrong("taker"))?,
-            });
-        }
+    let mut file = Scanner::open(file)?;
+    while let Some(trades) = file.trades(&Selection::everything())? {
         each(trades)?;
     }
     Ok(())

@@ -50,12 +50,39 @@ pub struct VersionNotes {
     /// The ids of trades in lost files. The table may take these trades again.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub released: Ids,
-    /// The new files hold the rows of the replaced ones, with a trade corrected.
+    /// The new files hold the rows of the replaced ones, with some corrected or removed.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub corrects: bool,
     /// How far the writer's wall clock was off, where that was past the warning level.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub clock_offset_ms: Option<i64>,
+    /// The import that this version adds rows of, or reverts.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub import: Option<ImportNote>,
+    /// Ids that no longer belong to an import, under `ID SOURCE`.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub disowned: Ids,
+    /// By source, the minutes since 1970 whose candles must be rebuilt from imported trades.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub stale: Ids,
+    /// Stale minutes that were rebuilt in the same record.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub rebuilt: Ids,
+}
+
+/// A version's part in an import.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ImportNote {
+    pub id: String,
+    /// The user who imported or reverted.
+    pub by: String,
+    /// The names of the files.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub name: String,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub reverts: bool,
+    /// The rows that were added or removed, by source.
+    pub rows: BTreeMap<String, u64>,
 }
 
 /// What a table tells its readers about itself.
@@ -100,7 +127,7 @@ impl TableSettings {
             "id": self.id(table),
             "name": table,
             "description": description(table),
-            "format": { "provider": "parquet", "options": {} },
+            "format": { "provider": crate::schema::provider(table), "options": {} },
             "schemaString": schema,
             "partitionColumns": [PARTITIONED_BY],
             "configuration": BTreeMap::from(self.configuration()),
@@ -116,7 +143,7 @@ pub(crate) const READER_VERSION: i32 = 1;
 pub(crate) const WRITER_VERSION: i32 = 7;
 
 /// An immutable file that a version adds. Its name is its hash.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct DataFile {
     /// The day of its rows, as `2026-01-10`.
     pub date: String,
@@ -126,27 +153,48 @@ pub struct DataFile {
     /// The first and last time in it, in microseconds.
     pub first_us: u64,
     pub last_us: u64,
+    /// No symbol in it is below the first or above the second. Earlier programs did not record them.
+    pub symbols: Option<(String, String)>,
+    /// For a CSV file, the hash of the Parquet file whose rows it has.
+    pub csv_of: Option<Hash>,
 }
 
 impl DataFile {
     /// In the table's folder.
     pub fn path(&self) -> String {
-        format!("date={}/{}.parquet", self.date, self.hash)
+        format!(
+            "date={}/{}.{}",
+            self.date,
+            self.hash,
+            if self.csv_of.is_some() { "csv" } else { "parquet" }
+        )
     }
 
     /// One that another region asks for, by its path; what else a table's log says of it is unknown.
     pub fn named(path: &str) -> Option<Self> {
-        let (date, hash) = Self::of_path(path)?;
-        Some(Self { date, hash, bytes: 0, rows: 0, first_us: 0, last_us: 0 })
+        let (date, name) =
+            path.strip_prefix("date=")?.split_once('/').filter(|(date, _)| is_day(date))?;
+        let (hash, csv_of) = match name.split_once('.')? {
+            (hash, "parquet") => (hash, None),
+            (hash, "csv") => (hash, Some(Hash::ZERO)),
+            _ => return None,
+        };
+        Some(Self { date: date.to_owned(), hash: hash.parse().ok()?, csv_of, ..Self::default() })
     }
 
     /// What readers are told of its rows, as JSON in a text.
     pub(crate) fn stats(&self) -> String {
+        let (least, most) = self.symbols.clone().unzip();
+        let bounded = ["symbol", "time"].into_iter().filter(|_| self.symbols.is_some());
         let stats = Stats {
             num_records: self.rows,
-            min_values: Times { time: WallTime(self.first_us / 1000).to_string() },
+            null_count: bounded.map(|column| (column.to_owned(), 0)).collect(),
+            min_values: Bounds { symbol: least, time: WallTime(self.first_us / 1000).to_string() },
             // Rounded up: readers leave out files that end before what they look for.
-            max_values: Times { time: WallTime(self.last_us.div_ceil(1000)).to_string() },
+            max_values: Bounds {
+                symbol: most,
+                time: WallTime(self.last_us.div_ceil(1000)).to_string(),
+            },
         };
         serde_json::to_string(&stats).unwrap_or_default()
     }
@@ -158,16 +206,12 @@ impl DataFile {
             partition_values: BTreeMap::from([(PARTITIONED_BY.to_owned(), self.date.clone())]),
             size: self.bytes,
             stats: self.stats(),
-            tags: BTreeMap::from([
-                ("blake3".to_owned(), self.hash.to_string()),
-                ("span_us".to_owned(), span),
-            ]),
+            tags: [("blake3", self.hash.to_string()), ("span_us", span)]
+                .into_iter()
+                .chain(self.csv_of.map(|original| ("csv_of", original.to_string())))
+                .map(|(name, value)| (name.to_owned(), value))
+                .collect(),
         }
-    }
-
-    fn of_path(path: &str) -> Option<(String, Hash)> {
-        let (date, name) = path.strip_prefix("date=")?.split_once('/')?;
-        Some((is_day(date).then(|| date.to_owned())?, name.strip_suffix(".parquet")?.parse().ok()?))
     }
 }
 
@@ -185,7 +229,7 @@ pub enum VersionError {
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 enum Action {
-    CommitInfo(CommitInfo),
+    CommitInfo(Box<CommitInfo>),
     Protocol(serde_json::Value),
     MetaData(serde_json::Value),
     Add(Add),
@@ -246,12 +290,17 @@ struct FileInfo {
 #[serde(rename_all = "camelCase")]
 struct Stats {
     num_records: u64,
-    min_values: Times,
-    max_values: Times,
+    min_values: Bounds,
+    max_values: Bounds,
+    /// Trino ignores the bounds of a column that has no count.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    null_count: BTreeMap<String, u64>,
 }
 
 #[derive(Serialize, Deserialize)]
-struct Times {
+struct Bounds {
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    symbol: Option<String>,
     /// As `2026-01-10T03:00:00.000Z`.
     time: String,
 }
@@ -269,7 +318,7 @@ impl Version {
 
     /// Whether it leaves out files that nobody has any more.
     pub fn drops_lost_files(&self) -> bool {
-        !self.replaced.is_empty() && self.files.is_empty()
+        !self.replaced.is_empty() && self.files.is_empty() && !self.notes.corrects
     }
 
     /// The bytes of its entry, the same in every region.
@@ -285,7 +334,7 @@ impl Version {
             (_, true) => ("DELETE", json!({})),
             _ => ("WRITE", json!({ "mode": "Append" })),
         };
-        let mut actions = vec![Action::CommitInfo(CommitInfo {
+        let mut actions = vec![Action::CommitInfo(Box::new(CommitInfo {
             in_commit_timestamp: self.at.0,
             timestamp: self.at.0,
             operation: operation.to_owned(),
@@ -303,7 +352,7 @@ impl Version {
                     })
                     .collect(),
             },
-        })];
+        }))];
         if self.number == 0 {
             actions.push(Action::Protocol(json!({
                 "minReaderVersion": READER_VERSION,
@@ -338,7 +387,7 @@ impl Version {
             }
             let wrong = |why: String| VersionError::Line { line: at + 1, why };
             match serde_json::from_slice(line).map_err(|error| wrong(error.to_string()))? {
-                Action::CommitInfo(found) => info = Some(found),
+                Action::CommitInfo(found) => info = Some(*found),
                 Action::Protocol(_) => {}
                 Action::MetaData(found) => {
                     let found = TableSettings::of(&found);
@@ -363,7 +412,7 @@ impl FileInfo {
     /// The file of a line of an entry.
     fn read(self, line: usize) -> Result<DataFile, VersionError> {
         let wrong = |why: String| VersionError::Line { line, why };
-        let Some((date, hash)) = DataFile::of_path(&self.path) else {
+        let Some(named) = DataFile::named(&self.path) else {
             return Err(VersionError::Path { path: self.path });
         };
         let stats: Stats =
@@ -372,7 +421,11 @@ impl FileInfo {
         let span = span.and_then(|(a, b)| Some((a.parse().ok()?, b.parse().ok()?)));
         let (first_us, last_us) = span.ok_or_else(|| wrong("no span".to_owned()))?;
         let (bytes, rows) = (self.size, stats.num_records);
-        Ok(DataFile { date, hash, bytes, rows, first_us, last_us })
+        let symbols = stats.min_values.symbol.zip(stats.max_values.symbol);
+        let csv_of = named.csv_of.map(|unknown| {
+            self.tags.get("csv_of").and_then(|it| it.parse().ok()).unwrap_or(unknown)
+        });
+        Ok(DataFile { bytes, rows, first_us, last_us, symbols, csv_of, ..named })
     }
 }
 
@@ -401,6 +454,8 @@ mod tests {
             rows: 70,
             first_us: 1_766_000_000_000_001,
             last_us: 1_766_000_060_000_001,
+            symbols: Some(("BTC/USD".to_owned(), "ETH/USD".to_owned())),
+            csv_of: None,
         };
         Version {
             notes: Default::default(),
@@ -449,7 +504,7 @@ mod tests {
     fn a_file_seems_to_end_no_earlier_than_it_does() {
         let version = version(3);
         let stats: Stats = serde_json::from_str(&version.files[0].stats()).unwrap();
-        let us = |times: &Times| WallTime::parse(&times.time).unwrap().0 * 1000;
+        let us = |times: &Bounds| WallTime::parse(&times.time).unwrap().0 * 1000;
         assert!(us(&stats.max_values) >= version.files[0].last_us);
         assert!(us(&stats.min_values) <= version.files[0].first_us);
     }

@@ -118,6 +118,8 @@ pub enum Format {
     Json,
     /// YAML, with the same shapes.
     Yaml,
+    /// CSV, with one line for each row of the JSON.
+    Csv,
 }
 
 /// Names a scope: by its tier and group, or whole after `--tier`, as everything prints it.
@@ -324,7 +326,7 @@ impl FromStr for Window {
                  times with a slash between them"
             )
         })?;
-        let (start, end) = (WallTime::parse(start)?, WallTime::parse(end)?);
+        let (start, end) = (past_time(start)?, past_time(end)?);
         match start < end {
             true => Ok(Self { start, end }),
             false => Err(format!("the window ends at {end}, which is not after {start}")),
@@ -341,6 +343,12 @@ impl std::fmt::Display for Window {
 /// A span such as `90s` or `10m`.
 pub fn span(text: &str) -> Result<Duration, String> {
     cryptorun_platform::settings::parse_duration(text).map_err(|e| e.to_string())
+}
+
+/// A time, a date, or a span before now.
+pub fn past_time(text: &str) -> Result<WallTime, String> {
+    use cryptorun_platform::clock::{Clock, SystemClock};
+    cryptorun_platform::settings::parse_past_time(text, SystemClock.wall())
 }
 
 fn request_key(text: &str) -> Result<String, String> {

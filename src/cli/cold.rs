@@ -1,6 +1,8 @@
 //! `cryptorun cold`: history as tables, as each region has them.
 
+mod export;
 mod import;
+mod imports;
 mod rollback;
 
 use crate::Ended;
@@ -37,6 +39,12 @@ pub enum Verb {
     MarkLost(MarkLost),
     /// Import trades from CSV or Parquet files; each trade is stored once
     Import(Box<import::Import>),
+    /// List imports, newest first
+    Imports(TableArgs),
+    /// Remove an import's trades and their candles from every region
+    Revert(imports::Revert),
+    /// Write trades or candles as CSV or Parquet
+    Export(Box<export::Export>),
     /// Discard table versions that are newer than a worker's restored state
     Rollback(rollback::Rollback),
 }
@@ -64,7 +72,7 @@ pub struct Verify {
     #[command(flatten)]
     of: TableArgs,
     /// Verify the tables as of this time
-    #[arg(long, value_name = "TIME", value_parser = WallTime::parse)]
+    #[arg(long, value_name = "TIME", value_parser = crate::args::past_time)]
     at: Option<WallTime>,
 }
 
@@ -129,6 +137,11 @@ pub async fn run(verb: Verb, context: &mut Context) -> Ended {
         Verb::Verify(Verify { of: TableArgs { which, group }, at }) => {
             (which, Some(path("verify", &group, at)))
         }
+        Verb::Imports(TableArgs { which, group }) => {
+            return imports::list(&group, which.region.as_ref(), context).await;
+        }
+        Verb::Revert(args) => return imports::revert(args, context).await,
+        Verb::Export(args) => return export::run(*args, context).await,
         Verb::Rollback(args) => return rollback::run(args, context).await,
         Verb::MarkLost(args) => return mark_lost(args, context).await,
         Verb::Import(args) => return import::run(*args, context).await,

@@ -104,6 +104,10 @@ pub fn show<T: Serialize>(
 ) -> Result<(), Failure> {
     let text = match format {
         Format::Table => table(value, screen),
+        Format::Csv => {
+            let (header, rows) = crate::render::csv::of(value)?;
+            screen.header_once(header) + &rows
+        }
         Format::Json | Format::Yaml => crate::render::data(format, value)?,
     };
     screen.result(&text)

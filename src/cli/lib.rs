@@ -34,6 +34,7 @@ mod render;
 mod replication;
 mod reviews;
 pub mod screen;
+mod selection;
 mod slo;
 mod verb;
 mod warm;

@@ -1,6 +1,7 @@
 //! Answers as text: tables for people, the wire's own shapes for programs.
 
 pub mod audit;
+pub mod csv;
 pub mod decision;
 pub mod notify;
 pub mod promotion;
@@ -60,7 +61,7 @@ mod tests {
             assert!(!text.chars().any(text::is_hidden), "{text:?}");
             let read: Vec<String> = match format {
                 Format::Yaml => serde_yaml_ng::from_str(&text).unwrap(),
-                Format::Json | Format::Table => serde_json::from_str(&text).unwrap(),
+                _ => serde_json::from_str(&text).unwrap(),
             };
             assert_eq!(read, [reason]);
         }

@@ -77,6 +77,8 @@ pub struct Screen {
     settings: String,
     /// Whether a result went to stderr, because stdout could not be written.
     astray: bool,
+    /// The last CSV header that was written.
+    header: String,
 }
 
 impl Screen {
@@ -105,6 +107,7 @@ impl Screen {
             changed: Arc::default(),
             settings: String::new(),
             astray: false,
+            header: String::new(),
         }
     }
 
@@ -149,8 +152,22 @@ impl Screen {
     }
 
     fn write(&mut self, text: &str) -> Result<(), Failure> {
-        self.out.write_all(text.as_bytes())?;
+        self.bytes(text.as_bytes())
+    }
+
+    /// Writes a part of a file as it is.
+    pub fn bytes(&mut self, bytes: &[u8]) -> Result<(), Failure> {
+        self.out.write_all(bytes)?;
         Ok(self.out.flush()?)
+    }
+
+    /// Returns a CSV header, or nothing if the previous result had the same one.
+    pub fn header_once(&mut self, header: String) -> String {
+        if std::mem::replace(&mut self.header, header.clone()) == header {
+            String::new()
+        } else {
+            header
+        }
     }
 
     /// Writes one line of a result.

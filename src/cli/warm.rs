@@ -2,6 +2,7 @@
 
 mod digest;
 mod get;
+mod scan;
 
 use crate::Ended;
 use crate::context::Context;
@@ -17,6 +18,8 @@ use cryptorun_core::wire::{SessionStatus, Status};
 pub enum Verb {
     /// Read candles, with the copy's position, staleness and authority
     Get(get::Get),
+    /// Rank symbols by their returns and other factors
+    Scan(scan::Scan),
     /// Compare every region's copy at the same position; exits 1 if they differ
     Digest(digest::Digest),
 }
@@ -24,6 +27,7 @@ pub enum Verb {
 pub async fn run(verb: Verb, context: &mut Context) -> Ended {
     match verb {
         Verb::Get(args) => get::run(args, context).await,
+        Verb::Scan(args) => scan::run(args, context).await,
         Verb::Digest(args) => digest::run(args, context).await,
     }
 }

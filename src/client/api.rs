@@ -23,7 +23,7 @@ use std::marker::PhantomData;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
-use transport::{Events, Method, Reply, Request, SendError, Transport};
+use transport::{Download, Events, Method, Reply, Request, SendError, Transport};
 
 /// Hops to a leader; more is two nodes pointing at each other.
 const REDIRECTS_MAX: usize = 3;
@@ -209,10 +209,22 @@ impl<E: From<ApiError>> Client<E> {
 
     /// Follows a stream of events from the first endpoint that opens one.
     pub async fn events(&self, path: &str) -> Result<Events, E> {
+        self.open(|endpoint| self.transport.events(endpoint, path)).await
+    }
+
+    /// Reads a body of any length from the first endpoint that sends it.
+    pub async fn download(&self, path: &str) -> Result<Download, E> {
+        self.open(|endpoint| self.transport.download(endpoint, path, self.attempt)).await
+    }
+
+    async fn open<'a, T, F>(&'a self, open: impl Fn(&'a str) -> F) -> Result<T, E>
+    where
+        F: Future<Output = Result<Result<T, Reply>, SendError>>,
+    {
         let mut tried = Vec::new();
         for endpoint in &self.endpoints {
-            match self.transport.events(endpoint, path).await {
-                Ok(Ok(events)) => return Ok(events),
+            match open(endpoint).await {
+                Ok(Ok(opened)) => return Ok(opened),
                 Ok(Err(reply)) => match problem_of(&reply) {
                     no if (400..429).contains(&no.status) => {
                         return Err(ApiError::Refused(Box::new(no)).into());

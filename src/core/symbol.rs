@@ -102,6 +102,15 @@ impl FromStr for Symbol {
     }
 }
 
+/// Returns the stored name of a venue that has several, given in lower case.
+pub fn venue_alias(name: &str) -> &str {
+    match name {
+        "binance.us" | "binance-us" | "binanceus" => "binance",
+        "okex" => "okx",
+        other => other,
+    }
+}
+
 /// Where the quote begins in a pair that is written in one word.
 fn border(text: &str) -> Option<(&str, &str)> {
     let is_code = |part: &str| {

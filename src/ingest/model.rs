@@ -62,7 +62,9 @@ impl FromStr for VenueId {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let named = |venue: &Self| venue.as_str().eq_ignore_ascii_case(text.trim());
+        let name = text.trim().to_ascii_lowercase();
+        let name = cryptorun_core::symbol::venue_alias(&name);
+        let named = |venue: &Self| venue.as_str() == name;
         Self::ALL.into_iter().find(named).ok_or_else(|| {
             let known = Self::ALL.map(Self::as_str).join(", ");
             format!("no venue '{text}'; known: {known}")

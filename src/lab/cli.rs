@@ -41,6 +41,9 @@ pub struct DemoArgs {
     /// Add the scope app/scanner, and credentials for `cryptorun lease` in each region
     #[arg(long, requires_all = ["hold", "setup_only"])]
     pub app: bool,
+    /// With --hold: do not import nine days of simulated history
+    #[arg(long)]
+    pub no_history: bool,
     /// Folder for data, logs and the report; an earlier demo's content is deleted
     #[arg(long, default_value = "demo-data", value_name = "DIR")]
     pub data: PathBuf,
@@ -236,6 +239,7 @@ impl DemoArgs {
             all_venues: !self.live,
             feeds: true,
             application: self.app,
+            history: !self.no_history && !self.live,
             // Only the first two pairs are real.
             pairs: if self.live { 2 } else { self.pairs },
             automatic: vec![Tier::Cold],

@@ -17,6 +17,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::stream::{BoxStream, StreamExt};
 use http_body_util::{BodyExt as _, Full, LengthLimitError, Limited};
 use hyper::body::Incoming;
 use hyper::client::conn::http1::{self, SendRequest};
@@ -204,6 +205,31 @@ impl HttpsClient {
         let response = read_whole(endpoint, answer, deadline).await?;
         self.keep(endpoint, connection);
         Err(HttpError::NotEvents { endpoint: endpoint.to_owned(), response: Box::new(response) })
+    }
+
+    /// Gets a body of any length as a stream, which fails after `idle` without bytes. Any other status than 200
+    /// gives the whole response instead.
+    pub async fn download(
+        &self,
+        endpoint: &str,
+        path: &str,
+        idle: Duration,
+    ) -> Result<Result<BoxStream<'static, Result<Bytes, Cause>>, Response>, HttpError> {
+        let deadline = Deadline { at: Instant::now() + idle, of: idle };
+        let (answer, connection) = self.ask(endpoint, Request::get(path), deadline).await?;
+        if answer.status() != StatusCode::OK {
+            return Ok(Err(read_whole(endpoint, answer, deadline).await?));
+        }
+        // The connection closes when it is dropped.
+        let state = (http_body_util::BodyDataStream::new(answer.into_body()), connection);
+        let chunks =
+            futures_util::stream::try_unfold(state, move |(mut body, connection)| async move {
+                let next = tokio::time::timeout(idle, body.next())
+                    .await
+                    .map_err(|_| Cause::Timeout(idle))?;
+                Ok(next.transpose().map_err(Cause::Http)?.map(|bytes| (bytes, (body, connection))))
+            });
+        Ok(Ok(chunks.boxed()))
     }
 
     async fn ask(

@@ -32,7 +32,9 @@ use crate::telemetry::{self, Format};
 
 pub use address::{parse_address, parse_endpoint, parse_listen};
 pub use market::{read_listing, read_symbol_maps};
-pub use units::{parse_duration, parse_seconds, parse_size, show_duration, show_size};
+pub use units::{
+    parse_duration, parse_past_time, parse_seconds, parse_size, show_duration, show_size,
+};
 
 mod address;
 mod document;

@@ -29,6 +29,7 @@ pub mod progress;
 pub mod quotes;
 pub mod replica;
 pub mod rollup;
+mod sharing;
 pub mod storage;
 #[cfg(test)]
 mod tests;
@@ -45,17 +46,19 @@ use crate::ingest::decimal::rescale;
 use cryptorun_archive::file::SCALE;
 pub use cryptorun_archive::{
     candles::TABLE as CANDLES, intervals::TABLE as INTERVALS, quotes::TABLE as QUOTES,
-    trades::TABLE as TRADES,
+    trades::CSV_TABLE as TRADES_CSV, trades::TABLE as TRADES,
 };
 use cryptorun_client::session::state::SessionState;
 use cryptorun_core::time::WallTime;
 
 /// All tables that a holder may write.
-const TABLES: [&str; 4] = [TRADES, CANDLES, INTERVALS, QUOTES];
+const TABLES: [&str; 5] = [TRADES, CANDLES, INTERVALS, QUOTES, TRADES_CSV];
+/// Those whose files are compacted.
+const PARQUET_TABLES: [&str; 4] = [TRADES, CANDLES, INTERVALS, QUOTES];
 
 /// The last record of a chain that a second region has too. Where its scope has one region there is nobody to
 /// wait for.
-fn settled(sink: &Sink, session: &SessionState) -> u64 {
+pub(crate) fn settled(sink: &Sink, session: &SessionState) -> u64 {
     let (view, directive) = (sink.view(), session.directive(sink.scope()));
     // Who keeps the scope is not known before the cluster says it.
     let alone = directive.is_some_and(|directive| !directive.has_other_members(sink.region()));

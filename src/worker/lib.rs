@@ -35,6 +35,7 @@ pub mod fenced_log;
 pub mod hot;
 mod metrics;
 pub mod probe;
+mod read;
 pub mod removed_scopes;
 pub mod replication;
 pub mod report;

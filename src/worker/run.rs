@@ -115,7 +115,7 @@ pub async fn run(
     let health_port = PlainListener::bind(settings.listen.health, limits).await?;
 
     let (spawn, ports) = (&platform.spawn, CancellationToken::new());
-    let routes = Api { worker: worker.shared.clone(), tls: Arc::clone(&tls) };
+    let routes = Api::new(worker.shared.clone(), Arc::clone(&tls));
     spawn.spawn("tls", Box::pin(tls.watch(ports.clone())));
     let service = Arc::new(worker.data_service().until(ports.clone()));
     let listeners = [
@@ -186,6 +186,7 @@ fn environment(
             segment_bytes: None,
             data: Some(settings.data.clone()),
             bucket: settings.bucket.clone(),
+            read_group: settings.read_group.clone(),
         },
         peers: framed.clone(),
         locate: Box::new(move |number, at| framed.set_peer(number, at)),

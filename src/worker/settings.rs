@@ -95,6 +95,10 @@ pub struct WorkerSettings {
     pub replication: ReplicationSettings,
     /// Bytes a second of files of the cold tier that come from other regions, if there is a limit.
     pub copy_rate: Option<u64>,
+    /// The Unix group that may read the history tables.
+    pub read_group: Option<String>,
+    /// Whether a cold scope's holder keeps CSV copies of its trades.
+    pub csv: bool,
     /// Between two comparisons of trades with another region.
     pub compare_every: Duration,
     pub queue_bytes: u64,
@@ -231,6 +235,15 @@ fn check(r: &Reader, base: &Path) -> Option<WorkerSettings> {
         .check(|every| (*every < SEAL_EVERY_MIN).then(|| "must be at least 50ms".to_owned()))
         .default(if cold.has("s3") { SCRUB_EVERY_BUCKET } else { SCRUB_EVERY });
     let replication = replication::read(r, base);
+    let read_group =
+        match cold.raw().and_then(|it| it.get("read_group")).is_some_and(|it| it.is_number()) {
+            true => cold.count("read_group").optional().map(|gid| gid.to_string()),
+            false => cold.string("read_group").example("analysts").optional(),
+        };
+    if read_group.is_some() && cold.has("s3") {
+        cold.problem("read_group", "has no effect on a bucket; use the bucket's policy", "");
+    }
+    let csv = cold.bool("csv").default(false);
     let copy_rate = cold
         .size("copy_rate")
         .example("50MiB")
@@ -278,6 +291,8 @@ fn check(r: &Reader, base: &Path) -> Option<WorkerSettings> {
         scrub_every,
         replication,
         copy_rate,
+        read_group,
+        csv,
         compare_every,
         queue_bytes,
         queue_keep,

@@ -5,7 +5,7 @@
 //! `candles.rs` answers who asks for them, mostly from `cache.rs`; `reconcile.rs` takes back in what was cut
 //! off; `validator.rs` checks and repairs the copy.
 //!
-//! Deliberately absent: factors, rollups beyond one minute.
+//! Longer candles and factors are derived from the minutes in `read/`.
 
 pub mod batch;
 pub mod cache;

@@ -158,6 +158,7 @@ async fn fill(folder: &Path, days: u64) -> Result<(), BenchError> {
                 rows: 1_000,
                 first_us: at.0 * 1_000,
                 last_us: at.0 * 1_000 + 1,
+                ..DataFile::default()
             };
             let replaced = match number % A_DAY {
                 0 => std::mem::take(&mut merged),

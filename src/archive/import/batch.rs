@@ -1,8 +1,6 @@
 //! Imported rows on their way to the table's writer, and the numbers of those that have none.
 //!
-//! A row without a number gets one that stands for its time, in a range that no venue uses. So the same row has
-//! the same number in every file, and what a table knows of such rows is a few stretches of time, however many
-//! rows there are.
+//! A row without an id gets one that stands for its time, in a range that no venue uses.
 //!
 //! ```text
 //! batch = layout u8 (1) | group*
@@ -11,14 +9,19 @@
 //! ```
 
 use super::source::Venue;
-use crate::trades::{Taker, Trade};
+use crate::trades::{Taker, Trade, venue_name};
 use cryptorun_core::symbol::Symbol;
 use cryptorun_core::wire::IdSpan;
+use std::borrow::Cow;
+use std::collections::BTreeSet;
 
 /// Rows of one batch.
 pub const ROWS_MAX: usize = 100_000;
 /// The longest batch.
 pub const BYTES_MAX: usize = 8 << 20;
+
+/// A row may be this far ahead of the clock.
+pub const FUTURE_TOLERANCE_US: u64 = 5 * 60_000_000;
 
 const LAYOUT: u8 = 1;
 const ROW: usize = 8 + 8 + 16 + 16 + 1;
@@ -37,12 +40,27 @@ pub fn is_timed(id: u64) -> bool {
     id >= TIMED
 }
 
+/// Returns a new import's id, such as `I-3f9a1c27e0`.
+pub fn import_id(random: u64) -> String {
+    format!("I-{:010x}", random >> 24)
+}
+
+/// Reads an import's id in any letter case.
+pub fn parse_import_id(text: &str) -> Result<String, String> {
+    let digits = text.trim().strip_prefix(['I', 'i']).and_then(|it| it.strip_prefix('-'));
+    let digits =
+        digits.filter(|it| it.len() == 10 && it.bytes().all(|digit| digit.is_ascii_hexdigit()));
+    digits
+        .map(|it| format!("I-{}", it.to_ascii_lowercase()))
+        .ok_or_else(|| "an import's id looks like I-3f9a1c27e0".to_owned())
+}
+
 /// Rows of one source, all with the venue's numbers or all without.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Group {
     pub venue: Venue,
     pub symbol: Symbol,
-    /// The times of which it has all rows, as numbers; none where rows have the venue's.
+    /// Ranges that hold the ids of rows without one; empty if the rows have the venue's ids.
     pub covers: Vec<IdSpan>,
     pub trades: Vec<Trade>,
 }
@@ -61,6 +79,7 @@ pub struct Malformed(&'static str);
 
 pub fn encode(groups: &[Group]) -> Vec<u8> {
     let mut out = vec![LAYOUT];
+    out.reserve(groups.iter().map(|group| 128 + group.trades.len() * ROW).sum());
     let count = |len: usize| u32::try_from(len).unwrap_or(u32::MAX).to_le_bytes(); // At most `ROWS_MAX`.
     for Group { venue, symbol, covers, trades } in groups {
         for name in [venue.as_str(), symbol.as_str()] {
@@ -95,11 +114,14 @@ pub fn decode(bytes: &[u8]) -> Result<Vec<Group>, Malformed> {
     if take.bytes::<1>("layout")? != [LAYOUT] {
         return Err(Malformed("layout"));
     }
-    let (mut groups, mut rows) = (Vec::new(), 0);
+    let (mut groups, mut rows, mut sources) = (Vec::new(), 0, BTreeSet::new());
     while !take.0.is_empty() {
         let venue = Venue::exact(take.name("venue")?).ok_or(Malformed("venue"))?;
         let symbol = Symbol::exact(take.name("symbol")?).map_err(|_| Malformed("symbol"))?;
-        let covers = take.covers()?;
+        if !sources.insert((venue.clone(), symbol.clone())) {
+            return Err(Malformed("repetition of a source"));
+        }
+        let (covers, name) = (take.covers()?, venue_name(venue.as_str()));
         let count = take.count("rows", ROW)?;
         rows += count;
         if count == 0 || rows > ROWS_MAX {
@@ -107,7 +129,7 @@ pub fn decode(bytes: &[u8]) -> Result<Vec<Group>, Malformed> {
         }
         let mut trades = Vec::with_capacity(count);
         for _ in 0..count {
-            trades.push(take.trade(&venue, &symbol, &covers)?);
+            trades.push(take.trade(name.clone(), &symbol, &covers)?);
         }
         groups.push(Group { venue, symbol, covers, trades });
     }
@@ -157,7 +179,7 @@ impl<'a> Take<'a> {
 
     fn trade(
         &mut self,
-        venue: &Venue,
+        venue: Cow<'static, str>,
         symbol: &Symbol,
         covers: &[IdSpan],
     ) -> Result<Trade, Malformed> {
@@ -176,7 +198,7 @@ impl<'a> Take<'a> {
             self.bytes("price").map(i128::from_le_bytes)?,
             self.bytes("quantity").map(i128::from_le_bytes)?,
         );
-        let most = 10_i128.pow(38);
+        let most = const { 10_i128.pow(38) };
         if at_us >= 1 << (63 - PER_US)
             || !(1..most).contains(&price)
             || !(0..most).contains(&quantity)
@@ -189,7 +211,6 @@ impl<'a> Take<'a> {
             [2] => Taker::Unknown,
             _ => return Err(Malformed("taker")),
         };
-        let venue = venue.as_str().to_owned().into();
         Ok(Trade { venue, symbol: symbol.clone(), id, at_us, price, quantity, taker })
     }
 }
@@ -210,6 +231,8 @@ mod tests {
         timed.trades.iter_mut().for_each(|it| it.id = by_time(it.at_us));
         let [first, .., last] = &timed.trades[..] else { panic!() };
         timed.covers = vec![IdSpan { first: first.id, last: last.id }];
+        timed.symbol = "ETH/USD".parse().unwrap();
+        timed.trades.iter_mut().for_each(|it| it.symbol = timed.symbol.clone());
         let groups = vec![group(5..9), timed];
         let bytes = encode(&groups);
         assert_eq!(decode(&bytes), Ok(groups.clone()));

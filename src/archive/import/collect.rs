@@ -1,7 +1,6 @@
-//! Rows of files into batches for the writer.
+//! Groups a file's rows into batches for the writer.
 //!
-//! Rows without numbers are known by their time, so rows wait until none of their time can follow, and a batch says
-//! of which times it has all. Where a file has a hole it says nothing: another file may fill it.
+//! Rows without ids are compared by time, so all rows of one second of a source go into the same batch.
 
 use super::batch::{Group, ROWS_MAX, by_time};
 use super::source::Venue;
@@ -12,27 +11,31 @@ use cryptorun_core::wire::IdSpan;
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// How far rows of one file may be out of the order of time: recorders write them as they came.
-const LATE_US: u64 = 60 * 1_000_000;
-/// Rows that wait at once.
+const SECOND_US: u64 = 1_000_000;
+/// How far a file's rows may be out of order; recorders write them as they arrive.
+const LATE_US: u64 = 60 * SECOND_US;
+/// The most rows that wait for their turn.
 const HELD_MAX: usize = 10 * ROWS_MAX;
-/// Days of a batch: each becomes a file, and live trades wait meanwhile.
+/// Each day of a batch becomes a file, and live trades wait meanwhile.
 const DAYS_MAX: usize = 200;
-const DAY_US: u64 = 24 * 60 * 60 * 1_000_000;
-/// Time without rows is a hole from there on; of more than so many in a batch the longest are.
-const HOLE_US: u64 = 60 * 60 * 1_000_000;
-const HOLES_MAX: usize = 32;
-/// Runs of numbers in a batch, each of which its version names.
+const DAY_US: u64 = 24 * 60 * 60 * SECOND_US;
+/// A table version lists every run of consecutive ids.
 const RUNS_MAX: usize = 2_000;
+/// Keeps the groups' headers within the size of a batch.
+const GROUPS_MAX: usize = 10_000;
 
-/// Why rows cannot be told apart.
+type SourceKey = (Cow<'static, str>, Symbol);
+
+/// The reason why rows cannot be identified.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CollectError {
     #[error("{at} is more than a minute out of order: sort the file by time")]
     OutOfOrder { at: WallTime },
-    #[error("{HELD_MAX} rows are within a minute of {at}: is that column their time?")]
+    #[error("too many rows have about the time {at}: is that column their time?")]
     Crowded { at: WallTime },
-    #[error("two different trades of {source_name} have the id {id}")]
+    #[error(
+        "two different trades of {source_name} have the id {id}; --without-ids identifies them by time"
+    )]
     SameId { source_name: String, id: u64 },
     #[error(
         "the ids of {source_name} have too many gaps to identify trades; --without-ids identifies them by time"
@@ -40,18 +43,18 @@ pub enum CollectError {
     Sparse { source_name: String },
 }
 
-/// Which way rows without numbers go.
+/// The direction of a file without ids.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Order {
     OldestFirst,
     NewestFirst,
 }
 
-/// Finds out which way the rows of a file go, before any is sent.
+/// Finds the direction of a file before anything is sent.
 #[derive(Default)]
 pub struct OrderDetector {
     /// The oldest and the newest time of each source.
-    ends: BTreeMap<(Cow<'static, str>, Symbol), (u64, u64)>,
+    ends: BTreeMap<SourceKey, (u64, u64)>,
     /// The first time that is too late for each order.
     late: [Option<u64>; 2],
 }
@@ -79,41 +82,104 @@ impl OrderDetector {
     }
 }
 
+/// Finds an id that the files of one import use for trades of different times, as when ids restart each day.
+#[derive(Default)]
+pub struct IdRuns(BTreeMap<String, Vec<IdRun>>);
+
+#[derive(Clone, Copy)]
+struct IdRun {
+    ids: IdSpan,
+    first_us: u64,
+    last_us: u64,
+}
+
+impl IdRuns {
+    pub fn add(&mut self, group: &Group) {
+        let runs = self.0.entry(group.source()).or_default();
+        for run in group.trades.chunk_by(|a, b| a.id + 1 == b.id) {
+            let times = || run.iter().map(|trade| trade.at_us);
+            let ids = IdSpan { first: run[0].id, last: run[run.len() - 1].id };
+            runs.push(IdRun {
+                ids,
+                first_us: times().min().unwrap_or(0),
+                last_us: times().max().unwrap_or(0),
+            });
+        }
+    }
+
+    pub fn append(&mut self, other: Self) {
+        other
+            .0
+            .into_iter()
+            .for_each(|(source, runs)| self.0.entry(source).or_default().extend(runs));
+    }
+
+    pub fn check(&mut self) -> Result<(), CollectError> {
+        for (source, runs) in &mut self.0 {
+            runs.sort_by_key(|run| run.ids.first);
+            let mut furthest: Option<IdRun> = None;
+            for run in runs.iter() {
+                let is_apart = |it: &IdRun| {
+                    it.last_us + SECOND_US < run.first_us || run.last_us + SECOND_US < it.first_us
+                };
+                if furthest.is_some_and(|it| it.ids.last >= run.ids.first && is_apart(&it)) {
+                    return Err(CollectError::SameId {
+                        source_name: source.clone(),
+                        id: run.ids.first,
+                    });
+                }
+                furthest = furthest.filter(|it| it.ids.last > run.ids.last).or(Some(*run));
+            }
+        }
+        Ok(())
+    }
+}
+
 /// Collects the rows of one file.
 pub struct Collector {
-    /// None where rows have numbers.
+    /// `None` if the rows have ids.
     order: Option<Order>,
-    held: BTreeMap<(Venue, Symbol), Held>,
+    held: BTreeMap<SourceKey, Held>,
     rows: usize,
-    /// Rows that are enough to look through them again.
+    /// The number of held rows at which batches are made.
     enough: usize,
+    /// By source, the rows that were dropped because an equal row with the same id preceded them.
+    pub repeated: BTreeMap<String, u64>,
 }
 
 #[derive(Default)]
 struct Held {
     /// In the order of the file.
     trades: Vec<Trade>,
-    /// What went out: the time where it ended, and the numbers there.
-    edge: Option<(u64, IdSpan)>,
+    /// The last second that was sent.
+    sent_to: Option<u64>,
+}
+
+/// Batches under construction.
+#[derive(Default)]
+struct Batches {
+    done: Vec<Vec<Group>>,
+    groups: Vec<Group>,
+    rows: usize,
+    days: BTreeSet<u64>,
 }
 
 impl Collector {
     pub fn new(order: Option<Order>) -> Self {
-        Self { order, held: BTreeMap::new(), rows: 0, enough: ROWS_MAX }
+        Self { order, held: BTreeMap::new(), rows: 0, enough: ROWS_MAX, repeated: BTreeMap::new() }
     }
 
-    /// Takes a row in; gives batches once there are enough.
+    /// Takes a row, and returns batches once there are enough rows.
     pub fn add(&mut self, trade: Trade) -> Result<Vec<Vec<Group>>, CollectError> {
-        let at = trade.at_us;
-        let Some(venue) = Venue::exact(&trade.venue) else { return Ok(Vec::new()) }; // Rows have no other.
-        let held = self.held.entry((venue, trade.symbol.clone())).or_default();
-        let is_late = held.edge.is_some_and(|(edge, _)| match self.order {
-            Some(Order::OldestFirst) => at <= edge,
-            Some(Order::NewestFirst) => at >= edge,
+        let (at, second) = (WallTime(trade.at_us / 1000), second_of(&trade));
+        let held = self.held.entry((trade.venue.clone(), trade.symbol.clone())).or_default();
+        let is_late = held.sent_to.is_some_and(|sent_to| match self.order {
+            Some(Order::OldestFirst) => second <= sent_to,
+            Some(Order::NewestFirst) => second >= sent_to,
             None => false,
         });
         if is_late {
-            return Err(CollectError::OutOfOrder { at: WallTime(at / 1000) });
+            return Err(CollectError::OutOfOrder { at });
         }
         held.trades.push(trade);
         self.rows += 1;
@@ -122,99 +188,127 @@ impl Collector {
         }
         let batches = self.take(false)?;
         if self.rows >= HELD_MAX {
-            return Err(CollectError::Crowded { at: WallTime(at / 1000) });
+            return Err(CollectError::Crowded { at });
         }
         self.enough = ROWS_MAX.max(self.rows * 2);
         Ok(batches)
     }
 
-    /// The rest.
+    /// Returns the remaining batches.
     pub fn end(&mut self) -> Result<Vec<Vec<Group>>, CollectError> {
         self.take(true)
     }
 
     fn take(&mut self, is_end: bool) -> Result<Vec<Vec<Group>>, CollectError> {
-        let (mut batches, mut rows, mut days, mut runs) = (vec![Vec::new()], 0, BTreeSet::new(), 0);
+        let mut batches = Batches::default();
         for ((venue, symbol), held) in &mut self.held {
+            let source_name = format!("{venue}:{symbol}");
             let trades = match self.order {
                 Some(order) => held.ready(order, is_end),
                 None => {
-                    let (trades, count) =
-                        numbered(std::mem::take(&mut held.trades)).map_err(|id| {
-                            CollectError::SameId { source_name: format!("{venue}:{symbol}"), id }
-                        })?;
-                    runs += count;
-                    if runs > RUNS_MAX {
-                        return Err(CollectError::Sparse {
-                            source_name: format!("{venue}:{symbol}"),
-                        });
-                    }
+                    let count = held.trades.len();
+                    let trades = distinct(std::mem::take(&mut held.trades), &source_name)?;
+                    *self.repeated.entry(source_name).or_default() += (count - trades.len()) as u64;
                     trades
                 }
             };
-            let mut part = Vec::new();
-            let mut close = |part: &mut Vec<Trade>, batch: &mut Vec<Group>| {
-                if !part.is_empty() {
-                    let mut trades = std::mem::take(part);
-                    let covers = self.order.map(|order| held.cover(order, &mut trades));
-                    let (venue, symbol) = (venue.clone(), symbol.clone());
-                    batch.push(Group { venue, symbol, covers: covers.unwrap_or_default(), trades });
-                }
-            };
-            for trade in trades {
-                let day = trade.at_us / DAY_US;
-                if rows == ROWS_MAX || days.len() == DAYS_MAX && !days.contains(&day) {
-                    batches.last_mut().into_iter().for_each(|batch| close(&mut part, batch));
-                    batches.push(Vec::new());
-                    (rows, days) = (0, BTreeSet::new());
-                }
-                days.insert(day);
-                rows += 1;
-                part.push(trade);
-            }
-            batches.last_mut().into_iter().for_each(|batch| close(&mut part, batch));
+            batches.add(trades, self.order.is_some())?;
         }
         self.rows = self.held.values().map(|held| held.trades.len()).sum();
-        batches.retain(|batch| !batch.is_empty());
-        Ok(batches)
+        batches.close();
+        Ok(batches.done)
     }
 }
 
-/// In the order of their numbers, each once, with the number of runs; or the number that two have.
-fn numbered(mut trades: Vec<Trade>) -> Result<(Vec<Trade>, usize), u64> {
-    trades.sort_by_key(|trade| trade.id);
-    trades.dedup();
-    if let Some(same) = trades.windows(2).find(|pair| pair[0].id == pair[1].id) {
-        return Err(same[0].id);
+impl Batches {
+    /// Adds one source's rows, which are sorted by id.
+    fn add(&mut self, mut trades: Vec<Trade>, is_timed: bool) -> Result<(), CollectError> {
+        while let Some(first) = trades.first() {
+            let mut count = 0;
+            for unit in trades.chunk_by(|a, b| is_timed && second_of(a) == second_of(b)) {
+                let day = unit[0].at_us / DAY_US;
+                let is_full = self.days.len() == DAYS_MAX && !self.days.contains(&day);
+                if is_full
+                    || self.rows + count + unit.len() > ROWS_MAX
+                    || self.groups.len() == GROUPS_MAX
+                {
+                    break;
+                }
+                self.days.insert(day);
+                count += unit.len();
+            }
+            if count == 0 && self.groups.is_empty() {
+                return Err(CollectError::Crowded { at: WallTime(first.at_us / 1000) });
+            }
+            let rest = trades.split_off(count);
+            if let (Some(first), Some(last)) = (trades.first(), trades.last())
+                && let Some(venue) = Venue::exact(&first.venue)
+            {
+                let covers = is_timed
+                    .then_some(IdSpan { first: first.id, last: last.id })
+                    .into_iter()
+                    .collect();
+                self.groups.push(Group { venue, symbol: first.symbol.clone(), covers, trades });
+                self.rows += count;
+            }
+            if !rest.is_empty() {
+                self.close();
+            }
+            trades = rest;
+        }
+        Ok(())
     }
-    let runs = trades.chunk_by(|a, b| a.id + 1 == b.id).count();
-    Ok((trades, runs))
+
+    fn close(&mut self) {
+        self.done
+            .extend(Some(std::mem::take(&mut self.groups)).filter(|groups| !groups.is_empty()));
+        (self.rows, self.days) = (0, BTreeSet::new());
+    }
+}
+
+fn second_of(trade: &Trade) -> u64 {
+    trade.at_us / SECOND_US
+}
+
+/// Sorts rows by id and drops exact repeats.
+fn distinct(mut trades: Vec<Trade>, source: &str) -> Result<Vec<Trade>, CollectError> {
+    if !trades.is_sorted_by_key(|trade| trade.id) {
+        trades.sort_by_key(|trade| trade.id);
+    }
+    trades.dedup_by(|a, b| a.id == b.id && a == b);
+    if let Some(same) = trades.windows(2).find(|pair| pair[0].id == pair[1].id) {
+        return Err(CollectError::SameId { source_name: source.to_owned(), id: same[0].id });
+    }
+    if trades.chunk_by(|a, b| a.id + 1 == b.id).count() > RUNS_MAX {
+        return Err(CollectError::Sparse { source_name: source.to_owned() });
+    }
+    Ok(trades)
 }
 
 impl Held {
-    /// Rows of whose time none can follow, numbered and in the order of the file.
+    /// Returns the rows of the seconds that are finished, oldest first, with ids made of their times.
     fn ready(&mut self, order: Order, is_end: bool) -> Vec<Trade> {
         // Rows of one time keep their order, from the oldest on.
         if order == Order::NewestFirst {
             self.trades.reverse();
         }
         self.trades.sort_by_key(|trade| trade.at_us);
-        let (oldest, newest) = match &self.trades[..] {
-            [first, .., last] => (first.at_us, last.at_us),
-            [only] => (only.at_us, only.at_us),
-            [] => return Vec::new(),
+        let (Some(oldest), Some(newest)) = (self.trades.first(), self.trades.last()) else {
+            return Vec::new();
         };
+        let (oldest, newest, late) = (second_of(oldest), second_of(newest), LATE_US / SECOND_US);
         let mut ready = match order {
             _ if is_end => std::mem::take(&mut self.trades),
             Order::OldestFirst => {
-                let until = newest.saturating_sub(LATE_US);
-                let waits = self.trades.partition_point(|trade| trade.at_us < until);
-                let rest = self.trades.split_off(waits);
-                std::mem::replace(&mut self.trades, rest)
+                let waiting = self
+                    .trades
+                    .split_off(self.trades.partition_point(|it| second_of(it) + late < newest));
+                std::mem::replace(&mut self.trades, waiting)
             }
             Order::NewestFirst => {
-                let waits = self.trades.partition_point(|trade| trade.at_us <= oldest + LATE_US);
-                let ready = self.trades.split_off(waits);
+                let ready = self
+                    .trades
+                    .split_off(self.trades.partition_point(|it| second_of(it) <= oldest + late));
                 self.trades.reverse();
                 ready
             }
@@ -224,39 +318,9 @@ impl Held {
             trade.id = by_time(trade.at_us).max(next);
             next = trade.id + 1;
         }
-        if order == Order::NewestFirst {
-            ready.reverse();
-        }
+        let edge = if order == Order::OldestFirst { ready.last() } else { ready.first() };
+        self.sent_to = edge.map(second_of).or(self.sent_to);
         ready
-    }
-
-    /// The times of which these rows are all, together with what went out before. Sorts them by time.
-    fn cover(&mut self, order: Order, trades: &mut [Trade]) -> Vec<IdSpan> {
-        trades.sort_by_key(|trade| trade.id);
-        let (Some(first), Some(last)) = (trades.first(), trades.last()) else { return Vec::new() };
-        let between = |pair: &[Trade]| pair[1].at_us - pair[0].at_us;
-        let mut holes: Vec<u64> =
-            trades.windows(2).map(between).filter(|it| *it >= HOLE_US).collect();
-        holes.sort_unstable_by(|a, b| b.cmp(a));
-        let hole = holes.get(HOLES_MAX).map_or(HOLE_US, |too_many| too_many + 1);
-        let runs = trades.chunk_by(|a, b| b.at_us - a.at_us < hole);
-        let ends = |run: &[Trade]| Some(IdSpan { first: run.first()?.id, last: run.last()?.id });
-        let mut covers: Vec<IdSpan> = runs.filter_map(ends).collect();
-        if let (Some((edge, out)), Some(begins), ..) = (self.edge, covers.first_mut())
-            && order == Order::OldestFirst
-            && first.at_us - edge < HOLE_US
-        {
-            begins.first = out.last + 1;
-        }
-        if let (Some((edge, out)), Some(ends)) = (self.edge, covers.last_mut())
-            && order == Order::NewestFirst
-            && edge - last.at_us < HOLE_US
-        {
-            ends.last = out.first - 1;
-        }
-        let edge = if order == Order::OldestFirst { last.at_us } else { first.at_us };
-        self.edge = Some((edge, IdSpan { first: first.id, last: last.id }));
-        covers
     }
 }
 
@@ -266,6 +330,8 @@ mod tests {
     use crate::import::batch::{decode, encode};
     use crate::trades::tests::trade;
     use proptest::prelude::*;
+
+    const BEGIN: u64 = 1_700_000_000_000_000;
 
     fn at(at_us: u64) -> Trade {
         Trade { id: 0, at_us, quantity: i128::from(at_us), ..trade(0) }
@@ -277,51 +343,52 @@ mod tests {
             batches.extend(collector.add(trade.clone())?);
         }
         batches.extend(collector.end()?);
+        let sent: usize = batches.iter().flatten().map(|group| group.trades.len()).sum();
+        assert_eq!(sent as u64 + collector.repeated.values().sum::<u64>(), trades.len() as u64);
         Ok(batches)
     }
 
     #[test]
-    fn numbers_that_tell_nothing_apart_are_refused() {
+    fn ids_that_identify_nothing_are_refused() {
         let of = |ids: &[u64]| ids.iter().map(|id| trade(*id)).collect::<Vec<_>>();
         let batches = all(None, &of(&[3, 1, 2, 2])).unwrap();
-        assert_eq!(batches[0][0].trades, of(&[1, 2, 3]), "a row that is there twice is one trade");
+        assert_eq!(batches[0][0].trades, of(&[1, 2, 3]), "a repeated row is one trade");
         let mut other = of(&[3, 1, 3]);
         other[2].price += 1;
         assert!(matches!(all(None, &other), Err(CollectError::SameId { id: 3, .. })));
         let sparse: Vec<u64> = (0..2 * RUNS_MAX as u64).map(|id| id * 2).collect();
         assert!(matches!(all(None, &of(&sparse)), Err(CollectError::Sparse { .. })));
+
+        let (mut runs, mut day) = (IdRuns::default(), batches[0][0].clone());
+        runs.add(&day);
+        runs.add(&day);
+        assert_eq!(runs.check(), Ok(()), "the same file twice");
+        day.trades.iter_mut().for_each(|trade| trade.at_us += DAY_US);
+        runs.add(&day);
+        assert!(matches!(runs.check(), Err(CollectError::SameId { id: 1, .. })));
     }
 
     #[test]
-    fn a_hole_in_a_file_may_be_filled_by_another() {
-        let hour = HOLE_US;
-        let begin = 1_700_000_000_000_000;
-        let times = [0, 10, hour - 10, 3 * hour, 3 * hour + 5].map(|it| at(begin + it));
-        let batches = all(Some(Order::OldestFirst), &times).unwrap();
-        let covers = &batches[0][0].covers;
-        assert_eq!(covers.len(), 2);
-        assert_eq!(covers[0], IdSpan { first: by_time(begin), last: by_time(begin + hour - 10) });
+    fn a_second_is_never_split_between_batches() {
+        let mut rows: Vec<Trade> =
+            (0..2 * ROWS_MAX as u64).map(|it| at(BEGIN + it / 7_000 * SECOND_US)).collect();
+        let batches = all(Some(Order::OldestFirst), &rows).unwrap();
+        assert!(batches.len() > 2 && batches[..2].iter().all(|it| it[0].trades.len() % 7_000 == 0));
+        rows.iter_mut().zip(0..).for_each(|(row, n)| row.at_us = BEGIN + n * 1_000);
+        rows.push(at(BEGIN));
         assert!(matches!(
-            all(
-                Some(Order::OldestFirst),
-                &(0..=ROWS_MAX as u64)
-                    .map(|it| at(begin + it * 1000))
-                    .chain([at(begin)])
-                    .collect::<Vec<_>>()
-            ),
+            all(Some(Order::OldestFirst), &rows),
             Err(CollectError::OutOfOrder { .. })
         ));
     }
 
     proptest! {
-        /// Each row goes out once, whichever way a file goes and however it is cut, and its number tells its time and
-        /// its place among rows of that time.
         #[test]
-        fn rows_have_the_same_numbers_in_every_file(
+        fn rows_have_the_same_ids_in_either_order_and_in_any_batches(
             steps in prop::collection::vec(0_u64..4, 1..60),
             second in prop::sample::select(vec![1_u64, 1_000_000, 40_000_000, 4_000_000_000]),
         ) {
-            let mut now = 1_700_000_000_000_000;
+            let mut now = BEGIN;
             let times: Vec<Trade> = steps.iter().enumerate().map(|(n, step)| {
                 now += step * second;
                 Trade { quantity: n as i128, ..at(now) }
@@ -334,13 +401,9 @@ mod tests {
                     collector.enough = collector.rows + enough;
                 }
                 batches.extend(collector.end().unwrap());
-                let bytes = batches.iter().map(|batch| encode(batch));
-                let groups: Vec<Group> = bytes.flat_map(|it| decode(&it).unwrap()).collect();
-                let mut rows: Vec<Trade> = groups.iter().flat_map(|it| it.trades.clone()).collect();
+                let groups = batches.iter().flat_map(|batch| decode(&encode(batch)).unwrap());
+                let mut rows: Vec<Trade> = groups.flat_map(|it| it.trades).collect();
                 rows.sort_by_key(|it| it.id);
-                let mut covers: Vec<IdSpan> = groups.into_iter().flat_map(|it| it.covers).collect();
-                covers.sort_by_key(|it| it.first);
-                assert!(covers.windows(2).all(|it| it[0].last < it[1].first), "times are covered once");
                 rows
             };
             let whole = sent(Order::OldestFirst, &times, 1_000);

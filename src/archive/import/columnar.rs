@@ -1,6 +1,6 @@
 //! Parquet of any make, row by row, its cells as the texts that a CSV would have.
 
-use super::{ImportError, quoted};
+use super::ImportError;
 use cryptorun_core::decimal::render;
 use cryptorun_core::time::WallTime;
 use parquet::basic::{ConvertedType, LogicalType, TimeUnit};
@@ -94,7 +94,7 @@ impl Columnar {
 }
 
 fn failed(error: ParquetError) -> ImportError {
-    ImportError::file(format!("it cannot be read as Parquet: {}", quoted(&error.to_string())))
+    ImportError::file(format!("it cannot be read as Parquet: {:.200}", error.to_string()))
 }
 
 fn read(column: &mut ColumnReader, of: &ColumnDescriptor) -> Result<Vec<String>, ParquetError> {

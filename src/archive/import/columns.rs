@@ -86,9 +86,15 @@ impl ColumnRole {
                 "baseamount",
                 "basevolume",
             ],
-            Self::Side => {
-                &["takerside", "takerorderside", "aggressorside", "side", "direction", "type"]
-            }
+            Self::Side => &[
+                "takerside",
+                "taker",
+                "takerorderside",
+                "aggressorside",
+                "side",
+                "direction",
+                "type",
+            ],
             Self::BuyerMaker => &["isbuyermaker", "buyermaker"],
             Self::Venue => &["venue", "exchange"],
             Self::Symbol => &[
@@ -97,6 +103,7 @@ impl ColumnRole {
                 "currencypair",
                 "instrument",
                 "instrumentid",
+                "instrumentname",
                 "instid",
                 "productid",
                 "market",
@@ -227,8 +234,9 @@ impl Columns {
         said: Option<&ColumnOverrides>,
     ) -> Result<Self, ImportError> {
         use ColumnRole::{BuyerMaker, Id, Price, Quantity, Time};
+        let width = first.iter().rposition(|cell| !cell.is_empty()).map_or(0, |last| last + 1);
         let is_word = |cell: &String| matches!(plain(cell).as_str(), "true" | "false");
-        let (at, is_of_fills) = match (first.len(), first.iter().position(is_word)) {
+        let (at, is_of_fills) = match (width, first.iter().position(is_word)) {
             // Kraken's downloads, and those of Bitcoincharts.
             (3, None) => (&[(Time, 0), (Price, 1), (Quantity, 2)][..], false),
             // Binance's `trades`, then its `aggTrades`.
@@ -314,6 +322,9 @@ fn list(names: &[String]) -> String {
 }
 
 fn plain(name: &str) -> String {
+    // OKX's older files add each name in Chinese: `price/价格`.
+    let name =
+        name.split_once('/').filter(|(_, rest)| !rest.is_ascii()).map_or(name, |(first, _)| first);
     name.chars().filter(|c| c.is_alphanumeric()).flat_map(char::to_lowercase).collect()
 }
 
@@ -325,19 +336,19 @@ fn is_clock(text: &str) -> bool {
 
 /// The side that a cell names; an empty one does not tell.
 pub(super) fn taker(cell: &str) -> Option<Taker> {
-    match cell.trim().to_ascii_lowercase().as_str() {
-        "buy" | "b" | "buyer" => Some(Taker::Buy),
-        "sell" | "s" | "seller" => Some(Taker::Sell),
-        "" | "unknown" => Some(Taker::Unknown),
-        _ => None,
-    }
+    let (buy, sell) = (["buy", "b", "buyer"], ["sell", "s", "seller"]);
+    named(cell, [(&buy, Taker::Buy), (&sell, Taker::Sell), (&["", "unknown"], Taker::Unknown)])
 }
 
 /// The taker where a cell says whether the buyer was there first.
 pub(super) fn taker_beside(cell: &str) -> Option<Taker> {
-    match cell.trim().to_ascii_lowercase().as_str() {
-        "true" | "t" | "1" => Some(Taker::Sell),
-        "false" | "f" | "0" => Some(Taker::Buy),
-        _ => None,
-    }
+    named(cell, [(&["true", "t", "1"], Taker::Sell), (&["false", "f", "0"], Taker::Buy)])
+}
+
+fn named<const N: usize>(cell: &str, names: [(&[&str], Taker); N]) -> Option<Taker> {
+    let cell = cell.trim();
+    names
+        .into_iter()
+        .find(|(words, _)| words.iter().any(|it| it.eq_ignore_ascii_case(cell)))
+        .map(|it| it.1)
 }

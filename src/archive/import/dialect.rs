@@ -36,11 +36,19 @@ impl Dialect {
                 .or_else(|| records.iter().position(|cells| full(cells) && cells.len() == width));
             let Some(begins) = begins else { continue };
             let is_named = !records[begins].iter().any(|cell| is_value(cell));
-            let above = begins + usize::from(is_named);
-            let mut records = records.into_iter().skip(begins);
-            let names = if is_named { records.next() } else { None };
-            let sample = records.filter(full).collect();
+            let names = is_named.then(|| records[begins].clone());
+            // Rows may precede the names where files were joined; they are read or refused, never dropped.
+            let is_row = |cells: &Vec<String>| {
+                cells.iter().filter(|cell| is_value(cell)).count() >= COLUMNS_MIN
+            };
+            let above =
+                records[..begins].iter().position(is_row).unwrap_or(begins + usize::from(is_named));
+            let sample =
+                records.into_iter().skip(begins + usize::from(is_named)).filter(full).collect();
             return Ok(Self { separator, above, names, sample });
+        }
+        if !is_whole && !text.iter().any(|it| matches!(it, b'\n' | b'\r')) {
+            return Err(ImportError::file("line 1 is longer than 256 KiB; is it a table?"));
         }
         let first = String::from_utf8_lossy(text);
         let first = first.lines().next().unwrap_or_default().trim();
@@ -55,7 +63,7 @@ impl Dialect {
 /// Reads records of a text that begins like this; lengths may differ.
 pub(super) fn reader(separator: u8, text: &[u8]) -> ReaderBuilder {
     let mut builder = ReaderBuilder::new();
-    builder.has_headers(false).flexible(true).delimiter(separator);
+    builder.buffer_capacity(64 << 10).has_headers(false).flexible(true).delimiter(separator);
     if text.contains(&b'\n') {
         // Else lines that end with two signs are counted late. The other one is white space at the end of a cell.
         builder.terminator(Terminator::Any(b'\n'));

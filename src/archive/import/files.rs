@@ -1,17 +1,21 @@
 //! What is in a file: a text, packed or not, or Parquet; of an archive each file in it.
 
-use super::{ImportError, quoted};
+use super::{ImportError, json, quoted};
 use flate2::read::MultiGzDecoder;
 use std::fs::File;
 use std::io::{self, Cursor, Read, Seek, SeekFrom};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use tempfile::{NamedTempFile, TempPath};
 use zip::ZipArchive;
 
 /// One table of rows.
 #[derive(Clone, Debug)]
 pub struct Part {
     path: PathBuf,
+    /// Keeps the copy of a pipe.
+    _copy: Option<Arc<TempPath>>,
     /// Where its file is an archive.
     entry: Option<usize>,
     /// For people: the path as it was given, and the name in the archive.
@@ -23,14 +27,24 @@ pub enum Body<'a> {
     Parquet(File),
 }
 
-/// What a file has to read.
+/// Lists the tables in a file; `-` is standard input. A pipe is first copied to a temporary file.
 pub fn parts(path: &Path) -> Result<Vec<Part>, ImportError> {
     let name = path.display().to_string();
+    let copy = match path.metadata() {
+        _ if name == "-" => Some(copied(io::stdin().lock())?),
+        Ok(about) if about.is_dir() => {
+            return Err(ImportError::file("it is a folder: name its files"));
+        }
+        Ok(about) if !about.is_file() => Some(copied(File::open(path).map_err(failed)?)?),
+        _ => None,
+    };
+    let path = copy.as_deref().map_or(path, |copy| copy);
+    let part = |entry, name| Part { path: path.to_owned(), _copy: copy.clone(), entry, name };
     let mut file = File::open(path).map_err(failed)?;
     let mut first = Vec::new();
     file.by_ref().take(4).read_to_end(&mut first).map_err(failed)?;
     if first != *b"PK\x03\x04" {
-        return Ok(vec![Part { path: path.to_owned(), entry: None, name }]);
+        return Ok(vec![part(None, name)]);
     }
     let archive = ZipArchive::new(file).map_err(damaged)?;
     if archive.file_names().any(|name| name == "[Content_Types].xml") {
@@ -44,10 +58,20 @@ pub fn parts(path: &Path) -> Result<Vec<Part>, ImportError> {
             && !inside.ends_with(".DS_Store")
         {
             let name = format!("{name}/{inside}");
-            parts.push(Part { path: path.to_owned(), entry: Some(entry), name });
+            parts.push(part(Some(entry), name));
         }
     }
     Ok(parts)
+}
+
+fn copied(mut pipe: impl Read) -> Result<Arc<TempPath>, ImportError> {
+    let cannot = |error| {
+        ImportError::file(format!("it cannot be copied to a temporary file: {error}"))
+            .hint("set TMPDIR to a folder with enough space")
+    };
+    let mut copy = NamedTempFile::new().map_err(cannot)?;
+    io::copy(&mut pipe, &mut copy).map_err(cannot)?;
+    Ok(Arc::new(copy.into_temp_path()))
 }
 
 impl Part {
@@ -83,17 +107,31 @@ fn begun<'a>(mut from: impl Read + 'a) -> io::Result<([u8; 4], impl Read + 'a)> 
 }
 
 fn unpacked<'a>(magic: [u8; 4], text: impl Read + 'a) -> Result<Box<dyn Read + 'a>, ImportError> {
-    let other =
-        |what: &str| Err(ImportError::file(format!("it is {what}, which is not supported")));
-    match magic {
-        [0x1F, 0x8B, ..] => Ok(Box::new(MultiGzDecoder::new(text))),
-        [0x28, 0xB5, 0x2F, 0xFD] => Ok(Box::new(zstd::Decoder::new(text).map_err(failed)?)),
-        [b'B', b'Z', b'h', _] | [0xFD, b'7', b'z', b'X'] | [b'7', b'z', 0xBC, 0xAF] => {
-            other("compressed with something other than gzip, zip or zstd")
-                .map_err(|it| it.hint("unpack it first"))
-        }
-        [0xD0, 0xCF, 0x11, 0xE0] => other("a spreadsheet: save it as CSV"),
-        [b'{' | b'[', ..] => other("JSON"),
+    let inner: Box<dyn Read> = match magic {
+        [0x1F, 0x8B, ..] => Box::new(MultiGzDecoder::new(text)),
+        [0x28, 0xB5, 0x2F, 0xFD] => Box::new(zstd::Decoder::new(text).map_err(failed)?),
+        _ => Box::new(text),
+    };
+    let (magic, text) = begun(inner).map_err(failed)?;
+    let unsupported = |what: &str, hint: &str| {
+        Err(ImportError::file(format!("it is {what}, which is not supported")).hint(hint))
+    };
+    match &magic {
+        [b'B', b'Z', b'h', _]
+        | [0xFD, b'7', b'z', b'X']
+        | [b'7', b'z', 0xBC, 0xAF]
+        | [0x1F, 0x8B, ..] => unsupported(
+            "compressed twice, or with something other than gzip, zip or zstd",
+            "unpack it first",
+        ),
+        b"PAR1" => unsupported("compressed Parquet", "unpack it first"),
+        b"ARRO" | b"FEA1" => unsupported(
+            "a Feather file",
+            "convert it, as with pandas.read_feather(FILE).to_parquet(NEW)",
+        ),
+        [0xD0, 0xCF, 0x11, 0xE0] => unsupported("a spreadsheet", "save it as CSV"),
+        [b'[', ..] => Ok(Box::new(json::as_csv(text))),
+        [b'{', ..] => unsupported("JSON with objects", "convert it to CSV or Parquet"),
         _ => Ok(Box::new(text)),
     }
 }

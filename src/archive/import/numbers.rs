@@ -6,6 +6,15 @@ use std::str::FromStr;
 
 /// Digits behind the decimal sign that are looked at, more than the table keeps.
 const FINE: u32 = 24;
+/// The powers of ten that fit an `i128`.
+const POWERS: [i128; 39] = {
+    let (mut powers, mut exponent) = ([1; 39], 1);
+    while exponent < powers.len() {
+        powers[exponent] = powers[exponent - 1] * 10;
+        exponent += 1;
+    }
+    powers
+};
 
 /// What stands before the fraction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
@@ -101,7 +110,34 @@ pub enum NumberError {
 
 impl Exact {
     pub fn read(text: &str, sign: DecimalSign) -> Result<Self, NumberError> {
+        Self::read_plain(text, sign).map_or_else(|| Self::read_any(text, sign, false), Ok)
+    }
+
+    /// Reads a price or quantity. Programs write `2e+06` exactly; spreadsheets write `1.23457E+06` after rounding.
+    pub fn read_amount(text: &str, sign: DecimalSign) -> Result<Self, NumberError> {
+        Self::read_plain(text, sign).map_or_else(|| Self::read_any(text, sign, true), Ok)
+    }
+
+    /// The common case: up to 19 characters that are digits or one decimal sign.
+    fn read_plain(text: &str, sign: DecimalSign) -> Option<Self> {
+        let (mut digits, mut scale) = (0_u64, None);
+        for (at, byte) in text.bytes().enumerate().filter(|_| text.len() <= 19) {
+            match byte {
+                b'0'..=b'9' => digits = digits * 10 + u64::from(byte - b'0'),
+                _ if byte == sign.char() as u8 && scale.is_none() && at > 0 => {
+                    scale = Some(text.len() - at - 1)
+                }
+                _ => return None,
+            }
+        }
+        (1..=19)
+            .contains(&text.len())
+            .then(|| Self { digits: digits.into(), scale: scale.unwrap_or(0) as u32 })
+    }
+
+    fn read_any(text: &str, sign: DecimalSign, is_amount: bool) -> Result<Self, NumberError> {
         let text = text.trim();
+        let is_lower_case = text.contains('e');
         let (text, exponent) = match text.split_once(['e', 'E']) {
             Some((text, exponent)) => {
                 (text, exponent.parse::<i16>().map_err(|_| NumberError::Malformed)?)
@@ -144,6 +180,10 @@ impl Exact {
             }
         }
         let scale = match u32::try_from(exponent) {
+            Ok(up) if up > scale && is_amount && (is_lower_case || scale == 0) => {
+                digits = Self { digits, scale }.in_units(up).ok_or(NumberError::Malformed)?;
+                0
+            }
             Ok(up) => scale.checked_sub(up).ok_or(NumberError::Lossy)?,
             Err(_) => scale + u32::from(exponent.unsigned_abs()),
         };
@@ -153,20 +193,21 @@ impl Exact {
     /// In units of 10^-`scale`; what is finer is cut, as of live trades.
     pub fn in_units(self, scale: u32) -> Option<i128> {
         match self.scale.checked_sub(scale) {
-            Some(finer) => Some(10_i128.checked_pow(finer).map_or(0, |by| self.digits / by)),
-            None => self.digits.checked_mul(10_i128.checked_pow(scale - self.scale)?),
+            Some(0) => Some(self.digits),
+            Some(finer) => Some(POWERS.get(finer as usize).map_or(0, |by| self.digits / by)),
+            None => self.digits.checked_mul(*POWERS.get((scale - self.scale) as usize)?),
         }
     }
 
     /// Where it has no fraction.
     pub fn as_integer(self) -> Option<i128> {
-        let by = 10_i128.checked_pow(self.scale)?;
-        (self.digits % by == 0).then_some(self.digits / by)
+        let whole = self.in_units(0)?;
+        (whole * POWERS.get(self.scale as usize)? == self.digits).then_some(whole)
     }
 
     /// As the table keeps prices and quantities.
     pub fn in_table(self) -> Option<i128> {
-        let most = 10_i128.pow(38);
+        let most = POWERS[38];
         self.in_units(SCALE.into()).filter(|it| (-most..most).contains(it))
     }
 }
@@ -200,7 +241,8 @@ mod tests {
         {
             assert_eq!(Exact::read(text, Point), Err(NumberError::Malformed), "{text}");
         }
-        assert_eq!(Exact::read("1.70407E+12", Point), Err(NumberError::Lossy));
+        assert_eq!(Exact::read_amount("1.70407E+12", Point), Err(NumberError::Lossy));
+        assert_eq!(Exact::read_amount("2.5e+06", Point).unwrap().in_table(), Some(2_500_000 * ONE));
         assert_eq!(Exact::read("99999999999999999999999", Point).unwrap().in_table(), None);
     }
 

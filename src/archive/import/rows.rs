@@ -5,13 +5,14 @@ use super::columns::{ColumnRole, Columns, SideOf, taker, taker_beside};
 use super::dialect::{self, Dialect};
 use super::files::{self, Body};
 use super::numbers::{DecimalSign, Exact};
-use super::source::{Venue, pair_in};
+use super::records::Records;
+use super::source::Venue;
 use super::times::{TimeError, TimeParser};
-use super::{ImportError, ImportOptions, batch, quoted, text};
-use crate::trades::{Taker, Trade};
+use super::{ImportError, ImportOptions, batch, instrument, quoted, text};
+use crate::trades::{Taker, Trade, venue_name};
 use cryptorun_core::symbol::Symbol;
-use csv::ByteRecord;
 use serde::Serialize;
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::io::{Cursor, Read};
 
@@ -50,14 +51,21 @@ pub struct Rows<'a> {
     venue: Option<Venue>,
     symbol: Option<Symbol>,
     /// Most rows are of the same source as the one before.
-    last: Option<([String; 2], (Venue, Symbol))>,
-    /// Of the row that is read, by role.
-    cells: BTreeMap<ColumnRole, String>,
+    last: Option<([String; 2], Source)>,
+    file_name: String,
+    /// The name of the one derivative that a file may have.
+    derivative: Option<String>,
+    /// The roles that have a column, with that column.
+    chosen: Vec<(ColumnRole, usize)>,
+    /// The trimmed cells of the current row, by role; `None` without such a column.
+    cells: [Option<String>; ColumnRole::ALL.len()],
     has_ended: bool,
 }
 
+type Source = (Cow<'static, str>, Symbol);
+
 enum Table<'a> {
-    Text { reader: csv::Reader<Box<dyn Read + 'a>>, record: ByteRecord, width: Option<usize> },
+    Text { records: Box<Records<'a>>, width: Option<usize> },
     Parquet { table: Columnar, row: u64 },
 }
 
@@ -71,13 +79,12 @@ impl<'a> Rows<'a> {
                 let found = Dialect::of(&first, first.len() < SAMPLE, said.separator)?;
                 let reader = dialect::reader(found.separator, &first);
                 let from: Box<dyn Read> = Box::new(Cursor::new(first).chain(from));
-                let mut reader = reader.from_reader(from);
-                let mut record = ByteRecord::new();
+                let mut records = Box::new(Records::new(&reader, found.separator, from));
                 for _ in 0..found.above {
-                    reader.read_byte_record(&mut record).map_err(unreadable)?;
+                    records.advance()?;
                 }
                 let width = found.names.as_ref().or(found.sample.first()).map(Vec::len);
-                let table = Table::Text { reader, record, width };
+                let table = Table::Text { records, width };
                 (table, found.names, Some(found.separator), found.sample)
             }
             Body::Parquet(file) => {
@@ -119,11 +126,6 @@ impl<'a> Rows<'a> {
             .iter()
             .any(|role| columns.at.contains_key(role));
         let has_signs = !tells && of(ColumnRole::Quantity).any(|cell| cell.starts_with('-'));
-        let symbol = said.symbol.clone();
-        let symbol = match columns.at.contains_key(&ColumnRole::Symbol) {
-            true => symbol,
-            false => symbol.or_else(|| pair_in(name.rsplit(['/', '\\']).next().unwrap_or(name))),
-        };
         let mut rows = Self {
             table,
             names,
@@ -133,9 +135,12 @@ impl<'a> Rows<'a> {
             side: said.side,
             has_signs,
             venue: said.venue.clone(),
-            symbol,
+            symbol: said.symbol.clone(),
             last: None,
-            cells: columns.at.keys().map(|role| (*role, String::new())).collect(),
+            file_name: name.rsplit(['/', '\\']).next().unwrap_or(name).to_owned(),
+            derivative: None,
+            chosen: columns.at.iter().map(|(role, column)| (*role, *column)).collect(),
+            cells: ColumnRole::ALL.map(|role| columns.at.contains_key(&role).then(String::new)),
             columns,
             has_ended: false,
         };
@@ -147,7 +152,11 @@ impl<'a> Rows<'a> {
 
     /// Whether rows have numbers of their venue's.
     pub fn is_numbered(&self) -> bool {
-        self.columns.at.contains_key(&ColumnRole::Id)
+        self.has(ColumnRole::Id)
+    }
+
+    fn has(&self, role: ColumnRole) -> bool {
+        self.cells[role as usize].is_some()
     }
 
     /// As it is known once a row was read.
@@ -166,42 +175,40 @@ impl<'a> Rows<'a> {
 
     /// Reads the cells of the next row; none at the end.
     fn read(&mut self) -> Result<Option<u64>, ImportError> {
-        let columns = self.columns.at.values();
+        let set = |to: &mut String, cell: &str| cell.trim().clone_into(to);
         match &mut self.table {
             Table::Parquet { table, row } => {
                 let Some(cells) = table.next()? else { return Ok(None) };
-                self.cells.values_mut().zip(cells).for_each(|(to, cell)| {
-                    to.clear();
-                    to.push_str(cell);
-                });
+                self.cells.iter_mut().flatten().zip(cells).for_each(|(to, cell)| set(to, cell));
                 *row += 1;
                 Ok(Some(*row))
             }
-            Table::Text { reader, record, width } => loop {
-                if !reader.read_byte_record(record).map_err(unreadable)? {
-                    return Ok(None);
-                }
-                let line = record.position().map_or(0, csv::Position::line);
-                let is_empty = |cell: &[u8]| cell.trim_ascii().is_empty();
-                if record.iter().all(is_empty) {
+            Table::Text { records, width } => loop {
+                let Some(line) = records.advance()? else { return Ok(None) };
+                let (record, is_empty) =
+                    (&records.record, |cell: &[u8]| cell.trim_ascii().is_empty());
+                if is_empty(record.as_slice()) {
                     continue;
                 }
                 // Behind the last column there may be a separator more, or none where cells are empty.
                 let width = width.unwrap_or(0);
-                let has_more = record.iter().skip(width).any(|cell| !is_empty(cell));
-                if has_more || columns.clone().any(|column| *column >= record.len()) {
+                let has_more = (width..record.len()).any(|column| !is_empty(&record[column]));
+                if has_more || self.chosen.iter().any(|(_, column)| *column >= record.len()) {
                     let why = format!("{} columns, not {width}", record.len());
                     return Err(ImportError::file(why).at(line));
                 }
-                for (to, column) in self.cells.values_mut().zip(columns.clone()) {
-                    to.clear();
-                    to.push_str(&String::from_utf8_lossy(&record[*column]));
+                let mut is_header = true;
+                let text = std::str::from_utf8(record.as_slice()).ok();
+                for (to, (_, column)) in self.cells.iter_mut().flatten().zip(&self.chosen) {
+                    match text.and_then(|text| text.get(record.range(*column)?)) {
+                        Some(cell) => set(to, cell),
+                        None => set(to, &String::from_utf8_lossy(&record[*column])),
+                    }
+                    // Files that were joined repeat their header.
+                    is_header =
+                        is_header && self.names.as_ref().is_some_and(|names| names[*column] == *to);
                 }
-                // Files that were put together repeat their names.
-                let is_name = |(cell, column): (&String, &usize)| {
-                    self.names.as_ref().is_some_and(|names| names[*column] == cell.trim())
-                };
-                if !self.cells.values().zip(columns.clone()).all(is_name) {
+                if !is_header {
                     return Ok(Some(line));
                 }
             },
@@ -210,12 +217,12 @@ impl<'a> Rows<'a> {
 
     fn trade(&mut self) -> Result<Trade, ImportError> {
         let (venue, symbol) = self.source()?;
-        let cell = |role: ColumnRole| self.cells.get(&role).map_or("", |cell| cell.trim());
+        let cell = |role: ColumnRole| self.cells[role as usize].as_deref().unwrap_or("");
         let wrong = |role: ColumnRole, why: &dyn std::fmt::Display| {
             ImportError::file(format!("{} {} {why}", role.as_str(), quoted(cell(role))))
         };
         let both;
-        let time = match self.cells.get(&ColumnRole::Date) {
+        let time = match &self.cells[ColumnRole::Date as usize] {
             Some(date) => {
                 both = format!("{} {}", date.trim(), cell(ColumnRole::Time));
                 &both
@@ -227,7 +234,8 @@ impl<'a> Rows<'a> {
             why.hint().into_iter().fold(refused, ImportError::hint)
         })?;
         let number = |role: ColumnRole| {
-            let number = Exact::read(cell(role), self.decimal).map_err(|why| wrong(role, &why))?;
+            let number =
+                Exact::read_amount(cell(role), self.decimal).map_err(|why| wrong(role, &why))?;
             number.in_table().ok_or_else(|| wrong(role, &"is too large"))
         };
         let (price, quantity) = (number(ColumnRole::Price)?, number(ColumnRole::Quantity)?);
@@ -237,7 +245,7 @@ impl<'a> Rows<'a> {
         if quantity < 0 && !self.has_signs {
             return Err(wrong(ColumnRole::Quantity, &"is negative"));
         }
-        let taker = if self.cells.contains_key(&ColumnRole::BuyerMaker) {
+        let taker = if self.has(ColumnRole::BuyerMaker) {
             let told = taker_beside(cell(ColumnRole::BuyerMaker));
             told.ok_or_else(|| wrong(ColumnRole::BuyerMaker, &"is neither true nor false"))?
         } else if self.has_signs {
@@ -262,13 +270,12 @@ impl<'a> Rows<'a> {
                 })?
             }
         };
-        let venue = venue.as_str().to_owned().into();
         Ok(Trade { venue, symbol, id, at_us, price, quantity: quantity.abs(), taker })
     }
 
     /// What the row says of its venue and pair, and what was said of all rows.
-    fn source(&mut self) -> Result<(Venue, Symbol), ImportError> {
-        let cell = |role: ColumnRole| self.cells.get(&role).map_or("", |cell| cell.trim());
+    fn source(&mut self) -> Result<Source, ImportError> {
+        let cell = |role: ColumnRole| self.cells[role as usize].as_deref().unwrap_or("");
         let (venue, symbol) = (cell(ColumnRole::Venue), cell(ColumnRole::Symbol));
         if let Some((of, source)) = &self.last
             && of[0] == venue
@@ -277,41 +284,45 @@ impl<'a> Rows<'a> {
             return Ok(source.clone());
         }
         let of = [venue.to_owned(), symbol.to_owned()];
-        let unknown = |what: &str| {
-            ImportError::file(format!("nothing says {what}"))
-                .hint("specify it: --source kraken:BTC/USD")
-        };
         let venue = match (&self.venue, venue) {
             (Some(said), "") => said.clone(),
-            (None, "") => return Err(unknown("which venue's trades these are")),
+            (None, "") => {
+                let why = "nothing says which venue's trades these are";
+                return Err(ImportError::file(why).hint("specify it: --source kraken:BTC/USD"));
+            }
             (None, name) => name.parse::<Venue>().map_err(|why| {
                 ImportError::file(why).hint("specify it for all rows: --source binance.com")
             })?,
             (Some(said), name) => match name.parse::<Venue>() {
-                Ok(other) if other != *said => {
+                Ok(other)
+                    if other != *said
+                        && !(instrument::is_derivative_venue(said)
+                            && said.as_str().starts_with(other.as_str())) =>
+                {
                     return Err(ImportError::file(format!("its venue is {other}, not {said}")));
                 }
                 _ => said.clone(),
             },
         };
-        let symbol = match (&self.symbol, symbol) {
-            (Some(said), "") => said.clone(),
-            (None, "") => return Err(unknown("which pair this is")),
-            (said, name) => {
-                let read =
-                    name.parse::<Symbol>().map_err(|why| ImportError::file(why.to_string()))?;
-                match said {
-                    Some(said) if *said != read => {
-                        return Err(ImportError::file(format!("its pair is {read}, not {said}")));
-                    }
-                    _ => read,
-                }
+        let symbol = match (symbol, self.symbol.as_ref()) {
+            ("", Some(given)) if self.has(ColumnRole::Symbol) => given.clone(),
+            ("", None) if self.has(ColumnRole::Symbol) => {
+                return Err(ImportError::file("its pair is empty"));
             }
+            ("", given) => instrument::of_file(&self.file_name, &venue, given)?,
+            (name, given) => instrument::of_cell(name, &venue, given)?,
         };
-        if venue.as_str() == "coinbase"
-            && self.cells.contains_key(&ColumnRole::Side)
-            && self.side.is_none()
-        {
+        if self.symbol.is_some() && instrument::is_derivative_venue(&venue) {
+            let first = self.derivative.get_or_insert_with(|| of[1].clone());
+            if *first != of[1] {
+                return Err(ImportError::file(format!(
+                    "its instrument is {}, not {}",
+                    quoted(&of[1]),
+                    quoted(first)
+                )));
+            }
+        }
+        if venue.as_str() == "coinbase" && self.has(ColumnRole::Side) && self.side.is_none() {
             let why = "Coinbase's own files give the maker's side, other sources the taker's";
             return Err(ImportError::file(why).hint("specify --side maker or --side taker"));
         }
@@ -319,13 +330,10 @@ impl<'a> Rows<'a> {
             let why = "these are individual fills, but Binance.US trades are stored aggregated";
             return Err(ImportError::file(why).hint("import its aggTrades instead"));
         }
-        self.last = Some((of, (venue.clone(), symbol.clone())));
-        Ok((venue, symbol))
+        let source = (venue_name(venue.as_str()), symbol);
+        self.last = Some((of, source.clone()));
+        Ok(source)
     }
-}
-
-fn unreadable(error: csv::Error) -> ImportError {
-    ImportError::file(format!("reading failed: {error}"))
 }
 
 impl Iterator for Rows<'_> {

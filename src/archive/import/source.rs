@@ -1,6 +1,6 @@
 //! Whose trades rows are: a venue and a pair.
 
-use cryptorun_core::symbol::Symbol;
+use cryptorun_core::symbol::{Symbol, venue_alias};
 use std::fmt;
 use std::str::FromStr;
 
@@ -14,8 +14,15 @@ impl Venue {
     /// Reads the name itself and no other spelling.
     pub fn exact(name: &str) -> Option<Self> {
         let plain = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit() || b"._-".contains(&b);
-        let fits = (1..=Self::LEN_MAX).contains(&name.len()) && name.bytes().all(plain);
+        let fits = (1..=Self::LEN_MAX).contains(&name.len())
+            && name.bytes().all(plain)
+            && !name.starts_with('-');
         fits.then(|| Self(name.to_owned()))
+    }
+
+    /// Reads a name in a query. There, `binance` is the venue that the tables call so.
+    pub fn in_query(text: &str) -> Result<Self, String> {
+        if text.trim().eq_ignore_ascii_case("binance") { "binance.us" } else { text }.parse()
     }
 
     pub fn as_str(&self) -> &str {
@@ -33,9 +40,7 @@ impl FromStr for Venue {
             "binance" => {
                 return Err("binance is two venues: write binance.com or binance.us".to_owned());
             }
-            "binance.us" | "binance-us" | "binanceus" => "binance",
-            "okex" => "okx",
-            other => other,
+            other => venue_alias(other),
         };
         let wrong = || format!("{} is not a venue's name, such as kraken", super::quoted(text));
         Self::exact(name).ok_or_else(wrong)
@@ -55,35 +60,9 @@ pub fn read(text: &str) -> Result<(Venue, Option<Symbol>), String> {
     Ok((venue.parse()?, symbol.transpose()?))
 }
 
-/// The one pair that a file's name tells: `XBTUSD.csv`, `BTCUSDT-trades-2026-01.zip`, `kraken_BTC-USD.csv`.
-pub(super) fn pair_in(name: &str) -> Option<Symbol> {
-    let words: Vec<&str> =
-        name.split(|c: char| !c.is_ascii_alphanumeric()).filter(|it| !it.is_empty()).collect();
-    let mut single = words.iter().filter_map(|word| word.parse::<Symbol>().ok());
-    match single.next() {
-        Some(pair) => single.all(|other| other == pair).then_some(pair),
-        // The last two that are one: a venue's name may stand before them.
-        None => words.windows(2).rev().find_map(|two| two.concat().parse().ok()),
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn a_files_name_tells_its_pair_where_it_tells_one() {
-        for (name, pair) in [
-            ("XBTUSD.csv", Some("BTC/USD")),
-            ("BTCUSDT-aggTrades-2026-01-31.zip", Some("BTC/USDT")),
-            ("binance_trades_2024-01-01_ETHUSDT.csv.gz", Some("ETH/USDT")),
-            ("kraken_BTC-USD_2024.csv", Some("BTC/USD")),
-            ("trades.csv", None),
-            ("BTCUSD_ETHUSD.csv", None),
-        ] {
-            assert_eq!(pair_in(name).as_ref().map(Symbol::as_str), pair, "{name}");
-        }
-    }
 
     #[test]
     fn two_venues_of_one_name_are_never_taken_for_each_other() {

@@ -237,3 +237,60 @@ fn packed_files_and_archives_are_read_as_what_is_in_them() {
         assert_eq!(found.iter().map(Symbol::as_str).collect::<Vec<_>>(), pairs);
     }
 }
+
+#[test]
+fn no_row_is_dropped_in_silence() {
+    let options = said("x:A/USD");
+    let count =
+        |text: &str| read(text, "x.csv", &options).map(|rows| rows.len()).map_err(|it| it.why);
+    let row = "10,12.5,2,25.0,1690000000000,True\n";
+    assert_eq!(
+        count(&format!("{row}{row}id,price,qty,quote_qty,time,is_buyer_maker\n{row}")),
+        Ok(3)
+    );
+    assert_eq!(count("1690000000,12.5,1,\n1690000001,12.5,1,\n"), Ok(2));
+    assert_eq!(
+        count(
+            "trade_id/成交id,size/数量,price/价格,created_time/成交时间\n5,3,12.5,1690000000000\n"
+        ),
+        Ok(1)
+    );
+    let noted = |note: &str| {
+        format!(
+            "time,price,qty,note\n1690000000,12.5,1,ok\n1690000001,12.5,1,{note}\n1690000002,12.5,1,ok\n"
+        )
+    };
+    assert_eq!(count(&noted("\"two\nlines\"")), Ok(3));
+    assert!(count(&noted("\"big")).unwrap_err().starts_with("line 3 opens a quote"));
+}
+
+#[test]
+fn an_endless_line_is_refused_with_its_number() {
+    let text = "1700000000,1.5,1\n".repeat(30_000);
+    let body = Body::Text(Box::new(std::io::Read::chain(text.as_bytes(), std::io::repeat(0))));
+    let last = Rows::open(body, "x.csv", &said("x:A/B")).unwrap().last().unwrap();
+    assert!(last.unwrap_err().why.starts_with("line 30001 is longer than 1 MiB"));
+}
+
+#[test]
+fn freqtrade_lists_are_read_and_other_formats_are_named() {
+    let folder = tempfile::tempdir().unwrap();
+    let read = |bytes: &[u8]| {
+        let path = folder.path().join("BTC_USD-trades.json.zst");
+        std::fs::write(&path, zstd::encode_all(bytes, 1).unwrap()).unwrap();
+        let part = parts(&path).unwrap().remove(0);
+        part.read(&AtomicU64::new(0), |body| {
+            Rows::open(body, &part.name, &said("kraken"))?
+                .map(|row| Ok(row?.trade))
+                .collect::<Result<Vec<_>, _>>()
+        })
+    };
+    let json = br#"[[1767323045000,"7",null,"sell",2.5,1e-03,0.0025], [1767323045000, "8", null, "buy", 3, 1, 3]]"#;
+    let expected = vec![
+        trade(7, AT, 5 * ONE / 2, ONE / 1000, Taker::Sell),
+        trade(8, AT, 3 * ONE, ONE, Taker::Buy),
+    ];
+    assert_eq!(read(json), Ok(expected));
+    assert!(read(&json[..json.len() - 1]).unwrap_err().why.contains("incomplete"));
+    assert!(read(b"ARROW1\0\0").unwrap_err().why.contains("Feather"));
+}

@@ -6,6 +6,8 @@
 use super::ImportOptions;
 use super::numbers::{DecimalSign, Exact, NumberError};
 use cryptorun_core::time::WallTime;
+use jiff::Timestamp;
+use jiff::tz::{Offset, TimeZone};
 use std::str::FromStr;
 
 /// 2009: nobody traded before.
@@ -50,9 +52,19 @@ impl FromStr for Unit {
     }
 }
 
-/// How far a clock is ahead of UTC, in microseconds.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Zone(i64);
+/// A fixed offset from UTC, or a named zone with its daylight saving rules.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Zone(TimeZone);
+
+impl Zone {
+    fn to_utc(&self, local_us: u64) -> Result<u64, TimeError> {
+        let local =
+            Timestamp::from_microsecond(local_us.cast_signed()).map_err(|_| TimeError::FarOff)?;
+        let at = self.0.to_ambiguous_timestamp(Offset::UTC.to_datetime(local)).unambiguous();
+        u64::try_from(at.map_err(|_| TimeError::ClockChange)?.as_microsecond())
+            .map_err(|_| TimeError::FarOff)
+    }
+}
 
 impl FromStr for Zone {
     type Err = String;
@@ -60,15 +72,21 @@ impl FromStr for Zone {
     fn from_str(text: &str) -> Result<Self, String> {
         let text = text.trim();
         if ["", "Z", "UTC", "GMT"].iter().any(|utc| utc.eq_ignore_ascii_case(text)) {
-            return Ok(Self(0));
+            return Ok(Self(TimeZone::UTC));
         }
         let noon = |zone: &str| WallTime::parse(&format!("2000-01-01T12:00:00{zone}"));
-        match (noon("Z"), noon(text)) {
+        let zone = match (noon("Z"), noon(text)) {
             (Ok(utc), Ok(there)) if text.starts_with(['+', '-']) => {
-                Ok(Self((utc.0.cast_signed() - there.0.cast_signed()) * 1000))
+                let seconds =
+                    i32::try_from((utc.0.cast_signed() - there.0.cast_signed()) / 1000).ok();
+                seconds.and_then(|it| Offset::from_seconds(it).ok()).map(TimeZone::fixed)
             }
-            _ => Err("write UTC, or an offset such as +01:00".to_owned()),
-        }
+            // Abbreviations such as CET or EST are ambiguous.
+            _ => TimeZone::get(text).ok().filter(|_| text.contains('/')),
+        };
+        zone.map(Self).ok_or_else(|| {
+            "write UTC, an offset such as +01:00, or a name such as Europe/Berlin".to_owned()
+        })
     }
 }
 
@@ -107,12 +125,20 @@ pub enum TimeError {
     DayOrMonth,
     #[error("is before 2009 or after 2112")]
     FarOff,
+    #[error("is in the future")]
+    Future,
+    #[error("occurs twice or not at all, because the clocks change then")]
+    ClockChange,
 }
 
 impl TimeError {
     pub(super) fn hint(self) -> Option<&'static str> {
         match self {
-            Self::NoZone => Some("specify it: --zone UTC, or --zone +01:00"),
+            Self::NoZone => Some("specify it: --zone UTC, --zone +01:00 or --zone Europe/Berlin"),
+            Self::Future => {
+                Some("check the column and its meaning: --columns, --unit, --zone or --dates")
+            }
+            Self::ClockChange => Some("export the times in UTC or with their offsets"),
             Self::DayOrMonth => Some("specify it: --dates day-first, or --dates month-first"),
             Self::NoUnit => Some("if it is a time, specify its unit: --unit s"),
             Self::Lossy => Some("export it again, with that column as text"),
@@ -129,6 +155,7 @@ pub(super) struct TimeParser {
     pub days: Option<DayOrder>,
     /// The unit of the last one; none of a clock's time.
     pub seen: Option<Unit>,
+    latest_us: Option<u64>,
     /// Most rows are of the same day and zone as the one before.
     midnight: Option<((u16, u16, u16), u64)>,
     offset: Option<(String, Zone)>,
@@ -136,8 +163,8 @@ pub(super) struct TimeParser {
 
 impl TimeParser {
     pub fn of(said: &ImportOptions) -> Self {
-        let ImportOptions { unit, zone, days, .. } = *said;
-        Self { unit, zone, days, ..Self::default() }
+        let ImportOptions { unit, days, latest_us, .. } = *said;
+        Self { unit, zone: said.zone.clone(), days, latest_us, ..Self::default() }
     }
 
     /// Finds out whether days or months come first, from times of the file.
@@ -165,11 +192,15 @@ impl TimeParser {
             Err(NumberError::Lossy) => return Err(TimeError::Lossy),
             Err(NumberError::Malformed) => self.clock(text)?,
         };
-        (FIRST_US..END_US).contains(&at).then_some(at).ok_or(TimeError::FarOff)
+        match (FIRST_US..END_US).contains(&at) {
+            true if self.latest_us.is_some_and(|latest| at > latest) => Err(TimeError::Future),
+            true => Ok(at),
+            false => Err(TimeError::FarOff),
+        }
     }
 
     fn count(&mut self, number: Exact) -> Result<u64, TimeError> {
-        let whole = number.in_units(0).unwrap_or(0);
+        let whole = number.in_units(0).and_then(|it| u64::try_from(it).ok()).unwrap_or(0);
         let digits = whole.checked_ilog10().map_or(0, |log| log + 1);
         let fits = |(unit, len, _): &(Unit, u32, u32)| match self.unit {
             Some(said) => *unit == said,
@@ -200,7 +231,7 @@ impl TimeParser {
         }
         let month = month(in_year).ok_or(TimeError::Malformed)?;
         let midnight = self.midnight((number(year)?, month, number(in_month)?))?;
-        let rest = rest.trim_start_matches(['T', 't', ' ', ',']);
+        let rest = rest.trim_start_matches(['T', 't', 'D', ' ', ',']);
         if rest.is_empty() {
             return Err(TimeError::DayAlone);
         }
@@ -226,9 +257,8 @@ impl TimeParser {
         }
         let fraction: u64 = format!("{fraction:0<6}")[..6].parse().unwrap_or(0);
         let local = midnight + ((hour * 60 + minute) * 60 + second) * 1_000_000 + fraction;
-        let Zone(ahead) = self.offset(zone.trim())?;
         self.seen = None;
-        local.checked_add_signed(-ahead).ok_or(TimeError::FarOff)
+        self.offset(zone.trim())?.to_utc(local)
     }
 
     fn midnight(&mut self, day: (u16, u16, u16)) -> Result<u64, TimeError> {
@@ -245,15 +275,15 @@ impl TimeParser {
     /// What the text itself says counts.
     fn offset(&mut self, text: &str) -> Result<Zone, TimeError> {
         if text.is_empty() {
-            return self.zone.ok_or(TimeError::NoZone);
+            return self.zone.clone().ok_or(TimeError::NoZone);
         }
         match &self.offset {
-            Some((known, zone)) if known == text => Ok(*zone),
+            Some((known, zone)) if known == text => Ok(zone.clone()),
             _ => {
                 // Some programs write `+0000 UTC`.
                 let first = text.split(' ').next().unwrap_or(text);
-                let zone = first.parse().map_err(|_| TimeError::Malformed)?;
-                self.offset = Some((text.to_owned(), zone));
+                let zone: Zone = first.parse().map_err(|_| TimeError::Malformed)?;
+                self.offset = Some((text.to_owned(), zone.clone()));
                 Ok(zone)
             }
         }
@@ -308,6 +338,7 @@ mod tests {
             "1767323045123456789",
             "1.767323045123456E9",
             "2026-01-02T03:04:05.123456Z",
+            "2026-01-02D03:04:05.123456000Z",
             "2026-01-02 03:04:05.123456+00:00",
             "2026-01-02 03:04:05.123456789 +0000 UTC",
             "2026/01/02 04:04:05,123456 +01:00",
@@ -323,6 +354,12 @@ mod tests {
         assert_eq!(times.read("2026-01-02 04:04:05.123456"), Ok(AT));
         assert_eq!(times.read("2026-01-02 03:04:05.123456Z"), Ok(AT), "what it says itself counts");
         assert_eq!(times.read("1/1/2026 12:00 AM"), times.read("2025-12-31T23:00Z"));
+        times.zone = Some("Europe/Berlin".parse().unwrap());
+        assert_eq!(times.read("2026-01-02 04:04:05.123456"), Ok(AT));
+        assert_eq!(times.read("2025-07-01 14:00"), times.read("2025-07-01T12:00Z"));
+        assert_eq!(times.read("2025-10-26 02:30"), Err(TimeError::ClockChange));
+        times.latest_us = Some(AT);
+        assert_eq!(times.read("2024010112"), Err(TimeError::Future));
     }
 
     #[test]

@@ -26,10 +26,10 @@ pub struct Who {
     #[arg(value_name = "OPERATOR", value_parser = identity)]
     who: Actor,
     /// Start time
-    #[arg(long, value_name = "TIME", value_parser = WallTime::parse)]
+    #[arg(long, value_name = "TIME", value_parser = crate::args::past_time)]
     since: Option<WallTime>,
     /// End time
-    #[arg(long, value_name = "TIME", value_parser = WallTime::parse)]
+    #[arg(long, value_name = "TIME", value_parser = crate::args::past_time)]
     until: Option<WallTime>,
     /// Verify and read this export instead of querying the cluster
     #[arg(long, value_name = "FILE")]

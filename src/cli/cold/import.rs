@@ -6,8 +6,11 @@
 
 mod reading;
 mod summary;
+mod writer;
 
-use super::{READ_WITHIN, scope};
+pub use writer::Writer;
+
+use super::scope;
 use crate::Ended;
 use crate::client::query;
 use crate::context::Context;
@@ -16,13 +19,16 @@ use crate::failure::Failure;
 use bytes::Bytes;
 use clap::Args;
 use cryptorun_archive::import::ImportOptions;
+use cryptorun_archive::import::batch::{FUTURE_TOLERANCE_US, import_id};
+use cryptorun_archive::import::collect::IdRuns;
 use cryptorun_archive::import::columns::{ColumnOverrides, SideOf};
 use cryptorun_archive::import::numbers::DecimalSign;
 use cryptorun_archive::import::source::{self, Venue};
 use cryptorun_archive::import::times::{DayOrder, Unit, Zone};
-use cryptorun_core::scope::ScopeId;
 use cryptorun_core::symbol::Symbol;
 use cryptorun_core::wire::ImportedRows;
+use cryptorun_platform::clock::{Clock, SystemClock};
+use cryptorun_platform::random::{OsRandom, Random};
 use indicatif::{ProgressBar, ProgressStyle};
 use reading::{FileReport, Source, check, send};
 use serde::Serialize;
@@ -33,18 +39,17 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::task::{JoinHandle, spawn_blocking};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::timeout;
 
-/// How long somebody else may take to become the writer, once an import is under way.
-const PATIENCE: Duration = Duration::from_secs(120);
-const AGAIN: Duration = Duration::from_secs(1);
 /// Batches that are read before they are sent.
-const AHEAD: usize = 2;
+const AHEAD: usize = 1;
+/// The file names that an import is listed with.
+const NAMED_MAX: usize = 3;
 const DRAW_EVERY: Duration = Duration::from_millis(200);
 
 #[derive(Clone, Debug, Args)]
 pub struct Import {
-    /// CSV or Parquet files, optionally compressed with gzip, zip or zstd
+    /// CSV, Parquet or freqtrade's JSON files, optionally compressed with gzip, zip or zstd; - for standard input
     #[arg(required = true, value_name = "FILE")]
     files: Vec<PathBuf>,
     /// Venue and symbol for files that do not name them: kraken:BTC/USD, or only kraken
@@ -65,7 +70,7 @@ pub struct Import {
     /// Unit of numeric times: s, ms, us or ns
     #[arg(long)]
     unit: Option<Unit>,
-    /// Time zone of times without one: UTC, or an offset such as +01:00
+    /// Time zone of times without one: UTC, an offset such as +01:00, or a name such as Europe/Berlin
     #[arg(long, allow_hyphen_values = true)]
     zone: Option<Zone>,
     /// Order of dates such as 01/02/2026: day-first or month-first
@@ -80,6 +85,9 @@ pub struct Import {
     /// Skip unreadable rows instead of refusing the import
     #[arg(long)]
     skip_unreadable: bool,
+    /// Skip rows that contradict stored trades instead of stopping the import
+    #[arg(long)]
+    skip_conflicts: bool,
     /// Group of the scope
     #[arg(long, default_value = "global")]
     group: String,
@@ -97,6 +105,8 @@ fn separator(text: &str) -> Result<u8, String> {
 #[derive(Serialize)]
 struct Report {
     dry_run: bool,
+    /// `None` if nothing was stored.
+    id: Option<String>,
     files: Vec<FileReport>,
     sources: Vec<ImportedRows>,
 }
@@ -110,12 +120,13 @@ pub async fn run(args: Import, context: &mut Context) -> Ended {
         separator: args.separator,
         decimal: args.decimal,
         unit: args.unit,
-        zone: args.zone,
+        zone: args.zone.clone(),
         days: args.dates,
         side: args.side,
         without_ids: args.without_ids,
+        latest_us: Some(SystemClock.wall().0 * 1000 + FUTURE_TOLERANCE_US),
     });
-    let mut files = Vec::new();
+    let (mut files, mut runs) = (Vec::new(), IdRuns::default());
     for path in &args.files {
         let (path, said, done) = (path.clone(), Arc::clone(&said), Arc::new(AtomicU64::new(0)));
         let bar = bar("reading", &path, context);
@@ -124,48 +135,84 @@ pub async fn run(args: Import, context: &mut Context) -> Ended {
             move || check(&path, &said, &done)
         });
         let read = watched(read, &bar, &done).await;
-        files.extend(read.map_err(|_| damaged(&path))?);
+        let (reports, ids) = read.map_err(|_| damaged(&path))?;
+        files.extend(reports);
+        runs.append(ids);
     }
     let is_refused = |file: &FileReport| !file.is_readable(args.skip_unreadable);
     if files.iter().any(is_refused) {
         if !args.dry_run {
             return Err(summary::refused(&files, args.skip_unreadable));
         }
-        let report = Report { dry_run: true, files, sources: Vec::new() };
+        let report = Report { dry_run: true, id: None, files, sources: Vec::new() };
         context.show(&report, summary::report)?;
         return Ok(Exit::Usage);
     }
-    let mut sources = BTreeMap::new();
-    let mut writer = Writer { scope: scope(&args.group), is_dry: args.dry_run, at: None };
-    let mut ended = Ok(Exit::Done);
+    if let (Err(reused), false) = (runs.check(), args.skip_conflicts) {
+        return Err(Failure::usage_hint(
+            format!("{reused}; nothing was imported"),
+            "--skip-conflicts keeps the first of them",
+        ));
+    }
+    let (id, mut sources, mut ended) = (import_id(OsRandom.next_u64()), BTreeMap::new(), Ok(()));
+    let (mut writer, parameters) = (Writer::new(scope(&args.group)), parameters(&args, &id));
     for source in files.iter().filter_map(|file| file.source.clone()) {
-        if let Err(failure) = import(source, &said, &mut writer, &mut sources, context).await {
-            ended = Err(failure);
+        ended = import(source, &said, (&mut writer, &parameters), &mut sources, context).await;
+        if ended.is_err() {
             break;
         }
     }
-    let has_written = !args.dry_run && sources.values().any(|it| it.new > 0);
-    // What was understood, and what is done, is shown whatever came of the rest.
+    for (source, repeated) in files.iter().flat_map(|file| &file.repeated) {
+        sources.entry(source.clone()).and_modify(|it| it.repeated += repeated);
+    }
+    let id = (!args.dry_run && sources.values().any(|it| it.new > 0)).then_some(id);
+    if ended.is_ok() && !args.dry_run {
+        ended = writer.repeat("imports/finish", "", context).await;
+    }
+    context.client.changed().fetch_or(id.is_some(), Ordering::Relaxed);
+    // What was read and stored is shown even if the rest failed.
     if ended.is_ok() || args.dry_run || !sources.is_empty() {
-        let sources = sources.into_values().collect();
-        context.show(&Report { dry_run: args.dry_run, files, sources }, summary::report)?;
+        let report = Report {
+            dry_run: args.dry_run,
+            id: id.clone(),
+            files,
+            sources: sources.into_values().collect(),
+        };
+        context.show(&report, summary::report)?;
     }
-    if ended.is_err() && has_written {
-        context.screen.say("imported rows are kept; run the same command again to import the rest");
+    if let (Err(_), Some(id)) = (&ended, id) {
+        context.screen.say(format_args!(
+            "the import is incomplete: run it again to add the rest, or: cryptorun cold revert {id}"
+        ));
     }
-    ended
+    ended.map(|()| Exit::Done)
+}
+
+fn parameters(args: &Import, id: &str) -> String {
+    let names = args
+        .files
+        .iter()
+        .take(NAMED_MAX)
+        .map(|it| it.file_name().unwrap_or_default().to_string_lossy());
+    let more =
+        args.files.len().checked_sub(NAMED_MAX + 1).map(|more| format!("{} more", more + 1).into());
+    let name = query(&names.chain(more).collect::<Vec<_>>().join(", "));
+    let flags = [("&skip_conflicts=true", args.skip_conflicts), ("&dry_run=true", args.dry_run)];
+    format!(
+        "&id={id}&name={name}{}",
+        flags.iter().filter(|it| it.1).map(|it| it.0).collect::<String>()
+    )
 }
 
 /// Sends a file's rows, batch by batch.
 async fn import(
     source: Source,
     said: &Arc<ImportOptions>,
-    writer: &mut Writer,
+    (writer, parameters): (&mut Writer, &str),
     sources: &mut BTreeMap<String, ImportedRows>,
     context: &mut Context,
 ) -> Result<(), Failure> {
-    let verb = if writer.is_dry { "comparing" } else { "importing" };
-    let (bar, done) = (bar(verb, source.path(), context), Arc::new(AtomicU64::new(0)));
+    let (bar, done) = (bar("sending", source.path(), context), Arc::new(AtomicU64::new(0)));
     let (to, mut batches) = mpsc::channel::<Bytes>(AHEAD);
     let path = source.path().to_owned();
     let read = spawn_blocking({
@@ -174,7 +221,7 @@ async fn import(
     });
     while let Some(batch) = batches.recv().await {
         bar.set_position(done.load(Ordering::Relaxed));
-        for told in writer.send(batch, context).await? {
+        for told in writer.post::<Vec<ImportedRows>>("import", parameters, batch, context).await? {
             match sources.get_mut(&told.source) {
                 Some(all) => add(all, &told),
                 None => drop(sources.insert(told.source.clone(), told)),
@@ -188,64 +235,8 @@ fn add(all: &mut ImportedRows, more: &ImportedRows) {
     all.new += more.new;
     all.known += more.known;
     all.overlapping += more.overlapping;
+    all.conflicting += more.conflicting;
     all.overlapping_from = all.overlapping_from.into_iter().chain(more.overlapping_from).min();
-}
-
-/// The worker that writes the table, wherever the scope goes meanwhile.
-struct Writer {
-    scope: ScopeId,
-    is_dry: bool,
-    at: Option<(String, ScopeId)>,
-}
-
-impl Writer {
-    async fn send(
-        &mut self,
-        batch: Bytes,
-        context: &mut Context,
-    ) -> Result<Vec<ImportedRows>, Failure> {
-        let (begun, is_under_way) = (Instant::now(), self.at.is_some());
-        let mut has_said = false;
-        loop {
-            let failure = match self.try_send(batch.clone(), context).await {
-                Ok(told) => return Ok(told),
-                Err(failure) => failure,
-            };
-            let may_end = match &failure {
-                Failure::Refused(problem) => problem.name() == "not_the_writer",
-                Failure::Unreachable { .. } | Failure::Check { .. } => is_under_way,
-                _ => false,
-            };
-            if !may_end || begun.elapsed() > PATIENCE {
-                return Err(failure);
-            }
-            if !std::mem::replace(&mut has_said, true) {
-                context.screen.say(format_args!("{failure}; waiting for the writer"));
-            }
-            self.at = None;
-            sleep(AGAIN).await;
-        }
-    }
-
-    async fn try_send(
-        &mut self,
-        batch: Bytes,
-        context: &mut Context,
-    ) -> Result<Vec<ImportedRows>, Failure> {
-        let (worker, scope) = match &self.at {
-            Some(at) => at.clone(),
-            None => crate::warm::worker(&self.scope, None, context).await?,
-        };
-        let dry_run = if self.is_dry { "&dry_run=true" } else { "" };
-        let path = format!("/v1/cold/import?scope={}{dry_run}", query(&scope.to_string()));
-        let client = context.client.at(&worker).within(READ_WITHIN);
-        let told: Vec<ImportedRows> = client.send(&path, batch).await?;
-        if !self.is_dry && told.iter().any(|it| it.new > 0) {
-            context.client.changed().store(true, Ordering::Relaxed);
-        }
-        self.at = Some((worker, scope));
-        Ok(told)
-    }
 }
 
 fn bar(verb: &'static str, file: &std::path::Path, context: &Context) -> ProgressBar {

@@ -5,7 +5,6 @@ use crate::args::Format;
 use crate::context::Host;
 use crate::doctor::FindingLevel;
 use crate::exit::Exit;
-use crate::render;
 use crate::screen::Screen;
 use clap::Args;
 use cryptorun_platform::settings::SettingsError;
@@ -98,7 +97,7 @@ pub fn run(args: Check, format: Format, host: &Host, screen: &mut Screen) -> End
     }
     match format {
         Format::Table => screen.result(&text)?,
-        Format::Json | Format::Yaml => screen.result(&render::data(format, &all)?)?,
+        _ => crate::context::show(format, screen, &all, |_, _| String::new())?,
     }
     Ok(match (unreadable, all.iter().all(|file| file.ok)) {
         (true, _) => Exit::Usage,

@@ -92,6 +92,7 @@ fn show(
         Format::Json => {
             context.screen.line(crate::render::json_line(&read)?)?;
         }
+        Format::Csv => context.show(&read, |_, _| String::new())?,
         Format::Yaml => {
             let text = crate::render::data(Format::Yaml, &read)?;
             context.screen.result(&format!("---\n{text}"))?;

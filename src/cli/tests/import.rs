@@ -39,8 +39,7 @@ fn cluster() -> (Cluster, Arc<Mutex<Vec<Group>>>) {
             source: group.source(),
             new: group.trades.len() as u64 - 1,
             known: 1,
-            overlapping: 0,
-            overlapping_from: None,
+            ..ImportedRows::default()
         });
         let told = Json(told.collect::<Vec<_>>());
         list.lock().unwrap().extend(groups);
@@ -49,7 +48,14 @@ fn cluster() -> (Cluster, Arc<Mutex<Vec<Group>>>) {
     let path = "/v1/cold/import";
     let cluster = Cluster::of(Router::new().route("/v1/sessions", get(listed)))
         .hidden("w1:7410", Node::Up(Router::new().route(path, post(former))))
-        .hidden("w2:7410", Node::Up(Router::new().route(path, post(writer))));
+        .hidden(
+            "w2:7410",
+            Node::Up(
+                Router::new()
+                    .route(path, post(writer))
+                    .route("/v1/cold/imports/finish", post(async || r#"{"done":true}"#)),
+            ),
+        );
     (cluster, came)
 }
 
@@ -71,7 +77,7 @@ async fn an_import_follows_the_writer_and_a_file_that_is_not_understood_changes_
 
     std::fs::write(&file, "1767323045,45281.1,0.005\n1767323046.5,45282,1\n").unwrap();
     let ran = run(&cluster, &format!("{line} --dry-run")).await;
-    assert!(cluster.sent().last().unwrap().ends_with("?scope=cold%2Fglobal&dry_run=true"));
+    assert!(cluster.sent().last().unwrap().ends_with("&name=XBTUSD.csv&dry_run=true"));
     let shown = ran.out.replace(&folder.path().display().to_string(), "FOLDER");
     assert_snapshot!(shown, @r"
     FOLDER/XBTUSD.csv: 2 rows
@@ -85,4 +91,33 @@ async fn an_import_follows_the_writer_and_a_file_that_is_not_understood_changes_
     kraken:BTC/USD  1    1      0
     nothing was written
     ");
+}
+
+#[tokio::test(start_paused = true)]
+async fn skipping_rows_hides_no_refusal_of_a_file_and_restarting_ids_are_found_before_sending() {
+    let (folder, (cluster, _)) = (tempfile::tempdir().unwrap(), cluster());
+    let write = |name: &str, text: &str| {
+        std::fs::write(folder.path().join(name), text).unwrap();
+        folder.path().join(name).display().to_string()
+    };
+    let unsorted = write(
+        "a.csv",
+        &("1690000000,x,1\n".repeat(11) + "1690000500,1,1\n1690000000,1,1\n1690000900,1,1\n"),
+    );
+    let days = [0, 86_400].map(|day| {
+        write(&format!("{day}.csv"), &format!("id,time,price,qty\n1,{},1,1\n", 1_690_000_000 + day))
+    });
+    for (files, cause) in [
+        (unsorted, "out of order"),
+        (write("b.csv", "1690000000,x,1\n"), "not a number"),
+        (days.join(" "), "--without-ids"),
+    ] {
+        let ran = run(
+            &cluster,
+            &format!("cryptorun cold import {files} --source x:A/USD --skip-unreadable"),
+        )
+        .await;
+        assert!(ran.exit == Exit::Usage && ran.err.contains(cause), "{ran:?}");
+    }
+    assert!(cluster.sent().is_empty());
 }

@@ -1,6 +1,6 @@
 //! The production transport: HTTPS with a client certificate.
 
-use super::transport::{Event, Events, Method, Reply, Request, SendError, Transport};
+use super::transport::{Download, Event, Events, Method, Reply, Request, SendError, Transport};
 use super::{ApiError, Client};
 use async_trait::async_trait;
 use cryptorun_platform::https::{self, HttpError, HttpsClient};
@@ -47,6 +47,18 @@ impl Transport for Https {
         };
         let reply = self.client.send(endpoint, request, timeout).await.map_err(cause)?;
         Ok(of(reply))
+    }
+
+    async fn download(
+        &self,
+        endpoint: &str,
+        path: &str,
+        idle: Duration,
+    ) -> Result<Result<Download, Reply>, SendError> {
+        let body = self.client.download(endpoint, path, idle).await.map_err(cause)?;
+        Ok(body
+            .map(|parts| parts.map(|part| part.map_err(|it| it.to_string())).boxed())
+            .map_err(of))
     }
 
     async fn events(&self, endpoint: &str, path: &str) -> Result<Result<Events, Reply>, SendError> {

@@ -112,6 +112,9 @@ impl Event {
 /// Events until the stream ends or breaks.
 pub type Events = BoxStream<'static, Result<Event, String>>;
 
+/// The parts of a body, until it ends or breaks.
+pub type Download = BoxStream<'static, Result<Bytes, String>>;
+
 /// Carries requests.
 #[async_trait]
 pub trait Transport: Send + Sync {
@@ -125,4 +128,19 @@ pub trait Transport: Send + Sync {
 
     /// Opens a stream of server-sent events; where something else came, that.
     async fn events(&self, endpoint: &str, path: &str) -> Result<Result<Events, Reply>, SendError>;
+
+    /// Gets a body of any length, or the response that came instead. `idle` limits each wait for more.
+    async fn download(
+        &self,
+        endpoint: &str,
+        path: &str,
+        idle: Duration,
+    ) -> Result<Result<Download, Reply>, SendError> {
+        let reply = self.send(endpoint, &Request::new(Method::Get, path), idle).await?;
+        Ok(if reply.status == 200 {
+            Ok(Box::pin(futures_util::stream::iter([Ok(reply.body)])))
+        } else {
+            Err(reply)
+        })
+    }
 }

@@ -9,7 +9,7 @@ use crate::report::ScopeReport;
 use crate::scope::ScopeId;
 use crate::wire::DataAct;
 
-const ACTIONS: [&str; 3] = ["import", "mark_lost", "roll_back"];
+const ACTIONS: [&str; 4] = ["import", "revert_import", "mark_lost", "roll_back"];
 const TEXT_BYTES_MAX: usize = 2_000;
 
 impl Machine {

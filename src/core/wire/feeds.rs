@@ -7,6 +7,7 @@ use std::fmt;
 
 /// One venue as one worker receives it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct HotFeed {
     /// The region that answers.
     pub region: RegionName,
@@ -32,6 +33,7 @@ pub struct HotFeed {
 
 /// The state of a venue's feed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum HotFeedState {
     /// A connection works.
@@ -57,6 +59,7 @@ impl fmt::Display for HotFeedState {
 
 /// A pair that is set aside and retried.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct SetAsidePair {
     /// The venue's name for the pair.
     pub symbol: String,

@@ -408,7 +408,7 @@ pub struct ColdTable {
 }
 
 /// `POST /v1/cold/import`: the result, or dry-run result, for one source.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct ImportedRows {
     /// Venue and pair, as `kraken:BTC/USD`.
@@ -421,6 +421,12 @@ pub struct ImportedRows {
     pub overlapping: u64,
     /// The time of the first of those.
     pub overlapping_from: Option<WallTime>,
+    /// Rows skipped because they contradict stored trades.
+    #[serde(default)]
+    pub conflicting: u64,
+    /// Rows skipped because their file has an equal row with the same id; the client counts them.
+    #[serde(default)]
+    pub repeated: u64,
 }
 
 /// `POST /v1/cold/lost`: a file that is removed from its table because no region has it.

@@ -25,6 +25,11 @@ struct DemoFile {
 
 /// Writes the files, answers `cryptorun lab …`, and waits until somebody stops it.
 pub async fn until(lab: &Lab, options: &DemoOptions, shutdown: &Shutdown) {
+    if options.history
+        && let Err(error) = super::history::import(lab).await
+    {
+        eprintln!("warning: {}", cryptorun_platform::tls::error_chain(&error));
+    }
     if let Err(error) = write_files(lab, options) {
         eprintln!("warning: a file of the held demo cannot be written: {error}");
     }
@@ -45,6 +50,7 @@ pub async fn until(lab: &Lab, options: &DemoOptions, shutdown: &Shutdown) {
         println!("\nheld until Ctrl-C; in another terminal:");
         println!("  . {}", lab.folder.join("demo.env").display());
         println!("  {} replication status", options.program.display());
+        println!("  {} warm scan", options.program.display());
     }
     shutdown.draining().await;
     stop.cancel();

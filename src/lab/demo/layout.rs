@@ -349,7 +349,10 @@ fn certify(folder: &Path, sites: &[Site], application: bool) -> Result<usize, De
     let mut issue = |class, region: &str, id: &str, name: &str| -> Result<(), DemoError> {
         let id = SpiffeId::new(TRUST_DOMAIN, CLUSTER, class, region, id)
             .map_err(|e| DemoError::cannot("a name in the demo is not allowed", e))?;
-        let leaf = authority.issue(&id, Validity::lasting(LIFE)).map_err(broken)?;
+        // For curl and Python, which check the address.
+        let is_server = matches!(class, Class::Node | Class::Worker);
+        let hosts: &[&str] = if is_server { &["127.0.0.1", "localhost"] } else { &[] };
+        let leaf = authority.issue_for(&id, hosts, Validity::lasting(LIFE)).map_err(broken)?;
         issued += 1;
         leaf.write(&authority, &pki.join(name)).map_err(broken)?;
         let list = pki.join(name).join("crl.pem");

@@ -8,6 +8,7 @@
 //! What always holds: no process outlives the demo, however it ends; a folder that is not an earlier
 //! demo's is never touched.
 
+mod history;
 mod hold;
 pub mod layout;
 pub mod operator;

@@ -1,5 +1,6 @@
 //! Durations and sizes as people write them: a number and its unit.
 
+use cryptorun_core::time::WallTime;
 use std::time::Duration;
 
 const DURATIONS: [(&str, u64); 5] =
@@ -53,6 +54,29 @@ pub fn parse_seconds(text: &str) -> Result<Duration, String> {
         Ok(seconds) => Ok(Duration::from_secs(seconds.into())),
         Err(_) => parse_duration(text),
     }
+}
+
+/// Reads a time, a date that means its start in UTC, or a duration that means so long before `now`.
+///
+/// # Errors
+/// It is none of these.
+pub fn parse_past_time(text: &str, now: WallTime) -> Result<WallTime, String> {
+    let text = text.trim();
+    if text.as_bytes().get(4) == Some(&b'-') {
+        let wrong_date = |_| format!("'{text}' is not a date like 2025-01-31");
+        return match text.len() {
+            ..=10 => WallTime::parse(&format!("{text}T00:00:00Z")).map_err(wrong_date),
+            _ => WallTime::parse(text),
+        };
+    }
+    let ago = match text {
+        "now" => Ok(Duration::ZERO),
+        _ => parse_duration(text.strip_suffix(" ago").unwrap_or(text)),
+    };
+    let ago = ago.map_err(|_| {
+        format!("'{text}' is not a time like 2025-01-01T00:00:00Z, 2025-01-01 or 1h")
+    })?;
+    Ok(WallTime(now.0.saturating_sub(u64::try_from(ago.as_millis()).unwrap_or(u64::MAX))))
 }
 
 /// As [`parse_duration`] reads it, in the largest unit that loses nothing but parts of a ms.

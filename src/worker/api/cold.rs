@@ -1,4 +1,4 @@
-//! Tables of history as this region has them; looking for their files, and taking in what people have.
+//! Tables of history as this region has them, and the repair of their files.
 
 use super::{Api, Refusal, Rows, ScopeHandle, problem};
 use crate::cold::import::BatchImportError;
@@ -6,18 +6,13 @@ use crate::cold::replica::{Inventory, ReplicaError, ScanOptions, TableReplica};
 use axum::Json;
 use axum::extract::{ConnectInfo, Query, State};
 use axum::response::{IntoResponse, Response};
-use bytes::Bytes;
-use cryptorun_archive::import::batch::{self, Group};
 use cryptorun_core::checks::CHECKS_SINCE;
 use cryptorun_core::scope::{ScopeId, Tier};
 use cryptorun_core::time::WallTime;
-use cryptorun_core::wire::{ColdTable, DataAct, ImportedRows, LostFile};
+use cryptorun_core::wire::{ColdTable, DataAct, LostFile};
 use cryptorun_platform::net::Peer;
 use serde::Deserialize;
 use std::collections::BTreeMap;
-
-/// Sources that the audit entry of one batch names.
-const SOURCES_AUDITED: usize = 10;
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -40,7 +35,7 @@ pub(super) struct LostQuery {
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(super) struct ImportQuery {
+pub(super) struct RollBackQuery {
     scope: String,
     /// Says what would come of it.
     #[serde(default)]
@@ -76,81 +71,11 @@ pub(super) async fn lost(
     answer.await.map_or_else(Refusal::into_response, Json::into_response)
 }
 
-/// Takes rows that somebody brings into the table of trades, and answers once a second region has them.
-pub(super) async fn import(
-    State(api): State<Api>,
-    ConnectInfo(peer): ConnectInfo<Peer>,
-    Query(q): Query<ImportQuery>,
-    body: Bytes,
-) -> Response {
-    let answer = async {
-        let (handle, replica) = written_here(&api, &q.scope)?;
-        let groups = batch::decode(&body).map_err(|why| {
-            problem(400, "malformed", &format!("the body is not a batch of trades: {why}"))
-        })?;
-        let scope = handle.sink.scope();
-        groups.iter().try_for_each(|group| admit(&api, scope, group))?;
-        let audit = async |told: &[ImportedRows]| {
-            let new = || told.iter().filter(|it| it.new > 0);
-            let named: Vec<String> = new()
-                .take(SOURCES_AUDITED)
-                .map(|it| format!("{} of {}", it.new, it.source))
-                .collect();
-            let (trades, sources) = (new().map(|it| it.new).sum::<u64>(), new().count());
-            let detail = format!("{trades} new trades of {sources} sources ({})", named.join(", "));
-            record(&api, &peer, scope, "import", detail).await
-        };
-        let told =
-            replica.copier.import(&handle.sink, &api.session, groups, q.dry_run, audit).await;
-        let told = told.map_err(|why| match why {
-            BatchImportError::Busy => problem(503, "busy", &why.to_string()),
-            BatchImportError::Unaudited(_) => problem(503, "not_audited", &why.to_string()),
-            BatchImportError::OneCopy => problem(503, "one_copy", &why.to_string()),
-            BatchImportError::NotWriter => problem(409, "not_the_writer", &why.to_string()),
-            BatchImportError::OtherTrade { .. } => problem(409, "other_trade", &why.to_string()),
-            BatchImportError::Store(_) | BatchImportError::File(_) => {
-                problem(500, "store", &why.to_string())
-            }
-        })?;
-        for ImportedRows { source, new, .. } in told.iter().filter(|it| !q.dry_run && it.new > 0) {
-            tracing::info!(scope = %handle.sink.scope(), source, new, by = %peer.id, "imported");
-        }
-        Ok(Json(told))
-    };
-    answer.await.map_or_else(Refusal::into_response, Json::into_response)
-}
-
-/// Refuses rows of a resident symbol in a scope that may leave its region, and ids that contradict the live ones.
-pub(super) fn admit(api: &Api, scope: &ScopeId, group: &Group) -> Result<(), Refusal> {
-    let name = group.source();
-    let live = api.hot.sources().iter().find(|source| source.to_string() == name);
-    let home = match live {
-        Some(source) => api.hot.home_of(source),
-        None => api.hot.ledger().resident_elsewhere(&name),
-    };
-    if let Some(home) = home.filter(|home| api.access.home(scope).as_ref() != Some(home)) {
-        let text = format!(
-            "{name} must stay in {home}, and {scope} does not: name its own scope with --group"
-        );
-        return Err(problem(403, "residency", &text));
-    }
-    let numbered =
-        group.trades.iter().filter(|_| group.covers.is_empty()).map(|it| (it.id, it.at_us));
-    match live.and_then(|source| api.hot.ledger().contradiction(source, numbered)) {
-        Some(why) => Err(problem(
-            409,
-            "other_trade",
-            &format!("{name}: {why}; are these rows of another venue?"),
-        )),
-        None => Ok(()),
-    }
-}
-
 /// Discards the table versions that this worker's state does not know.
 pub(super) async fn roll_back(
     State(api): State<Api>,
     ConnectInfo(peer): ConnectInfo<Peer>,
-    Query(q): Query<ImportQuery>,
+    Query(q): Query<RollBackQuery>,
 ) -> Result<Json<BTreeMap<&'static str, u64>>, Refusal> {
     let (handle, replica) = tables_of(&api, &q.scope)?;
     let failed = |error: ReplicaError| problem(500, "store", &error.to_string());
@@ -180,11 +105,10 @@ async fn audit(
     detail: String,
 ) -> Result<(), Refusal> {
     let recorded = record(api, peer, scope, action, detail).await;
-    recorded
-        .map_err(|why| problem(503, "not_audited", &BatchImportError::Unaudited(why).to_string()))
+    Ok(recorded.map_err(BatchImportError::Unaudited)?)
 }
 
-async fn record(
+pub(super) async fn record(
     api: &Api,
     peer: &Peer,
     scope: &ScopeId,
@@ -204,7 +128,7 @@ async fn record(
 }
 
 /// Returns a scope's tables if they are written here.
-fn written_here<'a>(
+pub(super) fn written_here<'a>(
     api: &'a Api,
     scope: &str,
 ) -> Result<(&'a ScopeHandle, &'a TableReplica), Refusal> {
@@ -218,7 +142,7 @@ fn written_here<'a>(
 }
 
 /// A scope's tables.
-fn tables_of<'a>(
+pub(super) fn tables_of<'a>(
     api: &'a Api,
     scope: &str,
 ) -> Result<(&'a ScopeHandle, &'a TableReplica), Refusal> {

@@ -3,7 +3,7 @@
 //! The rules are those of the nodes (`Access::may`). A route that names no tier serves several, and its handler
 //! checks each scope.
 
-use super::{Api, Refusal, cold, data, feeds, forks, hot, problem, stream, warm};
+use super::{Api, Refusal, cold, data, feeds, forks, hot, imports, problem, reads, stream, warm};
 use axum::Router;
 use axum::extract::{ConnectInfo, DefaultBodyLimit, Request, State};
 use axum::http::Method;
@@ -53,8 +53,15 @@ pub(super) fn table() -> Vec<Route> {
         POST post "/v1/cold/backfill" Operator Some(Cold) => cold::backfill;
         POST post "/v1/cold/verify" Operator Some(Cold) => cold::verify;
         POST post "/v1/cold/lost" Admin Some(Cold) => cold::lost;
-        POST post "/v1/cold/import" Admin Some(Cold) => cold::import;
+        POST post "/v1/cold/import" Admin Some(Cold) => imports::import;
+        GET get "/v1/cold/imports" Reader Some(Cold) => imports::list;
+        POST post "/v1/cold/imports/finish" Admin Some(Cold) => imports::finish;
+        POST post "/v1/cold/imports/revert" Admin Some(Cold) => imports::revert;
         POST post "/v1/cold/rollback" Admin Some(Cold) => cold::roll_back;
+        GET get "/v1/data/candles" Reader None => reads::candles;
+        GET get "/v1/data/factors" Reader Some(Warm) => reads::factors::factors;
+        GET get "/v1/data/trades" Reader Some(Cold) => reads::trades;
+        GET get "/v1/data/stream" Reader None => reads::live::stream;
         GET get "/v1/data/coverage" Reader None => data::coverage;
         GET get "/v1/data/checks" Reader None => data::checks;
         GET get "/v1/data/conflicts" Reader Some(Hot) => data::conflicts;
@@ -62,6 +69,7 @@ pub(super) fn table() -> Vec<Route> {
         GET get "/v1/journal" Reader None => forks::journal;
         GET get "/v1/beliefs" Reader None => super::lease_history;
         GET get "/v1/certs" Reader None => super::certs;
+        GET get "/v1/openapi.json" Reader None => super::openapi;
     }
 }
 

@@ -5,6 +5,7 @@
 
 use super::hot::{TradesQuery, known, quote, row};
 use super::{Api, Refusal, asked, source};
+use crate::cold::writer;
 use crate::hot::{Changes, ReceivedTrade};
 use crate::ingest::ids::IdSet;
 use crate::ingest::model::Source;
@@ -13,16 +14,19 @@ use axum::extract::{ConnectInfo, Query, State};
 use axum::http::HeaderMap;
 use axum::response::sse::{Event, KeepAlive, Sse};
 use axum::response::{IntoResponse, Response};
+use cryptorun_archive::export::text::{TimeWriter, json_row};
 use cryptorun_core::scope::{ScopeId, Tier};
 use cryptorun_core::wire::{HotQuote, IdSpan};
 use cryptorun_platform::net::Peer;
-use futures_util::{StreamExt, stream};
+use futures_util::{Stream, StreamExt, stream};
 use std::convert::Infallible;
 
 /// Trades that one step of a replay reads.
 const PAGE: usize = 10_000;
 
-struct Subscription {
+pub(super) struct Subscription {
+    /// In a stream of many sources, events name their source, and have no id and no quotes between them.
+    is_one_of_many: bool,
     api: Api,
     peer: Peer,
     source: Source,
@@ -48,23 +52,40 @@ pub(super) async fn stream(
     // A browser that lost its connection says what it had.
     let after =
         headers.get("last-event-id").and_then(|id| id.to_str().ok()?.parse().ok()).or(q.after);
-    let (source, last) = (view.source, after.or(view.last));
-    let (next, changes) = (api.hot.behind(&source, after), api.hot.changes(source.venue));
-    let subscription = Subscription {
-        api,
-        peer,
-        source,
-        next,
-        last,
-        replayed: IdSet::new(),
-        quote: None,
-        changes,
-    };
-    let events = stream::unfold(subscription, Subscription::step).flat_map(stream::iter);
+    let events =
+        Subscription::new(api, peer, view.source, after, view.last).events().flat_map(stream::iter);
     Ok(Sse::new(events.map(Ok::<_, Infallible>)).keep_alive(KeepAlive::default()).into_response())
 }
 
 impl Subscription {
+    fn new(api: Api, peer: Peer, source: Source, after: Option<u64>, newest: Option<u64>) -> Self {
+        let (next, changes) = (api.hot.behind(&source, after), api.hot.changes(source.venue));
+        let (last, replayed) = (after.or(newest), IdSet::new());
+        Self {
+            is_one_of_many: false,
+            api,
+            peer,
+            source,
+            next,
+            last,
+            replayed,
+            quote: None,
+            changes,
+        }
+    }
+
+    pub(super) fn of_many(api: &Api, peer: &Peer, source: &Source) -> Result<Self, Refusal> {
+        let view = known(api, peer, source.clone(), 0)?;
+        Ok(Self {
+            is_one_of_many: true,
+            ..Self::new(api.clone(), peer.clone(), view.source, None, view.last)
+        })
+    }
+
+    pub(super) fn events(self) -> impl Stream<Item = Vec<Event>> {
+        stream::unfold(self, Self::step)
+    }
+
     /// Waits for the next events; ends the stream when the reader may no longer read them.
     async fn step(mut self) -> Option<(Vec<Event>, Self)> {
         loop {
@@ -79,7 +100,7 @@ impl Subscription {
                     }
                     None => self.replay().await?,
                 };
-            let quote = Some(quote(&self.api, &self.source));
+            let quote = (!self.is_one_of_many).then(|| quote(&self.api, &self.source));
             if self.quote != quote && self.next.is_some() {
                 events.push(Event::default().event("quote").json_data(&quote).unwrap_or_default());
                 self.quote = quote;
@@ -87,7 +108,7 @@ impl Subscription {
             if !events.is_empty() {
                 return Some((events, self));
             }
-            self.changes.next(true).await?;
+            self.changes.next(!self.is_one_of_many).await?;
         }
     }
 
@@ -111,11 +132,20 @@ impl Subscription {
 
     fn gap_before(&self, id: u64) -> Option<Event> {
         let first = self.last?.checked_add(1).filter(|first| *first < id)?;
-        Event::default().event("gap").json_data(IdSpan { first, last: id - 1 }).ok()
+        let (event, Source { venue, symbol }) = (Event::default().event("gap"), &self.source);
+        match self.is_one_of_many {
+            true => event.json_data(serde_json::json!({ "venue": venue.as_str(), "symbol": symbol, "first": first, "last": id - 1 })).ok(),
+            false => event.json_data(IdSpan { first, last: id - 1 }).ok(),
+        }
     }
 
     fn trade(&mut self, received: ReceivedTrade) -> Event {
         self.last = self.last.max(Some(received.trade.id));
+        if self.is_one_of_many {
+            let mut json = Vec::new();
+            json_row(&mut json, &writer::row(&received.trade), &mut TimeWriter::default());
+            return Event::default().event("trade").data(String::from_utf8_lossy(&json));
+        }
         Event::default()
             .event("trade")
             .id(received.trade.id.to_string())

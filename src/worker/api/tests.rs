@@ -1,3 +1,5 @@
+mod openapi;
+
 use super::warm::unknown_symbol;
 use super::*;
 use crate::access::tests::{directive, id, table};
@@ -22,7 +24,11 @@ use tokio::net::TcpStream;
 use tower::ServiceExt as _;
 
 const EAST: &str = "us-east-1";
-const ABOUT_DATA: [&str; 5] = [
+const ABOUT_DATA: [&str; 9] = [
+    "/v1/data/candles?symbols=BTC/USD&interval=1h",
+    "/v1/data/factors",
+    "/v1/data/trades?format=csv",
+    "/v1/cold/imports?scope=cold/global",
     "/v1/hot/trades?symbol=BTC/USD",
     "/v1/warm/candles?symbol=BTC/USD",
     "/v1/warm/reconciliation",
@@ -43,7 +49,7 @@ async fn worker() -> (Api, tempfile::TempDir) {
     let cold = Directive { scope: cold(), ..directive(None) };
     worker.session.direct(vec![directive(None), cold]);
     worker.hot.on_stored(&[1, 2, 4].map(|id| FeedEvent::Trade(trade(id), Via::Feed)));
-    (Api { worker, tls: TlsStore::load(TlsFiles::in_folder(folder.path())).unwrap() }, folder)
+    (Api::new(worker, TlsStore::load(TlsFiles::in_folder(folder.path())).unwrap()), folder)
 }
 
 async fn send(api: &Api, who: SpiffeId, method: hyper::Method, path: &str) -> Response {
@@ -157,6 +163,26 @@ async fn a_client_that_never_ends_its_request_loses_its_connection() {
     assert_eq!(more.expect("closed within the hour").unwrap(), 0);
 }
 
+#[tokio::test]
+async fn a_response_is_not_produced_faster_than_its_client_reads() {
+    use std::sync::atomic::{AtomicUsize, Ordering};
+    static MEGABYTES: AtomicUsize = AtomicUsize::new(0);
+    let chunks = || {
+        futures_util::stream::iter((0..200).map(|_| {
+            MEGABYTES.fetch_add(1, Ordering::Relaxed);
+            Ok::<_, std::convert::Infallible>(vec![0_u8; 1 << 20])
+        }))
+    };
+    let routes = Router::new()
+        .route("/", axum::routing::get(move || async move { Body::from_stream(chunks()) }));
+    let port = PlainListener::bind(([127, 0, 0, 1], 0).into(), Limits::default()).await.unwrap();
+    let mut client = TcpStream::connect(port.addr()).await.unwrap();
+    tokio::spawn(serve(port, routes, CancellationToken::new()));
+    client.write_all(b"GET / HTTP/1.1\r\nhost: w\r\n\r\n").await.unwrap();
+    client.read_exact(&mut vec![0; 4 << 20]).await.unwrap();
+    assert!(MEGABYTES.load(Ordering::Relaxed) < 100, "only the sockets' buffers are filled");
+}
+
 #[test]
 fn a_symbol_that_nobody_keeps_lists_those_there_are() {
     let others = ["BTC/USD", "ETH/USD"].map(|symbol| row(symbol, 1, 10).source);
@@ -200,7 +226,9 @@ async fn every_route_applies_the_role_tier_and_region_of_a_grant() {
             (id(Class::Person, "west-admin"), reads),
             (id(Class::Person, "east-admin"), true),
         ] {
-            let status = send(&api, who.clone(), route.method.clone(), route.path).await.status();
+            // The stream's trades need the hot tier.
+            let path = route.path.replace("/data/stream", "/data/stream?events=candles");
+            let status = send(&api, who.clone(), route.method.clone(), &path).await.status();
             assert_eq!(
                 status != 403,
                 is_allowed,
@@ -256,7 +284,7 @@ async fn a_resident_symbol_cannot_be_imported_into_a_scope_that_leaves_its_regio
     let (venue, symbol) = ("kraken".parse().unwrap(), "BTC/USD".parse().unwrap());
     let rows = Group { venue, symbol, covers: Vec::new(), trades: Vec::new() };
     let status = |scope: &str| {
-        let admitted = super::cold::admit(&api, &scope.parse().unwrap(), &rows);
+        let admitted = super::imports::admit(&api, &scope.parse().unwrap(), &rows);
         admitted.err().map(|refusal| refusal.into_response().status().as_u16())
     };
     assert_eq!((status("cold/global"), status("cold/elsewhere")), (None, Some(403)));

@@ -17,6 +17,7 @@ use cryptorun_client::session::state::ClockState;
 use cryptorun_core::time::{Millis, WallTime};
 use cryptorun_core::wire::{CandleRow, Candles as CandlesAnswer, WarmCache, WarmDigest};
 use cryptorun_platform::net::Peer;
+use cryptorun_platform::settings::parse_past_time;
 use serde::Deserialize;
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -50,9 +51,9 @@ pub(super) async fn candles(
         let source = api.hot.resolve(source(q.venue.as_deref(), &q.symbol)?);
         let at = |text: &Option<String>, default: u64| match text {
             None => Ok(default),
-            Some(text) => WallTime::parse(text)
-                .map(|at| at.0)
-                .or_else(|why| text.parse::<u64>().map_err(|_| why))
+            Some(text) => text
+                .parse::<u64>()
+                .or_else(|_| parse_past_time(text, api.session.cluster_time()).map(|at| at.0))
                 .map(|ms| ms.saturating_mul(1000))
                 .map_err(|why| problem(400, "malformed_time", &why)),
         };

@@ -171,6 +171,7 @@ impl Lab {
                 segment_bytes: Some(64 << 10),
                 data: None,
                 bucket: None,
+                read_group: None,
             },
             peers: edge.clone(),
             locate: Box::new(move |number, at| {

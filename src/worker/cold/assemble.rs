@@ -68,6 +68,10 @@ pub(crate) fn assemble(
         settings.keep,
     )
     .with_repairs(refilled, Arc::clone(session));
+    if settings.csv {
+        // With the default interval, compaction comes first.
+        writer = writer.with_csv(settings.commit_every * 30);
+    }
     let shown = Arc::clone(&replica);
     let mut jobs = vec![job("tables", |stop| shown.run(stop))];
     if settings.scopes.get(id).is_some_and(|own| own.quotes) {

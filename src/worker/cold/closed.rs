@@ -121,7 +121,7 @@ impl ClosedCandles {
 }
 
 /// The minutes that closed before a watermark.
-fn closed_to(watermark: WallTime) -> u64 {
+pub(crate) fn closed_to(watermark: WallTime) -> u64 {
     let CandleSettings { interval, lateness, .. } = CandleSettings::default();
     let closed = Duration::from_millis(watermark.0).saturating_sub(lateness);
     closed.as_secs() / interval.as_secs()
@@ -146,7 +146,7 @@ fn decode(store: &CandleStore, record: &[u8]) -> Result<Batch, StoreError> {
     Batch::decode(record).map_err(|error| store.damaged(error))
 }
 
-fn row(candle: &Candle) -> candles::TableCandle {
+pub(crate) fn row(candle: &Candle) -> candles::TableCandle {
     let Candle { price_scale, qty_scale, .. } = *candle;
     let price = |mantissa: i64| in_tables(mantissa.into(), price_scale);
     candles::TableCandle {

@@ -7,9 +7,12 @@
 
 use crate::cold::storage::{ChunkReader, DiskStorage, Storage, found, host_disk, side_by_side};
 use crate::cold::versions::Entry;
+use crate::cold::{TRADES, TRADES_CSV};
 use bytes::Bytes;
+use cryptorun_archive::export::{Encoder, Format};
 use cryptorun_archive::file::FileError;
 use cryptorun_archive::merge::{self, InputFile};
+use cryptorun_archive::scan::{Scanner, Selection};
 use cryptorun_archive::version::DataFile;
 use cryptorun_core::position::Hash;
 use cryptorun_core::time::WallTime;
@@ -50,6 +53,19 @@ impl Folder {
     pub fn on_disk(disk: Arc<dyn Disk>, root: PathBuf) -> io::Result<Self> {
         let stage = root.join(STAGE);
         Self::new(disk.clone(), stage, Box::new(DiskStorage::new(disk, root)))
+    }
+
+    /// As [`Folder::on_disk`], with tables that a Unix group may read.
+    ///
+    /// # Errors
+    /// The group is unknown, or the worker's user is not in it.
+    pub fn shared(disk: Arc<dyn Disk>, root: PathBuf, group: &str) -> io::Result<Self> {
+        disk.create_dir_all(&root)?;
+        Self::new(
+            disk.clone(),
+            root.join(STAGE),
+            Box::new(DiskStorage::new(disk, root).shared_with(group)?),
+        )
     }
 
     /// Opens tables in `storage`, staging files below `root` in the host's file system.
@@ -151,12 +167,39 @@ impl Folder {
                 rows,
                 first_us: files.iter().map(|file| file.first_us).min().unwrap_or(0),
                 last_us: files.iter().map(|file| file.last_us).max().unwrap_or(0),
+                symbols: files
+                    .iter()
+                    .map(|file| file.symbols.clone())
+                    .reduce(|all, more| {
+                        all.zip(more).map(|(all, more)| (all.0.min(more.0), all.1.max(more.1)))
+                    })
+                    .flatten(),
+                csv_of: None,
             };
             if rows != files.iter().map(|file| file.rows).sum::<u64>() {
                 return Err(FileError::Ragged);
             }
             self.place(&staged, table, &merged)?;
             Ok(merged)
+        };
+        done().inspect_err(|_| drop(self.disk.remove(&staged)))
+    }
+
+    /// Writes the rows of a file of trades as a CSV file.
+    pub fn copy_as_csv(&self, original: &DataFile) -> Result<DataFile, FileError> {
+        let (mut scanner, staged) =
+            (Scanner::open(self.open_file(TRADES, original)?)?, self.new_merging());
+        let mut done = || -> Result<DataFile, FileError> {
+            let (mut out, mut encoder) =
+                (self.create_staged(&staged)?, Encoder::new(Format::Csv, "")?);
+            while let Some(trades) = scanner.trades(&Selection::everything())? {
+                io::Write::write_all(&mut out, &encoder.encode(&trades)?)?;
+            }
+            io::Write::flush(&mut out)?;
+            let (hash, bytes) = hash(self.open_input(&staged)?)?;
+            let copy = DataFile { hash, bytes, csv_of: Some(original.hash), ..original.clone() };
+            self.place(&staged, TRADES_CSV, &copy)?;
+            Ok(copy)
         };
         done().inspect_err(|_| drop(self.disk.remove(&staged)))
     }
@@ -170,6 +213,11 @@ impl Folder {
         let opened = self.each(files, |file| self.open_whole(table, file))?;
         let whole = opened.into_iter().zip(files);
         whole.map(|(part, file)| part.ok_or(FileError::Damaged { hash: file.hash })).collect()
+    }
+
+    /// Opens one file for reading, after verifying its hash.
+    pub fn open_file(&self, table: &str, file: &DataFile) -> Result<InputFile, FileError> {
+        self.open_whole(table, file)?.ok_or(FileError::Damaged { hash: file.hash })
     }
 
     /// Some bytes of a file that another region asks for; none behind its end.
@@ -470,6 +518,7 @@ mod tests {
             rows: 1,
             first_us: 1,
             last_us: 2,
+            ..DataFile::default()
         }
     }
 

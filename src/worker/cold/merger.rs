@@ -10,7 +10,7 @@
 use crate::cold::copier::Copier;
 use crate::cold::folder::Folder;
 use crate::cold::versions::TableFile;
-use crate::cold::{TABLES, day};
+use crate::cold::{PARQUET_TABLES, day};
 use crate::fenced_log::store::StoreError;
 use cryptorun_archive::file::FileError;
 use cryptorun_archive::version::DataFile;
@@ -42,7 +42,7 @@ pub struct Merged {
 /// Merges one table after the other while a lease is held here.
 pub struct Merger {
     copier: Arc<Copier>,
-    /// Of `TABLES`.
+    /// Of `PARQUET_TABLES`.
     table: usize,
     running: Option<Running>,
 }
@@ -64,7 +64,7 @@ impl Merger {
 
     /// What was merged since the last time, and of which table. Begins with the next one.
     pub async fn next(&mut self, now: WallTime) -> Result<(&'static str, Vec<Merged>), StoreError> {
-        let (table, mut merged) = (TABLES[self.table], Vec::new());
+        let (table, mut merged) = (PARQUET_TABLES[self.table], Vec::new());
         if let Some(running) = &mut self.running {
             match running.done.try_recv() {
                 Err(oneshot::error::TryRecvError::Empty) => return Ok((table, merged)),
@@ -72,9 +72,9 @@ impl Merger {
                 Ok(Err(error)) => tracing::warn!(table, %error, "compaction failed"),
                 Err(oneshot::error::TryRecvError::Closed) => {}
             }
-            self.table = (self.table + 1) % TABLES.len();
+            self.table = (self.table + 1) % PARQUET_TABLES.len();
         }
-        let (next, stop) = (TABLES[self.table], CancellationToken::new());
+        let (next, stop) = (PARQUET_TABLES[self.table], CancellationToken::new());
         let files = self.copier.versions.ask(move |store| store.live_files(next)).await?;
         let (folder, is_off) = (Arc::clone(&self.copier.folder), stop.clone());
         let merge = move || merge(&folder, next, files, now, &|| is_off.is_cancelled());
@@ -144,7 +144,15 @@ mod tests {
     fn file(date: &str, at: u64, bytes: u64, merged: bool) -> TableFile {
         let hash = Hash::of(format!("{date} {at}").as_bytes());
         let (first_us, last_us) = (at * 1_000, at * 1_000 + 9);
-        let file = DataFile { date: date.to_owned(), hash, bytes, rows: 1, first_us, last_us };
+        let file = DataFile {
+            date: date.to_owned(),
+            hash,
+            bytes,
+            rows: 1,
+            first_us,
+            last_us,
+            ..DataFile::default()
+        };
         TableFile { file, since: WallTime(at), merged, until: None }
     }
 

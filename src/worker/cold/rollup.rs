@@ -20,6 +20,7 @@ use crate::ingest::model::IdRange;
 use cryptorun_archive::candles::{self, TableCandle};
 use cryptorun_archive::intervals::Interval;
 use cryptorun_archive::merge::InputFile;
+use cryptorun_archive::series;
 use cryptorun_archive::version::DataFile;
 use cryptorun_core::time::WallTime;
 use std::cmp::Ordering;
@@ -105,7 +106,7 @@ impl Rollup {
             self.whole.keys().map(|pair| (pair.clone(), BTreeSet::new())).collect();
         for candle in minutes {
             let minute = candle.open_us / MINUTE_US;
-            new.entry(pair(&candle)).or_default().insert(minute);
+            new.entry(candle.source()).or_default().insert(minute);
             days.entry(minute / DAY).or_default().new.push(candle);
         }
         for (pair, minutes) in new {
@@ -118,7 +119,7 @@ impl Rollup {
             let changed = minutes.iter().map(|minute| (*minute, 0));
             let candles = changed.chain(open).flat_map(|(minute, behind)| {
                 let of = |interval: Interval| (interval, minute - minute % interval.minutes());
-                Interval::ALL.map(of).into_iter().filter(move |(interval, first)| {
+                Interval::LONGER.map(of).into_iter().filter(move |(interval, first)| {
                     (behind + 1..=over).contains(&(first + interval.minutes()))
                 })
             });
@@ -257,15 +258,16 @@ impl Sums {
             return self.turn();
         };
         let at = minute.open_us / MINUTE_US;
-        for interval in Interval::ALL {
+        for interval in Interval::LONGER {
             let first = at - at % interval.minutes();
             let Some(is_whole) = self.wanted.get(&(interval, first)) else { continue };
             match self.sums.get_mut(&(interval, first)) {
-                Some(sum) => add(sum, &minute),
+                Some(sum) => series::add(sum, &minute),
                 None => {
-                    let (open_us, revision) = (first * MINUTE_US, minute.revision + 1);
-                    let complete = minute.complete && *is_whole;
-                    let sum = TableCandle { open_us, revision, complete, ..minute.clone() };
+                    let sum = TableCandle {
+                        complete: minute.complete && *is_whole,
+                        ..series::begin(interval, &minute)
+                    };
                     self.sums.insert((interval, first), sum);
                 }
             }
@@ -281,7 +283,7 @@ impl Sums {
     fn turn(&mut self) {
         let sums = std::mem::take(&mut self.sums).into_iter();
         self.done.longer.extend(sums.map(|((interval, _), candle)| (interval, candle)));
-        let due = self.last.as_ref().and_then(|last| self.due.remove(&pair(last)));
+        let due = self.last.as_ref().and_then(|last| self.due.remove(&last.source()));
         self.wanted = due.unwrap_or_default();
     }
 
@@ -292,25 +294,7 @@ impl Sums {
     }
 }
 
-/// The next minute of a longer candle.
-fn add(sum: &mut TableCandle, minute: &TableCandle) {
-    sum.high = sum.high.max(minute.high);
-    sum.low = sum.low.min(minute.low);
-    sum.close = minute.close;
-    // No market comes near what a column holds.
-    sum.volume = sum.volume.saturating_add(minute.volume);
-    sum.quote_volume = sum.quote_volume.saturating_add(minute.quote_volume);
-    sum.trades += minute.trades;
-    sum.complete &= minute.complete;
-    sum.revision += minute.revision + 1;
-}
-
 /// As the table is sorted, whatever the revision.
 fn in_order(a: &TableCandle, b: &TableCandle) -> Ordering {
-    (&a.venue, &a.symbol, a.open_us).cmp(&(&b.venue, &b.symbol, b.open_us))
-}
-
-/// As [`crate::ingest::model::Source`] is written.
-fn pair(candle: &TableCandle) -> String {
-    format!("{}:{}", candle.venue, candle.symbol)
+    a.key().cmp(&b.key())
 }

@@ -5,6 +5,7 @@
 //!
 //! Blocking. `bucket.rs` has the other kind.
 
+use super::sharing::Sharing;
 use cryptorun_core::time::WallTime;
 use cryptorun_platform::disk::{Disk, Open, RealDisk};
 use std::collections::{BTreeMap, BTreeSet};
@@ -64,11 +65,17 @@ pub trait Storage: Send + Sync {
 pub struct DiskStorage {
     disk: Arc<dyn Disk>,
     root: PathBuf,
+    sharing: Option<Sharing>,
 }
 
 impl DiskStorage {
     pub fn new(disk: Arc<dyn Disk>, root: PathBuf) -> Self {
-        Self { disk, root }
+        Self { disk, root, sharing: None }
+    }
+
+    /// Lets a Unix group read the tables. The disk must be the host's.
+    pub fn shared_with(self, group: &str) -> io::Result<Self> {
+        Ok(Self { sharing: Some(Sharing::start(self.disk.show(&self.root), group)?), ..self })
     }
 
     /// Syncs staged files, renames them and syncs each target folder once.
@@ -79,6 +86,10 @@ impl DiskStorage {
             let folder = path.parent().unwrap_or(&self.root);
             if folders.insert(folder) && !self.disk.exists(folder)? {
                 self.disk.create_dir_all(folder)?;
+            }
+            if let Some(sharing) = &self.sharing {
+                sharing.share_folder(&self.disk.show(folder))?;
+                sharing.share_file(&self.disk.show(staged))?;
             }
             self.disk.rename(staged, path)?;
         }

@@ -5,9 +5,11 @@
 
 mod files;
 mod ids;
+mod imports;
 mod regions;
 
 pub use files::{RetainedRange, TableFile};
+pub use imports::{IMPORTED_MINUTES, IdsBySource, STALE_MINUTES};
 
 use crate::fenced_log::record::{FieldReader, Header, RecordError, take_header};
 use crate::fenced_log::sqlite::{SharedStore, SqliteStore, Table};
@@ -219,6 +221,7 @@ fn put(tx: &Transaction<'_>, before: &str, seq: u64, row: &Entry) -> rusqlite::R
     ))?
     .execute(params![table, version.number.cast_signed(), seq.cast_signed(), bytes])?;
     files::put(tx, before, row)?;
+    imports::put(tx, before, seq, row)?;
     let released =
         version.notes.released.iter().map(|(source, ids)| (format!("{RELEASED}{source}"), ids));
     for (source, ids) in
@@ -390,6 +393,7 @@ pub(crate) mod tests {
             rows: 10,
             first_us: of,
             last_us: of,
+            ..DataFile::default()
         };
         let (at, files) = (WallTime(number + 1), vec![file(number)]);
         // Each tenth one merges.

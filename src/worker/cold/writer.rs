@@ -3,21 +3,25 @@
 //! Trades that came since the last version go into one file for each day, and a version that names them. Ids
 //! decide what is new, so a trade that is read again, or that an earlier holder wrote, is not written twice.
 //!
-//! Next: `writer/datasets.rs` for the other tables, `writer/imported.rs` for imports, `writer/repairs.rs` for lost
-//! files and corrections.
+//! Next: `writer/datasets.rs` for the other tables, `writer/imported.rs`, `removal.rs` and `rebuild.rs` for imports,
+//! `writer/repairs.rs` for lost files and corrections.
 
+mod csv_copies;
 mod datasets;
 mod imported;
+mod rebuild;
+mod removal;
 mod repairs;
 
 use crate::cold::closed::ClosedCandles;
 use crate::cold::copier::{Copier, CopyError, MissingFile};
 use crate::cold::folder::Folder;
+use crate::cold::import::{Answer, Reply};
 use crate::cold::merger::Merger;
 use crate::cold::quotes::NewQuotes;
 use crate::cold::rollup::Rollup;
-use crate::cold::versions::{Entry, Versions, entries};
-use crate::cold::{TABLES, TRADES, day, in_tables};
+use crate::cold::versions::{Entry, IdsBySource, Versions, entries};
+use crate::cold::{TABLES, TRADES, TRADES_CSV, day, in_tables};
 use crate::coverage::{Conflict, Refill, StoredIds};
 use crate::events::{Consumer, EventLogError, LoggedEvent, trades_of};
 use crate::fenced_log::store::StoreError;
@@ -33,6 +37,8 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use cryptorun_archive::file::FileError;
 use cryptorun_archive::import::batch::is_timed;
+use cryptorun_archive::intervals::Interval;
+use cryptorun_archive::scan::Scanner;
 use cryptorun_archive::schema;
 use cryptorun_archive::trades::{self, Taker, Trade};
 use cryptorun_archive::version::{DataFile, Ids, TableSettings, Version, VersionNotes};
@@ -46,7 +52,7 @@ use cryptorun_core::wire::IdSpan;
 use cryptorun_platform::clock::Clock;
 use cryptorun_platform::segments::LogOffset;
 use futures_util::future::{BoxFuture, OptionFuture};
-use imported::PendingImport;
+use removal::Removal;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::Arc;
@@ -98,10 +104,12 @@ pub struct TableWriter {
     merger: Merger,
     /// How long readers may go back.
     keep: Duration,
+    /// How long a past day must be unchanged to get CSV copies, if they are kept.
+    csv_after: Option<Duration>,
     /// While it writes.
     writing: Option<Writing>,
     /// Of the import that is being written.
-    asked: Option<PendingImport>,
+    asked: Option<(Answer, Reply)>,
     watermarks: BTreeMap<Source, u64>,
     refills: Option<mpsc::Receiver<Refill>>,
     /// Payloads that count, whose rows are still to be compared.
@@ -117,9 +125,43 @@ struct Writing {
     new: Vec<Trade>,
     /// Times of which it has all imported rows then, by source.
     covers: BTreeMap<String, IdSet>,
+    /// The ids that imports own.
+    imported: IdsBySource,
+    /// Live trades that wait until the imported rows with their ids are removed.
+    displacing: BTreeMap<(String, u64), Trade>,
+    removal: Option<Removal>,
+    /// Whether a batch has come since the last version of live trades.
+    is_importing: bool,
 }
 
 impl Writing {
+    /// A live trade always wins over an imported row.
+    fn add_live(&mut self, trade: &model::Trade) {
+        let source = trade.source.to_string();
+        if self.imported.get(&source).is_some_and(|ids| ids.contains(trade.id)) {
+            self.displacing.insert((source, trade.id), row(trade));
+        } else {
+            self.add(&source, row(trade));
+        }
+    }
+
+    /// Forgets ids whose rows have left the table.
+    fn release(&mut self, released: &IdsBySource) {
+        for (source, released) in released {
+            for ids in
+                [&mut self.ids, &mut self.imported].into_iter().filter_map(|it| it.get_mut(source))
+            {
+                *ids = ids.without(released);
+            }
+        }
+        let is_free = |(source, id): &(String, u64), _: &mut Trade| {
+            released.get(source).is_some_and(|it| it.contains(*id))
+        };
+        for ((source, _), trade) in self.displacing.extract_if(.., is_free).collect::<Vec<_>>() {
+            self.add(&source, trade);
+        }
+    }
+
     /// Whether it was new.
     fn add(&mut self, source: &str, trade: Trade) -> bool {
         if !self.ids.contains_key(source) {
@@ -167,6 +209,7 @@ impl TableWriter {
             quotes: None,
             merger,
             keep,
+            csv_after: None,
             writing,
             asked,
             watermarks: BTreeMap::new(),
@@ -207,7 +250,7 @@ impl TableWriter {
             match event {
                 FeedEvent::Trade(trade, _) if self.sources.contains(&trade.source) => {
                     if let Some(writing) = &mut self.writing {
-                        writing.add(&trade.source.to_string(), row(&trade));
+                        writing.add_live(&trade);
                     }
                 }
                 FeedEvent::Watermark { source, at_us } if self.sources.contains(&source) => {
@@ -255,9 +298,23 @@ impl TableWriter {
         notes.clock_offset_ms = offset.filter(|it| it.certain_ms() > CLOCK_WARN_MS).map(|it| it.ms);
         let told = self.versions().ask(move |store| {
             let now = WallTime(u64::MAX);
-            Ok((store.last(table)?, store.settings(table, now)?, store.schema(table, now)?))
+            Ok((
+                store.last(table)?,
+                store.settings(table, now)?,
+                store.schema(table, now)?,
+                store.ownership()?,
+            ))
         });
-        let (last, settings, schema) = told.await?;
+        let (last, settings, schema, ownership) = told.await?;
+        if table == TRADES {
+            // Ids that are released, or lie within an earlier import's range of times, leave that import.
+            let mut changed = ids.clone();
+            for (source, released) in &notes.released {
+                let released = released.iter().map(|it| IdRange { first: it.first, last: it.last });
+                changed.entry(source.clone()).or_default().insert_all(&released.collect());
+            }
+            notes.disowned = spans(ownership.within(&changed));
+        }
         let now = self.clock.wall();
         let (number, at, previous) = match &last {
             Some(last) => {
@@ -266,7 +323,8 @@ impl TableWriter {
             }
             None => (0, now, Hash::ZERO),
         };
-        let keep_s = self.keep.as_secs().max(1);
+        let keep_s =
+            if table == TRADES_CSV { csv_copies::KEEP } else { self.keep }.as_secs().max(1);
         let created = settings.map_or(at, |settings| settings.created);
         let schema = schema.unwrap_or_default();
         let grown = schema::evolve(table, &schema);
@@ -286,22 +344,14 @@ impl TableWriter {
     /// `ids` begins with the times that rows without numbers cover.
     async fn trades(
         &self,
-        mut trades: Vec<Trade>,
+        trades: Vec<Trade>,
         mut ids: BTreeMap<String, IdSet>,
         token: Token,
     ) -> Result<Entry, WriterError> {
         for trade in trades.iter().filter(|trade| !is_timed(trade.id)) {
             ids.entry(trade.source()).or_default().insert(trade.id);
         }
-        let write = move |folder: &Folder| {
-            // As the column has them, with a sign.
-            trades.sort_unstable_by(|a, b| {
-                let (a_id, b_id) = (a.id.cast_signed(), b.id.cast_signed());
-                (&a.venue, &a.symbol, a_id).cmp(&(&b.venue, &b.symbol, b_id))
-            });
-            days(folder, TRADES, trades, |trade| trade.at_us, trades::write)
-        };
-        self.make(TRADES, token, ids, Vec::new(), write).await
+        self.make(TRADES, token, ids, Vec::new(), move |folder| write_trades(folder, trades)).await
     }
 
     /// The version that names merged files, where some are ready.
@@ -325,21 +375,29 @@ impl TableWriter {
     }
 }
 
+fn write_trades(folder: &Folder, mut trades: Vec<Trade>) -> Result<Vec<DataFile>, WriterError> {
+    // As the column has them, with a sign.
+    trades.sort_unstable_by(|a, b| {
+        (&a.venue, &a.symbol, a.id.cast_signed()).cmp(&(&b.venue, &b.symbol, b.id.cast_signed()))
+    });
+    days(folder, TRADES, trades, |trade| trade.at_us, trades::write)
+}
+
 /// One file for each day, its rows in the order given.
 fn days<R>(
     folder: &Folder,
     table: &str,
-    rows: Vec<R>,
+    mut rows: Vec<R>,
     at_us: impl Fn(&R) -> u64,
     write: impl Fn(&[R]) -> Result<Vec<u8>, FileError>,
 ) -> Result<Vec<DataFile>, WriterError> {
-    let mut days: BTreeMap<String, Vec<R>> = BTreeMap::new();
-    for row in rows {
-        days.entry(day(WallTime(at_us(&row) / 1000))).or_default().push(row);
+    let day_of = |row: &R| Interval::Day.floor(at_us(row));
+    if !rows.is_sorted_by_key(day_of) {
+        rows.sort_by_key(day_of);
     }
     let mut files = Vec::new();
-    for (date, rows) in days {
-        let bytes = write(&rows)?;
+    for rows in rows.chunk_by(|a, b| day_of(a) == day_of(b)) {
+        let (bytes, date) = (Bytes::from(write(rows)?), day(WallTime(at_us(&rows[0]) / 1000)));
         let file = DataFile {
             date,
             hash: Hash::of(&bytes),
@@ -347,6 +405,8 @@ fn days<R>(
             rows: rows.len() as u64,
             first_us: rows.iter().map(&at_us).min().unwrap_or(0),
             last_us: rows.iter().map(&at_us).max().unwrap_or(0),
+            symbols: Scanner::open(bytes.clone())?.symbol_range(),
+            csv_of: None,
         };
         folder.put(table, &file, &bytes)?;
         files.push(file);
@@ -356,10 +416,13 @@ fn days<R>(
 
 fn spans(ids: BTreeMap<String, IdSet>) -> Ids {
     let span = |ids: IdRange| IdSpan { first: ids.first, last: ids.last };
-    ids.into_iter().map(|(source, ids)| (source, ids.ranges().map(span).collect())).collect()
+    ids.into_iter()
+        .filter(|(_, ids)| !ids.is_empty())
+        .map(|(source, ids)| (source, ids.ranges().map(span).collect()))
+        .collect()
 }
 
-fn row(trade: &model::Trade) -> Trade {
+pub(crate) fn row(trade: &model::Trade) -> Trade {
     Trade {
         venue: trade.source.venue.as_str().into(),
         symbol: trade.source.symbol.clone(),
@@ -381,9 +444,12 @@ impl Tier for TableWriter {
 
     async fn begin(&mut self) -> Result<(), TierError> {
         self.ensure_not_behind_tables().await?;
-        let ids = self.versions().ask(|store| store.ids(TRADES)).await;
-        let ids = ids.map_err(WriterError::from)?;
-        self.writing = Some(Writing { ids, ..Writing::default() });
+        let ids = self
+            .versions()
+            .ask(|store| Ok((store.ids(TRADES)?, store.ownership()?.of(None))))
+            .await;
+        let (ids, imported) = ids.map_err(WriterError::from)?;
+        self.writing = Some(Writing { ids, imported, ..Writing::default() });
         self.begin_datasets().await?;
         self.consumer.rewind();
         Ok(())
@@ -401,6 +467,9 @@ impl Tier for TableWriter {
         let (watermark, upto) = (before.max(self.watermark()), self.consumer.position());
         let mut ready = PendingWrite { watermark, upto, ..PendingWrite::default() };
         let Some(writing) = &mut self.writing else { return Ok(ready) };
+        if !writing.displacing.is_empty() {
+            ready.upto = LogOffset::default(); // The event log keeps these trades until they are written.
+        }
         let mut made = Vec::new();
         let new = std::mem::take(&mut writing.new);
         let covers = std::mem::take(&mut writing.covers);
@@ -445,9 +514,7 @@ impl EventReader for TableWriter {
         match (input, &mut self.writing) {
             (Input::Events(events), _) => self.read_in(events),
             (Input::Refill(Refill::Missing(trades)), Some(writing)) => {
-                trades
-                    .iter()
-                    .for_each(|trade| _ = writing.add(&trade.source.to_string(), row(trade)));
+                trades.iter().for_each(|trade| writing.add_live(trade));
             }
             (Input::Refill(Refill::Corrected { conflict, .. }), Some(_)) => {
                 self.corrections.push(*conflict)
@@ -492,12 +559,21 @@ impl EventReader for TableWriter {
 #[async_trait]
 impl Upkeep for TableWriter {
     async fn tidy(&mut self, token: Token) -> Result<PendingWrite, TierError> {
+        if let Some(writing) = &mut self.writing {
+            // Imports may have left work behind. Candles wait while batches keep coming.
+            if !std::mem::take(&mut writing.is_importing) || !writing.displacing.is_empty() {
+                self.copier.imports.come.notify_one();
+            }
+        }
         let mut made = self.without_lost(token).await?;
         if made.is_none() {
             made = self.corrected(token).await?;
         }
         if made.is_none() {
             made = self.merged(token).await?;
+        }
+        if made.is_none() {
+            made = self.csv_copies(token).await?;
         }
         let rows = made.iter().flat_map(Entry::encode).collect();
         Ok(PendingWrite { rows, count: u32::from(made.is_some()), ..PendingWrite::default() })

@@ -296,6 +296,11 @@ impl Ledger {
         })
     }
 
+    /// Returns the time of the first trade that any region has received live.
+    pub fn first_time_us(&self, source: &Source) -> Option<u64> {
+        lock(&self.0).sources.get(source)?.times_us.first_key_value().map(|it| *it.1)
+    }
+
     /// Returns the time up to which the source is confirmed, and the time of its last trade.
     pub fn freshness(&self, source: &Source) -> (WallTime, WallTime) {
         let state = lock(&self.0);

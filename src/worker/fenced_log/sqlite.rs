@@ -520,6 +520,11 @@ impl<T: Table> SharedStore<T> {
         self.run(ask).await.unwrap_or(Err(StoreError::Stopped))
     }
 
+    /// Runs a question on this thread, which must be a blocking one.
+    pub fn with<A>(&self, ask: impl FnOnce(&mut SqliteStore<T>) -> A) -> A {
+        ask(&mut self.store.lock().unwrap_or_else(PoisonError::into_inner))
+    }
+
     /// Begins work on a thread of its own, and says what came of it once it is done.
     pub fn begin<A: Send + 'static>(
         &self,

@@ -8,6 +8,11 @@ use cryptorun_core::scope::ScopeId;
 use std::collections::BTreeSet;
 
 impl Hot {
+    /// Returns whether a scope ingests a source.
+    pub fn is_part_of(&self, source: &Source, scope: &cryptorun_core::scope::ScopeId) -> bool {
+        self.parts.scopes.iter().any(|(id, sources)| id == scope && sources.contains(source))
+    }
+
     /// Whether a source's trades may be shown in that region: where a scope is that is made of them, they are
     /// as well.
     ///

@@ -39,6 +39,8 @@ pub struct StoreOptions {
     pub data: Option<PathBuf>,
     /// Holds the tables instead of the disk. Requires `data`, where uploads are staged.
     pub bucket: Option<BucketSettings>,
+    /// The Unix group that may read the tables on the disk.
+    pub read_group: Option<String>,
 }
 
 /// Opens or creates a scope's folder in the data folder `data`, with a writer thread and default segments.
@@ -59,6 +61,7 @@ pub fn open(
         segment_bytes: None,
         data: Some(data.to_owned()),
         bucket: bucket.cloned(),
+        read_group: None,
     };
     open_with(platform, &options, scope, region)
 }
@@ -91,7 +94,10 @@ pub fn open_with(
             let file = database("versions.sqlite")?;
             let versions = Versions::open(&platform.spawn, file.as_deref()).map_err(damaged)?;
             let tables = match (&options.bucket, &folder) {
-                (None, _) => Folder::on_disk(platform.disk.clone(), dir.clone()),
+                (None, _) => match &options.read_group {
+                    Some(group) => Folder::shared(platform.disk.clone(), dir.clone(), group),
+                    None => Folder::on_disk(platform.disk.clone(), dir.clone()),
+                },
                 (Some(bucket), Some(folder)) => {
                     let opened = bucket.open(&dir, options.owner);
                     let opened = opened

@@ -125,6 +125,11 @@ impl Candles {
         self.shared.ask(ask).await
     }
 
+    /// Runs a question on this thread, which must be a blocking one.
+    pub fn with<T>(&self, ask: impl FnOnce(&mut CandleStore) -> T) -> T {
+        self.shared.with(ask)
+    }
+
     /// What the candles hash to. Writing goes on meanwhile.
     #[boxed]
     pub async fn digest(&self) -> Result<Digest, StoreError> {

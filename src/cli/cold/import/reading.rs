@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use cryptorun_archive::file::SCALE;
 use cryptorun_archive::import::batch::{Group, encode};
-use cryptorun_archive::import::collect::{CollectError, Collector, Order, OrderDetector};
+use cryptorun_archive::import::collect::{CollectError, Collector, IdRuns, Order, OrderDetector};
 use cryptorun_archive::import::files::{Part, parts};
 use cryptorun_archive::import::rows::{DetectedFormat, Row, Rows};
 use cryptorun_archive::import::{ImportError, ImportOptions};
@@ -11,6 +11,7 @@ use cryptorun_archive::trades::Trade;
 use cryptorun_core::decimal::render;
 use cryptorun_core::time::WallTime;
 use serde::Serialize;
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::AtomicU64;
 
@@ -31,6 +32,8 @@ pub struct FileReport {
     /// Rows that cannot be read.
     pub refused: u64,
     pub refusals: Vec<Refusal>,
+    #[serde(skip)]
+    pub repeated: BTreeMap<String, u64>,
 }
 
 #[derive(Clone, Debug, Serialize)]
@@ -70,14 +73,14 @@ impl Source {
 impl FileReport {
     /// Whether it may be imported, without the rows that cannot be read where that was said.
     pub fn is_readable(&self, skips: bool) -> bool {
-        self.refusals.iter().all(|it| skips && it.line.is_some())
+        self.refusals.iter().all(|it| skips && it.line.is_some() && self.rows > 0)
     }
 
     fn refuse(&mut self, refused: ImportError) {
         self.refused += u64::from(refused.line.is_some());
         // What one option settles is said once.
         let is_said = self.refusals.iter().any(|it| it.hint.is_some() && it.hint == refused.hint);
-        if self.refusals.len() < NAMED_MAX && !is_said {
+        if refused.line.is_none() || self.refusals.len() < NAMED_MAX && !is_said {
             let ImportError { line, why, hint } = refused;
             self.refusals.push(Refusal { line, why, hint });
         }
@@ -85,7 +88,8 @@ impl FileReport {
 }
 
 /// Reads all that is in a file.
-pub fn check(path: &Path, said: &ImportOptions, done: &AtomicU64) -> Vec<FileReport> {
+pub fn check(path: &Path, said: &ImportOptions, done: &AtomicU64) -> (Vec<FileReport>, IdRuns) {
+    let mut runs = IdRuns::default();
     let report = |file: String| FileReport {
         file,
         source: None,
@@ -95,28 +99,35 @@ pub fn check(path: &Path, said: &ImportOptions, done: &AtomicU64) -> Vec<FileRep
         last: None,
         refused: 0,
         refusals: Vec::new(),
+        repeated: BTreeMap::new(),
     };
     let all = match parts(path) {
         Ok(all) => all,
         Err(refused) => {
             let mut none = report(path.display().to_string());
             none.refuse(refused);
-            return vec![none];
+            return (vec![none], runs);
         }
     };
     let of = |part: Part| {
         let mut report = report(part.name.clone());
-        match part.read(done, |body| look(Rows::open(body, &part.name, said)?, &mut report)) {
+        match part
+            .read(done, |body| look(Rows::open(body, &part.name, said)?, &mut report, &mut runs))
+        {
             Ok(order) => report.source = Some(Source { path: path.to_owned(), part, order }),
             Err(refused) => report.refuse(refused),
         }
         report
     };
-    all.into_iter().map(of).collect()
+    (all.into_iter().map(of).collect(), runs)
 }
 
 /// Reads rows to their end, and says which way they go where they have no numbers.
-fn look(mut rows: Rows<'_>, report: &mut FileReport) -> Result<Option<Order>, ImportError> {
+fn look(
+    mut rows: Rows<'_>,
+    report: &mut FileReport,
+    runs: &mut IdRuns,
+) -> Result<Option<Order>, ImportError> {
     let (mut course, mut last) = (OrderDetector::default(), None);
     let is_numbered = rows.is_numbered();
     let mut numbers = is_numbered.then(|| Collector::new(None));
@@ -136,14 +147,23 @@ fn look(mut rows: Rows<'_>, report: &mut FileReport) -> Result<Option<Order>, Im
         }
         report.rows += 1;
         match &mut numbers {
-            Some(numbers) => drop(numbers.add(trade.clone()).map_err(unfit)?),
+            Some(numbers) => numbers
+                .add(trade.clone())
+                .map_err(unfit)?
+                .iter()
+                .flatten()
+                .for_each(|it| runs.add(it)),
             None => course.add(&trade),
         }
         last = Some(trade);
     }
     report.last = last.as_ref().map(|trade| Stored::of(trade, is_numbered));
     match numbers {
-        Some(mut numbers) => numbers.end().map(|_| None),
+        Some(mut numbers) => numbers.end().map(|batches| {
+            batches.iter().flatten().for_each(|group| runs.add(group));
+            report.repeated = numbers.repeated;
+            None
+        }),
         None => course.order().map(Some),
     }
     .map_err(unfit)

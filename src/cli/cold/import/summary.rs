@@ -21,21 +21,39 @@ pub fn report(report: &Report, screen: &Screen) -> String {
             table = table.column(title);
         }
         for it in &report.sources {
-            let row =
-                vec![(&it.source).into(), it.new.into(), it.known.into(), it.overlapping.into()];
-            table.row(row);
+            let skipped = it.overlapping + it.conflicting + it.repeated;
+            table.row(vec![(&it.source).into(), it.new.into(), it.known.into(), skipped.into()]);
         }
         text.push_str(&table.draw(&screen.facts));
     }
     for it in &report.sources {
-        if let Some(from) = it.overlapping_from {
-            let (source, from) = (&it.source, moment(from));
-            let _ = writeln!(
-                text,
-                "{source}: rows from {from} on overlap trades in the table, and only one side has ids; \
-                 those rows are skipped"
-            );
+        let from = it.overlapping_from.map(moment).unwrap_or_default();
+        for (count, reason) in [
+            (
+                it.overlapping,
+                format!(
+                    "from {from} on, the table has trades of the same time, and only one side has ids"
+                ),
+            ),
+            (it.conflicting, "they contradict stored trades".to_owned()),
+            (it.repeated, "their file has them twice".to_owned()),
+        ] {
+            if count > 0 {
+                let _ = writeln!(text, "{}: {count} rows left out: {reason}", it.source);
+            }
         }
+    }
+    for file in report.files.iter().filter(|it| it.refused > 0 && !report.dry_run) {
+        let first = file.refusals.first().map(refusal).unwrap_or_default();
+        let _ = writeln!(
+            text,
+            "{}: {} unreadable rows left out, such as {first}",
+            one_line(&file.file),
+            file.refused
+        );
+    }
+    if let Some(id) = &report.id {
+        let _ = writeln!(text, "imported as {id}; to undo it: cryptorun cold revert {id}");
     }
     if report.dry_run {
         text.push_str("nothing was written\n");

@@ -65,6 +65,8 @@ pub struct DemoOptions {
     pub feeds: bool,
     /// Adds an application scope, with a service certificate for each region.
     pub application: bool,
+    /// A held demo imports simulated history.
+    pub history: bool,
     /// So many times as many trades as usual.
     pub busy: u32,
     /// How many pairs are traded and followed.
@@ -102,6 +104,7 @@ impl DemoOptions {
             all_venues: false,
             feeds: false,
             application: false,
+            history: false,
             busy: 1,
             // Enough for a resting book, a pair that trades once a day, and one that never does.
             pairs: 12,

@@ -105,6 +105,7 @@ fn files_of_many_parts_come_and_go_whole_and_nobody_else_writes_beside_them() {
             rows: 1,
             first_us: 1,
             last_us: 2,
+            ..DataFile::default()
         };
         folder.put("trades", &file, &bytes).unwrap();
         assert!(
@@ -136,7 +137,8 @@ fn no_answer_is_no_word_that_a_file_is_gone_and_holds_up_no_end() {
     let silent = TcpListener::bind("127.0.0.1:0").unwrap();
     let folder = open(&dir, silent.local_addr().unwrap().port(), OWN).unwrap();
     let (date, hash) = ("2026-01-10".to_owned(), Hash::of(b"x"));
-    let file = DataFile { date, hash, bytes: 1, rows: 1, first_us: 1, last_us: 2 };
+    let file =
+        DataFile { date, hash, bytes: 1, rows: 1, first_us: 1, last_us: 2, ..DataFile::default() };
     thread::scope(|scope| {
         let asked = scope.spawn(|| folder.has("trades", &file));
         folder.close();

@@ -1,7 +1,7 @@
 //! Cold scopes of whole workers.
 
 use crate::assembly::testkit::{EAST, EU, Lab, WEST, cold};
-use crate::cold::import::BatchImportError;
+use crate::cold::import::{BatchImportError, Work};
 use crate::cold::replica::damage::DamageTotals;
 use crate::run::StartError;
 use cryptorun_core::checks::{Check, CheckResult};
@@ -58,12 +58,12 @@ async fn a_holder_without_followers_shows_nothing_new_and_acknowledges_no_import
     let shown = east.tables().inventory()["trades"].rows;
     lab.run(12, &[BTC]).await;
     assert_eq!(east.tables().inventory()["trades"].rows, shown);
-    let (sink, groups) = (&east.handle(&cold()).sink, vec![super::imports::numbered(1..9)]);
-    let imported = east
-        .tables()
-        .copier
-        .import(sink, &east.shared.session, groups, false, async |_| Ok(()))
-        .await;
+    let (sink, work) = (
+        &east.handle(&cold()).sink,
+        Work::Batch(super::imports::batch(1, super::imports::numbered(1..9))),
+    );
+    let imported =
+        east.tables().copier.submit(sink, &east.shared.session, work, async || Ok(())).await;
     assert!(matches!(imported, Err(BatchImportError::OneCopy)), "{imported:?}");
     lab.run(6, &[]).await;
     let mut report = ScopeReport::default();
@@ -76,10 +76,12 @@ async fn an_import_whose_audit_entry_fails_changes_nothing() {
     let lab = Lab::three([BTC; 3]);
     lab.run(3, &[]).await;
     let east = lab.site(EAST);
-    let (sink, groups) = (&east.handle(&cold()).sink, vec![super::imports::numbered(1..9)]);
-    let audit = async |_: &[_]| Err("no quorum".to_owned());
-    let imported =
-        east.tables().copier.import(sink, &east.shared.session, groups, false, audit).await;
+    let (sink, work) = (
+        &east.handle(&cold()).sink,
+        Work::Batch(super::imports::batch(1, super::imports::numbered(1..9))),
+    );
+    let audit = async || Err("no quorum".to_owned());
+    let imported = east.tables().copier.submit(sink, &east.shared.session, work, audit).await;
     assert!(matches!(imported, Err(BatchImportError::Unaudited(_))), "{imported:?}");
     lab.run(10, &[]).await;
     assert!(

@@ -6,6 +6,7 @@
 
 use super::{Entry, VersionTable};
 use crate::cold::checkpoints::KEPT_EVERY;
+use crate::cold::day;
 use crate::fenced_log::sqlite::SqliteStore;
 use crate::fenced_log::store::StoreError;
 use cryptorun_archive::schema;
@@ -13,6 +14,7 @@ use cryptorun_archive::version::{DataFile, TableSettings, Version};
 use cryptorun_core::position::Hash;
 use cryptorun_core::time::WallTime;
 use rusqlite::{Connection, OptionalExtension, Row, Transaction, params};
+use std::ops::Range;
 
 /// Of a file that nothing has replaced.
 const NEVER: i64 = i64::MAX;
@@ -26,7 +28,7 @@ macro_rules! files {
             "file (name TEXT NOT NULL, date TEXT NOT NULL, hash BLOB NOT NULL, since INTEGER NOT NULL,
                until INTEGER NOT NULL, lost INTEGER NOT NULL, merged INTEGER NOT NULL, bytes INTEGER NOT NULL,
                rows INTEGER NOT NULL,
-               first_us INTEGER NOT NULL, last_us INTEGER NOT NULL,
+               first_us INTEGER NOT NULL, last_us INTEGER NOT NULL, min_symbol TEXT, max_symbol TEXT, csv_of BLOB,
                PRIMARY KEY (name, date, hash, since)) WITHOUT ROWID;
              CREATE TABLE IF NOT EXISTS ",
             $before,
@@ -80,6 +82,14 @@ pub(super) fn set_up(db: &mut Connection) -> rusqlite::Result<()> {
         db.query_row(found, [name], |row| row.get(0))
     };
     let tx = db.transaction()?;
+    // Earlier programs ignore these columns and leave them empty.
+    for table in ["file", "staged_file"] {
+        if exists(&tx, table)? && !tx.column_exists(None, table, "csv_of")? {
+            for column in ["min_symbol TEXT", "max_symbol TEXT", "csv_of BLOB"] {
+                tx.execute_batch(&format!("ALTER TABLE {table} ADD COLUMN {column}"))?;
+            }
+        }
+    }
     if !exists(&tx, "file")? {
         tx.execute_batch(concat!(files!(""), files_by_end!()))?;
         fill(&tx, "")?;
@@ -129,15 +139,29 @@ pub(super) fn put(tx: &Transaction<'_>, before: &str, entry: &Entry) -> rusqlite
             version.drops_lost_files()
         ])?;
     }
-    for DataFile { date, hash, bytes, rows, first_us, last_us } in files {
+    for DataFile { date, hash, bytes, rows, first_us, last_us, symbols, csv_of } in files {
         let put = format!(
             "INSERT OR REPLACE INTO {before}file
-               (name, date, hash, since, until, lost, merged, bytes, rows, first_us, last_us)
-             VALUES (?1, ?2, ?3, ?4, {NEVER}, 0, ?5, ?6, ?7, ?8, ?9)"
+               (name, date, hash, since, until, lost, merged, bytes, rows, first_us, last_us, min_symbol, max_symbol, csv_of)
+             VALUES (?1, ?2, ?3, ?4, {NEVER}, 0, ?5, ?6, ?7, ?8, ?9, ?10, ?11, ?12)"
         );
         let [bytes, rows, first, last] =
             [bytes, rows, first_us, last_us].map(|it| it.cast_signed());
-        let with = params![table, date, hash.0, at, version.merges(), bytes, rows, first, last];
+        let ((least, most), csv_of) = (symbols.clone().unzip(), csv_of.map(|it| it.0));
+        let with = params![
+            table,
+            date,
+            hash.0,
+            at,
+            version.merges(),
+            bytes,
+            rows,
+            first,
+            last,
+            least,
+            most,
+            csv_of
+        ];
         tx.prepare_cached(&put)?.execute(with)?;
     }
     Ok(())
@@ -172,7 +196,8 @@ impl SqliteStore<VersionTable> {
     /// The files that a table had at `at` or later, up to now. Lost ones no version has had.
     pub fn files(&self, table: &str, at: WallTime) -> Result<Vec<TableFile>, StoreError> {
         self.query(
-            "SELECT date, hash, bytes, rows, first_us, last_us, since, merged, until FROM file
+            "SELECT date, hash, bytes, rows, first_us, last_us, since, merged, until,
+               min_symbol, max_symbol, csv_of FROM file
              WHERE name = ?1 AND until > ?2 AND lost = 0 ORDER BY date, first_us, hash",
             params![table, at.0.cast_signed()],
         )
@@ -186,16 +211,52 @@ impl SqliteStore<VersionTable> {
     /// Those of one day.
     pub fn live_files_of(&self, table: &str, date: &str) -> Result<Vec<TableFile>, StoreError> {
         self.query(
-            "SELECT date, hash, bytes, rows, first_us, last_us, since, merged, until FROM file
+            "SELECT date, hash, bytes, rows, first_us, last_us, since, merged, until,
+               min_symbol, max_symbol, csv_of FROM file
              WHERE name = ?1 AND date = ?2 AND until = ?3 ORDER BY first_us, hash",
             params![table, date, NEVER],
         )
     }
 
+    /// Returns the files of the version of `at` that may have rows of these times, in the order of time.
+    pub fn files_during(
+        &self,
+        table: &str,
+        at: WallTime,
+        times_us: &Range<u64>,
+    ) -> Result<Vec<DataFile>, StoreError> {
+        /// In the year 2255.
+        const LATEST_US: u64 = 1 << 53;
+        let [start, end] = [times_us.start, times_us.end].map(|it| it.min(LATEST_US));
+        let (first_day, last_day) = (day(WallTime(start / 1000)), day(WallTime(end / 1000)));
+        let at = i64::try_from(at.0).unwrap_or(NEVER - 1);
+        let files = self.query(
+            "SELECT date, hash, bytes, rows, first_us, last_us, since, merged, until,
+               min_symbol, max_symbol, csv_of FROM file
+             WHERE name = ?1 AND date BETWEEN ?2 AND ?3 AND since <= ?4 AND +until > ?4 AND lost = 0
+               AND last_us >= ?5 AND first_us < ?6 ORDER BY date, first_us, hash",
+            params![table, first_day, last_day, at, start.cast_signed(), end.cast_signed()],
+        );
+        Ok(files?.into_iter().map(|kept| kept.file).collect())
+    }
+
+    /// Returns the start of the first day that a table has had rows of, in microseconds.
+    pub fn first_time(&self, table: &str) -> Result<Option<u64>, StoreError> {
+        let first = "SELECT min(date) FROM file WHERE name = ?1";
+        let first: Option<String> = self
+            .connection()
+            .query_row(first, [table], |row| row.get(0))
+            .map_err(|it| self.failed(it))?;
+        Ok(first
+            .and_then(|date| WallTime::parse(&format!("{date}T00:00:00Z")).ok())
+            .map(|at| at.0 * 1000))
+    }
+
     /// The files of one day that were given up.
     pub fn lost_files_of(&self, table: &str, date: &str) -> Result<Vec<TableFile>, StoreError> {
         self.query(
-            "SELECT date, hash, bytes, rows, first_us, last_us, since, merged, until FROM file
+            "SELECT date, hash, bytes, rows, first_us, last_us, since, merged, until,
+               min_symbol, max_symbol, csv_of FROM file
              WHERE name = ?1 AND date = ?2 AND lost = 1",
             params![table, date],
         )
@@ -289,6 +350,8 @@ impl SqliteStore<VersionTable> {
                 rows: number(3)?,
                 first_us: number(4)?,
                 last_us: number(5)?,
+                symbols: row.get::<_, Option<String>>(9)?.zip(row.get(10)?),
+                csv_of: row.get::<_, Option<[u8; 32]>>(11)?.map(Hash),
             };
             let until = Some(row.get::<_, i64>(8)?).filter(|until| *until != NEVER);
             let until = until.map(|until| WallTime(until.cast_unsigned()));

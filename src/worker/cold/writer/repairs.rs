@@ -36,9 +36,7 @@ impl TableWriter {
             let releases = table == TRADES
                 && self.session.as_ref().is_none_or(|it| it.has_cluster_version(CHECKS_SINCE));
             let released = if releases { self.ids_only_in(&lost).await? } else { Ids::new() };
-            for (source, ids) in self.writing.iter_mut().flat_map(|writing| &mut writing.ids) {
-                *ids = released.get(source).map_or(ids.clone(), |released| ids.without(released));
-            }
+            self.writing.iter_mut().for_each(|writing| writing.release(&released));
             let notes = VersionNotes { released: spans(released), ..VersionNotes::default() };
             return self
                 .make_noted(table, token, (Ids::new(), notes), lost, |_| Ok(Vec::new()))
@@ -137,7 +135,7 @@ fn rewrite(
     let is_wrong = |it: &Trade| {
         (it.id, &it.symbol, &it.venue) == (right.id, &right.symbol, &right.venue) && it != right
     };
-    let (bytes, rows) = trades::filter(read(folder, &file)?, file.hash, |trade| !is_wrong(trade))?;
+    let (bytes, rows) = trades::filter(folder.open_file(TRADES, &file)?, |trade| !is_wrong(trade))?;
     if rows == file.rows {
         return Ok(None);
     }

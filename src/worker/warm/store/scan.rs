@@ -183,7 +183,7 @@ impl CandleStore {
         }))
     }
 
-    fn sources(&self) -> Result<Vec<Source>, StoreError> {
+    pub fn sources(&self) -> Result<Vec<Source>, StoreError> {
         Ok(self.keys()?.iter().filter_map(|(venue, symbol)| source_of(*venue, symbol)).collect())
     }
 

@@ -1,0 +1,183 @@
+//! Encodes rows for readers as JSON, CSV or Parquet, one chunk at a time.
+
+mod parquet;
+mod rows;
+pub mod text;
+
+pub use rows::IntervalCandle;
+
+use crate::file::FileError;
+use serde::Deserialize;
+use std::marker::PhantomData;
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Format {
+    #[default]
+    Json,
+    Csv,
+    Parquet,
+}
+
+impl Format {
+    pub fn media_type(self) -> &'static str {
+        match self {
+            Self::Json => "application/json",
+            Self::Csv => "text/csv; charset=utf-8",
+            Self::Parquet => "application/vnd.apache.parquet",
+        }
+    }
+}
+
+/// One value. Times are microseconds, and decimals count units of 10^-18.
+#[derive(Clone, Copy, Debug)]
+pub enum Cell<'a> {
+    Text(&'a str),
+    Time(u64),
+    Decimal(i128),
+    Integer(Option<u64>),
+    Float(Option<f64>),
+    Boolean(bool),
+}
+
+/// A column's name and how to get its value from a row.
+pub type Column<R> = (&'static str, for<'a> fn(&'a R) -> Cell<'a>);
+
+pub trait Row: Sized + 'static {
+    const COLUMNS: &'static [Column<Self>];
+
+    /// Returns any row; it tells the columns' types when there are no others.
+    fn example() -> Self;
+}
+
+/// Encodes one response. JSON is the object `header` with an added list `rows`.
+pub struct Encoder<R> {
+    target: Target,
+    pending: Vec<u8>,
+    has_rows: bool,
+    times: text::TimeWriter,
+    row: PhantomData<fn(R)>,
+}
+
+enum Target {
+    Json,
+    Csv,
+    Parquet(Box<parquet::Writer>),
+}
+
+impl<R: Row> Encoder<R> {
+    /// `header` is a JSON object with at least one member. Parquet keeps it under the metadata key `cryptorun`.
+    pub fn new(format: Format, header: &str) -> Result<Self, FileError> {
+        let (target, pending) = match format {
+            Format::Json => {
+                (Target::Json, format!("{},\"rows\":[", header.strip_suffix('}').unwrap_or(header)))
+            }
+            Format::Csv => {
+                (Target::Csv, R::COLUMNS.iter().map(|it| it.0).collect::<Vec<_>>().join(",") + "\n")
+            }
+            Format::Parquet => {
+                (Target::Parquet(Box::new(parquet::Writer::new::<R>(header)?)), String::new())
+            }
+        };
+        Ok(Self {
+            target,
+            pending: pending.into(),
+            has_rows: false,
+            times: Default::default(),
+            row: PhantomData,
+        })
+    }
+
+    /// Returns the bytes of these rows.
+    pub fn encode(&mut self, rows: &[R]) -> Result<Vec<u8>, FileError> {
+        let mut out = std::mem::take(&mut self.pending);
+        match &mut self.target {
+            Target::Parquet(writer) => return writer.write(rows),
+            Target::Csv => {
+                out.reserve(rows.len() * 12 * R::COLUMNS.len());
+                for row in rows {
+                    for (_, cell) in R::COLUMNS {
+                        text::csv_cell(&mut out, cell(row), &mut self.times);
+                        out.push(b',');
+                    }
+                    out.pop();
+                    out.push(b'\n');
+                }
+            }
+            Target::Json => {
+                for row in rows {
+                    if std::mem::replace(&mut self.has_rows, true) {
+                        out.extend(b",\n");
+                    }
+                    text::json_row(&mut out, row, &mut self.times);
+                }
+            }
+        }
+        Ok(out)
+    }
+
+    /// Returns the last bytes.
+    pub fn finish(mut self) -> Result<Vec<u8>, FileError> {
+        match self.target {
+            Target::Parquet(writer) => return writer.finish(),
+            Target::Json => self.pending.extend(b"]}\n"),
+            Target::Csv => {}
+        }
+        Ok(self.pending)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::import::files::Body;
+    use crate::import::{ImportOptions, rows::Rows};
+    use crate::trades::{Trade, tests::trade};
+
+    fn encoded(format: Format, rows: &[Trade]) -> Vec<u8> {
+        let mut encoder = Encoder::new(format, r#"{"region":"r"}"#).unwrap();
+        let mut bytes: Vec<u8> =
+            rows.chunks(2).flat_map(|rows| encoder.encode(rows).unwrap()).collect();
+        bytes.extend(encoder.finish().unwrap());
+        bytes
+    }
+
+    #[test]
+    fn exported_trades_read_back_exactly() {
+        let rows: Vec<Trade> = (1..6).map(trade).collect();
+        let read = |body| -> Vec<Trade> {
+            Rows::open(body, "x", &ImportOptions::default())
+                .unwrap()
+                .map(|row| row.unwrap().trade)
+                .collect()
+        };
+        let csv = encoded(Format::Csv, &rows);
+        assert_eq!(read(Body::Text(Box::new(std::io::Cursor::new(csv)))), rows);
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(&file, encoded(Format::Parquet, &rows)).unwrap();
+        assert_eq!(read(Body::Parquet(file.reopen().unwrap())), rows);
+        let json: serde_json::Value =
+            serde_json::from_slice(&encoded(Format::Json, &rows)).unwrap();
+        let expected = serde_json::json!({
+            "venue": "kraken", "symbol": "BTC/USD", "id": 5, "time": "2025-12-17T19:33:20.000005Z",
+            "price": "45281.100000000000000005", "quantity": "0.0000000000000051", "taker": "sell",
+        });
+        assert_eq!((&json["rows"][4], &json["region"]), (&expected, &"r".into()));
+        serde_json::from_value::<crate::responses::DataTrade>(expected).unwrap();
+        assert_eq!(encoded(Format::Json, &[]), b"{\"region\":\"r\",\"rows\":[]}\n");
+    }
+
+    #[test]
+    fn text_stays_text_in_a_spreadsheet() {
+        for (given, written) in [
+            ("=1+1", "'=1+1"),
+            ("-x", "'-x"),
+            ("a,\"b\"", "\"a,\"\"b\"\"\""),
+            ("@a\nb", "\"'@a\nb\""),
+        ] {
+            let mut out = Vec::new();
+            text::csv_text(&mut out, given);
+            assert_eq!(String::from_utf8(out).unwrap(), written);
+        }
+    }
+}

@@ -1,0 +1,95 @@
+//! The columns of trades, candles and factors as readers get them.
+
+use super::Cell::{Boolean, Decimal, Float, Integer, Text, Time};
+use super::{Column, Row};
+use crate::candles::TableCandle;
+use crate::import::batch::is_timed;
+use crate::intervals::Interval;
+use crate::responses::FactorRow;
+use crate::series::MinuteSum;
+use crate::trades::{Taker, Trade};
+use cryptorun_core::symbol::Symbol;
+
+/// A candle with its interval.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct IntervalCandle {
+    pub interval: Interval,
+    pub candle: TableCandle,
+    /// False while it can still take trades that are not late.
+    pub closed: bool,
+}
+
+impl Row for Trade {
+    const COLUMNS: &'static [Column<Self>] = &[
+        ("venue", |it| Text(&it.venue)),
+        ("symbol", |it| Text(it.symbol.as_str())),
+        ("id", |it| Integer(Some(it.id).filter(|id| !is_timed(*id)))),
+        ("time", |it| Time(it.at_us)),
+        ("price", |it| Decimal(it.price)),
+        ("quantity", |it| Decimal(it.quantity)),
+        ("taker", |it| Text(it.taker.as_str())),
+    ];
+
+    fn example() -> Self {
+        let symbol = Symbol::exact("A/B").expect("A/B is a symbol");
+        Self {
+            venue: "".into(),
+            symbol,
+            id: 0,
+            at_us: 0,
+            price: 0,
+            quantity: 0,
+            taker: Taker::Unknown,
+        }
+    }
+}
+
+impl Row for IntervalCandle {
+    const COLUMNS: &'static [Column<Self>] = &[
+        ("venue", |it| Text(&it.candle.venue)),
+        ("symbol", |it| Text(it.candle.symbol.as_str())),
+        ("interval", |it| Text(it.interval.as_str())),
+        ("time", |it| Time(it.candle.open_us)),
+        ("open", |it| Decimal(it.candle.open)),
+        ("high", |it| Decimal(it.candle.high)),
+        ("low", |it| Decimal(it.candle.low)),
+        ("close", |it| Decimal(it.candle.close)),
+        ("volume", |it| Decimal(it.candle.volume)),
+        ("quote_volume", |it| Decimal(it.candle.quote_volume)),
+        ("trades", |it| Integer(Some(it.candle.trades))),
+        ("closed", |it| Boolean(it.closed)),
+        ("complete", |it| Boolean(it.candle.complete)),
+        ("revision", |it| Integer(Some(it.candle.revision.into()))),
+    ];
+
+    fn example() -> Self {
+        Self {
+            interval: Interval::Minute,
+            candle: MinuteSum::new(&Trade::example()).finish(|_| false),
+            closed: true,
+        }
+    }
+}
+
+impl Row for FactorRow {
+    const COLUMNS: &'static [Column<Self>] = &[
+        ("venue", |it| Text(&it.venue)),
+        ("symbol", |it| Text(&it.symbol)),
+        ("as_of", |it| Time(it.as_of.0 * 1000)),
+        ("price", |it| Float(Some(it.price))),
+        ("return_1h", |it| Float(it.return_1h)),
+        ("return_4h", |it| Float(it.return_4h)),
+        ("return_12h", |it| Float(it.return_12h)),
+        ("return_24h", |it| Float(it.return_24h)),
+        ("return_7d", |it| Float(it.return_7d)),
+        ("rsi", |it| Float(it.rsi)),
+        ("atr", |it| Float(it.atr)),
+        ("vwap", |it| Float(it.vwap)),
+        ("relative_volume", |it| Float(it.relative_volume)),
+        ("complete", |it| Boolean(it.complete)),
+    ];
+
+    fn example() -> Self {
+        Self::default()
+    }
+}

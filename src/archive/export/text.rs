@@ -1,0 +1,100 @@
+//! Writes values as JSON and CSV text.
+
+use super::{Cell, Row};
+use cryptorun_core::time::WallTime;
+
+const ONE: u128 = 1_000_000_000_000_000_000;
+const DAY_US: u64 = 86_400_000_000;
+
+/// Writes RFC 3339 times, and remembers the last date.
+#[derive(Default)]
+pub struct TimeWriter {
+    day: Option<(u64, String)>,
+}
+
+impl TimeWriter {
+    /// Always writes six decimals, because some CSV readers infer one format from the first row.
+    fn write(&mut self, out: &mut Vec<u8>, at_us: u64) {
+        self.day.take_if(|(day, _)| *day != at_us / DAY_US);
+        let (_, date) =
+            self.day.get_or_insert_with(|| (at_us / DAY_US, WallTime(at_us / 1000).to_string()));
+        out.extend(date.bytes().take(11));
+        let (seconds, micros) = (at_us % DAY_US / 1_000_000, at_us % 1_000_000);
+        for (value, after) in
+            [(seconds / 3_600, b':'), (seconds / 60 % 60, b':'), (seconds % 60, b'.')]
+        {
+            out.extend([b'0' + (value / 10) as u8, b'0' + (value % 10) as u8, after]);
+        }
+        out.extend(&itoa::Buffer::new().format(1_000_000 + micros).as_bytes()[1..]);
+        out.push(b'Z');
+    }
+}
+
+/// Writes a row as a JSON object. Decimals are strings, so that no digit is lost.
+pub fn json_row<R: Row>(out: &mut Vec<u8>, row: &R, times: &mut TimeWriter) {
+    for (index, (name, cell)) in R::COLUMNS.iter().enumerate() {
+        out.extend(if index == 0 { b"{\"" } else { b",\"" });
+        out.extend(name.as_bytes());
+        out.extend(b"\":");
+        match cell(row) {
+            // Writing to a vector cannot fail.
+            Cell::Text(text) => drop(serde_json::to_writer(&mut *out, text)),
+            Cell::Integer(None) | Cell::Float(None) => out.extend(b"null"),
+            quoted @ (Cell::Time(_) | Cell::Decimal(_)) => {
+                out.push(b'"');
+                csv_cell(out, quoted, times);
+                out.push(b'"');
+            }
+            plain => csv_cell(out, plain, times),
+        }
+    }
+    out.push(b'}');
+}
+
+pub(super) fn csv_cell(out: &mut Vec<u8>, cell: Cell<'_>, times: &mut TimeWriter) {
+    match cell {
+        Cell::Text(text) => csv_text(out, text),
+        Cell::Time(at_us) => times.write(out, at_us),
+        Cell::Decimal(value) => decimal(out, value),
+        Cell::Integer(Some(value)) => out.extend(itoa::Buffer::new().format(value).as_bytes()),
+        Cell::Float(Some(value)) => drop(serde_json::to_writer(out, &value)),
+        Cell::Boolean(value) => out.extend(if value { &b"true"[..] } else { b"false" }),
+        Cell::Integer(None) | Cell::Float(None) => {}
+    }
+}
+
+/// Writes a CSV cell. Text that a spreadsheet would evaluate gets a leading apostrophe.
+pub fn csv_text(out: &mut Vec<u8>, text: &str) {
+    let is_formula = matches!(
+        text.trim_start_matches(' ').as_bytes().first(),
+        Some(b'=' | b'+' | b'-' | b'@' | b'\t' | b'\r')
+    );
+    let needs_quotes =
+        text.bytes().any(|it| matches!(it, b',' | b';' | b'"' | b'\t' | b'\n' | b'\r'));
+    if needs_quotes {
+        let prefix = if is_formula { "'" } else { "" };
+        return out.extend(format!("\"{prefix}{}\"", text.replace('"', "\"\"")).as_bytes());
+    }
+    out.extend(is_formula.then_some(b'\''));
+    out.extend(text.as_bytes());
+}
+
+/// Writes units of 10^-18 without trailing zeros.
+fn decimal(out: &mut Vec<u8>, value: i128) {
+    out.extend((value < 0).then_some(b'-'));
+    let whole = value.unsigned_abs() / ONE;
+    let fraction = (value.unsigned_abs() - whole * ONE) as u64;
+    let mut digits = itoa::Buffer::new();
+    match u64::try_from(whole) {
+        Ok(whole) => out.extend(digits.format(whole).as_bytes()),
+        Err(_) => out.extend(digits.format(whole).as_bytes()),
+    }
+    if fraction > 0 {
+        let padded = match fraction % 1_000_000_000 {
+            0 => digits.format(1_000_000_000 + fraction / 1_000_000_000),
+            _ => digits.format(ONE as u64 + fraction),
+        };
+        out.push(b'.');
+        out.extend(padded[1..].trim_end_matches('0').as_bytes());
+    }
+}

@@ -1,0 +1,340 @@
+//! Compares the rows of an import with the stored trades of the same source.
+//!
+//! Every row is new, known, overlapping or conflicting. It is known only if an equal trade is stored, and without
+//! ids each stored trade accounts for one row.
+
+use super::batch::{by_time, is_timed};
+use crate::trades::{Taker, Trade};
+use cryptorun_core::time::WallTime;
+use cryptorun_core::wire::{IdSpan, ImportedRows};
+use std::collections::{BTreeMap, BTreeSet};
+
+const SECOND_US: u64 = 1_000_000;
+/// Stored trades up to this far from a batch's times must be offered to [`Nearby`].
+pub const MARGIN_US: u64 = 60 * SECOND_US;
+/// Stored trades without ids cover the time between them, unless it is this long.
+const GAP_US: u64 = 3_600 * SECOND_US;
+/// A venue's times may step back a little between ids that are at most this far apart.
+const JITTER_IDS: u64 = 1_000;
+
+/// What the writer knows about a source's ids.
+pub struct TableIds<'a> {
+    pub is_stored: &'a dyn Fn(u64) -> bool,
+    /// Whether the same import stored it.
+    pub is_own: &'a dyn Fn(u64) -> bool,
+    /// From this time on, the live feed supplies the trades.
+    pub live_from_us: Option<u64>,
+}
+
+pub struct Compared {
+    /// Sorted by id.
+    pub new: Vec<Trade>,
+    /// Ranges that hold the new ids and no stored one.
+    pub ids: Vec<IdSpan>,
+    pub counts: ImportedRows,
+    /// Describes the first conflicting row.
+    pub conflict: Option<String>,
+}
+
+enum Verdict {
+    New,
+    Known,
+    Overlapping,
+    Conflicting(String),
+}
+
+/// Keeps the stored trades that a comparison needs: those within a second of a row, and each row's neighbours.
+pub struct Nearby {
+    times: Vec<u64>,
+    kept: Vec<Trade>,
+    /// The last trade seen, if it was not kept, and its place among `times`.
+    previous: Option<Trade>,
+    place: Option<usize>,
+}
+
+impl Nearby {
+    pub fn new(rows: &[Trade]) -> Self {
+        let mut times: Vec<u64> = rows.iter().map(|row| row.at_us).collect();
+        times.sort_unstable();
+        Self { times, kept: Vec::new(), previous: None, place: None }
+    }
+
+    /// Takes the next trade in a file's order.
+    pub fn offer(&mut self, stored: Trade) {
+        let place = self.times.partition_point(|at| *at < stored.at_us);
+        let around = &self.times[place.saturating_sub(1)..self.times.len().min(place + 1)];
+        let is_near = around.iter().any(|at| at.abs_diff(stored.at_us) <= SECOND_US);
+        if self.place.replace(place) != Some(place) || is_near {
+            self.kept.extend(self.previous.take());
+            self.kept.push(stored);
+        } else {
+            self.previous = Some(stored);
+        }
+    }
+
+    pub fn end_of_file(&mut self) {
+        self.kept.extend(self.previous.take());
+        self.place = None;
+    }
+
+    pub fn finish(mut self) -> Vec<Trade> {
+        self.end_of_file();
+        self.kept
+    }
+}
+
+/// The stored trades, indexed.
+struct Stored {
+    /// The precision of the coarser side's times.
+    step_us: u64,
+    /// Sorted by id.
+    numbered: Vec<Trade>,
+    timed: Vec<Trade>,
+    numbered_by_time: Vec<(u64, u64)>,
+    /// Trades that no row has matched, by time, price and quantity, with their takers and ids.
+    unmatched: BTreeMap<(u64, i128, i128), Vec<(Taker, u64)>>,
+}
+
+/// Compares rows of one source, which either all have ids or all lack them.
+pub fn compare(
+    source: String,
+    mut rows: Vec<Trade>,
+    stored: Vec<Trade>,
+    table: &TableIds<'_>,
+) -> Compared {
+    if !rows.is_sorted_by_key(|row| row.id) {
+        rows.sort_by_key(|row| row.id);
+    }
+    let has_ids = rows.first().is_some_and(|row| !is_timed(row.id));
+    let mut stored = Stored::new(stored, &rows, has_ids);
+    let matched: Vec<bool> = rows.iter().map(|row| stored.take_equal(row)).collect();
+    let taken: BTreeSet<u64> = stored.timed.iter().map(|it| it.id).collect();
+    let foreign: Vec<&Trade> = stored.numbered.iter().filter(|it| !(table.is_own)(it.id)).collect();
+    let counts = ImportedRows { source, ..ImportedRows::default() };
+    let mut compared =
+        Compared { new: Vec::with_capacity(rows.len()), ids: Vec::new(), counts, conflict: None };
+    for (mut row, is_matched) in rows.into_iter().zip(matched) {
+        let last = compared.ids.last().map(|ids| ids.last);
+        let verdict = match has_ids {
+            true if last == Some(row.id) => {
+                Verdict::Conflicting(format!("id {} is in the batch twice", row.id))
+            }
+            true if (table.is_stored)(row.id) => stored.judge_by_id(&row),
+            _ if is_matched => Verdict::Known,
+            true => stored.judge_unknown_id(&row, &foreign),
+            false => stored.judge_by_time(&row, table.live_from_us),
+        };
+        let counts = &mut compared.counts;
+        match verdict {
+            Verdict::Known => counts.known += 1,
+            Verdict::Overlapping => {
+                let at = WallTime(row.at_us / 1000);
+                counts.overlapping += 1;
+                counts.overlapping_from =
+                    Some(counts.overlapping_from.map_or(at, |from| from.min(at)));
+            }
+            Verdict::Conflicting(why) => {
+                counts.conflicting += 1;
+                compared.conflict.get_or_insert(why);
+            }
+            Verdict::New => {
+                if !has_ids {
+                    row.id = by_time(row.at_us).max(last.map_or(0, |last| last + 1));
+                    while taken.contains(&row.id) {
+                        row.id += 1;
+                    }
+                }
+                let continues = |ids: &&mut IdSpan| match has_ids {
+                    true => ids.last + 1 == row.id,
+                    false => {
+                        row.id - ids.last < by_time(GAP_US) - by_time(0)
+                            && taken.range(ids.last..row.id).next().is_none()
+                    }
+                };
+                match compared.ids.last_mut().filter(continues) {
+                    Some(ids) => ids.last = row.id,
+                    None => compared.ids.push(IdSpan { first: row.id, last: row.id }),
+                }
+                counts.new += 1;
+                compared.new.push(row);
+            }
+        }
+    }
+    compared
+}
+
+impl Stored {
+    fn new(mut stored: Vec<Trade>, rows: &[Trade], has_ids: bool) -> Self {
+        let step_us = if stored.is_empty() { 1 } else { precision(rows).max(precision(&stored)) };
+        stored.sort_by_key(|it| it.id);
+        let mut unmatched = BTreeMap::<_, Vec<_>>::new();
+        for it in stored.iter().filter(|it| !has_ids || is_timed(it.id)) {
+            unmatched
+                .entry((it.at_us / step_us, it.price, it.quantity))
+                .or_default()
+                .push((it.taker, it.id));
+        }
+        let timed = stored.split_off(stored.partition_point(|it| !is_timed(it.id)));
+        let mut numbered_by_time: Vec<(u64, u64)> =
+            stored.iter().map(|it| (it.at_us, it.id)).collect();
+        numbered_by_time.sort_unstable();
+        Self { step_us, numbered: stored, timed, numbered_by_time, unmatched }
+    }
+
+    fn take_equal(&mut self, row: &Trade) -> bool {
+        let key = (row.at_us / self.step_us, row.price, row.quantity);
+        let Some(candidates) = self.unmatched.get_mut(&key) else { return false };
+        let exact = candidates.iter().position(|(taker, _)| *taker == row.taker);
+        let found =
+            exact.or_else(|| candidates.iter().position(|(taker, _)| agree(*taker, row.taker)));
+        found.map(|at| candidates.swap_remove(at)).is_some()
+    }
+
+    fn judge_by_id(&self, row: &Trade) -> Verdict {
+        let found = self
+            .numbered
+            .binary_search_by_key(&row.id, |it| it.id)
+            .ok()
+            .map(|at| &self.numbered[at]);
+        let is_equal = found.is_some_and(|it| {
+            (it.price, it.quantity) == (row.price, row.quantity)
+                && agree(it.taker, row.taker)
+                && it.at_us.abs_diff(row.at_us) < SECOND_US
+        });
+        match is_equal {
+            true => Verdict::Known,
+            false => Verdict::Conflicting(format!(
+                "id {} differs from the trade with that id in the table",
+                row.id
+            )),
+        }
+    }
+
+    fn judge_unknown_id(&self, row: &Trade, foreign: &[&Trade]) -> Verdict {
+        let place = self.timed.partition_point(|it| it.at_us < row.at_us);
+        let (before, after) =
+            (place.checked_sub(1).map(|at| self.timed[at].at_us), self.timed.get(place));
+        let after = after.map(|it| it.at_us);
+        let is_between = before.zip(after).is_some_and(|(before, after)| after - before < GAP_US);
+        if is_between || [before, after].into_iter().flatten().any(|at| same_second(at, row.at_us))
+        {
+            return Verdict::Overlapping;
+        }
+        let place = foreign.partition_point(|it| it.id < row.id);
+        let is_reversed = |lower: &Trade, higher: &Trade| {
+            let steps_back = lower.at_us / self.step_us > higher.at_us / self.step_us;
+            steps_back
+                && (higher.id - lower.id > JITTER_IDS || lower.at_us - higher.at_us > MARGIN_US)
+        };
+        let below = place.checked_sub(1).map(|at| foreign[at]).filter(|it| is_reversed(it, row));
+        match below.or(foreign.get(place).copied().filter(|it| is_reversed(row, it))) {
+            Some(other) => Verdict::Conflicting(format!(
+                "id {} is out of order with id {} in the table, as when fills and aggregated trades are mixed",
+                row.id, other.id
+            )),
+            None => Verdict::New,
+        }
+    }
+
+    fn judge_by_time(&self, row: &Trade, live_from_us: Option<u64>) -> Verdict {
+        let place = self.numbered_by_time.partition_point(|(at, _)| *at < row.at_us);
+        let before = place.checked_sub(1).map(|at| self.numbered_by_time[at]);
+        let after = self.numbered_by_time.get(place).copied();
+        if before.zip(after).is_some_and(|(before, after)| before.1 + 1 == after.1)
+            || [before, after].into_iter().flatten().any(|(at, _)| same_second(at, row.at_us))
+            || live_from_us.is_some_and(|from| row.at_us / SECOND_US >= from / SECOND_US)
+        {
+            return Verdict::Overlapping;
+        }
+        let instant = row.at_us / self.step_us;
+        let mut same_time =
+            self.unmatched.range((instant, i128::MIN, 0)..(instant + 1, i128::MIN, 0));
+        match same_time.any(|(_, others)| !others.is_empty()) {
+            true => Verdict::Conflicting(format!(
+                "the row of {} differs from the trade of that time in the table",
+                WallTime(row.at_us / 1000)
+            )),
+            false => Verdict::New,
+        }
+    }
+}
+
+/// Returns a second, a millisecond or a microsecond: the unit that all times are multiples of.
+fn precision(trades: &[Trade]) -> u64 {
+    let divides = |step: &u64| trades.iter().all(|it| it.at_us.is_multiple_of(*step));
+    [SECOND_US, 1_000].into_iter().find(divides).unwrap_or(1)
+}
+
+fn same_second(one_us: u64, other_us: u64) -> bool {
+    one_us / SECOND_US == other_us / SECOND_US
+}
+
+fn agree(one: Taker, other: Taker) -> bool {
+    one == other || one == Taker::Unknown || other == Taker::Unknown
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::trades::tests::trade;
+
+    const BEGIN: u64 = 1_690_000_000_000_000;
+
+    fn numbered(id: u64, ms: u64, quantity: i128) -> Trade {
+        Trade { id, at_us: BEGIN + ms * 1_000, quantity, ..trade(0) }
+    }
+
+    fn timed(ms: u64, quantity: i128) -> Trade {
+        numbered(by_time(BEGIN + ms * 1_000), ms, quantity)
+    }
+
+    /// Returns the numbers of new, known, overlapping and conflicting rows.
+    fn counts(rows: &[Trade], stored: &[Trade]) -> [u64; 4] {
+        let mut nearby = Nearby::new(rows);
+        stored.iter().cloned().for_each(|it| nearby.offer(it));
+        let is_stored = |id| stored.iter().any(|it| it.id == id);
+        let table = TableIds { is_stored: &is_stored, is_own: &|_| false, live_from_us: None };
+        let Compared { new, ids, counts, .. } =
+            compare(String::new(), rows.to_vec(), nearby.finish(), &table);
+        let holds = |id: u64| ids.iter().any(|it| (it.first..=it.last).contains(&id));
+        assert!(new.iter().all(|it| holds(it.id)) && !stored.iter().any(|it| holds(it.id)));
+        [counts.new, counts.known, counts.overlapping, counts.conflicting]
+    }
+
+    #[test]
+    fn a_row_is_known_only_if_an_equal_one_is_stored() {
+        let stored = [numbered(1, 0, 1), numbered(2, 1_000, 1), numbered(3, 2_000, 1)];
+        let mut rows = stored.to_vec();
+        assert_eq!(counts(&rows, &stored), [0, 3, 0, 0]);
+        rows[1].quantity = 9;
+        rows[2].taker = Taker::Sell;
+        assert_eq!(counts(&rows, &stored), [0, 1, 0, 2]);
+
+        let stored = [timed(0, 1), timed(5_000, 1), timed(3_000_000, 1)];
+        assert_eq!(
+            counts(&[timed(900_000, 7), timed(1_800_000, 7)], &stored),
+            [2, 0, 0, 0],
+            "an outage is filled"
+        );
+        assert_eq!(
+            counts(&[timed(0, 1), timed(0, 1), timed(9_000, 1)], &stored),
+            [2, 1, 0, 0],
+            "equal rows are two trades"
+        );
+        assert_eq!(counts(&[timed(5_000, 2)], &stored), [0, 0, 0, 1], "a corrected row");
+    }
+
+    #[test]
+    fn another_numbering_of_the_same_trades_is_not_stored_again() {
+        let fills = [
+            numbered(8_000, 0, 2),
+            numbered(8_001, 0, 2),
+            numbered(8_002, 900, 2),
+            numbered(8_003, 9_000, 2),
+        ];
+        assert_eq!(counts(&[numbered(3_001, 900, 4)], &fills), [0, 0, 0, 1]);
+        let rows = [timed(0, 2), timed(4_000, 5), timed(86_400_000, 2)];
+        assert_eq!(counts(&rows, &fills), [1, 1, 1, 0], "only the time that really overlaps");
+        assert_eq!(counts(&fills, &rows), [1, 1, 2, 0]);
+    }
+}

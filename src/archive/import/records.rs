@@ -1,0 +1,77 @@
+//! Reads the records of a text, with a limit on their length and a check for unclosed quotes.
+
+use super::ImportError;
+use csv::ByteRecord;
+use std::cell::Cell;
+use std::io::{self, Read};
+use std::rc::Rc;
+
+/// The longest record.
+pub(super) const LINE_BYTES_MAX: usize = 1 << 20;
+
+pub(super) struct Records<'a> {
+    reader: csv::Reader<Limited<'a>>,
+    since_record: Rc<Cell<usize>>,
+    separator: u8,
+    pub record: ByteRecord,
+}
+
+struct Limited<'a> {
+    from: Box<dyn Read + 'a>,
+    since_record: Rc<Cell<usize>>,
+}
+
+impl<'a> Records<'a> {
+    pub fn new(builder: &csv::ReaderBuilder, separator: u8, from: Box<dyn Read + 'a>) -> Self {
+        let since_record = Rc::new(Cell::new(0));
+        let reader = builder.from_reader(Limited { from, since_record: Rc::clone(&since_record) });
+        Self { reader, since_record, separator, record: ByteRecord::new() }
+    }
+
+    /// Reads the next record and returns its line, or `None` at the end. An error concerns the whole file.
+    pub fn advance(&mut self) -> Result<Option<u64>, ImportError> {
+        let first_line = self.reader.position().line();
+        self.since_record.set(0);
+        match self.reader.read_byte_record(&mut self.record) {
+            Ok(false) => return Ok(None),
+            Ok(true) => {}
+            Err(_) if self.since_record.get() > LINE_BYTES_MAX => {
+                let why = format!(
+                    "line {first_line} is longer than 1 MiB; is the file incomplete, or a quote unclosed?"
+                );
+                return Err(ImportError::file(why));
+            }
+            Err(error) => return Err(ImportError::file(format!("reading failed: {error}"))),
+        }
+        let line = self.record.position().map_or(0, csv::Position::line);
+        let bytes = self.record.as_slice().trim_ascii_end();
+        let spans_lines = bytes.contains(&b'\n') || bytes.contains(&b'\r');
+        if spans_lines && self.has_swallowed_rows() {
+            return Err(ImportError::file(format!(
+                "line {line} opens a quote that swallows the rows below it"
+            )));
+        }
+        Ok(Some(line))
+    }
+
+    /// A quoted cell may span lines, but not lines that have as many cells as a row.
+    fn has_swallowed_rows(&self) -> bool {
+        let is_row = |line: &[u8]| {
+            line.iter().filter(|it| **it == self.separator).count() + 1 >= self.record.len().max(3)
+        };
+        self.record
+            .iter()
+            .any(|cell| cell.split(|it| matches!(it, b'\n' | b'\r')).skip(1).any(is_row))
+    }
+}
+
+impl Read for Limited<'_> {
+    fn read(&mut self, to: &mut [u8]) -> io::Result<usize> {
+        if self.since_record.get() > LINE_BYTES_MAX {
+            return Err(io::ErrorKind::InvalidData.into());
+        }
+        let count = self.from.read(to)?;
+        self.since_record.set(self.since_record.get() + count);
+        Ok(count)
+    }
+}

@@ -1,0 +1,199 @@
+//! Responses of the workers' read API and about imports.
+
+use cryptorun_core::position::Position;
+use cryptorun_core::region::RegionName;
+use cryptorun_core::time::{Millis, WallTime};
+use cryptorun_core::token::Token;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+
+/// The origin and age of the rows in a response.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct DataOrigin {
+    /// The region that responded.
+    pub region: RegionName,
+    /// `primary`, `replica` or `degraded`, for the warm scope; for the cold scope if only tables were read.
+    pub authority: String,
+    /// The token of that scope's last record.
+    pub token: Token,
+    /// That scope's last record.
+    pub position: Position,
+    /// The age of that record.
+    pub staleness: Millis,
+    /// Trades up to this time have been processed.
+    pub watermark: WallTime,
+    /// The version of each history table that was available; empty if this worker has no tables for the caller.
+    pub tables: BTreeMap<String, u64>,
+}
+
+/// A candle of any interval. Numbers are exact decimals.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct DataCandle {
+    /// The venue.
+    pub venue: String,
+    /// The pair.
+    pub symbol: String,
+    /// `1m`, `5m`, `15m`, `1h`, `4h` or `1d`.
+    pub interval: String,
+    /// The start of the interval.
+    #[serde(with = "rfc3339")]
+    #[cfg_attr(feature = "openapi", schema(value_type = String, format = DateTime))]
+    pub time: WallTime,
+    /// The first price.
+    pub open: String,
+    /// The highest price.
+    pub high: String,
+    /// The lowest price.
+    pub low: String,
+    /// The last price.
+    pub close: String,
+    /// The sum of the quantities.
+    pub volume: String,
+    /// The sum of price times quantity.
+    pub quote_volume: String,
+    /// The number of trades.
+    pub trades: u64,
+    /// Whether the interval is over.
+    pub closed: bool,
+    /// Whether it is closed and no trade is missing.
+    pub complete: bool,
+    /// Grows when late trades change the candle.
+    pub revision: u32,
+}
+
+/// `GET /v1/data/candles`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct DataCandles {
+    /// The origin.
+    #[serde(flatten)]
+    pub origin: DataOrigin,
+    /// Each source's candles are in time order.
+    pub rows: Vec<DataCandle>,
+}
+
+/// A trade.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct DataTrade {
+    /// The venue.
+    pub venue: String,
+    /// The pair.
+    pub symbol: String,
+    /// The venue's id; null for an imported trade without one.
+    pub id: Option<u64>,
+    /// The venue's time, with microseconds.
+    #[serde(with = "rfc3339")]
+    #[cfg_attr(feature = "openapi", schema(value_type = String, format = DateTime))]
+    pub time: WallTime,
+    /// The price.
+    pub price: String,
+    /// The quantity in the base currency.
+    pub quantity: String,
+    /// `buy`, `sell` or `unknown`.
+    pub taker: String,
+}
+
+/// `GET /v1/data/trades`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct DataTrades {
+    /// The origin.
+    #[serde(flatten)]
+    pub origin: DataOrigin,
+    /// The trades.
+    pub rows: Vec<DataTrade>,
+}
+
+/// The latest factors of one source. A factor is null if its history is too short.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct FactorRow {
+    /// The venue.
+    pub venue: String,
+    /// The pair.
+    pub symbol: String,
+    /// The end of the last closed minute.
+    #[serde(with = "rfc3339")]
+    #[cfg_attr(feature = "openapi", schema(value_type = String, format = DateTime))]
+    pub as_of: WallTime,
+    /// The last price before `as_of`.
+    pub price: f64,
+    /// The price divided by that of 1h earlier, minus 1.
+    pub return_1h: Option<f64>,
+    /// The price divided by that of 4h earlier, minus 1.
+    pub return_4h: Option<f64>,
+    /// The price divided by that of 12h earlier, minus 1.
+    pub return_12h: Option<f64>,
+    /// The price divided by that of 24h earlier, minus 1.
+    pub return_24h: Option<f64>,
+    /// The price divided by that of 7d earlier, minus 1.
+    pub return_7d: Option<f64>,
+    /// Wilder's RSI over 14 closed hours.
+    pub rsi: Option<f64>,
+    /// Wilder's average true range over 14 closed hours, in the quote currency.
+    pub atr: Option<f64>,
+    /// The volume-weighted average price of the last 24 closed hours.
+    pub vwap: Option<f64>,
+    /// The last closed hour's volume, divided by the mean of the 24 hours before it.
+    pub relative_volume: Option<f64>,
+    /// Whether all input candles are complete and the feed is current.
+    pub complete: bool,
+}
+
+/// `GET /v1/data/factors`.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct DataFactors {
+    /// The origin.
+    #[serde(flatten)]
+    pub origin: DataOrigin,
+    /// In the requested order.
+    pub rows: Vec<FactorRow>,
+}
+
+/// `GET /v1/cold/imports`: an import that stored rows.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct ImportStatus {
+    /// Such as `I-3f9a1c27e0`.
+    pub id: String,
+    /// The user who imported.
+    pub by: String,
+    /// The time of its first table version.
+    pub at: WallTime,
+    /// The names of its files.
+    pub name: String,
+    /// The rows that it added, by source.
+    pub rows: BTreeMap<String, u64>,
+    /// The rows that a revert has removed.
+    pub removed: u64,
+    /// `stored`, `reverting` or `reverted`.
+    pub state: String,
+    /// The user who reverted it.
+    pub reverted_by: Option<String>,
+}
+
+/// `POST /v1/cold/imports/finish` and `/revert`: one bounded step of the work.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct ImportProgress {
+    /// False if the request must be repeated.
+    pub done: bool,
+}
+
+/// The time of a row is text in JSON, as it is in CSV.
+mod rfc3339 {
+    use cryptorun_core::time::WallTime;
+    use serde::{Deserialize, Deserializer, Serializer, de::Error};
+
+    pub fn serialize<S: Serializer>(at: &WallTime, to: S) -> Result<S::Ok, S::Error> {
+        to.collect_str(at)
+    }
+
+    pub fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<WallTime, D::Error> {
+        WallTime::parse(&String::deserialize(from)?).map_err(D::Error::custom)
+    }
+}

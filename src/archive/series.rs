@@ -1,0 +1,169 @@
+//! Candle arithmetic for the warm and the cold tier: trades into minutes, and minutes into longer intervals.
+//!
+//! All of it is exact integer arithmetic in units of 10^-18.
+
+use crate::candles::TableCandle;
+use crate::import::batch::is_timed;
+use crate::intervals::Interval;
+use crate::trades::Trade;
+
+const ONE: i128 = 1_000_000_000_000_000_000;
+/// The largest value of a `DECIMAL(38,18)`.
+const DECIMAL_MAX: i128 = 10_i128.pow(38) - 1;
+
+/// Returns the longer candle that begins with this minute.
+pub fn begin(interval: Interval, minute: &TableCandle) -> TableCandle {
+    TableCandle {
+        open_us: interval.floor(minute.open_us),
+        revision: minute.revision + 1,
+        ..minute.clone()
+    }
+}
+
+/// Adds the next minute. The revision grows with every minute that is new or revised.
+pub fn add(sum: &mut TableCandle, minute: &TableCandle) {
+    sum.high = sum.high.max(minute.high);
+    sum.low = sum.low.min(minute.low);
+    sum.close = minute.close;
+    sum.volume = plus(sum.volume, minute.volume);
+    sum.quote_volume = plus(sum.quote_volume, minute.quote_volume);
+    sum.trades += minute.trades;
+    sum.complete &= minute.complete;
+    sum.revision += minute.revision + 1;
+}
+
+/// Sums minutes, which are sorted by source and time.
+pub fn roll_up(interval: Interval, minutes: &[TableCandle]) -> Vec<TableCandle> {
+    if interval == Interval::Minute {
+        return minutes.to_vec();
+    }
+    let together = |a: &TableCandle, b: &TableCandle| {
+        interval.floor(a.open_us) == interval.floor(b.open_us) && a.has_source_of(b)
+    };
+    let sum = |minutes: &[TableCandle]| {
+        let mut sum = begin(interval, &minutes[0]);
+        minutes[1..].iter().for_each(|minute| add(&mut sum, minute));
+        sum
+    };
+    minutes.chunk_by(together).map(sum).collect()
+}
+
+/// Sorts candles by source and time, and keeps the highest revision of each.
+pub fn keep_latest(candles: &mut Vec<TableCandle>) {
+    candles.sort_by(|a, b| a.key().cmp(&b.key()).then(b.revision.cmp(&a.revision)));
+    candles.dedup_by(|a, b| a.open_us == b.open_us && a.has_source_of(b));
+}
+
+/// Sums the trades of one minute, in any order.
+pub struct MinuteSum {
+    candle: TableCandle,
+    /// The ids and times of the opening and the closing trade.
+    first: (u64, u64),
+    last: (u64, u64),
+    /// The part of the quote volume below 10^-18, in units of 10^-36.
+    remainder: i128,
+}
+
+impl MinuteSum {
+    pub fn new(trade: &Trade) -> Self {
+        let candle = TableCandle {
+            venue: trade.venue.clone(),
+            symbol: trade.symbol.clone(),
+            open_us: Interval::Minute.floor(trade.at_us),
+            open: trade.price,
+            high: trade.price,
+            low: trade.price,
+            close: trade.price,
+            volume: 0,
+            quote_volume: 0,
+            trades: 0,
+            complete: false,
+            revision: 0,
+        };
+        let place = (trade.id, trade.at_us);
+        let mut sum = Self { candle, first: place, last: place, remainder: 0 };
+        sum.add(trade);
+        sum
+    }
+
+    pub fn add(&mut self, trade: &Trade) {
+        // Ids give the venue's order. Only a trade with an id and one without are ordered by time.
+        let precedes = |a: (u64, u64), b: (u64, u64)| {
+            if is_timed(a.0) == is_timed(b.0) { a.0 < b.0 } else { a.1 < b.1 }
+        };
+        let (candle, place) = (&mut self.candle, (trade.id, trade.at_us));
+        if precedes(place, self.first) {
+            (self.first, candle.open) = (place, trade.price);
+        }
+        if precedes(self.last, place) {
+            (self.last, candle.close) = (place, trade.price);
+        }
+        (candle.high, candle.low) = (candle.high.max(trade.price), candle.low.min(trade.price));
+        candle.volume = plus(candle.volume, trade.quantity);
+        candle.trades += 1;
+        // The whole product would need 256 bits.
+        let split = |value: i128| (value / ONE, value - value / ONE * ONE);
+        let ((price, price_part), (quantity, quantity_part)) =
+            (split(trade.price), split(trade.quantity));
+        let (carry, remainder) = split(self.remainder + price_part * quantity_part);
+        let whole = price
+            .saturating_mul(trade.quantity)
+            .saturating_add(price_part.saturating_mul(quantity));
+        (candle.quote_volume, self.remainder) =
+            (plus(plus(candle.quote_volume, whole), carry), remainder);
+    }
+
+    /// Returns the candle. It is complete if its ids are consecutive and `is_stored` has the id on either side.
+    pub fn finish(self, is_stored: impl Fn(u64) -> bool) -> TableCandle {
+        let (first, last) = (self.first.0, self.last.0);
+        let complete = !is_timed(first.max(last))
+            && last - first + 1 == self.candle.trades
+            && first.checked_sub(1).is_some_and(&is_stored)
+            && is_stored(last + 1);
+        TableCandle { complete, ..self.candle }
+    }
+}
+
+fn plus(one: i128, other: i128) -> i128 {
+    one.saturating_add(other).min(DECIMAL_MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::trades::tests::trade;
+
+    #[test]
+    fn a_minute_is_exact_in_any_order() {
+        let rows = [
+            (7, 45_281 * ONE + 5, ONE / 2),
+            (8, 45_290 * ONE + 5, ONE / 2),
+            (9, 45_270 * ONE, 3 * ONE),
+        ];
+        let rows = rows.map(|(id, price, quantity)| Trade { price, quantity, ..trade(id) });
+        let mut sum = MinuteSum::new(&rows[1]);
+        sum.add(&rows[2]);
+        sum.add(&rows[0]);
+        let minute = sum.finish(|id| id == 6 || id == 10);
+        assert_eq!(
+            [minute.open, minute.high, minute.low, minute.close],
+            [0, 1, 2, 2].map(|n| rows[n].price)
+        );
+        // The two halves of 5 × 10^-18 add up.
+        assert_eq!((minute.quote_volume, minute.volume), (1_810_955 * ONE / 10 + 5, 4 * ONE));
+        assert!(minute.complete && !MinuteSum::new(&rows[0]).finish(|id| id == 6).complete);
+
+        let next = TableCandle {
+            open_us: minute.open_us + 60_000_000,
+            close: 1,
+            low: 1,
+            complete: false,
+            ..minute.clone()
+        };
+        let [day] = &roll_up(Interval::Day, &[minute.clone(), next])[..] else { panic!("one day") };
+        assert_eq!(
+            (day.open, day.low, day.close, day.trades, day.complete),
+            (minute.open, 1, 1, 6, false)
+        );
+    }
+}

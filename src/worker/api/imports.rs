@@ -1,0 +1,200 @@
+//! The routes that import trades, list imports and revert them.
+
+use super::cold::{record, tables_of, written_here};
+use super::{Api, Refusal, asked, problem};
+use crate::cold::import::{BatchImportError, ImportBatch, Work};
+use axum::Json;
+use axum::extract::rejection::QueryRejection;
+use axum::extract::{ConnectInfo, Query, State};
+use bytes::Bytes;
+use cryptorun_archive::import::batch::{self, FUTURE_TOLERANCE_US, Group};
+use cryptorun_archive::responses::{ImportProgress, ImportStatus};
+use cryptorun_archive::version::ImportNote;
+use cryptorun_core::checks::CHECKS_SINCE;
+use cryptorun_core::scope::ScopeId;
+use cryptorun_core::time::WallTime;
+use cryptorun_core::wire::ImportedRows;
+use cryptorun_platform::net::Peer;
+use serde::Deserialize;
+
+/// Sources that an audit entry names.
+const SOURCES_AUDITED: usize = 10;
+const NAME_CHARS_MAX: usize = 200;
+/// The first live trade of a source may be on its way for this long.
+const IN_FLIGHT_US: u64 = 60_000_000;
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct ImportQuery {
+    scope: String,
+    #[serde(default)]
+    dry_run: bool,
+    id: Option<String>,
+    #[serde(default)]
+    name: String,
+    #[serde(default)]
+    skip_conflicts: bool,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct StepQuery {
+    scope: String,
+    id: Option<String>,
+}
+
+impl From<BatchImportError> for Refusal {
+    fn from(error: BatchImportError) -> Self {
+        let (status, kind) = match error {
+            BatchImportError::Busy => (503, "busy"),
+            BatchImportError::Unaudited(_) => (503, "not_audited"),
+            BatchImportError::OneCopy => (503, "one_copy"),
+            BatchImportError::NotWriter => (409, "not_the_writer"),
+            BatchImportError::OtherTrade { .. } => (409, "other_trade"),
+            BatchImportError::Interleaved(_) => (409, "interleaved"),
+            BatchImportError::NoImport(_) => (404, "no_such_import"),
+            BatchImportError::Failed(_) => (500, "store"),
+        };
+        problem(status, kind, &error.to_string())
+    }
+}
+
+/// Adds a batch to the table of trades, and responds once a second region has it.
+pub(super) async fn import(
+    State(api): State<Api>,
+    ConnectInfo(peer): ConnectInfo<Peer>,
+    query: Result<Query<ImportQuery>, QueryRejection>,
+    body: Bytes,
+) -> Result<Json<Vec<ImportedRows>>, Refusal> {
+    let q = asked(query)?;
+    let (handle, replica) = written_here(&api, &q.scope)?;
+    let scope = handle.sink.scope();
+    let id = checked_id(q.id.unwrap_or_else(|| batch::import_id(api.platform.random.next_u64())))?;
+    let (worker, admitted_to) = (api.clone(), scope.clone());
+    let decode = move || {
+        let malformed =
+            |why| problem(400, "malformed", &format!("the body is not a batch of trades: {why}"));
+        let groups = batch::decode(&body).map_err(malformed)?;
+        groups.iter().try_for_each(|group| admit(&worker, &admitted_to, group)).map(|()| groups)
+    };
+    let groups = replica.copier.versions.run(decode).await.ok_or(BatchImportError::NotWriter)??;
+    let name: String = q.name.chars().filter(|it| !it.is_control()).take(NAME_CHARS_MAX).collect();
+    let sources: Vec<String> = groups.iter().take(SOURCES_AUDITED).map(Group::source).collect();
+    let detail = format!("{id} of {name:?}, beginning with trades of {}", sources.join(", "));
+    let recent_us = (api.session.cluster_time().0 * 1000).saturating_sub(IN_FLIGHT_US);
+    let live_from = |source| {
+        (ToString::to_string(source), api.hot.ledger().first_time_us(source).unwrap_or(recent_us))
+    };
+    let note = ImportNote { id: id.clone(), by: peer.id.id.clone(), name, ..ImportNote::default() };
+    let batch = ImportBatch {
+        live_from_us: api.hot.sources().iter().map(live_from).collect(),
+        groups,
+        note: api.session.has_cluster_version(CHECKS_SINCE).then_some(note),
+        is_dry: q.dry_run,
+        skips_conflicts: q.skip_conflicts,
+    };
+    let audit = async || record(&api, &peer, scope, "import", detail).await;
+    let rows =
+        replica.copier.submit(&handle.sink, &api.session, Work::Batch(batch), audit).await?.rows;
+    for ImportedRows { source, new, .. } in rows.iter().filter(|it| !q.dry_run && it.new > 0) {
+        tracing::info!(%scope, id, source, new, by = %peer.id, "imported");
+    }
+    Ok(Json(rows))
+}
+
+/// Rebuilds some of the candles that imports and reverts have changed.
+pub(super) async fn finish(
+    State(api): State<Api>,
+    query: Result<Query<StepQuery>, QueryRejection>,
+) -> Result<Json<ImportProgress>, Refusal> {
+    let (handle, replica) = written_here(&api, &asked(query)?.scope)?;
+    let reply =
+        replica.copier.submit(&handle.sink, &api.session, Work::Rebuild, async || Ok(())).await?;
+    Ok(Json(ImportProgress { done: !reply.has_more }))
+}
+
+/// Removes some of an import's rows.
+pub(super) async fn revert(
+    State(api): State<Api>,
+    ConnectInfo(peer): ConnectInfo<Peer>,
+    query: Result<Query<StepQuery>, QueryRejection>,
+) -> Result<Json<ImportProgress>, Refusal> {
+    let q = asked(query)?;
+    let ((handle, replica), id) =
+        (written_here(&api, &q.scope)?, checked_id(q.id.unwrap_or_default())?);
+    let imports = replica.copier.versions.ask(|store| store.imports()).await;
+    let import = imports
+        .map_err(|error| problem(500, "store", &error.to_string()))?
+        .into_iter()
+        .find(|it| it.id == id);
+    let import = import.ok_or_else(|| BatchImportError::NoImport(id.clone()))?;
+    if import.state == "reverted" {
+        return Ok(Json(ImportProgress { done: true }));
+    }
+    let detail = format!(
+        "{id} of {:?} by {}, {} trades",
+        import.name,
+        import.by,
+        import.rows.values().sum::<u64>()
+    );
+    let audit = async || record(&api, &peer, handle.sink.scope(), "revert_import", detail).await;
+    let note = ImportNote { id, by: peer.id.id.clone(), reverts: true, ..ImportNote::default() };
+    let reply =
+        replica.copier.submit(&handle.sink, &api.session, Work::Revert(note), audit).await?;
+    Ok(Json(ImportProgress { done: !reply.has_more }))
+}
+
+pub(super) async fn list(
+    State(api): State<Api>,
+    ConnectInfo(peer): ConnectInfo<Peer>,
+    query: Result<Query<StepQuery>, QueryRejection>,
+) -> Result<Json<Vec<ImportStatus>>, Refusal> {
+    let q = asked(query)?;
+    api.handle(&peer, Some(&q.scope), None)?;
+    let imports = tables_of(&api, &q.scope)?.1.copier.versions.ask(|store| store.imports()).await;
+    let mut imports = imports.map_err(|error| problem(500, "store", &error.to_string()))?;
+    imports.retain(|it| q.id.as_ref().is_none_or(|id| id.eq_ignore_ascii_case(&it.id)));
+    Ok(Json(imports))
+}
+
+fn checked_id(text: String) -> Result<String, Refusal> {
+    batch::parse_import_id(&text).map_err(|why| problem(400, "malformed_query", &why))
+}
+
+/// Refuses future times, ids that contradict the live ones, and a resident symbol in a scope that leaves its region.
+pub(super) fn admit(api: &Api, scope: &ScopeId, group: &Group) -> Result<(), Refusal> {
+    let name = group.source();
+    let live = api
+        .hot
+        .sources()
+        .iter()
+        .find(|it| it.symbol == group.symbol && it.venue.as_str() == group.venue.as_str());
+    let home = match live {
+        Some(source) => api.hot.home_of(source),
+        None => api.hot.ledger().resident_elsewhere(&name),
+    };
+    if let Some(home) = home.filter(|home| api.access.home(scope).as_ref() != Some(home)) {
+        let text = format!(
+            "{name} must stay in {home}, and {scope} does not: name its own scope with --group"
+        );
+        return Err(problem(403, "residency", &text));
+    }
+    let latest_us = api.session.cluster_time().0 * 1000 + FUTURE_TOLERANCE_US;
+    if let Some(trade) = group.trades.iter().find(|it| it.at_us > latest_us) {
+        let text = format!(
+            "{name}: {} is in the future; check --unit and --zone",
+            WallTime(trade.at_us / 1000)
+        );
+        return Err(problem(400, "future_time", &text));
+    }
+    let numbered =
+        group.trades.iter().filter(|_| group.covers.is_empty()).map(|it| (it.id, it.at_us));
+    match live.and_then(|source| api.hot.ledger().contradiction(source, numbered)) {
+        Some(why) => {
+            let text =
+                format!("{name}: {why}; name another market with --source, or pass --without-ids");
+            Err(problem(409, "other_trade", &text))
+        }
+        None => Ok(()),
+    }
+}

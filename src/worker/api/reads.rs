@@ -1,0 +1,332 @@
+//! `GET /v1/data/candles` and `/trades`, and what all routes of the read API share.
+//!
+//! Rows are read and encoded on blocking threads, one chunk at a time and only when the client takes more. A stalled
+//! reader holds one chunk and no thread. An error after the first chunk aborts the response, so it never looks whole.
+
+pub(super) mod factors;
+pub(super) mod live;
+mod query;
+
+use super::{Api, Refusal, Rows, ScopeHandle, asked, problem};
+use crate::cold::writer::row;
+use crate::cold::{TRADES, settled};
+use crate::ingest::ids::IdSet;
+use crate::ingest::model::Source;
+use crate::read::ReadError;
+use crate::read::candles::{CandleReader, selects};
+use crate::read::history::{FileCache, History};
+use axum::body::Body;
+use axum::extract::rejection::QueryRejection;
+use axum::extract::{ConnectInfo, Query, State};
+use axum::http::{HeaderValue, header};
+use axum::response::{IntoResponse, Response};
+use cryptorun_archive::export::{Encoder, Format, Row};
+use cryptorun_archive::import::batch::by_time;
+use cryptorun_archive::intervals::Interval;
+use cryptorun_archive::responses::DataOrigin;
+use cryptorun_archive::scan::Selection;
+use cryptorun_archive::trades::Trade;
+use cryptorun_core::scope::{ScopeId, Tier};
+use cryptorun_core::time::WallTime;
+use cryptorun_platform::net::Peer;
+use futures_util::stream::{self, BoxStream, StreamExt, TryStreamExt};
+use query::{RowsQuery, time};
+use std::sync::Arc;
+use tokio::sync::{Semaphore, oneshot};
+
+/// Chunks that are worked on at once, for all readers together.
+const THREADS_MAX: usize = 2;
+/// The intervals of a request without `since`.
+const DEFAULT_INTERVALS: u64 = 200;
+/// Trades that are read from the event log at once.
+const LIVE_PAGE: usize = 10_000;
+
+type Chunks<R> = BoxStream<'static, Result<Vec<R>, ReadError>>;
+
+/// The read API's shared state.
+pub struct Reads {
+    threads: Arc<Semaphore>,
+    files: Arc<FileCache>,
+    factors: factors::Latest,
+}
+
+impl Default for Reads {
+    fn default() -> Self {
+        Self {
+            threads: Arc::new(Semaphore::new(THREADS_MAX)),
+            files: Arc::default(),
+            factors: Default::default(),
+        }
+    }
+}
+
+/// The scopes of a group that a caller may read here; at least one.
+#[derive(Clone)]
+struct Scopes {
+    warm: Option<ScopeHandle>,
+    cold: Option<ScopeHandle>,
+    /// The warm scope, or else the cold one.
+    first: ScopeHandle,
+}
+
+impl From<ReadError> for Refusal {
+    fn from(error: ReadError) -> Self {
+        match error {
+            ReadError::Expired(_) => problem(400, "too_old", &error.to_string()),
+            _ => problem(503, "unreadable", &error.to_string()),
+        }
+    }
+}
+
+pub(super) async fn candles(
+    State(api): State<Api>,
+    ConnectInfo(peer): ConnectInfo<Peer>,
+    query: Result<Query<RowsQuery>, QueryRejection>,
+) -> Result<Response, Refusal> {
+    let (q, now) = (asked(query)?, api.session.cluster_time());
+    let (interval, at) = (query::interval(q.interval.as_deref())?, time(q.at.as_deref(), now)?);
+    let scopes = api.scopes(&peer, q.group.as_deref(), at.is_none())?;
+    let mut selection = q.selection(now)?;
+    if let Some(limit) = q.limit.or(q.since.is_none().then_some(DEFAULT_INTERVALS)) {
+        let end = interval.ceil(selection.times.end.min(at.unwrap_or(now).0 * 1000 + 1));
+        selection.times.start =
+            selection.times.start.max(end.saturating_sub(limit.saturating_mul(interval.micros())));
+    }
+    let (reader, history, origin) = api.candle_reader(&scopes, &selection, at).await?;
+    let live = reader.live.iter().map(|it| it.source.to_string());
+    query::ensure_known(&selection, live.chain(api.known_sources(&peer, history.as_ref())))?;
+    let mut chunks = reader.chunks(interval, &selection);
+    api.respond(q.format, &origin, api.chunks(move || chunks.next_chunk())).await
+}
+
+pub(super) async fn trades(
+    State(api): State<Api>,
+    ConnectInfo(peer): ConnectInfo<Peer>,
+    query: Result<Query<RowsQuery>, QueryRejection>,
+) -> Result<Response, Refusal> {
+    let (q, now) = (asked(query)?, api.session.cluster_time());
+    if q.interval.is_some() || q.limit.is_some() {
+        return Err(problem(
+            400,
+            "malformed_query",
+            "trades are selected by since and until, not by interval or limit",
+        ));
+    }
+    let (scopes, at) = (api.scopes(&peer, q.group.as_deref(), false)?, time(q.at.as_deref(), now)?);
+    let mut selection = q.selection(now)?;
+    if q.since.is_none() {
+        selection.times.start = selection
+            .times
+            .end
+            .min(at.unwrap_or(now).0 * 1000)
+            .saturating_sub(Interval::Hour.micros());
+    }
+    let history = api.history(&scopes, at).await?.ok_or(ReadError::Stopped)?;
+    query::ensure_known(&selection, api.known_sources(&peer, Some(&history)))?;
+    let origin = api.origin(&scopes, Some(&history));
+    let may_read_hot = api.access.reads(&peer.id, Some(&ScopeId::new(Tier::Hot, "global"))).is_ok();
+    // The table lacks only trades that are about as new as its last version.
+    let written_us =
+        history.versions.get(TRADES).map_or(0, |(_, at)| at.0.min(origin.watermark.0) * 1000);
+    let reads_live = at.is_none()
+        && may_read_hot
+        && selection.times.end.saturating_add(Interval::Hour.micros()) > written_us;
+    let newest = |source: &Source| {
+        history.ids.get(&source.to_string())?.within(&IdSet::span(0, by_time(0) - 1)).last()
+    };
+    let live = api.hot.sources().iter().filter(|it| reads_live && selects(&selection, it));
+    let live = live.filter(|it| api.hot.is_part_of(it, scopes.first.sink.scope()));
+    let live: Vec<_> =
+        live.map(|it| api.live_trades(it.clone(), newest(it).unwrap_or(0), &selection)).collect();
+    let mut stored = api.offload(move || history.trades(selection)).await?;
+    let chunks = api.chunks(move || stored.next_chunk()).chain(stream::iter(live).flatten());
+    api.respond(q.format, &origin, chunks.boxed()).await
+}
+
+impl Api {
+    /// Without `wants_warm`, only the cold scope is read.
+    fn scopes(
+        &self,
+        peer: &Peer,
+        group: Option<&str>,
+        wants_warm: bool,
+    ) -> Result<Scopes, Refusal> {
+        let of = |tier| {
+            self.handle(
+                peer,
+                Some(&ScopeId::new(tier, group.unwrap_or("global")).to_string()),
+                None,
+            )
+            .cloned()
+        };
+        match (wants_warm.then(|| of(Tier::Warm)), of(Tier::Cold)) {
+            (Some(Ok(warm)), cold) => {
+                Ok(Scopes { first: warm.clone(), warm: Some(warm), cold: cold.ok() })
+            }
+            (_, Ok(cold)) => Ok(Scopes { first: cold.clone(), warm: None, cold: Some(cold) }),
+            (Some(Err(refusal)), _) | (None, Err(refusal)) => Err(refusal),
+        }
+    }
+
+    async fn history(
+        &self,
+        scopes: &Scopes,
+        at: Option<WallTime>,
+    ) -> Result<Option<History>, ReadError> {
+        let Some(ScopeHandle { sink, rows: Rows::Tables(replica), .. }) = &scopes.cold else {
+            return Ok(None);
+        };
+        let (copier, cache, settled) = (
+            Arc::clone(&replica.copier),
+            Arc::clone(&self.reads.files),
+            settled(sink, &self.session),
+        );
+        self.offload(move || History::open(copier, cache, settled, at)).await.map(Some)
+    }
+
+    async fn candle_reader(
+        &self,
+        scopes: &Scopes,
+        selection: &Selection,
+        at: Option<WallTime>,
+    ) -> Result<(CandleReader, Option<History>, DataOrigin), ReadError> {
+        let history = self.history(scopes, at).await?;
+        let origin = self.origin(scopes, history.as_ref());
+        let warm = scopes.warm.as_ref().and_then(|it| it.candles().ok()).map(|candles| {
+            let followed = self
+                .hot
+                .sources()
+                .iter()
+                .filter(|it| self.hot.is_part_of(it, scopes.first.sink.scope()));
+            (candles.clone(), origin.watermark, followed.cloned().collect())
+        });
+        let (tables, selection, now) =
+            (history.clone(), selection.clone(), at.unwrap_or(self.session.cluster_time()));
+        let reader =
+            self.offload(move || CandleReader::open(warm, tables, &selection, now)).await?;
+        Ok((reader, history, origin))
+    }
+
+    fn origin(&self, scopes: &Scopes, history: Option<&History>) -> DataOrigin {
+        let facts = self.facts(&scopes.first);
+        DataOrigin {
+            region: self.region.clone(),
+            authority: facts.authority.to_owned(),
+            token: facts.token,
+            position: scopes.first.sink.view().end,
+            staleness: facts.staleness,
+            watermark: facts.watermark,
+            tables: history
+                .iter()
+                .flat_map(|it| &it.versions)
+                .map(|(table, it)| ((*table).to_owned(), it.0))
+                .collect(),
+        }
+    }
+
+    fn known_sources<'a>(
+        &'a self,
+        peer: &'a Peer,
+        history: Option<&'a History>,
+    ) -> impl Iterator<Item = String> {
+        let live =
+            self.hot.sources().iter().filter(|it| self.hot.leaves(it, &peer.id.region).is_ok());
+        live.map(ToString::to_string)
+            .chain(history.into_iter().flat_map(|it| it.ids.keys().cloned()))
+    }
+
+    /// Returns a source's trades above an id from the hot tier.
+    fn live_trades(&self, source: Source, after: u64, selection: &Selection) -> Chunks<Trade> {
+        let page = |(api, source, after, times): (
+            Api,
+            Source,
+            Option<u64>,
+            std::ops::Range<u64>,
+        )| async move {
+            let view = api.hot.read_past(&source, after?, LIVE_PAGE).await?;
+            let next = view.trades.get(LIVE_PAGE - 1).map(|it| it.trade.id);
+            let trades = view
+                .trades
+                .iter()
+                .filter(|it| times.contains(&it.trade.at_us))
+                .map(|it| row(&it.trade));
+            let trades: Vec<Trade> = trades.collect();
+            Some((Ok(trades), (api, source, next, times)))
+        };
+        stream::unfold((self.clone(), source, Some(after), selection.times.clone()), page).boxed()
+    }
+
+    /// Runs blocking work, after waiting for a turn.
+    async fn offload<T: Send + 'static>(
+        &self,
+        work: impl FnOnce() -> Result<T, ReadError> + Send + 'static,
+    ) -> Result<T, ReadError> {
+        let turn = Arc::clone(&self.reads.threads).acquire_owned().await;
+        let (reply, result) = oneshot::channel();
+        let work = move || {
+            drop(reply.send(work()));
+            drop(turn);
+        };
+        self.platform.spawn.blocking(Box::new(work)).await;
+        result.await.map_err(|_| ReadError::Stopped)?
+    }
+
+    fn chunks<R: Send + 'static>(
+        &self,
+        next: impl FnMut() -> Result<Option<Vec<R>>, ReadError> + Send + 'static,
+    ) -> Chunks<R> {
+        let chunks = stream::try_unfold((self.clone(), next), |(api, mut next)| async move {
+            let (chunk, next) = api.offload(move || Ok((next()?, next))).await?;
+            Ok(chunk.map(|rows| (rows, (api, next))))
+        });
+        chunks.boxed()
+    }
+
+    async fn respond<R: Row + Send>(
+        &self,
+        format: Format,
+        origin: &DataOrigin,
+        chunks: Chunks<R>,
+    ) -> Result<Response, Refusal> {
+        let state = (self.clone(), chunks, Some(encoder::<R>(format, origin)?));
+        let bytes = stream::try_unfold(state, |(api, mut chunks, encoder)| async move {
+            let Some(mut encoder) = encoder else { return Ok(None) };
+            let (bytes, encoder) = match chunks.try_next().await? {
+                Some(rows) => {
+                    api.offload(move || Ok((encoder.encode(&rows)?, Some(encoder)))).await?
+                }
+                None => (encoder.finish()?, None),
+            };
+            Ok::<_, ReadError>(Some((bytes, (api, chunks, encoder))))
+        });
+        let mut bytes = bytes.boxed();
+        let first = bytes.try_next().await?;
+        let rest = bytes.inspect_err(|error| tracing::warn!(%error, "a response was aborted"));
+        Ok(with_origin(format, origin, Body::from_stream(stream::iter(first.map(Ok)).chain(rest))))
+    }
+}
+
+fn encoder<R: Row>(format: Format, origin: &DataOrigin) -> Result<Encoder<R>, ReadError> {
+    Ok(Encoder::new(format, &serde_json::to_string(origin).unwrap_or_default())?)
+}
+
+/// CSV has no other place for the origin than the headers.
+fn with_origin(format: Format, origin: &DataOrigin, body: Body) -> Response {
+    let mut response = ([(header::CONTENT_TYPE, format.media_type())], body).into_response();
+    let tables: Vec<String> =
+        origin.tables.iter().map(|(table, version)| format!("{table}={version}")).collect();
+    for (name, value) in [
+        ("x-cryptorun-region", origin.region.to_string()),
+        ("x-cryptorun-authority", origin.authority.clone()),
+        ("x-cryptorun-token", origin.token.to_string()),
+        ("x-cryptorun-position", origin.position.to_string()),
+        ("x-cryptorun-staleness-ms", origin.staleness.0.to_string()),
+        ("x-cryptorun-watermark", origin.watermark.to_string()),
+        ("x-cryptorun-tables", tables.join(",")),
+    ] {
+        response.headers_mut().extend(
+            HeaderValue::from_str(&value).map(|it| (header::HeaderName::from_static(name), it)),
+        );
+    }
+    response
+}

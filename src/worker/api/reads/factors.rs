@@ -1,0 +1,177 @@
+//! `GET /v1/data/factors`: the latest factors, from memory.
+//!
+//! The first request starts a task that recomputes them after every change. It ends when nobody asks any more.
+
+use super::{Api, Refusal, Scopes, asked, encoder, problem, query, with_origin};
+use crate::cold::settled;
+use crate::lock;
+use crate::read::{self, ReadError};
+use axum::extract::rejection::QueryRejection;
+use axum::extract::{ConnectInfo, Query, State};
+use axum::response::Response;
+use cryptorun_archive::export::{Cell, Format, Row};
+use cryptorun_archive::responses::{DataOrigin, FactorRow};
+use cryptorun_archive::scan::Selection;
+use cryptorun_core::scope::ScopeId;
+use cryptorun_core::symbol::Symbol;
+use cryptorun_core::time::Millis;
+use cryptorun_platform::net::Peer;
+use serde::Deserialize;
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep, timeout};
+
+const KEPT_FOR: Duration = Duration::from_secs(600);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// The pause after a computation is this many times as long as it took.
+const PAUSE_FACTOR: u32 = 4;
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct FactorsQuery {
+    group: Option<String>,
+    #[serde(alias = "symbol")]
+    symbols: Option<String>,
+    #[serde(alias = "venue")]
+    venues: Option<String>,
+    sort: Option<String>,
+    #[serde(default)]
+    order: Order,
+    limit: Option<usize>,
+    #[serde(default)]
+    format: Format,
+}
+
+#[derive(Clone, Copy, Default, Deserialize)]
+#[serde(rename_all = "lowercase")]
+enum Order {
+    #[default]
+    Desc,
+    Asc,
+    /// The largest absolute value first.
+    Abs,
+}
+
+struct Snapshot {
+    origin: DataOrigin,
+    taken: Instant,
+    rows: Vec<FactorRow>,
+}
+
+type Computed = Option<Result<Arc<Snapshot>, String>>;
+/// A scope, and whether the tables are read too.
+type Key = (ScopeId, bool);
+
+/// The running tasks, with the time of the last request.
+#[derive(Default)]
+pub(super) struct Latest(Mutex<BTreeMap<Key, (Instant, watch::Receiver<Computed>)>>);
+
+pub(in crate::api) async fn factors(
+    State(api): State<Api>,
+    ConnectInfo(peer): ConnectInfo<Peer>,
+    query: Result<Query<FactorsQuery>, QueryRejection>,
+) -> Result<Response, Refusal> {
+    let q = asked(query)?;
+    api.handle(&peer, None, q.group.as_deref())?;
+    let scopes = api.scopes(&peer, q.group.as_deref(), true)?;
+    let selection = query::sources(q.venues.as_deref(), q.symbols.as_deref())?;
+    let sort = q.sort.as_deref().map(factor_named).transpose()?;
+    let snapshot =
+        api.latest_factors(scopes).await.map_err(|why| problem(503, "unreadable", &why))?;
+    let mut rows = snapshot.rows.clone();
+    if selection != Selection::everything() {
+        query::ensure_known(&selection, api.known_sources(&peer, None))?;
+        rows.retain(|it| {
+            Symbol::exact(&it.symbol).is_ok_and(|symbol| selection.has_source(&it.venue, &symbol))
+        });
+    }
+    if let Some(factor) = sort {
+        let rank = |row: &FactorRow| match (factor(row), q.order) {
+            (Cell::Float(Some(value)), Order::Asc) => value,
+            (Cell::Float(Some(value)), Order::Desc) => -value,
+            (Cell::Float(Some(value)), Order::Abs) => -value.abs(),
+            _ => f64::INFINITY,
+        };
+        rows.sort_by(|a, b| rank(a).total_cmp(&rank(b)));
+    }
+    rows.truncate(q.limit.unwrap_or(usize::MAX));
+    let staleness = Millis(snapshot.origin.staleness.0 + Millis::from(snapshot.taken.elapsed()).0);
+    let origin = DataOrigin { staleness, ..snapshot.origin.clone() };
+    let mut encoder = encoder(q.format, &origin)?;
+    let mut bytes = encoder.encode(&rows).map_err(ReadError::from)?;
+    bytes.extend(encoder.finish().map_err(ReadError::from)?);
+    Ok(with_origin(q.format, &origin, bytes.into()))
+}
+
+fn factor_named(name: &str) -> Result<fn(&FactorRow) -> Cell<'_>, Refusal> {
+    let factors = || {
+        FactorRow::COLUMNS
+            .iter()
+            .filter(|(_, cell)| matches!(cell(&FactorRow::default()), Cell::Float(_)))
+    };
+    factors().find(|it| it.0.eq_ignore_ascii_case(name)).map(|it| it.1).ok_or_else(|| {
+        let known: Vec<&str> = factors().map(|it| it.0).collect();
+        problem(400, "unknown_factor", &format!("sort must be one of {}", known.join(", ")))
+    })
+}
+
+impl Api {
+    async fn latest_factors(&self, scopes: Scopes) -> Result<Arc<Snapshot>, String> {
+        let key = (scopes.first.sink.scope().clone(), scopes.cold.is_some());
+        let mut computed = {
+            let mut tasks = lock(&self.reads.factors.0);
+            let (asked_at, computed) = tasks.entry(key.clone()).or_insert_with(|| {
+                let (sender, computed) = watch::channel(None);
+                drop(
+                    self.platform
+                        .spawn
+                        .spawn("factors", Box::pin(self.clone().keep_factors(key, scopes, sender))),
+                );
+                (Instant::now(), computed)
+            });
+            *asked_at = Instant::now();
+            computed.clone()
+        };
+        let computed = computed.wait_for(Option::is_some).await.ok().and_then(|it| it.clone());
+        computed.unwrap_or_else(|| Err(ReadError::Stopped.to_string()))
+    }
+
+    async fn keep_factors(self, key: Key, scopes: Scopes, computed: watch::Sender<Computed>) {
+        let (mut changes, mut done) = (scopes.first.sink.watch(), None);
+        let inputs = || {
+            let tables = scopes.cold.as_ref().map(|it| settled(&it.sink, &self.session));
+            (scopes.first.sink.view().end, self.facts(&scopes.first).authority, tables)
+        };
+        loop {
+            let (before, begun) = (inputs(), Instant::now());
+            if done != Some(before) {
+                let snapshot = self.compute_factors(&scopes).await;
+                done = snapshot.is_ok().then_some(before);
+                computed
+                    .send_replace(Some(snapshot.map(Arc::new).map_err(|error| error.to_string())));
+                sleep(begun.elapsed() * PAUSE_FACTOR).await;
+            }
+            if !matches!(timeout(POLL_INTERVAL, changes.changed()).await, Ok(Ok(())) | Err(_)) {
+                return;
+            }
+            let mut tasks = lock(&self.reads.factors.0);
+            if tasks.get(&key).is_none_or(|(asked_at, _)| asked_at.elapsed() > KEPT_FOR) {
+                tasks.remove(&key);
+                return;
+            }
+        }
+    }
+
+    async fn compute_factors(&self, scopes: &Scopes) -> Result<Snapshot, ReadError> {
+        let taken = Instant::now();
+        let (reader, _, origin) =
+            self.candle_reader(scopes, &Selection::everything(), None).await?;
+        Ok(Snapshot {
+            origin,
+            taken,
+            rows: self.offload(move || read::factors::latest(&reader)).await?,
+        })
+    }
+}

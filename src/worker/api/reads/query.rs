@@ -1,0 +1,104 @@
+//! The parameters of the read API.
+
+use super::{Refusal, problem};
+use cryptorun_archive::export::Format;
+use cryptorun_archive::import::source::Venue;
+use cryptorun_archive::intervals::Interval;
+use cryptorun_archive::scan::Selection;
+use cryptorun_core::symbol::Symbol;
+use cryptorun_core::time::WallTime;
+use cryptorun_platform::settings::parse_past_time;
+use serde::Deserialize;
+use std::collections::BTreeSet;
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct RowsQuery {
+    pub group: Option<String>,
+    #[serde(alias = "symbol")]
+    symbols: Option<String>,
+    #[serde(alias = "venue")]
+    venues: Option<String>,
+    pub interval: Option<String>,
+    pub since: Option<String>,
+    until: Option<String>,
+    pub limit: Option<u64>,
+    pub at: Option<String>,
+    #[serde(default)]
+    pub format: Format,
+}
+
+impl RowsQuery {
+    pub(super) fn selection(&self, now: WallTime) -> Result<Selection, Refusal> {
+        let micros = |text: &Option<String>| {
+            Ok::<_, Refusal>(time(text.as_deref(), now)?.map(|at| at.0.saturating_mul(1000)))
+        };
+        let times = micros(&self.since)?.unwrap_or(0)..micros(&self.until)?.unwrap_or(u64::MAX);
+        if times.start > times.end {
+            return Err(problem(400, "malformed_time", "since is later than until"));
+        }
+        Ok(sources(self.venues.as_deref(), self.symbols.as_deref())?.during(times))
+    }
+}
+
+/// Reads two comma-separated lists; an absent one selects all.
+pub(super) fn sources(venues: Option<&str>, symbols: Option<&str>) -> Result<Selection, Refusal> {
+    let venue = |name| {
+        Venue::in_query(name)
+            .map(|it| it.to_string())
+            .map_err(|why| problem(400, "unknown_venue", &why))
+    };
+    let symbol = |name: &str| {
+        name.parse::<Symbol>().map_err(|why| problem(400, "malformed_symbol", &why.to_string()))
+    };
+    Ok(Selection {
+        venues: list(venues).map(venue).collect::<Result<_, _>>()?,
+        symbols: list(symbols).map(symbol).collect::<Result<_, _>>()?,
+        ..Selection::everything()
+    })
+}
+
+pub(super) fn list(text: Option<&str>) -> impl Iterator<Item = &str> {
+    text.unwrap_or_default().split(',').map(str::trim).filter(|it| !it.is_empty())
+}
+
+pub(super) fn interval(text: Option<&str>) -> Result<Interval, Refusal> {
+    text.map_or(Ok(Interval::Minute), str::parse)
+        .map_err(|why| problem(400, "unknown_interval", &why))
+}
+
+pub(super) fn time(text: Option<&str>, now: WallTime) -> Result<Option<WallTime>, Refusal> {
+    text.map(|text| parse_past_time(text, now))
+        .transpose()
+        .map_err(|why| problem(400, "malformed_time", &why))
+}
+
+/// Refuses a venue or symbol that no source has, because an empty response would look like a quiet market.
+pub(super) fn ensure_known(
+    selection: &Selection,
+    sources: impl Iterator<Item = String>,
+) -> Result<(), Refusal> {
+    const NAMED_MAX: usize = 20;
+    let sources: Vec<String> = sources.collect();
+    let (venues, symbols): (BTreeSet<&str>, BTreeSet<&str>) =
+        sources.iter().filter_map(|it| it.split_once(':')).unzip();
+    let venue = selection.venues.iter().map(String::as_str).find(|it| !venues.contains(it));
+    let symbol = selection.symbols.iter().map(Symbol::as_str).find(|it| !symbols.contains(it));
+    let Some((kind, name, known)) = venue
+        .map(|it| ("unknown_venue", it, venues))
+        .or(symbol.map(|it| ("unknown_symbol", it, symbols)))
+    else {
+        return Ok(());
+    };
+    let named: Vec<&str> = known
+        .iter()
+        .copied()
+        .take(NAMED_MAX)
+        .chain((known.len() > NAMED_MAX).then_some("…"))
+        .collect();
+    Err(problem(
+        400,
+        kind,
+        &format!("there is no data of {name} here; there is: {}", named.join(", ")),
+    ))
+}

@@ -1,0 +1,210 @@
+//! Generates `docs/openapi-worker.json` from the table of routes and their response types.
+//!
+//! After a change: `CRYPTORUN_WRITE_OPENAPI=1 cargo test -p cryptorun-worker openapi`.
+
+use crate::api::{OPENAPI, routes};
+use cryptorun_archive::responses::{
+    DataCandles, DataFactors, DataTrades, ImportProgress, ImportStatus,
+};
+use cryptorun_core::wire::*;
+use serde_json::{Map, Value, json};
+use utoipa::ToSchema;
+
+type Schemas = Map<String, Value>;
+/// Returns a response's content by media type.
+type Content = fn(&mut Schemas) -> Value;
+
+fn schema<T: ToSchema>(schemas: &mut Schemas) -> Value {
+    let mut all = vec![(T::name().into_owned(), T::schema())];
+    T::schemas(&mut all);
+    schemas.extend(
+        all.into_iter().map(|(name, schema)| (name, serde_json::to_value(schema).unwrap())),
+    );
+    json!({ "$ref": format!("#/components/schemas/{}", T::name()) })
+}
+
+fn one<T: ToSchema>(schemas: &mut Schemas) -> Value {
+    json!({ "application/json": { "schema": schema::<T>(schemas) } })
+}
+
+fn list<T: ToSchema>(schemas: &mut Schemas) -> Value {
+    json!({ "application/json": { "schema": { "type": "array", "items": schema::<T>(schemas) } } })
+}
+
+fn rows<T: ToSchema>(schemas: &mut Schemas) -> Value {
+    json!({ "application/json": { "schema": schema::<T>(schemas) }, "text/csv": {}, "application/vnd.apache.parquet": {} })
+}
+
+const EVENTS: Content = |_| json!({ "text/event-stream": {} });
+const TEXT: Content = |_| json!({ "text/plain": {} });
+const OBJECT: Content = |_| json!({ "application/json": { "schema": { "type": "object" } } });
+const OBJECTS: Content = |_| json!({ "application/json": { "schema": { "type": "array", "items": { "type": "object" } } } });
+
+/// Method, path, parameters (`!` marks a required one), response and summary.
+#[rustfmt::skip]
+const ROUTES: &[(&str, &str, &str, Content, &str)] = &[
+    ("get", "/v1/data/candles", "symbols venues interval since until limit at format group", rows::<DataCandles>,
+        "Candles of many symbols, from any tier; without `since`, the last `limit` intervals (200)"),
+    ("get", "/v1/data/factors", "symbols venues sort order limit format group", rows::<DataFactors>, "The latest factors"),
+    ("get", "/v1/data/trades", "symbols venues since until at format group", rows::<DataTrades>,
+        "Trades by time; without `since`, the last hour"),
+    ("get", "/v1/data/stream", "symbols venues interval events group", EVENTS,
+        "Events `trade`, `gap`, `candle` and `reset` of many symbols"),
+    ("get", "/v1/data/coverage", "", list::<SourceCoverage>, "Which trades each scope has"),
+    ("get", "/v1/data/checks", "", list::<ScopeChecks>, "The latest validation results"),
+    ("get", "/v1/data/conflicts", "", list::<TradeConflict>, "Trade ids that came with two payloads"),
+    ("get", "/v1/hot/trades", "symbol! venue after limit", one::<HotStream>, "One symbol's recent trades"),
+    ("get", "/v1/hot/quotes", "symbol venue", list::<HotQuote>, "Best bids and asks"),
+    ("get", "/v1/hot/traffic", "", one::<HotTraffic>, "Bytes stored and sent to other regions"),
+    ("get", "/v1/hot/feeds", "", list::<HotFeed>, "The state of each venue's feed"),
+    ("get", "/v1/hot/pairs", "quote", list::<HotPairs>, "The pairs that each venue lists"),
+    ("get", "/v1/hot/stream", "symbol! venue after", EVENTS, "Events `trade`, `gap` and `quote` of one symbol"),
+    ("get", "/v1/hot/streams", "", list::<HotStream>, "Each source's gaps and lag"),
+    ("get", "/v1/hot/reconciliation", "", one::<HotReconciliation>, "The last comparison with other regions"),
+    ("post", "/v1/hot/reconciliation", "", one::<HotReconciliation>, "Start a comparison with other regions"),
+    ("get", "/v1/warm/candles", "symbol! venue since until limit min_position wait_ms max_staleness_ms scope group",
+        one::<Candles>, "One symbol's one-minute candles in the warm tier"),
+    ("get", "/v1/warm/digest", "scope group", one::<WarmDigest>, "A hash of all candles"),
+    ("get", "/v1/warm/cache", "", list::<WarmCache>, "The candle cache's hit rate"),
+    ("get", "/v1/warm/forks", "", list::<ForkStatus>, "Writes that a failover cut off"),
+    ("get", "/v1/warm/reconciliation", "scope group", one::<ReconciliationPlan>, "What merging the forks would change"),
+    ("get", "/v1/cold/tables", "", list::<ColdTable>, "The history tables"),
+    ("post", "/v1/cold/backfill", "cold_scope table from", list::<ColdTable>, "Copy missing files from other regions"),
+    ("post", "/v1/cold/verify", "cold_scope at table from", list::<ColdTable>, "Check every file's hash"),
+    ("post", "/v1/cold/lost", "cold_scope! file!", one::<LostFile>, "Remove a file that no region has from its table"),
+    ("post", "/v1/cold/import", "cold_scope! id name dry_run skip_conflicts", list::<ImportedRows>, "Import a batch of trades"),
+    ("get", "/v1/cold/imports", "cold_scope! id", list::<ImportStatus>, "Imports, newest first"),
+    ("post", "/v1/cold/imports/finish", "cold_scope!", one::<ImportProgress>, "Rebuild the candles of imported trades"),
+    ("post", "/v1/cold/imports/revert", "cold_scope! id!", one::<ImportProgress>, "Remove an import's trades"),
+    ("post", "/v1/cold/rollback", "cold_scope! dry_run", OBJECT, "Discard table versions that the worker's state lacks"),
+    ("get", "/v1/slo", "", list::<SloSample>, "This region's service levels"),
+    ("get", "/v1/journal", "scope group", one::<Journal>, "The tokens that this copy accepted and rejected"),
+    ("get", "/v1/beliefs", "", OBJECTS, "The periods in which this process held each lease"),
+    ("get", "/v1/certs", "", one::<Credentials>, "The certificates in use"),
+    ("get", "/v1/openapi.json", "", OBJECT, "This document"),
+    ("get", "/live", "", TEXT, "200 while the process runs"),
+    ("get", "/ready", "", TEXT, "200 once the worker has had a session"),
+    ("get", "/holder", "scope group", TEXT, "200 if this worker writes the scope"),
+    ("get", "/lag", "tier scope group max", TEXT, "The copy's age in seconds; 503 above `max`"),
+    ("get", "/partition", "", one::<PartitionState>, "Whether the worker is cut off from the cluster"),
+    ("get", "/health", "", OBJECT, "Each scope's role, age and failing checks"),
+    ("get", "/metrics", "", TEXT, "Prometheus metrics"),
+];
+
+fn parameter(word: &str) -> Value {
+    const TIME: &str = "an RFC 3339 time, a date in UTC, or a span before now such as `1h`";
+    let text = |example: &str| json!({ "type": "string", "examples": [example] });
+    let choice = |values: &[&str]| json!({ "type": "string", "enum": values });
+    let (count, flag) = (json!({ "type": "integer", "minimum": 0 }), json!({ "type": "boolean" }));
+    let name = word.trim_end_matches('!');
+    let (schema, description) = match name {
+        "symbols" => (text("BTC/USD,ETH/USD"), "comma-separated; default: all"),
+        "venues" => (text("kraken"), "comma-separated; default: all"),
+        "symbol" => (text("BTC/USD"), "a pair"),
+        "venue" => (text("kraken"), "default: `kraken`"),
+        "interval" => (choice(&["1m", "5m", "15m", "1h", "4h", "1d"]), "default: `1m`"),
+        "since" | "until" => (text("1h"), TIME),
+        "at" => (text("2026-01-10T00:00:00Z"), "read only the tables, as they were at this time"),
+        "limit" => (count, "the most rows; for `/v1/data/candles`, the most intervals"),
+        "format" => (choice(&["json", "csv", "parquet"]), "default: `json`"),
+        "sort" => (text("return_24h"), "a numeric column; rows without a value come last"),
+        "order" => (choice(&["desc", "asc", "abs"]), "default: `desc`"),
+        "events" => (choice(&["trades", "candles", "trades,candles"]), "default: both"),
+        "group" => (text("global"), "the scope's group; default: `global`"),
+        "scope" => (text("warm/global"), "a scope; default: the warm scope of `group`"),
+        "cold_scope" => (text("cold/global"), "a cold scope"),
+        "tier" => (text("warm"), "default: `warm`"),
+        "max" => (text("90s"), "the largest acceptable age"),
+        "after" => (count, "start after this trade id"),
+        "quote" => (text("USD"), "only pairs with this quote currency"),
+        "min_position" => (count, "respond with 409 unless the copy has this record"),
+        "wait_ms" => (count, "how long to wait for `min_position`, at most 10000"),
+        "max_staleness_ms" => (count, "respond with 409 if the copy is older"),
+        "table" | "from" => (text(""), "continue at the `table` and `next` of the last response"),
+        "file" => (text("date=2026-01-10/0.parquet"), "as `cold ls` names it"),
+        "id" => (
+            text("I-3f9a1c27e0"),
+            "an import; the client of a new one chooses ten hexadecimal digits",
+        ),
+        "name" => (text("XBTUSD.csv"), "the names of the files, for the list of imports"),
+        "dry_run" => (flag, "change nothing"),
+        "skip_conflicts" => {
+            (flag, "skip rows that contradict stored trades, instead of refusing the batch")
+        }
+        other => panic!("{other} has no description"),
+    };
+    let name = name.trim_start_matches("cold_");
+    json!({ "name": name, "in": "query", "required": word.ends_with('!'), "description": description, "schema": schema })
+}
+
+fn document() -> Value {
+    let (mut schemas, mut paths, mut table) = (Schemas::new(), json!({}), routes::table());
+    let problem = schema::<Problem>(&mut schemas);
+    for (method, path, parameters, content, summary) in ROUTES {
+        let route = table
+            .extract_if(.., |it| {
+                it.path == *path && it.method.as_str().eq_ignore_ascii_case(method)
+            })
+            .next();
+        assert_eq!(route.is_some(), path.starts_with("/v1/"), "{method} {path}");
+        let needs = route.map_or(
+            "Needs no role, and is also served on the health port.".to_owned(),
+            |it| {
+                format!(
+                    "Needs the role {}{}.",
+                    it.role,
+                    it.tier.map(|tier| format!(" for the {tier} tier")).unwrap_or_default()
+                )
+            },
+        );
+        paths[*path][*method] = json!({
+            "operationId": format!("{method}{}", path.replace("/v1", "").replace(['/', '.'], "_")),
+            "summary": summary,
+            "description": needs,
+            "parameters": parameters.split_whitespace().map(parameter).collect::<Vec<_>>(),
+            "responses": {
+                "200": { "description": "success", "content": content(&mut schemas) },
+                "default": { "description": "failure", "content": { "application/problem+json": { "schema": problem }, "text/plain": {} } },
+            },
+        });
+    }
+    assert_eq!(
+        table.iter().map(|it| it.path).collect::<Vec<_>>(),
+        [""; 0],
+        "routes without a description"
+    );
+    let batch = json!({ "description": "the batch format in formats.md", "content": { "application/octet-stream": {} } });
+    paths["/v1/cold/import"]["post"]["requestBody"] = batch;
+    json!({
+        "openapi": "3.1.0",
+        "info": {
+            "title": "cryptorun data API",
+            "version": "1",
+            "license": { "name": "Apache-2.0", "identifier": "Apache-2.0" },
+            "description": "Served by each worker. It requires mutual TLS; the certificate's SPIFFE id is the identity.",
+        },
+        "paths": paths,
+        "components": { "schemas": schemas },
+    })
+}
+
+#[test]
+fn the_served_document_describes_every_route() {
+    let document = document();
+    for reference in document.to_string().split("\"#/components/schemas/").skip(1) {
+        let name = reference.split('"').next().unwrap();
+        assert!(document["components"]["schemas"].get(name).is_some(), "{name} has no schema");
+    }
+    let made = serde_json::to_string_pretty(&document).unwrap() + "\n";
+    if std::env::var_os("CRYPTORUN_WRITE_OPENAPI").is_some() {
+        std::fs::write(
+            concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/openapi-worker.json"),
+            &made,
+        )
+        .unwrap();
+    }
+    assert!(
+        serde_json::from_str::<Value>(OPENAPI).unwrap() == document,
+        "docs/openapi-worker.json is out of date"
+    );
+}

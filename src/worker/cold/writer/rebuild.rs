@@ -1,0 +1,278 @@
+//! Keeps the candle tables equal to the imported trades, after an import or a revert.
+//!
+//! Only minutes without a live trade are rebuilt; the others come from the warm tier.
+
+use super::imported::STEP_TIME;
+use super::{TableWriter, WriterError, days, spans};
+use crate::cold::folder::Folder;
+use crate::cold::import::Reply;
+use crate::cold::versions::{Entry, IdsBySource, STALE_MINUTES, VersionStore};
+use crate::cold::{CANDLES, INTERVALS, TRADES};
+use crate::fenced_log::store::StoreError;
+use crate::ingest::ids::IdSet;
+use cryptorun_archive::candles::{self, TableCandle};
+use cryptorun_archive::intervals::{self, Interval};
+use cryptorun_archive::scan::{Scanner, Selection};
+use cryptorun_archive::series::{self, MinuteSum};
+use cryptorun_archive::trades::Trade;
+use cryptorun_archive::version::{DataFile, VersionNotes};
+use cryptorun_core::time::WallTime;
+use cryptorun_core::token::Token;
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::Instant;
+
+/// A day with more trades is rebuilt in parts.
+const ROWS_PER_STEP: u64 = 2_000_000;
+const DAYS_PER_STEP: usize = 100;
+const MINUTE_US: u64 = 60_000_000;
+
+/// The stale minutes of one day, or of a part of it.
+struct Day {
+    stale: IdsBySource,
+    times: Range<u64>,
+    trades: Vec<DataFile>,
+    minutes: Vec<DataFile>,
+    longer: Vec<DataFile>,
+}
+
+struct Step {
+    days: Vec<Day>,
+    has_more: bool,
+    stored: IdsBySource,
+    imported: IdsBySource,
+    /// The minutes that the warm tier has supplied.
+    live: IdsBySource,
+    now_us: u64,
+}
+
+#[derive(Default)]
+struct Change {
+    files: Vec<DataFile>,
+    replaced: Vec<DataFile>,
+}
+
+impl TableWriter {
+    pub(super) async fn rebuild_step(
+        &mut self,
+        token: Token,
+    ) -> Result<(Vec<Entry>, Reply), WriterError> {
+        let now_us = self.clock.wall().0 * 1000;
+        let Some(step) = self.versions().ask(move |store| Step::plan(store, now_us)).await? else {
+            return Ok(Default::default());
+        };
+        let folder = Arc::clone(&self.copier.folder);
+        let run = self.versions().run(move || step.run(&folder)).await;
+        let (changes, rebuilt, has_more) = run.ok_or(WriterError::Stopped)??;
+        let mut made = Vec::new();
+        for (table, Change { files, replaced }) in [CANDLES, INTERVALS].into_iter().zip(changes) {
+            if !files.is_empty() || !replaced.is_empty() {
+                let notes =
+                    VersionNotes { corrects: !replaced.is_empty(), ..VersionNotes::default() };
+                made.push(
+                    self.make_noted(table, token, (IdsBySource::new(), notes), replaced, |_| {
+                        Ok(files)
+                    })
+                    .await?,
+                );
+            }
+        }
+        // In the table of trades, so that it keeps its order with the versions that made minutes stale.
+        let notes = VersionNotes { rebuilt: spans(rebuilt), ..VersionNotes::default() };
+        made.push(
+            self.make_noted(TRADES, token, (IdsBySource::new(), notes), Vec::new(), |_| {
+                Ok(Vec::new())
+            })
+            .await?,
+        );
+        Ok((made, Reply { rows: Vec::new(), has_more }))
+    }
+}
+
+impl Step {
+    fn plan(store: &VersionStore, now_us: u64) -> Result<Option<Self>, StoreError> {
+        let (stale, latest) = (store.ids(STALE_MINUTES)?, WallTime(u64::MAX));
+        let first_from = |minute: u64| {
+            stale.values().filter_map(|it| it.within(&IdSet::span(minute, u64::MAX)).first()).min()
+        };
+        let (mut days, mut rows, mut next) = (Vec::new(), 0, first_from(0));
+        while let Some(first) = next.filter(|_| rows < ROWS_PER_STEP && days.len() < DAYS_PER_STEP)
+        {
+            let start = Interval::Day.floor(first * MINUTE_US);
+            let day = start..start + Interval::Day.micros();
+            let mut times = first * MINUTE_US..day.end;
+            let mut trades = store.files_during(TRADES, latest, &times)?;
+            for file in &trades {
+                if rows >= ROWS_PER_STEP {
+                    times.end = times
+                        .end
+                        .min(Interval::Minute.floor(file.first_us).max(times.start + MINUTE_US));
+                }
+                rows += file.rows;
+            }
+            trades.retain(|file| file.first_us < times.end);
+            let span = IdSet::span(first, times.end / MINUTE_US - 1);
+            let within =
+                stale.iter().map(|(source, minutes)| (source.clone(), minutes.within(&span)));
+            next = first_from(times.end / MINUTE_US);
+            days.push(Day {
+                stale: within.filter(|(_, minutes)| !minutes.is_empty()).collect(),
+                times,
+                trades,
+                minutes: store.files_during(CANDLES, latest, &day)?,
+                longer: store.files_during(INTERVALS, latest, &day)?,
+            });
+        }
+        if days.is_empty() {
+            return Ok(None);
+        }
+        let (stored, imported, live) =
+            (store.ids(TRADES)?, store.ownership()?.of(None), store.ids(CANDLES)?);
+        Ok(Some(Self { days, has_more: next.is_some(), stored, imported, live, now_us }))
+    }
+
+    /// Rebuilds days until its time is up. Returns the changes, the rebuilt minutes and whether any are left.
+    fn run(&self, folder: &Folder) -> Result<([Change; 2], IdsBySource, bool), WriterError> {
+        let (mut changes, mut rebuilt, begun) =
+            (Default::default(), IdsBySource::new(), Instant::now());
+        for day in &self.days {
+            if !rebuilt.is_empty() && begun.elapsed() > STEP_TIME {
+                return Ok((changes, rebuilt, true));
+            }
+            self.rebuild(folder, day, &mut changes)?;
+            for (source, minutes) in &day.stale {
+                rebuilt.entry(source.clone()).or_default().insert_all(minutes);
+            }
+        }
+        Ok((changes, rebuilt, self.has_more))
+    }
+
+    fn rebuild(
+        &self,
+        folder: &Folder,
+        day: &Day,
+        [minutes, longer]: &mut [Change; 2],
+    ) -> Result<(), WriterError> {
+        let selection = Selection::of_sources(day.stale.keys());
+        let (mut new, has_live_trade) =
+            self.sum_trades(folder, day, &selection.during(day.times.clone()))?;
+        let is_rebuilt = |candle: &TableCandle| {
+            let (source, minute) = (candle.source(), candle.open_us / MINUTE_US);
+            [&day.stale, &self.live, &has_live_trade].map(|it| has(it, &source, minute))
+                == [true, false, false]
+        };
+        new.retain(is_rebuilt);
+        let (mut old, mut kept, mut affected) = (Vec::new(), Vec::new(), Vec::new());
+        for file in &day.minutes {
+            let rows = Scanner::open(folder.open_file(CANDLES, file)?)?
+                .candles(Interval::Minute, &selection)?;
+            let (rebuilt, others): (Vec<_>, Vec<_>) = rows.into_iter().partition(is_rebuilt);
+            affected.extend((!rebuilt.is_empty()).then_some(file));
+            old.extend(rebuilt);
+            kept.extend(others);
+        }
+        series::keep_latest(&mut old);
+        series::keep_latest(&mut new);
+        if old == new {
+            return Ok(());
+        }
+        let mut changed = BTreeSet::new();
+        for candle in old.iter().chain(&new) {
+            changed
+                .extend(Interval::LONGER.map(|it| (it, candle.source(), it.floor(candle.open_us))));
+        }
+        kept.extend(new.iter().cloned());
+        series::keep_latest(&mut kept);
+        for file in affected {
+            new.extend(
+                read_all(folder, file, Interval::Minute)?.into_iter().filter(|it| !is_rebuilt(it)),
+            );
+            minutes.replaced.push(file.clone());
+        }
+        new.sort_by(|a, b| (a.key(), a.revision).cmp(&(b.key(), b.revision)));
+        minutes.files.extend(days(folder, CANDLES, new, |it| it.open_us, candles::write)?);
+
+        let is_changed = |(interval, candle): &(Interval, TableCandle)| {
+            changed.contains(&(*interval, candle.source(), candle.open_us))
+        };
+        let sums = Interval::LONGER
+            .into_iter()
+            .flat_map(|it| series::roll_up(it, &kept).into_iter().map(move |sum| (it, sum)));
+        let mut rows: Vec<(Interval, TableCandle)> = sums.filter(is_changed).collect();
+        for (interval, sum) in &mut rows {
+            let live_to = self
+                .live
+                .get(&sum.source())
+                .and_then(IdSet::last)
+                .map(|minute| (minute + 1) * MINUTE_US);
+            sum.complete &= sum.open_us + interval.micros() <= live_to.unwrap_or(self.now_us);
+        }
+        for file in &day.longer {
+            let mut stored = Vec::new();
+            for interval in Interval::LONGER {
+                stored
+                    .extend(read_all(folder, file, interval)?.into_iter().map(|it| (interval, it)));
+            }
+            if stored.iter().any(is_changed) {
+                rows.extend(stored.into_iter().filter(|it| !is_changed(it)));
+                longer.replaced.push(file.clone());
+            }
+        }
+        rows.sort_by(|(a, one), (b, other)| {
+            (a.as_str(), one.key(), one.revision).cmp(&(b.as_str(), other.key(), other.revision))
+        });
+        longer.files.extend(days(folder, INTERVALS, rows, |(_, it)| it.open_us, intervals::write)?);
+        Ok(())
+    }
+
+    /// Returns the minutes of the imported trades, and the minutes that have another trade.
+    fn sum_trades(
+        &self,
+        folder: &Folder,
+        day: &Day,
+        selection: &Selection,
+    ) -> Result<(Vec<TableCandle>, IdsBySource), WriterError> {
+        let (mut sums, mut has_live_trade) =
+            (BTreeMap::<(String, u64), MinuteSum>::new(), IdsBySource::new());
+        let together =
+            |a: &Trade, b: &Trade| a.at_us / MINUTE_US == b.at_us / MINUTE_US && a.has_source_of(b);
+        for file in day.trades.iter().filter(|file| selection.may_be_in_file(file)) {
+            let mut scanner = Scanner::open(folder.open_file(TRADES, file)?)?;
+            while let Some(trades) = scanner.trades(selection)? {
+                for run in trades.chunk_by(together) {
+                    let (source, minute) = (run[0].source(), run[0].at_us / MINUTE_US);
+                    if !self
+                        .imported
+                        .get(&source)
+                        .is_some_and(|ids| run.iter().all(|it| ids.contains(it.id)))
+                    {
+                        has_live_trade.entry(source).or_default().insert(minute);
+                        continue;
+                    }
+                    let sum = sums.entry((source, minute)).and_modify(|sum| sum.add(&run[0]));
+                    let sum = sum.or_insert_with(|| MinuteSum::new(&run[0]));
+                    run[1..].iter().for_each(|trade| sum.add(trade));
+                }
+            }
+        }
+        let minutes = sums
+            .into_iter()
+            .map(|((source, _), sum)| sum.finish(|id| has(&self.stored, &source, id)));
+        Ok((minutes.collect(), has_live_trade))
+    }
+}
+
+fn has(sets: &IdsBySource, source: &str, number: u64) -> bool {
+    sets.get(source).is_some_and(|set| set.contains(number))
+}
+
+fn read_all(
+    folder: &Folder,
+    file: &DataFile,
+    interval: Interval,
+) -> Result<Vec<TableCandle>, WriterError> {
+    let mut scanner = Scanner::open(folder.open_file(interval.table(), file)?)?;
+    scanner.ensure_known_columns(interval.table())?;
+    Ok(scanner.candles(interval, &Selection::everything())?)
+}

@@ -1,0 +1,181 @@
+//! A cold scope's tables at fixed versions.
+
+use super::ReadError;
+use crate::cold::copier::Copier;
+use crate::cold::versions::{IMPORTED_MINUTES, IdsBySource};
+use crate::cold::{CANDLES, INTERVALS, TRADES};
+use crate::lock;
+use cryptorun_archive::candles::TableCandle;
+use cryptorun_archive::file::FileError;
+use cryptorun_archive::intervals::Interval;
+use cryptorun_archive::merge::InputFile;
+use cryptorun_archive::scan::{Scanner, Selection};
+use cryptorun_archive::series;
+use cryptorun_archive::trades::Trade;
+use cryptorun_archive::version::DataFile;
+use cryptorun_core::position::Hash;
+use cryptorun_core::time::WallTime;
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::{Arc, Mutex};
+
+/// About 50 MB.
+const CACHED_ROWS_MAX: usize = 300_000;
+
+/// The candles of an hour or longer in recently read files, least recently used first. Files never change.
+#[derive(Default)]
+pub struct FileCache(Mutex<VecDeque<CachedFile>>);
+
+type CachedFile = ((Hash, Interval), Arc<Vec<TableCandle>>);
+
+#[derive(Clone)]
+pub struct History {
+    copier: Arc<Copier>,
+    cache: Arc<FileCache>,
+    /// The number and time of each table's version.
+    pub versions: BTreeMap<&'static str, (u64, WallTime)>,
+    /// The trade ids in these versions.
+    pub ids: Arc<IdsBySource>,
+    pub imported_minutes: Arc<IdsBySource>,
+    /// The time of the oldest candle.
+    pub first_us: Option<u64>,
+}
+
+/// The selected trades, one row group at a time.
+pub struct TradeChunks {
+    history: History,
+    selection: Selection,
+    files: std::vec::IntoIter<DataFile>,
+    open: Option<Scanner<InputFile>>,
+}
+
+impl History {
+    /// Opens the versions in the records up to `settled`, or the last ones before `at`.
+    pub fn open(
+        copier: Arc<Copier>,
+        cache: Arc<FileCache>,
+        settled: u64,
+        at: Option<WallTime>,
+    ) -> Result<Self, ReadError> {
+        copier.ensure_allowed().map_err(FileError::from)?;
+        copier.versions.with(|store| {
+            let mut versions = BTreeMap::new();
+            for table in [TRADES, CANDLES, INTERVALS] {
+                let Some(mut last) = store.last_of(table, settled)? else { continue };
+                if let Some(at) = at {
+                    let since = store.reach(&last, last.version.at)?.since;
+                    if at < since {
+                        return Err(ReadError::Expired(since));
+                    }
+                    let Some(earlier) = store.last_at(table, last.version.number + 1, at)? else {
+                        continue;
+                    };
+                    last = earlier;
+                }
+                versions.insert(table, (last.version.number, last.version.at));
+            }
+            let mut ids = store.ids(TRADES)?;
+            let next = versions.get(TRADES).map_or(0, |(number, _)| number + 1);
+            // Only the live edge needs exact ids, and a read as of an earlier time has none.
+            for unsettled in
+                store.versions(TRADES, next, u64::MAX, if at.is_none() { usize::MAX } else { 0 })?
+            {
+                unsettled.ids().for_each(|(source, new)| {
+                    _ = ids.entry(source.clone()).and_modify(|it| *it = it.without(&new))
+                });
+            }
+            let (imported_minutes, first_us) =
+                (Arc::new(store.ids(IMPORTED_MINUTES)?), store.first_time(CANDLES)?);
+            Ok(Self {
+                copier: Arc::clone(&copier),
+                cache,
+                versions,
+                ids: Arc::new(ids),
+                imported_minutes,
+                first_us,
+            })
+        })
+    }
+
+    /// Returns the latest revision of the selected candles, by source and time.
+    pub fn candles(
+        &self,
+        interval: Interval,
+        selection: &Selection,
+    ) -> Result<Vec<TableCandle>, ReadError> {
+        let mut candles = Vec::new();
+        for file in self.files(interval.table(), selection)? {
+            let read = |selection: &Selection| {
+                self.scan(interval.table(), &file)?.candles(interval, selection)
+            };
+            if interval < Interval::Hour {
+                candles.extend(read(selection)?);
+                continue;
+            }
+            let rows = self.cache.get((file.hash, interval), || read(&Selection::everything()))?;
+            for of_source in rows
+                .chunk_by(TableCandle::has_source_of)
+                .filter(|it| selection.has_source(&it[0].venue, &it[0].symbol))
+            {
+                candles.extend(
+                    of_source.iter().filter(|it| selection.times.contains(&it.open_us)).cloned(),
+                );
+            }
+        }
+        series::keep_latest(&mut candles);
+        Ok(candles)
+    }
+
+    pub fn trades(&self, selection: Selection) -> Result<TradeChunks, ReadError> {
+        let files = self.files(TRADES, &selection)?.into_iter();
+        Ok(TradeChunks { history: self.clone(), selection, files, open: None })
+    }
+
+    fn files(&self, table: &str, selection: &Selection) -> Result<Vec<DataFile>, ReadError> {
+        let times = &selection.times;
+        let Some((_, at)) = self.versions.get(table).filter(|_| !times.is_empty()) else {
+            return Ok(Vec::new());
+        };
+        let files = self.copier.versions.with(|store| store.files_during(table, *at, times))?;
+        Ok(files.into_iter().filter(|file| selection.may_be_in_file(file)).collect())
+    }
+
+    fn scan(&self, table: &str, file: &DataFile) -> Result<Scanner<InputFile>, FileError> {
+        Scanner::open(self.copier.folder.open_file(table, file)?)
+    }
+}
+
+impl TradeChunks {
+    pub fn next_chunk(&mut self) -> Result<Option<Vec<Trade>>, ReadError> {
+        loop {
+            if let Some(trades) =
+                self.open.as_mut().map(|it| it.trades(&self.selection)).transpose()?.flatten()
+            {
+                return Ok(Some(trades));
+            }
+            let Some(file) = self.files.next() else { return Ok(None) };
+            self.open = Some(self.history.scan(TRADES, &file)?);
+        }
+    }
+}
+
+impl FileCache {
+    fn get(
+        &self,
+        key: (Hash, Interval),
+        read: impl FnOnce() -> Result<Vec<TableCandle>, FileError>,
+    ) -> Result<Arc<Vec<TableCandle>>, FileError> {
+        let found = lock(&self.0).iter().rev().find(|it| it.0 == key).map(|it| Arc::clone(&it.1));
+        let rows = found.map_or_else(|| read().map(Arc::new), Ok)?;
+        let mut files = lock(&self.0);
+        files.retain(|it| it.0 != key);
+        files.push_back((key, Arc::clone(&rows)));
+        // An entry costs about as much as a hundred rows to search.
+        let mut size: usize = files.iter().map(|it| it.1.len() + 100).sum();
+        while size > CACHED_ROWS_MAX
+            && let Some((_, dropped)) = files.pop_front()
+        {
+            size -= dropped.len() + 100;
+        }
+        Ok(rows)
+    }
+}
