@@ -7,7 +7,7 @@ import time
 from pathlib import Path
 from typing import Any
 
-from world import REGIONS, SCOPE, Demo, Started, check, demo, example, wait_for
+from world import FOR_LEASES, REGIONS, SCOPE, Demo, Started, check, demo, example, wait_for
 
 EAST, WEST, EUROPE = REGIONS
 OPERATOR_COMMANDS = [
@@ -139,6 +139,6 @@ def agents(world: Demo) -> None:
 
 
 def run(program: Path) -> None:
-    with demo(program, "--fast") as world:
+    with demo(program, "--fast", *FOR_LEASES) as world:
         for part in (hand_over, mistakes, exits_and_signals, crashes, agents):
             part(world)

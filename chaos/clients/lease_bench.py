@@ -8,7 +8,7 @@ from collections.abc import Callable
 from functools import partial
 from pathlib import Path
 
-from world import REGIONS, SCOPE, Demo, Started, demo, signal_all, wait_for
+from world import FOR_LEASES, REGIONS, SCOPE, Demo, Started, demo, signal_all, wait_for
 
 TTL_SECONDS = 2
 WATCHED_SECONDS = 10
@@ -74,7 +74,7 @@ def stop_program(lock: Started) -> None:
 
 
 def run(program: Path, rounds: int) -> None:
-    with demo(program, "--fast", "--rtt=0/0/0") as world:
+    with demo(program, "--fast", "--rtt=1/1/1", *FOR_LEASES) as world:
         beats, etcd, east_west = Beats(world.folder), Etcd(world), REGIONS[:2]
         for region in east_west:
             world.lease(region, "run", SCOPE, "--", *HEARTBEAT, region)

@@ -1,4 +1,4 @@
-"""The processes that the lease scenarios run against: a demo, PostgreSQL and wrappers."""
+"""The processes that the scenarios run against: a demo, PostgreSQL and wrappers."""
 
 import json
 import os
@@ -15,7 +15,8 @@ from typing import Any, TypeVar
 
 REGIONS = ["us-east-1", "us-west-2", "eu-west-1"]
 SCOPE = "app/scanner"
-MANUAL = Path(__file__).resolve().parents[2] / "docs/leases.md"
+FOR_LEASES = ["--app", "--pairs=2", "--no-history"]
+REPOSITORY = Path(__file__).resolve().parents[2]
 T = TypeVar("T")
 
 
@@ -38,11 +39,15 @@ def wait_for(what: str, probe: Callable[[], T | None], seconds: float = 30) -> T
     return found
 
 
-def example(name: str) -> str:
+def example(name: str, page: str = "leases.md") -> str:
     """Returns the manual's code block whose first line is a comment with this name."""
-    found = re.search(rf"^```\w+\n((?:#|--) {re.escape(name)}\n.*?)^```", MANUAL.read_text(), re.MULTILINE | re.DOTALL)
+    found = re.search(
+        rf"^```\w+\n((?:#|--) {re.escape(name)}\n.*?)^```",
+        (REPOSITORY / "docs" / page).read_text(),
+        re.MULTILINE | re.DOTALL,
+    )
     if not found:
-        raise Failure(f"{MANUAL} has no example {name}")
+        raise Failure(f"{page} has no example {name}")
     return found[1]
 
 
@@ -107,7 +112,7 @@ class Demo:
     def attempt(self, *arguments: str, by: str = "ana") -> subprocess.CompletedProcess[str]:
         command, environment = ["cryptorun", *arguments], self.identity(by)
         return subprocess.run(
-            command, check=False, env=environment, cwd=self.folder, capture_output=True, text=True, timeout=90
+            command, check=False, env=environment, cwd=self.folder, capture_output=True, text=True, timeout=150
         )
 
     def run(self, *arguments: str, by: str = "ana", codes: Sequence[int] = (0,)) -> str:
@@ -150,7 +155,7 @@ class Demo:
 def demo(program: Path, *options: str) -> Iterator[Demo]:
     """Runs a demo. Its folder is kept after a failure."""
     world = Demo(program.resolve(), Path(tempfile.mkdtemp()))
-    command = ["cryptorun", "demo", "--hold", "--setup-only", "--app", "--pairs=2", "--base-port=18400", *options]
+    command = ["cryptorun", "demo", "--hold", "--setup-only", "--base-port=18400", *options]
     driver = Started([*command, "--data", str(world.data)], world.environment, world.folder)
     try:
         wait_for("demo", lambda: (world.data / "demo.json").exists() or driver.poll() is not None, 180)

@@ -8,7 +8,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
-from world import REGIONS, SCOPE, Demo, Started, check, demo, example, postgres, signal_all, wait_for
+from world import FOR_LEASES, REGIONS, SCOPE, Demo, Started, check, demo, example, postgres, signal_all, wait_for
 
 FAULTS = ["switchover", "partition", "freeze", "kill"]
 STALE = """SELECT count(*) FROM (SELECT token, max(token) OVER (ORDER BY id) AS highest FROM scans) AS writes
@@ -83,7 +83,7 @@ def name_of(pid: int) -> str:
 
 def stale_writes(program: Path, rounds: int, seed: int, checks_token: bool) -> int:
     """Runs the faults, and returns the number of accepted writes that follow one with a higher token."""
-    with demo(program, "--fast") as world, postgres(world) as sql:
+    with demo(program, "--fast", *FOR_LEASES) as world, postgres(world) as sql:
         sql(example("fence.sql"))
         sql("ALTER ROLE writer SET idle_in_transaction_session_timeout = '2s'")
         writer = example("writer.py")
@@ -106,7 +106,7 @@ def stale_writes(program: Path, rounds: int, seed: int, checks_token: bool) -> i
         return int(sql(STALE))
 
 
-def run(program: Path, rounds: int, seed: int) -> None:
+def run(program: Path, rounds: int, seed: int = 1) -> None:
     stale = stale_writes(program, rounds, seed, checks_token=True)
     check(f"no write with a stale token is accepted in {rounds} faults", stale == 0, stale)
     stale = stale_writes(program, min(rounds, 8), seed, checks_token=False)
