@@ -80,7 +80,8 @@ pub(super) async fn import(
     let groups = replica.copier.versions.run(decode).await.ok_or(BatchImportError::NotWriter)??;
     let name: String = q.name.chars().filter(|it| !it.is_control()).take(NAME_CHARS_MAX).collect();
     let sources: Vec<String> = groups.iter().take(SOURCES_AUDITED).map(Group::source).collect();
-    let detail = format!("{id} of {name:?}, beginning with trades of {}", sources.join(", "));
+    let content = format!("of {name:?}, beginning with trades of {}", sources.join(", "));
+    let detail = audit_detail(&api, scope, &id, &content);
     let recent_us = (api.session.cluster_time().0 * 1000).saturating_sub(IN_FLIGHT_US);
     let live_from = |source| {
         (ToString::to_string(source), api.hot.ledger().first_time_us(source).unwrap_or(recent_us))
@@ -131,12 +132,9 @@ pub(super) async fn revert(
     if import.state == "reverted" {
         return Ok(Json(ImportProgress { done: true }));
     }
-    let detail = format!(
-        "{id} of {:?} by {}, {} trades",
-        import.name,
-        import.by,
-        import.rows.values().sum::<u64>()
-    );
+    let trades: u64 = import.rows.values().sum();
+    let content = format!("of {:?} by {}, {trades} trades", import.name, import.by);
+    let detail = audit_detail(&api, handle.sink.scope(), &id, &content);
     let audit = async || record(&api, &peer, handle.sink.scope(), "revert_import", detail).await;
     let note = ImportNote { id, by: peer.id.id.clone(), reverts: true, ..ImportNote::default() };
     let reply =
@@ -155,6 +153,14 @@ pub(super) async fn list(
     let mut imports = imports.map_err(|error| problem(500, "store", &error.to_string()))?;
     imports.retain(|it| q.id.as_ref().is_none_or(|id| id.eq_ignore_ascii_case(&it.id)));
     Ok(Json(imports))
+}
+
+/// The audit log is in every region, so it names no symbol or file of a resident scope.
+fn audit_detail(api: &Api, scope: &ScopeId, id: &str, content: &str) -> String {
+    match api.access.home(scope) {
+        Some(home) => format!("{id}, which is listed only in {home}"),
+        None => format!("{id} {content}"),
+    }
 }
 
 fn checked_id(text: String) -> Result<String, Refusal> {
