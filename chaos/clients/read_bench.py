@@ -6,6 +6,7 @@ import re
 import statistics
 import subprocess
 import time
+import warnings
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
@@ -17,6 +18,8 @@ import duckdb
 from data_api import Worker
 from world import REGIONS, Demo, check, demo, wait_for
 
+# DuckDB recommends `sql` for Arrow results, but `execute` has given its best time for this query.
+warnings.filterwarnings("ignore", "Arrow output")
 ROUNDS = 3
 # Binance's layout, with 10 ms between trades.
 BINANCE = """COPY (SELECT n, (30000 + hash(n) % 100000 / 100)::DECIMAL(18, 8), (hash(n + 1) % 100000 / 1e5)::DECIMAL(18, 8),
@@ -112,7 +115,7 @@ def bulk(program: Path, large_rows: int) -> None:
             beside(
                 f"200 hours of 300 symbols as {form}",
                 ours,
-                lambda: duckdb.sql(HOURS, params=[files]).to_arrow_table(),
+                lambda: duckdb.execute(HOURS, [files]).to_arrow_table(),
                 15,
             )
 
