@@ -302,11 +302,11 @@ impl TableWriter {
                 store.last(table)?,
                 store.settings(table, now)?,
                 store.schema(table, now)?,
-                store.ownership()?,
+                (table == TRADES).then(|| store.ownership()).transpose()?,
             ))
         });
         let (last, settings, schema, ownership) = told.await?;
-        if table == TRADES {
+        if let Some(ownership) = ownership {
             // Ids that are released, or lie within an earlier import's range of times, leave that import.
             let mut changed = ids.clone();
             for (source, released) in &notes.released {

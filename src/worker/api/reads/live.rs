@@ -70,9 +70,10 @@ pub(in crate::api) async fn stream(
     let scope = ScopeId::new(Tier::Warm, q.group.as_deref().unwrap_or("global"));
     let mut streams = Vec::new();
     if wanted.contains("candles") {
-        let position = api.handle(&peer, None, q.group.as_deref())?.sink.view().end;
+        let handle = api.handle(&peer, None, q.group.as_deref())?;
+        let position = handle.sink.view().end;
         // The intervals that are open now may get no further trade.
-        let now_us = api.facts(api.handle(&peer, None, q.group.as_deref())?).watermark.0 * 1000;
+        let now_us = api.facts(handle).watermark.0 * 1000;
         let sources = api
             .hot
             .sources()
