@@ -48,12 +48,14 @@ pub struct ReadContext {
 pub fn read_at(machine: &Machine, index: u64, seen: &ReadContext) -> ReadAt {
     let cluster = machine.cluster();
     let region_of = |node| cluster.and_then(|c| c.config.region_of(node)).cloned();
+    // A follower counts voters by their reports in the log, which stands still without a quorum.
+    let is_alone = seen.consistency == Consistency::Stale && seen.quorum_lost.is_some();
     ReadAt {
         cluster: cluster.map(|c| c.config.name.clone()).unwrap_or_default(),
         leader: seen.info.leader.and_then(region_of),
         term: seen.info.term,
         index: index.max(seen.info.index),
-        voters_up: seen.voters.up,
+        voters_up: if is_alone { seen.voters.up.min(1) } else { seen.voters.up },
         voters: seen.voters.all,
         wall: seen.wall,
         now: machine.now().log,

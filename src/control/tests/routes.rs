@@ -128,7 +128,7 @@ async fn a_node_without_a_quorum_says_so_and_still_answers_stale_reads() {
     let (status, body) = text(&world, "/v1/status?consistency=stale").await;
     assert_eq!(status, 200);
     let status: Status = serde_json::from_str(&body).unwrap();
-    assert_eq!(status.at.age, Millis::secs(9));
+    assert_eq!((status.at.age, status.at.voters_up), (Millis::secs(9), 1));
     assert_eq!(status.diagnoses[0].class.to_string(), "isolated_self");
 }
 

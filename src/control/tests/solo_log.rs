@@ -178,7 +178,7 @@ impl Log for SoloLog {
     }
 
     fn voters(&self) -> Voters {
-        Voters { up: 1, all: 1 }
+        Voters { up: 3, all: 3 }
     }
 
     fn with_machine(&self, look: &mut dyn FnMut(&Machine, u64)) {
