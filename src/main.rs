@@ -28,6 +28,8 @@ struct Program {
 enum Command {
     #[command(flatten)]
     Client(Box<cryptorun_cli::Verb>),
+    /// Serve the web console on this machine, with your certificate
+    Console(Box<cryptorun_console::ConsoleArgs>),
     /// Run your own program, or answer it, under a lease
     Lease(Box<cryptorun_cli::lease::LeaseArgs>),
     /// Describe a deployment in one file and render its settings and certificates
@@ -63,6 +65,7 @@ fn main() -> ExitCode {
         Command::Demo(args) => roles::on_runtime(args.run()),
         #[cfg(feature = "lab")]
         Command::Lab(args) => roles::on_runtime(args.run()),
+        Command::Console(args) => cryptorun_console::run(&args).into(),
         Command::Lease(args) => cryptorun_cli::lease::run(*args),
         Command::Deploy(args) => deploy::run(&args),
         Command::Manual(args) => manual::run(&args, Program::command()),

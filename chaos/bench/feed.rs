@@ -41,7 +41,7 @@ pub struct Options {
     rounds: usize,
     /// Pairs that workers follow at each of four venues
     #[arg(long, default_value_t = 200)]
-    pairs: u8,
+    pairs: u16,
     /// Seconds that workers are watched
     #[arg(long, default_value_t = 30)]
     secs: u64,

@@ -18,7 +18,7 @@ use cryptorun_platform::clock::{Clock, SystemClock};
 use prometheus::Prometheus;
 use watch::Watch;
 
-const PAIRS: u8 = 100;
+const PAIRS: u16 = 100;
 
 /// Without faults, nothing may raise an alarm.
 pub async fn quiet(arguments: &Arguments, verdicts: &mut Verdicts) -> Result<(), Trouble> {

@@ -100,7 +100,7 @@ impl ClientArgs {
 }
 
 /// A word as a shell reads it back.
-fn quoted(word: &str) -> String {
+pub fn quoted(word: &str) -> String {
     let plain = |c: char| c.is_alphanumeric() || "-_./:,@%+=[]".contains(c);
     match !word.is_empty() && word.chars().all(plain) {
         true => word.to_owned(),

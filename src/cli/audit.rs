@@ -12,7 +12,8 @@ mod who;
 
 pub use prove::Proof;
 pub use report::{Phase, Report};
-pub use verify::FileVerdict;
+pub use source::{Gap, find};
+pub use verify::{FileVerdict, follow_chain};
 pub use who::Acts;
 
 use crate::Ended;
@@ -20,7 +21,6 @@ use crate::args::{ClientArgs, Format};
 use crate::context::Context;
 use crate::screen::Screen;
 use clap::Subcommand;
-use source::Gap;
 
 /// Entries that a node hands out at once.
 const PAGE_MAX: u64 = 1000;

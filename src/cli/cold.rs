@@ -146,7 +146,7 @@ pub async fn run(verb: Verb, context: &mut Context) -> Ended {
         Verb::MarkLost(args) => return mark_lost(args, context).await,
         Verb::Import(args) => return import::run(*args, context).await,
     };
-    for workers in workers(which.region.as_ref(), context).await? {
+    for workers in workers(which.region.as_ref(), &context.client).await? {
         let screen = RefCell::new(&mut context.screen);
         let of_region = workers.ask(async |worker| {
             let worker = worker.clone().within(READ_WITHIN);

@@ -10,7 +10,7 @@
 //! [`Verb`] into its own commands.
 
 pub mod args;
-mod audit;
+pub mod audit;
 pub mod client;
 mod cluster;
 mod cold;
@@ -30,16 +30,16 @@ mod lines;
 mod notify;
 mod reconcile;
 mod region;
-mod render;
+pub mod render;
 mod replication;
 mod reviews;
 pub mod screen;
 mod selection;
-mod slo;
+pub mod slo;
 mod verb;
 mod warm;
 mod whoami;
-mod workers;
+pub mod workers;
 
 #[cfg(test)]
 mod tests;

@@ -2,9 +2,11 @@
 
 use crate::Ended;
 use crate::args::ClientArgs;
+use crate::client::Client;
 use crate::context::Context;
 use crate::exit::Exit;
 use crate::failure::Failure;
+use crate::render::status::tone;
 use crate::render::table::{Cell, Table, Tone};
 use crate::render::text::{NONE, list};
 use crate::workers::{Answers, ask_members};
@@ -48,42 +50,47 @@ struct Observations {
     silent: Vec<RegionName>,
 }
 
-/// Where one stands.
+/// The state of one objective.
 #[derive(Serialize)]
-struct SloStatus {
-    objective: Objective,
-    tier: &'static str,
-    what: &'static str,
-    now_ms: Option<u64>,
+pub struct SloStatus {
+    pub objective: Objective,
+    pub tier: &'static str,
+    pub what: &'static str,
+    pub now_ms: Option<u64>,
     /// Of a share, in millionths.
-    now_ppm: Option<u64>,
-    at: Option<String>,
+    pub now_ppm: Option<u64>,
+    /// The place with the worst value.
+    pub at: Option<String>,
     /// Absent where nothing is measured, or where only the measured regions are within their levels.
-    level: Option<Level>,
-    unmeasured: Vec<RegionName>,
-    target: String,
-    warning: String,
-    critical: String,
-    recovery: String,
-    breached_for_ms: Option<u64>,
-    last_recovery_ms: Option<u64>,
+    pub level: Option<Level>,
+    pub unmeasured: Vec<RegionName>,
+    pub target: String,
+    pub warning: String,
+    pub critical: String,
+    pub recovery: String,
+    pub breached_for_ms: Option<u64>,
+    pub last_recovery_ms: Option<u64>,
 }
 
-pub async fn run(args: Slo, context: &mut Context) -> Ended {
-    let (status, regions) =
-        (context.client.get("/v1/status").await?, context.client.get("/v1/regions").await?);
+/// Measures every objective in all regions.
+pub async fn measure(client: &Client) -> Result<[SloStatus; 8], Failure> {
+    let (status, regions) = (client.get("/v1/status").await?, client.get("/v1/regions").await?);
     let (streams, caches, tables, samples) = tokio::join!(
-        ask_members("/v1/hot/streams", None, context),
-        ask_members("/v1/warm/cache", None, context),
-        ask_members("/v1/cold/tables", None, context),
-        ask_members("/v1/slo", None, context),
+        ask_members("/v1/hot/streams", None, client),
+        ask_members("/v1/warm/cache", None, client),
+        ask_members("/v1/cold/tables", None, client),
+        ask_members("/v1/slo", None, client),
     );
     // A user whose grant covers one tier is refused the others, which are then not measured.
     let silent = streams.iter().flat_map(|it| it.silent.keys()).cloned().collect();
     let (streams, caches, tables, samples) =
         (rows(streams), rows(caches), rows(tables), rows(samples));
     let seen = Observations { status, regions, streams, tables, caches, samples, silent };
-    let standings = Objective::ALL.map(|objective| evaluate(objective, &seen));
+    Ok(Objective::ALL.map(|objective| evaluate(objective, &seen)))
+}
+
+pub(crate) async fn run(args: Slo, context: &mut Context) -> Ended {
+    let standings = measure(&context.client).await?;
     let past = standings.iter().any(|it| it.level > Some(Level::Ok) || !it.unmeasured.is_empty());
     context.show(&standings, |standings, screen| {
         let mut table = Table::default();
@@ -161,36 +168,45 @@ fn percent(ppm: u64) -> String {
     }
 }
 
-fn row(it: &SloStatus) -> Vec<Cell> {
-    let now = it.now_ms.map(|now| Millis(now).to_string()).or(it.now_ppm.map(percent));
-    let now: Vec<String> = now.into_iter().chain(it.at.clone()).collect();
-    let level = match it.level {
-        None if it.unmeasured.is_empty() => Cell::from("not measured"),
-        None => Cell::toned(format!("not measured in {}", list(&it.unmeasured)), Tone::Warn),
-        Some(Level::Ok) => Cell::from(Level::Ok),
-        Some(Level::Warn) => Cell::toned(Level::Warn, Tone::Warn),
-        Some(Level::Crit) => Cell::toned(Level::Crit, Tone::Bad),
-    };
-    let measured = it
-        .breached_for_ms
-        .map(|ms| ("breached for", ms))
-        .or(it.last_recovery_ms.map(|ms| ("took", ms)));
-    let recovery = match measured.zip(it.objective.thresholds().recovery) {
-        Some(((word, ms), max)) if ms > max.0 => {
-            Cell::toned(format!("{word} {}, OVER {}", Millis(ms), it.recovery), Tone::Bad)
+impl SloStatus {
+    /// Returns the value with its unit.
+    pub fn value(&self) -> Option<String> {
+        self.now_ms.map(|now| Millis(now).to_string()).or(self.now_ppm.map(percent))
+    }
+
+    /// Returns the level, or where it is not measured.
+    pub fn verdict(&self) -> Cell {
+        match self.level {
+            None if self.unmeasured.is_empty() => Cell::from("not measured"),
+            None => Cell::toned(format!("not measured in {}", list(&self.unmeasured)), Tone::Warn),
+            Some(level) => Cell::toned(level, tone(level)),
         }
-        Some(((word, ms), _)) => format!("{word} {} of {}", Millis(ms), it.recovery).into(),
-        None => (&it.recovery).into(),
-    };
+    }
+
+    /// Compares the current or last breach with its limit.
+    pub fn breach(&self) -> Option<Cell> {
+        let current = self.breached_for_ms.map(|ms| ("breached for", ms));
+        let (word, ms) = current.or(self.last_recovery_ms.map(|ms| ("took", ms)))?;
+        Some(match ms > self.objective.thresholds().recovery?.0 {
+            true => {
+                Cell::toned(format!("{word} {}, OVER {}", Millis(ms), self.recovery), Tone::Bad)
+            }
+            false => format!("{word} {} of {}", Millis(ms), self.recovery).into(),
+        })
+    }
+}
+
+fn row(it: &SloStatus) -> Vec<Cell> {
+    let now: Vec<String> = it.value().into_iter().chain(it.at.clone()).collect();
     vec![
         it.tier.into(),
         it.what.into(),
         if now.is_empty() { NONE.into() } else { now.join(" ").into() },
-        level,
+        it.verdict(),
         (&it.target).into(),
         (&it.warning).into(),
         (&it.critical).into(),
-        recovery,
+        it.breach().unwrap_or_else(|| (&it.recovery).into()),
     ]
 }
 

@@ -44,7 +44,7 @@ pub(crate) async fn worker(
     region: Option<&RegionName>,
     context: &Context,
 ) -> Result<(String, ScopeId), Failure> {
-    let region = named(region, context).await?;
+    let region = named(region, &context.client).await?;
     let sessions: Vec<SessionStatus> = context.client.get("/v1/sessions").await?;
     let held = sessions.iter().flat_map(|s| &s.holds).map(|lease| &lease.scope);
     let scope = match asked.resolve(held) {

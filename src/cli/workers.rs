@@ -1,7 +1,6 @@
 //! The workers that are asked for data: their own APIs, as the cluster names them.
 
 use crate::client::Client;
-use crate::context::Context;
 use crate::failure::Failure;
 use cryptorun_core::region::{RegionName, resolve};
 use cryptorun_core::scope::{ScopeId, Tier};
@@ -12,7 +11,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Workers that together keep all that their region has.
-pub(crate) struct Workers {
+pub struct Workers {
     pub region: RegionName,
     pub all: Vec<Client>,
 }
@@ -24,9 +23,19 @@ impl Workers {
         &self,
         ask: impl AsyncFn(&Client) -> Result<Vec<T>, Failure>,
     ) -> Result<Vec<T>, Failure> {
+        self.merge(join_all(self.all.iter().map(|worker| ask(worker))).await)
+    }
+
+    /// Reads a list from each worker, as [`Self::ask`] does. Unlike that method's future, this one is `Send`.
+    pub async fn get<T: DeserializeOwned>(&self, path: &str) -> Result<Vec<T>, Failure> {
+        let requests: Vec<_> = self.all.iter().map(|worker| worker.get(path)).collect();
+        self.merge(join_all(requests).await)
+    }
+
+    fn merge<T>(&self, responses: Vec<Result<Vec<T>, Failure>>) -> Result<Vec<T>, Failure> {
         let (mut found, mut refused) = (Vec::new(), Vec::new());
-        for worker in &self.all {
-            match ask(worker).await {
+        for response in responses {
+            match response {
                 Ok(rows) => found.extend(rows),
                 Err(Failure::Refused(problem)) => refused.push(problem),
                 Err(failure) => return Err(failure),
@@ -42,10 +51,10 @@ impl Workers {
 /// The region that was typed, by its own name.
 pub(crate) async fn named(
     typed: Option<&RegionName>,
-    context: &Context,
+    client: &Client,
 ) -> Result<Option<RegionName>, Failure> {
     let Some(typed) = typed else { return Ok(None) };
-    let regions: Vec<RegionStatus> = context.client.get("/v1/regions").await?;
+    let regions: Vec<RegionStatus> = client.get("/v1/regions").await?;
     let known = regions.into_iter().map(|r| (r.region, r.aliases)).collect();
     resolve(typed.as_str(), &known).map(Some).map_err(Failure::usage)
 }
@@ -53,10 +62,10 @@ pub(crate) async fn named(
 /// The workers of each region, or of that one alone.
 pub(crate) async fn workers(
     region: Option<&RegionName>,
-    context: &Context,
+    client: &Client,
 ) -> Result<Vec<Workers>, Failure> {
-    let region = named(region, context).await?;
-    let mut sessions: Vec<SessionStatus> = context.client.get("/v1/sessions").await?;
+    let region = named(region, client).await?;
+    let mut sessions: Vec<SessionStatus> = client.get("/v1/sessions").await?;
     sessions.retain(|s| !s.barred && region.as_ref().is_none_or(|region| s.region == *region));
     if sessions.is_empty() {
         let of = region.map(|region| format!(" of {region}")).unwrap_or_default();
@@ -64,11 +73,16 @@ pub(crate) async fn workers(
         let hint = Some("see: cryptorun replication status".to_owned());
         return Err(Failure::Check { message, hint });
     }
-    let all = needed(&sessions).into_iter().map(|(region, sessions)| Workers {
+    Ok(by_region(&sessions, client))
+}
+
+/// Returns, for each region, clients of the fewest workers that together keep all its scopes.
+pub fn by_region(sessions: &[SessionStatus], client: &Client) -> Vec<Workers> {
+    let all = needed(sessions).into_iter().map(|(region, sessions)| Workers {
         region: region.clone(),
-        all: sessions.iter().map(|it| context.client.at(&it.addresses.api)).collect(),
+        all: sessions.iter().map(|it| client.at(&it.addresses.api)).collect(),
     });
-    Ok(all.collect())
+    all.collect()
 }
 
 /// What the regions that keep scopes answer.
@@ -95,15 +109,15 @@ impl<T> Answers<T> {
 pub(crate) async fn ask_members<T: DeserializeOwned>(
     path: &str,
     region: Option<&RegionName>,
-    context: &Context,
+    client: &Client,
 ) -> Result<Answers<T>, Failure> {
-    let reached = match workers(region, context).await {
+    let reached = match workers(region, client).await {
         Err(Failure::Check { .. }) => Vec::new(),
         reached => reached?,
     };
     let mut answers =
-        Answers { rows: Vec::new(), silent: without_worker(&reached, region, context).await? };
-    let asked = reached.iter().map(|workers| workers.ask(async |worker| worker.get(path).await));
+        Answers { rows: Vec::new(), silent: without_worker(&reached, region, client).await? };
+    let asked: Vec<_> = reached.iter().map(|workers| workers.get(path)).collect();
     for (workers, answer) in reached.iter().zip(join_all(asked).await) {
         match answer {
             Ok(rows) => answers.rows.extend(rows),
@@ -127,10 +141,9 @@ pub(crate) async fn ask_members<T: DeserializeOwned>(
 pub(crate) async fn without_worker(
     reached: &[Workers],
     only: Option<&RegionName>,
-    context: &Context,
+    client: &Client,
 ) -> Result<BTreeMap<RegionName, String>, Failure> {
-    let (only, status) =
-        (named(only, context).await?, context.client.get::<Status>("/v1/status").await?);
+    let (only, status) = (named(only, client).await?, client.get::<Status>("/v1/status").await?);
     let data = status.scopes.into_iter().filter(|it| !it.scope.is_application());
     let members = data.flat_map(|scope| scope.regions.into_keys());
     let absent = members.filter(|region| {

@@ -60,8 +60,8 @@ pub struct DemoArgs {
     #[arg(long, value_name = "FILE")]
     pub frames: Option<PathBuf>,
     /// Number of simulated pairs: two busy ones, four moderate ones, and a long tail
-    #[arg(long, default_value_t = 24, conflicts_with = "live", value_parser = clap::value_parser!(u8).range(2..=PAIRS_MAX as i64))]
-    pub pairs: u8,
+    #[arg(long, default_value_t = 24, conflicts_with = "live", value_parser = clap::value_parser!(u16).range(2..=PAIRS_MAX as i64))]
+    pub pairs: u16,
     /// First of a block of 64 ports on loopback
     #[arg(long, default_value_t = BASE_PORT, value_name = "PORT")]
     pub base_port: u16,
@@ -161,8 +161,8 @@ pub struct VenueArgs {
     #[arg(long, default_value_t = 1, value_name = "TIMES")]
     pub busy: u32,
     /// Number of pairs: BTC/USD, ETH/USD, and fictional quiet ones from C002/USD
-    #[arg(long, default_value_t = 2, value_parser = clap::value_parser!(u8).range(1..=PAIRS_MAX as i64))]
-    pub pairs: u8,
+    #[arg(long, default_value_t = 2, value_parser = clap::value_parser!(u16).range(1..=PAIRS_MAX as i64))]
+    pub pairs: u16,
     /// Recorded book frames
     #[arg(long, value_name = "FILE")]
     pub frames: Option<PathBuf>,

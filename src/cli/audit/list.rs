@@ -9,6 +9,7 @@ use crate::failure::Failure;
 use crate::render::audit as render;
 use clap::Args;
 use cryptorun_core::audit::Filter;
+use cryptorun_core::time::WallTime;
 use cryptorun_core::wire::AuditPage;
 
 #[derive(Clone, Debug, Args)]
@@ -22,30 +23,40 @@ pub struct List {
     /// Only entries about this subject, such as warm/global or P-7
     #[arg(long)]
     subject: Option<String>,
+    /// Only entries that contain all of these words, in any letter case
+    #[arg(long, value_name = "WORDS")]
+    search: Option<String>,
+    /// Only entries from this time on
+    #[arg(long, value_name = "TIME", value_parser = crate::args::past_time)]
+    since: Option<WallTime>,
+    /// Only entries up to this time
+    #[arg(long, value_name = "TIME", value_parser = crate::args::past_time)]
+    until: Option<WallTime>,
 }
 
 pub async fn run(args: List, context: &mut Context) -> Ended {
-    let (page, gaps) = match &args.subject {
-        None => {
+    let List { subject, search, since, until, .. } = args.clone();
+    let filter = Filter { by: None, about: subject, search, since, until };
+    let (page, gaps) = match filter.is_open() {
+        true => {
             let from = args.from.map(|seq| format!("&from={seq}")).unwrap_or_default();
             let path = format!("/v1/audit?limit={}{from}", args.limit);
             (context.client.get(&path).await?, Vec::new())
         }
-        Some(subject) => about(subject, &args, context).await?,
+        false => matching(&filter, &args, context).await?,
     };
     context.show(&page, |page, screen| render::page(page, &screen.facts))?;
     Ok(if report_gaps(&gaps, &mut context.screen) { Exit::CheckFailed } else { Exit::Done })
 }
 
-/// The latest entries about one thing, however far back they lie.
-async fn about(
-    subject: &str,
+/// Returns the latest entries that match, however old they are.
+async fn matching(
+    filter: &Filter,
     args: &List,
     context: &Context,
 ) -> Result<(AuditPage, Vec<Gap>), Failure> {
-    let filter = Filter { about: Some(subject.to_owned()), ..Filter::default() };
-    let mut found = find(&filter, args.from.unwrap_or(1).max(1), None, context).await?;
-    found.entries.retain(|entry| entry.subject == subject);
+    let mut found = find(filter, args.from.unwrap_or(1).max(1), None, &context.client).await?;
+    found.entries.retain(|entry| args.subject.as_ref().is_none_or(|it| entry.subject == *it));
     let limit = usize::try_from(args.limit).unwrap_or(usize::MAX);
     found.entries.drain(..found.entries.len().saturating_sub(limit));
     let (start, end) = (found.start, found.end);

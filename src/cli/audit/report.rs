@@ -76,9 +76,9 @@ pub struct Phase {
 pub async fn run(args: ReportArgs, context: &mut Context) -> Ended {
     let id = args.id.to_string();
     let about = |what: &str| Filter { about: Some(what.to_owned()), ..Filter::default() };
-    let mut found = find(&about(&id), 1, None, context).await?;
+    let mut found = find(&about(&id), 1, None, &context.client).await?;
     if let Some(PromotionReport { scope, from, to }) = life(&id, &found.entries) {
-        let meanwhile = find(&about(&scope), from, to, context).await?;
+        let meanwhile = find(&about(&scope), from, to, &context.client).await?;
         for entry in meanwhile.entries {
             if entry.subject == scope && !found.entries.contains(&entry) {
                 found.entries.push(entry);

@@ -5,8 +5,7 @@
 
 use super::PAGE_MAX;
 use super::file::{Damage, ReadError, open};
-use crate::client::query;
-use crate::context::Context;
+use crate::client::{Client, query};
 use crate::failure::Failure;
 use cryptorun_core::audit::{AuditEntry, Filter};
 use cryptorun_core::position::Position;
@@ -50,14 +49,14 @@ pub async fn find(
     filter: &Filter,
     first: u64,
     to: Option<u64>,
-    context: &Context,
+    client: &Client,
 ) -> Result<Matches, Failure> {
     let asked = asked(filter);
     let mut found = Matches { first, ..Matches::default() };
     let mut next = first;
     loop {
         let path = format!("/v1/audit?from={next}&limit={PAGE_MAX}{asked}");
-        let page: AuditPage = context.client.get(&path).await?;
+        let page: AuditPage = client.get(&path).await?;
         (found.start, found.end) = (page.start, page.end);
         found.first = found.first.max(page.start.seq + 1);
         let last = to.unwrap_or(u64::MAX).min(page.end.seq);
@@ -69,7 +68,7 @@ pub async fn find(
             true => through + 1,
             false if next > last => return Ok(found),
             false => {
-                let after = after_gap(next, context).await?.unwrap_or(last + 1);
+                let after = after_gap(next, client).await?.unwrap_or(last + 1);
                 found.gaps.push(Gap { from: next, to: last.min(after - 1) });
                 after
             }
@@ -86,8 +85,8 @@ fn without_gap(entries: &[AuditEntry], next: u64) -> u64 {
 }
 
 /// The first entry there is from `next` on.
-async fn after_gap(next: u64, context: &Context) -> Result<Option<u64>, Failure> {
-    let page: AuditPage = context.client.get(&format!("/v1/audit?from={next}&limit=1")).await?;
+async fn after_gap(next: u64, client: &Client) -> Result<Option<u64>, Failure> {
+    let page: AuditPage = client.get(&format!("/v1/audit?from={next}&limit=1")).await?;
     Ok(page.entries.first().map(|entry| entry.seq).filter(|seq| *seq > next))
 }
 
@@ -100,6 +99,7 @@ fn asked(filter: &Filter) -> String {
     };
     add("by", filter.by.as_ref().map(ToString::to_string));
     add("about", filter.about.clone());
+    add("search", filter.search.clone());
     add("since", filter.since.map(|time| time.to_string()));
     add("until", filter.until.map(|time| time.to_string()));
     text

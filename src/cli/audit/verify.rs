@@ -5,6 +5,7 @@ use super::file::{Damage, Header, ReadError, open};
 use super::{PAGE_MAX, prove};
 use crate::Ended;
 use crate::args::Format;
+use crate::client::Client;
 use crate::context::{Context, show};
 use crate::exit::Exit;
 use crate::failure::Failure;
@@ -37,7 +38,7 @@ pub async fn run(args: Verify, context: &mut Context) -> Ended {
     let mut verdict: AuditVerdict = context.client.get("/v1/audit/verify").await?;
     if verdict.broken_at.is_none() {
         // A node that edited its audit would not say so.
-        verdict.broken_at = follow(&verdict, context).await?;
+        verdict.broken_at = follow_chain(verdict.start, verdict.end, &context.client).await?;
     }
     if let (Some(path), None) = (&args.checkpoint, verdict.broken_at) {
         let (seq, line) = goes_on(path, verdict.start, context).await?;
@@ -96,10 +97,12 @@ async fn goes_on(
     })
 }
 
-/// The first entry that does not verify on the way from where the audit begins to its end.
-async fn follow(verdict: &AuditVerdict, context: &Context) -> Result<Option<u64>, Failure> {
-    let (mut at, end) = (verdict.start, verdict.end);
-    let client = &context.client;
+/// Downloads the entries after `at` up to `end`, and returns the first one that does not verify.
+pub async fn follow_chain(
+    mut at: Position,
+    end: Position,
+    client: &Client,
+) -> Result<Option<u64>, Failure> {
     let page = async |from| {
         client.get::<AuditPage>(&format!("/v1/audit?from={from}&limit={PAGE_MAX}")).await
     };

@@ -62,7 +62,7 @@ impl Who {
             return Err(Failure::usage(format!("--until {until} is before --since {since}")));
         }
         let by = Some(self.who.clone());
-        Ok(Filter { by, about: None, since: self.since, until: self.until })
+        Ok(Filter { by, since: self.since, until: self.until, ..Filter::default() })
     }
 
     fn acts(self, found: Matches) -> Acts {
@@ -74,7 +74,7 @@ impl Who {
 }
 
 pub async fn run(args: Who, context: &mut Context) -> Ended {
-    let found = find(&args.filter()?, 1, None, context).await?;
+    let found = find(&args.filter()?, 1, None, &context.client).await?;
     if found.entries.is_empty() && found.gaps.is_empty() {
         is_known(&args, context).await?;
     }
@@ -109,7 +109,7 @@ async fn is_known(args: &Who, context: &Context) -> Result<(), Failure> {
     // Whoever left the table is known by what they did.
     let ever = Filter { by: Some(args.who.clone()), ..Filter::default() };
     let dated = args.since.is_some() || args.until.is_some();
-    if dated && !find(&ever, 1, None, context).await?.entries.is_empty() {
+    if dated && !find(&ever, 1, None, &context.client).await?.entries.is_empty() {
         return Ok(());
     }
     let known: Vec<String> = people.map(ToString::to_string).collect();

@@ -11,7 +11,8 @@ use cryptorun_core::wire::ScopeChecks;
 
 pub async fn run(args: RegionArgs, context: &mut Context) -> Ended {
     let answers =
-        ask_members::<ScopeChecks>("/v1/data/checks", args.region.as_ref(), context).await?;
+        ask_members::<ScopeChecks>("/v1/data/checks", args.region.as_ref(), &context.client)
+            .await?;
     context.show(&answers.rows, |copies, screen| {
         let mut table =
             Table::default().column("REGION").column("SCOPE").column("RESULT").sentences("CHECKS");

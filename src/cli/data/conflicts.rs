@@ -10,7 +10,8 @@ use cryptorun_core::wire::{HotTrade, TradeConflict};
 
 pub async fn run(args: RegionArgs, context: &mut Context) -> Ended {
     let mut answers =
-        ask_members::<TradeConflict>("/v1/data/conflicts", args.region.as_ref(), context).await?;
+        ask_members::<TradeConflict>("/v1/data/conflicts", args.region.as_ref(), &context.client)
+            .await?;
     answers.rows.sort_by_key(|it| (it.kept.at, it.venue.clone(), it.symbol.clone(), it.kept.id));
     answers.rows.dedup();
     context.show(&answers.rows, |conflicts, screen| {

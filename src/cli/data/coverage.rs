@@ -44,9 +44,12 @@ pub struct Coverage {
 }
 
 pub async fn run(args: Coverage, context: &mut Context) -> Ended {
-    let mut answers =
-        ask_members::<SourceCoverage>("/v1/data/coverage", args.which.region.as_ref(), context)
-            .await?;
+    let mut answers = ask_members::<SourceCoverage>(
+        "/v1/data/coverage",
+        args.which.region.as_ref(),
+        &context.client,
+    )
+    .await?;
     let now = answers.rows.iter().map(|row| row.confirmed_to).max().unwrap_or_default();
     answers.rows.retain(|row| {
         args.symbol.as_ref().is_none_or(|symbol| symbol.as_str() == row.symbol)

@@ -21,7 +21,7 @@ pub struct Feeds {
 
 pub async fn run(args: Feeds, context: &mut Context) -> Ended {
     let mut feeds: Vec<HotFeed> = Vec::new();
-    for workers in workers(args.region.as_ref(), context).await? {
+    for workers in workers(args.region.as_ref(), &context.client).await? {
         feeds.extend(workers.ask(async |worker| worker.get("/v1/hot/feeds").await).await?);
     }
     feeds.sort_by(|a, b| (&a.venue, &a.region).cmp(&(&b.venue, &b.region)));

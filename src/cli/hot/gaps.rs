@@ -23,8 +23,8 @@ pub struct Gaps {
 
 pub async fn run(args: Gaps, context: &mut Context) -> Ended {
     let mut streams: Vec<HotStream> = Vec::new();
-    let reached = workers(args.region.as_ref(), context).await?;
-    let silent = without_worker(&reached, args.region.as_ref(), context).await?;
+    let reached = workers(args.region.as_ref(), &context.client).await?;
+    let silent = without_worker(&reached, args.region.as_ref(), &context.client).await?;
     for workers in reached {
         streams.extend(workers.ask(async |worker| worker.get("/v1/hot/streams").await).await?);
     }

@@ -23,7 +23,7 @@ pub struct Pairs {
 }
 
 pub async fn run(args: Pairs, context: &mut Context) -> Ended {
-    let all = workers(args.region.as_ref(), context).await?;
+    let all = workers(args.region.as_ref(), &context.client).await?;
     let Some(workers) = all.into_iter().next() else { return Ok(Exit::Done) };
     let path = format!("/v1/hot/pairs?quote={}", query(&args.quote));
     let mut venues: Vec<HotPairs> = Vec::new();

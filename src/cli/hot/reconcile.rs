@@ -28,7 +28,7 @@ pub struct Reconcile {
 }
 
 pub async fn run(args: Reconcile, context: &mut Context) -> Ended {
-    let all = workers(args.region.as_ref(), context).await?;
+    let all = workers(args.region.as_ref(), &context.client).await?;
     let Some(workers) = all.into_iter().next() else { return Ok(Exit::Done) };
     let region = &workers.region;
     let look = async || workers.ask(async |worker| Ok(vec![worker.get(PATH).await?])).await;

@@ -42,7 +42,8 @@ pub struct Tail {
 }
 
 pub async fn run(args: Tail, context: &mut Context) -> Ended {
-    let Some(workers) = workers(args.region.as_ref(), context).await?.into_iter().next() else {
+    let Some(workers) = workers(args.region.as_ref(), &context.client).await?.into_iter().next()
+    else {
         return Ok(Exit::CheckFailed);
     };
     let mut of = format!("symbol={}", query(args.symbol.as_str()));

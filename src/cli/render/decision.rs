@@ -2,6 +2,7 @@
 
 use cryptorun_core::decide::{Choice, Decision, Predicate, Verdict};
 use cryptorun_core::people::more_people;
+use cryptorun_core::promotion::Kind;
 use cryptorun_core::wire::{Afterwards, DryRun, Explanation, Refusals, SimulatedAsk, Simulation};
 
 /// One line a predicate, its sign first.
@@ -36,7 +37,7 @@ fn sign(p: &Predicate) -> char {
     }
 }
 
-fn value(p: &Predicate) -> String {
+pub fn value(p: &Predicate) -> String {
     match p.age {
         Some(age) if age.0 >= 1000 => format!("{}, {age} old", p.value),
         _ => p.value.clone(),
@@ -126,9 +127,26 @@ pub fn dry_run(run: &DryRun, again: &str) -> String {
     text
 }
 
-fn people(needed: u32) -> String {
+/// Returns the command that executes the plan of a dry run. `kind` is the kind that the user named.
+pub fn execute_line(verb: &str, kind: Option<Kind>, run: &DryRun) -> String {
+    let Decision { scope, to, .. } = &run.decision;
+    let mut line = format!("cryptorun replication {verb} --tier {}", scope.tier);
+    if scope.group != "global" {
+        line.push_str(&format!(" --group {}", scope.group));
+    }
+    if let (Some(kind), "failover") = (kind, verb) {
+        line.push_str(&format!(" --kind {kind}"));
+    }
+    line.push_str(&format!(" --to {to} --plan {} --execute", run.plan_hash.short()));
+    if run.kind == Kind::Emergency {
+        line.push_str(" --reason \"…\"");
+    }
+    line
+}
+
+pub fn people(needed: u32) -> String {
     match needed {
-        0 => "nobody's word".to_owned(),
+        0 => "no approval".to_owned(),
         1 => "1 approval, yours".to_owned(),
         n => format!("{n} approvals, including yours"),
     }

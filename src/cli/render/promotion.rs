@@ -83,11 +83,11 @@ pub fn approve_line(status: &PromotionStatus) -> String {
         .unwrap_or_else(|| format!("cryptorun replication approve {}", status.promotion.id))
 }
 
-fn reason(p: &Promotion) -> String {
+pub fn reason(p: &Promotion) -> String {
     p.reason.as_deref().map_or("none given".to_owned(), one_line)
 }
 
-fn short_state(p: &Promotion) -> String {
+pub fn short_state(p: &Promotion) -> String {
     match &p.state {
         State::Waiting => format!("waits for {}", more_people(p.people_missing())),
         State::Running => {
@@ -207,7 +207,7 @@ fn steps(p: &Promotion) -> String {
     steps.join(" · ")
 }
 
-fn people(p: &Promotion) -> String {
+pub fn people(p: &Promotion) -> String {
     let have = match p.approvals.is_empty() {
         true => "nobody yet".to_owned(),
         false => list(p.approvals.keys()),
@@ -259,7 +259,7 @@ pub fn details(status: &PromotionStatus) -> String {
 }
 
 /// `2026-… pager: asked`.
-fn receipt_line(receipt: &Receipt) -> String {
+pub fn receipt_line(receipt: &Receipt) -> String {
     let (driver, event) = (&receipt.call.driver, receipt.call.notice.event);
     let failed = receipt.failed.as_ref().map(|why| format!(", not taken: {why}"));
     format!("{} {driver}: {event}{}", exact(receipt.at.wall), failed.unwrap_or_default())

@@ -58,8 +58,7 @@ pub fn read_at(at: &ReadAt) -> String {
 fn truth(status: &Status, facts: &TerminalInfo) -> String {
     let mut wrong: Vec<String> =
         shown(status).map(|found| diagnosis(found, status.at.wall, facts)).collect();
-    let figures = past_target(status);
-    if let Some(figures) = figures {
+    if let Some(figures) = joined(past_target(status)) {
         wrong.push(painted(&figures, Tone::Warn, facts));
     }
     let calm = wrong.is_empty();
@@ -74,7 +73,7 @@ fn truth(status: &Status, facts: &TerminalInfo) -> String {
 }
 
 /// What is worth a line: not a blink, but every sign that somebody is going.
-fn shown(status: &Status) -> impl Iterator<Item = &Diagnosis> {
+pub fn shown(status: &Status) -> impl Iterator<Item = &Diagnosis> {
     status.diagnoses.iter().filter(|found| {
         found.confirmed
             || matches!(found.class, Class::RegionLost { .. } | Class::HolderLost { .. })
@@ -83,6 +82,12 @@ fn shown(status: &Status) -> impl Iterator<Item = &Diagnosis> {
 
 /// A diagnosis in one line.
 pub fn diagnosis(found: &Diagnosis, now: WallTime, facts: &TerminalInfo) -> String {
+    let Cell { text, tone } = title(found);
+    format!("{} {}", painted(&text, tone, facts), circumstances(found, now))
+}
+
+/// Names a diagnosis, such as `LOST us-east-1`.
+pub fn title(found: &Diagnosis) -> Cell {
     let what = match &found.class {
         Class::RegionLost { region } if found.severity == Severity::Info => {
             format!("down {region}")
@@ -99,6 +104,11 @@ pub fn diagnosis(found: &Diagnosis, now: WallTime, facts: &TerminalInfo) -> Stri
         Severity::Page | Severity::Ticket => Tone::Warn,
         Severity::Info => Tone::Plain,
     };
+    Cell::toned(what, tone)
+}
+
+/// Returns a diagnosis' start and evidence.
+pub fn circumstances(found: &Diagnosis, now: WallTime) -> String {
     let mut why = vec![found.lasting.to_string()];
     why.extend(found.evidence.iter().cloned());
     why.extend(found.doubt.iter().map(|why| format!("needs an operator: {why}")));
@@ -109,12 +119,13 @@ pub fn diagnosis(found: &Diagnosis, now: WallTime, facts: &TerminalInfo) -> Stri
     let when = match found.class {
         // How long it has been so is not what matters of it.
         Class::Flapping { .. } => String::new(),
-        _ => format!(" since {}", moment(now - found.lasting)),
+        _ => format!("since {} ", moment(now - found.lasting)),
     };
-    format!("{}{when} ({}){relay}", painted(&what, tone, facts), why.join("; "))
+    format!("{when}({}){relay}", why.join("; "))
 }
 
-fn past_target(status: &Status) -> Option<String> {
+/// Returns a phrase for each scope, copy or credential that is outside its target.
+pub fn past_target(status: &Status) -> Vec<String> {
     let mut past = Vec::new();
     for scope in &status.scopes {
         match &scope.phase {
@@ -127,13 +138,18 @@ fn past_target(status: &Status) -> Option<String> {
                 past.push(format!("{} in {region}: {}", scope.scope, candidate(sink)));
                 continue;
             }
-            past.push(format!(
-                "{} in {region} {} {}{}",
-                scope.scope,
-                age(sink),
-                sink.level,
-                without(sink)
-            ));
+            past.push(match sink.reported {
+                None => format!("{} in {region} {}", scope.scope, copy(scope, sink).text),
+                Some(_) => {
+                    format!(
+                        "{} in {region} {} {}{}",
+                        scope.scope,
+                        age(sink),
+                        sink.level,
+                        without(sink)
+                    )
+                }
+            });
         }
     }
     if status.at.voters_up < status.at.voters {
@@ -142,7 +158,11 @@ fn past_target(status: &Status) -> Option<String> {
     if !status.expiring.is_empty() {
         past.push("certificate renewal is due".to_owned());
     }
-    (!past.is_empty()).then(|| past.join("; "))
+    past
+}
+
+fn joined(phrases: Vec<String>) -> Option<String> {
+    (!phrases.is_empty()).then(|| phrases.join("; "))
 }
 
 /// Returns whether nothing needs attention; `--check` exits 1 otherwise.
@@ -154,7 +174,7 @@ pub fn is_healthy(status: &Status) -> bool {
 pub fn problems(status: &Status) -> Vec<String> {
     let serious = shown(status).filter(|found| found.severity != Severity::Info);
     let lines = serious.map(|found| diagnosis(found, status.at.wall, &TerminalInfo::default()));
-    lines.chain(past_target(status)).collect()
+    lines.chain(joined(past_target(status))).collect()
 }
 
 fn overview(scopes: &[ScopeStatus]) -> Table {
@@ -176,10 +196,7 @@ fn overview(scopes: &[ScopeStatus]) -> Table {
             scope.token.epoch.to_string().into(),
             or_none(scope.lease).into(),
         ];
-        let cell = |it: &SinkStatus| match scope.scope.is_application() {
-            true => Cell::toned(candidate(it), tone(it.level)),
-            false => sink(it),
-        };
+        let cell = |it: &SinkStatus| copy(scope, it);
         row.extend(regions.iter().map(|region| scope.regions.get(*region).map_or_else(none, cell)));
         row.push(next(scope).into());
         table.row(row);
@@ -224,7 +241,7 @@ fn none() -> Cell {
     NONE.into()
 }
 
-fn tone(level: Level) -> Tone {
+pub fn tone(level: Level) -> Tone {
     match level {
         Level::Ok => Tone::Plain,
         Level::Warn => Tone::Warn,
@@ -244,8 +261,11 @@ fn without(sink: &SinkStatus) -> String {
     }
 }
 
-fn sink(sink: &SinkStatus) -> Cell {
+/// Describes a region's copy of a scope.
+pub fn copy(scope: &ScopeStatus, sink: &SinkStatus) -> Cell {
     let text = match sink.role {
+        _ if scope.scope.is_application() => candidate(sink),
+        _ if sink.reported.is_none() => format!("no report {}", sink.level),
         Role::Primary if sink.level == Level::Ok => "primary".to_owned(),
         Role::Primary => format!("primary {}", sink.level),
         Role::Replica => format!("{} {}", age(sink), sink.level),
@@ -269,14 +289,14 @@ fn candidate(sink: &SinkStatus) -> String {
     text.to_owned()
 }
 
-fn mode(scope: &ScopeStatus) -> String {
+pub fn mode(scope: &ScopeStatus) -> String {
     match &scope.pause {
         Some(_) => format!("{}, paused", scope.mode),
         None => scope.mode.to_string(),
     }
 }
 
-fn phase(scope: &ScopeStatus) -> Cell {
+pub fn phase(scope: &ScopeStatus) -> Cell {
     let tone = match scope.phase {
         Phase::Vacant | Phase::Degraded { .. } => Tone::Bad,
         Phase::Active | Phase::Draining | Phase::Sealing => Tone::Plain,
@@ -284,7 +304,7 @@ fn phase(scope: &ScopeStatus) -> Cell {
     Cell::toned(&scope.phase, tone)
 }
 
-fn next(scope: &ScopeStatus) -> String {
+pub fn next(scope: &ScopeStatus) -> String {
     if let Some(id) = scope.moving {
         return format!("{id} is moving it");
     }

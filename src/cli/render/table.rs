@@ -29,8 +29,8 @@ pub enum Tone {
 /// One cell.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Cell {
-    text: String,
-    tone: Tone,
+    pub text: String,
+    pub tone: Tone,
 }
 
 impl Cell {

@@ -5,6 +5,7 @@ use std::borrow::Cow;
 
 /// Nothing to show.
 pub const NONE: &str = "–";
+const SIGNIFICANT_DIGITS: i32 = 6;
 
 /// Text in which nothing hides. A reason or a name is anybody's text: what would move the cursor, turn
 /// the order of letters or take no room stands there by its number, `\u{1b}`.
@@ -51,6 +52,18 @@ pub fn measured(ms: u64) -> String {
         10..10_000 => format!("{}.{:02} s", ms / 1000, ms % 1000 / 10),
         _ => Millis(ms).to_string(),
     }
+}
+
+/// Writes a price with a fixed number of significant digits.
+pub fn price(value: f64) -> String {
+    let whole_digits =
+        if value > 0.0 { value.log10().floor() as i32 + 1 } else { SIGNIFICANT_DIGITS };
+    format!("{value:.*}", (SIGNIFICANT_DIGITS - whole_digits).clamp(0, 18) as usize)
+}
+
+/// Writes a relative change, such as `+1.25%`.
+pub fn change(ratio: f64) -> String {
+    format!("{:+.2}%", ratio * 100.0)
 }
 
 /// Words in a sentence: `a, b and c`.

@@ -80,7 +80,7 @@ pub async fn run(
         dry_run,
     };
     if dry_run {
-        return look(verb, kind, &args, &body, context).await;
+        return look(verb, kind, &body, context).await;
     }
     stays(&args, context).await?;
     if body.reason.is_none() {
@@ -130,12 +130,11 @@ async fn stays(args: &Request, context: &Context) -> Result<(), Failure> {
 async fn look(
     verb: &str,
     kind: Option<Kind>,
-    args: &Request,
     body: &PromotionRequest,
     context: &mut Context,
 ) -> Ended {
     let run: DryRun = context.client.ask("/v1/promotions", body).await?;
-    let mut again = line(verb, kind, args, &run);
+    let mut again = decision::execute_line(verb, kind, &run);
     if let Some(at) = body.at {
         again.push_str(&format!(" --at {at}"));
     }
@@ -144,22 +143,6 @@ async fn look(
     }
     context.show(&run, |run, _| decision::dry_run(run, &again))?;
     Ok(if run.refusal.is_some() { Exit::Refused } else { Exit::Done })
-}
-
-/// The line that does what the dry run showed, and nothing else.
-fn line(verb: &str, kind: Option<Kind>, args: &Request, run: &DryRun) -> String {
-    let mut line = format!("cryptorun replication {verb} --tier {}", args.scope.tier);
-    if args.scope.group != "global" {
-        line.push_str(&format!(" --group {}", args.scope.group));
-    }
-    if let (Some(kind), "failover") = (kind, verb) {
-        line.push_str(&format!(" --kind {kind}"));
-    }
-    line.push_str(&format!(" --to {} --plan {} --execute", args.to, run.plan_hash.short()));
-    if run.kind == Kind::Emergency {
-        line.push_str(" --reason \"…\"");
-    }
-    line
 }
 
 async fn opened(

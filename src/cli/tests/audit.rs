@@ -72,6 +72,7 @@ fn node(entries: Vec<AuditEntry>, head: AuditHead, kept: Option<Promotion>) -> C
         let filter = Filter {
             by: query.get("by").map(|text| text.parse().unwrap()),
             about: query.get("about").cloned(),
+            search: query.get("search").cloned(),
             since: time("since"),
             until: time("until"),
         };
@@ -223,6 +224,22 @@ async fn who_shows_what_somebody_did_and_was_refused() {
     assert_eq!(run(&cluster, &line).await.exit, Exit::Usage);
     let asked = cluster.sent();
     assert!(asked[0].ends_with("/v1/audit?from=1&limit=1000&by=eve"), "{asked:?}");
+}
+
+#[tokio::test]
+async fn list_finds_entries_by_words_and_time() {
+    let cluster = whole();
+    let middle = WallTime(NOW + 5_000);
+    for (options, expected) in [
+        ("--search PAUSE".to_owned(), vec![2, 6, 13]),
+        ("--search PAUSE --limit 1".to_owned(), vec![13]),
+        (format!("--search pause --since {middle}"), vec![13]),
+        (format!("--search refused --until {middle} --subject P-3"), vec![4, 5]),
+    ] {
+        let ran = run(&cluster, &format!("cryptorun audit list {options} -o json")).await;
+        let page: AuditPage = serde_json::from_str(&ran.out).unwrap();
+        assert_eq!(page.entries.iter().map(|it| it.seq).collect::<Vec<_>>(), expected, "{options}");
+    }
 }
 
 #[tokio::test]

@@ -65,6 +65,17 @@ async fn status_tells_the_truth_in_two_lines() {
 }
 
 #[tokio::test]
+async fn a_copy_without_a_report_is_not_said_to_catch_up() {
+    let mut status = status();
+    let copy = status.scopes[1].regions.values_mut().next().unwrap();
+    (copy.role, copy.reported, copy.age) = (Default::default(), None, None);
+    copy.level = cryptorun_core::wire::Level::Crit;
+    let text = out(&says(status), "cryptorun replication status").await;
+    assert_eq!(text.matches("no report CRIT").count(), 2, "{text}");
+    assert!(!text.contains("catching_up"), "{text}");
+}
+
+#[tokio::test]
 async fn status_of_one_region_shows_age_behind_and_state() {
     let line = "cryptorun replication status --tier warm --region us-east-1";
     let text = out(&says(status()), line).await;

@@ -5,14 +5,12 @@ use crate::client::query;
 use crate::context::Context;
 use crate::exit::Exit;
 use crate::render::table::{Cell, Table, Tone};
+use crate::render::text::{change, price};
 use crate::screen::TerminalInfo;
 use crate::selection::{CopyArgs, SourceArgs, origin_line};
 use clap::Args;
 use cryptorun_archive::responses::DataFactors;
 use cryptorun_core::scope::Tier;
-
-/// Digits that a price is shown with.
-const SIGNIFICANT_DIGITS: i32 = 6;
 
 #[derive(Clone, Debug, Args)]
 pub struct Scan {
@@ -67,7 +65,7 @@ fn table(factors: &DataFactors, facts: &TerminalInfo) -> String {
     for it in &factors.rows {
         let mut cells = vec![(&it.venue).into(), (&it.symbol).into(), price(it.price).into()];
         let returns = [it.return_1h, it.return_4h, it.return_12h, it.return_24h, it.return_7d];
-        cells.extend(returns.map(|value| shown(value, |it| format!("{:+.2}%", it * 100.0))));
+        cells.extend(returns.map(|value| shown(value, change)));
         cells.extend([
             shown(it.rsi, |it| format!("{it:.0}")),
             shown(it.atr, price),
@@ -78,10 +76,4 @@ fn table(factors: &DataFactors, facts: &TerminalInfo) -> String {
         table.row(cells);
     }
     origin_line(&factors.origin) + &table.draw(facts)
-}
-
-fn price(value: f64) -> String {
-    let whole_digits =
-        if value > 0.0 { value.log10().floor() as i32 + 1 } else { SIGNIFICANT_DIGITS };
-    format!("{value:.*}", (SIGNIFICANT_DIGITS - whole_digits).clamp(0, 18) as usize)
 }

@@ -10,12 +10,16 @@ use cryptorun_core::audit::{Filter, Proof, Signed};
 use cryptorun_core::wire::{AuditPage, AuditVerdict};
 use serde::Deserialize;
 
+/// The words are compared with up to 10 000 entries per request.
+const SEARCH_BYTES_MAX: usize = 200;
+
 #[derive(Deserialize)]
 pub(super) struct PageQuery {
     from: Option<u64>,
     limit: Option<usize>,
     by: Option<String>,
     about: Option<String>,
+    search: Option<String>,
     since: Option<String>,
     until: Option<String>,
 }
@@ -25,9 +29,17 @@ impl PageQuery {
         Ok(Filter {
             by: self.by.take().map(|by| by.parse()).transpose()?,
             about: self.about.take(),
+            search: self.search.take().map(bounded).transpose()?,
             since: time(self.since.as_deref())?,
             until: time(self.until.as_deref())?,
         })
+    }
+}
+
+fn bounded(search: String) -> Result<String, String> {
+    match search.len() <= SEARCH_BYTES_MAX {
+        true => Ok(search),
+        false => Err(format!("a search may have at most {SEARCH_BYTES_MAX} bytes")),
     }
 }
 

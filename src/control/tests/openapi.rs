@@ -104,6 +104,7 @@ const AUDIT: &[(&str, bool, &str)] = &[
     ("limit", false, "the page size, at most 1000"),
     ("by", false, "filter by actor: `ana`, `worker w1`, `the controller`"),
     ("about", false, "filter by subject or mention: `P-7`, `warm/global`"),
+    ("search", false, "words that must all occur in the entry, in any case; at most 200 bytes"),
     ("since", false, "the earliest time, as `2025-01-01T00:00:00Z`"),
     ("until", false, "the latest time"),
     ("consistency", false, "`linearizable` (default), `lease` or `stale`"),

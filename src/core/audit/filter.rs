@@ -12,6 +12,8 @@ pub struct Filter {
     pub by: Option<Actor>,
     /// What they are about or name: `P-7`, `warm/global`.
     pub about: Option<String>,
+    /// Words that must all occur in the actor, action, subject or detail, in any letter case.
+    pub search: Option<String>,
     /// Not before this.
     pub since: Option<WallTime>,
     /// Not after this.
@@ -30,6 +32,7 @@ impl Filter {
             && self.about.as_ref().is_none_or(|about| entry.names(about))
             && self.since.is_none_or(|since| entry.at.wall >= since)
             && self.until.is_none_or(|until| entry.at.wall <= until)
+            && self.search.as_ref().is_none_or(|words| entry.contains_all(words))
     }
 }
 
@@ -46,6 +49,12 @@ fn means(typed: &Actor, actor: &Actor) -> bool {
 }
 
 impl AuditEntry {
+    fn contains_all(&self, words: &str) -> bool {
+        let Self { actor, action, subject, detail, .. } = self;
+        let text = format!("{actor} {action} {subject} {detail}").to_lowercase();
+        words.to_lowercase().split_whitespace().all(|word| text.contains(word))
+    }
+
     /// Whether it is about `what`, alone or among others: `warm/global P-7` is about two things.
     pub fn is_about(&self, what: &str) -> bool {
         self.subject == what || self.subject.split(' ').any(|word| word == what)
@@ -96,6 +105,15 @@ mod tests {
         for (subject, detail) in [("P-71", ""), ("P-3", "by P-71"), ("P-3", "P-7-old XP-7")] {
             assert!(!entry(subject, detail).names("P-7"), "{subject}: {detail}");
         }
+    }
+
+    #[test]
+    fn search_needs_every_word_in_any_field_and_case() {
+        let entry = entry("P-7", "Disk FULL in Zürich");
+        let finds =
+            |words: &str| Filter { search: Some(words.into()), ..Filter::default() }.takes(&entry);
+        assert!(finds(" full  ZÜR ") && finds("Ana refused p-7"));
+        assert!(!finds("full ben"));
     }
 
     #[test]

@@ -3,15 +3,24 @@
 //! `demo.env` (operator ana) and one file an operator point the command line at it; `demo.json`
 //! lists every process, link and certificate (schema in `docs/demo.md`).
 
+use super::DemoError;
 use super::layout::{DemoOptions, Lab, PEOPLE, certificates};
+use super::operator::Operator;
 use crate::control::Control;
 use crate::protocol::{LinkStatus, ProcessStatus};
+use crate::supervisor::PARENT_VARIABLE;
 use cryptorun_platform::shutdown::Shutdown;
 use serde::Serialize;
 use std::collections::BTreeMap;
+use std::fs::OpenOptions;
+use std::io::Write;
 use std::net::SocketAddr;
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::PathBuf;
+use std::process::Stdio;
+use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::net::TcpListener;
+use tokio::process::Child;
 use tokio_util::sync::CancellationToken;
 
 #[derive(Serialize)]
@@ -21,6 +30,7 @@ struct DemoFile {
     processes: Vec<ProcessStatus>,
     links: Vec<LinkStatus>,
     certificates: BTreeMap<String, PathBuf>,
+    console: Option<String>,
 }
 
 /// Writes the files, answers `cryptorun lab …`, and waits until somebody stops it.
@@ -30,7 +40,11 @@ pub async fn until(lab: &Lab, options: &DemoOptions, shutdown: &Shutdown) {
     {
         eprintln!("warning: {}", cryptorun_platform::tls::error_chain(&error));
     }
-    if let Err(error) = write_files(lab, options) {
+    let console = start_console(lab).await.inspect_err(|error| {
+        eprintln!("warning: {}", cryptorun_platform::tls::error_chain(error));
+    });
+    let (console, address) = console.ok().unzip();
+    if let Err(error) = write_files(lab, options, address.clone()) {
         eprintln!("warning: a file of the held demo cannot be written: {error}");
     }
     let stop = CancellationToken::new();
@@ -47,19 +61,40 @@ pub async fn until(lab: &Lab, options: &DemoOptions, shutdown: &Shutdown) {
         }
     };
     if !options.json {
+        if let Some(address) = address {
+            println!("\nconsole, as {}: {address}", PEOPLE[0]);
+        }
         println!("\nheld until Ctrl-C; in another terminal:");
         println!("  . {}", lab.folder.join("demo.env").display());
         println!("  {} replication status", options.program.display());
         println!("  {} warm scan", options.program.display());
     }
     shutdown.draining().await;
+    if let Some(mut console) = console {
+        let _ = console.kill().await;
+    }
     stop.cancel();
     if let Some(serving) = serving {
         let _ = serving.await;
     }
 }
 
-fn write_files(lab: &Lab, options: &DemoOptions) -> std::io::Result<()> {
+/// Starts the first user's console, and returns the address that it prints.
+async fn start_console(lab: &Lab) -> Result<(Child, String), DemoError> {
+    let failed = |error: std::io::Error| DemoError::cannot("cannot start the console", error);
+    let log = std::fs::File::create(lab.folder.join("logs/console.log")).map_err(failed)?;
+    let mut command = Operator::new(lab, PEOPLE[0])?.command(&["console"]);
+    command.env(PARENT_VARIABLE, std::process::id().to_string());
+    let mut child = command.stdout(Stdio::piped()).stderr(log).spawn().map_err(failed)?;
+    let address = match child.stdout.take() {
+        Some(output) => BufReader::new(output).lines().next_line().await.map_err(failed)?,
+        None => None,
+    };
+    let address = address.ok_or_else(|| failed(std::io::Error::other("see logs/console.log")))?;
+    Ok((child, address))
+}
+
+fn write_files(lab: &Lab, options: &DemoOptions, console: Option<String>) -> std::io::Result<()> {
     let write = |file: &str, identity: &str, endpoints: &[String]| {
         std::fs::write(lab.folder.join(format!("{file}.env")), env_of(lab, identity, endpoints))
     };
@@ -77,9 +112,13 @@ fn write_files(lab: &Lab, options: &DemoOptions) -> std::io::Result<()> {
         processes: lab.supervisor.status(),
         links: lab.links.status(),
         certificates: certificates(lab),
+        console,
     };
     let text = serde_json::to_string_pretty(&file).map_err(std::io::Error::other)?;
-    std::fs::write(lab.folder.join("demo.json"), text)
+    // The console's address contains its token.
+    let mut file = OpenOptions::new();
+    file.write(true).create(true).truncate(true).mode(0o600);
+    file.open(lab.folder.join("demo.json"))?.write_all(text.as_bytes())
 }
 
 fn env_of(lab: &Lab, identity: &str, endpoints: &[String]) -> String {

@@ -41,7 +41,7 @@ const MARK: &str = "cryptorun-demo";
 /// The first of the demo's ports, unless told otherwise.
 pub const BASE_PORT: u16 = 17_400;
 /// The default of `lab venue --pairs`, and all that the first release simulates.
-pub const RELEASED_PAIRS: u8 = 2;
+pub const RELEASED_PAIRS: u16 = 2;
 const PORTS: u16 = 64;
 const LIFE: Duration = Duration::from_secs(30 * 24 * 3600);
 const LOG_BYTES_MAX: u64 = 16 << 20;

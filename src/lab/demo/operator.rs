@@ -45,6 +45,22 @@ pub struct CommandOutput {
 }
 
 impl Operator {
+    /// Returns a `cryptorun` command that runs with this user's certificate, and is killed when dropped.
+    pub fn command(&self, words: &[&str]) -> tokio::process::Command {
+        let file = |name: &str| self.identity.join(name);
+        let mut command = tokio::process::Command::new(&self.program);
+        command
+            .args(words)
+            .env("CRYPTORUN_ENDPOINTS", self.endpoints.join(","))
+            .env("CRYPTORUN_CERT", file("cert.pem"))
+            .env("CRYPTORUN_KEY", file("key.pem"))
+            .env("CRYPTORUN_CA", file("ca.pem"))
+            .env("NO_COLOR", "1")
+            .stdin(Stdio::null())
+            .kill_on_drop(true);
+        command
+    }
+
     /// Loads a person's certificate.
     pub fn new(lab: &Lab, name: &'static str) -> Result<Self, DemoError> {
         let identity = lab.identity(name);
@@ -190,17 +206,7 @@ impl Operator {
     /// Types a command.
     #[boxed]
     pub async fn types(&self, words: &[&str]) -> Result<CommandOutput, DemoError> {
-        let file = |name: &str| self.identity.join(name);
-        let child = tokio::process::Command::new(&self.program)
-            .args(words)
-            .env("CRYPTORUN_ENDPOINTS", self.endpoints.join(","))
-            .env("CRYPTORUN_CERT", file("cert.pem"))
-            .env("CRYPTORUN_KEY", file("key.pem"))
-            .env("CRYPTORUN_CA", file("ca.pem"))
-            .env("NO_COLOR", "1")
-            .stdin(Stdio::null())
-            .kill_on_drop(true)
-            .output();
+        let child = self.command(words).output();
         let what = || format!("{} cannot run cryptorun {}", self.name, words.join(" "));
         let output = match tokio::time::timeout(VERB_WITHIN, child).await {
             Ok(output) => output.map_err(|e| DemoError::cannot(what(), e))?,

@@ -30,7 +30,7 @@ pub struct Pair {
 pub const REST_PRICE_DECIMALS: u8 = 5;
 
 /// A venue may trade so many.
-pub const PAIRS_MAX: usize = 250;
+pub const PAIRS_MAX: usize = 1000;
 
 /// The first of them are real; a venue trades as many as it is told to.
 pub static PAIRS: LazyLock<Vec<Pair>> =

@@ -70,7 +70,7 @@ pub struct DemoOptions {
     /// So many times as many trades as usual.
     pub busy: u32,
     /// How many pairs are traded and followed.
-    pub pairs: u8,
+    pub pairs: u16,
     /// Tiers whose global scope is in mode `auto`.
     pub automatic: Vec<Tier>,
     /// Leaves every timer as `config/` ships it: profile `wan`, and tables every three minutes.

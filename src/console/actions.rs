@@ -1,0 +1,116 @@
+//! The changes that a user can make. The cluster authorizes each one by the user's certificate.
+
+use crate::facts::Facts;
+use crate::page::{Page, View};
+use crate::sources::promotions::move_request;
+use cryptorun_cli::args::Proposal;
+use cryptorun_cli::client::Client;
+use cryptorun_cli::failure::Failure;
+use cryptorun_client::api::transport::Method;
+use cryptorun_core::command::Outcome;
+use cryptorun_core::decide::Decision;
+use cryptorun_core::promotion::State;
+use cryptorun_core::wire::{
+    Accepted, DryRun, Problem, PromotionRequest, PromotionStatus, ReasonRequest, Status,
+};
+use serde::Deserialize;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Action {
+    Approve,
+    Deny,
+    Cancel,
+    /// Requests the move that the page's query describes.
+    Request,
+}
+
+/// A submitted form.
+#[derive(Clone, Debug, Deserialize)]
+pub struct Submission {
+    action: Action,
+    /// The promotion or rule change; empty for a request.
+    #[serde(default)]
+    pub id: String,
+    #[serde(default)]
+    pub reason: String,
+    #[serde(default)]
+    facts: String,
+}
+
+impl Submission {
+    /// Sends the change. Returns its log index, and the page that shows the result.
+    pub async fn send(&self, page: &Page, client: &Client) -> Result<(u64, Page), Failure> {
+        let (accepted, id) = match self.action {
+            Action::Request => (self.request(page, client).await?, None),
+            Action::Approve => self.decide("approve", client).await?,
+            Action::Deny => self.decide("deny", client).await?,
+            Action::Cancel => self.decide("cancel", client).await?,
+        };
+        let result = match (id, accepted.outcome) {
+            (Some(Proposal::Promotion(id)), _) | (_, Outcome::Promotion { id, .. }) => {
+                Page::new(View::Promotion).with("id", id)
+            }
+            _ => Page::new(View::Audit).with("search", self.id.trim()),
+        };
+        Ok((accepted.index, result))
+    }
+
+    async fn decide(
+        &self,
+        verb: &str,
+        client: &Client,
+    ) -> Result<(Accepted, Option<Proposal>), Failure> {
+        let proposal = self.id.parse().map_err(Failure::usage)?;
+        let path = match proposal {
+            Proposal::Promotion(id) => format!("/v1/promotions/{id}"),
+            Proposal::Rule(id) => format!("/v1/rules/{id}"),
+        };
+        if self.action == Action::Approve && matches!(proposal, Proposal::Promotion(_)) {
+            let now: PromotionStatus = client.get(&path).await?;
+            // The cluster refuses in the other cases, and says why.
+            if let (State::Waiting, Some(decision)) = (&now.promotion.state, &now.decision) {
+                self.ensure_unchanged(decision, client).await?;
+            }
+        }
+        let body = ReasonRequest { reason: self.reason() };
+        Ok((client.change(Method::Post, &format!("{path}/{verb}"), &body).await?, Some(proposal)))
+    }
+
+    /// A request counts as its author's approval, so it is checked like one.
+    async fn request(&self, page: &Page, client: &Client) -> Result<Accepted, Failure> {
+        let dry_run = move_request(page)?;
+        let now: DryRun = client.ask("/v1/promotions", &dry_run).await?;
+        let plan = Some(self.ensure_unchanged(&now.decision, client).await?.plan.to_string());
+        let request = PromotionRequest { dry_run: false, plan, reason: self.reason(), ..dry_run };
+        client.change(Method::Post, "/v1/promotions", &request).await
+    }
+
+    async fn ensure_unchanged(
+        &self,
+        decision: &Decision,
+        client: &Client,
+    ) -> Result<Facts, Failure> {
+        let shown: Facts = serde_json::from_str(&self.facts).map_err(|_| {
+            Failure::usage("the form does not say which facts were shown; reload the page")
+        })?;
+        let status: Status = client.get("/v1/status").await?;
+        let differences = shown.differences(decision, &status);
+        if differences.is_empty() {
+            return Ok(shown);
+        }
+        Err(Failure::Refused(Box::new(Problem {
+            status: 409,
+            detail: "the facts have changed since this page first showed them".to_owned(),
+            hint: Some(
+                "nothing was changed; review the current evidence and decide again".to_owned(),
+            ),
+            differences,
+            ..Problem::default()
+        })))
+    }
+
+    fn reason(&self) -> Option<String> {
+        Some(self.reason.trim().to_owned()).filter(|reason| !reason.is_empty())
+    }
+}

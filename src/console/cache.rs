@@ -1,0 +1,141 @@
+//! Responses that are refreshed in the background, so that an unresponsive region never blocks a page.
+
+use cryptorun_cli::failure::Failure;
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+use tokio::sync::watch;
+use tokio::task::JoinHandle;
+use tokio::time::Instant;
+
+/// How long a page waits for a value before it shows a placeholder. A page waits for at most two in a row.
+const FIRST_WAIT: Duration = Duration::from_millis(200);
+/// A value counts as old when its refresh is overdue by this much.
+const OVERDUE_MAX: Duration = Duration::from_secs(10);
+const RETRY_DELAY: Duration = Duration::from_secs(2);
+/// A slow request is repeated less often: after this many times its duration.
+const IDLE_FACTOR: u32 = 10;
+const ENTRIES_MAX: usize = 16;
+
+/// The last value that was read, and the result of the last attempt.
+pub struct Reading<V> {
+    pub value: Option<Arc<V>>,
+    /// The cause, if the last attempt failed.
+    pub error: Option<String>,
+    received: Instant,
+    due: Instant,
+}
+
+impl<V> Reading<V> {
+    pub fn pending() -> Self {
+        Self { value: None, error: None, received: Instant::now(), due: Instant::now() }
+    }
+
+    /// Records an attempt, and when the next one is due. A failure keeps the previous value.
+    pub fn update(&mut self, result: Result<V, Failure>, refresh: Duration) {
+        let now = Instant::now();
+        match result {
+            Ok(value) => {
+                let value = Some(Arc::new(value));
+                *self = Self { value, error: None, received: now, due: now + refresh };
+            }
+            Err(failure) => (self.error, self.due) = (Some(cause(&failure)), now + RETRY_DELAY),
+        }
+    }
+
+    pub fn age(&self) -> Duration {
+        self.received.elapsed()
+    }
+
+    pub fn is_old(&self) -> bool {
+        self.error.is_some() || self.due.elapsed() > OVERDUE_MAX
+    }
+}
+
+impl<V> Clone for Reading<V> {
+    fn clone(&self) -> Self {
+        Self { value: self.value.clone(), error: self.error.clone(), ..*self }
+    }
+}
+
+/// Readings by key. The least recently used one is evicted.
+pub struct Cache<V> {
+    refresh: Duration,
+    entries: Mutex<BTreeMap<String, Entry<V>>>,
+}
+
+struct Entry<V> {
+    reading: watch::Sender<Reading<V>>,
+    fetch: Option<JoinHandle<()>>,
+    started: Instant,
+    used: Instant,
+}
+
+impl<V> Drop for Entry<V> {
+    fn drop(&mut self) {
+        self.fetch.iter().for_each(JoinHandle::abort);
+    }
+}
+
+impl<V: Send + Sync + 'static> Cache<V> {
+    pub fn new(refresh: Duration) -> Self {
+        Self { refresh, entries: Mutex::default() }
+    }
+
+    /// Returns a key's reading, and starts a refresh if one is due. `fetch` is given the previous value.
+    pub async fn get<F>(&self, key: &str, fetch: impl FnOnce(Option<Arc<V>>) -> F) -> Reading<V>
+    where
+        F: Future<Output = Result<V, Failure>> + Send + 'static,
+    {
+        let (mut reading, started) = self.subscribe(key, fetch);
+        let is_usable = |it: &Reading<V>| it.error.is_some() || it.value.is_some() && !it.is_old();
+        let _ = tokio::time::timeout_at(started + FIRST_WAIT, reading.wait_for(is_usable)).await;
+        reading.borrow().clone()
+    }
+
+    fn subscribe<F>(
+        &self,
+        key: &str,
+        fetch: impl FnOnce(Option<Arc<V>>) -> F,
+    ) -> (watch::Receiver<Reading<V>>, Instant)
+    where
+        F: Future<Output = Result<V, Failure>> + Send + 'static,
+    {
+        let mut entries = self.entries.lock().unwrap_or_else(PoisonError::into_inner);
+        if entries.len() >= ENTRIES_MAX && !entries.contains_key(key) {
+            let unused = entries.iter().min_by_key(|(_, it)| it.used).map(|(key, _)| key.clone());
+            entries.retain(|key, _| Some(key) != unused.as_ref());
+        }
+        let entry = entries.entry(key.to_owned()).or_insert_with(|| {
+            let (reading, now) = (watch::Sender::new(Reading::pending()), Instant::now());
+            Entry { reading, fetch: None, started: now, used: now }
+        });
+        let (last, now) = (entry.reading.borrow().clone(), Instant::now());
+        if last.due <= now && entry.fetch.as_ref().is_none_or(JoinHandle::is_finished) {
+            let (request, reading, refresh) =
+                (fetch(last.value), entry.reading.clone(), self.refresh);
+            entry.started = now;
+            entry.fetch = Some(tokio::spawn(async move {
+                let result = request.await;
+                reading
+                    .send_modify(|it| it.update(result, refresh.max(now.elapsed() * IDLE_FACTOR)));
+            }));
+        }
+        entry.used = now;
+        (entry.reading.subscribe(), entry.started)
+    }
+}
+
+/// Describes a failed read in one line.
+fn cause(failure: &Failure) -> String {
+    match failure {
+        Failure::Unreachable { tried, .. } => {
+            let causes = tried.iter().map(|it| match it.cause.contains(&it.endpoint) {
+                true => it.cause.clone(),
+                false => format!("{}: {}", it.endpoint, it.cause),
+            });
+            causes.collect::<Vec<_>>().join("; ")
+        }
+        other => other.to_string(),
+    }
+}

@@ -1,0 +1,187 @@
+//! Polls every node independently, and chooses the view of the cluster that the pages show.
+
+use crate::cache::Reading;
+use cryptorun_cli::client::Client;
+use cryptorun_cli::failure::Failure;
+use cryptorun_core::people::{Person, Role};
+use cryptorun_core::promotion::Promotion;
+use cryptorun_core::wire::{
+    Consistency, PromotionStatus, RegionStatus, RuleStatus, SessionStatus, Status, WhoAmI,
+};
+use futures_util::future::{join_all, try_join_all};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::watch;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// Covers a TLS handshake and a quorum read across an ocean.
+pub const READ_TIMEOUT: Duration = Duration::from_secs(3);
+/// Longer than one poll of a node without a quorum, which first waits for `READ_TIMEOUT`.
+const OLD_AFTER: Duration = Duration::from_secs(5);
+/// The first endpoint is shown unless its view is this much older than another's, so that the page does not flicker.
+const PREFERENCE_MARGIN: Duration = Duration::from_millis(1_200);
+
+/// One node's view of the cluster.
+pub struct Snapshot {
+    /// A client of the node that responded.
+    pub client: Client,
+    pub status: Status,
+    pub regions: Vec<RegionStatus>,
+    pub sessions: Vec<SessionStatus>,
+    pub me: WhoAmI,
+    /// The open promotions, oldest first.
+    pub promotions: Vec<PromotionStatus>,
+    /// The rule changes that wait for this user.
+    pub rules: Vec<RuleStatus>,
+}
+
+impl Snapshot {
+    pub fn is_confirmed(&self) -> bool {
+        self.status.at.consistency != Consistency::Stale
+    }
+
+    /// Returns whether the user has a role for a promotion. It only selects buttons; the cluster decides.
+    pub fn has_role(&self, role: Role, promotion: &Promotion) -> bool {
+        let user = Person { grants: self.me.grants.clone() };
+        user.has(role, Some(&promotion.scope), Some(&promotion.to))
+    }
+}
+
+/// One endpoint and its last response.
+#[derive(Clone)]
+pub struct Node {
+    pub endpoint: String,
+    pub reading: Reading<Snapshot>,
+}
+
+impl Node {
+    /// Returns the node's view if it is recent.
+    pub fn current(&self) -> Option<&Snapshot> {
+        let is_current = !self.reading.is_old() && self.reading.age() < OLD_AFTER;
+        self.reading.value.as_deref().filter(|_| is_current)
+    }
+
+    fn is_confirmed(&self) -> bool {
+        self.current().is_some_and(Snapshot::is_confirmed)
+    }
+}
+
+/// How far the shown view can be trusted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Connection {
+    Connecting,
+    Confirmed,
+    /// Some node responds, but none can confirm its view.
+    NoQuorum,
+    Unreachable,
+}
+
+/// All nodes at one moment.
+#[derive(Clone)]
+pub struct Cluster {
+    pub nodes: Vec<Node>,
+}
+
+impl Cluster {
+    /// Returns the node to show: a confirmed one, or else the one that has applied the most.
+    pub fn shown(&self) -> Option<&Node> {
+        let mut confirmed = self.nodes.iter().filter(|node| node.is_confirmed());
+        if let Some(newest) = confirmed.clone().map(|node| node.reading.age()).min() {
+            return confirmed.find(|node| node.reading.age() <= newest + PREFERENCE_MARGIN);
+        }
+        let rank = |node: &Node| {
+            Some((node.current().is_some(), node.reading.value.as_ref()?.status.at.index))
+        };
+        self.nodes.iter().filter(|node| rank(node).is_some()).max_by_key(|node| rank(node))
+    }
+
+    pub fn snapshot(&self) -> Option<Arc<Snapshot>> {
+        self.shown()?.reading.value.clone()
+    }
+
+    pub fn connection(&self) -> Connection {
+        let is_untried = |node: &Node| node.reading.value.is_none() && node.reading.error.is_none();
+        match self.shown() {
+            Some(node) if node.is_confirmed() => Connection::Confirmed,
+            Some(node) if node.current().is_some() => Connection::NoQuorum,
+            None if self.nodes.iter().any(is_untried) => Connection::Connecting,
+            _ => Connection::Unreachable,
+        }
+    }
+}
+
+/// Keeps the latest view of every node.
+pub struct Monitor {
+    connect: Box<dyn Fn(Vec<String>) -> Client + Send + Sync>,
+    cluster: watch::Sender<Cluster>,
+}
+
+impl Monitor {
+    pub fn new(
+        endpoints: Vec<String>,
+        connect: impl Fn(Vec<String>) -> Client + Send + Sync + 'static,
+    ) -> Self {
+        let nodes =
+            endpoints.into_iter().map(|endpoint| Node { endpoint, reading: Reading::pending() });
+        Self {
+            connect: Box::new(connect),
+            cluster: watch::Sender::new(Cluster { nodes: nodes.collect() }),
+        }
+    }
+
+    pub fn cluster(&self) -> Cluster {
+        self.cluster.borrow().clone()
+    }
+
+    /// Returns a client of all nodes that tries the responsive ones first.
+    pub fn client(&self) -> Client {
+        let mut nodes = self.cluster().nodes;
+        nodes.sort_by_cached_key(|node| (!node.is_confirmed(), node.reading.age()));
+        (self.connect)(nodes.into_iter().map(|node| node.endpoint).collect())
+    }
+
+    /// Waits briefly until the shown view includes a log index.
+    pub async fn wait_for(&self, index: u64) {
+        let mut cluster = self.cluster.subscribe();
+        let includes = |it: &Cluster| it.snapshot().is_some_and(|it| it.status.at.index >= index);
+        let _ = tokio::time::timeout(READ_TIMEOUT, cluster.wait_for(includes)).await;
+    }
+
+    /// Polls forever.
+    pub async fn run(&self) {
+        let endpoints = self.cluster().nodes.into_iter().map(|node| node.endpoint);
+        join_all(endpoints.enumerate().map(|(place, endpoint)| self.poll(place, endpoint))).await;
+    }
+
+    async fn poll(&self, place: usize, endpoint: String) {
+        let client = (self.connect)(vec![endpoint]).within(READ_TIMEOUT);
+        loop {
+            let result = read(&client).await;
+            self.cluster.send_modify(|it| it.nodes[place].reading.update(result, POLL_INTERVAL));
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    }
+}
+
+/// Only the status needs a quorum: the node has then applied everything up to it.
+async fn read(client: &Client) -> Result<Snapshot, Failure> {
+    let status: Status = match client.get("/v1/status").await {
+        Err(Failure::Unreachable { .. }) => client.get("/v1/status?consistency=stale").await?,
+        confirmed => confirmed?,
+    };
+    let promotions = status.open.iter().map(|id| async move {
+        client.get(&format!("/v1/promotions/{id}?consistency=stale")).await
+    });
+    let (regions, sessions, me, promotions): (_, _, WhoAmI, _) = tokio::try_join!(
+        client.get("/v1/regions?consistency=stale"),
+        client.get("/v1/sessions?consistency=stale"),
+        client.get("/v1/whoami"),
+        try_join_all(promotions),
+    )?;
+    let rules = me
+        .rules
+        .iter()
+        .map(|id| async move { client.get(&format!("/v1/rules/{id}?consistency=stale")).await });
+    let rules = try_join_all(rules).await?;
+    Ok(Snapshot { client: client.clone(), status, regions, sessions, me, promotions, rules })
+}

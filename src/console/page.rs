@@ -1,0 +1,70 @@
+//! The address of a page: a view and its query.
+
+use cryptorun_cli::client::query;
+use std::collections::BTreeMap;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum View {
+    Overview,
+    Approvals,
+    Promotion,
+    Data,
+    Audit,
+}
+
+impl View {
+    pub const ALL: [Self; 5] =
+        [Self::Overview, Self::Approvals, Self::Promotion, Self::Data, Self::Audit];
+
+    /// Returns the path below the token. All links are relative, so pages never contain the token.
+    pub fn path(self) -> &'static str {
+        match self {
+            Self::Overview => "",
+            Self::Approvals => "approvals",
+            Self::Promotion => "promotion",
+            Self::Data => "data",
+            Self::Audit => "audit",
+        }
+    }
+
+    pub fn title(self) -> &'static str {
+        match self {
+            Self::Overview => "Overview",
+            Self::Approvals => "Approvals",
+            Self::Promotion => "Promotions",
+            Self::Data => "Data",
+            Self::Audit => "Audit",
+        }
+    }
+}
+
+#[derive(Clone, Debug)]
+pub struct Page {
+    pub view: View,
+    pub query: BTreeMap<String, String>,
+}
+
+impl Page {
+    pub fn new(view: View) -> Self {
+        Self { view, query: BTreeMap::new() }
+    }
+
+    /// Returns a parameter without surrounding spaces; an empty one counts as absent.
+    pub fn get(&self, name: &str) -> Option<&str> {
+        self.query.get(name).map(|value| value.trim()).filter(|value| !value.is_empty())
+    }
+
+    pub fn with(&self, name: &str, value: impl ToString) -> Self {
+        let mut page = self.clone();
+        page.query.insert(name.to_owned(), value.to_string());
+        page
+    }
+
+    pub fn link(&self) -> String {
+        let given = self.query.iter().filter(|(_, value)| !value.is_empty());
+        let pairs: Vec<String> =
+            given.map(|(name, value)| format!("{}={}", query(name), query(value))).collect();
+        let separator = if pairs.is_empty() { "" } else { "?" };
+        format!("./{}{separator}{}", self.view.path(), pairs.join("&"))
+    }
+}

@@ -1,0 +1,127 @@
+//! The console's routes. Each view is a page, and the same address streams its updates as server-sent events.
+
+use crate::actions::Submission;
+use crate::guard::{self, Token};
+use crate::monitor::Monitor;
+use crate::page::{Page, View};
+use crate::sources::Sources;
+use crate::trends::{self, Trends};
+use crate::views::{self, Rejection};
+use axum::extract::{DefaultBodyLimit, Form, Query, State};
+use axum::http::{HeaderMap, StatusCode, header};
+use axum::response::sse::{Event, Sse};
+use axum::response::{Html, IntoResponse, Redirect, Response};
+use axum::routing::{MethodRouter, get};
+use axum::{Router, middleware};
+use cryptorun_cli::Exit;
+use cryptorun_cli::failure::Failure;
+use futures_util::{Stream, stream};
+use std::collections::BTreeMap;
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::watch;
+
+const RENDER_INTERVAL: Duration = Duration::from_millis(300);
+const FORM_BYTES_MAX: usize = 64 << 10;
+const ASSETS: [(&str, &str, &str); 3] = [
+    ("console.css", "text/css; charset=utf-8", include_str!("assets/console.css")),
+    ("console.js", "text/javascript; charset=utf-8", include_str!("assets/console.js")),
+    ("icon.svg", "image/svg+xml", include_str!("assets/icon.svg")),
+];
+
+/// Everything that pages are rendered from.
+pub struct Console {
+    /// The name in the user's certificate.
+    pub user: String,
+    pub monitor: Monitor,
+    pub trends: watch::Sender<Trends>,
+    pub sources: Sources,
+}
+
+impl Console {
+    pub fn new(monitor: Monitor, user: String) -> Self {
+        Self { user, monitor, trends: watch::Sender::default(), sources: Sources::default() }
+    }
+
+    /// Polls the cluster forever.
+    pub async fn poll(&self) {
+        tokio::join!(self.monitor.run(), trends::sample(&self.monitor, &self.trends));
+    }
+}
+
+type Shared = State<Arc<Console>>;
+type Parameters = Query<BTreeMap<String, String>>;
+
+pub fn router(console: Arc<Console>, token: Token) -> Router {
+    let home = format!("/{token}/");
+    let mut router = Router::new().route(&format!("/{token}"), get(Redirect::to(&home)));
+    for view in View::ALL {
+        router = router.route(&format!("{home}{}", view.path()), handlers(view));
+    }
+    for (name, kind, text) in ASSETS {
+        router =
+            router.route(&format!("{home}{name}"), get(([(header::CONTENT_TYPE, kind)], text)));
+    }
+    router
+        .fallback((StatusCode::NOT_FOUND, "the console has no such page\n"))
+        .layer(DefaultBodyLimit::max(FORM_BYTES_MAX))
+        .layer(middleware::from_fn_with_state(token, guard::admit))
+        .with_state(console)
+}
+
+fn handlers(view: View) -> MethodRouter<Arc<Console>> {
+    let read = get(move |State(console): Shared, Query(query): Parameters, headers: HeaderMap| {
+        show(console, Page { view, query }, headers)
+    });
+    match view {
+        View::Approvals => read.post(submit),
+        _ => read,
+    }
+}
+
+async fn show(console: Arc<Console>, page: Page, headers: HeaderMap) -> Response {
+    match headers.get(header::ACCEPT).is_some_and(|it| it == "text/event-stream") {
+        true => Sse::new(updates(console, page)).into_response(),
+        false => Html(views::document(&console, &page, None).await).into_response(),
+    }
+}
+
+/// Sends the page whenever it changes, and a heartbeat otherwise.
+fn updates(console: Arc<Console>, page: Page) -> impl Stream<Item = Result<Event, Infallible>> {
+    stream::unfold((console, page, String::new()), |(console, page, sent)| async move {
+        if !sent.is_empty() {
+            tokio::time::sleep(RENDER_INTERVAL).await;
+        }
+        let html = views::document(&console, &page, None).await;
+        let event = match html == sent {
+            true => Event::default().event("unchanged").data("-"),
+            false => Event::default().data(&html),
+        };
+        Some((Ok(event), (console, page, html)))
+    })
+}
+
+async fn submit(
+    State(console): Shared,
+    Query(query): Parameters,
+    Form(submission): Form<Submission>,
+) -> Response {
+    let page = Page { view: View::Approvals, query };
+    let failure = match submission.send(&page, &console.monitor.client()).await {
+        Ok((index, result)) => {
+            console.monitor.wait_for(index).await;
+            return Redirect::to(&result.link()).into_response();
+        }
+        Err(failure) => failure,
+    };
+    let status = match (&failure, failure.exit()) {
+        (Failure::Refused(problem), _) => {
+            StatusCode::from_u16(problem.status).unwrap_or(StatusCode::CONFLICT)
+        }
+        (_, Exit::Usage) => StatusCode::BAD_REQUEST,
+        _ => StatusCode::SERVICE_UNAVAILABLE,
+    };
+    let rejection = Rejection { submission, failure };
+    (status, Html(views::document(&console, &page, Some(&rejection)).await)).into_response()
+}

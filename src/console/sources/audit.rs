@@ -1,0 +1,99 @@
+//! Searches the audit log from its end, and verifies its chain.
+
+use crate::cache::{Cache, Reading};
+use crate::monitor::Snapshot;
+use crate::page::Page;
+use cryptorun_cli::args::past_time;
+use cryptorun_cli::audit::{Gap, find, follow_chain};
+use cryptorun_cli::client::Client;
+use cryptorun_cli::failure::Failure;
+use cryptorun_core::audit::{AuditEntry, Filter};
+use cryptorun_core::wire::{AuditPage, AuditVerdict};
+use std::sync::Arc;
+use std::time::Duration;
+
+pub const PAGE_ENTRIES: usize = 50;
+/// The most entries that a node examines for one request.
+const WINDOW_MAX: u64 = 10_000;
+/// A search stops after this many entries, and offers to continue.
+const SEARCHED_MAX: u64 = 200_000;
+const VERIFY_TIMEOUT: Duration = Duration::from_secs(120);
+
+/// One page of search results.
+#[derive(Debug, Default)]
+pub struct Results {
+    /// Newest first.
+    pub entries: Vec<AuditEntry>,
+    /// Where the next page continues, if there are older entries.
+    pub before: Option<u64>,
+    pub gaps: Vec<Gap>,
+}
+
+pub struct AuditSource {
+    searches: Cache<Results>,
+    verdict: Cache<AuditVerdict>,
+}
+
+impl Default for AuditSource {
+    fn default() -> Self {
+        Self {
+            searches: Cache::new(Duration::from_secs(1)),
+            verdict: Cache::new(Duration::from_secs(15)),
+        }
+    }
+}
+
+impl AuditSource {
+    pub async fn search(&self, page: &Page, snapshot: &Snapshot) -> Reading<Results> {
+        self.searches.get(&page.link(), |_| search(page.clone(), snapshot.client.clone())).await
+    }
+
+    pub async fn verdict(&self, snapshot: &Snapshot) -> Reading<AuditVerdict> {
+        self.verdict.get("", |previous| verify(previous, snapshot.client.clone())).await
+    }
+}
+
+async fn search(page: Page, client: Client) -> Result<Results, Failure> {
+    let time = |name| page.get(name).map(past_time).transpose().map_err(Failure::usage);
+    let search = page.get("search").map(str::to_owned);
+    let filter =
+        Filter { search, since: time("since")?, until: time("until")?, ..Filter::default() };
+    if filter.since.zip(filter.until).is_some_and(|(since, until)| since > until) {
+        return Err(Failure::usage("the end of the period is before its start"));
+    }
+    let AuditPage { start, end, .. } = client.get("/v1/audit?limit=1").await?;
+    let before = page.get("before").and_then(|it| it.parse().ok()).unwrap_or(u64::MAX);
+    let newest = end.seq.min(before.saturating_sub(1));
+    let (mut results, mut last, mut window) = (Results::default(), newest, PAGE_ENTRIES as u64);
+    while last > start.seq && results.entries.len() < PAGE_ENTRIES && newest - last < SEARCHED_MAX {
+        let first = last.saturating_sub(window).max(start.seq) + 1;
+        let found = find(&filter, first, Some(last), &client).await?;
+        let missing = PAGE_ENTRIES - results.entries.len();
+        results.entries.extend(found.entries.into_iter().rev().take(missing));
+        results.gaps.extend(found.gaps);
+        (last, window) = (first - 1, WINDOW_MAX.min(window * 20));
+    }
+    let before = results.entries.get(PAGE_ENTRIES - 1).map_or(last + 1, |oldest| oldest.seq);
+    results.before = (before > start.seq + 1).then_some(before);
+    Ok(results)
+}
+
+/// Verifies as `audit verify` does, but downloads only the entries that the previous run has not verified.
+async fn verify(
+    previous: Option<Arc<AuditVerdict>>,
+    client: Client,
+) -> Result<AuditVerdict, Failure> {
+    let mut verdict: AuditVerdict =
+        client.clone().within(VERIFY_TIMEOUT).get("/v1/audit/verify").await?;
+    let (start, end) = (verdict.start, verdict.end);
+    let verified =
+        previous.filter(|it| it.broken_at.is_none() && (start.seq..=end.seq).contains(&it.end.seq));
+    let extends_verified = match verified {
+        Some(verified) => follow_chain(verified.end, end, &client).await?.is_none(),
+        None => false,
+    };
+    if verdict.broken_at.is_none() && !extends_verified {
+        verdict.broken_at = follow_chain(start, end, &client).await?;
+    }
+    Ok(verdict)
+}

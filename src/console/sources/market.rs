@@ -1,0 +1,112 @@
+//! Coverage, candles and factors, from the workers.
+
+use crate::cache::{Cache, Reading};
+use crate::monitor::Snapshot;
+use cryptorun_archive::intervals::Interval;
+use cryptorun_archive::responses::{DataCandles, DataFactors};
+use cryptorun_cli::client::{Client, query};
+use cryptorun_cli::failure::Failure;
+use cryptorun_cli::workers::by_region;
+use cryptorun_core::region::RegionName;
+use cryptorun_core::scope::ScopeId;
+use cryptorun_core::wire::{SessionStatus, SourceCoverage};
+use serde::de::DeserializeOwned;
+use std::time::Duration;
+
+/// A worker's first response about factors reads nine days of candles.
+const DATA_TIMEOUT: Duration = Duration::from_secs(30);
+/// A worker that has not renewed its session for this long is read only if it is chosen by name.
+const SILENT_AFTER_MS: u64 = 5_000;
+
+pub struct MarketSource {
+    coverage: Cache<Vec<SourceCoverage>>,
+    candles: Cache<DataCandles>,
+    factors: Cache<DataFactors>,
+}
+
+impl Default for MarketSource {
+    fn default() -> Self {
+        let refresh = Duration::from_secs(3);
+        Self {
+            coverage: Cache::new(refresh),
+            candles: Cache::new(refresh),
+            factors: Cache::new(refresh),
+        }
+    }
+}
+
+/// One region's copy of a warm scope.
+pub struct ScopeCopy {
+    pub region: RegionName,
+    pub scope: ScopeId,
+    worker: Client,
+}
+
+impl ScopeCopy {
+    /// Chooses the named region's copy; otherwise the holder's, or another one if the holder is silent.
+    pub fn choose(snapshot: &Snapshot, scope: &ScopeId, region: Option<&str>) -> Option<Self> {
+        let keeps = |it: &&SessionStatus| {
+            let is_named = region.is_none_or(|region| region == it.region.as_str());
+            is_named && !it.barred && (it.scopes.is_empty() || it.scopes.contains(scope))
+        };
+        let session = snapshot.sessions.iter().filter(keeps).min_by_key(|it| {
+            let holds = it.holds.iter().any(|lease| lease.scope == *scope);
+            (it.renewed.0 > SILENT_AFTER_MS, !holds, &it.region)
+        })?;
+        let worker = snapshot.client.at(&session.addresses.api).within(DATA_TIMEOUT);
+        Some(Self { region: session.region.clone(), scope: scope.clone(), worker })
+    }
+
+    async fn read<T>(&self, cache: &Cache<T>, route: &str, parameters: String) -> Reading<T>
+    where
+        T: DeserializeOwned + Send + Sync + 'static,
+    {
+        let path = format!("/v1/data/{route}?group={}&{parameters}", query(&self.scope.group));
+        let (key, worker) = (format!("{}{path}", self.region), self.worker.clone());
+        cache.get(&key, |_| async move { worker.get(&path).await }).await
+    }
+}
+
+impl MarketSource {
+    pub async fn coverage(
+        &self,
+        snapshot: &Snapshot,
+        region: &RegionName,
+    ) -> Reading<Vec<SourceCoverage>> {
+        let sessions = snapshot.sessions.iter().filter(|it| !it.barred && it.region == *region);
+        let workers = by_region(&sessions.cloned().collect::<Vec<_>>(), &snapshot.client).pop();
+        let read = |_| async move {
+            let absent =
+                || Failure::Check { message: "no worker has a session".to_owned(), hint: None };
+            workers.ok_or_else(absent)?.get("/v1/data/coverage").await
+        };
+        self.coverage.get(region.as_str(), read).await
+    }
+
+    /// Returns the last `count` intervals of some symbols, at all venues.
+    pub async fn candles(
+        &self,
+        copy: &ScopeCopy,
+        symbols: &[&str],
+        interval: Interval,
+        count: u64,
+    ) -> Reading<DataCandles> {
+        let mut symbols = symbols.to_vec();
+        symbols.sort_unstable();
+        let (symbols, minutes) = (query(&symbols.join(",")), interval.minutes() * count);
+        let parameters =
+            format!("symbols={symbols}&interval={}&since={minutes}m", interval.as_str());
+        copy.read(&self.candles, "candles", parameters).await
+    }
+
+    /// Returns the sources with the largest absolute return over a period such as `24h`.
+    pub async fn movers(
+        &self,
+        copy: &ScopeCopy,
+        period: &str,
+        count: usize,
+    ) -> Reading<DataFactors> {
+        copy.read(&self.factors, "factors", format!("sort=return_{period}&order=abs&limit={count}"))
+            .await
+    }
+}

@@ -1,0 +1,81 @@
+//! Past promotions and dry runs.
+
+use crate::cache::{Cache, Reading};
+use crate::monitor::Snapshot;
+use crate::page::Page;
+use cryptorun_cli::failure::Failure;
+use cryptorun_core::promotion::{Kind, PromotionId};
+use cryptorun_core::scope::ScopeId;
+use cryptorun_core::wire::{DryRun, PromotionRequest, PromotionStatus};
+use std::time::Duration;
+
+const RECENT_MAX: usize = 20;
+
+pub struct PromotionSource {
+    recent: Cache<Vec<PromotionStatus>>,
+    by_id: Cache<PromotionStatus>,
+    dry_runs: Cache<DryRun>,
+}
+
+impl Default for PromotionSource {
+    fn default() -> Self {
+        let second = Duration::from_secs(1);
+        Self {
+            recent: Cache::new(5 * second),
+            by_id: Cache::new(second),
+            dry_runs: Cache::new(second),
+        }
+    }
+}
+
+impl PromotionSource {
+    /// Returns the latest promotions, newest first.
+    pub async fn recent(&self, snapshot: &Snapshot) -> Reading<Vec<PromotionStatus>> {
+        let client = snapshot.client.clone();
+        // The list is read again as soon as a promotion begins or ends.
+        let key = format!("{:?}", snapshot.status.open);
+        let read = |_| async move {
+            let mut all: Vec<PromotionStatus> =
+                client.get("/v1/promotions?consistency=stale").await?;
+            all.truncate(RECENT_MAX);
+            all.shrink_to_fit();
+            Ok(all)
+        };
+        self.recent.get(&key, read).await
+    }
+
+    /// Returns a promotion that is not open in the snapshot.
+    pub async fn ended(&self, id: PromotionId, snapshot: &Snapshot) -> Reading<PromotionStatus> {
+        let (client, path) =
+            (snapshot.client.clone(), format!("/v1/promotions/{id}?consistency=stale"));
+        self.by_id.get(&path.clone(), |_| async move { client.get(&path).await }).await
+    }
+
+    pub async fn dry_run(&self, page: &Page, snapshot: &Snapshot) -> Reading<DryRun> {
+        let (client, request) = (snapshot.client.clone(), move_request(page));
+        self.dry_runs
+            .get(&page.link(), |_| async move { client.ask("/v1/promotions", &request?).await })
+            .await
+    }
+}
+
+/// Returns the dry run that a page's query describes.
+pub fn move_request(page: &Page) -> Result<PromotionRequest, Failure> {
+    let (scope, to) = page
+        .get("scope")
+        .zip(page.get("to"))
+        .ok_or_else(|| Failure::usage("choose a scope and a region"))?;
+    let scope: ScopeId = scope.parse().map_err(Failure::usage)?;
+    let kind = page.get("kind").map_or(Ok(Kind::Switchover), str::parse).map_err(Failure::usage)?;
+    Ok(PromotionRequest {
+        kind: Some(kind),
+        tier: scope.tier,
+        group: scope.group.to_string(),
+        from: None,
+        to: to.to_owned(),
+        reason: None,
+        plan: None,
+        at: None,
+        dry_run: true,
+    })
+}

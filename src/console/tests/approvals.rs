@@ -1,0 +1,92 @@
+use super::fixtures;
+use super::world::{Script, World, between};
+use cryptorun_core::checks::{Check, CheckResult, CheckStatus};
+use cryptorun_core::decide::{Decision, Loss, Verdict};
+use cryptorun_core::people::Role;
+use cryptorun_core::promotion::Kind;
+use serde_json::json;
+
+const DRY_RUN: &str = "approvals?scope=warm/global&to=us-west-2";
+
+async fn shown_facts(world: &World, page: &str) -> String {
+    let page = world.page(page).await;
+    between(&page, "name=\"facts\" value=\"", "\"").last().unwrap().replace("&quot;", "\"")
+}
+
+fn decision(script: &mut Script) -> &mut Decision {
+    script.promotion.decision.as_mut().unwrap()
+}
+
+#[tokio::test(start_paused = true)]
+async fn approval_and_request_are_refused_when_a_shown_fact_has_worsened() {
+    type Change = fn(&mut Script);
+    let changes: [(&str, Change); 5] = [
+        ("loss was at most 14 candles", |it| decision(it).loss.rows += 1),
+        ("is unknown", |it| decision(it).loss = Loss::unknown()),
+        ("plan was", |it| decision(it).plan = fixtures::plan(Kind::Emergency)),
+        ("checks was inconclusive, is fail", |it| decision(it).predicates[2].verdict = Verdict::No),
+        ("check anomaly was absent, is fail", |it| {
+            let failed =
+                CheckStatus::new(Check::Anomaly, &CheckResult::Fail("venues differ".into()));
+            it.status.scopes[1].regions.get_mut("us-west-2").unwrap().checks.push(failed);
+        }),
+    ];
+    for (expected, change) in changes {
+        for (page, action, id) in [("approvals", "approve", "P-3"), (DRY_RUN, "request", "")] {
+            let world = World::start(|_| {}).await;
+            let facts = shown_facts(&world, page).await;
+            world.script(change);
+            let response = world
+                .submit(
+                    page,
+                    &[("action", action), ("id", id), ("facts", &facts), ("reason", "typed")],
+                )
+                .await;
+            assert_eq!(response.status, 409);
+            assert!(response.text.contains(expected), "{expected}: {}", response.text);
+            assert!(response.text.contains("value=\"typed\""), "the reason is kept");
+            assert_eq!(world.script(|it| it.changes.len()), 0);
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn approval_is_sent_when_the_facts_have_only_improved() {
+    let world = World::start(|_| {}).await;
+    let facts = shown_facts(&world, "approvals").await;
+    world.script(|it| {
+        (decision(it).loss, decision(it).predicates[2].verdict) = (Loss::none(), Verdict::Yes)
+    });
+    let fields = [("action", "approve"), ("id", "P-3"), ("reason", " seen "), ("facts", &facts)];
+    assert_eq!(world.submit("approvals", &fields[..3]).await.status, 400, "the facts are required");
+    assert_eq!(world.submit("approvals", &fields).await.headers["location"], "./promotion?id=P-3");
+    let sent = ("/v1/promotions/P-3/approve".to_owned(), json!({ "reason": "seen" }));
+    assert_eq!(world.script(|it| it.changes.clone()), [sent]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn request_names_the_plan_of_its_dry_run() {
+    let world = World::start(|_| {}).await;
+    assert!(!world.page("approvals").await.contains("value=\"request\""));
+    let facts = shown_facts(&world, DRY_RUN).await;
+    assert_eq!(
+        world.submit(DRY_RUN, &[("action", "request"), ("facts", &facts)]).await.status,
+        303
+    );
+    let (_, body) = world.script(|it| it.changes.remove(0));
+    let plan = fixtures::plan(Kind::Switchover).hash().to_string();
+    assert_eq!(
+        (&body["plan"], &body["dry_run"], &body["kind"]),
+        (&json!(plan), &json!(false), &json!("switchover"))
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn reader_has_no_buttons_and_sees_the_refusal() {
+    let world = World::start(|it| it.role = Role::Reader).await;
+    let page = world.page("approvals").await;
+    assert!(page.contains("You cannot approve") && !page.contains("method=\"post\""), "{page}");
+    let response = world.submit("approvals", &[("action", "deny"), ("id", "P-3")]).await;
+    assert_eq!(response.status, 403);
+    assert!(response.text.contains("ben is not an approver"));
+}

@@ -1,0 +1,93 @@
+use super::fixtures::{self, NOW};
+use super::world::{NODES, Script, World, between};
+use cryptorun_core::position::Position;
+use cryptorun_core::time::WallTime;
+use cryptorun_core::token::Token;
+use cryptorun_core::wire::{CoverageState, IdSpan, MissingTrades, SourceCoverage};
+use serde_json::{Value, json};
+
+const HOUR: u64 = 3_600_000;
+
+pub fn source(symbol: &str) -> SourceCoverage {
+    SourceCoverage {
+        region: NODES[0].into(),
+        scope: fixtures::warm(),
+        venue: "kraken".to_owned(),
+        symbol: symbol.to_owned(),
+        state: CoverageState::Complete,
+        expected: None,
+        holes: Vec::new(),
+        lost: Vec::new(),
+        confirmed_to: WallTime(NOW),
+    }
+}
+
+pub fn serve(script: &mut Script, coverage: Vec<SourceCoverage>, candles: Vec<Value>) {
+    let response = |rows: Vec<Value>| {
+        json!({
+            "region": NODES[0], "authority": "primary", "token": Token::NONE, "position": Position::START,
+            "staleness": 0, "watermark": NOW, "tables": {}, "rows": rows,
+        })
+    };
+    script.data.insert("/v1/data/coverage", json!(coverage));
+    script.data.insert("/v1/data/candles", response(candles));
+    script.data.insert("/v1/data/factors", response(Vec::new()));
+}
+
+fn hours_ago(hours: u64) -> WallTime {
+    WallTime((NOW / HOUR - hours) * HOUR)
+}
+
+fn candle(hours: u64, complete: bool) -> Value {
+    json!({
+        "venue": "kraken", "symbol": "ZEC/USD", "interval": "1h", "time": hours_ago(hours).to_string(),
+        "open": "1", "high": "1", "low": "1", "close": "1", "volume": "1", "quote_volume": "1",
+        "trades": 2, "closed": hours > 0, "complete": complete, "revision": 0,
+    })
+}
+
+#[tokio::test(start_paused = true)]
+async fn heat_map_is_complete_only_where_candles_and_coverage_agree() {
+    let missing = |hours| {
+        vec![MissingTrades {
+            ids: IdSpan { first: 1, last: 2 },
+            from: hours_ago(hours),
+            to: hours_ago(hours),
+        }]
+    };
+    let damaged = SourceCoverage {
+        state: CoverageState::Repairing,
+        lost: missing(4),
+        holes: missing(3),
+        ..source("ZEC/USD")
+    };
+    let silent = SourceCoverage {
+        state: CoverageState::Unknown,
+        confirmed_to: hours_ago(1),
+        ..source("XRP/USD")
+    };
+    let healthy = (0..40).map(|n| source(&format!("A{n:02}/USD")));
+    let candles =
+        vec![candle(4, true), candle(3, true), candle(2, true), candle(1, false), candle(0, false)];
+    let world =
+        World::start(|it| serve(it, healthy.chain([damaged, silent]).collect(), candles)).await;
+
+    let page = world.page("data?symbol=ZEC/USD").await;
+    let rows = between(&page, "<tr id=\"symbol-", "</tr>");
+    let last_cells =
+        |row: usize, count: usize| between(rows[row], ":00: ", ",").split_off(24 - count);
+    assert!(
+        rows[0].starts_with("ZEC/USD") && rows[1].starts_with("XRP/USD"),
+        "problems come first"
+    );
+    assert_eq!(
+        last_cells(0, 6),
+        ["no trades stored", "lost", "repairing", "complete", "not proven complete", "still open"]
+    );
+    assert_eq!(last_cells(1, 3), ["no trades stored", "unknown", "unknown"]);
+    assert!(page.contains("no worker has a session"), "a region without a worker is not complete");
+    assert!(page.contains("5 candles") && !page.contains("NaN"), "a flat price has a chart");
+
+    let filtered = world.page("data?filter=a39-usd&page=7").await;
+    assert_eq!(between(&filtered, "<tr id=\"symbol-", "\""), ["A39/USD"]);
+}

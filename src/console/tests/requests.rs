@@ -1,0 +1,64 @@
+use super::world::World;
+use crate::page::View;
+use axum::http::Request;
+use cryptorun_core::people::Actor;
+
+#[tokio::test(start_paused = true)]
+async fn only_the_token_on_loopback_from_the_same_origin_is_admitted() {
+    let world = World::start(|_| {}).await;
+    let (home, own) = (format!("/{}/", world.token), "127.0.0.1:7000");
+    let cases = [
+        (home.clone(), own, None, 200),
+        (home.clone(), "localhost:8000", Some("http://localhost:8000"), 200),
+        (format!("/{}", world.token), own, None, 303),
+        (format!("{home}console.js"), own, None, 200),
+        (format!("{home}nothing"), own, None, 404),
+        ("/".to_owned(), own, None, 403),
+        ("/console.js".to_owned(), own, None, 403),
+        (format!("{}/", &home[..32]), own, None, 403),
+        (format!("/{}/", "0".repeat(32)), own, None, 403),
+        (home.clone(), "example.com:7000", None, 403),
+        (home.clone(), "127.0.0.1.example.com", None, 403),
+        (home.clone(), "example.com@localhost", None, 403),
+        (home.clone(), "", None, 403),
+        (home.clone(), own, Some("http://127.0.0.1:7001"), 403),
+        (home.clone(), own, Some("null"), 403),
+    ];
+    for (path, host, origin, status) in cases {
+        let request = Request::builder().uri(&path).header("host", host);
+        let request =
+            origin.iter().fold(request, |request, origin| request.header("origin", *origin));
+        let response = world.send(request, String::new()).await;
+        assert_eq!(response.status, status, "{path} at {host} from {origin:?}");
+        assert!(
+            response.headers["content-security-policy"]
+                .to_str()
+                .unwrap()
+                .starts_with("default-src 'none'")
+        );
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn markup_and_invisible_characters_stay_text_in_every_view() {
+    const HOSTILE: &str = "<i x=\"\u{202e}";
+    let world = World::start(|script| {
+        let promotion = &mut script.promotion.promotion;
+        (promotion.reason, promotion.requester) =
+            (Some(HOSTILE.to_owned()), Actor::Person(HOSTILE.into()));
+        script.status.todo.push(HOSTILE.to_owned());
+        script.audit(HOSTILE, HOSTILE);
+        super::data::serve(script, vec![super::data::source(HOSTILE)], Vec::new());
+    })
+    .await;
+    let query =
+        ["search", "symbol", "venue", "to"].map(|name| format!("{name}=%3Ci+x%3D%22")).join("&");
+    for view in View::ALL {
+        for address in [view.path().to_owned(), format!("{}?{query}", view.path())] {
+            let page = world.page(&address).await;
+            assert!(page.contains("&lt;i x=&quot;\\u{202e}"), "{address}: {page}");
+            assert!(!page.contains("<i ") && !page.contains('\u{202e}'), "{address}: {page}");
+            assert!(!page.contains(&world.token.to_string()));
+        }
+    }
+}

@@ -1,0 +1,51 @@
+//! Renders pages. `maud` escapes every value, and the wording comes from the command line's `render` module.
+//!
+//! The script replaces a page's content in place. An element that holds a control has an `id`, so that it keeps its
+//! focus and input when the elements around it change.
+
+mod approvals;
+mod audit;
+mod charts;
+mod data;
+mod evidence;
+mod heat_map;
+mod layout;
+mod move_scope;
+mod nodes;
+mod overview;
+mod promotion;
+mod topology;
+mod widgets;
+
+use crate::actions::Submission;
+use crate::page::{Page, View};
+use crate::server::Console;
+use cryptorun_cli::failure::Failure;
+use cryptorun_cli::render::text::visible;
+use maud::html;
+
+/// A form that was not accepted. The page shows the cause, and keeps the typed reason.
+pub struct Rejection {
+    pub submission: Submission,
+    pub failure: Failure,
+}
+
+/// Renders a whole HTML document. Invisible characters, which could disguise a user's text, are shown as escapes.
+pub async fn document(console: &Console, page: &Page, rejection: Option<&Rejection>) -> String {
+    let (cluster, sources) = (console.monitor.cluster(), &console.sources);
+    let content = match (cluster.snapshot(), page.view) {
+        (None, _) => html! {},
+        (Some(snapshot), View::Overview) => {
+            overview::render(&snapshot, cluster.connection(), &console.trends.borrow())
+        }
+        (Some(snapshot), View::Approvals) => {
+            approvals::render(console, &snapshot, page, rejection).await
+        }
+        (Some(snapshot), View::Promotion) => {
+            promotion::render(&sources.promotions, &snapshot, page).await
+        }
+        (Some(snapshot), View::Data) => data::render(&sources.market, &snapshot, page).await,
+        (Some(snapshot), View::Audit) => audit::render(&sources.audit, &snapshot, page).await,
+    };
+    visible(&layout::render(&console.user, &cluster, page, rejection, &content).0).into_owned()
+}

@@ -1,0 +1,158 @@
+//! The requests that wait for approval, each with its evidence and its buttons.
+
+use super::widgets::{Mood, badge, command, panel, promotion_link, route, time};
+use super::{Rejection, evidence, move_scope};
+use crate::facts::Facts;
+use crate::monitor::{Connection, Snapshot};
+use crate::page::{Page, View};
+use crate::server::Console;
+use cryptorun_cli::render::promotion::{people, reason, short_state};
+use cryptorun_core::people::{Actor, OperatorId, Role};
+use cryptorun_core::promotion::State;
+use cryptorun_core::wire::{PromotionStatus, RuleStatus};
+use maud::{Markup, html};
+
+/// The inputs that all forms of the page share.
+pub struct Forms<'a> {
+    /// False without a quorum.
+    pub is_enabled: bool,
+    rejection: Option<&'a Rejection>,
+}
+
+impl Forms<'_> {
+    /// Shows the form for a request, or for a new one if `id` is empty.
+    pub fn form(&self, page: &Page, id: &str, facts: Option<Facts>, buttons: Markup) -> Markup {
+        let typed =
+            self.rejection.map(|it| &it.submission).filter(|it| it.id == id).map(|it| &it.reason);
+        html! {
+            form.decide id={ "form-" (id) } method="post" action=(page.link()) {
+                // A disabled default button keeps Enter in the text field from approving.
+                button disabled hidden { "Submit" }
+                input type="hidden" name="id" value=(id);
+                input type="hidden" name="facts" value=[facts.map(|it| it.encode())];
+                label { span { "Reason, for the audit log" } input name="reason" value=[typed] autocomplete="off"; }
+                div.buttons { (buttons) }
+            }
+        }
+    }
+
+    /// Shows a submit button with its equivalent command.
+    pub fn button(&self, id: &str, action: &str, label: &str, line: &str) -> Markup {
+        html! {
+            div id={ (action) "-" (id) } {
+                button.primary[matches!(action, "approve" | "request")] name="action" value=(action) disabled[!self.is_enabled] { (label) }
+                (command(line))
+            }
+        }
+    }
+
+    fn decision_buttons(&self, id: &str, [approve, deny, cancel]: [bool; 3]) -> Markup {
+        let button = |action: &str, label: &str, options: &str| {
+            let line = format!("cryptorun replication {action} {id}{options}");
+            self.button(id, action, &format!("{label} {id}"), &line)
+        };
+        html! {
+            @if approve { (button("approve", "Approve", "")) }
+            @if deny { (button("deny", "Deny", " --reason \"…\"")) }
+            @if cancel { (button("cancel", "Cancel", "")) }
+        }
+    }
+}
+
+pub async fn render(
+    console: &Console,
+    snapshot: &Snapshot,
+    page: &Page,
+    rejection: Option<&Rejection>,
+) -> Markup {
+    let is_enabled = console.monitor.cluster().connection() == Connection::Confirmed;
+    let forms = Forms { is_enabled, rejection };
+    let dry_run = match page.get("to") {
+        Some(_) => Some(console.sources.promotions.dry_run(page, snapshot).await),
+        None => None,
+    };
+    let (waiting, running): (Vec<_>, Vec<_>) =
+        snapshot.promotions.iter().partition(|it| it.promotion.state == State::Waiting);
+    html! {
+        @if waiting.is_empty() && snapshot.rules.is_empty() {
+            (panel("none", "No approval is pending", html! {
+                p.muted { "A request appears here as soon as a user or the controller makes it." }
+                @for it in running { p { (promotion_link(it.promotion.id)) " is running: " (route(&it.promotion)) } }
+                (command("cryptorun replication approve"))
+            }))
+        }
+        @for it in waiting { (promotion(it, snapshot, &console.user.as_str().into(), &forms)) }
+        @for it in &snapshot.rules { (rule(it, &forms)) }
+        (move_scope::render(snapshot, page, dry_run.as_ref(), &forms))
+    }
+}
+
+fn promotion(
+    status: &PromotionStatus,
+    snapshot: &Snapshot,
+    user: &OperatorId,
+    forms: &Forms<'_>,
+) -> Markup {
+    let (it, id) = (&status.promotion, status.promotion.id.to_string());
+    let (is_mine, is_approver) =
+        (snapshot.me.waiting.contains(&it.id), snapshot.has_role(Role::Approver, it));
+    let is_blocked =
+        status.decision.as_ref().is_none_or(|decision| decision.blocking().next().is_some());
+    let is_own = it.requester == Actor::Person(user.clone());
+    let allowed = [is_mine && !is_blocked, is_approver && !is_own, is_own];
+    let facts = status.decision.as_ref().map(|decision| Facts::of(decision, &snapshot.status));
+    let loss = it.bound.loss_ceiling.describe(it.scope.tier);
+    let loss_now = status.decision.as_ref().map(|decision| decision.loss.describe(it.scope.tier));
+    html! {
+        section.panel.warn[is_mine] id=(id) tabindex="-1" {
+            h2 { span { (promotion_link(it.id)) " " (route(it)) } (badge(Mood::Busy, short_state(it))) }
+            div.columns.even {
+                div {
+                    dl.fields {
+                        dt { "Possible loss" }
+                        dd { strong { (loss) } @if let Some(now) = loss_now.filter(|now| *now != loss) { br; "now " (now) } }
+                        dt { "Reason" } dd { (reason(it)) }
+                        dt { "Requested by" } dd { (it.requester) ", " (time(it.opened.wall)) }
+                        dt { "Approvals" } dd { (people(it)) }
+                        dt { "Expires" } dd { (time(it.expires_wall)) }
+                        @if let Some(silence) = &status.silence { dt { "If unanswered" } dd { (silence) } }
+                        dt { "Plan" } dd { code { (it.bound.plan.short()) } }
+                    }
+                    ul.findings {
+                        @for change in &status.differences {
+                            li { (badge(Mood::Warn, "changed")) span { (change.field) " was " (change.bound) ", is " (change.now) } }
+                        }
+                    }
+                }
+                div { @if let Some(decision) = &status.decision { (evidence::render(&id, decision, &snapshot.status)) } }
+            }
+            @if it.approvals.contains_key(user) {
+                p { (badge(Mood::Good, "You have approved")) }
+            } @else if !is_mine {
+                p.muted { "You cannot approve this request: it needs the approver role for " (it.scope) " in " (it.to) "." }
+            } @else if is_blocked {
+                p { (badge(Mood::Bad, "Blocked")) " It cannot be approved until its conditions pass." }
+            }
+            @if allowed.contains(&true) {
+                (forms.form(&Page::new(View::Approvals), &id, facts, forms.decision_buttons(&id, allowed)))
+            }
+        }
+    }
+}
+
+fn rule(RuleStatus { rule, what, .. }: &RuleStatus, forms: &Forms<'_>) -> Markup {
+    let id = rule.id.to_string();
+    html! {
+        section.panel.warn id=(id) tabindex="-1" {
+            h2 { (id) " rule change" }
+            dl.fields {
+                dt { "Change" } dd { strong { (what) } }
+                dt { "Reason" } dd { (rule.reason.as_deref().unwrap_or("none given")) }
+                dt { "Requested by" } dd { (rule.requester) ", " (time(rule.opened.wall)) }
+                dt { "Approvals" } dd { (rule.approvals.len()) " of " (rule.people_needed) }
+                @if let Some((_, expires)) = rule.expires { dt { "Expires" } dd { (time(expires)) } }
+            }
+            (forms.form(&Page::new(View::Approvals), &id, None, forms.decision_buttons(&id, [true, true, false])))
+        }
+    }
+}

@@ -1,0 +1,91 @@
+//! The audit view: the chain's verification and a search.
+
+use super::widgets::{Mood, badge, command, panel, reading, seconds, table, time};
+use crate::monitor::Snapshot;
+use crate::page::{Page, View};
+use crate::sources::audit::{AuditSource, PAGE_ENTRIES, Results};
+use cryptorun_cli::args::quoted;
+use cryptorun_core::audit::AuditEntry;
+use cryptorun_core::audit::sentence::conditions;
+use cryptorun_core::promotion::PromotionId;
+use cryptorun_core::wire::AuditVerdict;
+use maud::{Markup, html};
+use std::time::Duration;
+
+/// The search form's fields: name, label and example. The names are also options of `audit list`.
+const FIELDS: [(&str, &str, &str); 3] = [
+    ("search", "Words", "ana approve P-7"),
+    ("since", "From", "2h or 2026-01-31"),
+    ("until", "To", "now"),
+];
+
+pub async fn render(source: &AuditSource, snapshot: &Snapshot, page: &Page) -> Markup {
+    // The verification starts second, so that it does not delay the entries.
+    let results = source.search(page, snapshot).await;
+    let verdict = source.verdict(snapshot).await;
+    let option = |(name, ..): &(&str, _, _)| Some(format!(" --{name}={}", quoted(page.get(name)?)));
+    let options: String = FIELDS.iter().filter_map(option).collect();
+    let search = html! {
+        form.controls #audit-form role="search" action="./audit" {
+            @for (name, label, example) in FIELDS {
+                label.wide[name == "search"] { span { (label) } input name=(name) value=[page.get(name)] placeholder=(example) autocomplete="off"; }
+            }
+            button { "Search" }
+        }
+        (reading("results", &results, |results| entries(results, page)))
+        (command(format_args!("cryptorun audit list{options}")))
+    };
+    let chain = html! { (reading("verdict", &verdict, |it| chain(it, verdict.age()))) (command("cryptorun audit verify")) };
+    html! { (panel("chain", "Hash chain", chain)) (panel("entries", "Entries", search)) }
+}
+
+fn chain(AuditVerdict { checked, start, end, broken_at }: &AuditVerdict, age: Duration) -> Markup {
+    html! {
+        @match broken_at {
+            Some(seq) => p role="alert" { (badge(Mood::Bad, format_args!("BROKEN at entry {seq}"))) " It was edited, is missing or is out of order." },
+            None => p {
+                (badge(Mood::Good, "Verified")) " " (checked) " entries, by the node and by this console, " (seconds(age)) " ago. "
+                "The last is entry " (end.seq) ", with hash " code { (end.hash.short()) } "."
+                @if start.seq > 0 { " Entries up to " (start.seq) " were pruned." }
+            },
+        }
+    }
+}
+
+fn entries(results: &Results, page: &Page) -> Markup {
+    let titles = ["Entry", "Time", "Who", "Action", "Subject", "Detail"];
+    html! {
+        @for gap in &results.gaps { p.alert.warn { "These results are incomplete: " (gap) " not available from this node." } }
+        @if results.entries.is_empty() { p.muted { "No entry matches." } } @else { (table("audit", &titles, results.entries.iter().map(row))) }
+        div.pager #pager {
+            @if let Some(before) = results.before.filter(|_| results.entries.len() < PAGE_ENTRIES) {
+                span.muted { "Entries before " (before) " have not been searched." }
+            }
+            @if page.get("before").is_some() { a.button #newest href=(page.with("before", "").link()) { "Newest" } }
+            @if let Some(before) = results.before { a.button #older href=(page.with("before", before).link()) { "Older" } }
+        }
+    }
+}
+
+fn row(entry: &AuditEntry) -> Vec<Markup> {
+    let AuditEntry { seq, actor, action, subject, detail, .. } = entry;
+    let subject = match subject.parse::<PromotionId>() {
+        Ok(id) => html! { a href=(Page::new(View::Promotion).with("id", id).link()) { (subject) } },
+        Err(_) => html! { (subject) },
+    };
+    let detail = match action.as_str() {
+        "evidence" => html! {
+            details id={ "evidence-" (seq) } {
+                summary { (conditions(detail).count()) " conditions" }
+                ul.steps { @for line in conditions(detail) { li { (line) } } }
+            }
+        },
+        _ => html! { (detail) },
+    };
+    let action = if action == "refused" {
+        badge(Mood::Warn, action)
+    } else {
+        html! { (action) }
+    };
+    vec![html! { (seq) }, time(entry.at.wall), html! { (actor) }, action, subject, detail]
+}

@@ -1,0 +1,238 @@
+//! The data view: every region's coverage, and one copy's heat map, candles and top movers.
+
+use super::charts::{self, TimeAxis};
+use super::heat_map::{self, Symbol};
+use super::widgets::{badge, choices, command, panel, reading, select};
+use crate::cache::Reading;
+use crate::monitor::Snapshot;
+use crate::page::Page;
+use crate::sources::market::{MarketSource, ScopeCopy};
+use cryptorun_archive::intervals::Interval;
+use cryptorun_archive::responses::DataFactors;
+use cryptorun_cli::args::quoted;
+use cryptorun_cli::render::text::{NONE, change, price};
+use cryptorun_core::region::RegionName;
+use cryptorun_core::scope::{ScopeId, Tier};
+use cryptorun_core::wire::{CoverageState, SourceCoverage};
+use futures_util::future::join_all;
+use maud::{Markup, html};
+use std::collections::{BTreeMap, BTreeSet};
+
+const PAGE_SYMBOLS: usize = 15;
+const HEAT_INTERVALS: u64 = 24;
+const CHART_INTERVALS: u64 = 60;
+const MOVERS: usize = 10;
+/// A symbol can be among the movers once for each venue.
+const VENUES: usize = 4;
+const PERIODS: [&str; 4] = ["1h", "4h", "24h", "7d"];
+
+type Coverage = Reading<Vec<SourceCoverage>>;
+
+/// The copy and the interval that the panels show.
+struct Selection<'a> {
+    source: &'a MarketSource,
+    snapshot: &'a Snapshot,
+    page: &'a Page,
+    copy: ScopeCopy,
+    interval: Interval,
+}
+
+pub async fn render(source: &MarketSource, snapshot: &Snapshot, page: &Page) -> Markup {
+    let scopes = snapshot.status.scopes.iter().filter(|it| it.scope.tier != Tier::App);
+    let regions: BTreeSet<&RegionName> = scopes.clone().flat_map(|it| it.regions.keys()).collect();
+    let warm: Vec<&ScopeId> =
+        scopes.map(|it| &it.scope).filter(|it| it.tier == Tier::Warm).collect();
+    let group = page.get("group").unwrap_or("global");
+    let scope = warm.iter().find(|it| it.group == group).or(warm.first());
+    let copy = scope.and_then(|scope| ScopeCopy::choose(snapshot, scope, page.get("region")));
+    let interval = page.get("interval").and_then(|it| it.parse().ok()).unwrap_or(Interval::Hour);
+    let selection = copy.map(|copy| Selection { source, snapshot, page, copy, interval });
+    let summaries: Vec<_> =
+        regions.iter().map(|region| summary(source, snapshot, page, region)).collect();
+    let panels = async {
+        match &selection {
+            Some(selection) => selection.panels(&warm).await,
+            None => {
+                html! { p.alert.warn { "No worker with a session serves the candles of this group there. " a href="./data" { "Show the default copy" } } }
+            }
+        }
+    };
+    let (summaries, panels) = tokio::join!(join_all(summaries), panels);
+    let body = html! { div.tiles #tiles { @for summary in summaries { (summary) } } (command("cryptorun data coverage")) };
+    html! { (panel("summary", "Is the data complete?", body)) (panels) }
+}
+
+/// Counts a region's sources by state. A source is one symbol at one venue in one scope.
+async fn summary(
+    source: &MarketSource,
+    snapshot: &Snapshot,
+    page: &Page,
+    region: &RegionName,
+) -> Markup {
+    let counts = |rows: &Vec<SourceCoverage>| {
+        let mut counts: BTreeMap<CoverageState, usize> = BTreeMap::new();
+        rows.iter().for_each(|it| *counts.entry(it.state).or_default() += 1);
+        html! {
+            @if counts.is_empty() { p.muted { "No symbol is followed." } }
+            ul.checks { @for (state, count) in counts { li { (badge(heat_map::mood(state), format_args!("{count} {state}"))) } } }
+        }
+    };
+    let coverage = source.coverage(snapshot, region).await;
+    html! {
+        div.tile id={ "tile-" (region) } {
+            h3 { a href=(page.with("region", region).link()) { (region) } }
+            (reading(&format!("coverage-{region}"), &coverage, counts))
+        }
+    }
+}
+
+impl Selection<'_> {
+    async fn panels(&self, scopes: &[&ScopeId]) -> Markup {
+        let by_symbol = async {
+            let coverage = self.source.coverage(self.snapshot, &self.copy.region).await;
+            let mut symbols = heat_map::symbols(
+                coverage.value.as_deref().map_or(&[], Vec::as_slice),
+                &self.copy.scope.group,
+            );
+            let filter =
+                self.page.get("filter").unwrap_or_default().to_uppercase().replace('-', "/");
+            symbols.retain(|it| it.name.contains(&filter));
+            let charted = self.page.get("symbol").or(symbols.iter().map(|it| it.name).min());
+            tokio::join!(self.heat_map(scopes, &coverage, &symbols), self.chart(charted))
+        };
+        let ((heat_map, chart), movers) = tokio::join!(by_symbol, self.movers());
+        html! { (heat_map) div.columns.wide-first #market { (chart) (movers) } }
+    }
+
+    async fn heat_map(
+        &self,
+        scopes: &[&ScopeId],
+        coverage: &Coverage,
+        symbols: &[Symbol<'_>],
+    ) -> Markup {
+        let (page, axis) = (self.page, self.axis(HEAT_INTERVALS));
+        let pages = symbols.len().div_ceil(PAGE_SYMBOLS).max(1);
+        let number = page.get("page").and_then(|it| it.parse().ok()).unwrap_or(1).clamp(1, pages);
+        let shown = symbols.chunks(PAGE_SYMBOLS).nth(number - 1).unwrap_or_default();
+        let names: Vec<&str> = shown.iter().map(|it| it.name).collect();
+        let map = match names.is_empty() {
+            true => html! { p.muted { "No symbol matches." } },
+            false => {
+                let candles =
+                    self.source.candles(&self.copy, &names, self.interval, axis.count).await;
+                reading("heat-candles", &candles, |it| {
+                    heat_map::render(shown, &it.rows, axis, page)
+                })
+            }
+        };
+        let intervals =
+            [Interval::Minute].into_iter().chain(Interval::LONGER).map(Interval::as_str);
+        let turn = |number: usize, label: &str| html! { a.button id={ "page-" (label) } href={ (page.with("page", number).link()) "#coverage" } { (label) } };
+        let body = html! {
+            form.controls #data-form action="./data" {
+                @if let Some(region) = page.get("region") { input type="hidden" name="region" value=(region); }
+                (select("Group", "group", scopes.iter().map(|it| &it.group), &self.copy.scope.group))
+                (select("Interval", "interval", intervals, self.interval.as_str()))
+                label { span { "Symbol contains" } input type="search" name="filter" value=[page.get("filter")]; }
+                button { "Show" }
+            }
+            (reading("heat-coverage", coverage, |_| html! {
+                (map)
+                div.pager #pager {
+                    span.muted { (symbols.len()) " symbols, those with problems first · page " (number) " of " (pages) }
+                    @if number > 1 { (turn(number - 1, "Previous")) }
+                    @if number < pages { (turn(number + 1, "Next")) }
+                }
+            }))
+            (command(format_args!("cryptorun data coverage --all --region {}", self.copy.region)))
+        };
+        panel("coverage", &format!("Coverage in {}", self.copy.region), body)
+    }
+
+    async fn chart(&self, symbol: Option<&str>) -> Markup {
+        let Some(symbol) = symbol else {
+            return panel("chart", "Candles", html! { p.muted { "No symbol to show." } });
+        };
+        let (axis, interval) = (self.axis(CHART_INTERVALS), self.interval.as_str());
+        let candles = self.source.candles(&self.copy, &[symbol], self.interval, axis.count).await;
+        let body = reading("chart-candles", &candles, |candles| {
+            let rows = candles.rows.iter().filter(|it| axis.place(it.time).is_some());
+            let venues: Vec<&str> = rows
+                .clone()
+                .map(|it| it.venue.as_str())
+                .collect::<BTreeSet<_>>()
+                .into_iter()
+                .collect();
+            let Some(venue) =
+                self.page.get("venue").filter(|it| venues.contains(it)).or(venues.first().copied())
+            else {
+                return html! { p.muted { "No trades are stored for the last " (axis.count) " intervals." } };
+            };
+            let minutes = self.interval.minutes() * axis.count;
+            html! {
+                (choices(self.page, "chart", "venue", &venues, venue))
+                (charts::candles(&rows.filter(|it| it.venue == venue).collect::<Vec<_>>(), axis))
+                p.muted { "Hollow candles rose, filled ones fell, and ~ marks those not proven complete. The copy is " (candles.origin.staleness) " old." }
+                (self.command(&format!("get --symbol {} --venue {} --interval {interval} --since {minutes}m", quoted(symbol), quoted(venue))))
+            }
+        });
+        panel("chart", &format!("{symbol} · {interval} candles"), body)
+    }
+
+    async fn movers(&self) -> Markup {
+        let period = self.page.get("period").filter(|it| PERIODS.contains(it)).unwrap_or("24h");
+        let factors = self.source.movers(&self.copy, period, MOVERS * VENUES).await;
+        let body = html! {
+            (choices(self.page, "movers", "period", &PERIODS, period))
+            (reading("factors", &factors, |factors| self.movers_table(factors, period)))
+            (self.command(&format!("scan --sort {period} --order abs")))
+        };
+        panel("movers", "Top movers", body)
+    }
+
+    fn movers_table(&self, factors: &DataFactors, period: &str) -> Markup {
+        let (mut listed, place) =
+            (BTreeSet::new(), PERIODS.iter().position(|it| *it == period).unwrap_or(0));
+        let returns = factors.rows.iter().filter_map(|it| {
+            Some((it, [it.return_1h, it.return_4h, it.return_24h, it.return_7d][place]?))
+        });
+        let rows: Vec<_> =
+            returns.filter(|(it, _)| listed.insert(&it.symbol)).take(MOVERS).collect();
+        html! {
+            @if rows.is_empty() {
+                p.muted { "No symbol has " (period) " of candles yet." }
+            } @else {
+                table.numbers {
+                    thead { tr { @for title in ["Symbol", "Price", period, "RSI"] { th scope="col" { (title) } } } }
+                    tbody { @for (it, ratio) in rows {
+                        tr {
+                            td {
+                                a href={ (self.page.with("symbol", &it.symbol).with("venue", &it.venue).link()) "#chart" } { (it.symbol) }
+                                " " span.muted { (it.venue) }
+                                @if !it.complete { " ~" span.unseen { " not proven complete" } }
+                            }
+                            td { (price(it.price)) }
+                            td class=(if ratio < 0.0 { "down" } else { "up" }) { (change(ratio)) }
+                            td { (it.rsi.map_or(NONE.to_owned(), |rsi| format!("{rsi:.0}"))) }
+                        }
+                    } }
+                }
+                p.muted { "~ marks input that is not proven complete." }
+            }
+        }
+    }
+
+    fn axis(&self, count: u64) -> TimeAxis {
+        TimeAxis::ending(self.snapshot.status.at.wall, self.interval, count)
+    }
+
+    fn command(&self, arguments: &str) -> Markup {
+        let ScopeCopy { region, scope, .. } = &self.copy;
+        let group = if scope.group == "global" {
+            String::new()
+        } else {
+            format!(" --group {}", scope.group)
+        };
+        command(format_args!("cryptorun warm {arguments}{group} --region {region}"))
+    }
+}

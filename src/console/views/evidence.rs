@@ -1,0 +1,54 @@
+//! The evidence of a decision: its conditions and the target's validation results.
+
+use super::widgets::{Mood, badge, table};
+use crate::facts::{target_checks, word};
+use cryptorun_cli::render::decision::value;
+use cryptorun_core::decide::{Decision, Predicate, PredicateName, Verdict};
+use cryptorun_core::wire::Status;
+use maud::{Markup, html};
+
+/// Shows everything that does not pass, and folds the conditions that do.
+pub fn render(id: &str, decision: &Decision, status: &Status) -> Markup {
+    let conditions = decision.predicates.iter().filter(|it| it.name != PredicateName::People);
+    let (met, unmet): (Vec<_>, Vec<_>) = conditions.partition(|it| it.verdict == Verdict::Yes);
+    let checks = target_checks(decision, status);
+    html! {
+        div.evidence id={ (id) "-evidence" } {
+            h3 { "Validation of the copy in " (decision.to) }
+            @if checks.is_empty() { p.muted { "This copy reports no validation checks." } }
+            ul.checks {
+                @for it in checks.iter().filter(|it| it.verdict == Verdict::Yes) {
+                    li { (badge(Mood::Good, &it.check)) span.unseen { " passes" } }
+                }
+            }
+            ul.findings {
+                @for it in checks.iter().filter(|it| it.verdict != Verdict::Yes) {
+                    @let mood = if it.verdict == Verdict::No { Mood::Bad } else { Mood::Warn };
+                    li { (badge(mood, format_args!("{}: {}", it.check, word(it.verdict)))) span { (it.cause) } }
+                }
+            }
+            h3 { "Conditions" }
+            @if !unmet.is_empty() { (conditions_table(&format!("{id}-unmet"), &unmet)) }
+            @if decision.blocking().next().is_some() {
+                @for change in &decision.changes { p { strong { "To proceed: " } (change) } }
+            }
+            details id={ (id) "-details" } {
+                summary { (met.len()) " of " (met.len() + unmet.len()) " conditions pass" }
+                (conditions_table(&format!("{id}-met"), &met))
+            }
+        }
+    }
+}
+
+fn conditions_table(id: &str, conditions: &[&Predicate]) -> Markup {
+    let row = |it: &&Predicate| {
+        let result = match it.verdict {
+            Verdict::Yes => badge(Mood::Good, "pass"),
+            _ if it.hard => badge(Mood::Bad, "blocks"),
+            _ => badge(Mood::Warn, "warning"),
+        };
+        let observed = html! { (value(it)) " " span.muted { "(" (it.source) ")" } };
+        vec![html! { (it.name) }, result, observed, html! { (it.threshold) }]
+    };
+    table(id, &["Condition", "Result", "Observed", "Needs"], conditions.iter().map(row))
+}

@@ -1,0 +1,164 @@
+//! Coverage by symbol and time.
+//!
+//! Coverage lists what is missing, but not since when a symbol is followed. A cell is therefore complete only if it also
+//! has complete candles. Other candles, such as those of imports without ids, are unproven, which is no known fault.
+
+use super::charts::TimeAxis;
+use super::widgets::{Mood, badge};
+use crate::page::Page;
+use cryptorun_archive::responses::DataCandle;
+use cryptorun_core::scope::Tier;
+use cryptorun_core::wire::{CoverageState, MissingTrades, SourceCoverage};
+use maud::{Markup, html};
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+
+const LABEL_EVERY: u64 = 6;
+const SHADES: u64 = 3;
+
+/// The state of one symbol in one interval, from best to worst.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum CellState {
+    #[default]
+    Empty,
+    Complete,
+    Open,
+    Unproven,
+    Unknown,
+    Repairing,
+    Lost,
+}
+
+impl CellState {
+    const ALL: [Self; 7] = [
+        Self::Complete,
+        Self::Open,
+        Self::Empty,
+        Self::Unproven,
+        Self::Unknown,
+        Self::Repairing,
+        Self::Lost,
+    ];
+
+    /// Returns the class, the sign and the description.
+    fn look(self) -> (&'static str, &'static str, &'static str) {
+        match self {
+            Self::Empty => ("empty", "·", "no trades stored"),
+            Self::Complete => ("complete", "", "complete"),
+            Self::Open => ("open", "›", "still open"),
+            Self::Unproven => ("unproven", "~", "not proven complete"),
+            Self::Unknown => ("warn", "?", "unknown"),
+            Self::Repairing => ("warn", "…", "repairing"),
+            Self::Lost => ("bad", "✗", "lost"),
+        }
+    }
+}
+
+/// One symbol's coverage at all venues and in all tiers of a region.
+pub struct Symbol<'a> {
+    pub name: &'a str,
+    pub state: CoverageState,
+    sources: Vec<&'a SourceCoverage>,
+}
+
+impl Symbol<'_> {
+    /// Returns the state and the number of trades of each interval.
+    pub fn cells(&self, candles: &[DataCandle], axis: TimeAxis) -> Vec<(CellState, u64)> {
+        let mut cells = vec![(CellState::Empty, 0); axis.count as usize];
+        for candle in candles.iter().filter(|it| it.symbol == self.name) {
+            let Some((state, trades)) =
+                axis.place(candle.time).map(|place| &mut cells[place as usize])
+            else {
+                continue;
+            };
+            *trades += candle.trades;
+            *state = (*state).max(match (candle.closed, candle.complete) {
+                (false, _) => CellState::Open,
+                (true, true) => CellState::Complete,
+                (true, false) => CellState::Unproven,
+            });
+        }
+        for (place, (state, _)) in (0..).zip(&mut cells) {
+            let (start, end) = (axis.start(place), axis.start(place + 1));
+            let overlaps =
+                |spans: &[MissingTrades]| spans.iter().any(|it| it.from < end && it.to >= start);
+            for source in &self.sources {
+                *state = (*state).max(match source.state {
+                    _ if overlaps(&source.lost) => CellState::Lost,
+                    _ if overlaps(&source.holes) => CellState::Repairing,
+                    CoverageState::Unknown if source.confirmed_to < end => CellState::Unknown,
+                    _ => CellState::Empty,
+                });
+            }
+        }
+        cells
+    }
+}
+
+/// Returns a group's symbols, those with problems first.
+pub fn symbols<'a>(coverage: &'a [SourceCoverage], group: &str) -> Vec<Symbol<'a>> {
+    let mut by_name: BTreeMap<&str, Vec<&SourceCoverage>> = BTreeMap::new();
+    for source in coverage.iter().filter(|it| it.scope.tier == Tier::Hot || it.scope.group == group)
+    {
+        by_name.entry(&source.symbol).or_default().push(source);
+    }
+    let is_in_group =
+        |sources: &[&SourceCoverage]| sources.iter().any(|it| it.scope.tier != Tier::Hot);
+    let mut symbols = Vec::new();
+    for (name, sources) in by_name.into_iter().filter(|(_, sources)| is_in_group(sources)) {
+        let states = || sources.iter().map(|it| it.state);
+        // A symbol is quiet only if it is quiet at every venue.
+        let state = states().max().filter(|worst| *worst > CoverageState::Quiet).or(states().min());
+        symbols.extend(state.map(|state| Symbol { name, state, sources }));
+    }
+    symbols.sort_by_key(|it| Reverse(it.state.max(CoverageState::Quiet)));
+    symbols
+}
+
+pub fn mood(state: CoverageState) -> Mood {
+    match state {
+        CoverageState::Complete | CoverageState::Quiet => Mood::Good,
+        CoverageState::Repairing | CoverageState::Unknown => Mood::Warn,
+        CoverageState::Lost => Mood::Bad,
+    }
+}
+
+pub fn render(
+    symbols: &[Symbol<'_>],
+    candles: &[DataCandle],
+    axis: TimeAxis,
+    page: &Page,
+) -> Markup {
+    let labels: Vec<String> = (0..axis.count).map(|place| axis.label(place)).collect();
+    html! {
+        table.heat #heat aria-label="Coverage by symbol and time" {
+            thead { tr {
+                th.symbol scope="col" { "Symbol" }
+                @for (place, label) in (0..).zip(&labels) {
+                    th.slot scope="col" { span.unseen[place % LABEL_EVERY != 0] { (label) } }
+                }
+                th.now scope="col" { "Now" }
+            } }
+            tbody {
+                @for symbol in symbols {
+                    @let cells = symbol.cells(candles, axis);
+                    @let most = cells.iter().map(|(_, trades)| *trades).fold(1, u64::max);
+                    tr id={ "symbol-" (symbol.name) } {
+                        th scope="row" { a href={ (page.with("symbol", symbol.name).link()) "#chart" } { (symbol.name) } }
+                        @for ((state, trades), label) in cells.iter().zip(&labels) {
+                            @let (class, sign, text) = state.look();
+                            td class={ "slot " (class) " shade-" ((trades * SHADES).div_ceil(most)) } title={ (label) ": " (text) ", " (trades) " trades" } { (sign) }
+                        }
+                        td.now { (badge(mood(symbol.state), symbol.state)) }
+                    }
+                }
+            }
+        }
+        ul.legend {
+            @for (class, sign, text) in CellState::ALL.map(CellState::look) {
+                li { span class={ "slot " (class) " shade-2" } aria-hidden="true" { (sign) } (text) }
+            }
+            li { "A stronger shade has more trades. Times are UTC." }
+        }
+    }
+}

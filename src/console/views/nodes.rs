@@ -1,0 +1,56 @@
+//! What each node knows, for when no quorum confirms any view.
+
+use super::widgets::{Mood, badge, command, seconds, table};
+use crate::monitor::{Cluster, Connection, Node};
+use crate::page::{Page, View};
+use cryptorun_cli::render::text::{NONE, or_none};
+use maud::{Markup, html};
+
+/// Explains a missing quorum. The table of nodes is on the overview, and on every page that has nothing else to show.
+pub fn render(cluster: &Cluster, is_overview: bool) -> Markup {
+    let (title, consequence) = match cluster.connection() {
+        Connection::Confirmed => return html! {},
+        Connection::Connecting => {
+            return html! { p.muted aria-busy="true" { "Connecting to the cluster…" } };
+        }
+        Connection::NoQuorum => (
+            "No quorum",
+            "No node that this console reaches can confirm its view. Until a majority of the nodes is connected, \
+             nothing can be approved and leases expire. If this lasts, follow the runbook for a lost quorum.",
+        ),
+        Connection::Unreachable => (
+            "No node can be read",
+            "The cluster may be down, or this machine may be cut off or refused. The console keeps trying.",
+        ),
+    };
+    html! {
+        section.panel.bad #quorum {
+            div role="alert" { h2 { (title) } p { (consequence) } }
+            @if is_overview || cluster.shown().is_none() {
+                (table("known", &["Node", "State", "Leader", "Term", "Applied", "Age", "Holders"], cluster.nodes.iter().map(row)))
+                (command("cryptorun status --local --endpoints HOST:PORT"))
+            } @else {
+                p { a href=(Page::new(View::Overview).link()) { "See what each node knows" } }
+            }
+        }
+    }
+}
+
+fn row(node: &Node) -> Vec<Markup> {
+    let region = node.reading.value.as_ref().map(|it| &it.status.at.via);
+    let name = html! { @if let Some(region) = region { strong { (region) } " " } span.muted { (node.endpoint) } };
+    let Some(status) = node.current().map(|it| &it.status) else {
+        let state = html! { (badge(Mood::Bad, "unavailable")) " " (node.reading.error.as_deref().unwrap_or_default()) };
+        return [name, state].into_iter().chain(std::iter::repeat_n(html! { (NONE) }, 5)).collect();
+    };
+    let at = &status.at;
+    vec![
+        name,
+        badge(Mood::Warn, format_args!("{} of {} voters respond", at.voters_up, at.voters)),
+        html! { (or_none(at.leader.as_ref())) },
+        html! { (at.term) },
+        html! { (at.index) },
+        html! { (seconds(at.age.to_duration())) },
+        html! { @for it in &status.scopes { div.whole { (it.scope) ": " (or_none(it.holder.as_ref())) } } },
+    ]
+}

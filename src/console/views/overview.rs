@@ -1,0 +1,187 @@
+//! The overview: what needs the user, the regions, the service levels and the holders.
+
+use super::widgets::{
+    Mood, badge, cell, command, panel, promotion_link, reading, route, seconds, table,
+};
+use super::{charts, topology};
+use crate::monitor::{Connection, Snapshot};
+use crate::page::{Page, View};
+use crate::trends::Trends;
+use cryptorun_cli::render::table::Tone;
+use cryptorun_cli::render::text::{NONE, or_none};
+use cryptorun_cli::render::{promotion, status};
+use cryptorun_cli::slo::SloStatus;
+use cryptorun_core::wire::{PromotionStatus, ScopeStatus};
+use maud::{Markup, html};
+
+pub fn render(snapshot: &Snapshot, connection: Connection, trends: &Trends) -> Markup {
+    let at = &snapshot.status.at;
+    let regions = html! {
+        (topology::render(snapshot))
+        p.muted.centred { "Leader " (or_none(at.leader.as_ref())) " · term " (at.term) " · " (at.voters_up) " of " (at.voters) " voters respond" }
+    };
+    html! {
+        @if connection == Connection::Confirmed { (attention(snapshot, trends)) }
+        div.columns #health {
+            (panel("regions", "Regions", regions))
+            (panel("levels", "Service levels", levels(trends)))
+        }
+        (panel("scopes", "Who may write", html! { (scopes(snapshot)) (command("cryptorun status")) }))
+    }
+}
+
+fn attention(snapshot: &Snapshot, trends: &Trends) -> Markup {
+    let is_mine = |it: &&PromotionStatus| snapshot.me.waiting.contains(&it.promotion.id);
+    let (mine, others): (Vec<_>, Vec<_>) = snapshot.promotions.iter().partition(is_mine);
+    let (problems, steps) = (problems(snapshot, trends), next_steps(snapshot));
+    let worst = problems.iter().map(|(mood, _)| *mood).max().unwrap_or(Mood::Good);
+    let (mood, title) = match mine.len() + snapshot.rules.len() {
+        0 if worst >= Mood::Warn => (worst, "Needs attention".to_owned()),
+        0 if !steps.is_empty() || !others.is_empty() => {
+            (Mood::Busy, "No approval is pending for you".to_owned())
+        }
+        0 => (Mood::Good, "Nothing to do".to_owned()),
+        1 => (worst.max(Mood::Warn), "1 request needs your approval".to_owned()),
+        count => (worst.max(Mood::Warn), format!("{count} requests need your approval")),
+    };
+    let review =
+        |id: String| html! { a.button.primary href={ "./approvals#" (id) } { "Review " (id) } };
+    html! {
+        section #attention class={ "panel " (mood.class()) } {
+            h2 aria-live="polite" { (title) }
+            @for PromotionStatus { promotion: it, .. } in mine {
+                div.request id={ "review-" (it.id) } {
+                    p { strong { (it.id) " " (route(it)) } br; "Possible loss: " (it.bound.loss_ceiling.describe(it.scope.tier)) }
+                    (review(it.id.to_string()))
+                }
+            }
+            @for it in &snapshot.rules {
+                div.request id={ "review-" (it.rule.id) } { p { strong { (it.rule.id) " " (it.what) } } (review(it.rule.id.to_string())) }
+            }
+            ul.findings #findings {
+                @for (_, problem) in &problems { li { (problem) } }
+                @for PromotionStatus { promotion: it, .. } in others {
+                    li { (badge(Mood::Busy, promotion::short_state(it))) span { (promotion_link(it.id)) " " (route(it)) } }
+                }
+                @if problems.is_empty() { li { (badge(Mood::Good, "ok")) span { "Every scope has a holder, and all copies are within target." } } }
+            }
+            @if !steps.is_empty() {
+                h3 { "Next steps" }
+                ul.steps { @for step in steps { li { (step) } } }
+            }
+        }
+    }
+}
+
+fn problems(snapshot: &Snapshot, trends: &Trends) -> Vec<(Mood, Markup)> {
+    let finding =
+        |mood, label: &str, text: String| (mood, html! { (badge(mood, label)) span { (text) } });
+    let mut found = Vec::new();
+    for diagnosis in status::shown(&snapshot.status) {
+        let title = status::title(diagnosis);
+        let mood = if title.tone == Tone::Plain { Mood::Neutral } else { title.tone.into() };
+        found.push(finding(
+            mood,
+            &title.text,
+            status::circumstances(diagnosis, snapshot.status.at.wall),
+        ));
+    }
+    let past_target = status::past_target(&snapshot.status);
+    if !past_target.is_empty() {
+        let items = html! { @for it in past_target { span.item { (it) } " " } };
+        found.push((Mood::Warn, html! { (badge(Mood::Warn, "outside target")) span { (items) } }));
+    }
+    let levels = trends.reading.value.iter().flat_map(|all| all.iter());
+    let missed: Vec<&SloStatus> = levels.filter(|it| it.verdict().tone != Tone::Plain).collect();
+    if let Some(mood) = missed.iter().map(|it| Mood::from(it.verdict().tone)).max() {
+        let (unmeasured, breached): (Vec<&SloStatus>, Vec<_>) =
+            missed.iter().partition(|it| it.level.is_none());
+        let mut phrases: Vec<String> =
+            breached.iter().map(|it| format!("{} {}", it.what, it.verdict().text)).collect();
+        phrases.extend(
+            unmeasured.first().map(|it| format!("{} {}", unmeasured.len(), it.verdict().text)),
+        );
+        found.push(finding(mood, "service levels", phrases.join("; ")));
+    }
+    found
+}
+
+/// Returns the advice of `status`, without the requests that have a button.
+fn next_steps(snapshot: &Snapshot) -> Vec<Markup> {
+    let promotions = snapshot.me.waiting.iter().map(ToString::to_string);
+    let listed: Vec<String> =
+        promotions.chain(snapshot.me.rules.iter().map(ToString::to_string)).collect();
+    let has_button = |line: &str| listed.iter().any(|id| line.starts_with(&format!("{id} waits")));
+    let step = |line: &String| match line.split_once(": cryptorun ") {
+        Some((advice, arguments)) => html! { (advice) ": " code { "cryptorun " (arguments) } },
+        None => html! { (line) },
+    };
+    snapshot.status.todo.iter().filter(|line| !has_button(line)).map(step).collect()
+}
+
+fn levels(trends: &Trends) -> Markup {
+    let period = trends.samples.front().map(|(at, _)| at.elapsed()).unwrap_or_default();
+    let level = |place: usize, it: &SloStatus| {
+        let verdict = it.verdict();
+        let mood = if it.level.is_none() && verdict.tone == Tone::Plain {
+            Mood::Neutral
+        } else {
+            verdict.tone.into()
+        };
+        // The names of the regions that were not measured do not fit into a badge.
+        let (word, remark) = match (it.level, it.value()) {
+            (None, Some(_)) => ("partial", Some(&verdict.text)),
+            (None, None) => ("unknown", Some(&verdict.text)),
+            (Some(_), _) => (verdict.text.as_str(), None),
+        };
+        let points: Vec<_> =
+            trends.samples.iter().map(|(at, values)| (at.elapsed(), values[place])).collect();
+        html! {
+            li class={ "level " (mood.class()) } {
+                h3 { (it.what) " " span.muted { (it.tier) } }
+                p.value { strong { (it.value().as_deref().unwrap_or(NONE)) } (badge(mood, word)) }
+                (charts::sparkline(it.what, &points, it.objective.thresholds().target))
+                p.muted { "target " (it.target) @if let Some(at) = remark.or(it.at.as_ref()) { br; (at) } }
+                @if let Some(breach) = it.breach().filter(|_| it.breached_for_ms.is_some()) { p { (cell(&breach)) } }
+            }
+        }
+    };
+    html! {
+        (reading("slo", &trends.reading, |all| html! {
+            ul.levels { @for (place, it) in all.iter().enumerate() { (level(place, it)) } }
+        }))
+        p.muted { "Trends cover the last " (seconds(period)) ", as sampled by this console. The dashed line is the target." }
+        (command("cryptorun slo"))
+    }
+}
+
+fn scopes(snapshot: &Snapshot) -> Markup {
+    let regions = || snapshot.regions.iter().map(|it| &it.region);
+    let titles = ["Scope", "Holder", "Phase", "Epoch", "Mode"].into_iter();
+    let titles: Vec<&str> =
+        titles.chain(regions().map(|it| it.as_str())).chain(["Can move to"]).collect();
+    let row = |scope: &ScopeStatus| {
+        let plan = Page::new(View::Approvals).with("scope", &scope.scope).link();
+        let mut row = vec![
+            html! { a.whole href={ (plan) "#move" } title="Plan a move" { (scope.scope) } },
+            html! { strong.whole { (or_none(scope.holder.as_ref())) } },
+            cell(&status::phase(scope)),
+            html! { (scope.token.epoch) },
+            html! { (status::mode(scope)) },
+        ];
+        let copy = |region| {
+            scope.regions.get(region).map_or(html! { (NONE) }, |it| cell(&status::copy(scope, it)))
+        };
+        row.extend(regions().map(copy));
+        row.push(html! { span.muted { (targets(scope)) } });
+        row
+    };
+    table("holders", &titles, snapshot.status.scopes.iter().map(row))
+}
+
+/// Lists the regions that are ready to take a scope, or else why none is.
+fn targets(scope: &ScopeStatus) -> String {
+    let ready: Vec<&str> =
+        scope.next.iter().filter(|it| it.ready).map(|it| it.region.as_str()).collect();
+    if ready.is_empty() || scope.moving.is_some() { status::next(scope) } else { ready.join(", ") }
+}

@@ -1,0 +1,164 @@
+//! One promotion as a timeline, and the list of recent ones.
+
+use super::charts;
+use super::widgets::{
+    Mood, badge, clock, command, panel, promotion_link, reading, route, table, time,
+};
+use crate::monitor::Snapshot;
+use crate::page::{Page, View};
+use crate::sources::promotions::PromotionSource;
+use cryptorun_cli::render::promotion::{lost, people, reason, short_state, state};
+use cryptorun_cli::render::text::{measured, or_none};
+use cryptorun_core::promotion::{Outcome, Promotion, PromotionId, State, StepRecord, StepState};
+use cryptorun_core::time::{LogTime, WallTime};
+use cryptorun_core::wire::PromotionStatus;
+use maud::{Markup, html};
+
+/// Shows the named promotion, or else the newest.
+pub async fn render(source: &PromotionSource, snapshot: &Snapshot, page: &Page) -> Markup {
+    let recent = source.recent(snapshot).await;
+    let newest = recent.value.as_ref().and_then(|all| all.first()).map(|it| it.promotion.id);
+    let open = |id: PromotionId| snapshot.promotions.iter().find(|it| it.promotion.id == id);
+    let details = match page.get("id").map(str::parse::<PromotionId>).or(newest.map(Ok)) {
+        Some(Ok(id)) => match open(id) {
+            Some(status) => details(status, snapshot),
+            None => reading("ended", &source.ended(id, snapshot).await, |it| details(it, snapshot)),
+        },
+        Some(Err(error)) => html! { p.alert.warn { (error) } },
+        None => html! {},
+    };
+    let list = reading("recent-list", &recent, |all| match all.is_empty() {
+        true => {
+            html! { p.muted { "No scope has been moved yet. " a href="./approvals#move" { "Plan a switchover" } } }
+        }
+        false => {
+            let rows = all.iter().map(|it| row(&open(it.promotion.id).unwrap_or(it).promotion));
+            table("promotions", &["Id", "Requested", "Move", "By", "State", "Write pause"], rows)
+        }
+    });
+    html! {
+        div #details { (details) }
+        (panel("recent", "Recent promotions", html! { (list) (command("cryptorun replication history")) }))
+    }
+}
+
+fn row(it: &Promotion) -> Vec<Markup> {
+    vec![
+        promotion_link(it.id),
+        time(it.opened.wall),
+        route(it),
+        html! { (it.requester) },
+        state_badge(it),
+        html! { (write_pause(it)) },
+    ]
+}
+
+/// The pause begins at the old holder's last write, which a lost holder cannot report.
+fn write_pause(promotion: &Promotion) -> String {
+    match promotion.measured.write_pause_ms {
+        None if promotion.measured.move_ms.is_some() => "not measured".to_owned(),
+        pause => or_none(pause.map(measured)),
+    }
+}
+
+fn state_badge(promotion: &Promotion) -> Markup {
+    let mood = match promotion.state {
+        State::Waiting | State::Running => Mood::Busy,
+        State::Ended(Outcome::Done) => Mood::Good,
+        State::Ended(Outcome::RolledBack { .. }) => Mood::Bad,
+        State::Ended(Outcome::Expired | Outcome::Void { .. }) => Mood::Warn,
+        State::Ended(_) => Mood::Neutral,
+    };
+    badge(mood, short_state(promotion))
+}
+
+fn details(status: &PromotionStatus, snapshot: &Snapshot) -> Markup {
+    let it = &status.promotion;
+    let figure = |name: &str, value: String| html! { div { dt { (name) } dd { (value) } } };
+    html! {
+        section.panel id=(it.id) {
+            h2 { span { (it.id) " " (route(it)) } (state_badge(it)) }
+            div.request {
+                p #state aria-live="polite" { (state(it)) }
+                @if snapshot.me.waiting.contains(&it.id) { a.button.primary href={ "./approvals#" (it.id) } { "Review " (it.id) } }
+            }
+            dl.figures {
+                (figure("Write pause", write_pause(it)))
+                (figure("Moved in", or_none(it.measured.move_ms.map(measured))))
+                (figure("Approvals", people(it)))
+                @match lost(it) {
+                    Some(lost) => (figure("Lost", lost)),
+                    None => (figure("Possible loss", it.loss.describe(it.scope.tier))),
+                }
+            }
+            (timeline(status, snapshot.status.at.now))
+            p #entries { a href=(Page::new(View::Audit).with("search", it.id).link()) { "Audit entries of " (it.id) } }
+            (command(format_args!("cryptorun replication history {}", it.id)))
+        }
+    }
+}
+
+fn timeline(status: &PromotionStatus, now: LogTime) -> Markup {
+    let it = &status.promotion;
+    let mut events = vec![(
+        it.opened.wall,
+        Mood::Good,
+        "requested",
+        format!("by {}: {}", it.requester, reason(it)),
+    )];
+    for (user, approval) in &it.approvals {
+        let reason =
+            approval.reason.as_ref().map(|reason| format!(": {reason}")).unwrap_or_default();
+        events.push((approval.at.wall, Mood::Good, "approved", format!("by {user}{reason}")));
+    }
+    for receipt in
+        status.rung.iter().filter(|receipt| it.agreed.is_none_or(|at| receipt.at.wall < at.wall))
+    {
+        events.push(match &receipt.failed {
+            None => (receipt.at.wall, Mood::Good, "notified", receipt.call.driver.to_string()),
+            Some(cause) => (
+                receipt.at.wall,
+                Mood::Warn,
+                "not notified",
+                format!("{}: {cause}", receipt.call.driver),
+            ),
+        });
+    }
+    events.sort_by_key(|(at, ..)| *at);
+    // The bars begin at the last approval, since the wait for it would dwarf the steps.
+    let period = it.agreed.map(|at| (at.log, it.ended.map_or(now, |at| at.log)));
+    html! {
+        ol.timeline {
+            @for (at, mood, name, note) in events { (entry(Some(at), mood, name, html! { (note) }, html! {})) }
+            @for record in it.steps.iter().filter(|record| it.is_open() || record.state != StepState::Pending) { (step(record, period)) }
+        }
+    }
+}
+
+fn step(record: &StepRecord, period: Option<(LogTime, LogTime)>) -> Markup {
+    let (mood, word, note) = match &record.state {
+        StepState::Pending => (Mood::Neutral, "pending", ""),
+        StepState::Started => (Mood::Busy, "running", ""),
+        StepState::Done { note } => (Mood::Good, "done", note.as_str()),
+        StepState::Skipped { why } => (Mood::Neutral, "skipped", why.as_str()),
+        StepState::Failed { why } => (Mood::Bad, "failed", why.as_str()),
+    };
+    let bar = record.started.zip(period).map_or(html! {}, |(started, (first, last))| {
+        let (from, to) = (started.log, record.ended.map_or(last, |at| at.log));
+        html! { (charts::bar(from.since(first).0, to.since(from).0, last.since(first).0)) span { (to.since(from)) } }
+    });
+    let note = html! { (word) @if record.attempt > 1 { " (try " (record.attempt) ")" } @if !note.is_empty() { ": " (note) } };
+    entry(record.started.or(record.ended).map(|at| at.wall), mood, record.step.as_str(), note, bar)
+}
+
+fn entry(at: Option<WallTime>, mood: Mood, name: &str, note: Markup, duration: Markup) -> Markup {
+    html! {
+        li class=(mood.class()) {
+            span.sign aria-hidden="true" { (mood.sign()) }
+            strong { (name) }
+            span.when { @if let Some(at) = at { (clock(at)) (format!(".{:03}", at.0 % 1000)) } }
+            span.note { (note) }
+            span.duration { (duration) }
+        }
+    }
+}

@@ -1,0 +1,101 @@
+//! The diagram of regions and the links between them.
+
+use super::widgets::Mood;
+use crate::monitor::Snapshot;
+use cryptorun_core::diagnose::Class;
+use cryptorun_core::path::Reach;
+use cryptorun_core::region::Link;
+use cryptorun_core::time::Millis;
+use cryptorun_core::wire::RegionStatus;
+use maud::{Markup, html};
+use std::f64::consts::{FRAC_PI_2, TAU};
+
+/// An older report says nothing about a link's present state.
+const REPORT_AGE_MAX: Millis = Millis::secs(15);
+const FULL_HEALTH: u32 = 1000;
+
+pub fn render(snapshot: &Snapshot) -> Markup {
+    let regions = &snapshot.regions;
+    let places: Vec<(i32, i32)> =
+        (0..regions.len()).map(|place| centre(place, regions.len())).collect();
+    let height = places.iter().map(|(_, y)| y + 42).max().unwrap_or(0);
+    let pairs = (0..regions.len()).flat_map(|a| (0..a).map(move |b| (b, a)));
+    html! {
+        svg.topology viewBox={ "0 0 400 " (height) } role="list" aria-label="Regions and links" {
+            @for (a, b) in pairs {
+                @let ((mood, text), (x1, y1), (x2, y2)) = (link(&regions[a], &regions[b]), places[a], places[b]);
+                g class={ "link " (mood.class()) } role="listitem" aria-label={ (regions[a].region) " to " (regions[b].region) ": " (text) } {
+                    line x1=(x1) y1=(y1) x2=(x2) y2=(y2) {}
+                    g transform={ "translate(" ((x1 + x2) / 2) " " ((y1 + y2) / 2) ")" } {
+                        rect x="-39" y="-13" width="78" height="26" rx="13" {}
+                        text y="5" { @if mood != Mood::Good { (mood.sign()) " " } (text) }
+                    }
+                }
+            }
+            @for (region, (x, y)) in regions.iter().zip(&places) {
+                @let (mood, text) = state(snapshot, region);
+                @let held = snapshot.status.scopes.iter().filter(|it| it.holder.as_ref() == Some(&region.region)).count();
+                g class={ "region " (mood.class()) } role="listitem" transform={ "translate(" (x) " " (y) ")" } {
+                    rect x="-73" y="-39" width="146" height="78" rx="10" {}
+                    text.name y="-14" { (region.region) }
+                    text.state y="7" { (mood.sign()) " " (text) }
+                    text.note y="27" {
+                        @if snapshot.status.at.leader.as_ref() == Some(&region.region) { "leader · " }
+                        (held) @if held == 1 { " scope" } @else { " scopes" }
+                    }
+                }
+            }
+        }
+    }
+}
+
+/// Places the regions on an ellipse, the first at the top.
+fn centre(place: usize, count: usize) -> (i32, i32) {
+    let angle = TAU * place as f64 / count as f64 - FRAC_PI_2;
+    let width = if count <= 3 { 144.0 } else { 125.0 };
+    ((200.0 + width * angle.cos()).round() as i32, (182.0 + 140.0 * angle.sin()).round() as i32)
+}
+
+fn state(snapshot: &Snapshot, region: &RegionStatus) -> (Mood, String) {
+    let diagnosed = snapshot.status.diagnoses.iter().find_map(|it| match &it.class {
+        Class::Drained { region: of } if *of == region.region => Some((Mood::Neutral, "drained")),
+        Class::RegionLost { region: of } if *of == region.region => {
+            Some(if it.confirmed { (Mood::Bad, "LOST") } else { (Mood::Warn, "silent") })
+        }
+        Class::WorkerDown { region: of } if *of == region.region => {
+            Some((Mood::Bad, "worker down"))
+        }
+        _ => None,
+    });
+    let (mood, text) = match (diagnosed, region.link) {
+        _ if !snapshot.is_confirmed() => (Mood::Neutral, "unconfirmed"),
+        (Some(diagnosed), _) => diagnosed,
+        (None, Link::Isolated { .. }) => (Mood::Bad, "cut off"),
+        (None, Link::Reconciling { .. }) => (Mood::Busy, "catching up"),
+        (None, Link::Connected) if region.health >= FULL_HEALTH => (Mood::Good, "healthy"),
+        (None, Link::Connected) => return (Mood::Warn, format!("health {} %", region.health / 10)),
+    };
+    (mood, text.to_owned())
+}
+
+/// Describes a link by its worse direction: the nodes' round trip, unless nodes or workers cannot connect.
+fn link(a: &RegionStatus, b: &RegionStatus) -> (Mood, String) {
+    let (mut rtt_us, mut is_down, mut is_data_down) = (None, false, false);
+    for (from, to) in [(a, b), (b, a)] {
+        let is_recent = from.reported.is_some_and(|age| age <= REPORT_AGE_MAX);
+        let Some(report) = from.report.as_ref().filter(|_| is_recent) else { continue };
+        match report.control.get(&to.region).map(|path| path.reach) {
+            Some(Reach::Up { rtt_us: measured }) => rtt_us = rtt_us.max(Some(measured)),
+            Some(Reach::Down { .. }) => is_down = true,
+            None => {}
+        }
+        is_data_down |=
+            report.data.get(&to.region).is_some_and(|path| path.down_for() > Millis::ZERO);
+    }
+    match rtt_us {
+        _ if is_down => (Mood::Bad, "down".to_owned()),
+        _ if is_data_down => (Mood::Warn, "no data".to_owned()),
+        Some(rtt_us) => (Mood::Good, Millis(rtt_us.div_ceil(1000)).to_string()),
+        None => (Mood::Neutral, "unknown".to_owned()),
+    }
+}

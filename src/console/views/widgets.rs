@@ -1,0 +1,169 @@
+//! Small parts that all views use. Every state has a sign or a word besides its colour.
+
+use crate::cache::Reading;
+use crate::page::{Page, View};
+use cryptorun_cli::render::table::{Cell, Tone};
+use cryptorun_cli::render::text::moment;
+use cryptorun_core::promotion::{Promotion, PromotionId};
+use cryptorun_core::time::{Millis, WallTime};
+use maud::{Markup, html};
+use std::fmt::Display;
+use std::time::Duration;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Mood {
+    Neutral,
+    Good,
+    Busy,
+    Warn,
+    Bad,
+}
+
+impl Mood {
+    pub fn class(self) -> &'static str {
+        match self {
+            Self::Neutral => "neutral",
+            Self::Good => "good",
+            Self::Busy => "busy",
+            Self::Warn => "warn",
+            Self::Bad => "bad",
+        }
+    }
+
+    pub fn sign(self) -> &'static str {
+        match self {
+            Self::Neutral => "–",
+            Self::Good => "✓",
+            Self::Busy => "…",
+            Self::Warn => "!",
+            Self::Bad => "✗",
+        }
+    }
+}
+
+impl From<Tone> for Mood {
+    fn from(tone: Tone) -> Self {
+        match tone {
+            Tone::Plain => Self::Good,
+            Tone::Warn => Self::Warn,
+            Tone::Bad => Self::Bad,
+        }
+    }
+}
+
+pub fn badge(mood: Mood, text: impl Display) -> Markup {
+    html! { span class={ "badge " (mood.class()) } { span aria-hidden="true" { (mood.sign()) " " } (text) } }
+}
+
+/// Shows a cell of the command line's tables, as a badge if it needs attention.
+pub fn cell(cell: &Cell) -> Markup {
+    match cell.tone {
+        Tone::Plain => html! { (cell.text) },
+        tone => badge(tone.into(), &cell.text),
+    }
+}
+
+/// Shows the equivalent command.
+pub fn command(line: impl Display) -> Markup {
+    html! { p.command { span { "CLI" } code { (line) } } }
+}
+
+pub fn panel(id: &str, title: &str, body: Markup) -> Markup {
+    html! { section.panel id=(id) { h2 { (title) } (body) } }
+}
+
+/// Shows a table whose rows become labelled blocks on a narrow screen.
+pub fn table<T: Display>(
+    id: &str,
+    titles: &[T],
+    rows: impl IntoIterator<Item = Vec<Markup>>,
+) -> Markup {
+    html! {
+        table.rows id=(id) {
+            thead { tr { @for title in titles { th scope="col" { (title) } } } }
+            tbody {
+                @for row in rows {
+                    tr { @for (title, value) in titles.iter().zip(row) { td data-label=(title) { div { (value) } } } }
+                }
+            }
+        }
+    }
+}
+
+pub fn select<T: Display>(
+    label: &str,
+    name: &str,
+    options: impl IntoIterator<Item = T>,
+    chosen: &str,
+) -> Markup {
+    html! {
+        label {
+            span { (label) }
+            select name=(name) {
+                @for option in options.into_iter().map(|it| it.to_string()) {
+                    option selected[option == chosen] { (option) }
+                }
+            }
+        }
+    }
+}
+
+/// Shows links that set one parameter of the page, and return to the panel `anchor`.
+pub fn choices(page: &Page, anchor: &str, name: &str, options: &[&str], chosen: &str) -> Markup {
+    html! {
+        div.choices role="group" aria-label=(name) {
+            @for option in options {
+                a href={ (page.with(name, option).link()) "#" (anchor) } aria-current=[(*option == chosen).then_some("true")] { (option) }
+            }
+        }
+    }
+}
+
+/// Shows a value, marked if it is old; or why there is none.
+pub fn reading<V>(id: &str, reading: &Reading<V>, body: impl FnOnce(&V) -> Markup) -> Markup {
+    let (is_old, error) = (reading.is_old(), reading.error.as_deref());
+    html! {
+        div.reading.old[is_old && reading.value.is_some()] id=(id) aria-busy=[(reading.value.is_none() && error.is_none()).then_some("true")] {
+            @match (&reading.value, error) {
+                (None, None) => p.muted { "Loading…" },
+                (None, Some(error)) => p { (badge(Mood::Warn, "Unavailable")) " " (error) },
+                (Some(value), _) => {
+                    @if is_old { (old_label(reading.age(), error.unwrap_or("the update is overdue"))) }
+                    div id={ (id) "-value" } { (body(value)) }
+                }
+            }
+        }
+    }
+}
+
+pub fn old_label(age: Duration, cause: &str) -> Markup {
+    html! { p.old-label { (badge(Mood::Warn, format_args!("Old data: from {} ago", seconds(age)))) " " (cause) } }
+}
+
+/// Rounds down to whole seconds, so that the text changes only once a second.
+pub fn seconds(span: Duration) -> String {
+    match span.as_secs() {
+        seconds @ ..10 => format!("{seconds} s"),
+        seconds => Millis::secs(seconds).to_string(),
+    }
+}
+
+pub fn time(at: WallTime) -> Markup {
+    let text = moment(at);
+    html! { time datetime=(text) { (text.replace('T', " ").replace('Z', " UTC")) } }
+}
+
+/// Returns the time of day in UTC, such as `14:02:31`.
+pub fn clock(at: WallTime) -> String {
+    moment(at).get(11..19).unwrap_or_default().to_owned()
+}
+
+pub fn promotion_link(id: PromotionId) -> Markup {
+    html! { a href=(Page::new(View::Promotion).with("id", id).link()) { (id) } }
+}
+
+/// Names a move, such as `failover of warm/global, us-east-1 → us-west-2`.
+pub fn route(promotion: &Promotion) -> Markup {
+    let Promotion { kind, scope, from, to, .. } = promotion;
+    html! { (kind) " of " (scope) ", " span.whole { (from) " → " (to) } }
+}
