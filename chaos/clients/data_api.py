@@ -2,7 +2,6 @@
 
 import http.client
 import json
-import ssl
 import urllib.parse
 from typing import Any
 
@@ -15,11 +14,9 @@ class Worker:
     """One region's worker, over a connection that stays open."""
 
     def __init__(self, world: Demo, region: str) -> None:
-        self.world, self.region, ana = world, region, world.identity("ana")
-        tls = ssl.create_default_context(cafile=ana["CRYPTORUN_CA"])
-        tls.load_cert_chain(ana["CRYPTORUN_CERT"], ana["CRYPTORUN_KEY"])
-        address = dict(it.split("=") for it in ana["CRYPTORUN_WORKERS"].split(","))[region]
-        self.connection = http.client.HTTPSConnection(address, context=tls, timeout=150)
+        self.world, self.region = world, region
+        addresses = dict(it.split("=") for it in world.identity("ana")["CRYPTORUN_WORKERS"].split(","))
+        self.connection = world.connection(addresses[region])
 
     def open(self, route: str, **query: object) -> http.client.HTTPResponse:
         self.connection.request("GET", f"/v1/data/{route}?{urllib.parse.urlencode(query)}")

@@ -52,8 +52,7 @@ def command(world: Demo, *arguments: str) -> None:
 
 
 def worker_peaks(world: Demo) -> list[str]:
-    processes = json.loads(world.run("lab", "status", "-o", "json"))["processes"]
-    statuses = [Path(f"/proc/{it['pid']}/status").read_text() for it in processes if it["role"] == "worker"]
+    statuses = [Path(f"/proc/{it['pid']}/status").read_text() for it in world.processes() if it["role"] == "worker"]
     return [re.findall(r"VmHWM:\s*(.*)", it)[0] for it in statuses]
 
 

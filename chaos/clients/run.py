@@ -1,7 +1,7 @@
-"""Checks and measures what users' own programs use: leases, the read API, imports and Trino.
+"""Checks and measures the clients of a cluster: leases, the read API, imports, Trino, the console and the dashboard.
 
-`fencing` needs Debian's postgresql, and `lease-bench` its etcd-server and etcd-client. The parts about data need the
-Python packages that `.ci/full` installs.
+`fencing` needs Debian's postgresql, `lease-bench` its etcd-server and etcd-client, and `dashboard` its prometheus. The
+parts about data and the console need the packages that `.ci/full` installs.
 """
 
 import argparse
@@ -20,6 +20,10 @@ PARTS: dict[str, tuple[str, str, list[int]]] = {
     "trino": ("trino", "run", []),
     "factor-bench": ("read_bench", "factors", []),
     "bulk-bench": ("read_bench", "bulk", [30_000_000]),
+    "console": ("console", "run", []),
+    "console-bench": ("console_bench", "run", [1000]),
+    "screenshot": ("console", "screenshot", []),
+    "dashboard": ("dashboard", "run", []),
 }
 
 
@@ -27,7 +31,7 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("part", choices=PARTS)
     parser.add_argument("--program", type=Path, default=Path("target/release/cryptorun"))
-    parser.add_argument("--size", type=int, help="the number of faults, hand-overs or rows")
+    parser.add_argument("--size", type=int, help="the number of faults, hand-overs, rows or symbols")
     options = parser.parse_args()
     module, function, sizes = PARTS[options.part]
     try:

@@ -1,10 +1,12 @@
 """The processes that the scenarios run against: a demo, PostgreSQL and wrappers."""
 
+import http.client
 import json
 import os
 import re
 import shutil
 import signal
+import ssl
 import subprocess
 import tempfile
 import time
@@ -121,6 +123,16 @@ class Demo:
             raise Failure(f"{' '.join(arguments)} exited with {done.returncode}:\n{done.stdout}{done.stderr}")
         return done.stdout
 
+    def connection(self, address: str) -> http.client.HTTPSConnection:
+        """Returns ana's connection to a node or a worker."""
+        ana = self.identity("ana")
+        tls = ssl.create_default_context(cafile=ana["CRYPTORUN_CA"])
+        tls.load_cert_chain(ana["CRYPTORUN_CERT"], ana["CRYPTORUN_KEY"])
+        return http.client.HTTPSConnection(address, context=tls, timeout=150)
+
+    def processes(self) -> list[dict[str, Any]]:
+        return list(json.loads(self.run("lab", "status", "-o", "json"))["processes"])
+
     def scope(self, name: str = SCOPE) -> dict[str, Any]:
         scopes: list[dict[str, Any]] = json.loads(self.run("status", "-o", "json"))["scopes"]
         return next(it for it in scopes if it["scope"] == name)
@@ -140,11 +152,15 @@ class Demo:
         self.run("replication", "approve", request, "--yes", by="ben")
 
     def configure(self, edit: Callable[[dict[str, Any]], None]) -> None:
+        self.approve("R", self.propose(edit))
+
+    def propose(self, edit: Callable[[dict[str, Any]], None]) -> str:
+        """Requests a change of the configuration, and returns its id."""
         config = json.loads(self.run("config", "show", "-o", "json"))
         edit(config)
         (self.folder / "changed.json").write_text(json.dumps(config))
         apply = ["config", "apply", "changed.json", "--execute", "--reason", "scenario"]
-        self.approve("R", self.run(*apply, codes=(0, 6)))
+        return str(re.findall(r"\bR-\d+", self.run(*apply, codes=(0, 6)))[0])
 
     def stop_started(self) -> None:
         while self.started:
@@ -158,7 +174,7 @@ def demo(program: Path, *options: str) -> Iterator[Demo]:
     command = ["cryptorun", "demo", "--hold", "--setup-only", "--base-port=18400", *options]
     driver = Started([*command, "--data", str(world.data)], world.environment, world.folder)
     try:
-        wait_for("demo", lambda: (world.data / "demo.json").exists() or driver.poll() is not None, 180)
+        wait_for("demo", lambda: (world.data / "demo.json").exists() or driver.poll() is not None, 600)
         check("the demo is up", driver.poll() is None, driver.output())
         yield world
     except BaseException:

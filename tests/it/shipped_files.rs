@@ -2,6 +2,7 @@
 
 use crate::program::{file, run};
 use cryptorun_platform::metrics::DECLARED;
+use std::path::Path;
 
 #[test]
 fn the_shipped_files_are_valid_and_fit_together() {
@@ -29,18 +30,30 @@ fn all_problems_of_a_file_are_told_at_once_with_examples() {
     }
 }
 
-#[test]
-fn alerts_speak_of_metrics_that_there_are_and_of_documents_that_can_be_read() {
-    let root = std::path::Path::new(env!("CARGO_MANIFEST_DIR"));
-    let rules = std::fs::read_to_string(root.join("config/prometheus/alerts.yaml")).unwrap();
+/// Returns a shipped file, after checking that every metric in it is declared.
+fn with_declared_metrics(path: &str) -> String {
+    let text = std::fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join(path)).unwrap();
     let declared: Vec<&str> = DECLARED.iter().map(|(name, ..)| *name).collect();
     let word = |c: char| c.is_ascii_alphanumeric() || c == '_';
     let named: Vec<&str> =
-        rules.split(|c| !word(c)).filter(|name| name.starts_with("cryptorun_")).collect();
+        text.split(|c| !word(c)).filter(|name| name.starts_with("cryptorun_")).collect();
     assert!(named.len() > 20, "{named:?}");
     for name in named {
         assert!(declared.contains(&name), "{name} is on no metrics page");
     }
+    text
+}
+
+#[test]
+fn the_dashboard_is_json_and_uses_declared_metrics() {
+    let text = with_declared_metrics("config/grafana/dashboard.json");
+    serde_json::from_str::<serde_json::Value>(&text).unwrap();
+}
+
+#[test]
+fn alerts_use_declared_metrics_and_existing_runbooks() {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
+    let rules = with_declared_metrics("config/prometheus/alerts.yaml");
     let links: Vec<&str> =
         rules.lines().filter_map(|l| l.trim().strip_prefix("runbook: ")).collect();
     assert!(links.len() > 15, "{links:?}");

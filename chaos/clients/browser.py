@@ -1,0 +1,101 @@
+"""Consoles in headless Chromium."""
+
+import re
+import shutil
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import Any
+
+from playwright.sync_api import Browser, Locator, Page, expect, sync_playwright
+
+from world import REPOSITORY, Demo, Failure, Started, check, wait_for
+
+VIEWS = {"overview": "", "approvals": "approvals", "promotion": "promotion", "data": "data", "audit": "audit"}
+AXE = REPOSITORY / "target/browser/node_modules/axe-core/axe.min.js"
+SCREENSHOTS = REPOSITORY / "target/console-screenshots"
+TAB_STOPS_MAX = 60
+
+
+@contextmanager
+def chromium() -> Iterator[Browser]:
+    expect.set_options(timeout=60_000)
+    with sync_playwright() as playwright:
+        yield playwright.chromium.launch(executable_path=shutil.which("chromium"))
+
+
+class Console:
+    """One user's console and a browser tab on it."""
+
+    def __init__(self, world: Demo, browser: Browser, user: str, **options: Any) -> None:
+        self.process: Started = world.start(["cryptorun", "console"], user)
+        self.address: str = wait_for("address", lambda: re.search(r"(http://\S+)\n", self.process.output()))[1]
+        self.page: Page = browser.new_page(viewport={"width": 1440, "height": 900}, **options)
+        self.uses_keyboard = False
+        # Script errors, violations of the content security policy and requests to other servers.
+        self.problems: list[str] = []
+        self.page.on("pageerror", lambda error: self.problems.append(str(error)))
+        self.page.on("console", lambda it: self.note(it.text, "Content Security Policy" in it.text))
+        self.page.on("request", lambda it: self.note(it.url, not it.url.startswith(self.address)))
+        self.open("")
+
+    def note(self, problem: str, occurred: bool) -> None:
+        self.problems += [problem] * occurred
+
+    def open(self, path: str) -> None:
+        self.page.goto(self.address + path)
+        expect(self.page.locator("[aria-busy]")).to_have_count(0)
+
+    def shows(self, selector: str, text: str) -> None:
+        expect(self.page.locator(selector)).to_contain_text(text)
+
+    def focus(self, target: Locator) -> None:
+        expect(target).to_be_visible()
+        for _ in range(TAB_STOPS_MAX):
+            if target.evaluate("it => it === document.activeElement"):
+                return
+            self.page.keyboard.press("Tab")
+        raise Failure(f"Tab does not reach {target}")
+
+    def follow(self, target: Locator) -> None:
+        """Activates a link or a button, and waits for the next page."""
+        with self.page.expect_navigation():
+            if self.uses_keyboard:
+                self.focus(target)
+                self.page.keyboard.press("Enter")
+            else:
+                target.click()
+
+    def press(self, name: str) -> None:
+        self.follow(self.page.get_by_role("button", name=name).or_(self.page.get_by_role("link", name=name)).first)
+
+    def type(self, field: Locator, text: str) -> None:
+        if self.uses_keyboard:
+            self.focus(field)
+        else:
+            field.click()
+        self.page.keyboard.type(text)
+
+    def reason(self, request: str) -> Locator:
+        return self.page.locator(f"#{request}").get_by_label("Reason")
+
+    def inspect(self, name: str) -> None:
+        """Saves screenshots of the page in both themes and widths, and checks each with axe-core."""
+        self.page.evaluate(AXE.read_text())
+        for scheme in ("light", "dark"):
+            for width in (390, 1440):
+                self.page.emulate_media(color_scheme=scheme)
+                self.page.set_viewport_size({"width": width, "height": 900})
+                self.page.screenshot(path=SCREENSHOTS / f"{name}-{scheme}-{width}.png", full_page=True)
+                violations = self.page.evaluate("async () => (await axe.run({resultTypes: ['violations']})).violations")
+                found = [(it["id"], it["impact"], it["nodes"][0]["html"]) for it in violations]
+                excess = self.page.evaluate("document.documentElement.scrollWidth") - width
+                check(
+                    f"{name}, {scheme}, {width} px: no axe violation or overflow",
+                    not found and excess <= 0,
+                    (found, excess),
+                )
+
+    def inspect_views(self, state: str) -> None:
+        for view, path in VIEWS.items():
+            self.open(path)
+            self.inspect(f"{view}-{state}")

@@ -1,0 +1,73 @@
+"""Measures the console's views and memory with many symbols and audit entries."""
+
+import json
+import re
+import statistics
+import time
+from concurrent.futures import ThreadPoolExecutor
+from functools import partial
+from pathlib import Path
+
+from browser import VIEWS, Console, chromium
+from world import Demo, check, demo
+
+AUDIT_ENTRIES = 100_000
+CLIENTS = 8
+ROUNDS = 5
+WATCH_S = 20
+# Each page's path, and the element that makes it usable.
+PAGES = {
+    "overview": (VIEWS["overview"], "#holders"),
+    "approvals": (VIEWS["approvals"], "#plan-form"),
+    "promotion": (VIEWS["promotion"], ".timeline"),
+    "data": (VIEWS["data"], "#heat"),
+    "audit": (VIEWS["audit"], "#audit"),
+    "audit, searching every entry": ("audit?search=switchover", "#audit"),
+}
+
+
+def pause_often(world: Demo, count: int) -> None:
+    connection = world.connection(world.identity("ana")["CRYPTORUN_ENDPOINTS"].split(",")[0])
+    body = json.dumps({"tier": "warm", "reason": "benchmark", "for_ms": 1000})
+    while count:
+        connection.request("POST", "/v1/pauses", body, {"content-type": "application/json"})
+        response = connection.getresponse()
+        text = response.read()
+        if response.status == 429:
+            time.sleep(0.05)
+        elif response.status < 300:
+            count -= 1
+        else:
+            check("a pause is accepted", False, text)
+
+
+def load(console: Console, path: str, selector: str) -> tuple[float, float]:
+    """Returns the seconds until the page is usable, and until nothing is loading any more."""
+    begun = time.perf_counter()
+    console.page.goto(console.address + path)
+    console.page.wait_for_selector(selector)
+    usable = time.perf_counter() - begun
+    while console.page.locator("[aria-busy]").count():
+        time.sleep(0.02)
+    return usable, time.perf_counter() - begun
+
+
+def run(program: Path, symbols: int) -> None:
+    with demo(program, "--rtt=1/1/1", f"--pairs={symbols}") as world, chromium() as browser:
+        world.switchover("us-west-2", "warm/global")
+        with ThreadPoolExecutor(CLIENTS) as pool:
+            list(pool.map(partial(pause_often, world), [AUDIT_ENTRIES // CLIENTS] * CLIENTS))
+        console = Console(world, browser, "ana")
+        print("| view | first time | all parts | again, median |\n| --- | --- | --- | --- |")
+        for name, (path, selector) in PAGES.items():
+            (first, whole), *again = [load(console, path, selector) for _ in range(1 + ROUNDS)]
+            print(
+                f"| {name} | {first:.2f} s | {whole:.2f} s | {statistics.median(it[0] for it in again):.2f} s |",
+                flush=True,
+            )
+            console.page.wait_for_timeout(WATCH_S * 1000)
+        for path, selector in (("data", "#pager"), ("audit", "#verdict")):
+            console.open(path)
+            print(console.page.inner_text(selector).splitlines()[0])
+        peak = re.findall(r"VmHWM:\s*(\d+)", Path(f"/proc/{console.process.pid}/status").read_text())[0]
+        print(f"peak memory of the console: {int(peak) // 1024} MB")
