@@ -135,6 +135,9 @@ def incident(world: Demo, ana: Console, ben: Console, uses_keyboard: bool) -> No
         console.shows(f"#{promotion}", "Possible loss")
         console.type(console.reason(promotion), f"{region} is down")
         console.press(f"Approve {promotion}")
+        # While a scope has no writer, its validation results can change at any moment. That takes a second look.
+        if console.page.locator("#notice", has_text="the facts have changed").count():
+            console.press(f"Approve {promotion}")
         console.shows(".timeline", f"{region} is down")
     ana.shows("#state", f"{promotion} done")
     expect(ana.page.locator(".timeline li").last).to_contain_text("report")
