@@ -195,4 +195,5 @@ def screenshot(program: Path) -> None:
         console = Console(world, browser, "ana")
         console.page.wait_for_timeout(45_000)  # The trends need a healthy beginning.
         lose_holder(world, console)
+        console.page.wait_for_timeout(8_000)  # The scopes in mode `auto` move first.
         console.page.screenshot(path=REPOSITORY / "docs/console.png", full_page=True)

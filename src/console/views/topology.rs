@@ -12,7 +12,8 @@ use std::f64::consts::{FRAC_PI_2, TAU};
 
 /// An older report says nothing about a link's present state.
 const REPORT_AGE_MAX: Millis = Millis::secs(15);
-const FULL_HEALTH: u32 = 1000;
+/// In permille. A few failed requests lower a region's health, and are no cause for a warning.
+const HEALTHY_MIN: u32 = 900;
 
 pub fn render(snapshot: &Snapshot) -> Markup {
     let regions = &snapshot.regions;
@@ -72,7 +73,7 @@ fn state(snapshot: &Snapshot, region: &RegionStatus) -> (Mood, String) {
         (Some(diagnosed), _) => diagnosed,
         (None, Link::Isolated { .. }) => (Mood::Bad, "cut off"),
         (None, Link::Reconciling { .. }) => (Mood::Busy, "catching up"),
-        (None, Link::Connected) if region.health >= FULL_HEALTH => (Mood::Good, "healthy"),
+        (None, Link::Connected) if region.health >= HEALTHY_MIN => (Mood::Good, "healthy"),
         (None, Link::Connected) => return (Mood::Warn, format!("health {} %", region.health / 10)),
     };
     (mood, text.to_owned())
