@@ -35,7 +35,7 @@ const KIND: u8 = 1;
 pub const PAYLOAD_MAX: u64 = 256;
 
 /// A start reads whole segments, and the log keeps no more than some 15 000 entries: 6 MB of usual ones.
-const SEGMENT_BYTES: u64 = 16 << 20;
+const SEGMENT_BYTES: u64 = 4 << 20;
 
 /// Asked before entries are given up.
 #[async_trait]
