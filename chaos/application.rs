@@ -130,11 +130,11 @@ async fn work(world: &World, session: &SimSession, tenure: &Tenure, leave: &Canc
     let (worker, token) = (session.end, tenure.token());
     world.event(format_args!("{worker} starts its program under {token}"));
     tenure.started();
-    let mut exits_at = None;
+    let (mut exits_at, mut until) = (None, Duration::ZERO);
     while let Some(deadline) =
         tenure.deadline().filter(|_| exits_at.is_none_or(|at| world.now() < at))
     {
-        let until = session.clock.true_time(deadline.0);
+        until = session.clock.true_time(deadline.0);
         world.show_in(&scope(), &Event::ProgramRuns { worker, token, until });
         if tenure.stop_reason().is_some() || leave.is_cancelled() {
             exits_at = exits_at.or_else(|| Some(world.now() + world.span_ms(0, 1500)));
@@ -143,6 +143,11 @@ async fn work(world: &World, session: &SimSession, tenure: &Tenure, leave: &Canc
             () = tokio::time::sleep(WORK_INTERVAL) => {}
             _ = tenure.next_deadline(Some(deadline)) => {}
         }
+    }
+    // A program relies on the last deadline that it was given: it does not exit sooner because the lease ended early.
+    let left = exits_at.map_or(until, |at| at.min(until)).saturating_sub(world.now());
+    if !left.is_zero() {
+        tokio::time::sleep(left).await;
     }
     world.event(format_args!("{worker} has stopped its program"));
     world.show_in(&scope(), &Event::ProgramStopped { worker });

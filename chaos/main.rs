@@ -313,7 +313,12 @@ fn main() -> ExitCode {
         // An error is what it waits for.
         Verb::PowerChild { dir, direct } => code(power::child(&dir, direct).is_ok()),
         Verb::Mutants { sample, only, seconds, starts, jobs } => {
-            code(hunt(&chosen(sample, only.as_deref()), seconds, usize::from(starts), jobs))
+            let chosen = chosen(sample, only.as_deref());
+            if chosen.is_empty() {
+                eprintln!("error: this program has no mutant of that name");
+                return ExitCode::FAILURE;
+            }
+            code(hunt(&chosen, seconds, usize::from(starts), jobs))
         }
     }
 }
