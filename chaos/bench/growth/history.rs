@@ -3,7 +3,7 @@
 //!
 //! Taken by another process than the one that wrote the table, as in `worker.rs`.
 
-use super::worker::{grant, look_from_outside, since};
+use super::worker::{empty_folder, grant, look_in_turns, since};
 use super::{Grows, Options, Row};
 use crate::BenchError;
 use crate::machine::resident_mib;
@@ -74,16 +74,13 @@ pub async fn rows(options: &Options) -> Result<Vec<Row>, BenchError> {
     if wanted.is_empty() {
         return Ok(Vec::new());
     }
-    let mut looks: Vec<Vec<Figures>> = Vec::new();
+    let mut folders = Vec::new();
     for days in DAYS {
-        let folder = options.place.data.join(format!("history-{days}"));
-        drop(std::fs::remove_dir_all(&folder));
-        std::fs::create_dir_all(&folder).map_err(|error| cannot(&error))?;
+        let folder = empty_folder(options, &format!("history-{days}"))?;
         fill(&folder, days).await?;
-        let taken: Result<_, _> = (0..options.rounds).map(|_| look_from_outside(&folder)).collect();
-        looks.push(taken?);
-        drop(std::fs::remove_dir_all(&folder));
+        folders.push(folder);
     }
+    let looks: Vec<Vec<Figures>> = look_in_turns(&folders, options.rounds)?;
     let row = |(what, of)| Row {
         what,
         figures: [0, 1].map(|size: usize| median(looks[size].iter().map(of).collect())),

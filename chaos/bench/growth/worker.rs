@@ -24,7 +24,7 @@ use cryptorun_worker::warm::candle::{Aggregator, Candle, CandleSettings, CandleS
 use cryptorun_worker::warm::candles::Candles;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 pub const MINUTE_US: u64 = 60_000_000;
@@ -59,10 +59,7 @@ pub async fn rows(options: &Options) -> Result<Vec<Row>, BenchError> {
     if wanted.is_empty() {
         return Ok(Vec::new());
     }
-    let mut looks: Vec<Vec<Figures>> = Vec::new();
-    for size in SIZES {
-        looks.push(measure(options, size).await?);
-    }
+    let looks = measure(options, &SIZES).await?;
     let row = |(what, grows, of)| Row {
         what,
         figures: [0, 1].map(|size: usize| median(looks[size].iter().map(of).collect())),
@@ -83,7 +80,7 @@ pub async fn opening(options: &Options) -> Result<bool, BenchError> {
     println!("| batches written, GB | days | opens in, ms | memory, MiB |\n|---|---|---|---|");
     for gb in [&0].into_iter().chain(&options.batch_gb) {
         let days = (usize::from(*gb) * 1_000_000_000).div_ceil(day_bytes);
-        let looks = measure(options, Size { days, ..SIZES[0] }).await?;
+        let looks = measure(options, &[Size { days, ..SIZES[0] }]).await?.concat();
         let middle = |of: Of| median(looks.iter().map(of).collect());
         let (start_ms, mib) = (middle(|f| f.start_ms), middle(|f| f.memory_mib));
         println!("| {gb} | {days} | {start_ms:.0} | {mib:.0} |");
@@ -92,22 +89,43 @@ pub async fn opening(options: &Options) -> Result<bool, BenchError> {
     Ok(holds)
 }
 
-/// Fills a folder, and takes its figures once a round.
-async fn measure(options: &Options, size: Size) -> Result<Vec<Figures>, BenchError> {
-    let folder = options.place.data.join(format!("worker-{}", size.days));
+/// Fills a folder for each size, and returns the figures of each.
+async fn measure(options: &Options, sizes: &[Size]) -> Result<Vec<Vec<Figures>>, BenchError> {
+    let mut folders = Vec::new();
+    for size in sizes {
+        let folder = empty_folder(options, &format!("worker-{}", size.days))?;
+        fill(&folder, *size).await?;
+        folders.push(folder);
+    }
+    look_in_turns(&folders, options.rounds)
+}
+
+pub(super) fn empty_folder(options: &Options, name: &str) -> Result<PathBuf, BenchError> {
+    let folder = options.place.data.join(name);
     drop(std::fs::remove_dir_all(&folder)); // Of an earlier run, if there was one.
     std::fs::create_dir_all(&folder).map_err(|error| BenchError::cannot("the folder", error))?;
-    fill(&folder, size).await?;
-    // Gigabytes are still on their way to the disk: a minute's candles would wait for them.
+    Ok(folder)
+}
+
+/// Measures every folder in each round, so that a slow minute of the machine affects all alike. Then removes them.
+pub(super) fn look_in_turns<F: DeserializeOwned>(
+    folders: &[PathBuf],
+    rounds: usize,
+) -> Result<Vec<Vec<F>>, BenchError> {
+    // Gigabytes may still be on their way to the disk, and a measured write would wait for them.
     let written = std::process::Command::new("sync").status();
     written.map_err(|error| BenchError::cannot("the disk", error))?;
-    let taken = (0..options.rounds).map(|_| look_from_outside(&folder)).collect();
-    drop(std::fs::remove_dir_all(&folder)); // Gigabytes.
-    taken
+    let mut looks: Vec<Vec<F>> = folders.iter().map(|_| Vec::new()).collect();
+    let taken = (0..rounds).try_for_each(|_| {
+        let mut turns = folders.iter().zip(&mut looks);
+        turns.try_for_each(|(folder, looks)| look_from_outside(folder).map(|it| looks.push(it)))
+    });
+    folders.iter().for_each(|folder| drop(std::fs::remove_dir_all(folder)));
+    taken.map(|()| looks)
 }
 
 /// Runs this program again for the look alone.
-pub(super) fn look_from_outside<F: DeserializeOwned>(folder: &Path) -> Result<F, BenchError> {
+fn look_from_outside<F: DeserializeOwned>(folder: &Path) -> Result<F, BenchError> {
     let cannot = |why: &dyn std::fmt::Display| BenchError::cannot("a look at what is stored", why);
     let own = std::env::current_exe().map_err(|error| cannot(&error))?;
     let ended = std::process::Command::new(own)
