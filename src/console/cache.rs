@@ -8,7 +8,7 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
-/// How long a page waits for a value before it shows a placeholder. A page waits for at most two in a row.
+/// How long a page waits for a value before it shows a placeholder.
 const FIRST_WAIT: Duration = Duration::from_millis(200);
 /// A value counts as old when its refresh is overdue by this much.
 const OVERDUE_MAX: Duration = Duration::from_secs(10);
@@ -41,6 +41,11 @@ impl<V> Reading<V> {
             }
             Err(failure) => (self.error, self.due) = (Some(cause(&failure)), now + RETRY_DELAY),
         }
+    }
+
+    /// Returns whether the first attempt is still running.
+    pub fn is_pending(&self) -> bool {
+        self.value.is_none() && self.error.is_none()
     }
 
     pub fn age(&self) -> Duration {

@@ -100,11 +100,12 @@ impl Cluster {
     }
 
     pub fn connection(&self) -> Connection {
-        let is_untried = |node: &Node| node.reading.value.is_none() && node.reading.error.is_none();
         match self.shown() {
             Some(node) if node.is_confirmed() => Connection::Confirmed,
             Some(node) if node.current().is_some() => Connection::NoQuorum,
-            None if self.nodes.iter().any(is_untried) => Connection::Connecting,
+            None if self.nodes.iter().any(|node| node.reading.is_pending()) => {
+                Connection::Connecting
+            }
             _ => Connection::Unreachable,
         }
     }

@@ -88,38 +88,39 @@ async fn summary(
 
 impl Selection<'_> {
     async fn panels(&self, scopes: &[&ScopeId]) -> Markup {
-        let by_symbol = async {
-            let coverage = self.source.coverage(self.snapshot, &self.copy.region).await;
-            let mut symbols = heat_map::symbols(
-                coverage.value.as_deref().map_or(&[], Vec::as_slice),
-                &self.copy.scope.group,
-            );
-            let filter =
-                self.page.get("filter").unwrap_or_default().to_uppercase().replace('-', "/");
-            symbols.retain(|it| it.name.contains(&filter));
-            let charted = self.page.get("symbol").or(symbols.iter().map(|it| it.name).min());
-            tokio::join!(self.heat_map(scopes, &coverage, &symbols), self.chart(charted))
-        };
-        let ((heat_map, chart), movers) = tokio::join!(by_symbol, self.movers());
+        let coverage = self.source.coverage(self.snapshot, &self.copy.region).await;
+        let mut symbols = heat_map::symbols(
+            coverage.value.as_deref().map_or(&[], Vec::as_slice),
+            &self.copy.scope.group,
+        );
+        let filter = self.page.get("filter").unwrap_or_default().to_uppercase().replace('-', "/");
+        symbols.retain(|it| it.name.contains(&filter));
+        let charted = self.page.get("symbol").or(symbols.iter().map(|it| it.name).min());
+        let ((heat_map, is_loading), chart) =
+            tokio::join!(self.heat_map(scopes, &coverage, &symbols), self.chart(charted));
+        let movers = self.movers(is_loading).await;
         html! { (heat_map) div.columns.wide-first #market { (chart) (movers) } }
     }
 
+    /// Returns the panel, and whether it is still loading.
     async fn heat_map(
         &self,
         scopes: &[&ScopeId],
         coverage: &Coverage,
         symbols: &[Symbol<'_>],
-    ) -> Markup {
+    ) -> (Markup, bool) {
         let (page, axis) = (self.page, self.axis(HEAT_INTERVALS));
         let pages = symbols.len().div_ceil(PAGE_SYMBOLS).max(1);
         let number = page.get("page").and_then(|it| it.parse().ok()).unwrap_or(1).clamp(1, pages);
         let shown = symbols.chunks(PAGE_SYMBOLS).nth(number - 1).unwrap_or_default();
         let names: Vec<&str> = shown.iter().map(|it| it.name).collect();
+        let mut is_loading = coverage.is_pending();
         let map = match names.is_empty() {
             true => html! { p.muted { "No symbol matches." } },
             false => {
                 let candles =
                     self.source.candles(&self.copy, &names, self.interval, axis.count).await;
+                is_loading = candles.is_pending();
                 reading("heat-candles", &candles, |it| {
                     heat_map::render(shown, &it.rows, axis, page)
                 })
@@ -146,7 +147,7 @@ impl Selection<'_> {
             }))
             (command(format_args!("cryptorun data coverage --all --region {}", self.copy.region)))
         };
-        panel("coverage", &format!("Coverage in {}", self.copy.region), body)
+        (panel("coverage", &format!("Coverage in {}", self.copy.region), body), is_loading)
     }
 
     async fn chart(&self, symbol: Option<&str>) -> Markup {
@@ -179,9 +180,13 @@ impl Selection<'_> {
         panel("chart", &format!("{symbol} · {interval} candles"), body)
     }
 
-    async fn movers(&self) -> Markup {
+    /// A worker's first factors take seconds of CPU, so they are deferred until the heat map has loaded.
+    async fn movers(&self, is_deferred: bool) -> Markup {
         let period = self.page.get("period").filter(|it| PERIODS.contains(it)).unwrap_or("24h");
-        let factors = self.source.movers(&self.copy, period, MOVERS * VENUES).await;
+        let factors = match is_deferred {
+            true => Reading::pending(),
+            false => self.source.movers(&self.copy, period, MOVERS * VENUES).await,
+        };
         let body = html! {
             (choices(self.page, "movers", "period", &PERIODS, period))
             (reading("factors", &factors, |factors| self.movers_table(factors, period)))

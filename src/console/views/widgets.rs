@@ -123,7 +123,7 @@ pub fn choices(page: &Page, anchor: &str, name: &str, options: &[&str], chosen: 
 pub fn reading<V>(id: &str, reading: &Reading<V>, body: impl FnOnce(&V) -> Markup) -> Markup {
     let (is_old, error) = (reading.is_old(), reading.error.as_deref());
     html! {
-        div.reading.old[is_old && reading.value.is_some()] id=(id) aria-busy=[(reading.value.is_none() && error.is_none()).then_some("true")] {
+        div.reading.old[is_old && reading.value.is_some()] id=(id) aria-busy=[reading.is_pending().then_some("true")] {
             @match (&reading.value, error) {
                 (None, None) => p.muted { "Loading…" },
                 (None, Some(error)) => p { (badge(Mood::Warn, "Unavailable")) " " (error) },
