@@ -12,7 +12,7 @@ use clap::Args;
 use cryptorun_control::settings::read_cluster;
 use cryptorun_core::config::ClusterId;
 use cryptorun_core::report::WorkerReport;
-use cryptorun_core::session::WorkerAddresses;
+use cryptorun_core::session::{SessionKey, WorkerAddresses};
 use cryptorun_core::wire::{
     ClusterStatus, InitRequest, Level, OpenSessionRequest, RenewRequest, ScopeStatus,
     TransferRequest,
@@ -121,7 +121,7 @@ impl Ours {
     /// Clients that renew a session each, opened anew for this run.
     pub fn writers(&self, count: usize) -> Vec<Client> {
         self.clients(count, |name, cluster| {
-            let (first, path) = opening(&name, OsRandom.next_u64());
+            let (first, path) = opening(&name);
             let ask = move |n: u64, before: &[u8]| Asked {
                 method: Method::POST,
                 path: path.clone() + &known(before),
@@ -136,7 +136,7 @@ impl Ours {
         let broken = |e: &dyn std::fmt::Display| BenchError::answer("a session", e);
         let tls = self.workers.first().ok_or_else(|| broken(&"there is no worker"))?;
         let client = HttpsClient::new(tls.store(), tls.expect().clone());
-        let (open, path) = opening(&worker(0), OsRandom.next_u64());
+        let (open, path) = opening(&worker(0));
         let open = Request::json(open.method, open.path, open.body);
         let opened = client.send(&self.api.to_string(), open, READY_WITHIN).await;
         let opened = opened.map_err(|e| broken(&e))?;
@@ -174,8 +174,8 @@ impl Ours {
     pub fn stream_writers(&self, count: usize, each: usize) -> Vec<Client> {
         let mut clients = Vec::new();
         for (n, way) in self.connections(count, each).into_iter().enumerate() {
-            let (boot, cluster) = (OsRandom.next_u64(), self.id);
-            let (open, path) = opening(&worker(n), boot);
+            let cluster = self.id;
+            let (open, path) = opening(&worker(n));
             let renew = move |_: u64, before: &[u8]| Asked {
                 method: Method::POST,
                 path: path.clone() + &known(before),
@@ -315,7 +315,9 @@ pub fn rewrite(lab: &Lab, change: impl FnOnce(String) -> String) -> Result<(), B
 }
 
 /// What opens a session, and where it is renewed.
-fn opening(worker: &str, boot: u64) -> (Asked, String) {
+fn opening(worker: &str) -> (Asked, String) {
+    // Each round restarts the same instance: another one would be refused while the last session lives.
+    let boot = SessionKey::boot_of(1, OsRandom.next_u64());
     let addresses = WorkerAddresses { api: "127.0.0.1:1".into(), data: "127.0.0.1:2".into() };
     let open = OpenSessionRequest { boot: format!("{boot:016x}"), addresses, scope: None };
     let path = "/v1/sessions".to_owned();
