@@ -51,10 +51,10 @@ def main(program, seconds):
             time.sleep(1)  # A new cluster's first version comes with its first trades.
 
     folders = until(BUSY)
-    wrong, reads, seen, newest = [], 0, {}, {}
+    wrong, reads, seen, newest, kept_until, reread = [], 0, {}, {}, {}, set()
 
     def look(region, table, folder):
-        version, sums = read(folder, *TABLES[table])
+        version, until_s, sums = read(folder, *TABLES[table])
         name, before = f"{table} version {version}", newest.get((region, table))
         if len(set(sums.values())) != 1:
             wrong.append(f"{name} in {region}: {sums}")
@@ -64,10 +64,17 @@ def main(program, seconds):
             if version < before:
                 wrong.append(f"{region} went back to {name}")
             # A reader may also ask for what it read before, whatever was merged since.
-            rows = polars.read_delta(folder, version=before).height
-            if rows != seen[table, before]["polars"][0]:
-                wrong.append(f"{table} version {before} has {rows} rows in {region} now, and had {seen[table, before]}")
-        newest[region, table] = version
+            try:
+                rows = polars.read_delta(folder, version=before).height
+            except (FileNotFoundError, deltalake.exceptions.DeltaError):
+                # The demo keeps versions for seconds, and a round of reads can take longer.
+                if time.time() < kept_until[region, table]:
+                    raise
+            else:
+                reread.add((table, before))
+                if rows != seen[table, before]["polars"][0]:
+                    wrong.append(f"{table} version {before} has {rows} rows in {region} now, and had {seen[table, before]}")
+        newest[region, table], kept_until[region, table] = version, until_s
 
     ends = time.monotonic() + seconds
     while time.monotonic() < ends:
@@ -75,7 +82,7 @@ def main(program, seconds):
             for table, folder in tables.items():
                 look(region, table, folder)
                 reads += 1
-    print(f"{reads} reads of {len(seen)} versions in {len(folders)} regions")
+    print(f"{reads} reads of {len(seen)} versions in {len(folders)} regions; {len(reread)} were read again later")
     for region, tables in folders.items():
         for table in BUSY:
             replaced, there, checkpoint = upkeep(tables[table])
@@ -107,18 +114,21 @@ def main(program, seconds):
         if bare or not known.metadata().description:
             wrong.append(f"{table} does not say what it is, nor {bare}")
     print("".join(f"{line}\n" for line in wrong), end="")
-    return 1 if wrong or not seen else 0
+    return 1 if wrong or not reread else 0
 
 
 def read(folder, names, number):
-    """The newest version, and rows, what is named and sums as each tool sees them."""
+    """The newest version, the time until which it must stay readable, and rows, what is named and sums as each tool sees them."""
     table = deltalake.DeltaTable(folder)
     version, files = table.version(), table.file_uris()
+    keep_s = int(table.metadata().configuration["delta.deletedFileRetentionDuration"].split()[1])
+    with pathlib.Path(folder, "_delta_log", f"{version:020}.json").open() as entry:
+        made_s = json.loads(entry.readline())["commitInfo"]["timestamp"] / 1000
     by_polars = polars.read_delta(folder, version=version)
     by_pandas = pandas.concat([pandas.read_parquet(file) for file in files])
     query = f"SELECT count(*), count(DISTINCT ({', '.join(names)})), sum({number}) FROM read_parquet($1)"
     by_duckdb = duckdb.execute(query, [files]).fetchone()
-    return version, {
+    return version, made_s + keep_s, {
         "polars": (by_polars.height, by_polars.select(names).n_unique(), text(by_polars[number].sum())),
         "pandas": (len(by_pandas), len(by_pandas[names].drop_duplicates()), text(by_pandas[number].sum())),
         "duckdb": (*by_duckdb[:2], text(by_duckdb[2])),
