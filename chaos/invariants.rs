@@ -138,6 +138,13 @@ pub enum Event<'a> {
         /// The worker's end.
         worker: u64,
     },
+    /// A node's or worker's disk refuses writes from about now on.
+    DiskFails {
+        /// Whose disk.
+        end: u64,
+        /// When it works again.
+        until: Duration,
+    },
     /// A dead worker's disk was replaced with an empty one.
     Wiped {
         /// The worker's end.

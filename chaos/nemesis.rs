@@ -7,6 +7,7 @@ mod data;
 
 use crate::clock::RATE_WITHIN_PPM;
 use crate::cluster::{Cluster, NODES};
+use crate::invariants::Event;
 use crate::line;
 use crate::net::spawn;
 use crate::network::{PERSON, WORKER, ends_of};
@@ -547,6 +548,7 @@ impl Nemesis {
         self.world.event(format_args!("disk of {end} fails: {fault:?} after {after} changes"));
         let full = (fault == Fault::Full).then_some(disk.changes() + after);
         let span = self.world.span_ms(300, 4000);
+        self.world.show(&Event::DiskFails { end, until: self.world.now() + span });
         cluster.hurt.insert(end);
         self.later(span, Undo::Disk(end, full));
     }

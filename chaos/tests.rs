@@ -29,6 +29,8 @@ fn invariants_hold_in_seeds_that_broke_one() {
     hold(200_062..200_063, Options::default());
     // A leader that was back at once stood for election too; two won, and a lease ran out meanwhile.
     hold(200_363..200_364, Options::default());
+    // A failover of a holder with a full disk was taken for a false one.
+    hold(1770..1771, Options::default());
 }
 
 #[test]

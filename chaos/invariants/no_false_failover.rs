@@ -1,5 +1,5 @@
-//! No false failover: the controller asks for one only where the holder's own lease is truly over, or
-//! for an emergency where the holder has written nothing for the whole detection; and it calls no
+//! No false failover: the controller asks for one only if the holder's own lease is over, or its disk
+//! has failed, or, for an emergency, it has written nothing for the whole detection time. It calls no
 //! region lost whose holder has renewed since the loss is said to have begun.
 
 use super::{Event, Invariant, Once, entry_of};
@@ -15,6 +15,8 @@ use std::time::Duration;
 
 /// Clocks that count a loss may be a hundredth faster than true time, and a report takes its way.
 const SLACK: Duration = Duration::from_millis(500);
+/// A holder that cannot write tries again after this time.
+const WRITE_RETRY: Duration = Duration::from_secs(1);
 
 /// See the module.
 pub struct NoFalseFailover {
@@ -25,6 +27,8 @@ pub struct NoFalseFailover {
     holds: BTreeMap<u64, Duration>,
     /// Where each sink ends.
     ends: BTreeMap<u64, End>,
+    /// When each failed disk works again.
+    disks: BTreeMap<u64, Duration>,
 }
 
 /// Where a sink ends since when, and since when it ended where it did before.
@@ -53,6 +57,10 @@ impl Invariant for NoFalseFailover {
                 self.holds.remove(worker);
                 Ok(())
             }
+            Event::DiskFails { end, until } => {
+                self.disks.insert(*end, *until);
+                Ok(())
+            }
             Event::Sink { worker, view, .. } => {
                 let known = self.ends.get(worker);
                 if known.is_none_or(|known| known.at != view.end) {
@@ -77,6 +85,7 @@ impl Invariant for NoFalseFailover {
                     {
                         Ok(())
                     }
+                    Command::RequestPromotion(_) if self.is_read_only(*worker, now, seen) => Ok(()),
                     // What follows from a drain people agreed to (`people_agree`).
                     Command::RequestPromotion(asked) if asked.kind == Kind::Switchover => Ok(()),
                     Command::RequestPromotion(_) if grew => Err(format!(
@@ -111,8 +120,14 @@ impl Invariant for NoFalseFailover {
 
 impl NoFalseFailover {
     pub fn new(scope: ScopeId) -> Self {
-        let (once, promotions, holds, ends) = Default::default();
-        Self { scope, once, promotions, holds, ends }
+        let (once, promotions, holds, ends, disks) = Default::default();
+        Self { scope, once, promotions, holds, ends, disks }
+    }
+
+    /// Returns whether a holder's disk has failed, or recovered too recently for its last renewal to say so.
+    fn is_read_only(&self, worker: u64, now: Duration, seen: &AppliedEntry<'_>) -> bool {
+        let told_within = seen.machine.timing().map_or(Duration::ZERO, |t| t.ttl.to_duration());
+        self.disks.get(&worker).is_some_and(|until| now < *until + WRITE_RETRY + told_within)
     }
 
     /// Whether a holder has written nothing for as long as must be watched, or had until a moment ago:
