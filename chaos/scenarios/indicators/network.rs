@@ -12,6 +12,8 @@ const RATE_LIMIT_MS: u64 = 25_000;
 const DROPPED_FRAMES: u32 = 15;
 /// Outlasts the warm tier's warning of 90 s. A stall cannot be ended early.
 const STALL_MS: u64 = 105_000;
+/// Outlasts the time in which a worker gives up a silent feed.
+const SHORT_STALL_MS: u64 = 40_000;
 
 pub async fn slow_link(trial: &mut Trial<'_>) -> Result<(), Trouble> {
     set_round_trip(trial, SLOW_RTT_US)
@@ -44,6 +46,20 @@ pub async fn drop_frames(trial: &mut Trial<'_>) -> Result<(), Trouble> {
             client: None,
         })
         .await
+}
+
+/// No trade can reach the replica, but operators can: its feed stalls, and the other workers stop.
+pub async fn starve(trial: &mut Trial<'_>) -> Result<(), Trouble> {
+    for site in trial.world.lab.sites.iter().filter(|site| site.name != trial.replica.name) {
+        trial.stop_worker(site, KillSignal::Term).await?;
+    }
+    let client = Some(trial.replica.name.to_owned());
+    Venue::of(trial.world)?.fault(&VenueFault::Stall { ms: SHORT_STALL_MS, client }).await
+}
+
+pub async fn start_others(trial: &mut Trial<'_>) -> Result<(), Trouble> {
+    let mut others = trial.world.lab.sites.iter().filter(|site| site.name != trial.replica.name);
+    others.try_for_each(|site| trial.start_worker(site))
 }
 
 /// Nobody approves the failover until the fault is removed.

@@ -74,6 +74,13 @@ pub const ROWS: &[Row] = &[
         ..HOT
     },
     Row {
+        name: "no feed and no other worker",
+        indicators: &[Slo(Objective::HotLag)],
+        inject: step!(network::starve),
+        remove: step!(network::start_others),
+        ..HOT
+    },
+    Row {
         name: "frames lost while the venue refuses repairs",
         indicators: &[Slo(Objective::HotGaps), Command(&["data", "coverage"])],
         inject: step!(network::drop_frames),
