@@ -140,7 +140,7 @@ pub enum Event<'a> {
     },
     /// A node's or worker's disk refuses writes from about now on.
     DiskFails {
-        /// Whose disk.
+        /// The owner of the disk.
         end: u64,
         /// When it works again.
         until: Duration,

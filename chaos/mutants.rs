@@ -96,7 +96,11 @@ pub const ALL: &[Mutant] = &[
     seeded("one_seal_is_enough", "a promotion is granted with one sealed sink of three"),
     slow("start_is_lowest", "the new epoch starts at the lowest sealed end"),
     // People and promotions.
-    slow("approval_unbound", "an approval is not bound to the assignment's version"),
+    seeded_in(
+        Story::NewRules,
+        "approval_unbound",
+        "an approval still counts after the facts that it was given on have changed",
+    ),
     seeded("one_person_too_few", "one person less than the policy demands is enough"),
     seeded("same_person_twice", "a person's second approval counts as another's"),
     seeded("expired_approval_taken", "approvals are taken after a request's time"),
@@ -164,7 +168,7 @@ pub(crate) fn is(name: &str) -> bool {
     ASKED.get() == name
 }
 
-/// Whose disk.
+/// The kind of process that owns a disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Whose {
     Node,
