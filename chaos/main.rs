@@ -65,6 +65,18 @@ impl Setting {
     }
 }
 
+/// Returns the command that shows a failed run again.
+fn explain_command(seed: u64, theme: Option<Theme>, mutant: Option<&Mutant>) -> String {
+    let theme = match theme {
+        Some(Theme::Label(label)) => format!(" --label {label}"),
+        Some(Theme::Boundary(boundary)) => format!(" --boundary {boundary}"),
+        Some(Theme::Story(story)) => format!(" --story {story}"),
+        _ => String::new(),
+    };
+    let mutant = mutant.map(|it| format!(" --mutant {}", it.name)).unwrap_or_default();
+    format!("cargo run --release -p cryptorun-chaos -- explain {seed}{theme}{mutant}")
+}
+
 /// Runs that are each about one thing by its name.
 #[derive(clap::Args)]
 struct Directed {
@@ -123,15 +135,7 @@ impl Directed {
     fn complain(&self, outcome: &Outcome, theme: Theme) {
         let seed = outcome.seed;
         println!("seed {seed} {theme}: {}", outcome.violations.join("\n    "));
-        let mutant = self.mutant.map(|m| format!(" --mutant {}", m.name)).unwrap_or_default();
-        println!(
-            "    cargo run --release -p cryptorun-chaos -- explain {seed} --{} {theme}{mutant}",
-            match theme {
-                Theme::Label(_) => "label",
-                Theme::Boundary(_) => "boundary",
-                _ => "story",
-            }
-        );
+        println!("    {}", explain_command(seed, Some(theme), self.mutant));
     }
 }
 
@@ -436,11 +440,8 @@ fn runs(seeds: std::ops::Range<u64>, setting: Setting, pace: Pace, table: bool) 
             return;
         }
         println!("seed {}: {}", outcome.seed, outcome.violations.join("\n    "));
-        let mutant = mutant.map(|m| format!(" --mutant {}", m.name)).unwrap_or_default();
-        println!(
-            "    cargo run --release -p cryptorun-chaos -- explain {} --seconds {seconds}{mutant}",
-            outcome.seed
-        );
+        let command = explain_command(outcome.seed, options.theme, mutant);
+        println!("    {command} --seconds {seconds}");
     });
     let took = begun.elapsed().as_secs_f64();
     let Batch { seeds, bad, tally, events } = batch;
