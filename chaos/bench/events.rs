@@ -175,22 +175,25 @@ pub async fn watched(lab: DemoOptions, span: Duration) -> Result<Market, BenchEr
     watched
 }
 
-/// Hundreds of books take a while: until each region has all of them.
+/// Waits until each region has loaded its books. Pairs that their venue has suspended stay stale.
 async fn until_priced(lab: &Lab, ana: &Operator) -> Result<(), BenchError> {
     let priced = async {
         for site in &lab.sites {
-            let worker = site.worker_api.to_string();
+            let (worker, mut before) = (site.worker_api.to_string(), 0);
             loop {
                 let quotes = ana.of_worker::<Vec<HotQuote>>(&worker, "/v1/hot/quotes").await;
-                if quotes.is_ok_and(|all| !all.is_empty() && all.iter().all(|it| !it.stale)) {
+                let quotes = quotes.unwrap_or_default();
+                let fresh = quotes.iter().filter(|it| !it.stale).count();
+                if fresh == before && fresh * 5 > quotes.len() * 4 {
                     break;
                 }
-                tokio::time::sleep(Duration::from_secs(1)).await;
+                before = fresh;
+                tokio::time::sleep(Duration::from_secs(5)).await;
             }
         }
     };
     let priced = tokio::time::timeout(PRICED_WITHIN, priced).await;
-    priced.map_err(|_| BenchError::answer("a worker", "not every book is there in time"))
+    priced.map_err(|_| BenchError::answer("a worker", "over a fifth of its books are still stale"))
 }
 
 async fn watch(lab: &Lab, span: Duration) -> Result<Market, BenchError> {

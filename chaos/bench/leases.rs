@@ -135,20 +135,25 @@ impl Held {
             hash: Hash::ZERO,
             hashed: Vec::new(),
         };
+        let policy = config.scopes.values().next().cloned();
+        let policy = policy.ok_or_else(|| BenchError::cannot("cluster.yaml", "it has no scope"))?;
+        let scope_of = |n| ScopeId::new(Tier::Warm, &format!("group-{n}"));
         let found = Found { id: CLUSTER, config: config.clone() };
         let refused = |refusal| BenchError::cannot("a machine with leases", refusal);
         let ana = Actor::Person(OperatorId("ana".into()));
         this.apply(ana, Command::Found(found))?.map_err(refused)?;
-        let policy = config.scopes.values().next().cloned();
+        // A scope that the configuration lacks would be retired.
+        if let Some(mut cluster) = this.machine.cluster().cloned() {
+            cluster.config.scopes.extend((0..count).map(|n| (scope_of(n), policy.clone())));
+            this.machine.load(Record::Cluster(cluster));
+        }
         for n in 0..count {
             // Sixteen hex digits, as those that workers draw.
             let boot = 0x9E37_79B9_7F4A_7C15 ^ n as u64;
             let key = SessionKey { worker: format!("worker-{n}").into(), boot };
-            let scope = ScopeId::new(Tier::Warm, &format!("group-{n}"));
+            let scope = scope_of(n);
             this.machine.load(Record::Session(session(&key, n)));
-            if let Some(policy) = policy.clone() {
-                this.machine.load(Record::Scope(leased(&scope, policy, &key, n)));
-            }
+            this.machine.load(Record::Scope(leased(&scope, policy.clone(), &key, n)));
             this.sessions.push(Worker { key, scope, seq: 0, directed: None });
         }
         this.apply(Actor::Node(1), Command::Tick)?.map_err(refused)?;
