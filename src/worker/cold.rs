@@ -18,6 +18,7 @@
 mod assemble;
 pub mod bucket;
 pub mod checkpoints;
+mod claims;
 pub mod closed;
 pub mod copier;
 pub mod folder;

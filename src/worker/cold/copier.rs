@@ -3,6 +3,7 @@
 //! A file goes on where it stopped, across restarts and from any region, because its name is its hash. All that
 //! is missing comes in one stream from the nearest region, and what that one lacks from the next.
 
+use crate::cold::claims::Claims;
 use crate::cold::folder::Folder;
 use crate::cold::import::Imports;
 use crate::cold::incoming::Incoming;
@@ -122,6 +123,7 @@ pub struct Copier {
     pub given_up: PendingLosses,
     pub progress: CopyProgress,
     pub imports: Imports,
+    claims: Claims,
     throttle: Throttle,
     /// Returns why the tables may not lie where they do.
     veto: Box<dyn Fn() -> Option<String> + Send + Sync>,
@@ -149,7 +151,7 @@ impl Copier {
         versions: Versions,
         regions: Arc<Regions>,
     ) -> Self {
-        let (given_up, progress, imports, throttle) = Default::default();
+        let (given_up, progress, imports, claims, throttle) = Default::default();
         Self {
             scope,
             folder,
@@ -158,6 +160,7 @@ impl Copier {
             given_up,
             progress,
             imports,
+            claims,
             throttle,
             veto: Box::new(|| None),
         }
@@ -193,6 +196,7 @@ impl Copier {
         let others = self.regions.nearest(&self.scope).into_iter();
         let others = others.filter(|region| Some(region) != first);
         let regions: Vec<RegionName> = first.cloned().into_iter().chain(others).collect();
+        let _claim = self.claims.claim(files.iter().map(|it| it.file.hash).collect()).await;
         let mut missing = self.not_here(files).await?;
         for region in regions {
             if missing.is_empty() {

@@ -394,6 +394,22 @@ async fn a_version_is_seen_once_two_regions_have_it_and_lost_files_come_back() {
 }
 
 #[tokio::test]
+async fn a_file_that_two_tasks_want_is_fetched_once() {
+    let (east, west, mut writer, _) = pair().await;
+    east.hear(1..20).await;
+    east.commit(&mut writer).await;
+    let files = east.copier.versions.ask(|store| store.live_files(TRADES)).await.unwrap();
+    let bytes: u64 = files.iter().map(|kept| kept.file.bytes).sum();
+    let files: Vec<_> = files.into_iter().map(|kept| MissingFile::new(TRADES, kept.file)).collect();
+    let fetch = || west.copier.fetch_missing(files.clone(), None);
+    let (first, second) = tokio::join!(fetch(), fetch());
+    first.unwrap();
+    second.unwrap();
+    assert_eq!(west.files().len(), 2);
+    assert_eq!(west.other.sent.load(Ordering::Relaxed) as u64, bytes);
+}
+
+#[tokio::test]
 async fn history_that_stays_in_its_region_is_on_no_wire() {
     for home in [None, Some(EAST)] {
         let (east, west, mut writer, mut follower) = pair_where(home).await;
