@@ -44,6 +44,16 @@ pub struct Matches {
     pub gaps: Vec<Gap>,
 }
 
+/// Refuses a reversed period, which would look like one without entries.
+pub fn check_period(filter: &Filter) -> Result<(), Failure> {
+    match filter.since.zip(filter.until) {
+        Some((since, until)) if since > until => {
+            Err(Failure::usage(format!("the period's end, {until}, is before its start, {since}")))
+        }
+        _ => Ok(()),
+    }
+}
+
 /// All that a filter takes, from a number on up to another or the chain's end.
 pub async fn find(
     filter: &Filter,
@@ -51,6 +61,7 @@ pub async fn find(
     to: Option<u64>,
     client: &Client,
 ) -> Result<Matches, Failure> {
+    check_period(filter)?;
     let asked = asked(filter);
     let mut found = Matches { first, ..Matches::default() };
     let mut next = first;

@@ -1,7 +1,7 @@
 //! `audit who`: everything an identity did or was refused.
 
 use super::report_gaps;
-use super::source::{Gap, Matches, find, find_in};
+use super::source::{Gap, Matches, check_period, find, find_in};
 use crate::Ended;
 use crate::args::Format;
 use crate::context::{Context, show};
@@ -55,14 +55,9 @@ pub struct Acts {
 }
 
 impl Who {
-    fn filter(&self) -> Result<Filter, Failure> {
-        if let (Some(since), Some(until)) = (self.since, self.until)
-            && since > until
-        {
-            return Err(Failure::usage(format!("--until {until} is before --since {since}")));
-        }
+    fn filter(&self) -> Filter {
         let by = Some(self.who.clone());
-        Ok(Filter { by, since: self.since, until: self.until, ..Filter::default() })
+        Filter { by, since: self.since, until: self.until, ..Filter::default() }
     }
 
     fn acts(self, found: Matches) -> Acts {
@@ -74,7 +69,7 @@ impl Who {
 }
 
 pub async fn run(args: Who, context: &mut Context) -> Ended {
-    let found = find(&args.filter()?, 1, None, &context.client).await?;
+    let found = find(&args.filter(), 1, None, &context.client).await?;
     if found.entries.is_empty() && found.gaps.is_empty() {
         is_known(&args, context).await?;
     }
@@ -118,7 +113,8 @@ async fn is_known(args: &Who, context: &Context) -> Result<(), Failure> {
 
 /// From an export.
 pub fn offline(args: Who, format: Format, screen: &mut Screen) -> Ended {
-    let (filter, file) = (args.filter()?, args.file.clone().unwrap_or_default());
+    let (filter, file) = (args.filter(), args.file.clone().unwrap_or_default());
+    check_period(&filter)?;
     let mut known = BTreeSet::new();
     let found = find_in(&file, |entry| {
         known.insert(entry.actor.to_string());

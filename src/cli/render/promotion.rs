@@ -259,7 +259,7 @@ pub fn details(status: &PromotionStatus) -> String {
 }
 
 /// `2026-… pager: asked`.
-pub fn receipt_line(receipt: &Receipt) -> String {
+fn receipt_line(receipt: &Receipt) -> String {
     let (driver, event) = (&receipt.call.driver, receipt.call.notice.event);
     let failed = receipt.failed.as_ref().map(|why| format!(", not taken: {why}"));
     format!("{} {driver}: {event}{}", exact(receipt.at.wall), failed.unwrap_or_default())

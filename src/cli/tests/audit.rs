@@ -240,6 +240,8 @@ async fn list_finds_entries_by_words_and_time() {
         let page: AuditPage = serde_json::from_str(&ran.out).unwrap();
         assert_eq!(page.entries.iter().map(|it| it.seq).collect::<Vec<_>>(), expected, "{options}");
     }
+    let reversed = format!("cryptorun audit list --since {middle} --until {}", WallTime(NOW));
+    assert_eq!(run(&cluster, &reversed).await.exit, Exit::Usage);
 }
 
 #[tokio::test]

@@ -58,9 +58,6 @@ async fn search(page: Page, client: Client) -> Result<Results, Failure> {
     let search = page.get("search").map(str::to_owned);
     let filter =
         Filter { search, since: time("since")?, until: time("until")?, ..Filter::default() };
-    if filter.since.zip(filter.until).is_some_and(|(since, until)| since > until) {
-        return Err(Failure::usage("the end of the period is before its start"));
-    }
     let AuditPage { start, end, .. } = client.get("/v1/audit?limit=1").await?;
     let before = page.get("before").and_then(|it| it.parse().ok()).unwrap_or(u64::MAX);
     let newest = end.seq.min(before.saturating_sub(1));
