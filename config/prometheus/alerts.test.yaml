@@ -826,6 +826,15 @@ tests:
       - *silent
       - { eval_time: 47m, expr: *firing, exp_samples: [{ labels: '{alertname="CryptorunStrangers"}', value: 1 }] }
       - *cleared
+  - name: handshakes that are abandoned once, then again and again
+    interval: 1m
+    input_series:
+      - { series: 'cryptorun_tls_refused_total{reason="other"}', values: '0x1 1x42 21x104' }
+      - { series: 'cryptorun_tls_refused_total{reason="timeout"}', values: '0x1 3x147' }
+    promql_expr_test:
+      - { eval_time: 5m, expr: *firing, exp_samples: [] }
+      - { eval_time: 47m, expr: *firing, exp_samples: [{ labels: '{alertname="CryptorunStrangers"}', value: 1 }] }
+      - *cleared
   - name: a fenced write
     interval: 1m
     input_series:

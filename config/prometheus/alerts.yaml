@@ -379,7 +379,10 @@ groups:
           runbook: docs/runbooks/rotate-certificates.md
 
       - alert: CryptorunStrangers
-        expr: sum by (reason) (increase(cryptorun_tls_refused_total[10m])) > 0
+        # A legitimate client that gives up during a stall or a cut counts as `other` or `timeout`, so those must repeat.
+        expr: >
+          sum by (reason) (increase(cryptorun_tls_refused_total{reason!~"other|timeout"}[10m])) > 0
+          or sum by (reason) (increase(cryptorun_tls_refused_total{reason=~"other|timeout"}[10m])) > 10
         labels: { severity: ticket }
         annotations:
           summary: "connections were refused: {{ $labels.reason }}"
