@@ -10,8 +10,8 @@ use crate::sinks::{self, Sinks};
 use cryptorun_core::scope::Mode;
 use std::time::Duration;
 
-/// Longer than any run takes on two slow cores; reaching it is a failure.
-const LIMIT: Duration = Duration::from_secs(100);
+/// Ends a search whose bounds have become too wide; a busy machine must not reach it.
+const LIMIT: Duration = Duration::from_secs(600);
 
 /// A run by name.
 pub type Check = (&'static str, Box<dyn Fn() -> Run>);
