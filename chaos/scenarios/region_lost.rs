@@ -72,7 +72,8 @@ async fn case(world: &World, delay: Millis, verdicts: &mut Verdicts) -> Result<(
     };
     // Two people may use the verb before the first look after it opened.
     let first = explained.first.or(explained.moving);
-    let timely = first.is_some_and(|first| first.0 <= detection.0 + SAY_WITHIN.0);
+    // A look begins just after a whole second.
+    let timely = first.is_some_and(|first| first.0 / 1000 <= (detection.0 + SAY_WITHIN.0) / 1000);
     let holds = timely && explained.gaps.is_empty();
     verdicts.check("explain names an allowed verb from the detection on", holds, text);
     moved?;
