@@ -490,7 +490,7 @@ mod tests {
     use cryptorun_archive::version::Version;
     use cryptorun_core::token::Token;
     use cryptorun_platform::clock::SystemClock;
-    use cryptorun_platform::disk::SimDisk;
+    use cryptorun_platform::disk::{Fault, Keep, SimDisk};
 
     /// On both disks, and in a bucket where this program was built for one.
     fn everywhere(test: impl Fn(&Folder)) {
@@ -581,6 +581,25 @@ mod tests {
                 assert!(folder.verify_file("trades", &file(text.as_bytes())).unwrap(), "{text}");
             }
         });
+    }
+
+    #[test]
+    fn a_file_that_is_stored_after_a_failed_attempt_survives_a_power_cut() {
+        let (one, mut failures) = (file(b"one"), 0);
+        for changes in 0..12 {
+            let disk = Arc::new(SimDisk::new());
+            let folder = Folder::on_disk(disk.clone(), "cold-global".into()).unwrap();
+            disk.fail_after(changes, Fault::Full);
+            failures += usize::from(folder.put("trades", &one, b"one").is_err());
+            disk.heal();
+            if !folder.has("trades", &one).unwrap() {
+                folder.put("trades", &one, b"one").unwrap();
+            }
+            disk.crash(Keep::Nothing);
+            let folder = Folder::on_disk(Arc::new(disk.restarted()), "cold-global".into()).unwrap();
+            assert!(folder.verify_file("trades", &one).unwrap(), "failed after {changes} changes");
+        }
+        assert!((3..12).contains(&failures), "{failures} attempts failed");
     }
 
     #[test]

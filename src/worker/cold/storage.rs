@@ -6,12 +6,13 @@
 //! Blocking. `bucket.rs` has the other kind.
 
 use super::sharing::Sharing;
+use crate::lock;
 use cryptorun_core::time::WallTime;
 use cryptorun_platform::disk::{Disk, Open, RealDisk};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Cursor, Read};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::thread;
 
 /// What is in memory of a file that is read, or on its way to a bucket.
@@ -66,11 +67,13 @@ pub struct DiskStorage {
     disk: Arc<dyn Disk>,
     root: PathBuf,
     sharing: Option<Sharing>,
+    /// Folders in which publishing failed: a file that is visible there may not survive a crash yet.
+    unsynced: Mutex<BTreeSet<PathBuf>>,
 }
 
 impl DiskStorage {
     pub fn new(disk: Arc<dyn Disk>, root: PathBuf) -> Self {
-        Self { disk, root, sharing: None }
+        Self { disk, root, sharing: None, unsynced: Mutex::default() }
     }
 
     /// Lets a Unix group read the tables. The disk must be the host's.
@@ -78,8 +81,29 @@ impl DiskStorage {
         Ok(Self { sharing: Some(Sharing::start(self.disk.show(&self.root), group)?), ..self })
     }
 
-    /// Syncs staged files, renames them and syncs each target folder once.
+    /// Gives staged files their names, durably.
     fn publish(&self, files: &BTreeMap<PathBuf, &Path>) -> io::Result<()> {
+        self.sync_after_failures()?;
+        self.rename_all(files).inspect_err(|_| {
+            let folders = files.keys().filter_map(|path| path.parent());
+            lock(&self.unsynced).extend(folders.map(Path::to_owned));
+        })
+    }
+
+    /// Syncs the folders in which publishing failed, and those above them, which may be new too.
+    fn sync_after_failures(&self) -> io::Result<()> {
+        let mut unsynced = lock(&self.unsynced);
+        for folder in unsynced.iter().flat_map(|it| it.ancestors()) {
+            if folder.starts_with(&self.root) {
+                found(self.disk.sync_dir(folder))?;
+            }
+        }
+        unsynced.clear();
+        Ok(())
+    }
+
+    /// Syncs staged files, renames them and syncs each target folder once.
+    fn rename_all(&self, files: &BTreeMap<PathBuf, &Path>) -> io::Result<()> {
         self.disk.sync_files(&files.values().copied().collect::<Vec<_>>())?;
         let mut folders = BTreeSet::new();
         for (path, staged) in files {
@@ -107,7 +131,13 @@ impl Storage for DiskStorage {
     }
 
     fn len(&self, name: &str) -> io::Result<Option<u64>> {
-        Ok(found(self.disk.file_info(&self.root.join(name)))?.map(|info| info.bytes))
+        let path = self.root.join(name);
+        let bytes = found(self.disk.file_info(&path))?.map(|info| info.bytes);
+        // A caller that finds a file does not write it again.
+        if bytes.is_some() && path.parent().is_some_and(|it| lock(&self.unsynced).contains(it)) {
+            self.sync_after_failures()?;
+        }
+        Ok(bytes)
     }
 
     fn read(&self, name: &str, from: u64, max: usize) -> io::Result<Vec<u8>> {
