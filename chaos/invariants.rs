@@ -142,8 +142,11 @@ pub enum Event<'a> {
     DiskFails {
         /// The owner of the disk.
         end: u64,
-        /// When it works again.
-        until: Duration,
+    },
+    /// A disk that failed accepts writes again.
+    DiskWorks {
+        /// The owner of the disk.
+        end: u64,
     },
     /// A dead worker's disk was replaced with an empty one.
     Wiped {

@@ -548,7 +548,7 @@ impl Nemesis {
         self.world.event(format_args!("disk of {end} fails: {fault:?} after {after} changes"));
         let full = (fault == Fault::Full).then_some(disk.changes() + after);
         let span = self.world.span_ms(300, 4000);
-        self.world.show(&Event::DiskFails { end, until: self.world.now() + span });
+        self.world.show(&Event::DiskFails { end });
         cluster.hurt.insert(end);
         self.later(span, Undo::Disk(end, full));
     }
@@ -770,6 +770,7 @@ fn disk_of(cluster: &Cluster, end: u64) -> Option<&SimDisk> {
 
 fn heal_disk(cluster: &mut Cluster, end: u64) {
     cluster.hurt.remove(&end);
+    cluster.world.show(&Event::DiskWorks { end });
     if let Some(disk) = disk_of(cluster, end) {
         disk.heal();
     }

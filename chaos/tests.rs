@@ -31,6 +31,10 @@ fn invariants_hold_in_seeds_that_broke_one() {
     hold(200_363..200_364, Options::default());
     // A failover of a holder with a full disk was taken for a false one.
     hold(1770..1771, Options::default());
+    // The same, where an orderly stop kept the disk full for longer than planned.
+    hold(2372..2373, Options::default());
+    // A table file whose folder could not be synced was taken for stored, and lost in a crash.
+    hold(2428..2429, Options::default());
 }
 
 #[test]

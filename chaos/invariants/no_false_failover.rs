@@ -27,8 +27,8 @@ pub struct NoFalseFailover {
     holds: BTreeMap<u64, Duration>,
     /// Where each sink ends.
     ends: BTreeMap<u64, End>,
-    /// When each failed disk works again.
-    disks: BTreeMap<u64, Duration>,
+    /// The disks that have failed, and since when each works again.
+    disks: BTreeMap<u64, Option<Duration>>,
 }
 
 /// Where a sink ends since when, and since when it ended where it did before.
@@ -57,8 +57,12 @@ impl Invariant for NoFalseFailover {
                 self.holds.remove(worker);
                 Ok(())
             }
-            Event::DiskFails { end, until } => {
-                self.disks.insert(*end, *until);
+            Event::DiskFails { end } => {
+                self.disks.insert(*end, None);
+                Ok(())
+            }
+            Event::DiskWorks { end } => {
+                self.disks.entry(*end).and_modify(|since| *since = since.or(Some(now)));
                 Ok(())
             }
             Event::Sink { worker, view, .. } => {
@@ -127,7 +131,8 @@ impl NoFalseFailover {
     /// Returns whether a holder's disk has failed, or recovered too recently for its last renewal to say so.
     fn is_read_only(&self, worker: u64, now: Duration, seen: &AppliedEntry<'_>) -> bool {
         let told_within = seen.machine.timing().map_or(Duration::ZERO, |t| t.ttl.to_duration());
-        self.disks.get(&worker).is_some_and(|until| now < *until + WRITE_RETRY + told_within)
+        let is_recent = |since| now < since + WRITE_RETRY + told_within;
+        self.disks.get(&worker).is_some_and(|works_since| works_since.is_none_or(is_recent))
     }
 
     /// Whether a holder has written nothing for as long as must be watched, or had until a moment ago:
