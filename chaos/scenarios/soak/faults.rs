@@ -26,6 +26,8 @@ struct Case {
     lasts: Millis,
     /// As [`super::prometheus::Prometheus::firing`] names it.
     alert: Option<&'static str>,
+    /// Further alerts that are true in some runs.
+    may_fire: &'static [&'static str],
     /// The venue, and the pair unless it is all of them, whose quotes may be stale.
     affected: Vec<(Exchange, Option<&'static str>)>,
 }
@@ -48,6 +50,7 @@ fn cases() -> Vec<Case> {
         faults,
         lasts: Millis(ms),
         alert,
+        may_fire: &[],
         affected,
     };
     let pair =
@@ -76,7 +79,10 @@ fn cases() -> Vec<Case> {
         let drop = |client| VenueFault::Drop { channel: VenueChannel::Trade, frames: 1, client };
         let mut faults = vec![VenueFault::RateLimit { venue: Binance, ms: LONG, ban }];
         faults.extend(each("binance").map(drop));
-        case(name, LONG, Some("CryptorunVenueRateLimit binance"), faults, vec![(Binance, None)])
+        // The gap stays open until REST is allowed again, and its share depends on the lost frame.
+        let may_fire = &["CryptorunGaps", "CryptorunRecoveryOverdue"];
+        let alert = Some("CryptorunVenueRateLimit binance");
+        Case { may_fire, ..case(name, LONG, alert, faults, vec![(Binance, None)]) }
     };
     let mut refused = vec![pair(Kraken, "ETH/USD", PairFault::Refuse, LONG)];
     refused.extend(each("kraken").map(|client| VenueFault::Disconnect { client }));
@@ -172,7 +178,8 @@ async fn play(soak: &Soak, case: &Case, verdicts: &mut Verdicts) -> Result<(), T
         verdicts.check("its alert fires", first.is_some(), evidence);
     }
     let samples = format!("{} samples", watch.samples);
-    let others = listed(&watch.alerts, |name| Some(name) != case.alert);
+    let others =
+        listed(&watch.alerts, |name| Some(name) != case.alert && !case.may_fire.contains(&name));
     verdicts.none("no other alert fires", others, &samples);
     let after = Millis(watch.elapsed().0 - case.lasts.0);
     let evidence = format!("{after} after the fault's end; firing: {:?}", watch.firing);
