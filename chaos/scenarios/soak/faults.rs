@@ -79,8 +79,8 @@ fn cases() -> Vec<Case> {
         let drop = |client| VenueFault::Drop { channel: VenueChannel::Trade, frames: 1, client };
         let mut faults = vec![VenueFault::RateLimit { venue: Binance, ms: LONG, ban }];
         faults.extend(each("binance").map(drop));
-        // The gap stays open until REST is allowed again, and its share depends on the lost frame.
-        let may_fire = &["CryptorunGaps", "CryptorunRecoveryOverdue"];
+        // The gap stays open until REST is allowed again, and its share depends on the pair that it hits.
+        let may_fire = &["CryptorunGaps", "CryptorunGapsCritical", "CryptorunRecoveryOverdue"];
         let alert = Some("CryptorunVenueRateLimit binance");
         Case { may_fire, ..case(name, LONG, alert, faults, vec![(Binance, None)]) }
     };
