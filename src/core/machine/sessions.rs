@@ -227,14 +227,25 @@ impl Machine {
         }
     }
 
-    /// The same boot that has stopped gives everything back at once.
+    /// Returns whether the holder may not have heard of its lease yet.
+    fn is_newly_granted(&self, id: &ScopeId, now: LogTime) -> bool {
+        let lease = self.scopes.get(id).and_then(|scope| scope.lease.as_ref());
+        lease.zip(self.timing()).is_some_and(|(it, timing)| now.since(it.granted_at) < timing.ttl)
+    }
+
+    /// Ends the session of a worker that has stopped, and its leases. A worker cannot release a lease
+    /// that it has not heard of, so a new one counts as released.
     pub(super) fn end_session(&mut self, context: &mut ApplyContext, end: &EndSession) -> Answer {
         self.owner_only(context, &end.session, self.region_of(&end.session))?;
         if !self.sessions.contains_key(&end.session) {
             return Err(Refusal::NoSession { session: end.session.to_string() });
         }
         let held: Vec<ScopeId> = self.index.held(&end.session).cloned().collect();
+        let now = context.now();
         for id in held {
+            if self.is_newly_granted(&id, now) && self.has_cluster_version(4) {
+                self.change_scope(context, &id, |scope| scope.kept_until = Some(now));
+            }
             let detail = self.vacate(context, &id);
             let detail = format!("session ended by its worker: {detail}");
             self.note(context, "vacant", &id.to_string(), &detail);

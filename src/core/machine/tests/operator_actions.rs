@@ -2,7 +2,8 @@
 
 use super::world::{World, config, warm};
 use crate::command::{
-    Answer, Approve, Command, Found, Initialize, OpenSession, Outcome, Release, RequestPromotion,
+    Answer, Approve, Command, EndSession, Found, Initialize, OpenSession, Outcome, Release,
+    RequestPromotion,
 };
 use crate::config::{CLUSTER_VERSION, ClusterId};
 use crate::diagnose::{Class, Diagnosis, diagnose};
@@ -40,6 +41,13 @@ fn restart_cleanly(world: &mut World) {
     let release =
         Release { session: lease.holder, scope: warm(), token: lease.token, end, keep_for };
     world.propose(actor, Command::Release(release)).answer.unwrap();
+    start_worker(world);
+}
+
+fn restart_without_release(world: &mut World) {
+    let session = world.scope().lease.clone().unwrap().holder;
+    let actor = Actor::Worker(session.worker.to_string());
+    world.propose(actor, Command::EndSession(EndSession { session })).answer.unwrap();
     start_worker(world);
 }
 
@@ -92,6 +100,21 @@ fn clean_restarts_do_not_count_against_the_regrant_limit() {
     assert_eq!(world.holder(), Some(EAST.into()), "a clean restart is granted even at the limit");
     crash_and_restart(&mut world);
     assert_eq!(world.holder(), None, "crashes still count");
+}
+
+#[test]
+fn stop_without_release_counts_only_if_the_holder_knew_of_its_lease() {
+    let mut world = World::current(Mode::Approve);
+    restart_cleanly(&mut world);
+    for restart in 0..8 {
+        restart_without_release(&mut world);
+        assert_eq!(world.holder(), Some(EAST.into()), "restart {restart}");
+    }
+    for _ in 0..=world.machine.limits().regrant_max {
+        world.advance(world.machine.timing().unwrap().ttl);
+        restart_without_release(&mut world);
+    }
+    assert_eq!(world.holder(), None);
 }
 
 #[test]
