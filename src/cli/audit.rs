@@ -12,7 +12,7 @@ mod who;
 
 pub use prove::Proof;
 pub use report::{Phase, Report};
-pub use source::{Gap, find};
+pub use source::{Gap, find, period};
 pub use verify::{FileVerdict, follow_chain};
 pub use who::Acts;
 

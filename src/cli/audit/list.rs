@@ -1,7 +1,7 @@
 //! `audit list`: each change of authority or rules, each refusal.
 
 use super::report_gaps;
-use super::source::{Gap, find};
+use super::source::{Gap, find, period};
 use crate::Ended;
 use crate::context::Context;
 use crate::exit::Exit;
@@ -36,7 +36,7 @@ pub struct List {
 
 pub async fn run(args: List, context: &mut Context) -> Ended {
     let List { subject, search, since, until, .. } = args.clone();
-    let filter = Filter { by: None, about: subject, search, since, until };
+    let filter = Filter { about: subject, search, ..period(since, until)? };
     let (page, gaps) = match filter.is_open() {
         true => {
             let from = args.from.map(|seq| format!("&from={seq}")).unwrap_or_default();

@@ -9,6 +9,7 @@ use crate::client::{Client, query};
 use crate::failure::Failure;
 use cryptorun_core::audit::{AuditEntry, Filter};
 use cryptorun_core::position::Position;
+use cryptorun_core::time::WallTime;
 use cryptorun_core::wire::AuditPage;
 use serde::Serialize;
 use std::path::Path;
@@ -44,13 +45,13 @@ pub struct Matches {
     pub gaps: Vec<Gap>,
 }
 
-/// Refuses a reversed period, which would look like one without entries.
-pub fn check_period(filter: &Filter) -> Result<(), Failure> {
-    match filter.since.zip(filter.until) {
+/// Returns the filter for a period. Refuses a reversed one, which would seem to have no entries.
+pub fn period(since: Option<WallTime>, until: Option<WallTime>) -> Result<Filter, Failure> {
+    match since.zip(until) {
         Some((since, until)) if since > until => {
             Err(Failure::usage(format!("the period's end, {until}, is before its start, {since}")))
         }
-        _ => Ok(()),
+        _ => Ok(Filter { since, until, ..Filter::default() }),
     }
 }
 
@@ -61,7 +62,6 @@ pub async fn find(
     to: Option<u64>,
     client: &Client,
 ) -> Result<Matches, Failure> {
-    check_period(filter)?;
     let asked = asked(filter);
     let mut found = Matches { first, ..Matches::default() };
     let mut next = first;

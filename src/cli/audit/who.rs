@@ -1,7 +1,7 @@
 //! `audit who`: everything an identity did or was refused.
 
 use super::report_gaps;
-use super::source::{Gap, Matches, check_period, find, find_in};
+use super::source::{Gap, Matches, find, find_in, period};
 use crate::Ended;
 use crate::args::Format;
 use crate::context::{Context, show};
@@ -55,9 +55,8 @@ pub struct Acts {
 }
 
 impl Who {
-    fn filter(&self) -> Filter {
-        let by = Some(self.who.clone());
-        Filter { by, since: self.since, until: self.until, ..Filter::default() }
+    fn filter(&self) -> Result<Filter, Failure> {
+        Ok(Filter { by: Some(self.who.clone()), ..period(self.since, self.until)? })
     }
 
     fn acts(self, found: Matches) -> Acts {
@@ -69,7 +68,7 @@ impl Who {
 }
 
 pub async fn run(args: Who, context: &mut Context) -> Ended {
-    let found = find(&args.filter(), 1, None, &context.client).await?;
+    let found = find(&args.filter()?, 1, None, &context.client).await?;
     if found.entries.is_empty() && found.gaps.is_empty() {
         is_known(&args, context).await?;
     }
@@ -113,8 +112,7 @@ async fn is_known(args: &Who, context: &Context) -> Result<(), Failure> {
 
 /// From an export.
 pub fn offline(args: Who, format: Format, screen: &mut Screen) -> Ended {
-    let (filter, file) = (args.filter(), args.file.clone().unwrap_or_default());
-    check_period(&filter)?;
+    let (filter, file) = (args.filter()?, args.file.clone().unwrap_or_default());
     let mut known = BTreeSet::new();
     let found = find_in(&file, |entry| {
         known.insert(entry.actor.to_string());

@@ -4,7 +4,7 @@ use crate::cache::{Cache, Reading};
 use crate::monitor::Snapshot;
 use crate::page::Page;
 use cryptorun_cli::args::past_time;
-use cryptorun_cli::audit::{Gap, find, follow_chain};
+use cryptorun_cli::audit::{Gap, find, follow_chain, period};
 use cryptorun_cli::client::Client;
 use cryptorun_cli::failure::Failure;
 use cryptorun_core::audit::{AuditEntry, Filter};
@@ -56,8 +56,7 @@ impl AuditSource {
 async fn search(page: Page, client: Client) -> Result<Results, Failure> {
     let time = |name| page.get(name).map(past_time).transpose().map_err(Failure::usage);
     let search = page.get("search").map(str::to_owned);
-    let filter =
-        Filter { search, since: time("since")?, until: time("until")?, ..Filter::default() };
+    let filter = Filter { search, ..period(time("since")?, time("until")?)? };
     let AuditPage { start, end, .. } = client.get("/v1/audit?limit=1").await?;
     let before = page.get("before").and_then(|it| it.parse().ok()).unwrap_or(u64::MAX);
     let newest = end.seq.min(before.saturating_sub(1));
