@@ -143,10 +143,10 @@ impl Held {
         let ana = Actor::Person(OperatorId("ana".into()));
         this.apply(ana, Command::Found(found))?.map_err(refused)?;
         // A scope that the configuration lacks would be retired.
-        if let Some(mut cluster) = this.machine.cluster().cloned() {
-            cluster.config.scopes.extend((0..count).map(|n| (scope_of(n), policy.clone())));
-            this.machine.load(Record::Cluster(cluster));
-        }
+        let cluster = this.machine.cluster().cloned();
+        let mut cluster = cluster.ok_or_else(|| BenchError::cannot("a machine", "it is empty"))?;
+        cluster.config.scopes.extend((0..count).map(|n| (scope_of(n), policy.clone())));
+        this.machine.load(Record::Cluster(cluster));
         for n in 0..count {
             // Sixteen hex digits, as those that workers draw.
             let boot = 0x9E37_79B9_7F4A_7C15 ^ n as u64;

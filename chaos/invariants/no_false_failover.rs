@@ -130,8 +130,7 @@ impl NoFalseFailover {
 
     /// Returns whether a holder's disk has failed, or recovered too recently for its last renewal to say so.
     fn is_read_only(&self, worker: u64, now: Duration, seen: &AppliedEntry<'_>) -> bool {
-        let told_within = seen.machine.timing().map_or(Duration::ZERO, |t| t.ttl.to_duration());
-        let is_recent = |since| now < since + WRITE_RETRY + told_within;
+        let is_recent = |since| now < since + WRITE_RETRY + told_within(seen);
         self.disks.get(&worker).is_some_and(|works_since| works_since.is_none_or(is_recent))
     }
 
@@ -139,9 +138,13 @@ impl NoFalseFailover {
     /// that it writes again is known from its next renewal on.
     fn is_idle(&self, worker: u64, now: Duration, seen: &AppliedEntry<'_>) -> bool {
         let detection = seen.machine.limits().detection.to_duration();
-        let told_within = seen.machine.timing().map_or(Duration::ZERO, |t| t.ttl.to_duration());
         let Some(End { since, before, .. }) = self.ends.get(&worker) else { return true };
         let long = |from: Duration, to: Duration| to.saturating_sub(from) + SLACK > detection;
-        long(*since, now) || now.saturating_sub(*since) < told_within && long(*before, *since)
+        long(*since, now) || now.saturating_sub(*since) < told_within(seen) && long(*before, *since)
     }
+}
+
+/// Returns the time within which a holder's renewal reports a change.
+fn told_within(seen: &AppliedEntry<'_>) -> Duration {
+    seen.machine.timing().map_or(Duration::ZERO, |timing| timing.ttl.to_duration())
 }
