@@ -35,38 +35,38 @@ macro_rules! mutants {
 }
 
 mutants! {
-    ActWithoutDeadline = "x2-act-without-deadline", "readers and writers do not ask for the deadline";
-    LateAnswerRevives = "x7-late-answer-revives", "an answer revives a lease that was given back";
-    OthersRelease = "x8-others-release", "somebody other than the holder gives its lease back";
-    OpenFrees = "x9-open-frees", "a second start of the identity frees the lease of the first";
-    OpenInherits = "x9-open-inherits", "a second start of the identity inherits the lease of the first";
+    ActWithoutDeadline = "x2-act-without-deadline", "readers and writers ignore the lease's deadline";
+    LateAnswerRevives = "x7-late-answer-revives", "a late response revives a released lease";
+    OthersRelease = "x8-others-release", "a process other than the holder releases the lease";
+    OpenFrees = "x9-open-frees", "a duplicate process frees the first one's lease";
+    OpenInherits = "x9-open-inherits", "a duplicate process inherits the first one's lease";
     RestoreGrantsAtOnce = "x10-restore-grants-at-once", "a restored cluster grants without waiting";
     RateBeyondRho = "x14-rate-beyond-rho", "a holder's clock is off by twice rho";
     NoRateAllowance = "x15-no-rate-allowance", "neither span allows for rho";
     ClockBeforeBase = "x16-clock-before-base", "a leader's span counts from before its base";
     OldAnchorKept = "x17-old-anchor-kept", "a node that leads again keeps its old anchor";
     StampBeforeReceipt = "x18-stamp-before-receipt", "a renewal is stamped with a clock read before it was sent";
-    DeadlineFromAnswer = "x19-deadline-from-answer", "the deadline counts from the answer";
-    RetryResetsTime = "x20-retry-resets-time", "a retry counts from itself";
-    AnswerBySeqAlone = "x21-answer-by-seq-alone", "an answer is matched by its number alone";
-    TailBeforeSeal = "x3-tail-before-seal", "a sink answers its end before it refuses";
+    DeadlineFromAnswer = "x19-deadline-from-answer", "the deadline counts from the response";
+    RetryResetsTime = "x20-retry-resets-time", "the deadline counts from a retry";
+    AnswerBySeqAlone = "x21-answer-by-seq-alone", "a response is matched by its number alone";
+    TailBeforeSeal = "x3-tail-before-seal", "a sink reports its end before it is sealed";
     EverySinkRequired = "x4-every-sink-required", "a plan does not go on without a sink that cannot be reached";
     BarrierIsAFlag = "x5-barrier-is-a-flag", "a barrier stops admission, not the log";
-    AbortAfterHandover = "x6-abort-after-handover", "a holder goes on after its hand-over was sent";
-    ControllerHandsOver = "x8-controller-hands-over", "the controller hands over, the holder has not stopped";
+    AbortAfterHandover = "x6-abort-after-handover", "a holder resumes after sending its hand-over";
+    ControllerHandsOver = "x8-controller-hands-over", "the controller hands over before the holder stops";
     SealDuringWrite = "x11-seal-during-write", "a seal does not wait for the write in flight";
     TokenReadAtWrite = "x12-token-read-at-write", "the token is read when writing, not when admitted";
     MaximumInMemory = "x13-maximum-in-memory", "a sink forgets its highest token in a crash";
-    SwitchoverUnsealed = "switchover-unsealed", "a switchover goes on without the seal of a holder that fell silent";
-    SealNotKept = "seal-not-kept", "a sink answers a seal and goes on as before";
-    ForkNotCut = "fork-not-cut", "a former holder keeps what lies beyond its range";
+    SwitchoverUnsealed = "switchover-unsealed", "a switchover continues without a silent holder's seal";
+    SealNotKept = "seal-not-kept", "a sink confirms a seal but accepts more writes";
+    ForkNotCut = "fork-not-cut", "a former holder keeps records beyond its range";
     ApprovalNotBound = "approval-not-bound", "an approval does not bind the assignment it was given for";
     ApprovalNotUsedUp = "approval-not-used-up", "a promotion that is done runs again when the scope moved on";
     ApprovalOutlivesLog = "approval-outlives-log-time", "LogTime does not end an approval";
     ApprovalOutlivesWall = "approval-outlives-wall", "the wall clock does not end an approval";
-    OneHumanTwice = "one-human-twice", "one human counts twice, by certificate";
-    DenialIgnored = "denial-ignored", "a denied promotion goes on waiting";
-    GrantWithoutExpiry = "grant-without-expiry", "a lease is over as soon as time is noticed to pass";
+    OneHumanTwice = "one-human-twice", "one user with two certificates counts twice";
+    DenialIgnored = "denial-ignored", "a denied promotion stays open";
+    GrantWithoutExpiry = "grant-without-expiry", "a lease ends as soon as the cluster's time advances";
 }
 
 impl Mutant {
