@@ -68,8 +68,11 @@ class Store:
         with socket.socket() as tried:
             return tried.connect_ex(("127.0.0.1", self.port)) == 0
 
+    def get(self, name):
+        return self.client.get_object(Bucket=BUCKET, Key=name)["Body"].read()
+
     def damage(self, name):
-        bytes = bytearray(self.client.get_object(Bucket=BUCKET, Key=name)["Body"].read())
+        bytes = bytearray(self.get(name))
         bytes[0] ^= 1
         self.client.put_object(Bucket=BUCKET, Key=name, Body=bytes)
 
@@ -148,8 +151,10 @@ def main(program, demo):
     for name in names[1:]:
         store.client.delete_object(Bucket=BUCKET, Key=name)
     one("backfill")
+    intact = store.get(names[0])
     store.damage(names[0])
-    assert one("verify")["fetched"] > 0, "a damaged object was not replaced"
+    one("verify")  # It may fetch nothing: the worker's periodic validation can find the damage first.
+    assert store.get(names[0]) == intact, "a damaged object was not replaced"
     same_everywhere(f"{len(names)} objects were deleted or damaged")
 
     # A store that gives no answer.
