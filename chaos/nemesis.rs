@@ -533,6 +533,7 @@ impl Nemesis {
                 let span = if holder.is_some() { (1500, 1700) } else { (5, 60) };
                 let (more, until) =
                     (world.span_ms(1000, 9000), world.now() + world.span_ms(span.0, span.1));
+                world.event(format_args!("syncs of {end} hang for {more:?}"));
                 world.state().slow_disks.insert(end, (more, until));
             }
             6 | 7 => self.fail_disk(cluster, end, Fault::Full),

@@ -31,11 +31,10 @@ pub struct NoFalseFailover {
     disks: BTreeMap<u64, Option<Duration>>,
 }
 
-/// Where a sink ends since when, and since when it ended where it did before.
+/// Where a sink ends, and the times at which that changed, oldest first.
 struct End {
     at: Position,
-    since: Duration,
-    before: Duration,
+    changes: Vec<Duration>,
 }
 
 impl Invariant for NoFalseFailover {
@@ -66,10 +65,10 @@ impl Invariant for NoFalseFailover {
                 Ok(())
             }
             Event::Sink { worker, view, .. } => {
-                let known = self.ends.get(worker);
-                if known.is_none_or(|known| known.at != view.end) {
-                    let before = known.map_or(now, |known| known.since);
-                    self.ends.insert(*worker, End { at: view.end, since: now, before });
+                let first = || End { at: view.end, changes: vec![now] };
+                let end = self.ends.entry(*worker).or_insert_with(first);
+                if std::mem::replace(&mut end.at, view.end) != view.end {
+                    end.changes.push(now);
                 }
                 Ok(())
             }
@@ -134,13 +133,13 @@ impl NoFalseFailover {
         self.disks.get(&worker).is_some_and(|works_since| works_since.is_none_or(is_recent))
     }
 
-    /// Whether a holder has written nothing for as long as must be watched, or had until a moment ago:
-    /// that it writes again is known from its next renewal on.
+    /// Returns whether a holder has written nothing for the detection time, or resumed after such a
+    /// pause too recently for its last renewal to say so.
     fn is_idle(&self, worker: u64, now: Duration, seen: &AppliedEntry<'_>) -> bool {
         let detection = seen.machine.limits().detection.to_duration();
-        let Some(End { since, before, .. }) = self.ends.get(&worker) else { return true };
-        let long = |from: Duration, to: Duration| to.saturating_sub(from) + SLACK > detection;
-        long(*since, now) || now.saturating_sub(*since) < told_within(seen) && long(*before, *since)
+        let Some(End { changes, .. }) = self.ends.get(&worker) else { return true };
+        let mut pauses = changes.iter().zip(changes.iter().skip(1).chain([&now]));
+        pauses.any(|(from, to)| *to - *from + SLACK > detection && now - *to <= told_within(seen))
     }
 }
 
