@@ -22,7 +22,6 @@ OPERATOR_COMMANDS = [
     "cold ls",
     "cold verify",
     "cold backfill",
-    "data coverage",
     "data checks",
     "compliance residency",
     f"replication explain --tier {SCOPE} --target {WEST}",
@@ -92,6 +91,8 @@ def hand_over(world: Demo) -> None:
     second = world.lease(WEST, "run", SCOPE, "--", "sh", "-c", "test -e drained && echo after; sleep 600")
     third = world.start(["sh", "run.sh"], f"scanner-{EUROPE}")
     wait_for("healthy status", lambda: world.attempt("status", "--check").returncode == 0, 60)
+    # A region that has just started is healthy while it still fetches the trades from before its first one.
+    wait_for("complete coverage", lambda: world.attempt("data", "coverage").returncode == 0, 60)
     for command in OPERATOR_COMMANDS:
         world.run(*command.split())
     plan = world.run("replication", "switchover", "--tier", SCOPE, "--to", WEST)
