@@ -179,7 +179,7 @@ pub struct Cluster {
 }
 
 /// The highest `cluster_version` that this program supports.
-pub const CLUSTER_VERSION: u32 = 4;
+pub const CLUSTER_VERSION: u32 = 5;
 
 /// The lowest one it still takes part in.
 pub const CLUSTER_VERSION_MIN: u32 = 1;
