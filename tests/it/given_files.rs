@@ -1,4 +1,4 @@
-//! Files that went wrong in people's hands, read where they lie beside the repository.
+//! Settings files with users' mistakes. They are not part of the repository.
 
 use crate::program::run;
 use std::path::Path;
@@ -30,13 +30,10 @@ const FILES: [(&[&str], i32, &[&str]); 14] = [
 ];
 
 #[test]
+#[ignore = "needs external files: settings in CRYPTORUN_INPUTS"]
 fn files_that_went_wrong_give_what_is_right() {
-    let root = std::env::var("CARGO_MANIFEST_DIR").unwrap_or_else(|_| ".".to_owned());
-    let folder = Path::new(&root).join("../shared/inputs/config");
-    if !folder.is_dir() {
-        println!("skipped: {} is not here", folder.display());
-        return;
-    }
+    let root = std::env::var_os("CRYPTORUN_INPUTS").expect("CRYPTORUN_INPUTS names a folder");
+    let folder = Path::new(&root).join("config");
     for (files, code, words) in FILES {
         let paths: Vec<String> =
             files.iter().map(|file| folder.join(file).display().to_string()).collect();

@@ -1,4 +1,4 @@
-//! Against a real server: `nats-server` on the PATH, or the tests say that they skip.
+//! Against a real server: `nats-server` on the PATH.
 
 use async_nats::jetstream::{self, stream::Config};
 use cryptorun_fanout::{ClientCertificate, Message, NatsLogin, NatsSettings, Target};
@@ -18,24 +18,19 @@ impl Drop for Server {
     }
 }
 
-/// Starts a server and waits until it listens. Returns `None` if it is not installed.
-fn serve(port: u16, data: &Path, args: &[&str]) -> Option<Server> {
+/// Starts a server and waits until it listens.
+fn serve(port: u16, data: &Path, args: &[&str]) -> Server {
     let mut command = Command::new("nats-server");
     command.args(["--addr", "127.0.0.1", "--port", &port.to_string(), "--jetstream"]).args(args);
     command.arg("--store_dir").arg(data).current_dir(data);
-    let server = match command.stdout(Stdio::null()).stderr(Stdio::null()).spawn() {
-        Ok(child) => Server(child),
-        Err(error) => {
-            eprintln!("SKIPPED: nats-server: {error}");
-            return None;
-        }
-    };
+    let server =
+        Server(command.stdout(Stdio::null()).stderr(Stdio::null()).spawn().expect("nats-server"));
     let started = Instant::now();
     while TcpStream::connect(("127.0.0.1", port)).is_err() {
         assert!(started.elapsed() < PATIENCE, "nats-server does not listen");
         std::thread::sleep(Duration::from_millis(20));
     }
-    Some(server)
+    server
 }
 
 fn settings(port: u16) -> NatsSettings {
@@ -93,9 +88,10 @@ async fn stored(url: &str) -> Vec<u64> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs nats-server on the PATH"]
 async fn each_message_is_stored_once_though_it_is_sent_again_and_the_server_is_killed() {
     let (port, data) = (free_port(), tempfile::tempdir().unwrap());
-    let Some(server) = serve(port, data.path(), &[]) else { return };
+    let server = serve(port, data.path(), &[]);
     let (url, target) = (settings(port).url, Target::Nats(settings(port)));
     let broker = target.connect().await.unwrap();
     broker.publish(&trades(0..3_000)).await.unwrap();
@@ -104,16 +100,17 @@ async fn each_message_is_stored_once_though_it_is_sent_again_and_the_server_is_k
 
     drop(server);
     assert!(broker.publish(&trades(4_000..4_100)).await.is_err(), "nobody has them");
-    let _server = serve(port, data.path(), &[]).unwrap();
+    let _server = serve(port, data.path(), &[]);
     drop(broker);
     target.connect().await.unwrap().publish(&trades(3_900..5_000)).await.unwrap();
     assert_eq!(stored(&url).await, (0..5_000).collect::<Vec<u64>>());
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs nats-server on the PATH"]
 async fn a_new_client_recreates_a_deleted_stream_with_the_configured_limits() {
     let (port, data) = (free_port(), tempfile::tempdir().unwrap());
-    let Some(_server) = serve(port, data.path(), &[]) else { return };
+    let _server = serve(port, data.path(), &[]);
     let url = settings(port).url;
     let target = Target::Nats(NatsSettings { max_bytes: Some(1 << 20), ..settings(port) });
     let broker = target.connect().await.unwrap();
@@ -134,9 +131,10 @@ async fn a_new_client_recreates_a_deleted_stream_with_the_configured_limits() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs nats-server on the PATH"]
 async fn a_weaker_existing_stream_is_used_and_reported() {
     let (port, data) = (free_port(), tempfile::tempdir().unwrap());
-    let Some(_server) = serve(port, data.path(), &[]) else { return };
+    let _server = serve(port, data.path(), &[]);
     let admin = jetstream::new(async_nats::connect(settings(port).url).await.unwrap());
     let subjects = vec!["trades.>".to_owned()];
     admin
@@ -152,6 +150,7 @@ async fn a_weaker_existing_stream_is_used_and_reported() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs nats-server on the PATH"]
 async fn tokens_and_passwords_are_read_at_every_connection() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("secret");
@@ -161,7 +160,7 @@ async fn tokens_and_passwords_are_read_at_every_connection() {
         (&["--user", "worker", "--pass", "current"], password),
     ] {
         let (port, data) = (free_port(), tempfile::tempdir().unwrap());
-        let Some(_server) = serve(port, data.path(), args) else { return };
+        let _server = serve(port, data.path(), args);
         let settings = NatsSettings { login: Some(login), ..settings(port) };
         std::fs::write(&file, "expired\n").unwrap();
         let error = publish_one(&settings).await.unwrap_err();
@@ -172,6 +171,7 @@ async fn tokens_and_passwords_are_read_at_every_connection() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs nats-server on the PATH"]
 async fn a_client_certificate_is_presented_to_a_server_that_requires_one() {
     let (port, data) = (free_port(), tempfile::tempdir().unwrap());
     let path = |name: &str| data.path().join(name);
@@ -181,9 +181,7 @@ async fn a_client_certificate_is_presented_to_a_server_that_requires_one() {
         std::fs::write(path(&format!("{name}.key")), issued.signing_key.serialize_pem()).unwrap();
     }
     let args = "--tlsverify --tlscert server.pem --tlskey server.key --tlscacert client.pem";
-    let Some(_server) = serve(port, data.path(), &args.split(' ').collect::<Vec<_>>()) else {
-        return;
-    };
+    let _server = serve(port, data.path(), &args.split(' ').collect::<Vec<_>>());
     let anonymous = NatsSettings { ca: Some(path("server.pem")), ..settings(port) };
     publish_one(&anonymous).await.unwrap_err();
     let certificate = ClientCertificate { cert: path("client.pem"), key: path("client.key") };

@@ -24,19 +24,19 @@ struct Recorded {
     symbols: Vec<Symbol>,
 }
 
-fn recorded(venue: &str, books: &str, symbols: [&str; 4]) -> Option<Recorded> {
+fn recorded(venue: &str, books: &str, symbols: [&str; 4]) -> Recorded {
     let read = |name: &str| samples::read(&format!("cryptofeed/{venue}.{name}"));
-    let (pairs, books) = (read("instruments.trimmed")?, read(books)?);
+    let (pairs, books) = (read("instruments.trimmed"), read(books));
     let name = |url: &str| {
         let (_, query) = url.split_once("symbol=")?;
         query.split('&').next().map(str::to_owned)
     };
-    Some(Recorded {
-        pairs: lines(&pairs).next()?.1.to_owned(),
+    Recorded {
+        pairs: lines(&pairs).next().expect("a list").1.to_owned(),
         books: lines(&books).filter_map(|(url, book)| Some((name(url)?, book.into()))).collect(),
-        frames: lines(&read("ws.1.0")?).map(|(_, frame)| frame.to_owned()).collect(),
+        frames: lines(&read("ws.1.0")).map(|(_, frame)| frame.to_owned()).collect(),
         symbols: symbols.map(symbol).into(),
-    })
+    }
 }
 
 fn name(symbol: &Symbol) -> String {
@@ -105,20 +105,21 @@ impl Recorded {
     }
 }
 
-fn us() -> Option<Recorded> {
+fn us() -> Recorded {
     recorded("BINANCE_US", "http.0.0", ["CRV/USDT", "COMP/USDT", "OMG/BUSD", "ZRX/USDT"])
 }
 
 #[test]
+#[ignore = "needs external files: recordings in CRYPTORUN_SAMPLES"]
 fn books_are_what_the_venue_says_of_the_same_change() {
     let com = recorded("BINANCE", "http.0.0.gz", ["NKN/USDT", "BLZ/ETH", "LRC/BTC", "RUNE/EUR"]);
-    let (Some(com), Some(us)) = (com, us()) else { return };
-    assert_eq!((com.agreeing(), us.agreeing()), ((26, 26), (56, 56)));
+    assert_eq!((com.agreeing(), us().agreeing()), ((26, 26), (56, 56)));
 }
 
 #[test]
+#[ignore = "needs external files: recordings in CRYPTORUN_SAMPLES"]
 fn changes_that_came_before_their_snapshot_are_not_lost() {
-    let Some(us) = us() else { return };
+    let us = us();
     let (mut late, mut early) = (us.desk(), us.desk());
     us.begin_books(&mut early);
     for (at, frame) in us.frames.iter().enumerate() {
@@ -137,8 +138,9 @@ fn changes_that_came_before_their_snapshot_are_not_lost() {
 
 /// Of 336 recorded changes four are older than their snapshots, and the last of each book shows by nothing.
 #[test]
+#[ignore = "needs external files: recordings in CRYPTORUN_SAMPLES"]
 fn each_change_that_is_left_out_is_missed_at_the_next() {
-    let Some(us) = us() else { return };
+    let us = us();
     let is_change = |frame: &String| frame.contains("depthUpdate");
     let (mut missed, mut changes) = (0, 0);
     for (left_out, _) in us.frames.iter().enumerate().filter(|(_, frame)| is_change(frame)) {
@@ -160,10 +162,9 @@ fn each_change_that_is_left_out_is_missed_at_the_next() {
 }
 
 #[test]
+#[ignore = "needs external files: recordings in CRYPTORUN_SAMPLES"]
 fn trades_are_listed_by_number_and_by_time() {
-    let Some(text) = samples::read("gocryptotrader/binance-rest-aggtrades-1000.json.gz") else {
-        return;
-    };
+    let text = samples::read("gocryptotrader/binance-rest-aggtrades-1000.json.gz");
     let answers: Vec<Value> = serde_json::from_str(&text).expect("answers");
     let mut venue = Binance::default();
     let btc = symbol("BTC/USDT");

@@ -57,10 +57,10 @@ fn level(side: &str, price: &Value, quantity: &Value) -> Value {
 
 /// Of 107 recorded trades none is missing, and each of 97 times the venue told the best prices they were ours.
 #[test]
+#[ignore = "needs external files: recordings in CRYPTORUN_SAMPLES"]
 fn recorded_books_and_trades_are_what_the_venue_says() {
     let pairs = samples::read("cryptofeed/COINBASE.instruments.trimmed");
     let frames = samples::read("cryptofeed/COINBASE.ws.28.0.gz");
-    let (Some(pairs), Some(frames)) = (pairs, frames) else { return };
     let pairs = lines(&pairs).next().expect("a list").1.to_owned();
     let listed: Vec<Value> = serde_json::from_str(&pairs).expect("json");
     let symbols: Vec<Symbol> =

@@ -15,8 +15,9 @@ use crate::venue::{BookMessage, ChecksumResult, Venue, VenueEvent};
 /// book is the same, and nothing was lost (120 of 508 here, the best price being redrawn). Of the
 /// drops that leave a wrong book behind, the share noticed at once is what counts.
 #[test]
+#[ignore = "needs external files: recordings in CRYPTORUN_SAMPLES"]
 fn a_dropped_update_is_noticed_by_the_next_checksum() {
-    let Some(text) = samples::read("python-kraken-sdk/orderbook-v2.json.gz") else { return };
+    let text = samples::read("python-kraken-sdk/orderbook-v2.json.gz");
     let recording: Recording<'_> = serde_json::from_str(&text).expect("a recording");
     let mut venue = kraken();
     let messages: Vec<BookMessage> = std::iter::once(recording.init)

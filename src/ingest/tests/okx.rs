@@ -54,13 +54,14 @@ fn open(part: Channel, pairs: &Value) -> Desk {
 }
 
 #[test]
+#[ignore = "needs external files: recordings in CRYPTORUN_SAMPLES"]
 fn every_recorded_checksum_agrees_and_no_trade_is_missing() {
     let (mut sums, mut trades) = (Vec::new(), Vec::new());
     for (instruments, frames) in
         [("OKX.instruments.trimmed", "OKX.ws.1.0.gz"), ("OKCOIN.instruments", "OKCOIN.ws.1.0")]
     {
         let read = |name: &str| samples::read(&format!("cryptofeed/{name}"));
-        let (Some(instruments), Some(frames)) = (read(instruments), read(frames)) else { return };
+        let (instruments, frames) = (read(instruments), read(frames));
         let pairs = pairs(&instruments);
         let (mut books, mut all) = (open(Channel::Book, &pairs), open(Channel::Trade, &pairs));
         for (_, frame) in lines(&frames) {

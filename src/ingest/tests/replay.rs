@@ -43,8 +43,9 @@ pub fn events(venue: &mut Kraken, frame: &str) -> Vec<VenueEvent> {
 }
 
 #[test]
+#[ignore = "needs external files: recordings in CRYPTORUN_SAMPLES"]
 fn every_v2_checksum_agrees_at_the_declared_precision() {
-    let Some(text) = samples::read("python-kraken-sdk/orderbook-v2.json.gz") else { return };
+    let text = samples::read("python-kraken-sdk/orderbook-v2.json.gz");
     let recording: Recording<'_> = serde_json::from_str(&text).expect("a recording");
     let mut venue = kraken();
     let mut book = Book::new(10);
@@ -68,8 +69,9 @@ fn every_v2_checksum_agrees_at_the_declared_precision() {
 }
 
 #[test]
+#[ignore = "needs external files: recordings in CRYPTORUN_SAMPLES"]
 fn the_same_v2_frames_at_another_precision_do_not_agree() {
-    let Some(text) = samples::read("python-kraken-sdk/orderbook-v2.json.gz") else { return };
+    let text = samples::read("python-kraken-sdk/orderbook-v2.json.gz");
     let recording: Recording<'_> = serde_json::from_str(&text).expect("a recording");
     let mut venue = kraken();
     venue.learn(Instrument {
@@ -127,8 +129,9 @@ fn total(counts: &BTreeMap<String, (usize, usize)>) -> (usize, usize) {
 }
 
 #[test]
+#[ignore = "needs external files: recordings in CRYPTORUN_SAMPLES"]
 fn every_v1_checksum_of_ten_pairs_at_depth_1000_agrees() {
-    let Some(text) = samples::read("cryptofeed/KRAKEN.ws.50.0.gz") else { return };
+    let text = samples::read("cryptofeed/KRAKEN.ws.50.0.gz");
     // Lines are `time: frame`; what was sent and the connection itself are marked by arrows.
     let frames = text.lines().filter_map(|line| line.split_once(": ").map(|(_, frame)| frame));
     let counts = replay_v1(frames, 1000);
@@ -138,8 +141,9 @@ fn every_v1_checksum_of_ten_pairs_at_depth_1000_agrees() {
 }
 
 #[test]
+#[ignore = "needs external files: recordings in CRYPTORUN_SAMPLES"]
 fn every_v1_checksum_of_btc_at_depth_10_agrees() {
-    let Some(text) = samples::read("python-kraken-sdk/orderbook-v1.json.gz") else { return };
+    let text = samples::read("python-kraken-sdk/orderbook-v1.json.gz");
     let recording: Recording<'_> = serde_json::from_str(&text).expect("a recording");
     let init: Vec<&RawValue> = serde_json::from_str(recording.init.get()).expect("frames");
     let frames = init.into_iter().chain(recording.updates).map(RawValue::get);
@@ -147,12 +151,11 @@ fn every_v1_checksum_of_btc_at_depth_10_agrees() {
 }
 
 #[test]
+#[ignore = "needs external files: recordings in CRYPTORUN_SAMPLES"]
 fn every_v1_checksum_of_the_hard_pairs_agrees() {
     let mut sum = (0, 0);
     for name in ["xdg-usd", "luna-eur", "gst-eur"] {
-        let Some(text) = samples::read(&format!("gocryptotrader/kraken-v1-{name}.jsonl")) else {
-            return;
-        };
+        let text = samples::read(&format!("gocryptotrader/kraken-v1-{name}.jsonl"));
         let count = total(&replay_v1(text.lines(), 10));
         sum = (sum.0 + count.0, sum.1 + count.1);
     }
@@ -160,8 +163,9 @@ fn every_v1_checksum_of_the_hard_pairs_agrees() {
 }
 
 #[test]
+#[ignore = "needs external files: recordings in CRYPTORUN_SAMPLES"]
 fn the_venues_worked_examples_agree() {
-    let Some(text) = samples::read("kraken-docs/checksum-vectors.json") else { return };
+    let text = samples::read("kraken-docs/checksum-vectors.json");
 
     /// price, volume, time
     type Row = (String, String, String);
@@ -199,8 +203,9 @@ fn the_venues_worked_examples_agree() {
 /// The recorded pairs' own expectations: values by number, sides as the taker's, times to the
 /// microsecond. A trade snapshot yields trades here; that one difference is ours.
 #[test]
+#[ignore = "needs external files: recordings in CRYPTORUN_SAMPLES"]
 fn frames_become_the_records_another_project_expects() {
-    let Some(text) = samples::read("tardis-node/kraken-v2.json") else { return };
+    let text = samples::read("tardis-node/kraken-v2.json");
 
     #[derive(Deserialize)]
     struct Pair<'a> {

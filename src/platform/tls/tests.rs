@@ -232,19 +232,20 @@ async fn a_server_on_the_second_list_of_its_authority_is_not_trusted() {
     );
 }
 
-/// Copies of the folders that lie beside the repository, if they do.
-fn shared(name: &str) -> Option<TempDir> {
-    let root = std::env::var_os("CARGO_MANIFEST_DIR").map(PathBuf::from)?;
-    let entries = std::fs::read_dir(root.join("../../../shared/inputs/tls").join(name)).ok()?;
+/// Copies a folder of certificates that other tools wrote.
+fn external(name: &str) -> TempDir {
+    let root = std::env::var_os("CRYPTORUN_INPUTS").expect("CRYPTORUN_INPUTS names a folder");
+    let entries = std::fs::read_dir(PathBuf::from(root).join("tls").join(name)).expect(name);
     let copy = tempfile::tempdir().unwrap();
     for entry in entries.filter_map(Result::ok) {
         let text = std::fs::read(entry.path()).unwrap();
         std::fs::write(copy.path().join(entry.file_name()), text).unwrap();
     }
-    Some(copy)
+    copy
 }
 
 #[test]
+#[ignore = "needs external files: certificates in CRYPTORUN_INPUTS"]
 fn files_that_went_wrong_elsewhere_give_what_is_right() {
     for (name, said) in [
         // The second list names this very certificate.
@@ -255,10 +256,7 @@ fn files_that_went_wrong_elsewhere_give_what_is_right() {
         ("tls-expired", Some("expired at 2021-01-01T00:00:00Z")),
         ("tls-key-encrypted", Some("is encrypted")),
     ] {
-        let Some(folder) = shared(name) else {
-            println!("skipped: {name} does not lie beside the repository");
-            continue;
-        };
+        let folder = external(name);
         match (said, check(folder.path())) {
             // These are good for some months after they were made.
             (None, Err(error)) if error.contains("expired at 2027") => println!("{name}: {error}"),

@@ -416,21 +416,18 @@ impl Client {
     }
 }
 
-fn sample(name: &str) -> Option<Vec<u8>> {
-    let here = concat!(env!("CARGO_MANIFEST_DIR"), "/../../../shared/samples");
-    let samples = std::env::var_os("CRYPTORUN_SAMPLES").unwrap_or(here.into());
-    let read = std::fs::read(PathBuf::from(samples).join(name)).ok();
-    if read.is_none() {
-        eprintln!("skipped: no recording {name} (set CRYPTORUN_SAMPLES)");
-    }
-    read
+fn sample(name: &str) -> Vec<u8> {
+    let dir = std::env::var_os("CRYPTORUN_SAMPLES").expect("CRYPTORUN_SAMPLES names a folder");
+    let path = PathBuf::from(dir).join(name);
+    std::fs::read(&path).unwrap_or_else(|error| panic!("{}: {error}", path.display()))
 }
 
 /// 510 frames that Kraken sent in 2023, whose publisher lost the trailing zeros.
 #[tokio::test]
+#[ignore = "needs external files: recordings in CRYPTORUN_SAMPLES"]
 async fn a_recording_plays_in_a_loop_and_verifies_all_the_way_round() {
     use std::io::Read;
-    let Some(packed) = sample("python-kraken-sdk/orderbook-v2.json.gz") else { return };
+    let packed = sample("python-kraken-sdk/orderbook-v2.json.gz");
     let mut text = String::new();
     flate2::read::GzDecoder::new(packed.as_slice()).read_to_string(&mut text).unwrap();
     let recording: BTreeMap<String, &RawValue> = serde_json::from_str(&text).unwrap();
@@ -476,8 +473,9 @@ async fn a_recording_plays_in_a_loop_and_verifies_all_the_way_round() {
 
 /// Kraken's own worked example through this venue's checksum and writer, and back as a recording.
 #[test]
+#[ignore = "needs external files: recordings in CRYPTORUN_SAMPLES"]
 fn the_documented_vector_is_reproduced() {
-    let Some(text) = sample("kraken-docs/checksum-vectors.json") else { return };
+    let text = sample("kraken-docs/checksum-vectors.json");
     let text = String::from_utf8(text).unwrap();
     let from = text.find(r#"{"channel""#).unwrap();
     let to = text.find(r#","checksum_input""#).unwrap();

@@ -1,4 +1,4 @@
-//! Against a real server: `moto_server` on the PATH, or the tests say that they skip.
+//! Tests against a fake store and against `moto_server`, which must be on the PATH.
 
 mod fake_store;
 
@@ -31,18 +31,16 @@ impl Drop for Server {
     }
 }
 
-/// With an empty bucket; none where there is no such program.
-fn serve() -> Option<Server> {
+/// Starts a server with an empty bucket.
+fn serve() -> Server {
     let port = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
     let mut command = Command::new("moto_server");
     command.args(["--host", "127.0.0.1", "--port", &port.to_string()]);
-    let child = match command.stdout(Stdio::null()).stderr(Stdio::null()).spawn() {
-        Ok(child) => child,
-        Err(error) => {
-            eprintln!("SKIPPED: moto_server: {error}");
-            return None;
-        }
-    };
+    let child = command
+        .stdout(Stdio::null())
+        .stderr(Stdio::null())
+        .spawn()
+        .expect("moto_server is on the PATH");
     let mut server = Server { child, port };
     let mut stream = loop {
         match TcpStream::connect(("127.0.0.1", port)) {
@@ -56,7 +54,7 @@ fn serve() -> Option<Server> {
     let mut said = String::new();
     BufReader::new(stream).read_line(&mut said).unwrap();
     assert!(said.contains(" 200 "), "{said}");
-    Some(server)
+    server
 }
 
 /// Keys that are no secret, and a store on this host: nothing else is ever asked.
@@ -84,14 +82,15 @@ fn open(dir: &TempDir, port: u16, owner: Owner) -> io::Result<Folder> {
 
 /// An empty folder in a bucket, for tests that hold wherever tables lie.
 pub fn with_folder(test: impl Fn(&Folder)) {
-    let Some(server) = serve() else { return };
+    let server = serve();
     let dir = tempfile::tempdir().unwrap();
     test(&open(&dir, server.port, OWN).unwrap());
 }
 
 #[test]
+#[ignore = "needs moto_server on the PATH"]
 fn files_of_many_parts_come_and_go_whole_and_nobody_else_writes_beside_them() {
-    let Some(server) = serve() else { return };
+    let server = serve();
     let dir = tempfile::tempdir().unwrap();
     let folder = open(&dir, server.port, OWN).unwrap();
     assert_eq!(folder.table("trades"), "s3://history/trial/east/cold-global/trades");
