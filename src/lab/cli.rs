@@ -191,15 +191,33 @@ pub struct VenueArgs {
     #[arg(long, value_enum, value_name = "VENUE")]
     pub rate_limit: Option<Exchange>,
     /// Break one pair at one venue
-    #[arg(long, value_enum, value_name = "FAULT", requires_all = ["symbol", "at"])]
+    #[arg(long, value_enum, value_name = "FAULT", requires_all = ["symbol", "at"], group = "of_pair")]
     pub pair_fault: Option<PairFault>,
-    /// Pair for --pair-fault
-    #[arg(long, value_name = "BASE/QUOTE", requires = "pair_fault")]
+    /// Skip N trade ids of one pair at one venue
+    #[arg(long, value_name = "N", requires_all = ["symbol", "at"], group = "of_pair")]
+    pub skip_ids: Option<u32>,
+    /// Pair for --pair-fault or --skip-ids
+    #[arg(long, value_name = "BASE/QUOTE", requires = "of_pair")]
     pub symbol: Option<String>,
-    /// Venue for --pair-fault
-    #[arg(long, value_enum, value_name = "VENUE", requires = "pair_fault")]
+    /// Venue for --pair-fault or --skip-ids
+    #[arg(long, value_enum, value_name = "VENUE", requires = "of_pair")]
     pub at: Option<Exchange>,
-    /// Duration of --maintenance, --quiet, --rate-limit or --pair-fault
+    /// Acknowledge a venue's subscriptions 15 s late
+    #[arg(long, value_enum, value_name = "VENUE")]
+    pub late_acks: Option<Exchange>,
+    /// Refuse a venue's clients while it keeps trading
+    #[arg(long, value_enum, value_name = "VENUE")]
+    pub block: Option<Exchange>,
+    /// HTTP status for --block, such as 403 or 451
+    #[arg(long, default_value_t = 503, requires = "block")]
+    pub status: u16,
+    /// Region for --block [default: all]
+    #[arg(long, value_name = "REGION", requires = "block")]
+    pub from: Option<String>,
+    /// With --block: refuse only REST requests
+    #[arg(long, requires = "block")]
+    pub rest_only: bool,
+    /// Duration of --maintenance, --quiet, --rate-limit, --pair-fault, --late-acks or --block
     #[arg(long, default_value_t = 120, value_name = "SECONDS")]
     pub seconds: u32,
 }
@@ -385,9 +403,17 @@ impl VenueArgs {
         if let (Some(kind), Some(symbol), Some(venue)) = (self.pair_fault, &self.symbol, self.at) {
             return Some(VenueFault::Pair { venue, symbol: symbol.to_uppercase(), kind, ms });
         }
+        if let (Some(ids), Some(symbol), Some(venue)) = (self.skip_ids, &self.symbol, self.at) {
+            return Some(VenueFault::SkipIds { venue, symbol: symbol.to_uppercase(), ids });
+        }
+        if let Some(venue) = self.block {
+            let (status, region, rest_only) = (self.status, self.from.clone(), self.rest_only);
+            return Some(VenueFault::Block { venue, status, ms, region, rest_only });
+        }
         None.or(self.maintenance.map(|venue| VenueFault::Maintenance { venue, ms }))
             .or(self.quiet.map(|venue| VenueFault::Quiet { venue, ms }))
             .or(self.rate_limit.map(|venue| VenueFault::RateLimit { venue, ms, ban: false }))
+            .or(self.late_acks.map(|venue| VenueFault::LateAcks { venue, ms, delay_ms: 15_000 }))
             .or(self.disconnect.then_some(VenueFault::Disconnect { client }))
     }
 }

@@ -77,6 +77,30 @@ pub enum VenueFault {
         kind: PairFault,
         ms: u64,
     },
+    /// The pair's next trade skips this many ids, on streams and REST.
+    SkipIds {
+        venue: Exchange,
+        symbol: String,
+        ids: u32,
+    },
+    /// For `ms`, requests to subscribe and unsubscribe are handled `delay_ms` after they arrive.
+    LateAcks {
+        venue: Exchange,
+        ms: u64,
+        delay_ms: u64,
+    },
+    /// Requests get an HTTP status and open connections are closed, while trading continues.
+    Block {
+        venue: Exchange,
+        /// 403 or 451 for a refused region, 503 for an outage.
+        status: u16,
+        ms: u64,
+        /// The `?client=` name; every client without one.
+        region: Option<String>,
+        /// Leaves the streams alone.
+        #[serde(default)]
+        rest_only: bool,
+    },
 }
 
 /// A simulated venue.
@@ -118,15 +142,27 @@ pub enum PairFault {
     TickSize,
     /// Omit the next trade from streams, and list it with an unreadable quantity
     BadRow,
+    /// Omit all trades from streams, while the book continues and REST lists them
+    SilentTrades,
+    /// Number the following trades from 1; only Kraken still lists the earlier ones
+    RestartIds,
+    /// Stop listing all trades before the newest one
+    ForgetHistory,
 }
 
 /// A trade in a venue's own list.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ListedTrade {
+    /// How often the pair's ids had restarted.
+    #[serde(default)]
+    pub series: u32,
     pub id: u64,
     pub at_us: u64,
     pub price: String,
     pub quantity: String,
+    /// The taker bought.
+    #[serde(default)]
+    pub buy: bool,
     /// A fault has hidden it from clients.
     pub unreadable: bool,
 }
@@ -147,7 +183,10 @@ impl VenueFault {
             Self::Maintenance { .. }
             | Self::Quiet { .. }
             | Self::RateLimit { .. }
-            | Self::Pair { .. } => None,
+            | Self::Pair { .. }
+            | Self::SkipIds { .. }
+            | Self::LateAcks { .. }
+            | Self::Block { .. } => None,
         }
     }
 }

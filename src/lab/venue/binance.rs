@@ -22,6 +22,8 @@ use std::sync::Arc;
 pub const CONNECTIONS: Limit = Limit::new("binance connections", 300, 300);
 const MESSAGES: Limit = Limit::new("binance messages", 5, 1);
 const WEIGHT: Limit = Limit::new("binance request weight", 1_200, 60);
+/// Binance does not answer longer messages.
+const MESSAGE_BYTES_MAX: usize = 4_096;
 const TRADES_MAX: u64 = 1_000;
 const DEPTH_MAX: u64 = 5_000;
 
@@ -36,6 +38,10 @@ struct Request {
 impl Session {
     pub(super) async fn binance_request(&mut self, text: &str) -> Result<(), End> {
         self.count_for_connection(MESSAGES)?;
+        if text.len() > MESSAGE_BYTES_MAX {
+            self.shared.limits.count_exceeded("binance message size");
+            return Ok(());
+        }
         let Ok(request) = serde_json::from_str::<Request>(text) else {
             let refusal = json!({ "code": 3, "msg": "Invalid JSON: expected value" });
             return self.answer(refusal.to_string()).await;
@@ -51,7 +57,7 @@ impl Session {
             // Any name is acknowledged; a stream that the venue does not serve stays silent.
             match (kind, subscribe && self.market.subscribable(Some(index)).is_some()) {
                 ("aggTrade", true) => {
-                    self.trades.insert(index, self.market.last_published_id(index));
+                    self.trades.insert(index, self.market.last_published(index));
                 }
                 ("aggTrade", false) => drop(self.trades.remove(&index)),
                 ("depth@100ms", true) => drop(self.watch_book(index, ALL_LEVELS)),
@@ -125,13 +131,13 @@ async fn trades(State(shared): State<Arc<Shared>>, Query(params): Query<Params>)
     let Some(index) = named_pair(&shared, &params) else { return invalid() };
     let market = shared.market(Binance);
     let limit = number(&params, "limit").unwrap_or(500).clamp(1, TRADES_MAX);
-    let first_at =
-        |ms: u64| market.last_id_at(index, ms.saturating_mul(1_000).saturating_sub(1)) + 1;
-    let rows =
-        match number(&params, "fromId").or_else(|| number(&params, "startTime").map(first_at)) {
-            Some(first) => market.rows(index, first..=first.max(1).saturating_add(limit - 1)),
-            None => market.rows_before(index, u64::MAX, limit),
-        };
+    let at = |ms: u64| market.first_at(index, ms.saturating_mul(1_000));
+    let from_id = number(&params, "fromId").map(|id| market.first_from_id(index, id));
+    let end = number(&params, "endTime").map_or(u64::MAX, |ms| at(ms.saturating_add(1)));
+    let rows = match from_id.or_else(|| number(&params, "startTime").map(at)) {
+        Some(first) => market.oldest_rows(index, first..end, limit),
+        None => market.newest_rows(index, 1..end, limit),
+    };
     let row = |Row { trade, is_bad }: Row| {
         let mut row = listed(&PAIRS[index], &trade);
         if is_bad {

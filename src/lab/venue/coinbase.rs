@@ -5,7 +5,7 @@ use super::limits::Limit;
 use super::market::{ALL_LEVELS, Row, Snapshot};
 use super::pair::{PAIRS, Pair, by_dashed, fixed};
 use super::profile::Standing;
-use super::rest::{BAD_QTY, Cost, Params, number};
+use super::rest::{BAD_QTY, Cost, Params, between_ids, number};
 use super::schedule::Trade;
 use super::session::{End, Session};
 use super::shared::Shared;
@@ -138,7 +138,7 @@ async fn products(State(shared): State<Arc<Shared>>) -> Response {
     axum::Json(listing.into_iter().map(product).collect::<Vec<_>>()).into_response()
 }
 
-/// Lists trades older than `after`, the newest first.
+/// Lists trades older than `after` and newer than `before`, the newest first.
 async fn trade_page(
     State(shared): State<Arc<Shared>>,
     Path(product): Path<String>,
@@ -150,7 +150,10 @@ async fn trade_page(
             .into_response();
     };
     let limit = number(&params, "limit").unwrap_or(TRADES_MAX).clamp(1, TRADES_MAX);
-    let rows = market.rows_before(index, number(&params, "after").unwrap_or(u64::MAX), limit);
+    let rows = market.newest_rows(index, between_ids(market, index, &params), limit);
+    let cursors = rows.first().zip(rows.last()).map(|(oldest, newest)| {
+        [("cb-after", oldest.trade.id.to_string()), ("cb-before", newest.trade.id.to_string())]
+    });
     let row = |Row { trade, is_bad }: Row| {
         let mut row = listed(&PAIRS[index], &trade);
         if is_bad {
@@ -158,7 +161,7 @@ async fn trade_page(
         }
         row
     };
-    axum::Json(rows.into_iter().rev().map(row).collect::<Vec<_>>()).into_response()
+    (cursors, axum::Json(rows.into_iter().rev().map(row).collect::<Vec<_>>())).into_response()
 }
 
 /// The side is the maker's.

@@ -42,21 +42,22 @@ struct TradeQuery {
     to_us: u64,
 }
 
-/// Lists the published trades of a pair from `from_us` to before `to_us`.
+/// Lists the published trades of a pair from `from_us` to before `to_us`. No fault hides one here.
 async fn trades(
     State(shared): State<Arc<Shared>>,
     Query(query): Query<TradeQuery>,
 ) -> Result<Json<Vec<ListedTrade>>, Refusal> {
     let market = shared.market(query.venue);
     let Some(index) = market.listed(by_symbol(&query.symbol)) else { return Ok(Json(Vec::new())) };
-    let last_before = |us: u64| market.last_id_at(index, us.saturating_sub(1));
-    let (first, last) = (last_before(query.from_us) + 1, last_before(query.to_us));
-    if last.saturating_sub(first) >= TRADES_MAX {
+    let numbers = market.first_at(index, query.from_us)..market.first_at(index, query.to_us);
+    if numbers.end.saturating_sub(numbers.start) > TRADES_MAX {
         return Err((StatusCode::BAD_REQUEST, format!("more than {TRADES_MAX} trades")));
     }
-    let rows = market.rows(index, first..=last).into_iter().map(|row| ListedTrade {
+    let rows = market.rows(index, numbers).into_iter().map(|row| ListedTrade {
+        series: row.trade.series,
         id: row.trade.id,
         at_us: row.trade.at_us,
+        buy: row.trade.buy,
         price: fixed(row.trade.price, row.trade.price_decimals),
         quantity: fixed(row.trade.qty, PAIRS[index].qty_decimals),
         unreadable: row.is_bad,

@@ -14,6 +14,8 @@ use serde::Deserialize;
 use serde_json::json;
 
 pub const CONNECTIONS: Limit = Limit::new("kraken connections", 150, 600);
+/// Kraken does not publish this limit; its users meet it at 15 to 20 messages a second.
+const MESSAGES: Limit = Limit::new("kraken messages", 15, 1);
 const SYMBOLS_MAX: usize = 64;
 
 #[derive(Deserialize)]
@@ -41,6 +43,9 @@ impl Session {
             return self.malformed(out_us).await;
         };
         let envelope = Envelope { req_id: request.req_id, in_us, out_us };
+        if self.count_for_connection(MESSAGES).is_err() {
+            return self.answer(envelope.refused(&request.method, None, "Exceeded msg rate")).await;
+        }
         let subscribe = match request.method.as_str() {
             "ping" => return self.answer(envelope.pong()).await,
             "subscribe" => true,

@@ -4,7 +4,8 @@
 //!  1. A snapshot and its step number are read under the lock under which frames are published, so a
 //!     subscriber that drops frames up to that number has neither a hole nor a frame twice.
 //!  2. All subscribers receive the same trades under the same ids.
-//!  3. No event carries a time before every trade up to that time has been published.
+//!  3. No event carries a time before every trade up to that time has been published, unless a
+//!     fault withholds the trade.
 
 mod faults;
 mod listing;
@@ -19,7 +20,7 @@ use super::tape::{DEPTHS, Tape};
 use crate::protocol::{Exchange, VenueFault, VenuePair};
 use cryptorun_platform::clock::Clock;
 use listing::{BookSource, ListedPair};
-use std::ops::RangeInclusive;
+use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 use tokio::sync::broadcast;
@@ -67,6 +68,7 @@ pub struct Row {
 }
 
 pub struct Market {
+    exchange: Exchange,
     clock: Arc<dyn Clock>,
     delay_us: u64,
     state: Mutex<State>,
@@ -92,7 +94,7 @@ impl Market {
         let listed = |(index, tape)| ListedPair::new((exchange, index), shape, seed, tape, now_us);
         let pairs = (0..shape.pairs()).zip(tapes).map(listed).collect();
         let state = Mutex::new(State { pairs, maintenance_until_us: None });
-        Self { clock, delay_us, state, events: broadcast::Sender::new(LAG_EVENTS_MAX) }
+        Self { exchange, clock, delay_us, state, events: broadcast::Sender::new(LAG_EVENTS_MAX) }
     }
 
     pub fn listen(&self) -> broadcast::Receiver<Event> {
@@ -165,37 +167,56 @@ impl Market {
         (Snapshot { pair: listed.pair, window, step: listed.step, at_us }, token)
     }
 
-    /// Returns the highest trade id that was published.
-    pub fn last_published_id(&self, index: usize) -> u64 {
+    /// Returns the number of the last trade that was published.
+    pub fn last_published(&self, index: usize) -> u64 {
         let mut state = self.lock();
         self.advance_locked(&mut state);
         state.pairs[index].published
     }
 
-    /// Returns the highest trade id whose time is not after `us`.
-    pub fn last_id_at(&self, index: usize, us: u64) -> u64 {
-        self.lock().pairs[index].schedule.last_at(us.min(self.now_us()))
+    /// Returns the number of the first trade at or after a time.
+    pub fn first_at(&self, index: usize, us: u64) -> u64 {
+        self.lock().pairs[index].schedule.last_at(us.saturating_sub(1).min(self.now_us())) + 1
     }
 
-    /// Returns the published trades among `ids`, the oldest first.
-    pub fn rows(&self, index: usize, ids: RangeInclusive<u64>) -> Vec<Row> {
-        let newest = self.last_published_id(index).min(*ids.end());
+    /// Returns the number of the first trade of the current series whose id is at least `id`.
+    pub fn first_from_id(&self, index: usize, id: u64) -> u64 {
+        self.lock().pairs[index].numbering.first_from(id)
+    }
+
+    /// Returns the published trades among `numbers`, even those that clients can no longer get.
+    pub fn rows(&self, index: usize, numbers: Range<u64>) -> Vec<Row> {
+        let end = numbers.end.min(self.last_published(index) + 1);
         let listed = &self.lock().pairs[index];
-        let is_bad = |id| listed.faults.bad_rows.contains(&id);
-        let row = |id| Row { trade: listed.schedule.trade(id), is_bad: is_bad(id) };
-        (*ids.start().max(&1)..=newest).map(row).collect()
+        let is_bad = |number| listed.faults.bad_rows.contains(&number);
+        let row = |number| Row { trade: listed.trade(number), is_bad: is_bad(number) };
+        (numbers.start.max(1)..end).map(row).collect()
     }
 
-    /// Returns the last `limit` published trades below `id`, the oldest first.
-    pub fn rows_before(&self, index: usize, id: u64, limit: u64) -> Vec<Row> {
-        let newest = self.last_published_id(index).min(id.saturating_sub(1));
-        self.rows(index, (newest + 1).saturating_sub(limit)..=newest)
+    /// Returns the oldest `limit` trades that the venue lists among `numbers`, the oldest first.
+    pub fn oldest_rows(&self, index: usize, numbers: Range<u64>, limit: u64) -> Vec<Row> {
+        let Range { start, end } = self.still_listed(index, numbers);
+        self.rows(index, start..end.min(start.saturating_add(limit)))
     }
 
-    /// Returns the trades of a stream's snapshot, and the id up to which it reaches.
+    /// Returns the newest `limit` trades that the venue lists among `numbers`, the oldest first.
+    pub fn newest_rows(&self, index: usize, numbers: Range<u64>, limit: u64) -> Vec<Row> {
+        let Range { start, end } = self.still_listed(index, numbers);
+        self.rows(index, start.max(end.saturating_sub(limit))..end)
+    }
+
+    /// Kraken pages by time, so only it still lists the trades from before a restart of its ids.
+    fn still_listed(&self, index: usize, numbers: Range<u64>) -> Range<u64> {
+        let oldest =
+            if self.exchange == Exchange::Kraken { 1 } else { self.first_from_id(index, 1) };
+        let start = numbers.start.max(oldest).max(self.lock().pairs[index].faults.horizon);
+        start..numbers.end.min(self.last_published(index) + 1)
+    }
+
+    /// Returns the trades of a stream's snapshot, and the number up to which it reaches.
     pub fn recent_trades(&self, index: usize) -> (Vec<Trade>, u64) {
-        let rows = self.rows_before(index, u64::MAX, SNAPSHOT_TRADES);
-        let last = rows.last().map_or(0, |row| row.trade.id);
+        let last = self.last_published(index);
+        let rows = self.newest_rows(index, 1..last + 1, SNAPSHOT_TRADES);
         (rows.into_iter().filter(|row| !row.is_bad).map(|row| row.trade).collect(), last)
     }
 
@@ -248,8 +269,9 @@ impl Market {
         for (index, listed) in pairs.filter(|(_, it)| it.next_trade_us <= now_us) {
             let last = listed.schedule.last_at(now_us);
             let first = (listed.published + 1).max(last.saturating_sub(LATE_TRADES_MAX - 1));
-            let ids = (first..=last).filter(|id| !listed.faults.bad_rows.contains(id));
-            due.extend(ids.map(|id| (index, listed.schedule.trade(id))));
+            let numbers = (first..=last).filter(|it| !listed.faults.bad_rows.contains(it));
+            let trades = numbers.map(|number| (index, listed.trade(number)));
+            due.extend(trades.filter(|(_, trade)| !listed.faults.silent.contains(&trade.at_us)));
             (listed.published, listed.next_trade_us) = (last, listed.schedule.at_us(last + 1));
         }
         due.sort_by_key(|(index, trade)| (trade.at_us, *index));

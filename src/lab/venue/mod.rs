@@ -20,6 +20,7 @@ mod generator;
 mod kraken;
 mod limits;
 mod market;
+mod numbering;
 mod okx;
 mod pair;
 mod profile;

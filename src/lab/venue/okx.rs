@@ -5,7 +5,7 @@ use super::limits::Limit;
 use super::market::{Row, Snapshot};
 use super::pair::{PAIRS, Pair, by_dashed, fixed};
 use super::profile::Standing;
-use super::rest::{BAD_QTY, Cost, Params, number};
+use super::rest::{BAD_QTY, Cost, Params, between_ids, number};
 use super::schedule::Trade;
 use super::session::{End, Session};
 use super::shared::Shared;
@@ -23,6 +23,7 @@ pub const CONNECTIONS: Limit = Limit::new("okx connections", 3, 1);
 const REQUESTS: Limit = Limit::new("okx subscription requests", 480, 3_600);
 const BOOK_LEVELS: usize = 400;
 const TRADES_MAX: u64 = 100;
+const LATEST_TRADES_MAX: u64 = 500;
 
 #[derive(Deserialize)]
 struct Request {
@@ -69,7 +70,7 @@ impl Session {
                         .await?;
                 }
                 ("trades-all", "subscribe") => {
-                    self.trades.insert(index, self.market.last_published_id(index));
+                    self.trades.insert(index, self.market.last_published(index));
                 }
                 ("books", _) => drop(self.books.remove(&index)),
                 _ => drop(self.trades.remove(&index)),
@@ -122,8 +123,8 @@ fn listed(pair: &Pair, trade: &Trade) -> Value {
 pub fn routes() -> Router<Arc<Shared>> {
     Router::new()
         .route("/api/v5/public/instruments", get(instruments))
-        .route("/api/v5/market/trades", get(trade_page))
-        .route("/api/v5/market/history-trades", get(trade_page))
+        .route("/api/v5/market/trades", get(latest_trades))
+        .route("/api/v5/market/history-trades", get(trade_history))
 }
 
 /// Each route has a limit of its own.
@@ -147,15 +148,35 @@ async fn instruments(State(shared): State<Arc<Shared>>) -> Response {
     answered(shared.market(Okx).listing().into_iter().filter_map(pair).collect())
 }
 
-/// Lists trades older than `after`, the newest first.
-async fn trade_page(State(shared): State<Arc<Shared>>, Query(params): Query<Params>) -> Response {
+/// This route has no pages.
+async fn latest_trades(
+    State(shared): State<Arc<Shared>>,
+    Query(mut params): Query<Params>,
+) -> Response {
+    params.retain(|key, _| key == "instId" || key == "limit");
+    trade_page(&shared, &params, LATEST_TRADES_MAX)
+}
+
+async fn trade_history(
+    State(shared): State<Arc<Shared>>,
+    Query(params): Query<Params>,
+) -> Response {
+    trade_page(&shared, &params, TRADES_MAX)
+}
+
+/// Lists trades older than `after` and newer than `before`, the newest first. With `type=2`, `after` is a time.
+fn trade_page(shared: &Shared, params: &Params, limit_max: u64) -> Response {
     let market = shared.market(Okx);
     let Some(index) = market.listed(params.get("instId").and_then(|name| by_dashed(name))) else {
         let refusal = json!({ "code": "51001", "msg": "Instrument ID does not exist", "data": [] });
         return axum::Json(refusal).into_response();
     };
-    let limit = number(&params, "limit").unwrap_or(TRADES_MAX).clamp(1, TRADES_MAX);
-    let rows = market.rows_before(index, number(&params, "after").unwrap_or(u64::MAX), limit);
+    let limit = number(params, "limit").unwrap_or(TRADES_MAX).clamp(1, limit_max);
+    let numbers = match (number(params, "type"), number(params, "after")) {
+        (Some(2), Some(ms)) => 1..market.first_at(index, ms.saturating_mul(1_000)),
+        _ => between_ids(market, index, params),
+    };
+    let rows = market.newest_rows(index, numbers, limit);
     let row = |Row { trade, is_bad }: Row| {
         let mut row = listed(&PAIRS[index], &trade);
         if is_bad {

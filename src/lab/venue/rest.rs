@@ -1,16 +1,20 @@
-//! The REST listener: all venues' routes, each behind its venue's maintenance and rate limits.
+//! The REST listener: all venues' routes, each behind its venue's faults and rate limits.
 
 use super::limits::{Limit, Throttled};
+use super::market::Market;
+use super::shared::Client;
+use super::stamp::http_date;
 use super::{Shared, binance, coinbase, kraken, okx};
 use crate::protocol::Exchange;
 use axum::Router;
 use axum::extract::{Query, Request, State};
 use axum::http::StatusCode;
-use axum::http::header::RETRY_AFTER;
+use axum::http::header::{DATE, RETRY_AFTER};
 use axum::middleware::{Next, from_fn_with_state};
 use axum::response::{IntoResponse, Response};
 use serde_json::json;
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::sync::Arc;
 
 pub type Params = BTreeMap<String, String>;
@@ -37,6 +41,13 @@ pub fn number(params: &Params, key: &str) -> Option<u64> {
     params.get(key)?.parse().ok()
 }
 
+/// Returns the numbers of the trades whose ids are above `before` and below `after`.
+pub fn between_ids(market: &Market, index: usize, params: &Params) -> Range<u64> {
+    let first = number(params, "before").map_or(0, |id| id.saturating_add(1));
+    let end = number(params, "after").unwrap_or(u64::MAX);
+    market.first_from_id(index, first)..market.first_from_id(index, end)
+}
+
 async fn guard(
     State((shared, exchange)): State<(Arc<Shared>, Exchange)>,
     Query(params): Query<Params>,
@@ -44,6 +55,10 @@ async fn guard(
     next: Next,
 ) -> Response {
     let path = request.uri().path();
+    let client = Client { name: params.get("client").cloned(), exchange };
+    if let Some(status) = shared.blocked_with(&client, true) {
+        return status.into_response();
+    }
     if shared.market(exchange).is_in_maintenance() {
         match exchange {
             Exchange::Kraken if path.ends_with("/SystemStatus") => {}
@@ -59,7 +74,11 @@ async fn guard(
     };
     let admit = |client: &String| shared.limits.admit_request(exchange, client, cost);
     match params.get("client").map_or(Ok(()), admit) {
-        Ok(()) => next.run(request).await,
+        Ok(()) => {
+            // Dated before the rows are read, so that a slow machine does not date an old list later.
+            let date = http_date(shared.clock.wall().0 * 1_000);
+            ([(DATE, date)], next.run(request).await).into_response()
+        }
         Err(throttled) => rejection(exchange, throttled),
     }
 }

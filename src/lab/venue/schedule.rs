@@ -11,7 +11,8 @@
 //!  3. the mid price at an instant is the same for the book and for the trades.
 //!
 //! Another seed or another rate is another history: a venue must be restarted with both unchanged.
-//! Pauses and tick changes are ordered as faults, and a restart forgets them.
+//! Pauses, tick changes and other ids (`numbering.rs`) are ordered as faults, and a
+//! restart forgets them.
 
 use std::ops::Range;
 use std::time::Duration;
@@ -25,8 +26,15 @@ const SWEEP_ONE_IN: u64 = 8;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Trade {
+    /// The position in the schedule.
+    pub number: u64,
+    /// Counts the restarts of the venue's ids.
+    pub series: u32,
+    /// Equals `number` unless a fault has changed the numbering.
     pub id: u64,
     pub at_us: u64,
+    /// Nanoseconds after `at_us`, which only Kraken's REST API shows.
+    pub nanos: u64,
     /// In units of the last of `price_decimals`.
     pub price: i64,
     /// The pair's precision when the trade happened.
@@ -36,6 +44,12 @@ pub struct Trade {
     /// The taker's side.
     pub buy: bool,
     pub market: bool,
+}
+
+impl Trade {
+    pub fn at_ns(&self) -> u64 {
+        self.at_us * 1_000 + self.nanos
+    }
 }
 
 /// The trades of one pair at one venue.
@@ -101,8 +115,11 @@ impl Schedule {
         // Many small trades and few large ones: the number of digits is drawn, then the digits.
         let size = 1i64 << (12 + draw % 16);
         Trade {
+            number: id,
+            series: 0,
             id,
             at_us,
+            nanos: mix(self.seed, 12, id) % 1_000,
             price: if buy { mid + 1 + reach } else { mid - reach },
             price_decimals,
             qty: size + ((draw >> 8) as i64 & (size - 1)),

@@ -17,7 +17,7 @@ use cryptorun_platform::clock::BootTime;
 use frame_faults::FrameFaults;
 use futures_util::{SinkExt, StreamExt};
 use serde_json::json;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::TcpStream;
@@ -37,6 +37,8 @@ const IDLE_MAX: Duration = Duration::from_secs(60);
 /// A reader that takes nothing for this long is closed.
 const SEND_MAX: Duration = Duration::from_secs(10);
 const REQUEST_BYTES_MAX: usize = 64 * 1024;
+/// A connection with more delayed requests is closed.
+const DELAYED_MAX: usize = 1_000;
 
 /// Why a connection ended.
 pub enum End {
@@ -60,7 +62,7 @@ pub struct Session {
     client: Client,
     pub number: u64,
     pub books: BTreeMap<usize, BookSubscription>,
-    /// By pair: the highest id that was sent.
+    /// By pair: the number of the last trade that was sent.
     pub trades: BTreeMap<usize, u64>,
     /// Subscribed to Kraken's instruments or to Coinbase's heartbeats.
     pub has_side_channel: bool,
@@ -71,6 +73,9 @@ pub struct Session {
     ends_at: Option<Instant>,
     stalled_until: BootTime,
     faults: FrameFaults,
+    /// Requests that a fault delays, each with the time at which it is handled.
+    delayed: VecDeque<(Instant, String)>,
+    last_delay: Duration,
 }
 
 pub async fn serve(stream: TcpStream, number: u64, shared: Arc<Shared>, stop: CancellationToken) {
@@ -92,6 +97,8 @@ pub async fn serve(stream: TcpStream, number: u64, shared: Arc<Shared>, stop: Ca
         has_side_channel: false,
         sequence: 0,
         faults: FrameFaults::default(),
+        delayed: VecDeque::new(),
+        last_delay: Duration::ZERO,
     };
     session.run(stop).await;
 }
@@ -135,6 +142,9 @@ fn client_of(request: &Request) -> Client {
 }
 
 fn refusal(shared: &Shared, client: &Client) -> Option<StatusCode> {
+    if let Some(status) = shared.blocked_with(client, false) {
+        return Some(status);
+    }
     if client.exchange != Exchange::Kraken && shared.market(client.exchange).is_in_maintenance() {
         return Some(StatusCode::SERVICE_UNAVAILABLE);
     }
@@ -164,10 +174,15 @@ impl Session {
             }
         }
         let end = loop {
+            let delayed_until = self.delayed.front().map(|(due, _)| *due);
             let step = tokio::select! {
                 biased;
                 () = stop.cancelled() => Err(End::Shutdown),
                 message = self.socket.next() => self.receive(message).await,
+                () = until(delayed_until) => match self.delayed.pop_front() {
+                    Some((_, text)) => self.request(&text).await,
+                    None => Ok(()),
+                },
                 event = self.events.recv() => self.publish(event).await,
                 () = until(self.ends_at) => Err(End::Shutdown),
                 () = tokio::time::sleep_until(self.heartbeat_at) => self.tick().await,
@@ -184,19 +199,37 @@ impl Session {
     async fn receive(&mut self, message: Option<Result<Message, Error>>) -> Result<(), End> {
         self.idle_at = Instant::now() + IDLE_MAX;
         match message {
-            Some(Ok(Message::Text(text))) => match self.client.exchange {
-                Exchange::Kraken => self.kraken_request(&text).await,
-                Exchange::Binance => self.binance_request(&text).await,
-                Exchange::Coinbase => self.coinbase_request(&text).await,
-                Exchange::Okx => self.okx_request(&text).await,
-            },
+            Some(Ok(Message::Text(text))) => self.request_or_delay(&text).await,
             Some(Ok(Message::Binary(_))) => self.kraken_request("").await,
             Some(Ok(Message::Close(_))) | Some(Err(_)) | None => Err(End::Gone),
             Some(Ok(_)) => self.flush().await, // A ping: the library has queued the pong.
         }
     }
 
-    /// Counts a message against a limit for this connection, and ends a connection that exceeds it.
+    /// Handles a request now, unless it is a subscription that a fault delays.
+    async fn request_or_delay(&mut self, text: &str) -> Result<(), End> {
+        let delay = self.shared.ack_delay(self.client.exchange);
+        let is_delayed = delay.is_some() || !self.delayed.is_empty();
+        if !is_delayed || !text.to_lowercase().contains("subscribe\"") {
+            return self.request(text).await;
+        }
+        // Requests keep their order and their pace, so that the delay makes none exceed a limit.
+        let delay = delay.unwrap_or(self.last_delay);
+        self.last_delay = delay;
+        self.delayed.push_back((Instant::now() + delay, text.to_owned()));
+        if self.delayed.len() > DELAYED_MAX { Err(End::Gone) } else { Ok(()) }
+    }
+
+    async fn request(&mut self, text: &str) -> Result<(), End> {
+        match self.client.exchange {
+            Exchange::Kraken => self.kraken_request(text).await,
+            Exchange::Binance => self.binance_request(text).await,
+            Exchange::Coinbase => self.coinbase_request(text).await,
+            Exchange::Okx => self.okx_request(text).await,
+        }
+    }
+
+    /// Counts a message against a limit for this connection. An error means that it is exceeded.
     pub fn count_for_connection(&self, limit: Limit) -> Result<(), End> {
         self.count(limit, self.client.name.as_ref().map(|_| self.number.to_string()))
     }
@@ -289,10 +322,10 @@ impl Session {
         else {
             return Ok(());
         };
-        if newest.id <= *last {
+        if newest.number <= *last {
             return Ok(());
         }
-        *last = newest.id;
+        *last = newest.number;
         let (pair, trades) = (&PAIRS[frame.index], &frame.trades);
         let text = match self.client.exchange {
             Exchange::Kraken => kraken::frames::trades(pair, "update", trades),
@@ -322,6 +355,9 @@ impl Session {
             }
             VenueFault::Disconnect { .. } => {
                 Counters::add(&self.shared.counters.disconnected, 1);
+                return Err(End::Gone);
+            }
+            VenueFault::Block { .. } if self.shared.blocked_with(&self.client, false).is_some() => {
                 return Err(End::Gone);
             }
             VenueFault::Retire { ms, .. } => {

@@ -1,4 +1,4 @@
-//! State that listeners, sessions and control routes share: markets, limits, stalls and counts.
+//! State that listeners, sessions and control routes share: markets, limits, faults and counts.
 
 use super::VenueSettings;
 use super::limits::Limits;
@@ -8,13 +8,14 @@ use super::tape::Tape;
 use crate::protocol::{
     Exchange, VenueFault, VenueFaultAnswer, VenueFaultCounts, VenueSent, VenueStatus,
 };
+use axum::http::StatusCode;
 use cryptorun_platform::clock::{BootTime, Clock};
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-/// Stalls remembered at once, ended ones not counted.
-const STALLS_MAX: usize = 64;
+/// Lasting faults remembered at once, ended ones not counted.
+const LASTING_MAX: usize = 64;
 
 /// The other end of a connection, as its URL describes it.
 pub struct Client {
@@ -40,7 +41,8 @@ pub struct Shared {
     pub limits: Limits,
     connections: AtomicUsize,
     connections_total: AtomicU64,
-    stalls: Mutex<Vec<(Option<String>, BootTime)>>,
+    /// Faults that also affect later connections, each with its end.
+    lasting: Mutex<Vec<(VenueFault, BootTime)>>,
     pub counters: Counters,
 }
 
@@ -108,7 +110,7 @@ impl Shared {
             clock,
             connections: AtomicUsize::new(0),
             connections_total: AtomicU64::new(0),
-            stalls: Mutex::new(Vec::new()),
+            lasting: Mutex::new(Vec::new()),
             counters: Counters::default(),
         }
     }
@@ -119,13 +121,35 @@ impl Shared {
 
     /// Returns until when a client is sent no market data.
     pub fn stalled_until(&self, client: &Client) -> BootTime {
-        let stalls = self.stalls.lock().unwrap_or_else(PoisonError::into_inner);
-        stalls
-            .iter()
-            .filter(|(of, _)| client.is_called(of.as_deref()))
-            .map(|(_, until)| *until)
-            .max()
-            .unwrap_or_default()
+        let until = |(fault, until): &(VenueFault, BootTime)| match fault {
+            VenueFault::Stall { .. } if client.is_called(fault.client()) => Some(*until),
+            _ => None,
+        };
+        self.lasting().iter().filter_map(until).max().unwrap_or_default()
+    }
+
+    /// Returns the status with which a client's REST requests or connections are refused now.
+    pub fn blocked_with(&self, client: &Client, is_rest: bool) -> Option<StatusCode> {
+        self.lasting().iter().find_map(|(fault, _)| match fault {
+            VenueFault::Block { venue, status, region, rest_only, .. }
+                if *venue == client.exchange
+                    && client.is_called(region.as_deref())
+                    && (is_rest || !rest_only) =>
+            {
+                StatusCode::from_u16(*status).ok()
+            }
+            _ => None,
+        })
+    }
+
+    /// Returns how long a venue now waits before it handles a subscription.
+    pub fn ack_delay(&self, exchange: Exchange) -> Option<Duration> {
+        self.lasting().iter().find_map(|(fault, _)| match fault {
+            VenueFault::LateAcks { venue, delay_ms, .. } if *venue == exchange => {
+                Some(Duration::from_millis(*delay_ms))
+            }
+            _ => None,
+        })
     }
 
     /// Returns the reason if the fault cannot be applied.
@@ -142,9 +166,16 @@ impl Shared {
             VenueFault::Pair { venue, symbol, kind, ms } => {
                 self.market(*venue).begin_pair_fault(symbol, *kind, *ms)?;
             }
+            VenueFault::SkipIds { venue, symbol, ids } => {
+                self.market(*venue).skip_ids(symbol, *ids)?;
+            }
+            VenueFault::LateAcks { ms, .. } => self.remember(&fault, *ms),
+            VenueFault::Block { status, .. } if !(400..600).contains(status) => {
+                return Err(format!("{status} is not an HTTP error status"));
+            }
             _ => {
-                if let VenueFault::Stall { ms, client } = &fault {
-                    self.stall(client.clone(), Duration::from_millis(*ms));
+                if let VenueFault::Stall { ms, .. } | VenueFault::Block { ms, .. } = &fault {
+                    self.remember(&fault, *ms);
                 }
                 self.markets.iter().for_each(|market| market.relay_fault(fault.clone()));
             }
@@ -152,14 +183,20 @@ impl Shared {
         Ok(VenueFaultAnswer { connections })
     }
 
-    fn stall(&self, client: Option<String>, span: Duration) {
-        let now = self.clock.boot();
-        let mut stalls = self.stalls.lock().unwrap_or_else(PoisonError::into_inner);
-        stalls.retain(|(_, until)| *until > now);
-        if stalls.len() == STALLS_MAX {
-            stalls.remove(0);
+    fn remember(&self, fault: &VenueFault, ms: u64) {
+        let mut lasting = self.lasting();
+        if lasting.len() == LASTING_MAX {
+            lasting.remove(0);
         }
-        stalls.push((client, now + span));
+        lasting.push((fault.clone(), self.clock.boot() + Duration::from_millis(ms)));
+    }
+
+    /// Returns the faults that have not ended.
+    fn lasting(&self) -> MutexGuard<'_, Vec<(VenueFault, BootTime)>> {
+        let now = self.clock.boot();
+        let mut lasting = self.lasting.lock().unwrap_or_else(PoisonError::into_inner);
+        lasting.retain(|(_, until)| *until > now);
+        lasting
     }
 
     pub fn status(&self) -> VenueStatus {

@@ -1,4 +1,4 @@
-//! Times as Kraken writes them, from microseconds since 1970.
+//! Times as the venues write them, from microseconds since 1970.
 
 /// `2026-11-23T15:02:31.742599Z`
 pub fn rfc3339(us: u64) -> String {
@@ -15,6 +15,15 @@ pub fn rfc3339(us: u64) -> String {
 
 /// `Mon, 23 Nov 26 15:02:31 +0000`
 pub fn rfc1123(us: u64) -> String {
+    with_weekday(us, 100, "+0000")
+}
+
+/// `Mon, 23 Nov 2026 15:02:31 GMT`
+pub fn http_date(us: u64) -> String {
+    with_weekday(us, 10_000, "GMT")
+}
+
+fn with_weekday(us: u64, year_modulus: u64, zone: &str) -> String {
     const DAYS: [&str; 7] = ["Thu", "Fri", "Sat", "Sun", "Mon", "Tue", "Wed"]; // 1970-01-01 was a Thursday.
     const MONTHS: [&str; 12] =
         ["Jan", "Feb", "Mar", "Apr", "May", "Jun", "Jul", "Aug", "Sep", "Oct", "Nov", "Dec"];
@@ -22,10 +31,10 @@ pub fn rfc1123(us: u64) -> String {
     let (year, month, day) = civil(days);
     let second = us / 1_000_000 % 86_400;
     format!(
-        "{}, {day:02} {} {:02} {:02}:{:02}:{:02} +0000",
+        "{}, {day:02} {} {:02} {:02}:{:02}:{:02} {zone}",
         DAYS[(days % 7) as usize],
         MONTHS[(month - 1) as usize],
-        year % 100,
+        year % year_modulus,
         second / 3600,
         second / 60 % 60,
         second % 60
@@ -56,5 +65,6 @@ mod tests {
         assert_eq!(rfc3339(951_782_400_000_001), "2000-02-29T00:00:00.000001Z");
         assert_eq!(rfc3339(1_690_730_998_343_415), "2023-07-30T15:29:58.343415Z");
         assert_eq!(rfc1123(1_688_669_448_000_000), "Thu, 06 Jul 23 18:50:48 +0000");
+        assert_eq!(http_date(1_688_669_448_000_000), "Thu, 06 Jul 2023 18:50:48 GMT");
     }
 }

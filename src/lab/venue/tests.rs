@@ -1,5 +1,6 @@
 //! The simulated venues as their clients see them, over sockets.
 
+mod behaviours;
 mod kraken;
 mod worker;
 

@@ -108,13 +108,15 @@ async fn trades(State(shared): State<Arc<Shared>>, Query(params): Query<Params>)
         Err(refusal) => return refused(&refusal),
     };
     let market = shared.market(Kraken);
-    let rows = match params.get("since").map(|since| since_us(since)) {
+    let rows = match params.get("since").map(|since| since_ns(since)) {
         Some(None) => return refused("EGeneral:Invalid arguments:since"),
         Some(Some(since)) => {
-            let first = market.last_id_at(index, since) + 1;
-            market.rows(index, first..=first + count - 1)
+            // At most one trade shares the cursor's microsecond.
+            let first = market.first_at(index, since / 1_000);
+            let rows = market.oldest_rows(index, first..u64::MAX, count + 1).into_iter();
+            rows.filter(|row| row.trade.at_ns() > since).take(count as usize).collect()
         }
-        None => market.rows_before(index, u64::MAX, count),
+        None => market.newest_rows(index, 1..u64::MAX, count),
     };
     answer(trade_page(&PAIRS[index], &rows, params.get("since")))
 }
@@ -138,23 +140,27 @@ fn trade_page(pair: &Pair, listed: &[Row], since: Option<&String>) -> String {
         let id = trade.id;
         let (side, kind) =
             (if trade.buy { 'b' } else { 's' }, if trade.market { 'm' } else { 'l' });
-        let (second, micro) = (trade.at_us / 1_000_000, trade.at_us % 1_000_000);
-        rows.push_str(&format!(r#"",{second}.{micro:06}0,"{side}","{kind}","",{id}]"#));
-        cursor = format!("{}000", trade.at_us);
+        rows.push_str(&format!(r#"",{},"{side}","{kind}","",{id}]"#, as_double(trade.at_ns())));
+        cursor = trade.at_ns().to_string();
     }
     format!(r#"{{"{}":[{rows}],"last":"{cursor}"}}"#, pair.rest_key)
 }
 
-/// `since` in microseconds: Kraken takes nanoseconds, and seconds with or without a fraction.
-fn since_us(text: &str) -> Option<u64> {
+/// Prints a time as the nearest binary double of seconds, which may lie in the next microsecond.
+fn as_double(ns: u64) -> String {
+    format!("{:?}", (ns / 1_000_000_000) as f64 + (ns % 1_000_000_000) as f64 / 1e9)
+}
+
+/// `since` in nanoseconds: Kraken takes those, and seconds with or without a fraction.
+fn since_ns(text: &str) -> Option<u64> {
     const LONGEST_SECONDS: usize = 11;
     let (whole, fraction) = text.split_once('.').unwrap_or((text, ""));
     let number: u64 = whole.parse().ok()?;
     if whole.len() > LONGEST_SECONDS {
-        return Some(number / 1_000);
+        return Some(number);
     }
-    let digits: String = fraction.chars().chain("000000".chars()).take(6).collect();
-    number.checked_mul(1_000_000)?.checked_add(digits.parse().ok()?)
+    let digits: String = fraction.chars().chain("000000000".chars()).take(9).collect();
+    number.checked_mul(1_000_000_000)?.checked_add(digits.parse().ok()?)
 }
 
 fn levels(pair: &Pair, levels: &[Level], second: u64) -> String {
@@ -208,11 +214,17 @@ mod tests {
     use super::*;
 
     #[test]
+    fn times_are_rounded_as_in_krakens_own_pages() {
+        assert_eq!(as_double(1_688_671_969_993_150_842), "1688671969.993151");
+        assert_eq!(as_double(1_761_000_035_982_277_754), "1761000035.9822779");
+    }
+
+    #[test]
     fn since_is_nanoseconds_or_seconds() {
-        assert_eq!(since_us("1688671969993150842"), Some(1_688_671_969_993_150));
-        assert_eq!(since_us("1688671969"), Some(1_688_671_969_000_000));
-        assert_eq!(since_us("1688671969.9931"), Some(1_688_671_969_993_100));
-        assert_eq!(since_us("0"), Some(0));
-        assert_eq!(since_us("soon"), None);
+        assert_eq!(since_ns("1688671969993150842"), Some(1_688_671_969_993_150_842));
+        assert_eq!(since_ns("1688671969"), Some(1_688_671_969_000_000_000));
+        assert_eq!(since_ns("1688671969.9931"), Some(1_688_671_969_993_100_000));
+        assert_eq!(since_ns("0"), Some(0));
+        assert_eq!(since_ns("soon"), None);
     }
 }

@@ -32,10 +32,7 @@ impl Market {
     pub fn begin_pair_fault(&self, symbol: &str, fault: PairFault, ms: u64) -> Result<(), String> {
         let mut state = self.lock();
         let now_us = self.advance_locked(&mut state);
-        let listed = by_symbol(symbol).and_then(|index| state.pairs.get_mut(index));
-        let Some(listed) = listed.filter(|it| it.standing == Standing::Trading) else {
-            return Err(format!("the venue does not trade {symbol} now"));
-        };
+        let listed = traded(&mut state, symbol)?;
         let until_us = end_us(now_us, ms);
         match fault {
             PairFault::Suspend | PairFault::Delist => {
@@ -50,6 +47,15 @@ impl Market {
             PairFault::Refuse => listed.faults.refused_until_us = until_us,
             PairFault::BadBook => listed.faults.bad_book_until_us = until_us,
             PairFault::BadRow => drop(listed.faults.bad_rows.insert(listed.published + 1)),
+            PairFault::SilentTrades => listed.faults.silent = now_us + 1..until_us,
+            PairFault::RestartIds => listed.numbering.restart(listed.published + 1),
+            PairFault::ForgetHistory => {
+                listed.faults.horizon = listed.published;
+                if listed.faults.silent.contains(&now_us) {
+                    let first = listed.schedule.last_at(listed.faults.silent.start - 1) + 1;
+                    listed.faults.bad_rows.extend(first..listed.published);
+                }
+            }
             PairFault::TickSize if matches!(listed.source, BookSource::Recorded(_)) => {
                 return Err(format!("the book of {symbol} is a recording; its tick is fixed"));
             }
@@ -59,6 +65,15 @@ impl Market {
                 self.follow_tick_size(listed, now_us + 1);
             }
         }
+        Ok(())
+    }
+
+    /// Leaves `ids` ids unused before the pair's next trade.
+    pub fn skip_ids(&self, symbol: &str, ids: u32) -> Result<(), String> {
+        let mut state = self.lock();
+        self.advance_locked(&mut state);
+        let listed = traded(&mut state, symbol)?;
+        listed.numbering.skip(listed.published + 1, ids.into());
         Ok(())
     }
 
@@ -86,6 +101,12 @@ impl Market {
         self.publish(Event::Listing(listed.pair, listed.standing));
         self.publish_book(listed.step_book(at_us));
     }
+}
+
+fn traded<'a>(state: &'a mut State, symbol: &str) -> Result<&'a mut ListedPair, String> {
+    let listed = by_symbol(symbol).and_then(|index| state.pairs.get_mut(index));
+    let listed = listed.filter(|it| it.standing == Standing::Trading);
+    listed.ok_or_else(|| format!("the venue does not trade {symbol} now"))
 }
 
 fn pause(listed: &mut ListedPair, now_us: u64, ms: u64) {

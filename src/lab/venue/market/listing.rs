@@ -3,11 +3,13 @@
 use crate::protocol::{Exchange, VenuePair};
 use crate::venue::book::{Book, Window, checksum, difference};
 use crate::venue::generator::Generator;
+use crate::venue::numbering::Numbering;
 use crate::venue::pair::{PAIRS, Pair};
 use crate::venue::profile::{MarketShape, Standing};
-use crate::venue::schedule::{Schedule, Walk, mix};
+use crate::venue::schedule::{Schedule, Trade, Walk, mix};
 use crate::venue::tape::{Played, Tape};
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 use std::sync::Weak;
 use std::time::Duration;
 
@@ -42,7 +44,8 @@ pub struct ListedPair {
     pub pair: Pair,
     pub standing: Standing,
     pub schedule: Schedule,
-    /// The highest trade id that was published.
+    pub numbering: Numbering,
+    /// The number of the last trade that was published.
     pub published: u64,
     pub next_trade_us: u64,
     pub book: Book,
@@ -62,7 +65,11 @@ pub struct PairFaults {
     pub refused_until_us: u64,
     pub bad_book_until_us: u64,
     pub coarse_until_us: u64,
-    /// Trades that no stream delivers, and that REST lists with an unreadable quantity.
+    /// No stream delivers the trades of this time.
+    pub silent: Range<u64>,
+    /// The number of the oldest trade that clients can still get.
+    pub horizon: u64,
+    /// Trades that no stream delivers, and that REST lists with an unreadable quantity or no longer.
     pub bad_rows: BTreeSet<u64>,
 }
 
@@ -96,6 +103,7 @@ impl ListedPair {
             standing,
             next_trade_us: schedule.at_us(published + 1),
             schedule,
+            numbering: Numbering::default(),
             published,
             book: Book::default(),
             source,
@@ -107,6 +115,11 @@ impl ListedPair {
         };
         listed.step_book(now_us);
         listed
+    }
+
+    pub fn trade(&self, number: u64) -> Trade {
+        let (series, id) = self.numbering.id(number);
+        Trade { series, id, ..self.schedule.trade(number) }
     }
 
     /// Moves the book one step, and returns a frame for each watched depth that changed.
@@ -205,6 +218,7 @@ impl ListedPair {
             BookSource::Generated(_) => "generated",
             BookSource::Recorded(_) => "recorded",
         };
-        VenuePair { last_trade_id: self.published, book_steps: self.step, book: book.into() }
+        let last_trade_id = self.numbering.id(self.published).1;
+        VenuePair { last_trade_id, book_steps: self.step, book: book.into() }
     }
 }
