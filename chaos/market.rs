@@ -24,6 +24,8 @@ pub(crate) struct VenueState {
     pub deaf: BTreeSet<u64>,
     /// While set, the streams of all other regions silently omit trades.
     pub heard_only_in: Option<u64>,
+    /// No stream carries trades, and the history lists them.
+    pub are_streams_silent: bool,
     pub is_history_down: bool,
     /// Neither the venue nor another region supplies missing trades by id.
     pub are_repairs_blocked: bool,

@@ -42,6 +42,7 @@ enum Undo {
     Disk(u64, Option<u64>),
     Hear(u64),
     History,
+    Streams,
     /// Restarts a worker with all symbols.
     Symbols(u64),
     Wall(u64),
@@ -127,6 +128,7 @@ impl Nemesis {
                 heal_disk(cluster, end);
             }
             Undo::Hear(place) => drop(world.state().venue.deaf.remove(&place)),
+            Undo::Streams => world.state().venue.are_streams_silent = false,
             Undo::History => world.state().venue.is_history_down = false,
             Undo::Symbols(place) => {
                 world.event(format_args!("w{place} is configured with all symbols"));
@@ -696,6 +698,7 @@ async fn write_on(worker: &crate::worker::WorkerHandle) {
 fn empty(token: Token, wall: WallTime) -> impl FnOnce(Position) -> Record + Send + 'static {
     let kind = Kind::Heartbeat;
     move |prev| Record {
+        proofs: Vec::new(),
         header: Header {
             token,
             prev,

@@ -3,6 +3,8 @@
 //! The event log is read record by record, candles through the read path of the API, and tables from the disk
 //! by their Delta log, as an external tool would. The coverage record is never consulted here.
 
+pub(crate) mod served;
+
 use crate::cluster::cold;
 use crate::market::{self, MINUTE_US, PRICE_SCALE, QTY_SCALE};
 use crate::worker::WorkerHandle;
@@ -103,14 +105,6 @@ impl Reader {
                     return Err(format!("{row:?} is not the sum of the trades that it names"));
                 }
                 counted.entry(source.clone()).or_default().insert_all(&ids);
-            }
-            let (served, _) = candles.for_reader(rows, &source, 0..u64::MAX, usize::from(u16::MAX));
-            for row in served.iter().filter(|row| row.complete) {
-                self.world.tally("complete_candles");
-                let issued = minute(&source, row.open_us);
-                if row.trades != issued.count() {
-                    return Err(format!("{row:?} is served as complete; the venue has {issued:?}"));
-                }
             }
         }
         Ok(counted)

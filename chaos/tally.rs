@@ -51,6 +51,7 @@ pub const FAULTS: &[(&str, &str)] = &[
     ("disk_broken", "a process stopped since its disk failed"),
     ("venue_silent", "a region heard nothing from the venue"),
     ("history_down", "a request to the venue's history failed"),
+    ("streams_silent", "the venue's streams carried no trades"),
     ("history_forgotten", "the venue stopped listing its older trades"),
     ("disk_wiped", "a worker's disk was replaced with an empty one"),
     ("symbol_omitted", "a worker was configured without a symbol that the others have"),
@@ -114,6 +115,7 @@ pub const RARE: &[(&str, &str)] = &[
     ("application_moved", "the application's program started in another region"),
     ("trades_lost", "trades that no region and no venue had were recorded as lost"),
     ("complete_candles", "a candle served as complete was compared with the venue's list"),
+    ("complete_factors", "a factor row served as complete was compared with the venue's list"),
     ("complete_table_candles", "a complete candle in a table was compared with the venue's list"),
     ("lease_dropped_by_clock", "a worker dropped its leases since its clock ran off"),
 ];

@@ -99,7 +99,8 @@ impl History for SimVenue {
         let mut trades = market::trades(source, &listed.within(&IdSet::span(ids.first, ids.last)));
         // A venue that lists by time is searched from the start of this range.
         trades.retain(|trade| trade.at_us >= *times_us.start());
-        Ok(ListedTrades { trades, answered_to: ids.last.min(listed.last().unwrap_or(0)) })
+        let answered = IdSet::span(ids.first, ids.last.min(listed.last().unwrap_or(0)));
+        Ok(ListedTrades { trades, answered, skipped: IdSet::new() })
     }
 }
 
@@ -177,7 +178,9 @@ impl Connection {
         let Some(from_us) = self.streamed_to_us.replace(now_us) else {
             return self.streams.values_mut().for_each(|stream| subscribe(stream, now));
         };
-        let is_heard = world.state().venue.heard_only_in.is_none_or(|only| only == place);
+        let is_silent = world.state().venue.are_streams_silent;
+        let is_heard =
+            !is_silent && world.state().venue.heard_only_in.is_none_or(|only| only == place);
         for stream in self.streams.values_mut() {
             if is_heard {
                 let ids = market::ids_within(&stream.source, from_us + 1..now_us + 1);
@@ -185,10 +188,13 @@ impl Connection {
                     stream.take_trade(now, trade, out);
                 }
             }
+            if stream.due_request(now, Channel::Trade).is_some() {
+                subscribe(stream, now);
+            }
             let mut requests = Vec::new();
             stream.repair(now, self.adapter.as_ref(), &mut requests);
-            if stream.confirmation_due(now).is_some() {
-                stream.confirm(self.adapter.as_ref(), &mut requests);
+            if let Some((priority, _)) = stream.confirmation_due(now, now_us) {
+                stream.confirm(priority, self.adapter.as_ref(), &mut requests);
             }
             for request in requests {
                 let Action::Fetch(fetch) = request else { continue };
@@ -231,6 +237,11 @@ impl Connection {
                     stream.complete_from_region(now, at_us, out);
                 }
             }
+            Update::Evidence { source, fact } => {
+                if let Some(stream) = self.streams.get_mut(&source.symbol) {
+                    stream.take_fact(now, fact, out);
+                }
+            }
         }
     }
 
@@ -259,6 +270,6 @@ fn subscribe(stream: &mut Stream, now: BootTime) {
         now,
         Some(Instrument { symbol, price_scale: PRICE_SCALE, qty_scale: QTY_SCALE, status }),
     );
-    stream.request_sent(now, Channel::Trade);
+    stream.request_sent(now, Channel::Trade, 1);
     stream.acknowledged(now, Channel::Trade);
 }

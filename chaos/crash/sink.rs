@@ -156,7 +156,7 @@ async fn write(
         let watermark = WallTime(900);
         let token = token(epoch);
         let header = Header { token, prev, kind, opened_at, sealed_at, watermark, rows: count };
-        Batch { header, rows }
+        Batch { header, proofs: Vec::new(), rows }
     };
     sink.write(token(epoch), make, lives).await.map(|entry| entry.position)
 }

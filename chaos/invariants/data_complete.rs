@@ -1,17 +1,20 @@
-//! Data that a reader is given as complete equals the venue's own list. After healing, every region has every
-//! trade that any region or the venue still has, from the first trade that any region received.
+//! Data that a reader is given as complete equals the venue's own list, and no trade is missing before the time
+//! from which its age is counted. After healing, every region has every trade that any region or the venue still has,
+//! from the first trade that any region received, and serves it as complete.
 //!
 //! Unlike the other invariants this one reads: [`watch`] samples each worker during the faults, and
 //! [`after_healing`] waits for all of them.
 
 use crate::cluster::{cold, warm};
 use crate::market::{self, MINUTE_US};
+use crate::reader::served::Served;
 use crate::reader::{Reader, SourceIds, Tables, minute};
 use crate::worker::WorkerHandle;
 use crate::world::World;
 use cryptorun_core::scope::{ScopeId, Tier};
 use cryptorun_core::wire::{CoverageState, IdSpan, SourceCoverage};
 use cryptorun_worker::ingest::ids::IdSet;
+use cryptorun_worker::ingest::model::IdRange;
 use cryptorun_worker::ingest::model::Source;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -106,16 +109,19 @@ struct Sample {
     counted: SourceIds,
     tables: Tables,
     unreplicated: SourceIds,
+    served: BTreeMap<Source, Served>,
 }
 
 impl Sample {
     /// The simulator runs blocking work in place, so no other task runs between these reads.
     async fn take(reader: &mut Reader) -> Result<Self, String> {
         let coverage = reader.worker.shared.coverage.report().await;
+        let (logged, counted) = (reader.event_log()?, reader.candles().await?);
         Ok(Self {
+            served: reader.served(&counted, &logged).await?,
             coverage: coverage.map_err(|error| format!("cannot report coverage: {error}"))?,
-            logged: reader.event_log()?,
-            counted: reader.candles().await?,
+            logged,
+            counted,
             tables: reader.tables()?,
             unreplicated: reader.unreplicated_trades().await?,
         })
@@ -176,6 +182,21 @@ impl Sample {
                     "the table's candle at {open_us} has {stored} of {wanted} trades"
                 ));
             }
+        }
+        let Served { proven_to, incomplete_us } = self.served.get(source)?;
+        if proven_to.is_none_or(|at| at.0 * 1000 < until_us) {
+            return Some(format!("its candles are proven only to {proven_to:?}"));
+        }
+        let is_provable = |open_us: u64| {
+            let ids = minute(source, open_us);
+            let around = IdRange {
+                first: ids.first().unwrap_or(0).saturating_sub(1),
+                last: ids.last().unwrap_or(0) + 1,
+            };
+            expected.contains_all(around)
+        };
+        if let Some(open_us) = incomplete_us.iter().find(|open_us| is_provable(**open_us)) {
+            return Some(format!("the candle at {open_us} has every trade and is not complete"));
         }
         let is_open = |row: &SourceCoverage| {
             matches!(row.state, CoverageState::Repairing | CoverageState::Unknown)

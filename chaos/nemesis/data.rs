@@ -29,13 +29,14 @@ impl Nemesis {
     }
 
     pub(super) fn disturb_data(&mut self, cluster: &mut Cluster) {
-        match self.world.below(12) {
+        match self.world.below(14) {
             0 => self.wipe_disk(cluster),
             1 | 2 => self.omit_symbol(cluster),
             3..6 => self.flip_bit(),
             6 | 7 => self.jump_clock(cluster),
             8 | 9 => self.stop_history(),
             10 => self.forget_trades(),
+            11 | 12 => self.silence_streams(),
             _ => self.deafen_all(),
         }
     }
@@ -120,6 +121,14 @@ impl Nemesis {
         self.world.event(format_args!("the venue's history is down"));
         self.world.state().venue.is_history_down = true;
         self.later(self.world.span_ms(5000, 40_000), Undo::History);
+    }
+
+    /// Stops the trades on every region's stream, while the connections' time goes on.
+    fn silence_streams(&mut self) {
+        self.world.event(format_args!("the venue's streams carry no trades"));
+        self.world.tally("streams_silent");
+        self.world.state().venue.are_streams_silent = true;
+        self.later(self.world.span_ms(10_000, 50_000), Undo::Streams);
     }
 
     /// Removes all but the latest trade of each symbol from the venue's history, for good.

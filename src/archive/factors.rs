@@ -1,11 +1,15 @@
 //! Momentum factors of one source, as a pure function of its candles.
 //!
 //! Only addition, subtraction, multiplication and division are used, so every region gets the same bits.
+//! A span without candles counts as a quiet market only where it is known to be one.
 
-use crate::candles::TableCandle;
+use crate::export::IntervalCandle;
 use crate::intervals::Interval;
 use crate::responses::FactorRow;
+use cryptorun_core::quality::{Doubt, Quality};
 use cryptorun_core::time::WallTime;
+use std::collections::BTreeMap;
+use std::ops::Range;
 
 /// The look-back of each return, in hours.
 pub const RETURN_HOURS: [u64; 5] = [1, 4, 12, 24, 168];
@@ -21,11 +25,13 @@ pub struct FactorInput<'a> {
     /// The end of the last closed minute.
     pub as_of_us: u64,
     /// The closed hours of the window, oldest first.
-    pub hours: &'a [TableCandle],
+    pub hours: &'a [IntervalCandle],
+    /// The last hour with trades before the window, if the window does not reach back to a price for every return.
+    pub earlier: Option<&'a IntervalCandle>,
     /// Sorted minutes, covering the start of the hour up to each of [`reference_times`].
-    pub minutes: &'a [TableCandle],
-    /// Whether the feed has confirmed every trade before `as_of_us`.
-    pub is_confirmed: bool,
+    pub minutes: &'a [IntervalCandle],
+    /// Returns the doubt that a span had no trade, given whether a candle beside it is proven.
+    pub gap_doubt: &'a dyn Fn(Range<u64>, bool) -> Option<Doubt>,
 }
 
 /// Returns `as_of_us` and the time at which each return begins.
@@ -43,69 +49,140 @@ struct Bar {
     close: f64,
     volume: f64,
     quote_volume: f64,
+    doubt: Option<Doubt>,
 }
 
-/// Returns the factors, or `None` if the source has no trade in the window.
+/// Collects why factors are null or not proven.
+#[derive(Default)]
+struct Reasons {
+    doubts: BTreeMap<Doubt, Vec<&'static str>>,
+    too_short: Vec<&'static str>,
+}
+
+/// Returns the factors, or `None` if the source has no known price. The caller fills in what depends on the clock.
 pub fn compute(input: &FactorInput<'_>) -> Option<FactorRow> {
-    let references: Vec<Option<&TableCandle>> =
+    let references: Vec<_> =
         reference_times(input.as_of_us).map(|at| input.last_before(at)).collect();
-    let latest = references[0]?;
-    let price = float(latest.close);
-    let change = |n: usize| references[n].map(|earlier| price / float(earlier.close) - 1.0);
-    let bars = bars(input.hours, Interval::Hour.floor(input.as_of_us));
-    let day = bars.len().checked_sub(DAY).map(|from| &bars[from..]);
-    let sum = |bars: &[Bar], of: fn(&Bar) -> f64| bars.iter().map(of).sum::<f64>();
-    let baseline = bars
-        .len()
-        .checked_sub(DAY + 1)
-        .map(|from| sum(&bars[from..from + DAY], |it| it.volume) / DAY as f64);
-    let gain = wilder(&bars, |before, bar| (bar.close - before.close).max(0.0));
-    let loss = wilder(&bars, |before, bar| (before.close - bar.close).max(0.0));
-    Some(FactorRow {
-        venue: latest.venue.to_string(),
-        symbol: latest.symbol.to_string(),
+    let (latest, price_doubt) = references[0]?;
+    let price = float(latest.candle.close);
+    let mut reasons = Reasons::default();
+    reasons.keep("price", Some((Some(price), price_doubt)));
+    let mut change = |name, n: usize| {
+        let change = |(earlier, doubt): (&IntervalCandle, _)| {
+            (Some(price / float(earlier.candle.close) - 1.0), price_doubt.max(doubt))
+        };
+        reasons.keep(name, references[n].map(change))
+    };
+    let row = FactorRow {
+        venue: latest.candle.venue.to_string(),
+        symbol: latest.candle.symbol.to_string(),
         as_of: WallTime(input.as_of_us / 1000),
         price,
-        return_1h: change(1),
-        return_4h: change(2),
-        return_12h: change(3),
-        return_24h: change(4),
-        return_7d: change(5),
-        rsi: gain.zip(loss).and_then(|(gain, loss)| ratio(100.0 * gain, gain + loss)),
-        atr: wilder(&bars, |before, bar| bar.high.max(before.close) - bar.low.min(before.close)),
-        vwap: day.and_then(|day| ratio(sum(day, |it| it.quote_volume), sum(day, |it| it.volume))),
-        relative_volume: baseline
-            .zip(bars.last())
-            .and_then(|(usual, last)| ratio(last.volume, usual)),
-        complete: input.is_confirmed
-            && input.hours.iter().chain(references.into_iter().flatten()).all(|it| it.complete),
+        return_1h: change("return_1h", 1),
+        return_4h: change("return_4h", 2),
+        return_12h: change("return_12h", 3),
+        return_24h: change("return_24h", 4),
+        return_7d: change("return_7d", 5),
+        ..FactorRow::default()
+    };
+    let bars = input.bars();
+    let last = |count: usize| bars.len().checked_sub(count).map(|from| &bars[from..]);
+    let worst = |bars: &[Bar]| bars.iter().filter_map(|it| it.doubt).max();
+    let sum = |bars: &[Bar], of: fn(&Bar) -> f64| bars.iter().map(of).sum::<f64>();
+    let gain = wilder(&bars, |before, bar| (bar.close - before.close).max(0.0));
+    let loss = wilder(&bars, |before, bar| (before.close - bar.close).max(0.0));
+    let rsi = gain.zip(loss).map(|(gain, loss)| ratio(100.0 * gain, gain + loss));
+    let atr = wilder(&bars, |before, bar| bar.high.max(before.close) - bar.low.min(before.close));
+    // Only the close of the first hour is used, so recording may have begun within that hour.
+    let all =
+        bars.split_first().and_then(|(first, rest)| doubt_of_close(first.doubt).max(worst(rest)));
+    let vwap =
+        |day: &[Bar]| (ratio(sum(day, |it| it.quote_volume), sum(day, |it| it.volume)), worst(day));
+    let relative_volume = |bars: &[Bar]| {
+        (ratio(bars[DAY].volume, sum(&bars[..DAY], |it| it.volume) / DAY as f64), worst(bars))
+    };
+    let row = FactorRow {
+        rsi: reasons.keep("rsi", rsi.map(|rsi| (rsi, all))),
+        atr: reasons.keep("atr", atr.map(|atr| (Some(atr), all))),
+        vwap: reasons.keep("vwap", last(DAY).map(vwap)),
+        relative_volume: reasons.keep("relative_volume", last(DAY + 1).map(relative_volume)),
+        ..row
+    };
+    let doubt = reasons.doubts.last_key_value().map(|(doubt, _)| *doubt);
+    Some(FactorRow {
+        complete: doubt.is_none(),
+        quality: Some(Quality::of(doubt)),
+        reason: reasons.text(),
+        ..row
     })
 }
 
-impl FactorInput<'_> {
-    /// Returns the candle whose close is the last price before a minute's start.
-    fn last_before(&self, at_us: u64) -> Option<&TableCandle> {
-        let hour = Interval::Hour.floor(at_us);
-        let minute = self.minutes[..self.minutes.partition_point(|it| it.open_us < at_us)].last();
-        minute
-            .filter(|it| it.open_us >= hour)
-            .or(self.hours[..self.hours.partition_point(|it| it.open_us < hour)].last())
+impl Reasons {
+    /// Returns a factor's value unless its inputs' doubt voids it. `None` stands for a history that is too short.
+    fn keep(
+        &mut self,
+        name: &'static str,
+        factor: Option<(Option<f64>, Option<Doubt>)>,
+    ) -> Option<f64> {
+        let Some((value, doubt)) = factor else {
+            self.too_short.push(name);
+            return None;
+        };
+        doubt.inspect(|doubt| self.doubts.entry(*doubt).or_default().push(name));
+        value.filter(|_| !doubt.is_some_and(Doubt::voids_values))
+    }
+
+    fn text(&self) -> String {
+        let doubts =
+            self.doubts.iter().rev().map(|(doubt, names)| (Doubt::reason(Some(*doubt)), names));
+        let parts = doubts
+            .chain([("history too short", &self.too_short)])
+            .filter(|(_, names)| !names.is_empty());
+        parts
+            .map(|(reason, names)| format!("{reason}: {}", names.join(", ")))
+            .collect::<Vec<_>>()
+            .join("; ")
     }
 }
 
-fn bars(hours: &[TableCandle], end_us: u64) -> Vec<Bar> {
-    let mut bars = Vec::new();
-    let ends = hours.iter().skip(1).map(|it| it.open_us).chain([end_us]);
-    for (hour, next_us) in hours.iter().zip(ends) {
-        let [high, low, close, volume, quote_volume] =
-            [hour.high, hour.low, hour.close, hour.volume, hour.quote_volume].map(float);
-        bars.push(Bar { high, low, close, volume, quote_volume });
-        let quiet = Bar { high: close, low: close, close, volume: 0.0, quote_volume: 0.0 };
-        bars.extend(
-            (1..next_us.saturating_sub(hour.open_us) / Interval::Hour.micros()).map(|_| quiet),
-        );
+impl FactorInput<'_> {
+    /// Returns the candle whose close is the last price before a minute's start, and the doubt that it is.
+    fn last_before(&self, at_us: u64) -> Option<(&IntervalCandle, Option<Doubt>)> {
+        let hour = Interval::Hour.floor(at_us);
+        let minute =
+            self.minutes[..self.minutes.partition_point(|it| it.candle.open_us < at_us)].last();
+        let (before, after) =
+            self.hours.split_at(self.hours.partition_point(|it| it.candle.open_us < hour));
+        let minute = minute.filter(|it| it.candle.open_us >= hour);
+        let last = minute.or(before.last()).or(self.earlier)?;
+        let own = if minute.is_some() { None } else { doubt_of_close(last.doubt) };
+        let next = after.first().filter(|next| minute.is_none() || next.candle.open_us == hour);
+        let is_linked = last.doubt.is_none() || next.is_some_and(|it| it.doubt.is_none());
+        let since_us = last.candle.open_us + last.interval.micros();
+        Some((last, own.max((self.gap_doubt)(since_us..at_us, is_linked))))
     }
-    bars
+
+    fn bars(&self) -> Vec<Bar> {
+        let (mut bars, length) = (Vec::new(), Interval::Hour.micros());
+        for (index, IntervalCandle { candle: hour, doubt, .. }) in self.hours.iter().enumerate() {
+            let [high, low, close, volume, quote_volume] =
+                [hour.high, hour.low, hour.close, hour.volume, hour.quote_volume].map(float);
+            bars.push(Bar { high, low, close, volume, quote_volume, doubt: *doubt });
+            let next = self.hours.get(index + 1);
+            let is_linked = doubt.is_none() || next.is_some_and(|it| it.doubt.is_none());
+            let next_us = next.map_or(Interval::Hour.floor(self.as_of_us), |it| it.candle.open_us);
+            bars.extend((hour.open_us / length + 1..next_us / length).map(|quiet| {
+                let doubt = (self.gap_doubt)(quiet * length..(quiet + 1) * length, is_linked);
+                Bar { high: close, low: close, close, volume: 0.0, quote_volume: 0.0, doubt }
+            }));
+        }
+        bars
+    }
+}
+
+/// Returns the part of an hour's doubt that the span after it does not show: its last minutes may be left out.
+fn doubt_of_close(hour: Option<Doubt>) -> Option<Doubt> {
+    hour.filter(|doubt| *doubt >= Doubt::Withheld)
 }
 
 /// Wilder's average of a measure of consecutive bars, seeded with the mean of the first period.
@@ -138,9 +215,56 @@ mod tests {
     const ONE: i128 = 1_000_000_000_000_000_000;
     const HOUR: u64 = 3_600_000_000;
 
-    fn candle(at_us: u64, price: i128, quantity: i128) -> TableCandle {
-        MinuteSum::new(&Trade { at_us, price: price * ONE, quantity: quantity * ONE, ..trade(1) })
-            .finish(|_| true)
+    fn candle(at_us: u64, price: i128, quantity: i128) -> IntervalCandle {
+        let trade = Trade { at_us, price: price * ONE, quantity: quantity * ONE, ..trade(1) };
+        let candle = MinuteSum::new(&trade).finish(|_| true);
+        IntervalCandle { interval: Interval::Minute, candle, closed: true, doubt: None }
+    }
+
+    fn hour(n: u64, price: i128, quantity: i128) -> IntervalCandle {
+        IntervalCandle { interval: Interval::Hour, ..candle(n * HOUR, price, quantity) }
+    }
+
+    #[test]
+    fn a_span_without_candles_is_a_quiet_market_only_if_it_is_known() {
+        let hours: Vec<_> = (0..200)
+            .filter(|n| !(150..190).contains(n))
+            .map(|n| hour(n, 100 + i128::from(n), 1))
+            .collect();
+        let with = |doubt: Option<Doubt>| {
+            let gap_doubt = |times: Range<u64>, _| {
+                doubt.filter(|_| times.start < 190 * HOUR && times.end > 150 * HOUR)
+            };
+            compute(&FactorInput {
+                as_of_us: 200 * HOUR,
+                hours: &hours,
+                earlier: None,
+                minutes: &[],
+                gap_doubt: &gap_doubt,
+            })
+            .unwrap()
+        };
+        let (quiet, imported, unknown) =
+            (with(None), with(Some(Doubt::Imported)), with(Some(Doubt::NotRecorded)));
+        assert!(
+            quiet.complete
+                && quiet.reason.is_empty()
+                && quiet.return_24h == Some(299.0 / 249.0 - 1.0)
+        );
+        assert_eq!(
+            (imported.rsi, imported.complete, imported.quality),
+            (quiet.rsi, false, Some(Quality::Provisional))
+        );
+        assert_eq!(
+            [unknown.return_12h, unknown.return_24h, unknown.rsi, unknown.atr, unknown.vwap],
+            [None; 5]
+        );
+        assert_eq!((unknown.return_4h, unknown.return_7d), (quiet.return_4h, quiet.return_7d));
+        assert_eq!(
+            unknown.reason,
+            "not recorded: return_12h, return_24h, rsi, atr, vwap, relative_volume"
+        );
+        assert_eq!((unknown.complete, unknown.quality), (false, Some(Quality::Unknown)));
     }
 
     #[test]
@@ -148,19 +272,20 @@ mod tests {
         // The price rises by 1 each hour, and hour 28 has no trade.
         let hours = (0..30)
             .filter(|n| *n != 28)
-            .map(|n| candle(n * HOUR, 100 + i128::from(n), if n == 29 { 46 } else { 24 }));
-        let mut hours: Vec<TableCandle> = hours.collect();
+            .map(|n| hour(n, 100 + i128::from(n), if n == 29 { 46 } else { 24 }));
+        let mut hours: Vec<IntervalCandle> = hours.collect();
         let minutes = [
             candle(29 * HOUR, 129, 46),
             candle(30 * HOUR, 258, 1),
             candle(30 * HOUR + 600_000_000, 1, 1),
         ];
-        let of = |hours: &[TableCandle]| {
+        let of = |hours: &[IntervalCandle]| {
             compute(&FactorInput {
                 as_of_us: 30 * HOUR + 600_000_000,
                 hours,
                 minutes: &minutes,
-                is_confirmed: true,
+                earlier: None,
+                gap_doubt: &|_, _| None,
             })
             .unwrap()
         };
@@ -171,7 +296,8 @@ mod tests {
         );
         assert_eq!((row.rsi, row.relative_volume, row.complete), (Some(100.0), Some(2.0), true));
         assert!((row.atr.unwrap() - (13.0 / 14.0 * 13.0 + 2.0) / 14.0).abs() < 1e-12);
-        hours[3].complete = false;
+        assert_eq!(row.reason, "history too short: return_7d");
+        hours[3].doubt = Some(Doubt::Unconfirmed);
         assert!(!of(&hours).complete);
         assert_eq!((of(&hours[20..]).rsi, of(&hours[20..]).vwap), (None, None));
     }

@@ -1,6 +1,7 @@
 //! Responses of the workers' read API and about imports.
 
 use cryptorun_core::position::Position;
+use cryptorun_core::quality::Quality;
 use cryptorun_core::region::RegionName;
 use cryptorun_core::time::{Millis, WallTime};
 use cryptorun_core::token::Token;
@@ -19,12 +20,38 @@ pub struct DataOrigin {
     pub token: Token,
     /// That scope's last record.
     pub position: Position,
-    /// The age of that record.
+    /// The time since `proven_to`.
     pub staleness: Millis,
-    /// Trades up to this time have been processed.
+    /// Every trade of the selected sources before this time is there, or is known to be lost.
+    #[serde(default)]
+    pub proven_to: Option<WallTime>,
+    /// The worst quality within the selected sources and times. Absent in responses of workers before 0.4.0.
+    #[serde(default)]
+    pub quality: Option<Quality>,
+    /// Why the quality is not `proven`; otherwise empty.
+    #[serde(default)]
+    pub reason: String,
+    /// The first 1000 minutes that are left out because they are damaged or quarantined.
+    #[serde(default)]
+    pub withheld: Vec<WithheldMinute>,
+    /// Every source's connection had reached this time.
     pub watermark: WallTime,
     /// The version of each history table that was available; empty if this worker has no tables for the caller.
     pub tables: BTreeMap<String, u64>,
+}
+
+/// A minute whose candle is not served.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct WithheldMinute {
+    /// The venue.
+    pub venue: String,
+    /// The pair.
+    pub symbol: String,
+    /// The start of the minute.
+    #[serde(with = "rfc3339")]
+    #[cfg_attr(feature = "openapi", schema(value_type = String, format = DateTime))]
+    pub time: WallTime,
 }
 
 /// A candle of any interval. Numbers are exact decimals.
@@ -57,10 +84,16 @@ pub struct DataCandle {
     pub trades: u64,
     /// Whether the interval is over.
     pub closed: bool,
-    /// Whether it is closed and no trade is missing.
+    /// Whether its quality is `proven`.
     pub complete: bool,
     /// Grows when late trades change the candle.
     pub revision: u32,
+    /// How far it can be trusted. Absent in responses of workers before 0.4.0.
+    #[serde(default)]
+    pub quality: Option<Quality>,
+    /// Why the quality is not `proven`; otherwise empty.
+    #[serde(default)]
+    pub reason: String,
 }
 
 /// `GET /v1/data/candles`.
@@ -107,7 +140,7 @@ pub struct DataTrades {
     pub rows: Vec<DataTrade>,
 }
 
-/// The latest factors of one source. A factor is null if its history is too short.
+/// The latest factors of one source. A factor is null if its history is too short or an input is unknown or lost.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct FactorRow {
@@ -115,7 +148,7 @@ pub struct FactorRow {
     pub venue: String,
     /// The pair.
     pub symbol: String,
-    /// The end of the last closed minute.
+    /// The end of the last closed minute that is known.
     #[serde(with = "rfc3339")]
     #[cfg_attr(feature = "openapi", schema(value_type = String, format = DateTime))]
     pub as_of: WallTime,
@@ -139,8 +172,20 @@ pub struct FactorRow {
     pub vwap: Option<f64>,
     /// The last closed hour's volume, divided by the mean of the 24 hours before it.
     pub relative_volume: Option<f64>,
-    /// Whether all input candles are complete and the feed is current.
+    /// Whether the quality is `proven` and the pair is traded.
     pub complete: bool,
+    /// The worst quality of the inputs, and `unknown` if `as_of` is old. Absent in responses of workers before 0.4.0.
+    #[serde(default)]
+    pub quality: Option<Quality>,
+    /// Why factors are null or not proven, such as `not recorded: return_24h, rsi`. Parts are separated by `; `.
+    #[serde(default)]
+    pub reason: String,
+    /// The time since the source was last proven.
+    #[serde(default)]
+    pub staleness: Millis,
+    /// `trading`; `halted` if the venue has suspended or delisted the pair; `unfollowed` if the scope no longer has it.
+    #[serde(default)]
+    pub status: String,
 }
 
 /// `GET /v1/data/factors`.

@@ -113,6 +113,11 @@ impl MinuteSum {
             (plus(plus(candle.quote_volume, whole), carry), remainder);
     }
 
+    /// Returns the ids of the opening and the closing trade, unless a trade has none.
+    pub fn id_range(&self) -> Option<(u64, u64)> {
+        Some((self.first.0, self.last.0)).filter(|(first, last)| !is_timed(*first.max(last)))
+    }
+
     /// Returns the candle. It is complete if its ids are consecutive and `is_stored` has the id on either side.
     pub fn finish(self, is_stored: impl Fn(u64) -> bool) -> TableCandle {
         let (first, last) = (self.first.0, self.last.0);

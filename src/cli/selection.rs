@@ -73,9 +73,17 @@ pub fn times<const N: usize>(times: [(&str, Option<WallTime>); N]) -> String {
 
 /// Describes a response's origin in one line.
 pub fn origin_line(origin: &DataOrigin) -> String {
-    let DataOrigin { region, authority, token, position, staleness, watermark, .. } = origin;
-    format!(
+    let DataOrigin { region, authority, token, position, staleness, proven_to, watermark, .. } =
+        origin;
+    let line = format!(
         "{region} · {authority} · token {token} · position {position} · {staleness} old · complete to {}\n",
-        moment(*watermark)
-    )
+        moment(proven_to.unwrap_or(*watermark))
+    );
+    match origin.withheld.iter().map(|it| it.time).min() {
+        Some(first) => format!(
+            "{line}damaged or quarantined candles are withheld, from {} on\n",
+            moment(first)
+        ),
+        None => line,
+    }
 }

@@ -37,6 +37,7 @@ pub mod plan;
 pub mod position;
 pub mod preference;
 pub mod promotion;
+pub mod quality;
 pub mod reconcile;
 pub mod record;
 pub mod refusal;

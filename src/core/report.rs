@@ -60,7 +60,8 @@ pub struct ScopeReport {
     pub rows: u64,
     /// The seal time of the last record, by the writer's wall clock.
     pub sealed_at: WallTime,
-    /// All input up to this time has been processed.
+    /// The latest time up to which one of its sources is proven. Below cluster version 5, all input up to this time
+    /// has been processed.
     pub watermark: WallTime,
     /// Ahead of `watermark` by as much as the holder's next batch is overdue.
     pub input: WallTime,

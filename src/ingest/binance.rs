@@ -16,12 +16,15 @@ use super::fields::{Fields, read, scale_of_step};
 use super::model::{Instrument, Level, PairStatus, Side, Symbol, Trade, VenueId};
 use super::rest::RestLimits;
 use super::venue::{
-    BookMessage, Capabilities, Channel, Cursor, DecodeError, LATEST_TRADES, TradePage, UpdateRange,
-    Venue, VenueEvent,
+    BookMessage, Capabilities, Channel, Cursor, DecodeError, LATEST_TRADES, Paging, TradePage,
+    UpdateRange, Venue, VenueEvent,
 };
 
 /// The most trades in one answer.
 const PAGE: usize = 1_000;
+
+/// Keeps a request below 4 kB; larger ones have been ignored without an answer.
+const STREAMS_PER_REQUEST: usize = 80;
 
 /// Snapshot depths that the venue offers.
 pub const DEPTHS: [u16; 4] = [100, 500, 1_000, 5_000];
@@ -141,11 +144,12 @@ impl Binance {
         let refusal = envelope.error.map(|error| error.msg).or(envelope.msg);
         match (envelope.id, asked, refusal) {
             (_, Some((channel, symbols)), Some(reason)) => {
-                out.extend(symbols.into_iter().map(|symbol| VenueEvent::Refused {
-                    channel: Some(channel),
-                    symbol: Some(symbol),
-                    reason: reason.clone(),
-                }));
+                out.push(VenueEvent::RequestRefused {
+                    channel,
+                    symbols,
+                    reason,
+                    is_rate_limit: false,
+                });
             }
             (_, None, Some(reason)) => {
                 out.push(VenueEvent::Refused { channel: None, symbol: None, reason });
@@ -199,6 +203,8 @@ impl Venue for Binance {
             channels: Channel::ALL,
             // 1 024 streams by one connection, two for each pair.
             pairs_max: 500,
+            pairs_per_request: STREAMS_PER_REQUEST,
+            paging: Paging::Forwards(PAGE as u64),
             lives_for: Some(Duration::from_secs(24 * 3_600)),
             lists_pairs: false,
             cuts_books: false,

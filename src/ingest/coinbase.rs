@@ -15,8 +15,8 @@ use super::fields::{Fields, dashed, from_dashed, read, scale_of_step};
 use super::model::{Instrument, PairStatus, Side, Symbol, Trade, VenueId};
 use super::rest::RestLimits;
 use super::venue::{
-    BookMessage, Capabilities, Channel, Cursor, DecodeError, LATEST_TRADES, TradePage, Venue,
-    VenueEvent,
+    BookMessage, Capabilities, Channel, Cursor, DecodeError, LATEST_TRADES, Paging, TradePage,
+    Venue, VenueEvent,
 };
 use super::venue_time::rfc3339_us;
 
@@ -245,6 +245,8 @@ impl Venue for Coinbase {
             channels: Channel::ALL,
             // The venue refuses a 31st book: "too many L2 streams requested in a single session".
             pairs_max: 30,
+            pairs_per_request: usize::MAX,
+            paging: Paging::Backwards(PAGE as u64),
             lives_for: None,
             lists_pairs: false,
             cuts_books: false,

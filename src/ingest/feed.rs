@@ -9,6 +9,7 @@ use cryptorun_core::region::RegionName;
 use cryptorun_core::report::FeedState;
 use cryptorun_core::time::Millis;
 use cryptorun_platform::clock::BootTime;
+use serde::{Deserialize, Serialize};
 
 use super::model::{IdRange, Quote, Source, Symbol, Trade, VenueId};
 use super::sequence::TradeMark;
@@ -17,8 +18,8 @@ use super::sequence::TradeMark;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum FeedEvent {
     Trade(Trade, Via),
-    /// Everything of this source at or below `at_us` has arrived, or is listed as a gap that has
-    /// stayed open for longer than readers are made to wait.
+    /// The connection has reached `at_us`, so earlier candles may close. This proves nothing: a pair's trades can
+    /// stop while the connection lives.
     Watermark {
         source: Source,
         at_us: u64,
@@ -36,6 +37,31 @@ pub enum FeedEvent {
         source: Source,
         ids: IdRange,
     },
+    /// Follows the trades that it refers to. It is kept in the coverage ledger, not in the event log.
+    Evidence {
+        source: Source,
+        fact: Fact,
+    },
+}
+
+/// A venue's own answer about one source. Regions send these to each other, so variants are only added at the end.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Fact {
+    Latest(Latest),
+    /// The venue skipped these ids, so no trade is missing there.
+    NotIssued(IdRange),
+    /// The venue restarted its ids; this is the first trade of the new series.
+    SeriesBegan(TradeMark),
+}
+
+/// No trade before `to_us` has an id above `last_id`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Latest {
+    /// `None` if the venue lists no trade.
+    pub last_id: Option<u64>,
+    pub to_us: u64,
+    /// The venue does not trade the pair.
+    pub is_halted: bool,
 }
 
 /// How a trade came here.
@@ -180,6 +206,8 @@ pub struct FeedReport {
     pub last_error: Option<String>,
     /// The end of the last REST pause that the venue asked for.
     pub rest_paused_until: BootTime,
+    /// Why the last REST request failed, until one succeeds.
+    pub rest_error: Option<String>,
     pub connections: u64,
     pub frames: u64,
     pub data_frames: u64,
@@ -254,6 +282,7 @@ impl FeedReport {
             all.live |= other.live;
             all.maintenance = all.maintenance.or_else(|| other.maintenance.clone());
             all.last_error = all.last_error.or_else(|| other.last_error.clone());
+            all.rest_error = all.rest_error.or_else(|| other.rest_error.clone());
             all.rest_paused_until = all.rest_paused_until.max(other.rest_paused_until);
             all.delay_us = other.delay_us.or(all.delay_us);
             all.add(&other);

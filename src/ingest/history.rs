@@ -7,9 +7,11 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use async_trait::async_trait;
 use futures_util::future::join_all;
 
+use super::ids::IdSet;
 use super::model::{IdRange, PairStatus, Source, Symbol, Trade, VenueId};
-use super::rest::RestClient;
-use super::venue::{Cursor, TradePage, Venue};
+use super::rest::{Priority, RestClient};
+use super::series::{in_series_of, is_out_of_order, venue_id};
+use super::venue::{Cursor, Paging, TradePage, Venue};
 
 /// A page holds a thousand trades; a minute with more than twenty of them is a mistake.
 const PAGES_MAX: usize = 20;
@@ -18,25 +20,29 @@ const PAGES_MAX: usize = 20;
 const SEARCH_STEPS_MAX: usize = 48;
 /// An id that is at most this many pages ahead is reached by paging.
 const NEAR_PAGES: u64 = 3;
+/// A row this far outside the expected times has the same id in another series.
+const OTHER_SERIES_US: u64 = 1_000_000;
 
 /// A venue's answer about a range of ids.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct ListedTrades {
     pub trades: Vec<Trade>,
-    /// The venue has no other trade of the range up to this id.
-    pub answered_to: u64,
+    /// The venue has no other trade among these ids. Empty if its list does not reach the range.
+    pub answered: IdSet,
+    /// Those of the answered ids that the venue did not issue.
+    pub skipped: IdSet,
 }
 
 #[async_trait]
 pub trait History: Send + Sync + 'static {
-    /// All trades in `from_us..to_us`, by id.
+    /// Returns all trades in `from_us..to_us`, with the venue's ids.
     ///
     /// # Errors
     /// Why they are not to be had, in a sentence.
     async fn trades(&self, source: &Source, from_us: u64, to_us: u64)
     -> Result<Vec<Trade>, String>;
 
-    /// Returns the first page of the trades with these ids, which happened within `times_us`.
+    /// Returns one page of the trades with these ids, which happened within `times_us`.
     ///
     /// # Errors
     /// Why the venue gave no usable answer, in a sentence.
@@ -131,9 +137,46 @@ impl VenueHistory {
         let symbol = &source.symbol;
         let path = self.adapter().venue.trades_path(symbol, from);
         let path = path.ok_or_else(|| format!("the venue cannot list {source} by time"))?;
-        let response = self.rest.get(symbol.as_str(), &path).await;
+        let response = self.rest.get(Priority::GapRepair, symbol.as_str(), &path).await;
         let body = response.map_err(|error| error.to_string())?.body;
         self.adapter().venue.decode_trades(symbol, &body).map_err(|error| error.to_string())
+    }
+
+    /// Finds the page with the venue's id `wanted` at a venue that lists by time, or the last page before it.
+    async fn search(
+        &self,
+        source: &Source,
+        wanted: u64,
+        times_us: &RangeInclusive<u64>,
+    ) -> Result<TradePage, String> {
+        let at = |at_us| Cursor { at_us, id: None };
+        // A page from `early` cannot begin after the wanted trade.
+        let (mut early, mut late_us) = (at(*times_us.start()), *times_us.end());
+        let mut from = early;
+        for _ in 0..SEARCH_STEPS_MAX {
+            let mut page = self.page(source, from).await?;
+            // A page in which the ids restart has both series.
+            page.trades.sort_by_key(|trade| (trade.at_us, trade.id));
+            let runs = page.trades.chunk_by(|a, b| !is_out_of_order(a.mark(), b.mark()));
+            let distance = |run: &&[Trade]| run.iter().map(|trade| trade.id.abs_diff(wanted)).min();
+            page.trades = runs.min_by_key(distance).unwrap_or_default().to_vec();
+            page.trades.sort_by_key(|trade| trade.id);
+            let ends = page.trades.first().zip(page.trades.last()).map(|(a, b)| (a.id, b.id));
+            let mut is_near = false;
+            match (ends, page.next.filter(|next| *next > early)) {
+                (Some((first, last)), Some(next)) if last < wanted => {
+                    is_near = wanted - last <= NEAR_PAGES * (last - first + 1);
+                    early = next;
+                }
+                (Some((first, _)), _) if first <= wanted => return Ok(page),
+                _ if from == early => return Ok(page),
+                _ => late_us = from.at_us,
+            }
+            let span_us = late_us.saturating_sub(early.at_us);
+            from =
+                if is_near || span_us < 1_000_000 { early } else { at(early.at_us + span_us / 2) };
+        }
+        Err(format!("trade {wanted} of {source} was not found in {SEARCH_STEPS_MAX} requests"))
     }
 
     fn adapter(&self) -> MutexGuard<'_, Adapter> {
@@ -182,37 +225,33 @@ impl History for VenueHistory {
         times_us: RangeInclusive<u64>,
     ) -> Result<ListedTrades, String> {
         self.learn(&source.symbol).await?;
-        let at = |at_us| Cursor { at_us, id: Some(ids.first) };
-        // A page from `early` cannot begin after the wanted trade.
-        let (mut early, mut late_us) = (at(*times_us.start()), *times_us.end());
-        let mut from = early;
-        for _ in 0..SEARCH_STEPS_MAX {
-            let mut page = self.page(source, from).await?;
-            let ends = page.trades.first().zip(page.trades.last()).map(|(a, b)| (a.id, b.id));
-            let mut is_near = false;
-            match ends {
-                Some((first, last))
-                    if last >= ids.first && (first <= ids.first || from == early) =>
-                {
-                    page.trades.retain(|trade| ids.contains(trade.id));
-                    return Ok(ListedTrades {
-                        trades: page.trades,
-                        answered_to: last.min(ids.last),
-                    });
-                }
-                Some((first, last)) if last < ids.first => {
-                    let Some(next) = page.next.filter(|next| *next > early) else { break };
-                    is_near = ids.first - last <= NEAR_PAGES * (last - first + 1);
-                    early = next;
-                }
-                _ if from == early => break,
-                _ => late_us = from.at_us,
+        let paging = self.adapter().venue.capabilities().paging;
+        let mut page = match paging {
+            Paging::ByTime => self.search(source, venue_id(ids.first), &times_us).await?,
+            Paging::Forwards(_) | Paging::Backwards(_) => {
+                self.page(source, paging.cursor(ids, *times_us.start())).await?
             }
-            let span_us = late_us.saturating_sub(early.at_us);
-            from =
-                if is_near || span_us < 1_000_000 { early } else { at(early.at_us + span_us / 2) };
+        };
+        page.trades = page.trades.into_iter().map(|trade| in_series_of(ids.first, trade)).collect();
+        let latest_us = times_us.end().saturating_add(OTHER_SERIES_US);
+        if page.trades.iter().any(|trade| ids.contains(trade.id) && trade.at_us > latest_us) {
+            return Ok(ListedTrades::default());
         }
-        Err(format!("the venue does not list trade {} of {source} yet", ids.first))
+        let (first, last) =
+            (page.trades.first().map(|it| it.id), page.trades.last().map(|it| it.id));
+        let listed = match (paging, first.zip(last)) {
+            // A page that is not full is the start of the venue's history.
+            (Paging::Backwards(_), Some((first, last))) if page.next.is_some() => {
+                IdSet::span(first, last)
+            }
+            (_, Some((_, last))) => IdSet::span(0, last),
+            (_, None) if page.passes_over(ids, paging) => IdSet::span(0, ids.last),
+            (_, None) => IdSet::new(),
+        };
+        let answered = IdSet::span(ids.first, ids.last).within(&listed);
+        let skipped = answered.within(&page.skipped());
+        page.trades.retain(|trade| ids.contains(trade.id));
+        Ok(ListedTrades { trades: page.trades, answered, skipped })
     }
 
     async fn pairs(&self) -> BTreeMap<VenueId, Result<BTreeSet<Symbol>, String>> {

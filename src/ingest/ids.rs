@@ -33,6 +33,11 @@ impl IdSet {
         self.spans.range(..=range.first).next_back().is_some_and(|(_, last)| *last >= range.last)
     }
 
+    /// Returns the unbroken run of ids that has this one.
+    pub fn run_of(&self, id: u64) -> Option<IdRange> {
+        self.overlapping(IdRange { first: id, last: id }).next()
+    }
+
     /// Says whether the id is new.
     pub fn insert(&mut self, id: u64) -> bool {
         if self.contains(id) {

@@ -18,6 +18,7 @@ use std::time::Duration;
 
 use cryptorun_core::time::WallTime;
 use cryptorun_platform::clock::BootTime;
+use cryptorun_platform::random::Random;
 
 use super::book::Book;
 use super::decimal::DecimalError;
@@ -25,9 +26,9 @@ use super::delay::Delay;
 use super::feed::{BookGap, FeedEvent, FeedReport, Phase, Via};
 use super::model::{Source, Symbol, Trade};
 use super::region_updates::{RegionUpdate, Update};
-use super::rest::RestResponse;
+use super::rest::{Priority, RestResponse};
 use super::sequence::ResumePoints;
-use super::stream::{SnapshotSource, Stream};
+use super::stream::{Failure, SnapshotSource, Stream};
 use super::venue::{Capabilities, Channel, DecodeError, Venue, VenueEvent};
 use listing::Listing;
 use liveness::Liveness;
@@ -78,12 +79,15 @@ pub struct Fetch {
     pub symbol: Symbol,
     pub kind: FetchKind,
     pub path: String,
+    pub priority: Priority,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum FetchKind {
     Trades,
     LatestTrades,
+    /// The trades with which a new series of ids may have begun.
+    SeriesStart,
     Instrument,
     Book,
 }
@@ -158,6 +162,11 @@ impl Intake {
             counts: FeedReport { venue: Some(abilities.venue), ..FeedReport::default() },
             events: Vec::new(),
         }
+    }
+
+    /// Draws the order in which silent pairs are proven. Regions share their proofs, so each should begin elsewhere.
+    pub fn shuffle(&mut self, random: &dyn Random) {
+        self.streams.values_mut().for_each(|stream| stream.set_proof_order(random.below(u64::MAX)));
     }
 
     pub fn capabilities(&self) -> Capabilities {
@@ -275,6 +284,10 @@ impl Intake {
             VenueEvent::Refused { channel, symbol, reason } => {
                 self.refused(now, channel, symbol, reason);
             }
+            VenueEvent::RequestRefused { channel, symbols, reason, is_rate_limit } => {
+                let failure = if is_rate_limit { Failure::RateLimit } else { Failure::Request };
+                self.request_refused(now, channel, &symbols, failure, &reason);
+            }
             VenueEvent::Instrument(instrument) => self.instrument_streamed(now, instrument),
             VenueEvent::ListingComplete => self.listing_streamed(now),
             VenueEvent::Trades { trades, snapshot } => {
@@ -364,6 +377,11 @@ impl Intake {
                     stream.complete_from_region(now.boot, at_us, out);
                 }
             }
+            Update::Evidence { source, fact } => {
+                if let Some(stream) = self.stream_of(&source) {
+                    stream.take_fact(now.boot, fact, out);
+                }
+            }
         }
     }
 
@@ -393,10 +411,11 @@ impl Intake {
             FetchKind::LatestTrades => match page() {
                 Some(page) => {
                     let confirmed = stream.take_latest(now.boot, page, at_us, is_trusted, out);
-                    self.confirmed(now, confirmed);
+                    self.confirmed(now, confirmed, at_us);
                 }
                 None => stream.confirmation_failed(now.boot),
             },
+            FetchKind::SeriesStart => stream.take_series_start(now.boot, page(), out),
             FetchKind::Book => {
                 let book =
                     response.and_then(|it| usable(fetch, venue.decode_book(symbol, &it.body)));

@@ -33,6 +33,7 @@ pub mod progress;
 pub mod region_updates;
 pub mod rest;
 pub mod sequence;
+pub mod series;
 pub mod session;
 pub mod settings;
 mod socket;

@@ -49,6 +49,15 @@ impl VenueId {
         Self::ALL.into_iter().find(|venue| venue.code() == code)
     }
 
+    /// Returns by how much the stream's and REST's time of one trade may differ. Kraken keeps nanoseconds, and its REST
+    /// API prints them as a binary double, which can round into the next microsecond.
+    pub fn time_tolerance_us(self) -> u64 {
+        match self {
+            Self::Kraken => 1,
+            Self::Binance | Self::Coinbase | Self::Okx => 0,
+        }
+    }
+
     /// The first cluster version whose programs all know it.
     pub fn since(self) -> u32 {
         match self {
@@ -137,7 +146,7 @@ impl Side {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Trade {
     pub source: Source,
-    /// The venue's number: steps by one within a source.
+    /// The venue's id, in its series (`series.rs`).
     pub id: u64,
     pub price: i64,
     pub qty: i64,

@@ -45,7 +45,8 @@ impl NextConnection {
                     Action::Emit(FeedEvent::Trade(trade, _)) => self.trades.push(trade),
                     Action::Send(text) => self.socket.send(text).await?,
                     // What trades are missing the other knows.
-                    Action::Fetch(fetch) if fetch.kind == FetchKind::Trades => {}
+                    Action::Fetch(fetch)
+                        if matches!(fetch.kind, FetchKind::Trades | FetchKind::SeriesStart) => {}
                     Action::Fetch(fetch) => self.socket.ask(fetch),
                     Action::Reconnect(reason) => return Err(reason.into()),
                     Action::Emit(_) | Action::Replace => {}

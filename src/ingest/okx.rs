@@ -17,7 +17,7 @@ use super::fields::{Fields, dashed, from_dashed, read, scale_of_step};
 use super::model::{Instrument, Level, PairStatus, Side, Symbol, Trade, VenueId};
 use super::rest::RestLimits;
 use super::venue::{
-    BookMessage, Capabilities, Channel, ChecksumResult, Cursor, DecodeError, LATEST_TRADES,
+    BookMessage, Capabilities, Channel, ChecksumResult, Cursor, DecodeError, LATEST_TRADES, Paging,
     TradePage, UpdateRange, Venue, VenueEvent,
 };
 
@@ -244,6 +244,8 @@ impl Venue for Okx {
             },
             // Fewer than thirty books by one connection, it asks.
             pairs_max: if self.part == Channel::Book { 29 } else { usize::MAX },
+            pairs_per_request: usize::MAX,
+            paging: Paging::Backwards(PAGE as u64),
             lives_for: None,
             lists_pairs: false,
             cuts_books: false,

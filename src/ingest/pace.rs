@@ -1,6 +1,5 @@
 //! How often a venue is bothered: waits after failures, and a budget of connection attempts.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use cryptorun_platform::clock::BootTime;
@@ -44,27 +43,15 @@ impl Budget {
         self.take_many(now, 1)
     }
 
+    /// Returns how long it is until `cost` units can be taken without a wait.
+    pub fn available_in(&self, now: BootTime, cost: u32) -> Duration {
+        (self.full_at - now).saturating_sub(self.every * self.burst.saturating_sub(cost))
+    }
+
     /// Takes `cost` units at once.
     pub fn take_many(&mut self, now: BootTime, cost: u32) -> Duration {
         self.full_at = self.full_at.max(now) + self.every * cost;
         (self.full_at - now).saturating_sub(self.every * self.burst)
-    }
-}
-
-/// Requests that stand in lines: what a venue counts apart need not wait for each other.
-#[derive(Debug, Default)]
-pub struct RequestQueues {
-    /// When the next of a line may leave.
-    next: BTreeMap<String, BootTime>,
-}
-
-impl RequestQueues {
-    /// Takes the last place in a line in which one leaves per `every`, and says how long to wait.
-    pub fn take(&mut self, now: BootTime, line: &str, every: Duration) -> Duration {
-        let next = self.next.entry(line.to_owned()).or_default();
-        let at = (*next).max(now);
-        *next = at + every;
-        at - now
     }
 }
 

@@ -1,6 +1,7 @@
 //! What other regions tell a feed: trades that it lacks, and, while it hears nothing itself, how far they
 //! are complete.
 
+use super::feed::Fact;
 use super::model::{Source, Symbol, Trade};
 use cryptorun_core::region::RegionName;
 use std::collections::BTreeSet;
@@ -25,6 +26,11 @@ pub enum Update {
         source: Source,
         at_us: u64,
     },
+    /// The venue's answer to another region.
+    Evidence {
+        source: Source,
+        fact: Fact,
+    },
 }
 
 impl Update {
@@ -38,7 +44,9 @@ impl Update {
         match self {
             Self::Trades(trades) => own(trades).map(Self::Trades),
             Self::Repaired(trades) => own(trades).map(Self::Repaired),
-            Self::Complete { source, .. } => symbols.contains(&source.symbol).then(|| self.clone()),
+            Self::Complete { source, .. } | Self::Evidence { source, .. } => {
+                symbols.contains(&source.symbol).then(|| self.clone())
+            }
         }
     }
 }

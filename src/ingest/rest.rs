@@ -1,8 +1,9 @@
 //! A venue's REST API, called no faster than the venue allows.
 //!
-//! Requests about different pairs wait in separate queues, so 300 pairs are repaired side by side.
+//! A venue has one budget, which is spent in the order of [`Priority`]. Each pair also has a pace of its own.
 //! When the venue reports a rate limit, no request is sent until the time it names has passed.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -14,8 +15,9 @@ use cryptorun_platform::dial::{Endpoint, UrlError};
 use cryptorun_platform::web::{Web, retry_after, server_time};
 use hyper::header::{ACCEPT, HeaderMap};
 use hyper::{Request, StatusCode};
+use tokio::time::sleep;
 
-use super::pace::{Budget, RequestQueues};
+use super::pace::Budget;
 
 /// A thousand trades are about 100 kB; a list of every pair is 1 MB.
 const BODY_MAX: usize = 8 << 20;
@@ -30,6 +32,23 @@ const LISTING_MAX_AGE: Duration = Duration::from_secs(10);
 const DEFAULT_PAUSE: Duration = Duration::from_secs(30);
 /// Binance's longest ban.
 const PAUSE_MAX: Duration = Duration::from_secs(3 * 24 * 3_600);
+
+/// Recurring proofs may use one part in so many of a venue's budget.
+const PROOF_SHARE: u32 = 2;
+
+/// The purpose of a request, most urgent first. A request waits while a more urgent one does.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Priority {
+    Listing,
+    GapRepair,
+    Book,
+    /// The first proof after a subscription.
+    Subscription,
+    /// The proof that a candle waits for.
+    Candle,
+    /// The recurring proof of a silent pair.
+    Refresh,
+}
 
 /// A venue's REST limits for one IP address, with a margin.
 #[derive(Debug, Clone, Copy)]
@@ -87,14 +106,19 @@ pub struct RestClient {
     query: Option<String>,
     limits: RestLimits,
     pacing: Mutex<Pacing>,
+    /// By priority; held by the first request that waits for the budget.
+    queues: [tokio::sync::Mutex<()>; Priority::Refresh as usize + 1],
     /// The last list of pairs: its path, when it arrived, and the response.
     listing: tokio::sync::Mutex<Option<(String, BootTime, RestResponse)>>,
 }
 
 struct Pacing {
-    pairs: RequestQueues,
+    /// When each pair may be asked about again.
+    pairs: BTreeMap<String, BootTime>,
     weight: Budget,
+    proofs: Budget,
     paused_until: BootTime,
+    last_error: Option<String>,
 }
 
 impl RestClient {
@@ -105,7 +129,9 @@ impl RestClient {
         limits: RestLimits,
     ) -> Result<Self, UrlError> {
         let pacing = Pacing {
-            pairs: RequestQueues::default(),
+            pairs: BTreeMap::new(),
+            proofs: Budget::new(limits.per_weight * PROOF_SHARE, 1),
+            last_error: None,
             weight: Budget::new(limits.per_weight, limits.burst),
             paused_until: BootTime::default(),
         };
@@ -116,6 +142,7 @@ impl RestClient {
             query: url.split_once('?').map(|(_, query)| query.to_owned()),
             limits,
             pacing: Mutex::new(pacing),
+            queues: Default::default(),
             listing: tokio::sync::Mutex::default(),
         })
     }
@@ -129,21 +156,77 @@ impl RestClient {
         {
             return Ok(response.clone());
         }
-        let response = self.get("", path).await?;
+        let response = self.get(Priority::Listing, "", path).await?;
         *cached = Some((path.to_owned(), self.clock.boot(), response.clone()));
         Ok(response)
     }
 
     /// Sends a request about `pair` when its turn comes. Fails at once during a rate-limit pause.
-    pub async fn get(&self, pair: &str, path: &str) -> Result<RestResponse, RestError> {
-        self.check_pause()?;
-        let wait = self.pacing().pairs.take(self.clock.boot(), pair, self.limits.per_pair);
-        tokio::time::sleep(wait).await;
-        let wait = self.pacing().weight.take_many(self.clock.boot(), (self.limits.weight)(path));
-        tokio::time::sleep(wait).await;
-        self.check_pause()?;
+    pub async fn get(
+        &self,
+        priority: Priority,
+        pair: &str,
+        path: &str,
+    ) -> Result<RestResponse, RestError> {
+        self.wait_for_turn(priority, pair, (self.limits.weight)(path)).await?;
         let response = tokio::time::timeout(REQUEST_MAX, self.exchange(path)).await;
-        response.unwrap_or_else(|_| Err(RestError::TimedOut { to: self.endpoint.authority() }))
+        let response =
+            response.unwrap_or_else(|_| Err(RestError::TimedOut { to: self.endpoint.authority() }));
+        self.pacing().last_error = match &response {
+            Ok(_) | Err(RestError::RateLimited { .. }) => None,
+            Err(error) => Some(error.to_string()),
+        };
+        response
+    }
+
+    /// Returns why the last request failed, unless it was for a rate limit.
+    pub fn last_error(&self) -> Option<String> {
+        self.pacing().last_error.clone()
+    }
+
+    /// Takes the budget only at the moment of sending, so that a later and more urgent request can pass.
+    async fn wait_for_turn(
+        &self,
+        priority: Priority,
+        pair: &str,
+        weight: u32,
+    ) -> Result<(), RestError> {
+        let (higher, own) = (&self.queues[..priority as usize], &self.queues[priority as usize]);
+        let mut head = None;
+        loop {
+            self.check_pause()?;
+            let pair_wait =
+                self.pacing().pairs.get(pair).map_or(Duration::ZERO, |at| *at - self.clock.boot());
+            if !pair_wait.is_zero() {
+                head = None; // Other pairs need not wait for this one.
+                sleep(pair_wait).await;
+            } else if head.is_none() {
+                head = Some(own.lock().await);
+            } else if higher.iter().any(|queue| queue.try_lock().is_err()) {
+                sleep(self.limits.per_weight).await;
+            } else {
+                match self.take_budget(priority, pair, weight) {
+                    Duration::ZERO => return Ok(()),
+                    wait => sleep(wait).await,
+                }
+            }
+        }
+    }
+
+    /// Takes the budget for a request, or returns how long to wait for it.
+    fn take_budget(&self, priority: Priority, pair: &str, weight: u32) -> Duration {
+        let (now, mut pacing) = (self.clock.boot(), self.pacing());
+        let is_recurring = priority >= Priority::Candle;
+        let mut wait = pacing.weight.available_in(now, weight);
+        if is_recurring {
+            wait = wait.max(pacing.proofs.available_in(now, 1));
+        }
+        if wait.is_zero() {
+            pacing.weight.take_many(now, weight);
+            pacing.proofs.take_many(now, u32::from(is_recurring));
+            pacing.pairs.insert(pair.to_owned(), now + self.limits.per_pair);
+        }
+        wait
     }
 
     /// Returns when the last rate-limit pause ends or ended.

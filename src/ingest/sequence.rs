@@ -1,16 +1,18 @@
 //! Trades of one source in order: which are new, which were seen, which ids are missing.
 //!
-//! Ids step by one. An id above the next one proves a gap of exactly the ids between; ids of an
-//! open gap that arrive later fill it; all others at or below the highest are duplicates.
+//! An id above the next one opens a gap of exactly the ids between. Ids of an open gap that arrive later fill it; all
+//! others at or below the highest are duplicates. [`TradeSequence::place`] checks ids against time first.
 //!
 //! What always holds:
 //!  1. an id is let through at most once;
-//!  2. every id between the first and the highest was let through, is missing, or is given up.
+//!  2. every id between the first and the highest was let through, is missing, is given up or was not issued.
 
 use std::collections::BTreeMap;
 
 use super::ids::IdSet;
 use super::model::{IdRange, Symbol, Trade};
+use super::series::{self, SERIES_SPAN};
+use serde::{Deserialize, Serialize};
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct TradeSequence {
@@ -18,12 +20,29 @@ pub struct TradeSequence {
     missing: IdSet,
     /// Ids that no source could give; kept as a number, so that a gap percentage stays honest.
     given_up: u64,
+    /// The first trade of the current series, if it is not the first series and this process has learned of it.
+    series: Option<TradeMark>,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TradeMark {
     pub id: u64,
     pub at_us: u64,
+}
+
+impl Trade {
+    pub fn mark(&self) -> TradeMark {
+        TradeMark { id: self.id, at_us: self.at_us }
+    }
+}
+
+/// Where a trade from the venue belongs.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Placement {
+    /// In a known series; the trade has its stored id.
+    Known(Trade),
+    /// It is later than the newest trade and has no higher id: the venue may have restarted its ids.
+    Renumbered(Trade),
 }
 
 /// Where a source's stored trades end, and which of those before are missing: what a feed needs to
@@ -68,8 +87,43 @@ impl TradeSequence {
         sequence
     }
 
+    /// Finds the series of a trade that has the venue's id.
+    pub fn place(&self, trade: Trade) -> Placement {
+        let Some(last) = self.last.or(self.series) else { return Placement::Known(trade) };
+        let placed = series::in_series_of(last.id, trade.clone());
+        let is_out_of_order = series::is_out_of_order(placed.mark(), last);
+        if is_out_of_order && placed.id <= last.id && placed.at_us > last.at_us {
+            return Placement::Renumbered(trade);
+        }
+        let is_earlier = self.series.is_some_and(|first| placed.at_us < first.at_us)
+            || is_out_of_order && placed.id > last.id;
+        match placed.id.checked_sub(SERIES_SPAN).filter(|_| is_earlier && placed.id != trade.id) {
+            Some(id) => Placement::Known(Trade { id, ..placed }),
+            None => Placement::Known(placed),
+        }
+    }
+
+    /// Returns whether an id is of a later series than the current one.
+    pub fn is_ahead(&self, id: u64) -> bool {
+        self.last.or(self.series).is_some_and(|last| series::offset(id) > series::offset(last.id))
+    }
+
+    /// Continues after the first trade of a later series. The ids before it do not count as missing. A sequence that
+    /// did not follow the earlier series begins with the next trade, as any new one does.
+    pub fn begin_series(&mut self, first: TradeMark) {
+        self.last = self.last.filter(|last| last.at_us < first.at_us).map(|_| first);
+        self.series = Some(first);
+    }
+
+    /// Stops waiting for ids. Returns those that were missing.
+    pub fn dismiss(&mut self, range: IdRange) -> IdSet {
+        let dismissed = self.missing.within(&IdSet::span(range.first, range.last));
+        self.missing.remove_range(range);
+        dismissed
+    }
+
     pub fn observe(&mut self, trade: &Trade) -> Verdict {
-        let now = TradeMark { id: trade.id, at_us: trade.at_us };
+        let now = trade.mark();
         let Some(last) = self.last else {
             self.last = Some(now);
             return Verdict::Next;
@@ -94,18 +148,9 @@ impl TradeSequence {
 
     /// Declares ids unobtainable. Returns those that were in fact still missing.
     pub fn give_up(&mut self, range: IdRange) -> Vec<IdRange> {
-        let lost: Vec<IdRange> = self
-            .missing
-            .ranges()
-            .filter(|gap| gap.first <= range.last && range.first <= gap.last)
-            .map(|gap| IdRange {
-                first: gap.first.max(range.first),
-                last: gap.last.min(range.last),
-            })
-            .collect();
-        self.missing.remove_range(range);
-        self.given_up += lost.iter().map(IdRange::count).sum::<u64>();
-        lost
+        let lost = self.dismiss(range);
+        self.given_up += lost.count();
+        lost.into()
     }
 
     pub fn last(&self) -> Option<TradeMark> {

@@ -20,8 +20,8 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
-use super::feed::{FeedEvent, FeedReport};
-use super::intake::{Action, Intake};
+use super::feed::{Fact, FeedEvent, FeedReport};
+use super::intake::{Action, EndReason, Intake};
 use super::next_connection::NextConnection;
 use super::pace::backoff;
 use super::region_updates::{RegionUpdate, UPDATES_MAX};
@@ -60,9 +60,10 @@ impl Session {
         reach: Connector,
         random: Arc<dyn Random>,
         to: Option<Address>,
-        intake: Intake,
+        mut intake: Intake,
         events: mpsc::Sender<FeedEvent>,
     ) -> (Self, Feed) {
+        intake.shuffle(&*random);
         let (report, report_out) = watch::channel(Arc::default());
         let (updates, told) = mpsc::channel(UPDATES_MAX);
         let session = Self { reach, random, to, intake, events, report, told };
@@ -85,7 +86,13 @@ impl Session {
             }
             let begun = clock.boot();
             let end = self.connection(&to, &stop).await;
-            self.intake.disconnected(self.reach.now(), error_chain(&end));
+            let why = match (&end, self.reach.rest.last_error()) {
+                (CloseReason::Broken(EndReason::NoInstruments), Some(rest)) => {
+                    format!("{end}: {rest}")
+                }
+                _ => error_chain(&end),
+            };
+            self.intake.disconnected(self.reach.now(), why);
             self.publish();
             at_least = match &end {
                 CloseReason::Stopped => return,
@@ -234,7 +241,13 @@ impl Session {
             FeedEvent::GapLost { source, ids } => {
                 tracing::error!(%source, %ids, "the venue no longer lists these trades");
             }
-            FeedEvent::Trade(..) | FeedEvent::Watermark { .. } => {}
+            FeedEvent::Evidence { source, fact: Fact::NotIssued(ids) } => {
+                tracing::info!(%source, %ids, "the venue did not issue these ids");
+            }
+            FeedEvent::Evidence { source, fact: Fact::SeriesBegan(first) } => {
+                tracing::warn!(%source, first = first.id, "the venue restarted its ids; a new series begins");
+            }
+            FeedEvent::Trade(..) | FeedEvent::Watermark { .. } | FeedEvent::Evidence { .. } => {}
         }
         let event = match self.events.try_send(event) {
             Ok(()) => return Ok(()),
@@ -250,6 +263,7 @@ impl Session {
     fn publish(&self) {
         let mut report = self.intake.report(self.reach.now());
         report.rest_paused_until = self.reach.rest.paused_until();
+        report.rest_error = self.reach.rest.last_error();
         self.report.send_replace(Arc::new(report));
     }
 }

@@ -176,7 +176,7 @@ impl Socket {
         let answer = async move {
             let response = match fetch.kind {
                 FetchKind::Instrument => rest.listing(&fetch.path).await,
-                _ => rest.get(fetch.symbol.as_str(), &fetch.path).await,
+                _ => rest.get(fetch.priority, fetch.symbol.as_str(), &fetch.path).await,
             };
             match &response {
                 // The client has logged the pause once.

@@ -5,23 +5,25 @@
 mod book_repair;
 mod confirmation;
 mod gap_repair;
+mod renumbering;
 mod subscription;
 
 pub use book_repair::{DOUBTED_WITHIN, SnapshotSource};
-pub use confirmation::Confirmed;
-pub use subscription::Request;
+pub use confirmation::{Confirmed, REFRESH_AFTER};
+pub use subscription::{Failure, Request};
 
 use crate::book::Book;
-use crate::feed::{FeedEvent, SetAside, SetAsideCause, SymbolReport, SymbolState, Via};
+use crate::feed::{Fact, FeedEvent, SetAside, SetAsideCause, SymbolReport, SymbolState, Via};
 use crate::intake::Action;
 use crate::model::{Instrument, PairStatus, Source, Trade};
-use crate::sequence::{ResumePoint, TradeSequence, Verdict};
+use crate::sequence::{Placement, ResumePoint, TradeSequence, Verdict};
 use crate::venue::Channel;
 use book_repair::VerifiedBook;
 use confirmation::Confirmation;
 use cryptorun_core::region::RegionName;
 use cryptorun_platform::clock::BootTime;
 use gap_repair::{OpenGap, PageRequest};
+use renumbering::Renumbering;
 use subscription::Subscription;
 
 /// Watermarks closer together than this would only fill the queue.
@@ -43,6 +45,14 @@ pub struct Stream {
     /// The sequence is known to reach the start of the subscription: nothing was missed unnoticed.
     joined: bool,
     confirmation: Confirmation,
+    /// The time up to which the venue has answered that no later trade exists.
+    answered_to_us: u64,
+    proof_order: u64,
+    /// The id that this subscription delivered last.
+    last_streamed: Option<u64>,
+    /// The last id when the venue was last proven not to trade the pair.
+    halted_after: Option<u64>,
+    renumbering: Option<Renumbering>,
     gaps: Vec<OpenGap>,
     page_request: Option<PageRequest>,
     book: VerifiedBook,
@@ -70,6 +80,11 @@ impl Stream {
             sequence: TradeSequence::resume(resume),
             joined: false,
             confirmation: Confirmation::default(),
+            answered_to_us: 0,
+            proof_order: 0,
+            last_streamed: None,
+            halted_after: None,
+            renumbering: None,
             gaps: missing.iter().map(|it| OpenGap::new(it.ids, it.since_us, None)).collect(),
             page_request: None,
             book: VerifiedBook::new(book, snapshots),
@@ -84,7 +99,8 @@ impl Stream {
     }
 
     pub fn disconnected(&mut self, now: BootTime) {
-        self.joined = false;
+        (self.joined, self.last_streamed) = (false, None);
+        self.renumbering.iter_mut().for_each(|it| it.is_requested = false);
         self.cut_since = self.cut_since.or(Some(now));
         self.book.reset(now);
         self.subscriptions().for_each(Subscription::disconnected);
@@ -103,6 +119,10 @@ impl Stream {
             self.confirmation = Confirmation::default();
             self.book.discard(now);
             self.resubscribe();
+        } else if was_traded_now && !self.is_traded() {
+            // Only REST can show that the stream has delivered the last trades.
+            self.joined = false;
+            self.confirmation.subscribed(now);
         } else if self.is_traded() && scales != self.scales() {
             tracing::info!(source = %self.source, "tick size changed; reloading the book");
             self.book.discard(now);
@@ -137,6 +157,11 @@ impl Stream {
     pub fn take_over(&mut self, now: BootTime, before: Self) {
         (self.sequence, self.gaps, self.page_request) = (before.sequence, before.gaps, None);
         self.joined |= before.joined;
+        (self.proof_order, self.halted_after) = (before.proof_order, before.halted_after);
+        // This connection has numbered its trades without knowing their series.
+        (self.confirmation, self.last_streamed, self.renumbering) =
+            (Confirmation::default(), None, None);
+        self.confirmation.subscribed(now);
         self.was_traded |= before.was_traded;
         self.book.take_over(now, before.book);
         let own = std::mem::replace(&mut self.report, before.report);
@@ -147,7 +172,8 @@ impl Stream {
 
     /// Takes a trade that the previous connection may have delivered as well.
     pub fn take_from_connection(&mut self, now: BootTime, trade: Trade, out: &mut Vec<Action>) {
-        if !self.sequence.has_seen(trade.id) {
+        if !matches!(self.sequence.place(trade.clone()), Placement::Known(it) if self.sequence.has_seen(it.id))
+        {
             self.take_trade(now, trade, out);
         }
     }
@@ -155,7 +181,9 @@ impl Stream {
     /// Takes a trade from the venue's stream.
     pub fn take_trade(&mut self, now: BootTime, trade: Trade, out: &mut Vec<Action>) {
         (self.joined, self.cut_since) = (true, None);
-        self.confirmation.streamed(trade.id);
+        let Some(trade) = self.place(now, trade, true) else { return };
+        self.confirmation.streamed(now, trade.id);
+        self.last_streamed = Some(trade.id);
         match self.observe(now, &trade, out) {
             Verdict::Duplicate => self.report.duplicates += 1,
             Verdict::Next | Verdict::AfterGap { .. } => self.send(trade, Via::Feed, out),
@@ -185,6 +213,9 @@ impl Stream {
     }
 
     fn store_again(&mut self, now: BootTime, trade: Trade, via: Via, out: &mut Vec<Action>) {
+        if self.sequence.is_ahead(trade.id) {
+            return; // It is fetched once the start of its series is known.
+        }
         self.observe(now, &trade, out);
         self.report.backfilled += 1;
         self.send(trade, via, out);
@@ -202,6 +233,23 @@ impl Stream {
     fn send(&mut self, trade: Trade, via: Via, out: &mut Vec<Action>) {
         self.report.trades += 1;
         out.push(Action::Emit(FeedEvent::Trade(trade, via)));
+    }
+
+    /// Takes what the venue has told another region.
+    pub fn take_fact(&mut self, now: BootTime, fact: Fact, out: &mut Vec<Action>) {
+        match fact {
+            Fact::Latest(latest) => self.confirmed_elsewhere(now, latest),
+            Fact::NotIssued(ids) => {
+                self.sequence.dismiss(ids);
+                self.close_filled(out);
+            }
+            Fact::SeriesBegan(first)
+                if self.sequence.last().is_none() || self.sequence.is_ahead(first.id) =>
+            {
+                self.enter_series(first, out);
+            }
+            Fact::SeriesBegan(_) => {}
+        }
     }
 
     /// Another region has sent every trade up to `at_us`. It counts while this connection is not joined.
@@ -230,6 +278,7 @@ impl Stream {
         } else if !self.may_lack_last_trades() {
             let at_us = if self.is_halted() { listed_us } else { listed_us.max(stream_us) };
             self.complete_to(now, at_us, out);
+            self.prove_halted(at_us, out);
         }
     }
 

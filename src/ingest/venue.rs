@@ -15,8 +15,10 @@ use serde_json::value::RawValue;
 
 use super::book::Book;
 use super::decimal::DecimalError;
-use super::model::{Instrument, Level, Symbol, Trade, VenueId};
+use super::ids::IdSet;
+use super::model::{IdRange, Instrument, Level, Symbol, Trade, VenueId};
 use super::rest::RestLimits;
+use super::series::venue_id;
 
 /// Trades requested to confirm a quiet pair: as many as a venue's own snapshot has.
 pub const LATEST_TRADES: usize = 50;
@@ -95,6 +97,9 @@ pub struct Capabilities {
     pub channels: &'static [Channel],
     /// Of so many pairs at most.
     pub pairs_max: usize,
+    /// The most pairs in one subscription request.
+    pub pairs_per_request: usize,
+    pub paging: Paging,
     /// The venue ends every connection that is older.
     pub lives_for: Option<Duration>,
     /// The stream tells the pairs' precision; without it REST is asked at once.
@@ -110,6 +115,46 @@ pub struct Capabilities {
     /// … after this many at once.
     pub connect_burst: u32,
     pub rest: RestLimits,
+}
+
+/// How a venue's REST API selects a page of trades.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Paging {
+    /// The first trades from a time on.
+    ByTime,
+    /// So many trades from an id on.
+    Forwards(u64),
+    /// So many trades below an id. Skipped ids make such a page reach further back, never further ahead.
+    Backwards(u64),
+}
+
+impl Paging {
+    /// Returns the range of `missing` to ask for next: the one that a page can show with both neighbours.
+    pub fn next_range(self, missing: &IdSet) -> Option<IdRange> {
+        match self {
+            Self::ByTime | Self::Forwards(_) => missing.ranges().next(),
+            Self::Backwards(_) => missing.ranges().next_back(),
+        }
+    }
+
+    /// Returns the cursor of the page with `ids`, which follow a trade at `since_us`.
+    pub fn cursor(self, ids: IdRange, since_us: u64) -> Cursor {
+        let (first, last) = (venue_id(ids.first), venue_id(ids.last));
+        let id = match self {
+            Self::ByTime | Self::Forwards(_) => first.saturating_sub(1),
+            Self::Backwards(page) => first.max((last + 2).saturating_sub(page)),
+        };
+        Cursor { at_us: since_us, id: Some(id) }
+    }
+
+    /// Returns the cursor of the page that ends with the venue's id `last`, or that begins at `since_us`.
+    pub fn cursor_up_to(self, last: u64, since_us: u64) -> Cursor {
+        let page = match self {
+            Self::ByTime => 1,
+            Self::Forwards(page) | Self::Backwards(page) => page,
+        };
+        Cursor { at_us: since_us, id: Some(last.saturating_add(1).saturating_sub(page)) }
+    }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -165,6 +210,13 @@ pub enum VenueEvent {
         channel: Option<Channel>,
         symbol: Option<Symbol>,
         reason: String,
+    },
+    /// The venue refused a whole request without naming the pair at fault.
+    RequestRefused {
+        channel: Channel,
+        symbols: Vec<Symbol>,
+        reason: String,
+        is_rate_limit: bool,
     },
     Instrument(Instrument),
     /// The preceding `Instrument` events were the venue's whole list of pairs.
@@ -247,6 +299,24 @@ impl TradePage {
         let behind = |last: &Trade| Cursor { at_us: last.at_us, id: last.id.checked_add(1) };
         let next = trades.last().filter(|_| rows.len() >= full).map(behind);
         Self { trades, next, unreadable }
+    }
+
+    /// Returns the ids between neighbouring rows, which the venue did not issue. An unreadable row may have any of them.
+    pub fn skipped(&self) -> IdSet {
+        let between = |two: &[Trade]| IdRange {
+            first: two[0].id.saturating_add(1),
+            last: two[1].id.saturating_sub(1),
+        };
+        self.trades.windows(2).filter(|_| self.unreadable == 0).map(between).collect()
+    }
+
+    /// Returns whether the list passes over `ids`, as opposed to not having reached them yet.
+    pub fn passes_over(&self, ids: IdRange, paging: Paging) -> bool {
+        match self.trades.last() {
+            Some(last) => last.id > ids.last,
+            // No older trade is listed either, so the venue's history begins later.
+            None => matches!(paging, Paging::Backwards(_)) && self.unreadable == 0,
+        }
     }
 }
 

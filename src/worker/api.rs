@@ -217,8 +217,9 @@ impl Api {
             Rows::Tables(_) | Rows::None => None,
         };
         match isolated {
-            Some((at, watermark)) => {
-                Provenance { authority: "fork", staleness: self.age(at), watermark, ..facts }
+            Some((proofs, watermark)) => {
+                let staleness = self.age(proofs.newest().unwrap_or(watermark));
+                Provenance { authority: "fork", staleness, watermark, ..facts }
             }
             None => facts,
         }

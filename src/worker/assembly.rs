@@ -54,6 +54,8 @@ use tokio_util::sync::CancellationToken;
 const QUEUE: &str = "queue";
 /// Whoever waits for the cluster for longer says so.
 const SAY_AFTER: Duration = Duration::from_secs(10);
+/// How long a venue without trades in the log waits to learn from another region whether it has restarted its ids.
+const BRIEFING_MAX: Duration = Duration::from_secs(2);
 /// Batches between two scheduled validations: five minutes with the shipped interval.
 const VALIDATE_EVERY_BATCHES: u32 = 15;
 
@@ -241,7 +243,7 @@ impl Worker {
         });
 
         for (venue, opened) in feeds {
-            jobs.extend(venue_jobs(venue, opened, &log, &session));
+            jobs.extend(venue_jobs(venue, opened, &log, &session, &coverage));
         }
         for fanout in settings.fanout.clone() {
             let (log, hot, metrics) =
@@ -355,9 +357,11 @@ fn venue_jobs(
     OpenedVenue { feed, run, .. }: OpenedVenue,
     log: &EventLog,
     session: &Arc<SessionState>,
+    coverage: &Arc<Coverage>,
 ) -> impl Iterator<Item = (&'static str, Job)> + use<> {
-    let (venue, session) = (settings.venue, Arc::clone(session));
-    let waits = venue.since() > CLUSTER_VERSION_MIN && log.resume(venue).is_empty();
+    let (venue, session, coverage) = (settings.venue, Arc::clone(session), Arc::clone(coverage));
+    let is_new = log.resume(venue).is_empty();
+    let waits = venue.since() > CLUSTER_VERSION_MIN && is_new;
     let connect = job("venue", move |stop| async move {
         let upgraded = async {
             if tokio::time::timeout(SAY_AFTER, session.wait_for_cluster_version(venue.since()))
@@ -368,6 +372,10 @@ fn venue_jobs(
                 session.wait_for_cluster_version(venue.since()).await;
             }
         };
+        let briefed = tokio::time::timeout(BRIEFING_MAX, coverage.briefed());
+        if is_new && stop.run_until_cancelled(briefed).await.is_none() {
+            return;
+        }
         if !waits || stop.run_until_cancelled(upgraded).await.is_some() {
             run(stop).await;
         }

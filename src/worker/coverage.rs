@@ -7,10 +7,11 @@
 //! A difference that outlasts the tier's grace period is a hole. `repair.rs` fills holes from the local event
 //! log, then from other regions, then from the venue; what none of them has is recorded as lost.
 //!
-//! Next: `ledger.rs` for what is remembered, `exchange.rs` for what regions tell each other.
+//! Next: `ledger.rs` for what is remembered, `exchange.rs` and `facts.rs` for what regions tell each other.
 
 mod conflict;
 pub mod exchange;
+mod facts;
 mod ledger;
 mod repair;
 #[cfg(test)]
@@ -19,6 +20,7 @@ mod tests;
 pub use conflict::{Conflict, Decider};
 pub use ledger::Ledger;
 
+use crate::fenced_log::fence::Sink;
 use crate::fenced_log::store::StoreError;
 use crate::hot::Hot;
 use crate::ingest::feed::FeedEvent;
@@ -32,6 +34,7 @@ use async_trait::async_trait;
 use cryptorun_client::session::state::SessionState;
 use cryptorun_core::checks::{Check, CheckResult};
 use cryptorun_core::decide::rows_of;
+use cryptorun_core::quality::Quality;
 use cryptorun_core::region::RegionName;
 use cryptorun_core::scope::{ScopeId, Tier};
 use cryptorun_core::time::{Millis, WallTime};
@@ -42,8 +45,8 @@ use cryptorun_platform::clock::BootTime;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
-use tokio::sync::{Notify, mpsc};
-use tokio::time::sleep;
+use tokio::sync::{Notify, mpsc, watch};
+use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
 /// Refills that wait for a tier's writer.
@@ -55,8 +58,6 @@ const HOT_GRACE: Duration = Duration::from_secs(2);
 const CHECK_INTERVAL_MAX: Duration = Duration::from_secs(5);
 /// A crash loses at most this much of the ledger, which the newest segments of the log restore.
 const SAVE_INTERVAL: Duration = Duration::from_secs(30);
-/// Without a confirmation for this long, trades may have been issued that this region does not know of.
-const UNKNOWN_AFTER: Millis = Millis::secs(30);
 const QUIET_AFTER: Millis = Millis::mins(5);
 
 pub type SourceIds = BTreeMap<Source, IdSet>;
@@ -86,6 +87,7 @@ pub enum Refill {
 pub struct CoveredScope {
     pub sources: BTreeSet<Source>,
     pub store: Arc<dyn StoredIds>,
+    pub sink: Sink,
     pub refills: mpsc::Sender<Refill>,
     /// How long a trade may take from the event log into this region's copy.
     pub grace: Duration,
@@ -114,6 +116,9 @@ pub struct Coverage {
     exchanged: Mutex<BTreeMap<(RegionName, u64), BootTime>>,
     /// Asks for an exchange with every other worker now.
     exchange_now: Notify,
+    started: Instant,
+    /// Whether another region has sent its facts.
+    is_briefed: watch::Sender<bool>,
 }
 
 /// The ids of each source that a scope should hold by now.
@@ -135,8 +140,16 @@ struct Standing {
 impl Coverage {
     pub fn new(parts: CoverageParts) -> Arc<Self> {
         let ledger = Arc::clone(parts.hot.ledger());
-        let (due, exchanged, exchange_now) = Default::default();
-        Arc::new(Self { parts, ledger, due, exchanged, exchange_now })
+        let (due, exchanged, exchange_now, is_briefed) = Default::default();
+        Arc::new(Self {
+            parts,
+            ledger,
+            due,
+            exchanged,
+            exchange_now,
+            started: Instant::now(),
+            is_briefed,
+        })
     }
 
     /// Evaluates, exchanges, repairs and saves until told to stop.
@@ -146,6 +159,7 @@ impl Coverage {
             tokio::join!(
                 self.keep_checking(),
                 self.keep_exchanging(),
+                self.keep_exchanging_facts(),
                 self.keep_repairing(),
                 self.keep_saving()
             )
@@ -273,9 +287,12 @@ impl Coverage {
         let expected = expected.filter(|(first, last)| first <= last);
         let expected = expected.map(|(first, last)| IdRange { first, last });
         let missing: IdSet = expected.into_iter().flat_map(|it| stored.missing_in(it)).collect();
-        let lost = match missing.is_empty() {
-            true => IdSet::new(),
-            false => missing.within(&self.ledger.lost(source)),
+        let (missing, lost) = match missing.is_empty() {
+            true => Default::default(),
+            false => (
+                missing.without(&self.ledger.not_issued(source)),
+                missing.within(&self.ledger.lost(source)),
+            ),
         };
         Standing { source: source.clone(), expected, holes: missing.without(&lost), lost }
     }
@@ -283,15 +300,34 @@ impl Coverage {
     fn describe(&self, scope: &ScopeId, standing: Standing) -> (Source, SourceCoverage) {
         let Standing { source, expected, holes, lost } = standing;
         let now = self.parts.session.cluster_time();
-        let (confirmed_to, last_trade) = self.ledger.freshness(&source);
-        let is_stale =
-            now.since(confirmed_to) > UNKNOWN_AFTER && !self.parts.hot.is_untraded(&source);
+        let last_trade =
+            WallTime(self.ledger.last_trade(&source).map_or(0, |(_, at_us)| at_us / 1000));
+        let in_log = self.parts.hot.proof(&source).proven_to;
+        let allowed = self.parts.hot.overdue_after(source.venue);
+        // A scope that has not written this source yet has nothing to be late with.
+        let in_tier = self.parts.scopes.get(scope).and_then(|tier| {
+            let view = tier.sink.view();
+            let proof = view.proofs.newest().and_then(|_| view.proofs.get(&source))?;
+            Some((proof.proven_to, Millis(allowed.0 + Millis::from(tier.grace).0)))
+        });
+        let (confirmed_to, allowed) = in_tier.unwrap_or((in_log, allowed));
         let state = match () {
             () if !holes.is_empty() => CoverageState::Repairing,
-            () if is_stale => CoverageState::Unknown,
+            () if now.since(confirmed_to) > allowed
+                || self.parts.hot.is_overdue(&source, in_log) =>
+            {
+                CoverageState::Unknown
+            }
             () if !lost.is_empty() => CoverageState::Lost,
             () if now.since(last_trade) > QUIET_AFTER => CoverageState::Quiet,
             () => CoverageState::Complete,
+        };
+        let quality = match state {
+            _ if !lost.is_empty() => Quality::Lost,
+            CoverageState::Complete | CoverageState::Quiet => Quality::Proven,
+            CoverageState::Repairing | CoverageState::Unknown | CoverageState::Lost => {
+                Quality::Unknown
+            }
         };
         let missing = |ids: IdRange| {
             let times = self.ledger.times_around(&source, ids);
@@ -308,6 +344,8 @@ impl Coverage {
             holes: holes.ranges().map(missing).collect(),
             lost: lost.ranges().map(missing).collect(),
             confirmed_to,
+            staleness: Some(now.since(confirmed_to)),
+            quality: Some(quality),
         };
         (source, coverage)
     }

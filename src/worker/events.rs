@@ -26,6 +26,7 @@ mod retention;
 mod segments;
 mod state;
 mod status;
+mod tail;
 #[cfg(test)]
 mod tests;
 mod unconfirmed;
@@ -53,6 +54,7 @@ use self::segments::SegmentStarts;
 use self::state::LogSummary;
 use self::status::Status;
 pub use self::status::{FillLevel, QueueStatus};
+pub use self::tail::{LoggedTrade, Tail};
 use crate::ingest::feed::FeedEvent;
 use crate::ingest::model::{Source, Trade, VenueId};
 use crate::ingest::sequence::{ResumePoint, ResumePoints};
@@ -121,6 +123,8 @@ pub enum EventLogError {
     Read(#[from] ReadError),
     #[error("the event log's disk failed; the process must stop")]
     Failed(#[source] io::Error),
+    #[error("the event log has deleted the requested events")]
+    Deleted,
     #[error("a consumer's name is 1 to 255 bytes long")]
     Name,
 }
@@ -376,7 +380,7 @@ impl EventLog {
         let mut bytes = 0;
         let via = self.inner.keeps_via.load(Ordering::Relaxed);
         for event in batch {
-            let kind = codec::kind_of(event, via);
+            let Some(kind) = codec::kind_of(event, via) else { continue };
             let write = |to: &mut Vec<u8>| {
                 codec::write_event(event, kind, to);
                 bytes += to.len() as u64;
@@ -522,7 +526,11 @@ pub(crate) fn decode_any(bytes: &[u8]) {
     if let Ok(Some(event)) = codec::read_event(*kind, codec::VERSION, body) {
         let mut again = Vec::new();
         codec::write_event(&event, *kind, &mut again);
-        assert_eq!((codec::kind_of(&event, true), again.as_slice()), (*kind, body), "{event:?}");
+        assert_eq!(
+            (codec::kind_of(&event, true), again.as_slice()),
+            (Some(*kind), body),
+            "{event:?}"
+        );
     }
     if let Ok((consumer, position)) = codec::read_acknowledged(body) {
         let mut again = Vec::new();

@@ -11,6 +11,7 @@ pub mod fence;
 pub mod fork;
 pub mod journal;
 pub mod log;
+pub mod proofs;
 pub mod record;
 pub mod sqlite;
 pub mod start;

@@ -23,6 +23,7 @@ mod link;
 pub(crate) mod message;
 mod partners;
 mod peer;
+mod proof;
 mod quotes;
 mod recent;
 mod reconcile;
@@ -134,7 +135,7 @@ pub struct StreamView {
     pub source: Source,
     /// The highest id.
     pub last: Option<u64>,
-    /// Everything at or below it has arrived.
+    /// The venue's connection has reached this time.
     pub watermark_us: u64,
     /// Ids below the last that have not.
     pub missing: Vec<IdRange>,
@@ -213,7 +214,13 @@ impl Hot {
     /// Events that are on the disk now.
     pub fn on_stored(&self, events: &[FeedEvent]) {
         let now = self.now();
-        self.ledger.take(events);
+        // A trade of a new series follows the facts about it, and the ledger relies on that order.
+        for run in events.split_inclusive(|event| matches!(event, FeedEvent::Evidence { .. })) {
+            self.ledger.take(run);
+            if let Some(FeedEvent::Evidence { source, fact }) = run.last() {
+                self.take_fact(source, *fact);
+            }
+        }
         let watermarks = events.iter().filter_map(|event| match event {
             FeedEvent::Watermark { at_us, .. } => Some(WallTime(at_us / 1000)),
             _ => None,

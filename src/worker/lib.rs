@@ -16,6 +16,8 @@
 //! | [`warm`] | candles |
 //! | [`cold`] | history tables |
 //! | [`coverage`] | the trade ids that each tier holds, and the repair of holes |
+//! | [`quality`] | how far each source is proven |
+//! | [`read`] | candles, factors and trades for readers |
 //! | [`validation`] | checks of a scope's copy |
 //! | [`api`] | the data API and health port |
 //! | [`fanout`] | publishes trades to a broker |
@@ -35,7 +37,8 @@ pub mod fenced_log;
 pub mod hot;
 mod metrics;
 pub mod probe;
-mod read;
+pub mod quality;
+pub mod read;
 pub mod removed_scopes;
 pub mod replication;
 pub mod report;

@@ -1,11 +1,14 @@
 //! Reads candles, factors and trades from whichever tier has them.
 //!
-//! Everything here blocks, and runs off the runtime's thread. A result is a function of the warm scope's position and
+//! Readers of tables block, and run off the runtime's thread. A result is a function of the warm scope's position and
 //! the tables' versions, so regions that have the same ones return the same values.
 
 pub mod candles;
 pub mod factors;
 pub mod history;
+pub mod limit;
+pub mod minutes;
+pub mod timelines;
 
 use crate::fenced_log::store::StoreError;
 use cryptorun_archive::file::FileError;

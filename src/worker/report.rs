@@ -101,9 +101,10 @@ impl Sources {
 fn of(ScopeHandle { sink, status, .. }: &ScopeHandle, now: BootTime) -> ScopeReport {
     let (view, status) = (sink.view(), status.borrow().clone());
     let visible = sink.visible(status.token);
-    let watermark = view.last.map(|last| last.watermark).unwrap_or_default();
+    let watermark =
+        view.proofs.newest().or(view.last.map(|last| last.watermark)).unwrap_or_default();
     // The state machine reads `input > watermark` as a stall, so only an overdue batch may cause it. The
-    // watermark itself stands still whenever one source is quiet or down.
+    // watermark itself stands still whenever the venues are down.
     let due = status.due.filter(|(token, _)| *token >= view.highest);
     let late = due.map_or(0, |(_, due)| Millis::from(now - due).0);
     let sound = if view.degraded.is_none() { Verdict::Yes } else { Verdict::No };

@@ -12,6 +12,7 @@ pub mod cache;
 pub mod candle;
 pub mod candles;
 pub mod damage;
+pub mod extent;
 pub mod feeder;
 pub mod followed_symbols;
 pub mod isolated_writer;
@@ -23,7 +24,6 @@ use crate::assembly::{AssembledScope, ScopeContext, scope_job};
 use crate::coverage::{CoveredScope, REFILLS_MAX};
 use crate::events::EventLogError;
 use crate::scope::handle::Rows;
-use candle::CandleSettings;
 use candles::Candles;
 use cryptorun_client::session::state::ClockState;
 use cryptorun_core::checks::CHECKS_SINCE;
@@ -52,7 +52,7 @@ pub(crate) fn assemble(
     let feeder = Feeder::new(
         consumer,
         (*sources).clone(),
-        CandleSettings::default(),
+        context.prover(),
         candles.clone(),
         history,
         refilled,
@@ -78,6 +78,7 @@ pub(crate) fn assemble(
         coverage: Some(CoveredScope {
             sources: (*sources).clone(),
             store: Arc::new(candles.clone()),
+            sink: context.sink.clone(),
             refills,
             grace,
             results,

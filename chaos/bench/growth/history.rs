@@ -223,7 +223,7 @@ async fn write(
     let make = move |prev: Position| {
         let (opened_at, sealed_at, watermark, rows) = (at, at, ready.watermark, ready.count);
         let header = Header { token, prev, kind, opened_at, sealed_at, watermark, rows };
-        Record { header, rows: ready.rows }
+        Record { header, proofs: Vec::new(), rows: ready.rows }
     };
     let written = sink.write(token, make, Arc::new(|| true)).await;
     written.map(drop).map_err(|error| cannot(&error))

@@ -238,7 +238,7 @@ async fn write(sink: &Sink, token: Token, kind: Kind, rows: Vec<Candle>) -> Resu
         let now = WallTime(last / 1000);
         let (opened_at, sealed_at, watermark) = (now, now, now);
         let header = Header { token, prev, kind, opened_at, sealed_at, watermark, rows: count };
-        Batch { header, rows }
+        Batch { header, proofs: Vec::new(), rows }
     };
     let written = sink.write(token, make, Arc::new(|| true)).await;
     written.map(drop).map_err(|error| BenchError::cannot("a write", error))

@@ -8,6 +8,7 @@ use crate::intervals::Interval;
 use crate::responses::FactorRow;
 use crate::series::MinuteSum;
 use crate::trades::{Taker, Trade};
+use cryptorun_core::quality::{Doubt, Quality};
 use cryptorun_core::symbol::Symbol;
 
 /// A candle with its interval.
@@ -17,6 +18,8 @@ pub struct IntervalCandle {
     pub candle: TableCandle,
     /// False while it can still take trades that are not late.
     pub closed: bool,
+    /// `None` if it is proven; `candle.complete` says the same.
+    pub doubt: Option<Doubt>,
 }
 
 impl Row for Trade {
@@ -60,6 +63,8 @@ impl Row for IntervalCandle {
         ("closed", |it| Boolean(it.closed)),
         ("complete", |it| Boolean(it.candle.complete)),
         ("revision", |it| Integer(Some(it.candle.revision.into()))),
+        ("quality", |it| Text(Quality::of(it.doubt).as_str())),
+        ("reason", |it| Text(Doubt::reason(it.doubt))),
     ];
 
     fn example() -> Self {
@@ -67,6 +72,7 @@ impl Row for IntervalCandle {
             interval: Interval::Minute,
             candle: MinuteSum::new(&Trade::example()).finish(|_| false),
             closed: true,
+            doubt: None,
         }
     }
 }
@@ -87,6 +93,10 @@ impl Row for FactorRow {
         ("vwap", |it| Float(it.vwap)),
         ("relative_volume", |it| Float(it.relative_volume)),
         ("complete", |it| Boolean(it.complete)),
+        ("quality", |it| Text(it.quality.map_or("", Quality::as_str))),
+        ("reason", |it| Text(&it.reason)),
+        ("staleness", |it| Integer(Some(it.staleness.0))),
+        ("status", |it| Text(&it.status)),
     ];
 
     fn example() -> Self {

@@ -30,6 +30,13 @@ impl TimeWriter {
     }
 }
 
+/// Returns a time in RFC 3339, with microseconds.
+pub fn exact_time(at_us: u64) -> String {
+    let mut text = Vec::new();
+    TimeWriter::default().write(&mut text, at_us);
+    String::from_utf8_lossy(&text).into_owned()
+}
+
 /// Writes a row as a JSON object. Decimals are strings, so that no digit is lost.
 pub fn json_row<R: Row>(out: &mut Vec<u8>, row: &R, times: &mut TimeWriter) {
     for (index, (name, cell)) in R::COLUMNS.iter().enumerate() {

@@ -35,6 +35,11 @@ pub fn by_time(at_us: u64) -> u64 {
     TIMED | at_us << PER_US
 }
 
+/// Returns the time that a number of [`by_time`] stands for.
+pub fn time_of(id: u64) -> u64 {
+    (id & !TIMED) >> PER_US
+}
+
 /// Whether a number stands for a time.
 pub fn is_timed(id: u64) -> bool {
     id >= TIMED

@@ -41,7 +41,7 @@ pub async fn run(args: Gaps, context: &mut Context) -> Ended {
                 (&stream.venue).into(),
                 (&stream.symbol).into(),
                 or_none(stream.last).into(),
-                moment(stream.watermark).into(),
+                moment(stream.proven_to.unwrap_or(stream.watermark)).into(),
                 Cell::toned(missing, tone),
             ]);
         }

@@ -100,7 +100,7 @@ fn show(stream: &HotStream, context: &mut Context) -> Result<(), Failure> {
         stream.region,
         stream.venue,
         stream.symbol,
-        moment(stream.watermark),
+        moment(stream.proven_to.unwrap_or(stream.watermark)),
         "AT",
         "ID",
         "PRICE",

@@ -90,6 +90,7 @@ async fn a_symbol_is_asked_for_by_the_name_that_it_is_kept_under() {
     let candles = async move |Query(query): Query<BTreeMap<String, String>>| {
         log.lock().unwrap().push((query["symbol"].clone(), query["group"].clone()));
         Json(Candles {
+            proven_to: None,
             withheld: Vec::new(),
             authority: "primary".to_owned(),
             token: Default::default(),

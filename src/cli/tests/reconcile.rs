@@ -19,6 +19,8 @@ use std::sync::{Arc, Mutex};
 fn row(trades: u64) -> CandleRow {
     CandleRow {
         complete: true,
+        quality: None,
+        reason: String::new(),
         clock: None,
         venue: "kraken".to_owned(),
         symbol: "BTC/USD".to_owned(),

@@ -444,6 +444,7 @@ pub fn sessions() -> Vec<SessionStatus> {
 async fn candles_come_from_the_holder_or_from_the_region_that_is_named() {
     let worker = |authority: &str| {
         let candles = Candles {
+            proven_to: None,
             withheld: Vec::new(),
             authority: authority.to_owned(),
             token: Token { incarnation: 0, epoch: 3 },
@@ -452,6 +453,8 @@ async fn candles_come_from_the_holder_or_from_the_region_that_is_named() {
             watermark: WallTime(fixtures::NOW),
             rows: vec![CandleRow {
                 complete: true,
+                quality: None,
+                reason: String::new(),
                 clock: None,
                 venue: "kraken".to_owned(),
                 symbol: "BTC/USD".to_owned(),

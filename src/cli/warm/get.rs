@@ -49,7 +49,7 @@ pub struct Get {
     /// End time
     #[arg(long, value_name = "TIME", value_parser = crate::args::past_time)]
     until: Option<WallTime>,
-    /// Maximum number of rows per symbol; the latest are kept [default: 20, or all with --interval and --since]
+    /// Maximum number of rows per symbol: the latest, or with --interval and --since the first [default: 20, or all with --interval and --since]
     #[arg(long)]
     limit: Option<u32>,
     /// Wait for this position from an earlier response
@@ -133,6 +133,11 @@ async fn read_whole(worker: &Client, path: &str) -> Result<DataCandles, Failure>
     serde_json::from_slice(&body).map_err(|error| incomplete(error.to_string()))
 }
 
+/// Returns the word for a row that is not complete. Workers before 0.4.0 give no reason.
+pub(super) fn incomplete(reason: &str) -> String {
+    if reason.is_empty() { "incomplete".to_owned() } else { format!("incomplete: {reason}") }
+}
+
 fn interval_table(candles: &DataCandles, facts: &TerminalInfo) -> String {
     if candles.rows.is_empty() {
         return origin_line(&candles.origin) + "no rows\n";
@@ -140,9 +145,9 @@ fn interval_table(candles: &DataCandles, facts: &TerminalInfo) -> String {
     let mut table = TITLES.into_iter().fold(Table::default(), Table::column);
     for it in &candles.rows {
         let state = match (it.closed, it.complete) {
-            (false, _) => "open",
-            (true, true) => "closed",
-            (true, false) => "closed, incomplete",
+            (false, _) => "open".to_owned(),
+            (true, true) => "closed".to_owned(),
+            (true, false) => format!("closed, {}", incomplete(&it.reason)),
         };
         let mut cells = vec![moment(it.time).into()];
         cells.extend(
@@ -162,7 +167,7 @@ fn table(candles: &Candles, facts: &TerminalInfo) -> String {
         candles.token,
         candles.position,
         candles.staleness,
-        moment(candles.watermark)
+        moment(candles.proven_to.unwrap_or(candles.watermark))
     );
     if let Some((first, last)) = candles.withheld.first().zip(candles.withheld.last()) {
         let (count, first, last) = (candles.withheld.len(), moment(*first), moment(*last));
@@ -180,7 +185,7 @@ fn table(candles: &Candles, facts: &TerminalInfo) -> String {
             n => format!("{} ({n})", row.state),
         };
         if row.state != "open" && !row.complete {
-            state.push_str(", incomplete");
+            state.push_str(&format!(", {}", incomplete(&row.reason)));
         }
         row.clock.iter().for_each(|clock| state.push_str(&format!(", clock {clock}")));
         table.row(vec![

@@ -9,7 +9,7 @@ use crate::render::text::{change, price};
 use crate::screen::TerminalInfo;
 use crate::selection::{CopyArgs, SourceArgs, origin_line};
 use clap::Args;
-use cryptorun_archive::responses::DataFactors;
+use cryptorun_archive::responses::{DataFactors, FactorRow};
 use cryptorun_core::scope::Tier;
 
 #[derive(Clone, Debug, Args)]
@@ -50,6 +50,16 @@ pub async fn run(args: Scan, context: &mut Context) -> Ended {
     Ok(Exit::Done)
 }
 
+/// Returns whether a row is complete, or else the first of its reasons.
+fn input(row: &FactorRow) -> Cell {
+    let reason = match row.status.as_str() {
+        _ if row.complete => return "complete".into(),
+        "" | "trading" => row.reason.split(':').next().unwrap_or_default(),
+        status => status,
+    };
+    Cell::toned(super::get::incomplete(reason), Tone::Warn)
+}
+
 fn table(factors: &DataFactors, facts: &TerminalInfo) -> String {
     if factors.rows.is_empty() {
         return origin_line(&factors.origin) + "no symbol has a closed candle yet\n";
@@ -71,7 +81,7 @@ fn table(factors: &DataFactors, facts: &TerminalInfo) -> String {
             shown(it.atr, price),
             shown(it.vwap, price),
             shown(it.relative_volume, |it| format!("{it:.2}")),
-            if it.complete { "complete".into() } else { Cell::toned("incomplete", Tone::Warn) },
+            input(it),
         ]);
         table.row(cells);
     }

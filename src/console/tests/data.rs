@@ -10,6 +10,8 @@ const HOUR: u64 = 3_600_000;
 
 pub fn source(symbol: &str) -> SourceCoverage {
     SourceCoverage {
+        quality: None,
+        staleness: None,
         region: NODES[0].into(),
         scope: fixtures::warm(),
         venue: "kraken".to_owned(),

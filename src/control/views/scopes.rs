@@ -7,6 +7,7 @@ use cryptorun_core::decide::{
 };
 use cryptorun_core::machine::Machine;
 use cryptorun_core::people::OperatorId;
+use cryptorun_core::quality::PROOFS_SINCE;
 use cryptorun_core::region::RegionName;
 use cryptorun_core::report::ScopeReport;
 use cryptorun_core::scope::{Phase, Scope, ScopeId, Tier};
@@ -119,7 +120,15 @@ fn sink(
 ) -> SinkStatus {
     let reported = machine.now().log.since(session.renewed_at);
     // `age` grows by itself while nothing new is applied, whoever is to blame.
-    let age = age(machine, scope, report, wall);
+    let age = age(machine, scope, report, wall).map(|of_record| match scope.id.tier {
+        // From this version on, the watermark is the time up to which the copy's newest source is proven.
+        Tier::Warm | Tier::Cold
+            if machine.has_cluster_version(PROOFS_SINCE) && report.watermark.0 > 0 =>
+        {
+            wall.since(report.watermark)
+        }
+        _ => of_record,
+    });
     let fresh = machine.cluster().map(|c| c.config.limits.report_fresh).unwrap_or_default();
     let level = match age {
         _ if reported > fresh => Level::Crit,

@@ -2,6 +2,7 @@
 
 use super::{HotTrade, IdSpan};
 use crate::checks::CheckStatus;
+use crate::quality::Quality;
 use crate::region::RegionName;
 use crate::scope::ScopeId;
 use crate::slo::Objective;
@@ -29,8 +30,14 @@ pub struct SourceCoverage {
     pub holes: Vec<MissingTrades>,
     /// Trades that no region and no venue could supply.
     pub lost: Vec<MissingTrades>,
-    /// The time up to which the venue has confirmed that it issued no further trade.
+    /// Every trade before this time is stored, or is known to be lost.
     pub confirmed_to: WallTime,
+    /// The time since `confirmed_to`.
+    #[serde(default)]
+    pub staleness: Option<Millis>,
+    /// The worst quality of the trades that are due. Absent in responses of workers before 0.4.0.
+    #[serde(default)]
+    pub quality: Option<Quality>,
 }
 
 /// The state of one source in one scope, from best to worst.

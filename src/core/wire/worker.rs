@@ -2,6 +2,7 @@
 
 use super::ForkStatus;
 use crate::position::{Hash, Position};
+use crate::quality::Quality;
 use crate::reconcile::Fates;
 use crate::region::RegionName;
 use crate::report::Fork;
@@ -90,10 +91,15 @@ pub struct CandleRow {
     pub state: String,
     /// How often it was revised.
     pub revision: u32,
-    /// Whether it holds every trade of its interval: it is closed, and its trade ids continue those of its
-    /// neighbours or the venue confirms that no trade followed.
+    /// Whether its quality is `proven`.
     #[serde(default)]
     pub complete: bool,
+    /// How far it can be trusted. Absent in responses of workers before 0.4.0.
+    #[serde(default)]
+    pub quality: Option<Quality>,
+    /// Why the quality is not `proven`; otherwise empty.
+    #[serde(default)]
+    pub reason: String,
     /// `drift` or `quarantined` if the writer's clock was off when it wrote this row.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub clock: Option<String>,
@@ -176,9 +182,12 @@ pub struct Candles {
     pub token: Token,
     /// The end of the chain that was read.
     pub position: Position,
-    /// Age of the newest record.
+    /// The time since `proven_to`.
     pub staleness: Millis,
-    /// All trades up to this time have arrived.
+    /// Every trade before this time is in the candles, or is known to be lost.
+    #[serde(default)]
+    pub proven_to: Option<WallTime>,
+    /// Every source's connection had reached this time.
     pub watermark: WallTime,
     /// The rows.
     pub rows: Vec<CandleRow>,
@@ -199,7 +208,10 @@ pub struct HotStream {
     pub symbol: String,
     /// The highest trade id received.
     pub last: Option<u64>,
-    /// All trades up to this time have arrived.
+    /// Every trade before this time has arrived, or is known to be lost.
+    #[serde(default)]
+    pub proven_to: Option<WallTime>,
+    /// The venue's connection has reached this time.
     pub watermark: WallTime,
     /// The age of the watermark.
     pub staleness: Millis,

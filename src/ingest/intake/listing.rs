@@ -5,6 +5,7 @@
 
 use super::{Action, Fetch, FetchKind, Intake, Now};
 use crate::model::{Instrument, Symbol};
+use crate::rest::Priority;
 use crate::stream::Stream;
 use cryptorun_platform::clock::BootTime;
 use std::collections::{BTreeMap, BTreeSet};
@@ -105,7 +106,7 @@ impl Intake {
         self.listing.next_poll = now.boot + POLL_EVERY;
         for (path, symbol) in paths {
             let (symbol, kind) = (symbol.clone(), FetchKind::Instrument);
-            out.push(Action::Fetch(Fetch { symbol, kind, path }));
+            out.push(Action::Fetch(Fetch { symbol, kind, path, priority: Priority::Listing }));
         }
     }
 

@@ -5,6 +5,7 @@
 
 use super::{Action, EndReason, Intake, Now};
 use crate::feed::Phase;
+use crate::rest::Priority;
 use crate::stream::{Confirmed, Stream};
 use crate::venue::Channel;
 use cryptorun_platform::clock::BootTime;
@@ -22,7 +23,8 @@ const STALLS_DOWN: u32 = 2;
 /// A stall is forgotten after this long, because a quiet market may not deliver the data that clears it.
 const STALL_COUNTS_FOR: Duration = Duration::from_secs(60);
 
-/// Quiet pairs are confirmed in rounds: one pair per round, and one more for each so many pairs.
+/// Quiet pairs are confirmed in rounds: one pair per round, and one more for each so many pairs. The REST client
+/// bounds the rate over all connections.
 const CONFIRM_EVERY: Duration = Duration::from_secs(1);
 const PAIRS_PER_CONFIRMATION: usize = 30;
 
@@ -35,6 +37,8 @@ pub(super) struct Liveness {
     /// When a snapshot was last requested as a check.
     probed: BootTime,
     next_confirmation: BootTime,
+    /// The venue's time in its last confirmation.
+    confirmed_us: u64,
     /// Since when REST shows data that the stream has not delivered.
     behind_since: Option<BootTime>,
     /// Stalls since the last market data, over all connections, and when the last one was found.
@@ -140,8 +144,7 @@ impl Intake {
         None
     }
 
-    /// Asks REST for the latest trades of pairs whose watermark stands still. New subscriptions go at
-    /// once; the others take turns.
+    /// Asks REST for the latest trades of silent pairs. New subscriptions go at once; the others take turns.
     pub(super) fn confirm_quiet_pairs(&mut self, now: Now, out: &mut Vec<Action>) {
         if self.phase != Phase::Live || self.counts.maintenance.is_some() {
             return;
@@ -149,23 +152,30 @@ impl Intake {
         let mut turns = 0;
         if now.boot >= self.liveness.next_confirmation {
             self.liveness.next_confirmation = now.boot + CONFIRM_EVERY;
-            turns = 1 + self.streams.len() / PAIRS_PER_CONFIRMATION;
+            let waiting = self
+                .streams
+                .values()
+                .filter(|it| it.is_confirming() && !it.is_unconfirmed())
+                .count();
+            turns = (1 + self.streams.len() / PAIRS_PER_CONFIRMATION).saturating_sub(waiting);
         }
+        let venue_us = self.venue_us.max(self.liveness.confirmed_us);
         let streams = self.streams.values_mut();
         let mut due: Vec<_> = streams
-            .filter_map(|stream| Some((stream.confirmation_due(now.boot)?, stream)))
+            .filter_map(|stream| Some((stream.confirmation_due(now.boot, venue_us)?, stream)))
             .collect();
         due.sort_by(|(a, _), (b, _)| a.cmp(b));
-        for (_, stream) in due {
-            if !stream.is_unconfirmed() {
-                let Some(left) = turns.checked_sub(1) else { continue };
+        for ((priority, _), stream) in due {
+            if priority != Priority::Subscription {
+                let Some(left) = turns.checked_sub(1) else { break };
                 turns = left;
             }
-            stream.confirm(self.venue.as_ref(), out);
+            stream.confirm(priority, self.venue.as_ref(), out);
         }
     }
 
-    pub(super) fn confirmed(&mut self, now: Now, confirmed: Confirmed) {
+    pub(super) fn confirmed(&mut self, now: Now, confirmed: Confirmed, at_us: u64) {
+        self.liveness.confirmed_us = self.liveness.confirmed_us.max(at_us);
         match confirmed {
             Confirmed::Behind => self.liveness.fell_behind(now.boot),
             Confirmed::CaughtUp if self.liveness.is_trusted(now.boot) => {

@@ -3,17 +3,23 @@
 use super::{ACK_MAX, Action, EndReason, Intake, Now};
 use crate::feed::Phase;
 use crate::model::Symbol;
-use crate::stream::{Request, Stream};
+use crate::pace::doubled;
+use crate::stream::{Failure, Request, Stream};
 use crate::venue::Channel;
 use cryptorun_platform::clock::BootTime;
 use std::time::Duration;
 
-/// A batch has at most four messages; Binance disconnects a client that sends more than five a second.
+/// Binance disconnects a client that sends more than five messages a second, and Kraken's limit is not published.
+const MESSAGES_PER_BATCH: usize = 4;
 const BATCH_EVERY: Duration = Duration::from_millis(1_100);
+/// The longest pause after batches that the venue refused for their rate.
+const PAUSE_MAX: Duration = Duration::from_secs(8);
 
 #[derive(Debug, Default)]
 pub(super) struct Requests {
     next_batch: BootTime,
+    /// Batches that met the venue's rate limit since it last acknowledged a request.
+    throttled: u32,
     /// The venue's last error that named no pair: the likely reason for an unanswered request.
     unattributed_error: Option<String>,
 }
@@ -25,14 +31,21 @@ impl Intake {
         }
         let before = out.len();
         for channel in self.abilities.channels.iter().copied() {
-            let (unsubscribe, subscribe) = self.take_due(now, channel);
-            if !unsubscribe.is_empty() {
-                out.extend(
-                    self.venue.unsubscribe(channel, &unsubscribe).into_iter().map(Action::Send),
-                );
-            }
-            if !subscribe.is_empty() {
-                out.extend(self.venue.subscribe(channel, &subscribe).into_iter().map(Action::Send));
+            while let Some(left @ 1..) = MESSAGES_PER_BATCH.checked_sub(out.len() - before) {
+                let (unsubscribe, subscribe) = self.take_due(now, channel, left);
+                if unsubscribe.is_empty() && subscribe.is_empty() {
+                    break;
+                }
+                if !unsubscribe.is_empty() {
+                    out.extend(
+                        self.venue.unsubscribe(channel, &unsubscribe).into_iter().map(Action::Send),
+                    );
+                }
+                if !subscribe.is_empty() {
+                    out.extend(
+                        self.venue.subscribe(channel, &subscribe).into_iter().map(Action::Send),
+                    );
+                }
             }
         }
         if out.len() > before {
@@ -47,33 +60,37 @@ impl Intake {
         }
     }
 
-    /// Returns the pairs to unsubscribe from and to subscribe to, and marks their requests as sent.
-    fn take_due(&mut self, now: Now, channel: Channel) -> (Vec<Symbol>, Vec<Symbol>) {
-        let (mut unsubscribe, mut subscribe, mut retry) = (Vec::new(), Vec::new(), None);
-        for (symbol, stream) in &mut self.streams {
-            let Some(request) = stream.due_request(now.boot, channel) else { continue };
-            if request == Request::Retry {
-                retry = retry.or(Some(stream));
-                continue;
-            }
-            if request != Request::Subscribe {
-                unsubscribe.push(symbol.clone());
-            }
-            if request != Request::Unsubscribe {
-                subscribe.push(symbol.clone());
-            }
-            stream.request_sent(now.boot, channel);
-        }
-        if let Some(stream) = retry.filter(|_| subscribe.is_empty()) {
-            stream.request_sent(now.boot, channel);
-            subscribe.push(stream.source.symbol.clone());
-        }
+    /// Returns the pairs of the next request to unsubscribe and of the next to subscribe, and marks them as sent.
+    /// Pairs that may share the largest request go first. Together they take no more than `messages`.
+    fn take_due(
+        &mut self,
+        now: Now,
+        channel: Channel,
+        messages: usize,
+    ) -> (Vec<Symbol>, Vec<Symbol>) {
+        let fits = |request: &Request| messages > 1 || *request == Request::Subscribe;
+        let streams = self.streams.values_mut();
+        let mut due: Vec<_> = streams
+            .filter_map(|it| Some((it.due_request(now.boot, channel).filter(fits)?, it)))
+            .collect();
+        let largest = due.iter().map(|(_, it)| it.request_max(channel)).max().unwrap_or(0);
+        due.retain(|(_, it)| it.request_max(channel) == largest);
+        due.truncate(largest.min(self.abilities.pairs_per_request));
+        let except = |other| -> Vec<Symbol> {
+            due.iter()
+                .filter(|(request, _)| *request != other)
+                .map(|(_, it)| it.source.symbol.clone())
+                .collect()
+        };
+        let (unsubscribe, subscribe) = (except(Request::Subscribe), except(Request::Unsubscribe));
+        due.into_iter().for_each(|(_, it)| it.request_sent(now.boot, channel, subscribe.len()));
         (unsubscribe, subscribe)
     }
 
     pub(super) fn acknowledged(&mut self, now: Now, channel: Channel, symbol: Option<Symbol>) {
         if let Some(stream) = symbol.and_then(|symbol| self.streams.get_mut(&symbol)) {
             stream.acknowledged(now.boot, channel);
+            self.requests.throttled = 0;
             self.venue_answered();
         }
     }
@@ -93,7 +110,35 @@ impl Intake {
             return;
         };
         for channel in channel.as_ref().map_or(self.abilities.channels, std::slice::from_ref) {
-            stream.refused(now.boot, *channel, &reason);
+            stream.request_failed(now.boot, *channel, Failure::Pair, &reason);
+        }
+    }
+
+    pub(super) fn request_refused(
+        &mut self,
+        now: Now,
+        channel: Channel,
+        symbols: &[Symbol],
+        failure: Failure,
+        reason: &str,
+    ) {
+        self.counts.refused += 1;
+        self.venue_answered();
+        tracing::warn!(
+            venue = self.abilities.venue.as_str(),
+            pairs = symbols.len(),
+            reason,
+            "request refused"
+        );
+        if failure == Failure::RateLimit {
+            self.requests.throttled = self.requests.throttled.saturating_add(1);
+            self.requests.next_batch =
+                now.boot + doubled(BATCH_EVERY, self.requests.throttled, PAUSE_MAX);
+        }
+        for symbol in symbols {
+            if let Some(stream) = self.streams.get_mut(symbol) {
+                stream.request_failed(now.boot, channel, failure, reason);
+            }
         }
     }
 
@@ -103,7 +148,7 @@ impl Intake {
         }
     }
 
-    /// Sets aside pairs whose requests are overdue. Returns a reason to end the connection if the venue
+    /// Fails the requests that are overdue. Returns a reason to end the connection if the venue
     /// has answered nothing at all.
     pub(super) fn check_requests(&mut self, now: Now) -> Option<EndReason> {
         if self.phase == Phase::Instruments {
@@ -117,7 +162,7 @@ impl Intake {
                     if self.phase == Phase::Subscribing {
                         return Some(EndReason::NotAcknowledged);
                     }
-                    stream.refused(now.boot, channel, reason);
+                    stream.request_failed(now.boot, channel, Failure::Unanswered, reason);
                 }
             }
         }

@@ -130,7 +130,8 @@ impl Kraken {
         let envelope: Envelope<'_> =
             serde_json::from_slice(frame).map_err(|source| DecodeError::NotJson { source })?;
         if let Some(method) = &envelope.method {
-            return answer(method, &envelope, out);
+            let asked = envelope.req_id.and_then(|id| self.asked.get(&id));
+            return answer(method, &envelope, asked.map(Vec::as_slice), out);
         }
         match envelope.channel.as_deref() {
             Some("heartbeat") => out.push(VenueEvent::Heartbeat),
@@ -236,6 +237,7 @@ fn levels(instrument: &Instrument, data: &[LevelData<'_>]) -> Result<Vec<Level>,
 fn answer(
     method: &str,
     envelope: &Envelope<'_>,
+    asked: Option<&[Symbol]>,
     out: &mut Vec<VenueEvent>,
 ) -> Result<(), DecodeError> {
     if let Some(at_us) = envelope.time_out.as_deref().and_then(rfc3339_us) {
@@ -254,7 +256,15 @@ fn answer(
             ("unsubscribe", ..) => VenueEvent::Ignored,
             (_, "Already subscribed", Some(channel)) => VenueEvent::Subscribed { channel, symbol },
             _ => {
-                VenueEvent::Refused { channel, symbol, reason: reason.chars().take(200).collect() }
+                let is_rate_limit = reason.starts_with("Exceeded msg rate");
+                let reason = reason.chars().take(200).collect();
+                let symbols = symbol.clone().map(|it| vec![it]).or(asked.map(<[Symbol]>::to_vec));
+                match channel.zip(symbols).filter(|_| is_rate_limit || envelope.symbol.is_none()) {
+                    Some((channel, symbols)) => {
+                        VenueEvent::RequestRefused { channel, symbols, reason, is_rate_limit }
+                    }
+                    None => VenueEvent::Refused { channel, symbol, reason },
+                }
             }
         });
         return Ok(());

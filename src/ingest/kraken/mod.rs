@@ -22,7 +22,8 @@ use super::book::Book;
 use super::model::{Instrument, PairStatus, Symbol, VenueId};
 use super::rest::RestLimits;
 use super::venue::{
-    Capabilities, Channel, ChecksumResult, Cursor, DecodeError, TradePage, Venue, VenueEvent,
+    Capabilities, Channel, ChecksumResult, Cursor, DecodeError, Paging, TradePage, Venue,
+    VenueEvent,
 };
 
 /// Book depths the venue offers.
@@ -30,17 +31,21 @@ pub const DEPTHS: [u16; 5] = [10, 25, 100, 500, 1000];
 
 /// In one request. The venue names no bound; each symbol is answered for itself.
 const SYMBOLS_MAX: usize = 50;
+/// Subscription requests that are remembered, in case one is refused as a whole.
+const REMEMBERED_MAX: usize = 64;
 
 #[derive(Debug)]
 pub struct Kraken {
     depth: u16,
     instruments: BTreeMap<Symbol, Instrument>,
     requests: u64,
+    /// The pairs of the latest subscription requests, by `req_id`.
+    asked: BTreeMap<u64, Vec<Symbol>>,
 }
 
 impl Kraken {
     pub fn new(depth: u16) -> Self {
-        Self { depth, instruments: BTreeMap::new(), requests: 0 }
+        Self { depth, instruments: BTreeMap::new(), requests: 0, asked: BTreeMap::new() }
     }
 
     /// A request id that remembers its channel: refusals name the symbol but not the channel.
@@ -67,10 +72,14 @@ impl Kraken {
             Channel::Book => params["depth"] = json!(self.depth),
             Channel::Trade | Channel::Instrument => {}
         }
+        let req_id = self.request_id(channel);
         if method == "subscribe" {
             params["snapshot"] = json!(true);
+            self.asked.insert(req_id, symbols.to_vec());
+            if self.asked.len() > REMEMBERED_MAX {
+                self.asked.pop_first();
+            }
         }
-        let req_id = self.request_id(channel);
         json!({ "method": method, "params": params, "req_id": req_id }).to_string()
     }
 }
@@ -110,6 +119,8 @@ impl Venue for Kraken {
             venue: VenueId::Kraken,
             channels: Channel::ALL,
             pairs_max: usize::MAX,
+            pairs_per_request: SYMBOLS_MAX,
+            paging: Paging::ByTime,
             lives_for: None,
             lists_pairs: true,
             cuts_books: true,

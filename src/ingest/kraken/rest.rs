@@ -19,9 +19,10 @@ use crate::venue_time::unix_seconds_us;
 const PAGE: usize = 1000;
 
 pub(super) fn trades_path(symbol: &Symbol, since_us: u64) -> String {
-    // The venue's cursor counts nanoseconds and excludes its own moment; ours were cut to
-    // microseconds, so start one earlier and let ids sort out what was seen.
-    let since_ns = since_us.saturating_sub(1).saturating_mul(1_000);
+    // The venue's cursor counts nanoseconds and excludes its own moment, and our time may be rounded up. Starting
+    // earlier lists that trade again, and ids sort out what was seen.
+    let since_ns =
+        since_us.saturating_sub(1 + VenueId::Kraken.time_tolerance_us()).saturating_mul(1_000);
     trades_query(symbol, &format!("since={since_ns}&count={PAGE}"))
 }
 
@@ -218,7 +219,7 @@ mod tests {
     #[test]
     fn a_pair_is_asked_for_by_its_old_name() {
         let path = trades_path(&btc().symbol, 1_688_669_597_827_736);
-        assert_eq!(path, "/0/public/Trades?pair=XBTUSD&since=1688669597827735000&count=1000");
+        assert_eq!(path, "/0/public/Trades?pair=XBTUSD&since=1688669597827734000&count=1000");
     }
 
     #[test]

@@ -7,6 +7,7 @@ use crate::feed::{BookGap, FeedEvent, Gap};
 use crate::intake::{Action, Fetch, FetchKind};
 use crate::model::Quote;
 use crate::pace::doubled;
+use crate::rest::Priority;
 use crate::venue::{BookMessage, Channel, ChecksumResult, Venue};
 use cryptorun_platform::clock::BootTime;
 use std::collections::VecDeque;
@@ -405,9 +406,14 @@ impl Stream {
             self.book.snapshot = Snapshot::Requested { since: now };
             let symbol = self.source.symbol.clone();
             let path = venue.book_path(&symbol, self.book.rest_levels);
-            out.extend(
-                path.map(|path| Action::Fetch(Fetch { symbol, kind: FetchKind::Book, path })),
-            );
+            out.extend(path.map(|path| {
+                Action::Fetch(Fetch {
+                    symbol,
+                    kind: FetchKind::Book,
+                    priority: Priority::Book,
+                    path,
+                })
+            }));
         }
     }
 

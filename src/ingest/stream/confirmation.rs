@@ -1,33 +1,60 @@
-//! Confirms by REST that a pair has had no trade beyond the last one seen.
+//! Proves by REST that a pair has had no trade beyond the last one seen.
 //!
-//! A stream proves nothing about a pair until its first trade, and a silent connection proves nothing
-//! at all. Without this, a quiet pair's last candle would stay open until its next trade.
+//! A stream proves a span only by the next trade id. Frames of other pairs and channels, and heartbeats, say nothing
+//! about this pair's trades, so every silent pair is asked about.
 
 use super::Stream;
-use crate::feed::Via;
+use crate::feed::{Fact, FeedEvent, Latest, Via};
 use crate::intake::{Action, Fetch, FetchKind};
+use crate::model::{PairStatus, Trade};
 use crate::pace::doubled;
+use crate::rest::Priority;
 use crate::venue::{Channel, TradePage, Venue};
 use cryptorun_platform::clock::BootTime;
 use std::cmp::Reverse;
 use std::time::Duration;
 
-/// A pair is confirmed when its watermark has not moved for this long.
+/// A pair is confirmed this often while its watermark stands still, or while its stream is behind REST.
 const CONFIRM_AFTER: Duration = Duration::from_secs(4);
+/// Any other silent pair is confirmed this often, as far as the venue's budget allows.
+pub const REFRESH_AFTER: Duration = Duration::from_secs(10);
+/// Pairs that have waited about equally long are confirmed in this region's own order.
+const EQUAL_WAIT_NS: u64 = 30_000_000_000;
 /// REST may trail the stream by this much.
 const LISTING_LAG: Duration = Duration::from_secs(2);
+const LISTING_LAG_US: u64 = LISTING_LAG.as_micros() as u64;
+/// A response is dated in whole seconds.
+const DATE_STEP_US: u64 = 1_000_000;
 const RETRY_MAX: Duration = Duration::from_secs(60);
-/// Failed attempts after which a halted pair is taken to have no further trades.
+/// Failed attempts after which a delisted pair is taken to have no further trades.
 const HALTED_ATTEMPTS: u32 = 3;
+/// The step in which the venue's list of pairs extends the proof of a halted pair.
+const HALTED_STEP_US: u64 = 5_000_000;
+/// A venue lists at least this much history, so an empty list contradicts a newer trade.
+const LISTED_FOR_US: u64 = 24 * 3_600_000_000;
+/// The wait between two renewals of a subscription that stays silent; doubled each time.
+const RENEW_FIRST: Duration = Duration::from_secs(15);
+const RENEW_MAX: Duration = Duration::from_secs(300);
+const MINUTE_US: u64 = 60_000_000;
 
 #[derive(Debug, Default)]
 pub(super) struct Confirmation {
+    /// When the watermark will have stood still for too long.
     due: BootTime,
+    /// No request is made before this time.
+    not_before: BootTime,
+    /// When a streamed trade or an answer last proved the pair.
+    proven_at: BootTime,
     /// A request is under way; `true` if the subscription was active when it was made.
     requested: Option<bool>,
     failures: u32,
     /// The highest id that this connection has delivered or was not expected to; `None` until known.
     streamed_to: Option<Option<u64>>,
+    /// REST has listed a trade that the stream lacked, and the stream has delivered nothing since.
+    is_behind: bool,
+    /// How often the subscription was renewed because REST was ahead, since it last delivered.
+    renewals: u32,
+    next_renewal: BootTime,
 }
 
 /// What a confirmation says about the connection.
@@ -44,31 +71,59 @@ impl Confirmation {
     /// A busy pair joins by its first trade, and REST needs time to list what preceded the subscription.
     pub(super) fn subscribed(&mut self, now: BootTime) {
         self.due = now + LISTING_LAG;
+        self.not_before = self.not_before.max(self.due);
     }
 
     pub(super) fn postpone(&mut self, now: BootTime) {
         self.due = now + CONFIRM_AFTER;
     }
 
-    pub(super) fn streamed(&mut self, id: u64) {
+    pub(super) fn streamed(&mut self, now: BootTime, id: u64) {
         self.streamed_to = self.streamed_to.max(Some(Some(id)));
+        (self.proven_at, self.is_behind, self.renewals) = (now, false, 0);
     }
 }
 
 impl Stream {
-    /// Returns the pair's place in the queue if a confirmation is due: the longest waiting first, then
-    /// the most recently traded, which is the most likely to expose a stalled stream.
-    pub fn confirmation_due(&self, now: BootTime) -> Option<impl Ord + use<>> {
+    /// Sets the pair's place among pairs whose confirmations are equally urgent.
+    pub fn set_proof_order(&mut self, order: u64) {
+        self.proof_order = order;
+    }
+
+    /// Returns the priority of a confirmation that is due at the venue's time `venue_us`, and the pair's place within it.
+    pub fn confirmation_due(
+        &self,
+        now: BootTime,
+        venue_us: u64,
+    ) -> Option<(Priority, impl Ord + use<>)> {
         let subscription = self.trade_subscription.as_ref()?;
         let is_needed = match self.is_traded() {
             true => subscription.is_active() || subscription.trouble.is_some(),
-            false => self.may_lack_last_trades(),
+            false => self.may_lack_last_trades() || self.is_suspended() && self.lacks_final_proof(),
         };
-        let Confirmation { due, requested, .. } = self.confirmation;
-        let is_held = self.joined && self.holds_watermark(now);
-        let last_trade = self.sequence.last().map(|last| last.at_us);
-        (is_needed && !is_held && requested.is_none() && now >= due)
-            .then_some((due, Reverse(last_trade)))
+        let Confirmation { due, not_before, proven_at, requested, is_behind, .. } =
+            self.confirmation;
+        if !is_needed || requested.is_some() || now < not_before {
+            return None;
+        }
+        let is_idle = now >= due && !(self.joined && self.holds_watermark(now));
+        let last_us = self.sequence.last().map(|last| last.at_us);
+        let awaits_proof = last_us
+            .map(|at_us| (at_us / MINUTE_US + 1).saturating_mul(MINUTE_US))
+            .is_some_and(|end_us| {
+                self.answered_to_us < end_us
+                    && venue_us.saturating_sub(LISTING_LAG_US + DATE_STEP_US) >= end_us
+            });
+        let refresh_after = if is_behind { CONFIRM_AFTER } else { REFRESH_AFTER };
+        let priority = match () {
+            () if is_idle && self.is_unconfirmed() => Priority::Subscription,
+            () if awaits_proof => Priority::Candle,
+            () if is_idle || now - proven_at >= refresh_after => Priority::Refresh,
+            () => return None,
+        };
+        // On an idle connection, the most recently traded pair is the most likely to expose a stall.
+        let idle = (is_idle && priority != Priority::Candle).then_some((due, Reverse(last_us)));
+        Some((priority, (idle.is_none(), idle, proven_at.0 / EQUAL_WAIT_NS, self.proof_order)))
     }
 
     /// Returns whether the subscription is waiting for its first confirmation.
@@ -77,19 +132,30 @@ impl Stream {
         self.is_subscribed(Channel::Trade) && streamed_to.is_none() && failures == 0
     }
 
-    /// Returns whether a pair that is no longer traded may have traded while it was not followed.
-    pub(super) fn may_lack_last_trades(&self) -> bool {
-        !self.joined
-            && self.instrument.is_some()
-            && self.sequence.last().is_some()
-            && self.confirmation.failures < HALTED_ATTEMPTS
+    /// Returns whether a confirmation is under way.
+    pub fn is_confirming(&self) -> bool {
+        self.confirmation.requested.is_some()
     }
 
-    pub fn confirm(&mut self, venue: &dyn Venue, out: &mut Vec<Action>) {
+    /// Returns whether a pair that is no longer traded should keep its candles open for trades that were missed.
+    pub(super) fn may_lack_last_trades(&self) -> bool {
+        self.lacks_final_proof() && self.confirmation.failures < HALTED_ATTEMPTS
+    }
+
+    fn lacks_final_proof(&self) -> bool {
+        !self.joined && self.instrument.is_some() && self.sequence.last().is_some()
+    }
+
+    fn is_suspended(&self) -> bool {
+        !self.absent
+            && self.instrument.as_ref().is_some_and(|it| it.status == PairStatus::Suspended)
+    }
+
+    pub fn confirm(&mut self, priority: Priority, venue: &dyn Venue, out: &mut Vec<Action>) {
         self.confirmation.requested = Some(self.is_subscribed(Channel::Trade));
         let symbol = self.source.symbol.clone();
         let path = venue.latest_trades_path(&symbol);
-        out.push(Action::Fetch(Fetch { symbol, kind: FetchKind::LatestTrades, path }));
+        out.push(Action::Fetch(Fetch { symbol, kind: FetchKind::LatestTrades, path, priority }));
     }
 
     /// Takes the venue's latest trades as of `at_us`. The pair then follows the stream's time, provided
@@ -105,13 +171,27 @@ impl Stream {
         let Some(was_subscribed) = self.confirmation.requested.take() else {
             return Confirmed::Inconclusive;
         };
-        let newest = page.trades.last().map(|trade| trade.id);
-        for trade in page.trades {
+        let to_us = at_us.saturating_sub(LISTING_LAG_US);
+        let mut trades: Vec<Trade> =
+            page.trades.into_iter().filter_map(|it| self.place(now, it, false)).collect();
+        trades.sort_by_key(|trade| trade.id);
+        let newest = trades.last().map(|trade| trade.id);
+        for trade in trades {
             self.backfill(now, trade, Via::History, out);
         }
-        self.complete_to(now, at_us.saturating_sub(LISTING_LAG.as_micros() as u64), out);
-        self.confirmation.failures = 0;
-        self.confirmation.postpone(now);
+        // A list that ends before a trade that is known here is out of date.
+        let is_current = self.sequence.last().is_none_or(|last| match newest {
+            Some(newest) => newest == last.id,
+            None => last.at_us.saturating_add(LISTED_FOR_US) < to_us,
+        });
+        if is_current && page.unreadable == 0 && self.renumbering.is_none() {
+            self.prove(to_us, out);
+        }
+        self.complete_to(now, to_us, out);
+        let confirmation = &mut self.confirmation;
+        (confirmation.failures, confirmation.proven_at, confirmation.not_before) =
+            (0, now, now + LISTING_LAG);
+        confirmation.postpone(now);
         if !self.is_traded() {
             self.joined = true;
             return Confirmed::Inconclusive;
@@ -122,16 +202,54 @@ impl Stream {
         self.joined |= trusted;
         let streamed_to = self.confirmation.streamed_to;
         self.confirmation.streamed_to = streamed_to.max(Some(newest));
-        match streamed_to {
-            None => Confirmed::Inconclusive,
-            Some(streamed_to) if newest > streamed_to => Confirmed::Behind,
-            Some(_) => Confirmed::CaughtUp,
+        let Some(streamed_to) = streamed_to else { return Confirmed::Inconclusive };
+        // One answer may only have been quicker than the stream.
+        if std::mem::replace(&mut self.confirmation.is_behind, newest > streamed_to) {
+            self.renew_silent_subscription(now);
         }
+        if newest > streamed_to { Confirmed::Behind } else { Confirmed::CaughtUp }
     }
 
     pub fn confirmation_failed(&mut self, now: BootTime) {
-        let Confirmation { due, requested, failures, .. } = &mut self.confirmation;
+        let Confirmation { due, not_before, requested, failures, .. } = &mut self.confirmation;
         *due = now + doubled(CONFIRM_AFTER, *failures, RETRY_MAX);
-        (*requested, *failures) = (None, failures.saturating_add(1));
+        (*not_before, *requested, *failures) = (*due, None, failures.saturating_add(1));
+    }
+
+    /// Takes another region's confirmation, which saves this region a request.
+    pub(super) fn confirmed_elsewhere(&mut self, now: BootTime, latest: Latest) {
+        if latest.last_id == self.sequence.last().map(|last| last.id)
+            && latest.to_us > self.answered_to_us
+        {
+            (self.answered_to_us, self.confirmation.proven_at) = (latest.to_us, now);
+        }
+    }
+
+    /// Extends the proof of a pair that the venue did not trade at `to_us`, once its last trades are known.
+    pub(super) fn prove_halted(&mut self, to_us: u64, out: &mut Vec<Action>) {
+        let is_known = !(self.is_suspended() && self.lacks_final_proof());
+        if is_known && to_us >= self.answered_to_us.saturating_add(HALTED_STEP_US) {
+            self.halted_after = self.sequence.last().map(|last| last.id);
+            self.prove(to_us, out);
+        }
+    }
+
+    fn prove(&mut self, to_us: u64, out: &mut Vec<Action>) {
+        if to_us > self.answered_to_us {
+            self.answered_to_us = to_us;
+            let last_id = self.sequence.last().map(|last| last.id);
+            let fact = Fact::Latest(Latest { last_id, to_us, is_halted: !self.is_traded() });
+            out.push(Action::Emit(FeedEvent::Evidence { source: self.source.clone(), fact }));
+        }
+    }
+
+    fn renew_silent_subscription(&mut self, now: BootTime) {
+        let Confirmation { renewals, next_renewal, .. } = &mut self.confirmation;
+        if now >= *next_renewal {
+            tracing::warn!(source = %self.source, "REST lists trades that the stream lacks; subscribing again");
+            *next_renewal = now + doubled(RENEW_FIRST, *renewals, RENEW_MAX);
+            *renewals = renewals.saturating_add(1);
+            self.trade_subscription.iter_mut().for_each(|it| it.renew());
+        }
     }
 }

@@ -1,10 +1,13 @@
-//! Missing trades: asked for at the venue until they are here, or until it is plain that the venue has none.
+//! Requests missing trades from the venue until they arrive, turn out not to exist, or are no longer listed.
 
 use super::Stream;
-use crate::feed::{FeedEvent, Gap, Via};
+use crate::feed::{Fact, FeedEvent, Gap, Via};
+use crate::ids::IdSet;
 use crate::intake::{Action, Fetch, FetchKind};
 use crate::model::IdRange;
 use crate::pace::doubled;
+use crate::rest::Priority;
+use crate::sequence::Placement;
 use crate::venue::{Cursor, TradePage, Venue};
 use cryptorun_platform::clock::BootTime;
 use std::time::Duration;
@@ -13,12 +16,15 @@ use std::time::Duration;
 /// still repaired, and no longer keeps candles from closing.
 const GAP_HOLDS_WATERMARK: Duration = Duration::from_secs(60);
 
-/// The venue answered this often, past the gap, without its ids: they do not exist there.
+/// Ids count as not issued once the venue has listed their neighbours side by side this often. One answer is not
+/// enough, because a list may be filled in out of order.
+const SKIPPED_ANSWERS: u32 = 3;
+/// Ids count as lost once the venue's list has passed over them this often without showing both neighbours.
 const ABSENT_ANSWERS: u32 = 5;
 
 /// Between two attempts at a repair: doubled each time, up to the cap.
-const REPAIR_WAIT: Duration = Duration::from_secs(1);
-const REPAIR_WAIT_MAX: Duration = Duration::from_secs(30);
+pub(super) const REPAIR_WAIT: Duration = Duration::from_secs(1);
+pub(super) const REPAIR_WAIT_MAX: Duration = Duration::from_secs(30);
 
 /// Trades known to be missing. Never merged with another, so that each is opened and closed once.
 ///
@@ -50,6 +56,8 @@ impl OpenGap {
 #[derive(Debug, Clone, Copy)]
 pub(super) struct PageRequest {
     gap: IdRange,
+    /// The missing part of the gap that the page is to show.
+    ids: IdRange,
     from: Cursor,
 }
 
@@ -72,11 +80,18 @@ impl Stream {
         if self.page_request.is_some() || self.instrument.is_none() {
             return;
         }
+        self.seek_series_start(now, venue, out);
         let due = self.gaps.iter().filter(|gap| now >= gap.retry_at);
-        if let Some(gap) = due.min_by_key(|gap| gap.retry_at) {
-            let from = Cursor { at_us: gap.since_us, id: Some(gap.ids.first) };
-            self.request_page(now, PageRequest { gap: gap.ids, from }, venue, out);
+        let Some(gap) = due.min_by_key(|gap| gap.retry_at) else { return };
+        let paging = venue.capabilities().paging;
+        if let Some(ids) = paging.next_range(&self.missing_of(gap.ids)) {
+            let from = paging.cursor(ids, gap.since_us);
+            self.request_page(now, PageRequest { gap: gap.ids, ids, from }, venue, out);
         }
+    }
+
+    fn missing_of(&self, gap: IdRange) -> IdSet {
+        IdSet::span(gap.first, gap.last).within(self.sequence.missing())
     }
 
     fn request_page(
@@ -89,7 +104,12 @@ impl Stream {
         self.page_request = Some(request);
         let symbol = self.source.symbol.clone();
         match venue.trades_path(&symbol, request.from) {
-            Some(path) => out.push(Action::Fetch(Fetch { symbol, kind: FetchKind::Trades, path })),
+            Some(path) => out.push(Action::Fetch(Fetch {
+                symbol,
+                kind: FetchKind::Trades,
+                path,
+                priority: Priority::GapRepair,
+            })),
             None => self.page_failed(now),
         }
     }
@@ -99,33 +119,59 @@ impl Stream {
     pub fn take_page(
         &mut self,
         now: BootTime,
-        page: TradePage,
+        mut page: TradePage,
         venue: &dyn Venue,
         out: &mut Vec<Action>,
     ) {
         let Some(request) = self.page_request.take() else { return };
-        let reached = page.trades.last().map(|trade| trade.id);
-        for trade in page.trades {
+        let known = |trade| match self.sequence.place(trade) {
+            Placement::Known(trade) => Some(trade),
+            Placement::Renumbered(_) => None,
+        };
+        page.trades = page.trades.into_iter().filter_map(known).collect();
+        page.trades.sort_by_key(|trade| trade.id);
+        for trade in &page.trades {
             if self.sequence.missing().contains(trade.id) {
-                self.sequence.observe(&trade);
+                self.sequence.observe(trade);
                 self.report.backfilled += 1;
-                self.send(trade, Via::History, out);
+                self.send(trade.clone(), Via::History, out);
             }
         }
         self.close_filled(out);
-        let Some(index) = self.gaps.iter().position(|gap| gap.ids == request.gap) else { return };
-        let gap = &mut self.gaps[index];
-        if reached.is_none_or(|id| id <= gap.ids.last) {
-            match page.next.filter(|next| *next > request.from) {
+        let missing = self.missing_of(request.gap);
+        let Some(gap) = self.gaps.iter_mut().find(|gap| gap.ids == request.gap) else { return };
+        let before = page.trades.iter().rfind(|trade| Some(trade.id) < missing.first());
+        gap.since_us = before.map_or(gap.since_us, |trade| trade.at_us.max(gap.since_us));
+        if !missing.contains_all(request.ids) {
+            return self.repair(now, venue, out);
+        }
+        if !page.passes_over(request.ids, venue.capabilities().paging) {
+            // A full page of trades with one time does not move `since_us`.
+            match page.next.filter(|next| next.id.is_none() && *next > request.from) {
                 Some(from) => self.request_page(now, PageRequest { from, ..request }, venue, out),
                 None => gap.failed(now),
             }
-        } else if gap.absences + 1 < ABSENT_ANSWERS {
+            return;
+        }
+        let skipped = missing.within(&page.skipped());
+        let is_skipped = skipped.contains_all(request.ids);
+        if gap.absences + 1 < if is_skipped { SKIPPED_ANSWERS } else { ABSENT_ANSWERS } {
             gap.retry_at = now + doubled(REPAIR_WAIT, gap.absences, REPAIR_WAIT_MAX);
             (gap.absences, gap.failures) = (gap.absences + 1, 0);
-        } else {
-            self.give_up(index, out);
+            return;
         }
+        let source = self.source.clone();
+        for ids in skipped.ranges() {
+            self.sequence.dismiss(ids);
+            out.push(Action::Emit(FeedEvent::Evidence {
+                source: source.clone(),
+                fact: Fact::NotIssued(ids),
+            }));
+        }
+        for ids in self.sequence.give_up(request.ids) {
+            out.push(Action::Emit(FeedEvent::GapLost { source: source.clone(), ids }));
+        }
+        self.close_filled(out);
     }
 
     /// There was no usable response: the gap is retried for as long as it takes, ever more slowly.
@@ -134,15 +180,6 @@ impl Stream {
         if let Some(gap) = self.gaps.iter_mut().find(|gap| Some(gap.ids) == requested) {
             gap.failed(now);
         }
-    }
-
-    fn give_up(&mut self, index: usize, out: &mut Vec<Action>) {
-        let gap = self.gaps.remove(index);
-        for ids in self.sequence.give_up(gap.ids) {
-            out.push(Action::Emit(FeedEvent::GapLost { source: self.source.clone(), ids }));
-        }
-        let (source, gap) = (self.source.clone(), Gap::Trades(gap.ids));
-        out.push(Action::Emit(FeedEvent::GapClosed { source, gap }));
     }
 
     pub(super) fn close_filled(&mut self, out: &mut Vec<Action>) {
@@ -158,6 +195,8 @@ impl Stream {
     }
 
     pub(super) fn holds_watermark(&self, now: BootTime) -> bool {
-        self.gaps.iter().filter_map(|gap| gap.opened).any(|at| now - at < GAP_HOLDS_WATERMARK)
+        let gaps = self.gaps.iter().filter_map(|gap| gap.opened);
+        gaps.chain(self.renumbering.as_ref().map(|it| it.since))
+            .any(|at| now - at < GAP_HOLDS_WATERMARK)
     }
 }

@@ -17,6 +17,24 @@ pub(super) struct Subscription {
     pub(super) failures: u32,
     /// Why it was set aside; cleared when it works again.
     pub(super) trouble: Option<String>,
+    /// The most pairs that its next request may name. Some venues refuse a whole request for one bad pair, so a
+    /// failed request is halved until that pair is alone.
+    request_max: Option<usize>,
+    /// The pairs in its last request.
+    requested_with: usize,
+    /// The last request got no answer in time, so an acknowledgement may still come.
+    is_unanswered: bool,
+}
+
+/// Why a request failed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Failure {
+    /// The venue refused this pair.
+    Pair,
+    /// The venue refused the request, for the sake of any of its pairs.
+    Request,
+    RateLimit,
+    Unanswered,
 }
 
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
@@ -42,8 +60,6 @@ pub enum Request {
     Subscribe,
     Resubscribe,
     Unsubscribe,
-    /// Subscribe in a request of its own: some venues refuse a whole request for one bad pair.
-    Retry,
 }
 
 impl Subscription {
@@ -52,7 +68,7 @@ impl Subscription {
     }
 
     pub(super) fn disconnected(&mut self) {
-        self.state = State::Due;
+        (self.state, self.is_unanswered) = (State::Due, false);
     }
 
     /// Requests it again, without waiting for a backoff to end.
@@ -64,7 +80,7 @@ impl Subscription {
     }
 
     pub(super) fn works(&mut self) {
-        (self.failures, self.trouble) = (0, None);
+        (self.failures, self.trouble, self.request_max) = (0, None, None);
     }
 
     pub(super) fn set_aside(&mut self, now: BootTime, reason: String, subscribed: bool) {
@@ -108,26 +124,33 @@ impl Stream {
     pub fn due_request(&self, now: BootTime, channel: Channel) -> Option<Request> {
         let subscription = self.subscription(channel).filter(|_| self.is_traded())?;
         match subscription.state {
-            State::Due if subscription.trouble.is_none() => Some(Request::Subscribe),
-            State::Due => Some(Request::Retry),
+            State::Due => Some(Request::Subscribe),
             State::Renewing => Some(Request::Resubscribe),
             State::SetAside { subscribed: true, .. } => Some(Request::Unsubscribe),
-            State::SetAside { until, .. } => (now >= until).then_some(Request::Retry),
+            State::SetAside { until, .. } => (now >= until).then_some(Request::Subscribe),
             State::Requested { .. } | State::Active => None,
         }
     }
 
-    /// Records that the request returned by [`Stream::due_request`] was sent.
-    pub fn request_sent(&mut self, now: BootTime, channel: Channel) {
+    /// Returns how many pairs a request for this one may name.
+    pub fn request_max(&self, channel: Channel) -> usize {
+        self.subscription(channel).and_then(|it| it.request_max).unwrap_or(usize::MAX)
+    }
+
+    /// Records that the request returned by [`Stream::due_request`] was sent, with so many pairs.
+    pub fn request_sent(&mut self, now: BootTime, channel: Channel, pairs: usize) {
         let Some(subscription) = self.subscription_mut(channel) else { return };
         if let State::SetAside { subscribed: subscribed @ true, .. } = &mut subscription.state {
             *subscribed = false;
             return;
         }
         subscription.state = State::Requested { since: now };
+        (subscription.requested_with, subscription.is_unanswered) = (pairs, false);
         match channel {
             Channel::Book => self.book.subscribing(now),
-            Channel::Trade | Channel::Instrument => self.joined = false,
+            Channel::Trade | Channel::Instrument => {
+                (self.joined, self.last_streamed) = (false, None)
+            }
         }
     }
 
@@ -145,15 +168,21 @@ impl Stream {
     }
 
     pub fn acknowledged(&mut self, now: BootTime, channel: Channel) {
-        if self.requested_since(channel).is_none() {
+        let is_late = self.subscription(channel).is_some_and(|it| it.is_unanswered);
+        if self.requested_since(channel).is_none() && !is_late {
             return; // Coinbase repeats all subscriptions in each answer.
         }
         self.cut_since = None;
         let Some(subscription) = self.subscription_mut(channel) else { return };
-        subscription.state = State::Active;
+        (subscription.state, subscription.is_unanswered) = (State::Active, false);
         match channel {
             // It works once a snapshot has passed verification.
-            Channel::Book => self.book.subscribed(now),
+            Channel::Book => {
+                if is_late {
+                    self.book.subscribing(now);
+                }
+                self.book.subscribed(now);
+            }
             Channel::Trade | Channel::Instrument => {
                 subscription.works();
                 self.confirmation.subscribed(now);
@@ -161,14 +190,35 @@ impl Stream {
         }
     }
 
-    /// Sets a channel aside because the venue refused or ignored its request.
-    pub fn refused(&mut self, now: BootTime, channel: Channel, reason: &str) {
-        if self.requested_since(channel).is_none() {
+    /// Has a failed request repeated, or sets the channel aside if this pair is at fault or the venue is silent.
+    pub fn request_failed(
+        &mut self,
+        now: BootTime,
+        channel: Channel,
+        failure: Failure,
+        reason: &str,
+    ) {
+        let source = self.source.clone();
+        let is_requested = |it: &&mut Subscription| matches!(it.state, State::Requested { .. });
+        let Some(subscription) = self.subscription_mut(channel).filter(is_requested) else {
             return;
-        }
-        tracing::warn!(source = %self.source, %channel, reason, "subscription set aside");
-        if let Some(subscription) = self.subscription_mut(channel) {
-            subscription.set_aside(now, reason.to_owned(), false);
+        };
+        let half = subscription.requested_with.div_ceil(2);
+        subscription.request_max = match failure {
+            Failure::Pair => Some(1),
+            Failure::Request | Failure::Unanswered => Some(half),
+            Failure::RateLimit => subscription.request_max,
+        };
+        subscription.is_unanswered = failure == Failure::Unanswered;
+        match failure {
+            Failure::RateLimit => subscription.state = State::Due,
+            Failure::Request | Failure::Unanswered if subscription.requested_with > 1 => {
+                subscription.state = State::Due;
+            }
+            Failure::Pair | Failure::Request | Failure::Unanswered => {
+                tracing::warn!(%source, %channel, reason, "subscription set aside");
+                subscription.set_aside(now, reason.to_owned(), false);
+            }
         }
         if channel == Channel::Book {
             self.book.discard(now);

@@ -60,9 +60,15 @@ async fn ids_anywhere_in_a_long_span_are_found_in_few_requests() {
     for first in [1, 1_001, 123_456, NEWEST - 2] {
         let listed = find(first).await.unwrap();
         let ids: Vec<_> = listed.trades.iter().map(|trade| trade.id).collect();
-        assert!(ids.iter().copied().eq(first..=listed.answered_to) && !ids.is_empty(), "{ids:?}");
+        assert!(
+            ids.iter().copied().eq(first..=listed.answered.last().unwrap()) && !ids.is_empty(),
+            "{ids:?}"
+        );
         let requests = venue.requests.swap(0, Ordering::Relaxed);
         assert!(requests <= 16, "{requests} requests for trade {first}");
     }
-    assert!(find(NEWEST + 1).await.is_err(), "an id that is not listed yet is not lost");
+    assert!(
+        find(NEWEST + 1).await.unwrap().answered.is_empty(),
+        "an id that is not listed yet is not lost"
+    );
 }

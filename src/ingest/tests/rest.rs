@@ -1,6 +1,7 @@
 //! Pacing and rate limits of the REST client, on tokio's paused clock.
 
 use crate::model::VenueId;
+use crate::rest::Priority;
 use crate::rest::{RestClient, RestError};
 use crate::settings::VenueSettings;
 use async_trait::async_trait;
@@ -51,10 +52,10 @@ async fn pairs_are_requested_side_by_side_and_each_once_a_second() {
     let (rest, server) = client(VenueId::Kraken, Vec::new());
     let begun = Instant::now();
     let pairs: Vec<String> = (0..300).map(|pair| format!("P{pair}/USD")).collect();
-    join_all(pairs.iter().map(|pair| rest.get(pair, "/trades?a=1"))).await;
+    join_all(pairs.iter().map(|pair| rest.get(Priority::GapRepair, pair, "/trades?a=1"))).await;
     assert_eq!(begun.elapsed().as_secs(), 37, "eight a second");
     let begun = Instant::now();
-    join_all((0..3).map(|_| rest.get("P7/USD", "/"))).await;
+    join_all((0..3).map(|_| rest.get(Priority::GapRepair, "P7/USD", "/"))).await;
     assert_eq!(begun.elapsed().as_secs(), 2);
     assert_eq!(server.requests.lock().unwrap()[0].1, "http://venue/trades?a=1&key=k");
 }
@@ -63,7 +64,12 @@ async fn pairs_are_requested_side_by_side_and_each_once_a_second() {
 async fn deep_binance_snapshots_stay_within_the_weight_of_a_minute() {
     let (rest, server) = client(VenueId::Binance, Vec::new());
     let pairs: Vec<String> = (0..300).map(|pair| format!("P{pair}/USD")).collect();
-    join_all(pairs.iter().map(|pair| rest.get(pair, "/api/v3/depth?symbol=A&limit=1000"))).await;
+    join_all(
+        pairs
+            .iter()
+            .map(|pair| rest.get(Priority::GapRepair, pair, "/api/v3/depth?symbol=A&limit=1000")),
+    )
+    .await;
     let requests = server.requests.lock().unwrap();
     let in_a_minute =
         requests.iter().filter(|(at, _)| *at - requests[0].0 < Duration::from_secs(60));
@@ -82,9 +88,10 @@ async fn a_rate_limit_pauses_every_request_including_those_already_waiting() {
     ] {
         let (rest, server) = client(venue, vec![limit]);
         let begun = Instant::now();
-        let waiting = join_all(["A", "B", "C"].map(|pair| rest.get(pair, "/"))).await;
+        let waiting =
+            join_all(["A", "B", "C"].map(|pair| rest.get(Priority::GapRepair, pair, "/"))).await;
         assert!(waiting.iter().all(|it| matches!(it, Err(RestError::RateLimited { .. }))));
-        while rest.get("D", "/").await.is_err() {
+        while rest.get(Priority::GapRepair, "D", "/").await.is_err() {
             sleep(Duration::from_secs(1)).await;
         }
         assert_eq!(begun.elapsed().as_secs(), pause_s);
@@ -98,4 +105,23 @@ async fn an_ordinary_error_pauses_nothing_and_connections_share_one_list_of_pair
     assert!(matches!(rest.listing("/pairs").await, Err(RestError::Status { status: 500, .. })));
     assert!(join_all((0..5).map(|_| rest.listing("/pairs"))).await.iter().all(Result::is_ok));
     assert_eq!(server.requests.lock().unwrap().len(), 2);
+}
+
+#[tokio::test(start_paused = true)]
+async fn lists_and_gap_repair_pass_waiting_proofs_and_recurring_proofs_take_half_of_the_budget() {
+    for (priority, seconds) in [(Priority::Subscription, 75), (Priority::Refresh, 149)] {
+        let (rest, _) = client(VenueId::Okx, Vec::new());
+        let (pairs, begun): (Vec<String>, _) =
+            ((0..600).map(|pair| format!("P{pair}/USD")).collect(), Instant::now());
+        let urgent = async {
+            sleep(Duration::from_secs(5)).await;
+            rest.listing("/pairs").await.unwrap();
+            rest.get(Priority::GapRepair, "P599/USD", "/").await.unwrap();
+            begun.elapsed()
+        };
+        let (_, repaired) =
+            tokio::join!(join_all(pairs.iter().map(|pair| rest.get(priority, pair, "/"))), urgent);
+        assert!(repaired < Duration::from_millis(5_500), "{repaired:?}");
+        assert!(begun.elapsed().as_secs().abs_diff(seconds) <= 1, "{:?}", begun.elapsed());
+    }
 }

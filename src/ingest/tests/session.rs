@@ -1,5 +1,6 @@
 //! The whole session against a venue at the other end of a pipe, on tokio's paused clock.
 
+use crate::feed::Fact;
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::{Arc, Mutex};
@@ -346,7 +347,7 @@ async fn a_gap_left_by_an_earlier_run_is_still_a_gap() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn trades_the_venue_no_longer_has_are_given_up_by_name() {
+async fn ids_that_the_venues_list_skips_are_not_issued() {
     let mut venue = venue(None);
     let page = rest_page([1, 2, 4, 6]);
     venue.listing.answers.lock().expect("a lock").insert("/0/public/Trades", page);
@@ -361,17 +362,19 @@ async fn trades_the_venue_no_longer_has_are_given_up_by_name() {
             tokio::time::sleep(Duration::from_secs(1)).await;
         }
     });
-    let mut lost = Vec::new();
+    let mut skipped = Vec::new();
     loop {
         match venue.news().await {
-            FeedEvent::GapLost { ids, .. } => lost.push((ids.first, ids.last)),
+            FeedEvent::Evidence { fact: Fact::NotIssued(ids), .. } => {
+                skipped.push((ids.first, ids.last))
+            }
             FeedEvent::GapClosed { .. } => break,
             other => panic!("unexpected {other:?}"),
         }
     }
-    assert_eq!(lost, [(3, 3), (5, 5)]);
+    assert_eq!(skipped, [(3, 3), (5, 5)]);
     let report = venue.until(|report| btc(report).gaps_open == 0).await;
-    assert_eq!((btc(&report).ids_lost, btc(&report).backfilled), (2, 1));
+    assert_eq!((btc(&report).ids_lost, btc(&report).backfilled), (0, 1));
     feeding.abort();
 }
 

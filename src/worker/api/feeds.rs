@@ -43,7 +43,10 @@ pub(super) async fn feeds(
 
 fn state(report: &FeedReport) -> (HotFeedState, Option<String>) {
     match (&report.maintenance, &report.last_error) {
-        _ if report.live => (HotFeedState::Live, None),
+        _ if report.live => (
+            HotFeedState::Live,
+            report.rest_error.as_ref().map(|error| format!("REST fails: {error}")),
+        ),
         (Some(status), _) => {
             (HotFeedState::Maintenance, Some(format!("the venue reports {status}")))
         }

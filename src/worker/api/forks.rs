@@ -4,14 +4,17 @@ use super::{Api, Refusal, Rows, ScopeQuery, problem, warm};
 use crate::cold::{TRADES, writer};
 use crate::fenced_log::store::StoreError;
 use crate::replication::forks;
+use crate::warm::candle::{Candle, CandleState};
 use crate::warm::reconcile::{self, Minute};
 use axum::Json;
 use axum::extract::{ConnectInfo, Query, State};
 use axum::response::{IntoResponse, Response};
+use cryptorun_core::quality::Doubt;
 use cryptorun_core::reconcile::{Fates, Forks, digest as digest_of};
 use cryptorun_core::region::RegionName;
 use cryptorun_core::report::Fork;
 use cryptorun_core::scope::ScopeId;
+use cryptorun_core::wire::CandleRow;
 use cryptorun_core::wire::{ForkStatus, Journal, ReconciledRow, ReconciliationPlan};
 use cryptorun_platform::net::Peer;
 
@@ -73,9 +76,9 @@ pub(super) async fn reconciliation(
             minute.settled.becomes.is_some() || !minute.settled.quarantined.is_empty()
         };
         let rows = minutes.iter().filter(telling).take(ROWS_PLANNED).map(|minute| ReconciledRow {
-            leads: minute.leads.as_ref().map(warm::shown),
-            becomes: minute.settled.becomes.as_ref().map(warm::shown),
-            quarantined: minute.settled.quarantined.iter().map(warm::shown).collect(),
+            leads: minute.leads.as_ref().map(unserved),
+            becomes: minute.settled.becomes.as_ref().map(unserved),
+            quarantined: minute.settled.quarantined.iter().map(unserved).collect(),
         });
         Ok(Json(ReconciliationPlan {
             scope: scope.clone(),
@@ -117,4 +120,10 @@ pub(super) async fn journal(
         forks: handle.sink.view().forks,
     })
     .into_response()
+}
+
+/// A fork's rows are outside the chain, so nothing but their own flag speaks for them.
+fn unserved(candle: &Candle) -> CandleRow {
+    let is_proven = candle.complete && candle.state != CandleState::Open;
+    warm::shown(candle, (!is_proven).then_some(Doubt::Unconfirmed))
 }

@@ -92,14 +92,15 @@ pub(super) async fn streams(
 }
 
 fn shown(api: &Api, view: StreamView) -> HotStream {
-    let watermark = WallTime(view.watermark_us / 1000);
+    let proven_to = api.hot.proof(&view.source).proven_to;
     HotStream {
         region: api.region.clone(),
         venue: view.source.venue.to_string(),
         symbol: view.source.symbol.to_string(),
         last: view.last,
-        watermark,
-        staleness: api.age(watermark),
+        proven_to: Some(proven_to),
+        watermark: WallTime(view.watermark_us / 1000),
+        staleness: api.age(proven_to),
         lag: api.hot.lag(&view.source).into(),
         trades: view.count as u64,
         missing: spans(&view.missing),

@@ -15,6 +15,8 @@ use crate::ingest::model::Source;
 use crate::read::ReadError;
 use crate::read::candles::{CandleReader, selects};
 use crate::read::history::{FileCache, History};
+use crate::read::limit::{CandleChunks, RowLimit};
+use crate::read::timelines::{self, Summary};
 use axum::body::Body;
 use axum::extract::rejection::QueryRejection;
 use axum::extract::{ConnectInfo, Query, State};
@@ -26,11 +28,13 @@ use cryptorun_archive::intervals::Interval;
 use cryptorun_archive::responses::DataOrigin;
 use cryptorun_archive::scan::Selection;
 use cryptorun_archive::trades::Trade;
+use cryptorun_core::quality::{Doubt, Quality};
 use cryptorun_core::scope::{ScopeId, Tier};
 use cryptorun_core::time::WallTime;
 use cryptorun_platform::net::Peer;
 use futures_util::stream::{self, BoxStream, StreamExt, TryStreamExt};
 use query::{RowsQuery, time};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use tokio::sync::{Semaphore, oneshot};
 
@@ -87,15 +91,33 @@ pub(super) async fn candles(
     let (interval, at) = (query::interval(q.interval.as_deref())?, time(q.at.as_deref(), now)?);
     let scopes = api.scopes(&peer, q.group.as_deref(), at.is_none())?;
     let mut selection = q.selection(now)?;
-    if let Some(limit) = q.limit.or(q.since.is_none().then_some(DEFAULT_INTERVALS)) {
+    let limit = match (q.limit, &q.since) {
+        (Some(rows), Some(_)) => RowLimit::First(rows),
+        (Some(rows), None) => RowLimit::Last(rows),
+        (None, _) => RowLimit::All,
+    };
+    let latest = |intervals: u64| {
         let end = interval.ceil(selection.times.end.min(at.unwrap_or(now).0 * 1000 + 1));
-        selection.times.start =
-            selection.times.start.max(end.saturating_sub(limit.saturating_mul(interval.micros())));
+        end.saturating_sub(intervals.saturating_mul(interval.micros()))..selection.times.end
+    };
+    // The last rows span at least this much; where they span more, each row has its own quality.
+    let assessed = match (q.limit, &q.since) {
+        (limit, None) => selection.during(latest(limit.unwrap_or(DEFAULT_INTERVALS))),
+        (_, Some(_)) => selection.clone(),
+    };
+    if q.limit.is_none() {
+        selection.clone_from(&assessed);
     }
-    let (reader, history, origin) = api.candle_reader(&scopes, &selection, at).await?;
+    let (reader, history) = api.candle_reader(&scopes, &selection, at).await?;
+    let summary = match (&scopes.warm, &history) {
+        (None, Some(history)) => api.summary_of_trades(&scopes, history, &assessed, false),
+        _ => reader.summary(&assessed),
+    };
+    let origin = api.origin(&scopes, history.as_ref(), summary);
     let live = reader.live.iter().map(|it| it.source.to_string());
     query::ensure_known(&selection, live.chain(api.known_sources(&peer, history.as_ref())))?;
-    let mut chunks = reader.chunks(interval, &selection);
+    let mut chunks =
+        api.offload(move || CandleChunks::new(reader, interval, &selection, limit)).await?;
     api.respond(q.format, &origin, api.chunks(move || chunks.next_chunk())).await
 }
 
@@ -123,19 +145,22 @@ pub(super) async fn trades(
     }
     let history = api.history(&scopes, at).await?.ok_or(ReadError::Stopped)?;
     query::ensure_known(&selection, api.known_sources(&peer, Some(&history)))?;
-    let origin = api.origin(&scopes, Some(&history));
+    let watermark = api.facts(&scopes.first).watermark;
     let may_read_hot = api.access.reads(&peer.id, Some(&ScopeId::new(Tier::Hot, "global"))).is_ok();
     // The table lacks only trades that are about as new as its last version.
-    let written_us =
-        history.versions.get(TRADES).map_or(0, |(_, at)| at.0.min(origin.watermark.0) * 1000);
+    let written_us = history.versions.get(TRADES).map_or(0, |(_, at)| at.0.min(watermark.0) * 1000);
     let reads_live = at.is_none()
         && may_read_hot
         && selection.times.end.saturating_add(Interval::Hour.micros()) > written_us;
+    let origin = api.origin(
+        &scopes,
+        Some(&history),
+        api.summary_of_trades(&scopes, &history, &selection, reads_live),
+    );
     let newest = |source: &Source| {
         history.ids.get(&source.to_string())?.within(&IdSet::span(0, by_time(0) - 1)).last()
     };
-    let live = api.hot.sources().iter().filter(|it| reads_live && selects(&selection, it));
-    let live = live.filter(|it| api.hot.is_part_of(it, scopes.first.sink.scope()));
+    let live = api.followed(&scopes).filter(|it| reads_live && selects(&selection, it));
     let live: Vec<_> =
         live.map(|it| api.live_trades(it.clone(), newest(it).unwrap_or(0), &selection)).collect();
     let mut stored = api.offload(move || history.trades(selection)).await?;
@@ -189,32 +214,58 @@ impl Api {
         scopes: &Scopes,
         selection: &Selection,
         at: Option<WallTime>,
-    ) -> Result<(CandleReader, Option<History>, DataOrigin), ReadError> {
+    ) -> Result<(CandleReader, Option<History>), ReadError> {
         let history = self.history(scopes, at).await?;
-        let origin = self.origin(scopes, history.as_ref());
-        let warm = scopes.warm.as_ref().and_then(|it| it.candles().ok()).map(|candles| {
-            let followed = self
-                .hot
-                .sources()
-                .iter()
-                .filter(|it| self.hot.is_part_of(it, scopes.first.sink.scope()));
-            (candles.clone(), origin.watermark, followed.cloned().collect())
-        });
-        let (tables, selection, now) =
-            (history.clone(), selection.clone(), at.unwrap_or(self.session.cluster_time()));
+        let warm = scopes.warm.as_ref().and_then(|it| it.candles().ok());
+        let warm = warm.map(|candles| (candles.clone(), self.followed(scopes).cloned().collect()));
+        let (hot, tables, selection) = (Arc::clone(&self.hot), history.clone(), selection.clone());
+        let now = at.unwrap_or(self.session.cluster_time());
         let reader =
-            self.offload(move || CandleReader::open(warm, tables, &selection, now)).await?;
-        Ok((reader, history, origin))
+            self.offload(move || CandleReader::open(&hot, warm, tables, &selection, now)).await?;
+        Ok((reader, history))
     }
 
-    fn origin(&self, scopes: &Scopes, history: Option<&History>) -> DataOrigin {
-        let facts = self.facts(&scopes.first);
+    fn followed<'a>(&'a self, scopes: &'a Scopes) -> impl Iterator<Item = &'a Source> {
+        self.hot.sources().iter().filter(|it| self.hot.is_part_of(it, scopes.first.sink.scope()))
+    }
+
+    /// Returns the quality of the selected trades in the tables, and, `with_log`, in the event log.
+    fn summary_of_trades(
+        &self,
+        scopes: &Scopes,
+        history: &History,
+        selection: &Selection,
+        with_log: bool,
+    ) -> Summary {
+        let now = self.session.cluster_time();
+        let live = self.followed(scopes).filter(|it| selects(selection, it));
+        let live: Vec<_> = live
+            .map(|it| (it, timelines::of_trades(&self.hot, it, history, with_log, now)))
+            .collect();
+        let names: BTreeSet<String> = live.iter().map(|(source, _)| source.to_string()).collect();
+        let has_others =
+            history.ids.keys().any(|it| selection.has_named_source(it) && !names.contains(it));
+        let timelines = live.iter().map(|(source, timeline)| (*source, timeline));
+        let summary = timelines::summarize(timelines, &selection.times, Some(history), has_others);
+        Summary {
+            proven_to: summary.proven_to.filter(|_| with_log || history.proofs.newest().is_some()),
+            ..summary
+        }
+    }
+
+    /// Without a live source or without proofs, the age is that of the scope.
+    fn origin(&self, scopes: &Scopes, history: Option<&History>, summary: Summary) -> DataOrigin {
+        let (facts, Summary { proven_to, doubt, withheld }) = (self.facts(&scopes.first), summary);
         DataOrigin {
             region: self.region.clone(),
             authority: facts.authority.to_owned(),
             token: facts.token,
             position: scopes.first.sink.view().end,
-            staleness: facts.staleness,
+            staleness: proven_to.map_or(facts.staleness, |at| self.age(at)),
+            proven_to,
+            quality: Some(Quality::of(doubt)),
+            reason: Doubt::reason(doubt).to_owned(),
+            withheld,
             watermark: facts.watermark,
             tables: history
                 .iter()
@@ -321,6 +372,8 @@ fn with_origin(format: Format, origin: &DataOrigin, body: Body) -> Response {
         ("x-cryptorun-token", origin.token.to_string()),
         ("x-cryptorun-position", origin.position.to_string()),
         ("x-cryptorun-staleness-ms", origin.staleness.0.to_string()),
+        ("x-cryptorun-quality", origin.quality.map_or("", Quality::as_str).to_owned()),
+        ("x-cryptorun-withheld", origin.withheld.len().to_string()),
         ("x-cryptorun-watermark", origin.watermark.to_string()),
         ("x-cryptorun-tables", tables.join(",")),
     ] {

@@ -5,16 +5,14 @@
 
 use super::hot::{TradesQuery, known, quote, row};
 use super::{Api, Refusal, asked, source};
-use crate::cold::writer;
 use crate::hot::{Changes, ReceivedTrade};
 use crate::ingest::ids::IdSet;
-use crate::ingest::model::Source;
+use crate::ingest::model::{IdRange, Source};
 use axum::extract::rejection::QueryRejection;
 use axum::extract::{ConnectInfo, Query, State};
 use axum::http::HeaderMap;
 use axum::response::sse::{Event, KeepAlive, Sse};
 use axum::response::{IntoResponse, Response};
-use cryptorun_archive::export::text::{TimeWriter, json_row};
 use cryptorun_core::scope::{ScopeId, Tier};
 use cryptorun_core::wire::{HotQuote, IdSpan};
 use cryptorun_platform::net::Peer;
@@ -24,9 +22,7 @@ use std::convert::Infallible;
 /// Trades that one step of a replay reads.
 const PAGE: usize = 10_000;
 
-pub(super) struct Subscription {
-    /// In a stream of many sources, events name their source, and have no id and no quotes between them.
-    is_one_of_many: bool,
+struct Subscription {
     api: Api,
     peer: Peer,
     source: Source,
@@ -61,28 +57,10 @@ impl Subscription {
     fn new(api: Api, peer: Peer, source: Source, after: Option<u64>, newest: Option<u64>) -> Self {
         let (next, changes) = (api.hot.behind(&source, after), api.hot.changes(source.venue));
         let (last, replayed) = (after.or(newest), IdSet::new());
-        Self {
-            is_one_of_many: false,
-            api,
-            peer,
-            source,
-            next,
-            last,
-            replayed,
-            quote: None,
-            changes,
-        }
+        Self { api, peer, source, next, last, replayed, quote: None, changes }
     }
 
-    pub(super) fn of_many(api: &Api, peer: &Peer, source: &Source) -> Result<Self, Refusal> {
-        let view = known(api, peer, source.clone(), 0)?;
-        Ok(Self {
-            is_one_of_many: true,
-            ..Self::new(api.clone(), peer.clone(), view.source, None, view.last)
-        })
-    }
-
-    pub(super) fn events(self) -> impl Stream<Item = Vec<Event>> {
+    fn events(self) -> impl Stream<Item = Vec<Event>> {
         stream::unfold(self, Self::step)
     }
 
@@ -100,7 +78,7 @@ impl Subscription {
                     }
                     None => self.replay().await?,
                 };
-            let quote = (!self.is_one_of_many).then(|| quote(&self.api, &self.source));
+            let quote = Some(quote(&self.api, &self.source));
             if self.quote != quote && self.next.is_some() {
                 events.push(Event::default().event("quote").json_data(&quote).unwrap_or_default());
                 self.quote = quote;
@@ -108,7 +86,7 @@ impl Subscription {
             if !events.is_empty() {
                 return Some((events, self));
             }
-            self.changes.next(!self.is_one_of_many).await?;
+            self.changes.next(true).await?;
         }
     }
 
@@ -119,33 +97,33 @@ impl Subscription {
         self.replayed = IdSet::new();
         let mut events = Vec::new();
         for received in view.trades {
-            events.extend(self.gap_before(received.trade.id));
+            events.extend(self.gaps_before(received.trade.id));
             self.replayed.insert(received.trade.id);
             events.push(self.trade(received));
         }
         if let Some(newest) = view.last.filter(|_| self.next.is_some()) {
-            events.extend(self.gap_before(newest.saturating_add(1)));
+            events.extend(self.gaps_before(newest.saturating_add(1)));
             self.last = self.last.max(Some(newest));
         }
         Some(events)
     }
 
-    fn gap_before(&self, id: u64) -> Option<Event> {
-        let first = self.last?.checked_add(1).filter(|first| *first < id)?;
-        let (event, Source { venue, symbol }) = (Event::default().event("gap"), &self.source);
-        match self.is_one_of_many {
-            true => event.json_data(serde_json::json!({ "venue": venue.as_str(), "symbol": symbol, "first": first, "last": id - 1 })).ok(),
-            false => event.json_data(IdSpan { first, last: id - 1 }).ok(),
-        }
+    fn gaps_before(&self, id: u64) -> Vec<Event> {
+        let first = self.last.and_then(|last| last.checked_add(1)).filter(|first| *first < id);
+        let Some(first) = first else { return Vec::new() };
+        let missing =
+            IdSet::span(first, id - 1).without(&self.api.hot.ledger().not_issued(&self.source));
+        let gap = |ids: IdRange| {
+            Event::default()
+                .event("gap")
+                .json_data(IdSpan { first: ids.first, last: ids.last })
+                .ok()
+        };
+        missing.ranges().filter_map(gap).collect()
     }
 
     fn trade(&mut self, received: ReceivedTrade) -> Event {
         self.last = self.last.max(Some(received.trade.id));
-        if self.is_one_of_many {
-            let mut json = Vec::new();
-            json_row(&mut json, &writer::row(&received.trade), &mut TimeWriter::default());
-            return Event::default().event("trade").data(String::from_utf8_lossy(&json));
-        }
         Event::default()
             .event("trade")
             .id(received.trade.id.to_string())

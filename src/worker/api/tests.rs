@@ -1,4 +1,5 @@
 mod openapi;
+mod quality;
 
 use super::warm::unknown_symbol;
 use super::*;
@@ -38,17 +39,21 @@ const ABOUT_DATA: [&str; 9] = [
 
 /// A worker in the east that keeps `warm/global` and let ana and ben read.
 async fn worker() -> (Api, tempfile::TempDir) {
+    let worker = Lab::new().open(EAST, "BTC/USD").shared;
+    let cold = Directive { scope: cold(), ..directive(None) };
+    worker.session.direct(vec![directive(None), cold]);
+    worker.hot.on_stored(&[1, 2, 4].map(|id| FeedEvent::Trade(trade(id), Via::Feed)));
+    api_of(worker)
+}
+
+/// Serves a worker's routes to ana and ben.
+fn api_of(worker: Shared) -> (Api, tempfile::TempDir) {
     let folder = tempfile::tempdir().unwrap();
     let authority = Authority::new("test.example", "trial").unwrap();
     let hour = Validity::lasting(Duration::from_secs(3600));
     let leaf = authority.issue_for(&id(Class::Worker, "w"), &["localhost"], hour).unwrap();
     leaf.write(&authority, folder.path()).unwrap();
-
-    let worker = Lab::new().open(EAST, "BTC/USD").shared;
     worker.session.set_people(table(1, &[("ana", None), ("ben", None)]));
-    let cold = Directive { scope: cold(), ..directive(None) };
-    worker.session.direct(vec![directive(None), cold]);
-    worker.hot.on_stored(&[1, 2, 4].map(|id| FeedEvent::Trade(trade(id), Via::Feed)));
     (Api::new(worker, TlsStore::load(TlsFiles::in_folder(folder.path())).unwrap()), folder)
 }
 

@@ -4,9 +4,9 @@ use super::{Api, ROWS, ROWS_MAX, Refusal, Rows, ScopeQuery, WAIT_MAX, asked, pro
 use crate::fenced_log::fence::Sink;
 use crate::ingest::decimal::render;
 use crate::ingest::model::{Source, Symbol};
+use crate::read::minutes::{self, ServedMinutes};
 use crate::warm::batch::state_word;
-use crate::warm::candle::{Candle, CandleState};
-use crate::warm::candles::CandlesAt;
+use crate::warm::candle::Candle;
 use crate::warm::store::Digest;
 use axum::Json;
 use axum::extract::rejection::QueryRejection;
@@ -14,6 +14,7 @@ use axum::extract::{ConnectInfo, Query, State};
 use axum::http::HeaderValue;
 use axum::response::{IntoResponse, Response};
 use cryptorun_client::session::state::ClockState;
+use cryptorun_core::quality::{Doubt, Quality};
 use cryptorun_core::time::{Millis, WallTime};
 use cryptorun_core::wire::{CandleRow, Candles as CandlesAnswer, WarmCache, WarmDigest};
 use cryptorun_platform::net::Peer;
@@ -63,17 +64,15 @@ pub(super) async fn candles(
             reached(&handle.sink, min, wait).await?;
         }
         let limit = q.limit.unwrap_or(ROWS).min(ROWS_MAX);
-        let found = candles.latest(&source, from..to, limit).await;
-        let CandlesAt { mut rows, at: position, others } =
+        let is_local = peer.id.region == api.region.as_str();
+        let found = minutes::latest(&api, candles, &source, from..to, limit, is_local).await;
+        let ServedMinutes { rows, withheld_us, position, proven_to, others } =
             found.map_err(|e| problem(500, "store", &e.to_string()))?;
         if !others.is_empty() {
             return Err(unknown_symbol(&source.symbol, &others));
         }
-        let mut facts = api.facts(handle);
-        if peer.id.region == api.region.as_str() {
-            rows = candles.isolated().over(rows, &source, (from, to), limit);
-            facts = api.facts_here(handle);
-        }
+        let mut facts = if is_local { api.facts_here(handle) } else { api.facts(handle) };
+        facts.staleness = proven_to.map_or(facts.staleness, |at| api.age(at));
         if q.max_staleness_ms.is_some() && api.is_quarantined(handle, &api.region) {
             let text = format!(
                 "the clock of {} is quarantined, so the data's age is unknown: read from another region",
@@ -91,15 +90,15 @@ pub(super) async fn candles(
             );
             return Err(problem(409, "too_stale", &text));
         }
-        let (rows, withheld) = candles.for_reader(rows, &source, from..to, limit);
         let answer = CandlesAnswer {
-            withheld: withheld.into_iter().map(|open_us| WallTime(open_us / 1000)).collect(),
+            withheld: withheld_us.into_iter().map(|open_us| WallTime(open_us / 1000)).collect(),
             authority: facts.authority.to_owned(),
             token: facts.token,
             position,
             staleness: facts.staleness,
+            proven_to,
             watermark: facts.watermark,
-            rows: rows.iter().map(shown).collect(),
+            rows: rows.iter().map(|(candle, doubt)| shown(candle, *doubt)).collect(),
         };
         let headers = [
             ("x-cryptorun-authority", facts.authority.to_owned()),
@@ -176,7 +175,7 @@ pub(super) fn unknown_symbol(symbol: &Symbol, others: &[Source]) -> Refusal {
     problem(400, "unknown_symbol", &text)
 }
 
-pub(super) fn shown(candle: &Candle) -> CandleRow {
+pub(super) fn shown(candle: &Candle, doubt: Option<Doubt>) -> CandleRow {
     let price = |mantissa: i64| render(i128::from(mantissa), candle.price_scale);
     CandleRow {
         venue: candle.source.venue.to_string(),
@@ -190,7 +189,9 @@ pub(super) fn shown(candle: &Candle) -> CandleRow {
         trades: candle.trades,
         state: state_word(candle.state).to_owned(),
         revision: candle.revision,
-        complete: candle.complete && candle.state != CandleState::Open,
+        complete: doubt.is_none(),
+        quality: Some(Quality::of(doubt)),
+        reason: Doubt::reason(doubt).to_owned(),
         clock: match candle.clock {
             ClockState::Ok => None,
             ClockState::Drift => Some("drift".to_owned()),

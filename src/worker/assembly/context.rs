@@ -7,6 +7,7 @@ use crate::fenced_log::fence::Sink;
 use crate::hot::Hot;
 use crate::ingest::history::History;
 use crate::ingest::model::Source;
+use crate::quality::Prover;
 use crate::replication::follower::Blobs;
 use crate::replication::peers::Regions;
 use crate::scope::handle::Rows;
@@ -55,6 +56,11 @@ pub(crate) struct AssembledScope {
 }
 
 impl ScopeContext<'_> {
+    /// Returns what computes the scope's proofs while this worker writes it.
+    pub fn prover(&self) -> Prover {
+        Prover::new(Arc::clone(self.hot.ledger()), Arc::clone(self.session), self.sink.clone())
+    }
+
     pub fn parts(&self, seal_every: Duration, blobs: Option<Arc<dyn Blobs>>) -> ScopeParts {
         ScopeParts {
             platform: self.platform.clone(),

@@ -1,13 +1,16 @@
 //! Three assembled workers in one process, on paused time. The test plays the cluster and the venue.
 
 use super::{Environment, Running, Shared, Worker};
+use crate::ingest::feed::{Fact, Latest};
 use crate::ingest::feed::{FeedEvent, FeedReport, Via};
 use crate::ingest::history::{History, ListedTrades};
+use crate::ingest::ids::IdSet;
 use crate::ingest::model::{IdRange, Side, Source, Trade};
 use crate::ingest::region_updates::{RegionUpdate, Update};
 use crate::ingest::sequence::ResumePoints;
 use crate::ingest::session::Feed;
 use crate::ingest::settings::VenueSettings;
+use crate::read::minutes;
 use crate::replication::server::DataService;
 use crate::scope::handle::{Rows, ScopeHandle};
 use crate::scope::tier_store::StoreOptions;
@@ -20,6 +23,7 @@ use bytes::Bytes;
 use cryptorun_client::session::control::{Call, CallFailed, Caller, Control};
 use cryptorun_core::checks::{Check, CheckResult};
 use cryptorun_core::command::{Extended, Renewed};
+use cryptorun_core::config::CLUSTER_VERSION;
 use cryptorun_core::config::{ClusterId, Limits};
 use cryptorun_core::directive::{Directive, DirectivePeer, Want};
 use cryptorun_core::position::Position;
@@ -75,6 +79,14 @@ pub struct State {
     /// Every trade that the venue lists.
     pub listed: Vec<Trade>,
     pub is_history_down: bool,
+    /// The venue's streams carry no trades, while their connections live.
+    pub is_stream_silent: bool,
+    /// No region reaches the venue.
+    pub is_venue_down: bool,
+    /// Ids that the venue skips.
+    pub not_issued: IdSet,
+    /// Today's, if absent.
+    pub cluster_version: Option<u32>,
     /// Regions that reach neither the venue nor other regions.
     pub cut_off: BTreeSet<&'static str>,
     pub sites: BTreeMap<&'static str, Site>,
@@ -237,10 +249,14 @@ impl Lab {
                 let mut state = self.state();
                 let new: Vec<Trade> =
                     symbols.iter().map(|symbol| state.issue(source(symbol), at_us)).collect();
-                for (_, sources, events) in
-                    state.feeds.iter().filter(|(region, ..)| !state.cut_off.contains(region))
+                for (_, sources, events) in state
+                    .feeds
+                    .iter()
+                    .filter(|(region, ..)| !state.cut_off.contains(region) && !state.is_venue_down)
                 {
-                    let trades = new.iter().filter(|trade| sources.contains(&trade.source));
+                    let trades = new
+                        .iter()
+                        .filter(|trade| sources.contains(&trade.source) && !state.is_stream_silent);
                     sent.extend(
                         trades.map(|trade| {
                             (events.clone(), FeedEvent::Trade(trade.clone(), Via::Feed))
@@ -249,6 +265,8 @@ impl Lab {
                     sent.extend(sources.iter().map(|it| {
                         (events.clone(), FeedEvent::Watermark { source: it.clone(), at_us })
                     }));
+                    let answered = sources.iter().filter(|_| !state.is_history_down);
+                    sent.extend(answered.map(|it| (events.clone(), state.latest(it, at_us))));
                 }
                 drop(state);
                 sent.into_iter().for_each(|(events, event)| drop(events.try_send(event)));
@@ -292,7 +310,7 @@ impl Lab {
                     epochs: epochs.to_vec(),
                     peers: state.sites.keys().filter(|other| *other != region).map(peer).collect(),
                     members: REGIONS.map(Into::into).into(),
-                    cluster_version: 4,
+                    cluster_version: state.cluster_version.unwrap_or(CLUSTER_VERSION),
                     ..Directive::new(scope.clone(), state.rev, want)
                 });
             }
@@ -304,6 +322,14 @@ impl Lab {
 }
 
 impl State {
+    fn latest(&self, source: &Source, to_us: u64) -> FeedEvent {
+        let last_id = self.listed.iter().rfind(|it| it.source == *source).map(|it| it.id);
+        FeedEvent::Evidence {
+            source: source.clone(),
+            fact: Fact::Latest(Latest { last_id, to_us, is_halted: false }),
+        }
+    }
+
     pub fn issue(&mut self, source: Source, at_us: u64) -> Trade {
         let id = 101
             + self
@@ -312,6 +338,7 @@ impl State {
                 .rev()
                 .find(|it| it.source == source)
                 .map_or(0, |last| last.id - 100);
+        let id = self.not_issued.run_of(id).map_or(id, |skipped| skipped.last + 1);
         let price = 10_000 + (id % 17).cast_signed();
         let trade = Trade {
             source,
@@ -462,7 +489,11 @@ impl History for Lab {
             .cloned()
             .collect();
         (!state.is_history_down)
-            .then_some(ListedTrades { trades, answered_to: ids.last })
+            .then_some(ListedTrades {
+                trades,
+                answered: IdSet::span(ids.first, ids.last),
+                skipped: IdSet::span(ids.first, ids.last).within(&state.not_issued),
+            })
             .ok_or("down".to_owned())
     }
 }
@@ -471,9 +502,17 @@ impl Lab {
     /// Returns a region's closed candles of a symbol as a reader gets them, and the withheld open times.
     pub async fn read(&self, region: &str, symbol: &str) -> (Vec<Candle>, Vec<u64>) {
         let (site, source) = (self.site(region), source(symbol));
-        let rows = site.candles().latest(&source, 0..u64::MAX, 1000).await.unwrap().rows;
-        let (mut rows, withheld) = site.candles().for_reader(rows, &source, 0..u64::MAX, 1000);
-        rows.retain(|row| row.state != CandleState::Open);
+        let served =
+            minutes::latest(&site.shared, site.candles(), &source, 0..u64::MAX, 1000, false)
+                .await
+                .unwrap();
+        let rows = served
+            .rows
+            .into_iter()
+            .map(|(row, _)| row)
+            .filter(|row| row.state != CandleState::Open)
+            .collect();
+        let withheld = served.withheld_us;
         (rows, withheld)
     }
 

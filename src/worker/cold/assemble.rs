@@ -67,7 +67,8 @@ pub(crate) fn assemble(
         closed,
         settings.keep,
     )
-    .with_repairs(refilled, Arc::clone(session));
+    .with_repairs(refilled, Arc::clone(session))
+    .with_proofs(context.prover());
     if settings.csv {
         // With the default interval, compaction comes first.
         writer = writer.with_csv(settings.commit_every * 30);
@@ -96,6 +97,7 @@ pub(crate) fn assemble(
         coverage: Some(CoveredScope {
             sources: sources.clone(),
             store: Arc::new(versions.clone()),
+            sink: sink.clone(),
             refills,
             grace,
             results,

@@ -5,10 +5,11 @@
 
 use crate::cold::{in_tables, settled};
 use crate::fenced_log::fence::Sink;
+use crate::fenced_log::proofs::Proofs;
 use crate::fenced_log::record::decode_header;
 use crate::fenced_log::store::{Store as _, StoreError};
 use crate::ingest::ids::IdSet;
-use crate::ingest::model::Source;
+use crate::ingest::model::{Source, Symbol};
 use crate::warm::batch::Batch;
 use crate::warm::candle::{Candle, CandleSettings, CandleState};
 use crate::warm::candles::Candles;
@@ -36,12 +37,22 @@ pub struct Closed {
 }
 
 /// How far records bring their chain.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ChainEnd {
     /// Whether nothing is missing between them and those that the table has.
     pub follows: bool,
-    /// By the warm scope's watermark all minutes before this one have closed; since 1970.
-    pub to: u64,
+    pub proofs: Proofs,
+}
+
+impl ChainEnd {
+    /// Returns the minute, since 1970, before which a pair's minutes have closed and no further one can appear.
+    pub fn settled_to(&self, pair: &str) -> u64 {
+        let source = pair.split_once(':').and_then(|(venue, symbol)| {
+            Some(Source { venue: venue.parse().ok()?, symbol: Symbol::exact(symbol).ok()? })
+        });
+        let proof = source.and_then(|source| self.proofs.get(&source)).unwrap_or_default();
+        closed_to(proof.watermark).min(proof.proven_to.0 / 60_000)
+    }
 }
 
 pub struct ClosedCandles {
@@ -79,17 +90,19 @@ impl ClosedCandles {
         let (known, upto) = (self.known.clone(), settled(&self.sink, &self.session));
         let read = move |store: &mut CandleStore| {
             let after = last_known(store, &known)?;
-            let records = store.records(after, upto, RECORDS_BYTES)?;
-            let records = records.iter().map(|record| decode(store, record));
-            Ok((after, records.collect::<Result<Vec<_>, _>>()?))
+            // The table would sum the minutes around a quarantined one as if that had no trade.
+            let upto = if store.quarantined(1)?.is_empty() { upto } else { after };
+            let batches = batches(store, after, upto)?;
+            let last =
+                batches.last().map(|it| Proofs::stored(&*store, it.header.seq())).transpose()?;
+            Ok((after, batches, last))
         };
-        let (after, batches) = self.candles.ask(read).await?;
-        let (Some(first), Some(last)) = (batches.first(), batches.last()) else { return Ok(None) };
+        let (after, batches, proofs) = self.candles.ask(read).await?;
+        let (Some(first), Some(proofs)) = (batches.first(), proofs) else { return Ok(None) };
         self.follows &= first.header.seq() == after + 1;
-        let to = closed_to(last.header.watermark);
         let keeps_all = self.keeps_every_symbol();
         let mut closed: BTreeMap<(Source, u64), Candle> = BTreeMap::new();
-        for Batch { header, rows } in batches {
+        for Batch { header, rows, .. } in batches {
             for records in [&mut self.known, &mut self.read] {
                 records.entry(header.token.to_string()).or_default().insert(header.seq());
             }
@@ -103,7 +116,7 @@ impl ClosedCandles {
         let rows: Vec<_> = closed.values().map(row).collect();
         Ok((!rows.is_empty()).then(|| {
             let records = std::mem::take(&mut self.read);
-            let reach = ChainEnd { follows: std::mem::replace(&mut self.follows, true), to };
+            let reach = ChainEnd { follows: std::mem::replace(&mut self.follows, true), proofs };
             Closed { rows, records, reach }
         }))
     }
@@ -142,8 +155,23 @@ fn last_known(store: &CandleStore, known: &Records) -> Result<u64, StoreError> {
     Ok(seq)
 }
 
-fn decode(store: &CandleStore, record: &[u8]) -> Result<Batch, StoreError> {
-    Batch::decode(record).map_err(|error| store.damaged(error))
+/// Returns the first of the warm scope's records that are not among the `known`, and whether those are all.
+pub(crate) fn unrecorded(
+    store: &CandleStore,
+    known: &Records,
+) -> Result<(Vec<Batch>, bool), StoreError> {
+    let (after, end) = (last_known(store, known)?, store.position().seq);
+    let batches = batches(store, after, end)?;
+    let is_all = after + batches.len() as u64 == end;
+    Ok((batches, is_all))
+}
+
+fn batches(store: &CandleStore, after: u64, upto: u64) -> Result<Vec<Batch>, StoreError> {
+    let records = store.records(after, upto, RECORDS_BYTES)?;
+    records
+        .iter()
+        .map(|record| Batch::decode(record).map_err(|error| store.damaged(error)))
+        .collect()
 }
 
 pub(crate) fn row(candle: &Candle) -> candles::TableCandle {

@@ -93,7 +93,7 @@ pub struct Imports {
 }
 
 impl Imports {
-    pub(super) fn add(&self, work: Work, answer: Answer) -> Result<(), BatchImportError> {
+    pub(crate) fn add(&self, work: Work, answer: Answer) -> Result<(), BatchImportError> {
         let mut waiting = lock(&self.waiting);
         if waiting.len() >= WAITING_MAX {
             return Err(BatchImportError::Busy);

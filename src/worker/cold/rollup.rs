@@ -4,7 +4,7 @@
 //! tables agree whoever wrote them, and whatever was cut off in between.
 //!
 //! A longer candle comes once its time is over for its pair: its last minute has closed, or a later one has, or the
-//! warm scope's watermark says that no trade of it is to come. Where a minute changes, it comes again.
+//! pair is proven up to its end. Where a minute changes, it comes again.
 //!
 //! What always holds:
 //!  1. a longer candle is in the record that brings the minutes behind it: a cut takes both or none;
@@ -113,7 +113,8 @@ impl Rollup {
             let whole = self.whole.entry(pair.clone()).or_default();
             let before = whole.last();
             let Some(last) = before.max(minutes.last().copied()) else { continue };
-            let over = reach.to.max(last + 1);
+            let settled_to = reach.settled_to(&pair);
+            let over = settled_to.max(last + 1);
             // What was over before is there. Of the others, only the candle of the last minute can have trades.
             let open = before.map(|last| (last, last + 1));
             let changed = minutes.iter().map(|minute| (*minute, 0));
@@ -125,7 +126,9 @@ impl Rollup {
             });
             let due: BTreeSet<(Interval, u64)> = candles.collect();
             let ends = due.iter().map(|(interval, first)| first + interval.minutes() - 1).max();
-            if let Some(more) = gain(before, &minutes, ends.unwrap_or(0).max(last), reach) {
+            if let Some(more) =
+                gain(before, &minutes, ends.unwrap_or(0).max(last), reach.follows, settled_to)
+            {
                 whole.insert_range(more);
                 gained.entry(pair.clone()).or_default().insert_range(more);
             }
@@ -150,7 +153,8 @@ fn gain(
     before: Option<u64>,
     new: &BTreeSet<u64>,
     last: u64,
-    ChainEnd { follows, to }: ChainEnd,
+    follows: bool,
+    to: u64,
 ) -> Option<IdRange> {
     let behind = before.map_or(0, |before| before + 1);
     let new = new.range(behind..).next().copied();

@@ -252,7 +252,7 @@ impl Site {
             let opened_at = WallTime(1);
             let (watermark, rows) = (ready.watermark, ready.count);
             let header = Header { token, prev, kind, opened_at, sealed_at, watermark, rows };
-            Record { header, rows: ready.rows }
+            Record { header, proofs: Vec::new(), rows: ready.rows }
         };
         self.sink.write(token, make, Arc::new(|| true)).await.unwrap();
         count

@@ -431,7 +431,7 @@ pub(crate) mod tests {
                     watermark: WallTime(1),
                     rows: 1,
                 };
-                let bytes = Record { header, rows: entry.encode() }.encode();
+                let bytes = Record { header, proofs: Vec::new(), rows: entry.encode() }.encode();
                 end = position_after(end, &bytes);
                 (bytes, end)
             })

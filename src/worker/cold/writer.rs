@@ -9,6 +9,7 @@
 mod csv_copies;
 mod datasets;
 mod imported;
+mod neighbours;
 mod rebuild;
 mod removal;
 mod repairs;
@@ -28,6 +29,7 @@ use crate::fenced_log::store::StoreError;
 use crate::ingest::feed::FeedEvent;
 use crate::ingest::ids::IdSet;
 use crate::ingest::model::{self, IdRange, Side, Source};
+use crate::quality::Prover;
 use crate::replication::forks;
 use crate::scope::ScopeParts;
 use crate::scope::tier::{
@@ -116,6 +118,7 @@ pub struct TableWriter {
     corrections: Vec<Conflict>,
     /// Tells about the cluster's version and this host's clock.
     session: Option<Arc<SessionState>>,
+    prover: Option<Prover>,
 }
 
 #[derive(Default)]
@@ -132,6 +135,10 @@ struct Writing {
     removal: Option<Removal>,
     /// Whether a batch has come since the last version of live trades.
     is_importing: bool,
+    /// By source, the id and time of the last trade of the latest batch.
+    last_imported: BTreeMap<String, (u64, u64)>,
+    /// Minutes beside imported trades whose candle the warm tier has just supplied without them.
+    seams: IdsBySource,
 }
 
 impl Writing {
@@ -216,6 +223,7 @@ impl TableWriter {
             refills: None,
             corrections: Vec::new(),
             session: None,
+            prover: None,
         }
     }
 
@@ -223,6 +231,12 @@ impl TableWriter {
     #[must_use]
     pub fn with_repairs(self, refills: mpsc::Receiver<Refill>, session: Arc<SessionState>) -> Self {
         Self { refills: Some(refills), session: Some(session), ..self }
+    }
+
+    /// Writes into each record how far the table's trades are proven.
+    #[must_use]
+    pub fn with_proofs(self, prover: Prover) -> Self {
+        Self { prover: Some(prover), ..self }
     }
 
     /// Refuses to write where readers see versions that this worker's state does not know.
@@ -242,7 +256,8 @@ impl TableWriter {
         &self.copier.versions
     }
 
-    fn read_in(&mut self, events: Vec<LoggedEvent>) {
+    fn read_in(&mut self, mut events: Vec<LoggedEvent>) {
+        self.prover.iter_mut().for_each(|prover| prover.observe(&mut events));
         if self.writing.is_none() {
             self.consumer.await_trades(trades_of(&events, &self.sources));
         }
@@ -450,6 +465,7 @@ impl Tier for TableWriter {
             .await;
         let (ids, imported) = ids.map_err(WriterError::from)?;
         self.writing = Some(Writing { ids, imported, ..Writing::default() });
+        self.prover.iter_mut().for_each(Prover::begin);
         self.begin_datasets().await?;
         self.consumer.rewind();
         Ok(())
@@ -470,6 +486,9 @@ impl Tier for TableWriter {
         if !writing.displacing.is_empty() {
             ready.upto = LogOffset::default(); // The event log keeps these trades until they are written.
         }
+        let held =
+            |source: &Source| writing.ids.get(&source.to_string()).cloned().unwrap_or_default();
+        ready.proofs = self.prover.as_mut().map(|prover| prover.prove(&self.sources, held));
         let mut made = Vec::new();
         let new = std::mem::take(&mut writing.new);
         let covers = std::mem::take(&mut writing.covers);

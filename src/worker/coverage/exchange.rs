@@ -6,7 +6,7 @@ use super::{Conflict, Coverage, SourceIds, lock};
 use crate::hot::message::{decode, encode};
 use crate::ingest::ids::IdSet;
 use crate::ingest::model::{Source, Trade};
-use crate::replication::protocol::{COVERAGE, TRADES};
+use crate::replication::protocol::{COVERAGE, FACTS, TRADES};
 use bytes::Bytes;
 use cryptorun_core::position::Hash;
 use cryptorun_core::region::RegionName;
@@ -67,6 +67,9 @@ impl Coverage {
         kind: u8,
         body: &Bytes,
     ) -> Result<Bytes, String> {
+        if kind == FACTS {
+            return self.answer_facts(region, body);
+        }
         if kind == COVERAGE {
             self.ledger.learn(region, decode(body)?, self.parts.session.cluster_time());
             return Ok(encode(&self.summary_for(region)));

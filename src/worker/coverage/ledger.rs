@@ -1,15 +1,19 @@
-//! What a worker remembers about trade ids: those that its event log received, those that are lost, and what
-//! other regions hold.
+//! What a worker remembers about trade ids: those that its event log received, those that are lost, what the
+//! venues have answered, and what other regions hold.
 //!
 //! Invariant: an id is recorded as received only after its trade is on the disk, so the saved ledger never
 //! claims more than the log had. The file is derived state: without it, coverage begins at the oldest event.
 
 use super::exchange::{SourceSummary, Summary};
+use super::facts::{FactsPage, SourceFacts};
 use super::{Conflict, SourceIds, lock};
-use crate::events::{EventLog, EventLogError};
-use crate::ingest::feed::FeedEvent;
+use crate::events::{EventLog, EventLogError, LoggedEvent};
+use crate::ingest::feed::{Fact, FeedEvent};
 use crate::ingest::ids::IdSet;
 use crate::ingest::model::{IdRange, Source, Trade};
+use crate::ingest::sequence::TradeMark;
+use crate::ingest::series;
+use crate::quality::Evidence;
 use cryptorun_core::position::Hash;
 use cryptorun_core::region::RegionName;
 use cryptorun_core::scope::ScopeId;
@@ -43,6 +47,8 @@ struct State {
     sources: BTreeMap<Source, SourceRecord>,
     peers: Vec<PeerRecord>,
     conflicts: Vec<Conflict>,
+    /// Counts the facts that were new to this process.
+    changes: u64,
 }
 
 /// [`State`] as JSON has it, whose keys are text.
@@ -65,8 +71,8 @@ struct SourceRecord {
     /// The log has deleted the segments with ids up to this one.
     #[serde(skip)]
     deleted_to: Option<u64>,
-    #[serde(skip)]
-    confirmed_us: u64,
+    #[serde(default)]
+    facts: SourceFacts,
     /// The first id that the log should have by now.
     #[serde(skip)]
     due_from: Option<u64>,
@@ -137,15 +143,83 @@ impl Ledger {
         let mut state = lock(&self.0);
         for event in events {
             match event {
-                FeedEvent::Trade(trade, _) => state.record(&trade.source).receive(trade),
-                FeedEvent::Watermark { source, at_us } => {
-                    let record = state.record(source);
-                    record.confirmed_us = record.confirmed_us.max(*at_us);
+                FeedEvent::Trade(trade, _) => {
+                    let record = state.record(&trade.source);
+                    for fact in record.facts.implied_by(record.received.last(), trade) {
+                        state.take_fact(&trade.source, fact);
+                    }
+                    state.record(&trade.source).receive(trade);
                 }
                 FeedEvent::GapLost { source, ids } => state.record(source).lost.insert_range(*ids),
-                FeedEvent::GapOpened { .. } | FeedEvent::GapClosed { .. } => {}
+                FeedEvent::Watermark { .. }
+                | FeedEvent::GapOpened { .. }
+                | FeedEvent::GapClosed { .. }
+                | FeedEvent::Evidence { .. } => {}
             }
         }
+    }
+
+    /// Takes a venue's answer; returns whether it was new.
+    pub fn take_fact(&self, source: &Source, fact: Fact) -> bool {
+        lock(&self.0).take_fact(source, fact)
+    }
+
+    /// Returns what proves the spans of a source.
+    pub fn evidence(&self, source: &Source) -> Evidence {
+        let (not_issued, lost) = (self.not_issued(source), self.lost(source));
+        let state = lock(&self.0);
+        let Some(record) = state.sources.get(source) else { return Evidence::default() };
+        Evidence {
+            not_issued,
+            lost,
+            latest: record.facts.latest,
+            times_us: record.times_us.clone(),
+        }
+    }
+
+    /// Returns the ids that the venue skipped. An id that some event log holds was issued, whatever the venue lists.
+    pub fn not_issued(&self, source: &Source) -> IdSet {
+        let state = lock(&self.0);
+        let skipped =
+            state.sources.get(source).map(|it| &it.facts.not_issued).filter(|it| !it.is_empty());
+        skipped.map(|skipped| skipped.without(&state.available(source))).unwrap_or_default()
+    }
+
+    /// Returns whether a later series of ids has replaced that of `id`.
+    pub fn has_series_ended(&self, source: &Source, id: u64) -> bool {
+        let first = lock(&self.0).sources.get(source).and_then(|it| it.facts.series);
+        first.is_some_and(|first| id < series::offset(first.id))
+    }
+
+    /// Removes the trades that were stored under a series that had ended. The repair fetches them under their true ids.
+    pub fn remove_misnumbered(&self, events: &mut Vec<LoggedEvent>) {
+        let state = lock(&self.0);
+        events.retain(|logged| match &logged.event {
+            FeedEvent::Trade(trade, _) => !state
+                .sources
+                .get(&trade.source)
+                .is_some_and(|it| it.facts.is_misnumbered(trade.mark())),
+            _ => true,
+        });
+    }
+
+    pub(super) fn facts_since(&self, change: u64) -> FactsPage {
+        let state = lock(&self.0);
+        let change = if change > state.changes { 0 } else { change };
+        let sources = state.sources.iter();
+        let facts = sources
+            .flat_map(|(source, it)| it.facts.since(change).map(|fact| (source.clone(), fact)));
+        FactsPage { change: state.changes, facts: facts.collect() }
+    }
+
+    /// Returns the facts of the sources whose ids are not consecutive.
+    pub(super) fn numberings(&self) -> Vec<(Source, SourceFacts)> {
+        let state = lock(&self.0);
+        let sources = state
+            .sources
+            .iter()
+            .filter(|(_, it)| !it.facts.not_issued.is_empty() || it.facts.series.is_some());
+        sources.map(|(source, it)| (source.clone(), it.facts.clone())).collect()
     }
 
     /// Records, by source, the last id in segments that the log has deleted.
@@ -202,14 +276,16 @@ impl Ledger {
     fn missing_from(&self, source: &Source, first: Option<u64>) -> IdSet {
         let received = self.received(source);
         let expected = first.zip(received.last()).map(|(first, last)| IdSet::span(first, last));
-        expected.unwrap_or_default().without(&received)
+        expected.unwrap_or_default().without(&received).without(&self.not_issued(source))
     }
 
     /// Returns the ids that are given up. An id that some event log holds is not.
     pub fn lost(&self, source: &Source) -> IdSet {
         let state = lock(&self.0);
-        let lost = state.sources.get(source).map(|it| &it.lost).filter(|it| !it.is_empty());
-        lost.map(|lost| lost.without(&state.available(source))).unwrap_or_default()
+        let record = state.sources.get(source).filter(|it| !it.lost.is_empty());
+        record
+            .map(|it| it.lost.without(&it.facts.not_issued).without(&state.available(source)))
+            .unwrap_or_default()
     }
 
     /// Returns the ids that a region's event logs hold, as last reported.
@@ -255,6 +331,11 @@ impl Ledger {
             let others = others.max();
             let record = state.record(&source);
             let first = record.advance_start(lowest, now);
+            // Ids of a series whose start is not known yet would make the whole jump a hole.
+            let series =
+                record.received.last().max(record.facts.series.map(|it| it.id)).map(series::offset);
+            let others =
+                others.filter(|id| series.is_none_or(|known| series::offset(*id) <= known));
             let last = others.max(record.received.last());
             known.extend(last.map(|last| (source, IdRange { first: first.min(last), last })));
         }
@@ -299,14 +380,6 @@ impl Ledger {
     /// Returns the time of the first trade that any region has received live.
     pub fn first_time_us(&self, source: &Source) -> Option<u64> {
         lock(&self.0).sources.get(source)?.times_us.first_key_value().map(|it| *it.1)
-    }
-
-    /// Returns the time up to which the source is confirmed, and the time of its last trade.
-    pub fn freshness(&self, source: &Source) -> (WallTime, WallTime) {
-        let state = lock(&self.0);
-        let Some(record) = state.sources.get(source) else { return Default::default() };
-        let last_us = record.times_us.last_key_value().map_or(0, |it| *it.1);
-        (WallTime(record.confirmed_us / 1000), WallTime(last_us / 1000))
     }
 
     /// Returns the newest trade of a source that any region has reported, as id and time.
@@ -403,6 +476,19 @@ impl State {
         self.sources.entry(source.clone()).or_default()
     }
 
+    fn take_fact(&mut self, source: &Source, fact: Fact) -> bool {
+        let change = self.changes + 1;
+        let record = self.record(source);
+        if !record.facts.take(fact, change) {
+            return false;
+        }
+        if matches!(fact, Fact::SeriesBegan(_)) {
+            record.forget_misnumbered();
+        }
+        self.changes = change;
+        true
+    }
+
     fn first_in_log(&self, source: &Source) -> Option<u64> {
         let own = self.sources.get(source).and_then(|it| it.received.first());
         let others = self.peers.iter().filter_map(|peer| peer.available.get(source)?.first());
@@ -422,14 +508,26 @@ impl State {
 
 impl SourceRecord {
     fn receive(&mut self, trade: &Trade) {
-        if !self.received.insert(trade.id) {
+        if self.facts.is_misnumbered(trade.mark()) || !self.received.insert(trade.id) {
             return;
         }
+        self.facts.not_issued.remove(trade.id);
         self.times_us.insert(trade.id, trade.at_us);
         for id in trade.id.saturating_sub(1).max(1)..=trade.id.saturating_add(1) {
             if self.received.contains_all(IdRange { first: id - 1, last: id.saturating_add(1) }) {
                 self.times_us.remove(&id);
             }
+        }
+    }
+
+    fn forget_misnumbered(&mut self) {
+        let is_wrong = |id: &u64, at_us: &mut u64| {
+            self.facts.is_misnumbered(TradeMark { id: *id, at_us: *at_us })
+        };
+        for (id, _) in self.times_us.extract_if(.., is_wrong).collect::<Vec<_>>() {
+            self.received.run_of(id).inspect(|run| self.received.remove_range(*run));
+            (self.due_from, self.due_next) = (None, None);
+            self.tier_starts.clear();
         }
     }
 
@@ -476,7 +574,7 @@ fn read(disk: &dyn Disk) -> io::Result<Option<State>> {
         return Ok(None);
     }
     let Saved { sources, peers, conflicts } = serde_json::from_slice(&disk.read(Path::new(FILE))?)?;
-    Ok(Some(State { sources: sources.into_iter().collect(), peers, conflicts }))
+    Ok(Some(State { sources: sources.into_iter().collect(), peers, conflicts, changes: 0 }))
 }
 
 /// Returns the id and time of the oldest trade that the log holds of each source.

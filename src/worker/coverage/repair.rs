@@ -5,7 +5,7 @@
 
 use super::exchange::TradesRequest;
 use super::{Conflict, Coverage, CoveredScope, Refill, SourceIds, Standing};
-use crate::ingest::feed::{FeedEvent, Via};
+use crate::ingest::feed::{Fact, FeedEvent, Via};
 use crate::ingest::ids::IdSet;
 use crate::ingest::model::{Source, Trade};
 use crate::ingest::pace::doubled;
@@ -18,6 +18,8 @@ use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
 const REPAIR_INTERVAL: Duration = Duration::from_secs(1);
+/// A new holder writes what its event log has at once, so holes that remain after this time need a repair.
+const BACKLOG_WRITTEN_WITHIN: Duration = Duration::from_secs(10);
 const RETRY_MAX: Duration = Duration::from_secs(30);
 /// Between two reads of an event log, of a megabyte each: live trades come first.
 const READ_PAUSE: Duration = Duration::from_millis(25);
@@ -35,6 +37,12 @@ enum Destination<'a> {
 
 /// The destination takes no more trades for now.
 struct Blocked;
+
+/// Ids that every region and the venue say they lack, or that the venue skipped.
+struct Absent {
+    ids: IdSet,
+    skipped: IdSet,
+}
 
 /// What one scope's repairs remember between passes.
 #[derive(Default)]
@@ -71,8 +79,8 @@ impl Coverage {
             sleep(scope.grace.min(5 * REPAIR_INTERVAL)).await;
             let Some(lease) = self.parts.session.holds(id) else { continue };
             if progress.corrected.0 != lease.token {
-                // A new holder first writes what its event log has.
-                let next_pass = self.parts.platform.clock.boot() + scope.grace;
+                let next_pass =
+                    self.parts.platform.clock.boot() + scope.grace.min(BACKLOG_WRITTEN_WITHIN);
                 progress = Progress {
                     corrected: (lease.token, Vec::new()),
                     next_pass,
@@ -122,12 +130,12 @@ impl Coverage {
         recovered > 0
     }
 
-    /// Removes from `wanted` what it delivers. Returns the ids that every region and the venue say they lack.
+    /// Removes from `wanted` what it delivers, and returns what cannot be had.
     async fn fetch(
         &self,
         wanted: &mut SourceIds,
         to: &mut Destination<'_>,
-    ) -> Result<SourceIds, Blocked> {
+    ) -> Result<BTreeMap<Source, Absent>, Blocked> {
         if !matches!(to, Destination::EventLog) {
             let held = part(wanted, |source| self.ledger.retained(source));
             if let Some(not_found) = self.search(None, held, wanted, to).await? {
@@ -145,10 +153,11 @@ impl Coverage {
             have_all_answered &=
                 has_answered && self.search(Some(&partner), held, wanted, to).await?.is_some();
         }
-        let mut absent = SourceIds::new();
+        let mut absent = BTreeMap::new();
         for source in wanted.keys().cloned().collect::<Vec<_>>() {
-            let ids = self.ask_venue(&source, wanted, to).await?;
-            absent.extend((have_all_answered && !ids.is_empty()).then_some((source, ids)));
+            let (ids, skipped) = self.ask_venue(&source, wanted, to).await?;
+            let ids = if have_all_answered { ids } else { skipped.clone() };
+            absent.extend((!ids.is_empty()).then_some((source, Absent { ids, skipped })));
         }
         Ok(absent)
     }
@@ -186,24 +195,32 @@ impl Coverage {
         Ok(Some(request.wanted))
     }
 
-    /// Returns the ids that the venue's history passes over.
+    /// Returns the ids that the venue's history passes over, and those of them that it shows as skipped.
     async fn ask_venue(
         &self,
         source: &Source,
         wanted: &mut SourceIds,
         to: &mut Destination<'_>,
-    ) -> Result<IdSet, Blocked> {
+    ) -> Result<(IdSet, IdSet), Blocked> {
         // The feed fetches the gaps that it has seen by itself.
         let mut open = wanted[source].without(&self.parts.hot.gaps_of_feed(source));
-        let mut answered = IdSet::new();
+        let (mut answered, mut skipped) = (IdSet::new(), IdSet::new());
         let now_us = self.parts.session.cluster_time().0.saturating_mul(1000);
         for _ in 0..VENUE_PAGES_MAX {
             let Some(ids) = open.ranges().next() else { break };
             let times = self.ledger.times_around(source, ids);
             let times = *times.start()..=now_us.min(*times.end());
             match self.parts.history.trades_by_id(source, ids, times).await {
+                Ok(listed) if listed.answered.is_empty() => {
+                    // The list has not reached these ids yet, and never will if their series has ended.
+                    if self.ledger.has_series_ended(source, ids.first) {
+                        answered.insert_range(ids);
+                    }
+                    open.remove_range(ids);
+                }
                 Ok(listed) => {
-                    answered.insert_all(&IdSet::span(ids.first, listed.answered_to));
+                    answered.insert_all(&listed.answered);
+                    skipped.insert_all(&listed.skipped);
                     open = open.without(&answered);
                     self.deliver(listed.trades, &Via::History, wanted, to).await?;
                 }
@@ -213,7 +230,7 @@ impl Coverage {
                 }
             }
         }
-        Ok(wanted[source].within(&answered))
+        Ok((wanted[source].within(&answered), skipped))
     }
 
     async fn deliver(
@@ -245,13 +262,20 @@ impl Coverage {
         Ok(())
     }
 
-    fn give_up(&self, scope: &ScopeId, absent: SourceIds, progress: &mut Progress) {
+    fn give_up(&self, scope: &ScopeId, absent: BTreeMap<Source, Absent>, progress: &mut Progress) {
         let before = std::mem::take(&mut progress.absent);
-        for (source, ids) in absent {
+        for (source, Absent { ids, skipped }) in absent {
             let again = before.get(&source).map(|(known, passes)| (ids.within(known), passes + 1));
             let (ids, passes) = again.filter(|(ids, _)| !ids.is_empty()).unwrap_or((ids, 1));
             if passes < ABSENT_ANSWERS {
                 progress.absent.insert(source, (ids, passes));
+                continue;
+            }
+            for not_issued in ids.within(&skipped).ranges() {
+                self.ledger.take_fact(&source, Fact::NotIssued(not_issued));
+            }
+            let ids = ids.without(&skipped);
+            if ids.is_empty() {
                 continue;
             }
             let (trades, first, last) = (ids.count(), ids.first(), ids.last());

@@ -30,7 +30,11 @@ async fn a_holder_that_returns_with_an_empty_disk_refills_from_other_regions() {
         lab.run(3, &[BTC]).await;
         lab.incomplete_candles(WEST, BTC).await;
     }
-    lab.run(80, &[]).await;
+    // Only the venue can prove the last candle. It lists no trade that the regions lack.
+    lab.run(20, &[]).await;
+    assert_eq!(coverage(&lab, EAST, &warm(), BTC).await.holes, []);
+    lab.state().is_history_down = false;
+    lab.run(60, &[]).await;
     lab.assert_whole(BTC).await;
     assert_eq!(coverage(&lab, EAST, &hot(EAST), BTC).await.state, CoverageState::Complete);
 }

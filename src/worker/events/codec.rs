@@ -39,9 +39,10 @@ pub enum CodecError {
     Newer { version: u8 },
 }
 
-/// `via`: whether every program that may open the log knows trades with how they came.
-pub fn kind_of(event: &FeedEvent, via: bool) -> u8 {
-    match event {
+/// Returns the kind of an event's record, or `None` if the event is not stored. `via`: whether every program that may
+/// open the log knows trades with how they came.
+pub fn kind_of(event: &FeedEvent, via: bool) -> Option<u8> {
+    Some(match event {
         FeedEvent::Trade(_, Via::Log) => TRADE,
         FeedEvent::Trade(..) if !via => TRADE,
         FeedEvent::Trade(..) => TRADE_VIA,
@@ -49,7 +50,8 @@ pub fn kind_of(event: &FeedEvent, via: bool) -> u8 {
         FeedEvent::GapOpened { .. } => GAP_OPENED,
         FeedEvent::GapClosed { .. } => GAP_CLOSED,
         FeedEvent::GapLost { .. } => GAP_LOST,
-    }
+        FeedEvent::Evidence { .. } => return None,
+    })
 }
 
 /// The body of a record of that kind.
@@ -92,6 +94,7 @@ pub fn write_event(event: &FeedEvent, kind: u8, to: &mut Vec<u8>) {
             write_source(source, to);
             write_ids(*ids, to);
         }
+        FeedEvent::Evidence { .. } => {}
     }
 }
 

@@ -3,10 +3,9 @@
 use super::unconfirmed::Unconfirmed;
 use super::{EventLog, EventLogError, LoggedEvent, codec, event_in, lock};
 use crate::coverage::SourceIds;
-use crate::ingest::model::{Source, Trade};
+use crate::ingest::model::Trade;
 use cryptorun_platform::boxed;
 use cryptorun_platform::segments::LogOffset;
-use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -112,11 +111,6 @@ impl Consumer {
         self.unconfirmed = Unconfirmed::default();
         let summary = lock(&self.queue.inner.summary);
         self.at = summary.acknowledged.get(&self.name).copied().unwrap_or_default();
-    }
-
-    /// Returns the highest trade id that the log has received of each source.
-    pub fn last_ids(&self) -> BTreeMap<Source, u64> {
-        self.queue.resume_all().into_iter().map(|(source, it)| (source, it.last.id)).collect()
     }
 
     pub fn position(&self) -> LogOffset {

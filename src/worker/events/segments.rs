@@ -27,6 +27,18 @@ impl SegmentStarts {
         after.map_or(0, |(segment, _)| segment.saturating_sub(1))
     }
 
+    /// Returns the segment to begin with for every trade from `at_us` on, if a known one is early enough.
+    pub fn before_time(&self, at_us: u64) -> Option<u64> {
+        let is_early = |starts: &BTreeMap<Source, TradeMark>| {
+            starts.values().all(|newest| newest.at_us < at_us)
+        };
+        self.0
+            .iter()
+            .rev()
+            .find(|(_, starts)| is_early(starts))
+            .map(|(segment, _)| segment.saturating_sub(1))
+    }
+
     /// The first segment that stays, of those from `first` on below `done`, which nobody needs any more: they stay
     /// for as long as `keep` says, and while there are no more than `most` in all.
     pub fn first_kept(

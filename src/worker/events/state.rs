@@ -82,6 +82,7 @@ impl LogSummary {
             FeedEvent::GapOpened { gap: Gap::Book(_), .. }
             | FeedEvent::GapClosed { gap: Gap::Book(_), .. }
             | FeedEvent::GapLost { .. }
+            | FeedEvent::Evidence { .. }
             | FeedEvent::Watermark { .. } => {}
         }
     }

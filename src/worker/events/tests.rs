@@ -396,9 +396,9 @@ fn a_killed_process_loses_nothing_it_was_told_is_stored() {
 fn records_are_these_bytes() {
     let shown = |event: &FeedEvent| {
         let mut body = Vec::new();
-        codec::write_event(event, codec::kind_of(event, true), &mut body);
+        codec::write_event(event, codec::kind_of(event, true).unwrap(), &mut body);
         let hex: String = body.iter().map(|byte| format!("{byte:02x}")).collect();
-        format!("{:02x} {hex}", codec::kind_of(event, true))
+        format!("{:02x} {hex}", codec::kind_of(event, true).unwrap())
     };
     let ids = IdRange { first: 2, last: 3 };
     let source = source();
@@ -455,7 +455,7 @@ fn event() -> impl Strategy<Value = FeedEvent> {
 proptest! {
     #[test]
     fn what_is_written_reads_back_and_only_whole(event in event(), cut in any::<prop::sample::Index>()) {
-        let (kind, mut body) = (codec::kind_of(&event, true), Vec::new());
+        let (kind, mut body) = (codec::kind_of(&event, true).unwrap(), Vec::new());
         codec::write_event(&event, kind, &mut body);
         prop_assert_eq!(codec::read_event(kind, 1, &body), Ok(Some(event)));
         prop_assert!(codec::read_event(kind, 1, &body[..cut.index(body.len())]).is_err());

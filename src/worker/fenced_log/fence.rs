@@ -25,6 +25,7 @@ pub use copies::RowsCopy;
 use crate::fenced_log::fork::{self, Forks};
 use crate::fenced_log::journal::{JournalEntry, Timestamp};
 use crate::fenced_log::log::{ChainError, Draft, Entry, LogError, Origin, RecordLog};
+use crate::fenced_log::proofs::Proofs;
 use crate::fenced_log::record::{Header, Record, RecordError, decode_header, position_after};
 use crate::fenced_log::start::LogStart;
 use crate::fenced_log::store::{Store, StoreError};
@@ -56,6 +57,8 @@ pub const SEGMENT_BYTES: u64 = 8 << 20;
 pub struct SinkView {
     pub end: Position,
     pub last: Option<Header>,
+    /// Those of the last record that the store has taken.
+    pub proofs: Arc<Proofs>,
     pub rows: u64,
     /// The last record that another region is known to have.
     pub replicated: u64,
@@ -176,6 +179,11 @@ fn note_forks_again(log: &RecordLog, forks: &Forks, at: Timestamp) {
     }
 }
 
+/// A store that cannot be read proves nothing.
+fn proofs_in(store: &dyn Store) -> Arc<Proofs> {
+    Arc::new(Proofs::stored(store, store.position().seq).unwrap_or_default())
+}
+
 impl Sink {
     /// Opens or founds a sink; replays what the store lacks.
     pub fn open(
@@ -214,6 +222,7 @@ impl Sink {
         let view = SinkView {
             end: log.end(),
             last: log.last(),
+            proofs: proofs_in(&*lock(&store)),
             rows: log.rows(),
             highest: log.fence(),
             fenced,
@@ -676,11 +685,15 @@ impl Inner {
         };
         let entries = missed.as_deref().unwrap_or(entries);
         let records: Vec<_> = entries.iter().map(|e| (e.bytes.clone(), e.position.hash)).collect();
-        let applied = self
+        let (applied, proofs) = self
             .with_store(move |store| {
-                records.iter().try_for_each(|(bytes, hash)| store.apply(bytes, *hash).map(drop))
+                let applied = records
+                    .iter()
+                    .try_for_each(|(bytes, hash)| store.apply(bytes, *hash).map(drop));
+                (applied, proofs_in(store))
             })
             .await?;
+        self.set_proofs(proofs);
         self.show(None);
         // Readers are told; the next record tries again, and a restart replays the log.
         let now = applied.err().map(|error| error.to_string());
@@ -750,7 +763,8 @@ impl Inner {
         }
         self.log.cut(to).await?;
         self.view.send_modify(|view| view.replicated = view.replicated.min(to));
-        self.with_store(move |store| store.roll_back(to)).await??;
+        let roll_back = move |store: &mut dyn Store| store.roll_back(to).map(|()| proofs_in(store));
+        self.set_proofs(self.with_store(roll_back).await??);
         self.show(Some(forks));
         Ok(())
     }
@@ -798,6 +812,14 @@ impl Inner {
             self.view.send_modify(|view| view.fenced += 1);
             tracing::warn!(scope = %self.scope, %token, seq, rows, "write rejected");
         }
+    }
+
+    /// Watchers learn of them with the position that [`Inner::show`] publishes next.
+    fn set_proofs(&self, proofs: Arc<Proofs>) {
+        self.view.send_if_modified(|view| {
+            view.proofs = proofs;
+            false
+        });
     }
 
     fn show(&self, forks: Option<&Forks>) {

@@ -11,6 +11,8 @@ use cryptorun_core::token::Token;
 
 /// The layout below. Another layout is another number.
 const LAYOUT: u8 = 1;
+/// The same with proofs between the header and the rows; from cluster version 5 on.
+const LAYOUT_WITH_PROOFS: u8 = 2;
 /// Rows in one record: 4 venues × 200 symbols × a burst of revisions is below a tenth of it.
 pub const ROWS_MAX: usize = 100_000;
 
@@ -74,6 +76,8 @@ impl Header {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Record {
     pub header: Header,
+    /// Encoded [`super::proofs::Proofs`]; empty for none.
+    pub proofs: Vec<u8>,
     /// As many as the header says, one behind the other.
     pub rows: Vec<u8>,
 }
@@ -98,9 +102,9 @@ pub enum RecordError {
 impl Record {
     /// The bytes that are hashed.
     pub fn encode(&self) -> Vec<u8> {
-        let mut out = Vec::with_capacity(96 + self.rows.len());
+        let mut out = Vec::with_capacity(96 + self.proofs.len() + self.rows.len());
         let h = &self.header;
-        out.push(LAYOUT);
+        out.push(if self.proofs.is_empty() { LAYOUT } else { LAYOUT_WITH_PROOFS });
         out.push(h.kind.code());
         put_token(&mut out, h.token);
         put_position(&mut out, h.prev);
@@ -108,6 +112,10 @@ impl Record {
             out.extend(time.0.to_le_bytes());
         }
         out.extend(h.rows.to_le_bytes());
+        if !self.proofs.is_empty() {
+            out.extend(u32::try_from(self.proofs.len()).unwrap_or(u32::MAX).to_le_bytes());
+            out.extend(&self.proofs);
+        }
         out.extend(&self.rows);
         out
     }
@@ -116,6 +124,11 @@ impl Record {
 /// The header alone, without looking at the rows.
 pub fn decode_header(bytes: &[u8]) -> Result<Header, RecordError> {
     take_header(&mut FieldReader { bytes, at: 0 })
+}
+
+/// Returns the header and the encoded proofs.
+pub fn split_proofs(bytes: &[u8]) -> Result<(Header, &[u8]), RecordError> {
+    take_header_and_proofs(&mut FieldReader { bytes, at: 0 })
 }
 
 /// Where the chain stands after these bytes are appended at `end`.
@@ -133,11 +146,19 @@ fn put_position(out: &mut Vec<u8>, position: Position) {
     out.extend(position.hash.0);
 }
 
+/// Reads up to the first row.
 pub(crate) fn take_header(take: &mut FieldReader<'_>) -> Result<Header, RecordError> {
-    match take.u8("layout")? {
-        LAYOUT => {}
+    take_header_and_proofs(take).map(|(header, _)| header)
+}
+
+pub(crate) fn take_header_and_proofs<'a>(
+    take: &mut FieldReader<'a>,
+) -> Result<(Header, &'a [u8]), RecordError> {
+    let has_proofs = match take.u8("layout")? {
+        LAYOUT => false,
+        LAYOUT_WITH_PROOFS => true,
         value => return Err(RecordError::Unknown { field: "layout", value }),
-    }
+    };
     let code = take.u8("kind")?;
     let kind = Kind::from_code(code).ok_or(RecordError::Unknown { field: "kind", value: code })?;
     let token = take.token()?;
@@ -151,7 +172,12 @@ pub(crate) fn take_header(take: &mut FieldReader<'_>) -> Result<Header, RecordEr
     if rows as usize > ROWS_MAX {
         return Err(RecordError::TooManyRows { rows });
     }
-    Ok(Header { token, prev, kind, opened_at, sealed_at, watermark, rows })
+    let length = if has_proofs { take.u32("proofs")? } else { 0 };
+    if has_proofs && length == 0 {
+        return Err(RecordError::Malformed { field: "proofs" });
+    }
+    let proofs = take.slice(length as usize, "proofs")?;
+    Ok((Header { token, prev, kind, opened_at, sealed_at, watermark, rows }, proofs))
 }
 
 /// Reads fields off the front; every step checks what is left.

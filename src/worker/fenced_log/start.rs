@@ -68,7 +68,9 @@ impl LogStart {
         out.extend(self.base.hash.0);
         out.extend(self.rows.to_le_bytes());
         record::put_token(&mut out, self.fence);
-        let header = self.last.map(|header| Record { header, rows: Vec::new() }.encode());
+        let header = self
+            .last
+            .map(|header| Record { header, proofs: Vec::new(), rows: Vec::new() }.encode());
         let header = header.unwrap_or_default();
         out.extend(u32::try_from(header.len()).unwrap_or(u32::MAX).to_le_bytes());
         out.extend(header);

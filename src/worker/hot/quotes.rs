@@ -115,14 +115,6 @@ impl Hot {
         Some(feed.symbols.get(&source.symbol)?.set_aside.as_ref()?.reason.clone())
     }
 
-    /// Returns whether the venue answers and does not trade a source at present.
-    pub(crate) fn is_untraded(&self, source: &Source) -> bool {
-        self.report_on(source).is_some_and(|feed| {
-            let aside = feed.symbols.get(&source.symbol).and_then(|it| it.set_aside.as_ref());
-            feed.live && aside.is_some_and(|aside| aside.cause.is_venue_wide())
-        })
-    }
-
     /// How long what the venue says takes, and what this region's feed says of a source.
     fn told_by_feed(&self, source: &Source) -> Option<(Option<i64>, SymbolReport)> {
         let feed = self.report_on(source)?;

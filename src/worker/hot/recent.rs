@@ -75,6 +75,7 @@ impl RecentTrades {
                 stream.watermark_us = stream.watermark_us.max(*at_us);
             }
             FeedEvent::GapLost { .. }
+            | FeedEvent::Evidence { .. }
             | FeedEvent::GapOpened { .. }
             | FeedEvent::GapClosed { .. } => {}
         }

@@ -108,6 +108,7 @@ fn site_with(
                     let via = |trade| FeedEvent::Trade(trade, Via::Region(region.clone()));
                     stored.on_stored(&trades.into_iter().map(via).collect::<Vec<_>>());
                 }
+                Update::Evidence { .. } => {}
                 Update::Complete { at_us, .. } => *complete.lock().unwrap() = at_us,
             }
         }

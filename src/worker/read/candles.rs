@@ -1,33 +1,42 @@
 //! Candles of any interval, from the warm tier's minutes and the history tables.
 //!
-//! A longer candle that is complete in a table is taken from there. Any other is summed from its minutes, so late
-//! trades revise it at once.
+//! A longer candle that is complete in a table is taken from there, unless one of its minutes has been revised since.
+//! Any other is summed from its minutes.
 
 use super::ReadError;
 use super::history::History;
-use crate::cold::closed::{closed_to, row};
+use super::timelines::{self, Summary};
+use crate::cold::closed::{self, closed_to, row};
+use crate::hot::Hot;
 use crate::ingest::ids::IdSet;
-use crate::ingest::model::Source;
-use crate::warm::candle::CandleState;
+use crate::ingest::model::{IdRange, Source};
+use crate::quality::Timeline;
+use crate::warm::candle::{Candle, CandleState};
 use crate::warm::candles::Candles;
 use cryptorun_archive::candles::TableCandle;
 use cryptorun_archive::export::IntervalCandle;
 use cryptorun_archive::intervals::Interval;
 use cryptorun_archive::scan::Selection;
 use cryptorun_archive::series;
+use cryptorun_core::position::Position;
 use cryptorun_core::time::WallTime;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
+use std::sync::OnceLock;
 
 const MINUTE_US: u64 = 60_000_000;
-/// About this many rows are in memory at a time.
-const CHUNK_ROWS: u64 = 100_000;
 
 pub struct CandleReader {
     warm: Option<Candles>,
     history: Option<History>,
     /// The selected sources that the warm tier has.
     pub live: Vec<LiveSource>,
+    /// The warm scope's record that the timelines are of. Rows are at least as new.
+    pub position: Position,
+    /// Whether the warm scope's records carry proofs.
+    has_proofs: bool,
+    /// The closed minutes that the tables do not have as they stand, by source; `None` if they are too many to list.
+    revised: OnceLock<Option<BTreeMap<Source, IdSet>>>,
     /// Intervals of other sources are over if they end by then.
     now_us: u64,
 }
@@ -37,74 +46,78 @@ pub struct LiveSource {
     first_us: u64,
     /// Every minute before this time has closed.
     pub closed_to_us: u64,
-}
-
-/// The selected candles, one window of time after the other.
-pub struct CandleChunks {
-    reader: CandleReader,
-    interval: Interval,
-    selection: Selection,
-    window_us: u64,
+    pub timeline: Timeline,
+    not_issued: IdSet,
 }
 
 impl CandleReader {
-    /// `warm` comes with its scope's watermark and sources.
+    /// `warm` comes with the sources that this worker follows in its scope.
     pub fn open(
-        warm: Option<(Candles, WallTime, BTreeSet<Source>)>,
+        hot: &Hot,
+        warm: Option<(Candles, BTreeSet<Source>)>,
         history: Option<History>,
         selection: &Selection,
         now: WallTime,
     ) -> Result<Self, ReadError> {
-        let mut live = Vec::new();
-        if let Some((candles, watermark, followed)) = &warm {
-            let sources: BTreeSet<Source> = candles
-                .with(|store| store.sources())?
-                .into_iter()
-                .chain(followed.clone())
-                .collect();
+        let (mut live, mut position, mut has_proofs) = (Vec::new(), Position::START, false);
+        if let Some((candles, followed)) = &warm {
+            let extents = candles.extents(hot.ledger())?;
+            (position, has_proofs) = (extents.position, extents.proofs.newest().is_some());
+            let sources: BTreeSet<&Source> = extents.sources.keys().chain(followed).collect();
             for source in sources.into_iter().filter(|it| selects(selection, it)) {
-                let (oldest, newest) = candles.with(|store| {
-                    Ok::<_, ReadError>((
-                        store.candles(&source, 0, u64::MAX, 1)?,
-                        store.candles_latest(&source, 0, u64::MAX, 3)?,
-                    ))
-                })?;
-                // A venue that is down holds back the scope's watermark, but not the other venues' minutes.
-                let closed = newest
-                    .iter()
-                    .rfind(|it| it.state != CandleState::Open)
-                    .map_or(0, |it| it.open_us + MINUTE_US);
-                let first_us = oldest.first().map_or(now.0 * 1000, |it| it.open_us);
+                let (extent, proof) = (extents.sources.get(source), extents.proofs.get(source));
+                let damaged = candles.damage().of(source, &(0..u64::MAX));
+                let by_watermark = proof.map_or(0, |it| closed_to(it.watermark) * MINUTE_US);
                 live.push(LiveSource {
-                    source,
-                    first_us,
-                    closed_to_us: closed.max(closed_to(*watermark) * MINUTE_US),
+                    source: source.clone(),
+                    first_us: extent.map_or(now.0 * 1000, |it| it.first_us),
+                    closed_to_us: extent.map_or(0, |it| it.closed_to_us).max(by_watermark),
+                    timeline: timelines::of_candles(
+                        hot,
+                        source,
+                        (extent, proof),
+                        damaged,
+                        history.as_ref(),
+                        now,
+                    ),
+                    not_issued: hot.ledger().not_issued(source),
                 });
             }
         }
         live.sort_by(|a, b| a.key().cmp(&b.key()));
-        Ok(Self { warm: warm.map(|(candles, ..)| candles), history, live, now_us: now.0 * 1000 })
+        let (warm, now_us) = (warm.map(|(candles, _)| candles), now.0 * 1000);
+        Ok(Self { warm, history, live, position, has_proofs, revised: OnceLock::new(), now_us })
     }
 
-    pub fn chunks(self, interval: Interval, selection: &Selection) -> CandleChunks {
-        let stored = self
-            .history
-            .iter()
-            .flat_map(|it| it.ids.keys())
-            .filter(|it| selection.has_named_source(it))
-            .count();
-        let firsts = self
-            .live
-            .iter()
-            .map(|it| it.first_us)
-            .chain(self.history.as_ref().and_then(|it| it.first_us));
-        let start = interval
-            .ceil(selection.times.start)
-            .max(interval.floor(firsts.min().unwrap_or(u64::MAX)));
-        let end = interval.ceil(selection.times.end.min(self.now_us + Interval::Hour.micros()));
-        let window_us =
-            (CHUNK_ROWS / stored.max(self.live.len()).max(1) as u64).max(1) * interval.micros();
-        CandleChunks { selection: selection.during(start..end), reader: self, interval, window_us }
+    pub fn now_us(&self) -> u64 {
+        self.now_us
+    }
+
+    /// Returns the quality of the selected sources during the selected times.
+    pub fn summary(&self, selection: &Selection) -> Summary {
+        let timelines = self.selected(selection).map(|it| (&it.source, &it.timeline));
+        let has_others = self.first_times(selection).len() > self.selected(selection).count();
+        let summary =
+            timelines::summarize(timelines, &selection.times, self.history.as_ref(), has_others);
+        Summary { proven_to: summary.proven_to.filter(|_| self.has_proofs), ..summary }
+    }
+
+    /// Returns the selected sources of all tiers, each with a time before which it has no candle.
+    pub fn first_times(&self, selection: &Selection) -> BTreeMap<String, u64> {
+        let mut firsts: BTreeMap<_, _> =
+            self.selected(selection).map(|it| (it.source.to_string(), it.first_us)).collect();
+        let Some((history, first_us)) =
+            self.history.as_ref().and_then(|it| Some((it, it.first_us?)))
+        else {
+            return firsts;
+        };
+        for source in history.ids.keys().filter(|it| selection.has_named_source(it)) {
+            firsts
+                .entry(source.clone())
+                .and_modify(|it| *it = first_us.min(*it))
+                .or_insert(first_us);
+        }
+        firsts
     }
 
     /// Returns the selected candles by source and time. The times must be multiples of the interval.
@@ -117,22 +130,35 @@ impl CandleReader {
             Interval::Minute => self.minutes(selection)?,
             _ => self.longer(interval, selection)?,
         };
-        let mut closed_to = (None, self.now_us);
-        let with_state = |mut candle: TableCandle| {
-            if closed_to.0.as_ref().is_none_or(|known| !candle.has_source_of(known)) {
-                let live = self
-                    .live
-                    .binary_search_by(|it| it.key().cmp(&(&candle.venue, candle.symbol.as_str())));
-                closed_to = (
-                    Some(candle.clone()),
-                    live.map_or(self.now_us, |at| self.live[at].closed_to_us),
-                );
+        let mut rows = Vec::with_capacity(candles.len());
+        let mut candles = candles.into_iter().peekable();
+        while let Some(first) = candles.peek().cloned() {
+            let live = self
+                .live
+                .binary_search_by(|it| it.key().cmp(&(&first.venue, first.symbol.as_str())));
+            let in_tables;
+            let (timeline, closed_to_us) = match (live, &self.history) {
+                (Ok(at), _) => (&self.live[at].timeline, self.live[at].closed_to_us),
+                (Err(_), history) => {
+                    let of_history = |history| timelines::of_history(history, &first.source());
+                    in_tables =
+                        history.as_ref().map_or_else(Timeline::without_live_record, of_history);
+                    (&in_tables, self.now_us)
+                }
+            };
+            while let Some(candle) = candles.next_if(|it| it.has_source_of(&first)) {
+                let times = candle.open_us..candle.open_us + interval.micros();
+                let closed = times.end <= closed_to_us;
+                let doubt = timeline.candle_doubt(times, closed, candle.complete);
+                rows.push(IntervalCandle {
+                    interval,
+                    candle: TableCandle { complete: doubt.is_none(), ..candle },
+                    closed,
+                    doubt,
+                });
             }
-            let closed = candle.open_us + interval.micros() <= closed_to.1;
-            candle.complete &= closed;
-            IntervalCandle { interval, candle, closed }
-        };
-        Ok(candles.into_iter().map(with_state).collect())
+        }
+        Ok(rows)
     }
 
     fn minutes(&self, selection: &Selection) -> Result<Vec<TableCandle>, ReadError> {
@@ -148,17 +174,16 @@ impl CandleReader {
             .filter(|(source, _)| selection.has_named_source(source));
         let imported =
             imported.filter_map(|(_, minutes)| minutes.last()).map(|last| (last + 1) * MINUTE_US);
-        let until = match self.selected(selection).next() {
-            None => u64::MAX,
-            Some(_) => {
-                self.selected(selection).map(|it| it.first_us).chain(imported).max().unwrap_or(0)
-            }
-        };
+        let until = self
+            .selected(selection)
+            .map(|it| it.first_us)
+            .max()
+            .map_or(u64::MAX, |it| imported.fold(it, u64::max));
         let older = history.candles(
             Interval::Minute,
             &selection.during(selection.times.start..selection.times.end.min(until)),
         )?;
-        Ok(prefer(minutes, older))
+        Ok(join(minutes, older))
     }
 
     fn longer(
@@ -175,13 +200,27 @@ impl CandleReader {
         let (mut summed, mut mixed) =
             (Vec::new(), BTreeMap::<u64, (Vec<TableCandle>, Selection)>::new());
         let mut damaged = BTreeSet::new();
+        let revised = if stored.is_empty() { None } else { self.revised()? };
+        let is_revised = |source: &Source, open_us: u64| {
+            let minutes = IdRange {
+                first: open_us / MINUTE_US,
+                last: open_us / MINUTE_US + interval.minutes() - 1,
+            };
+            revised.is_none_or(|all| {
+                all.get(source).is_some_and(|it| it.missing_in(minutes) != [minutes])
+            })
+        };
         for live in self.selected(selection) {
             let name = live.source.to_string();
             let imported = self.history.as_ref().and_then(|it| it.imported_minutes.get(&name));
-            let own = live.rows_in(&stored);
+            let own = live.rows_in(&stored, |it| it);
             let (mut from, end) =
                 (selection.times.start.max(interval.floor(live.first_us)), selection.times.end);
-            let mut complete = own.iter().filter(|it| it.complete).map(|it| it.open_us).peekable();
+            let mut complete = own
+                .iter()
+                .filter(|it| it.complete && !is_revised(&live.source, it.open_us))
+                .map(|it| it.open_us)
+                .peekable();
             while from < end {
                 while complete.next_if(|open_us| *open_us < from).is_some() {}
                 if complete.peek() == Some(&from) {
@@ -222,7 +261,7 @@ impl CandleReader {
                 minutes.chunk_by(TableCandle::has_source_of).map(|it| it[0].source()).collect();
             let sums = series::roll_up(
                 interval,
-                &prefer(minutes, history.candles(Interval::Minute, &selection)?),
+                &join(minutes, history.candles(Interval::Minute, &selection)?),
             );
             summed.extend(sums.into_iter().filter(|it| sources.contains(&it.source())));
         }
@@ -237,11 +276,32 @@ impl CandleReader {
                 .binary_search_by(|it| it.key().cmp(&sum.key()))
                 .is_ok_and(|at| stored[at].trades > sum.trades)
         };
-        summed.retain(|sum| !has_fewer_trades(sum));
+        summed.retain(|sum| sum.complete || !has_fewer_trades(sum));
         Ok(prefer(summed, stored))
     }
 
-    /// Returns a source's minutes in the warm tier, and the times of those that are withheld.
+    fn revised(&self) -> Result<Option<&BTreeMap<Source, IdSet>>, ReadError> {
+        let Some((warm, history)) = self.warm.as_ref().zip(self.history.as_ref()) else {
+            return Ok(None);
+        };
+        if self.revised.get().is_none() {
+            let (batches, is_all) =
+                warm.with(|store| closed::unrecorded(store, &history.warm_records))?;
+            let mut revised = BTreeMap::<Source, IdSet>::new();
+            for row in batches
+                .into_iter()
+                .flat_map(|it| it.rows)
+                .filter(|it| it.state != CandleState::Open)
+            {
+                revised.entry(row.source).or_default().insert(row.open_us / MINUTE_US);
+            }
+            self.revised.get_or_init(|| is_all.then_some(revised));
+        }
+        Ok(self.revised.get().and_then(Option::as_ref))
+    }
+
+    /// Returns a source's minutes in the warm tier, and the times of those that are withheld. Their `complete` is
+    /// false only for reasons that the timeline does not know, so that a sum keeps those.
     fn warm_minutes(
         &self,
         live: &LiveSource,
@@ -252,21 +312,28 @@ impl CandleReader {
         };
         let rows =
             warm.with(|store| store.candles(&live.source, times.start, times.end, usize::MAX))?;
-        let (rows, withheld) = warm.for_reader(rows, &live.source, times, usize::MAX);
-        Ok((rows.iter().map(row).collect(), withheld))
+        let (rows, withheld) = warm.for_reader(rows, &live.source, &live.not_issued, times);
+        let flagged = |it: &Candle| TableCandle {
+            complete: it.complete || live.timeline.explains(it.open_us),
+            ..row(it)
+        };
+        Ok((rows.iter().map(flagged).collect(), withheld))
     }
 
-    fn selected<'a>(&'a self, selection: &'a Selection) -> impl Iterator<Item = &'a LiveSource> {
+    fn selected<'a>(
+        &'a self,
+        selection: &'a Selection,
+    ) -> impl Iterator<Item = &'a LiveSource> + Clone {
         self.live.iter().filter(|it| selects(selection, &it.source))
     }
 }
 
 impl LiveSource {
-    /// Returns this source's part of candles that are sorted by source.
-    pub fn rows_in<'a>(&self, candles: &'a [TableCandle]) -> &'a [TableCandle] {
-        let rest =
-            &candles[candles.partition_point(|it| (&*it.venue, it.symbol.as_str()) < self.key())..];
-        &rest[..rest.partition_point(|it| (&*it.venue, it.symbol.as_str()) == self.key())]
+    /// Returns this source's part of rows that are sorted by source.
+    pub fn rows_in<'a, R>(&self, rows: &'a [R], candle: impl Fn(&R) -> &TableCandle) -> &'a [R] {
+        let order = |row: &R| (&*candle(row).venue, candle(row).symbol.as_str()).cmp(&self.key());
+        let rest = &rows[rows.partition_point(|it| order(it).is_lt())..];
+        &rest[..rest.partition_point(|it| order(it).is_eq())]
     }
 
     /// Returns what tables are sorted by.
@@ -275,20 +342,18 @@ impl LiveSource {
     }
 }
 
-impl CandleChunks {
-    pub fn next_chunk(&mut self) -> Result<Option<Vec<IntervalCandle>>, ReadError> {
-        let times = &mut self.selection.times;
-        if times.is_empty() {
-            return Ok(None);
-        }
-        let window = times.start..times.end.min(times.start.saturating_add(self.window_us));
-        times.start = window.end;
-        self.reader.read(self.interval, &self.selection.during(window)).map(Some)
-    }
-}
-
 pub fn selects(selection: &Selection, source: &Source) -> bool {
     selection.has_source(source.venue.as_str(), &source.symbol)
+}
+
+/// Merges the warm tier's minutes with the table's, which are sorted. The table's counts where an import has added
+/// trades to it or proven it.
+fn join(mut warm: Vec<TableCandle>, table: Vec<TableCandle>) -> Vec<TableCandle> {
+    warm.retain(|own| {
+        let other = table.binary_search_by(|it| it.key().cmp(&own.key())).map(|at| &table[at]);
+        own.complete || !other.is_ok_and(|it| (it.trades, it.complete) > (own.trades, false))
+    });
+    prefer(warm, table)
 }
 
 /// Merges two lists by source and time; the second is sorted so. Where both have a candle, that of the first counts.

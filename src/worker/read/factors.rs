@@ -2,48 +2,118 @@
 
 use super::ReadError;
 use super::candles::{CandleReader, LiveSource};
-use cryptorun_archive::candles::TableCandle;
+use cryptorun_archive::export::IntervalCandle;
 use cryptorun_archive::factors::{self, FactorInput, WINDOW_HOURS};
 use cryptorun_archive::intervals::Interval;
 use cryptorun_archive::responses::FactorRow;
 use cryptorun_archive::scan::Selection;
+use cryptorun_core::quality::{Doubt, Quality};
+use cryptorun_core::time::{Millis, WallTime};
 use std::collections::BTreeMap;
 
-/// A source that is this far behind the newest one has no current feed.
-const BEHIND_MAX_US: u64 = 5 * 60_000_000;
+/// A minute, its lateness, the longest interval between two batches, and a margin.
+const AS_OF_AGE_MAX: Millis = Millis::secs(150);
+/// How far before the window a quiet pair's previous price is looked for.
+const EARLIER_US: u64 = 30 * 24 * 3_600_000_000;
+
+/// A source's factors as of one record.
+#[derive(Clone)]
+pub struct Factors {
+    row: FactorRow,
+    proven_to: WallTime,
+}
+
+impl Factors {
+    /// Returns the row as it stands at `now`: factors that have stopped moving are no longer complete.
+    pub fn at(&self, now: WallTime) -> FactorRow {
+        let mut row = FactorRow { staleness: now.since(self.proven_to), ..self.row.clone() };
+        if now.since(row.as_of) > AS_OF_AGE_MAX {
+            let reason = format!("{}: as_of", Doubt::reason(Some(Doubt::Overdue)));
+            row.reason =
+                if row.reason.is_empty() { reason } else { format!("{reason}; {}", row.reason) };
+            (row.complete, row.quality) = (false, row.quality.max(Some(Quality::Unknown)));
+        }
+        row
+    }
+
+    pub fn source(&self) -> (&str, &str) {
+        (&self.row.venue, &self.row.symbol)
+    }
+}
 
 /// Returns the factors by venue and symbol.
-pub fn latest(reader: &CandleReader) -> Result<Vec<FactorRow>, ReadError> {
+pub fn latest(reader: &CandleReader) -> Result<Vec<Factors>, ReadError> {
     let mut by_time = BTreeMap::<u64, Vec<&LiveSource>>::new();
-    reader.live.iter().for_each(|it| by_time.entry(it.closed_to_us).or_default().push(it));
-    let (newest_us, mut rows) = (by_time.last_key_value().map_or(0, |it| *it.0), Vec::new());
+    reader
+        .live
+        .iter()
+        .for_each(|it| by_time.entry(it.timeline.known_to(it.closed_to_us)).or_default().push(it));
+    let mut rows = Vec::new();
     for (as_of_us, sources) in by_time {
-        let selection = Selection {
-            venues: sources.iter().map(|it| it.source.venue.to_string()).collect(),
-            symbols: sources.iter().map(|it| it.source.symbol.clone()).collect(),
-            ..Selection::everything()
-        };
-        let read = |interval, times| {
-            let candles = reader.read(interval, &selection.during(times))?;
-            Ok::<Vec<TableCandle>, ReadError>(candles.into_iter().map(|it| it.candle).collect())
-        };
         let end = Interval::Hour.floor(as_of_us);
-        let hours =
-            read(Interval::Hour, end.saturating_sub(WINDOW_HOURS * Interval::Hour.micros())..end)?;
+        let start = end.saturating_sub(WINDOW_HOURS * Interval::Hour.micros());
+        let hours = reader.read(Interval::Hour, &selection(sources.iter()).during(start..end))?;
         let mut minutes = Vec::new();
         for at_us in factors::reference_times(as_of_us) {
-            let of_hour = read(Interval::Minute, Interval::Hour.floor(at_us)..at_us)?;
-            minutes.extend(
-                of_hour.chunk_by(TableCandle::has_source_of).filter_map(|it| it.last().cloned()),
-            );
+            let of_hour = selection(sources.iter()).during(Interval::Hour.floor(at_us)..at_us);
+            minutes.extend(last_of_each(&reader.read(Interval::Minute, &of_hour)?));
         }
-        minutes.sort_by(|a, b| a.key().cmp(&b.key()));
-        let is_confirmed = newest_us - as_of_us <= BEHIND_MAX_US;
-        rows.extend(sources.into_iter().filter_map(|source| {
-            let (hours, minutes) = (source.rows_in(&hours), source.rows_in(&minutes));
-            factors::compute(&FactorInput { as_of_us, hours, minutes, is_confirmed })
-        }));
+        minutes.sort_by(|a, b| a.candle.key().cmp(&b.candle.key()));
+        let oldest_us = Interval::Hour.floor(factors::reference_times(as_of_us).min().unwrap_or(0));
+        let lacks_price = |source: &&&LiveSource| {
+            source
+                .rows_in(&hours, |it| &it.candle)
+                .first()
+                .is_none_or(|it| it.candle.open_us >= oldest_us)
+        };
+        let earlier = match sources.iter().any(|it| lacks_price(&it)) {
+            true => {
+                let before = selection(sources.iter().filter(lacks_price))
+                    .during(start.saturating_sub(EARLIER_US)..start);
+                last_of_each(&reader.read(Interval::Hour, &before)?).collect()
+            }
+            false => Vec::new(),
+        };
+        for source in sources {
+            let [hours, earlier, minutes] =
+                [&hours, &earlier, &minutes].map(|rows| source.rows_in(rows, |it| &it.candle));
+            let gap_doubt = |times, is_linked| source.timeline.doubt(times, is_linked);
+            let input = FactorInput {
+                as_of_us,
+                hours,
+                earlier: earlier.last(),
+                minutes,
+                gap_doubt: &gap_doubt,
+            };
+            rows.extend(factors::compute(&input).map(|row| with_status(row, source)));
+        }
     }
-    rows.sort_by(|a, b| (&a.venue, &a.symbol).cmp(&(&b.venue, &b.symbol)));
+    rows.sort_by(|a, b| a.source().cmp(&b.source()));
     Ok(rows)
+}
+
+fn with_status(row: FactorRow, LiveSource { timeline, .. }: &LiveSource) -> Factors {
+    let status = match timeline.proof {
+        Some(proof) if proof.is_halted => "halted",
+        Some(_) => "trading",
+        None => "unfollowed",
+    };
+    Factors {
+        row: FactorRow {
+            complete: row.complete && status == "trading",
+            status: status.to_owned(),
+            ..row
+        },
+        proven_to: timeline.proven_to().unwrap_or_default(),
+    }
+}
+
+fn selection<'a>(sources: impl Iterator<Item = &'a &'a LiveSource>) -> Selection {
+    let (venues, symbols) =
+        sources.map(|it| (it.source.venue.to_string(), it.source.symbol.clone())).unzip();
+    Selection { venues, symbols, ..Selection::everything() }
+}
+
+fn last_of_each(rows: &[IntervalCandle]) -> impl Iterator<Item = IntervalCandle> {
+    rows.chunk_by(|a, b| a.candle.has_source_of(&b.candle)).filter_map(|it| it.last().cloned())
 }

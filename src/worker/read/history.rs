@@ -4,6 +4,7 @@ use super::ReadError;
 use crate::cold::copier::Copier;
 use crate::cold::versions::{IMPORTED_MINUTES, IdsBySource};
 use crate::cold::{CANDLES, INTERVALS, TRADES};
+use crate::fenced_log::proofs::Proofs;
 use crate::lock;
 use cryptorun_archive::candles::TableCandle;
 use cryptorun_archive::file::FileError;
@@ -15,6 +16,7 @@ use cryptorun_archive::trades::Trade;
 use cryptorun_archive::version::DataFile;
 use cryptorun_core::position::Hash;
 use cryptorun_core::time::WallTime;
+use cryptorun_core::token::Token;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex};
 
@@ -35,6 +37,10 @@ pub struct History {
     pub versions: BTreeMap<&'static str, (u64, WallTime)>,
     /// The trade ids in these versions.
     pub ids: Arc<IdsBySource>,
+    /// How far these trades are proven. A read as of an earlier time has no proofs.
+    pub proofs: Arc<Proofs>,
+    /// The warm scope's records whose candles these versions have, by token.
+    pub warm_records: Arc<IdsBySource>,
     pub imported_minutes: Arc<IdsBySource>,
     /// The time of the oldest candle.
     pub first_us: Option<u64>,
@@ -73,16 +79,26 @@ impl History {
                 }
                 versions.insert(table, (last.version.number, last.version.at));
             }
-            let mut ids = store.ids(TRADES)?;
-            let next = versions.get(TRADES).map_or(0, |(number, _)| number + 1);
-            // Only the live edge needs exact ids, and a read as of an earlier time has none.
-            for unsettled in
-                store.versions(TRADES, next, u64::MAX, if at.is_none() { usize::MAX } else { 0 })?
-            {
-                unsettled.ids().for_each(|(source, new)| {
-                    _ = ids.entry(source.clone()).and_modify(|it| *it = it.without(&new))
-                });
-            }
+            let ids_of = |table| {
+                let (mut ids, next) =
+                    (store.ids(table)?, versions.get(table).map_or(0, |(number, _)| number + 1));
+                // Only the live edge needs exact ids, and a read as of an earlier time has none.
+                for unsettled in store.versions(
+                    table,
+                    next,
+                    u64::MAX,
+                    if at.is_none() { usize::MAX } else { 0 },
+                )? {
+                    unsettled.ids().for_each(|(source, new)| {
+                        _ = ids.entry(source.clone()).and_modify(|it| *it = it.without(&new))
+                    });
+                }
+                Ok::<_, ReadError>(ids)
+            };
+            let (ids, mut warm_records) = (ids_of(TRADES)?, ids_of(CANDLES)?);
+            warm_records.retain(|name, _| name.parse::<Token>().is_ok());
+            let proofs =
+                if at.is_none() { Proofs::stored(&*store, settled)? } else { Proofs::default() };
             let (imported_minutes, first_us) =
                 (Arc::new(store.ids(IMPORTED_MINUTES)?), store.first_time(CANDLES)?);
             Ok(Self {
@@ -90,6 +106,8 @@ impl History {
                 cache,
                 versions,
                 ids: Arc::new(ids),
+                proofs: Arc::new(proofs),
+                warm_records: Arc::new(warm_records),
                 imported_minutes,
                 first_us,
             })

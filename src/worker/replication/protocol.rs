@@ -28,6 +28,8 @@ pub const COVERAGE: u8 = 9;
 pub const TRADES: u8 = 10;
 /// Compares a part of a scope's rows (`validation.rs`).
 pub const COMPARE_ROWS: u8 = 11;
+/// Returns the venues' answers to another region (`coverage/facts.rs`).
+pub const FACTS: u8 = 12;
 
 /// Records in one answer; the frame is 16 MiB.
 pub const ANSWER_BYTES_MAX: usize = 4 << 20;
@@ -139,7 +141,7 @@ pub fn answered(body: &Bytes) -> Result<(SinkHead, Vec<Bytes>), String> {
 }
 
 pub fn page(head: &SinkHead, rows: &RowsHead, last: &Header, page: Vec<Vec<u8>>) -> Bytes {
-    let last = Record { header: *last, rows: Vec::new() }.encode();
+    let last = Record { header: *last, proofs: Vec::new(), rows: Vec::new() }.encode();
     let rows = serde_json::to_vec(rows).unwrap_or_default();
     let blocks: Vec<Bytes> = [rows, last].into_iter().chain(page).map(Bytes::from).collect();
     answer(head, &blocks)

@@ -11,8 +11,9 @@ use crate::fenced_log::fence::{Sink, SinkError, SinkView};
 use crate::hot::{Hot, message};
 use crate::replication::copies::Copies;
 use crate::replication::protocol::{
-    self, ANSWER_BYTES_MAX, COMPARE_ROWS, COVERAGE, FETCH, FORKS, FetchRequest, ForksRequest, PING,
-    POSITION, PositionRequest, ROWS, RowsRequest, SinkHead, TAIL, TRADES, TailRequest, WAIT_MS_MAX,
+    self, ANSWER_BYTES_MAX, COMPARE_ROWS, COVERAGE, FACTS, FETCH, FORKS, FetchRequest,
+    ForksRequest, PING, POSITION, PositionRequest, ROWS, RowsRequest, SinkHead, TAIL, TRADES,
+    TailRequest, WAIT_MS_MAX,
 };
 use crate::validation::Validator;
 use async_trait::async_trait;
@@ -204,7 +205,7 @@ impl Service for DataService {
                     self.validators.get(&scope).ok_or_else(|| format!("{scope} has no rows"))?;
                 Ok(validator.answer(&request).await?)
             }
-            COVERAGE | TRADES => {
+            COVERAGE | FACTS | TRADES => {
                 let (_, coverage) =
                     self.hot.as_ref().ok_or_else(|| "this worker shares no trades".to_owned())?;
                 Ok(coverage.answer(&from.id.region.as_str().into(), kind, &body).await?)

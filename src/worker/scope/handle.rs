@@ -42,8 +42,17 @@ impl ScopeHandle {
         (now - since >= READ_ONLY_AFTER).then_some(why)
     }
 
-    /// Returns the age of the newest record. The venue's time counts where the writer's clock is in quarantine.
+    /// Returns how far this copy is behind the market: the age of its most recently proven source. A quiet or
+    /// unreachable source does not make the copy late; readers get the age of the sources that they select.
     pub fn staleness(&self, session: &SessionState) -> Millis {
+        match self.sink.view().proofs.newest() {
+            Some(proven_to) => session.cluster_time().since(proven_to),
+            None => self.record_age(session),
+        }
+    }
+
+    /// Returns the age of the newest record. The venue's time counts where the writer's clock is in quarantine.
+    fn record_age(&self, session: &SessionState) -> Millis {
         let stamp = self.sink.view().last.map(|last| {
             match session.is_misdated(self.sink.scope(), last.token) {
                 true => last.watermark,
@@ -66,7 +75,7 @@ impl ScopeHandle {
         };
         let result = match view.last {
             None => CheckResult::Inconclusive("nothing is written yet".to_owned()),
-            Some(_) if self.staleness(session) > limit => {
+            Some(_) if self.record_age(session) > limit => {
                 CheckResult::Fail(format!("the newest record is older than {limit}"))
             }
             Some(_) => CheckResult::Pass,

@@ -1,8 +1,8 @@
 //! An epoch: writing under a lease, until something takes it away.
 //!
 //! The first record opens the epoch at once, so that the pause a switchover costs ends with it and
-//! not with the first full batch. Then a batch is sealed every interval, a heartbeat when nothing
-//! came. Drained, it stops admission and seals a barrier as its token's last record; it resumes by
+//! not with the first full batch. The backlog follows at once. Then a batch is sealed every interval, a
+//! heartbeat when nothing came. Drained, it stops admission and seals a barrier as its token's last record; it resumes by
 //! its own clock if nothing further came and no hand-over was sent.
 //!
 //! What always holds:
@@ -22,6 +22,7 @@ use cryptorun_client::session::state::ClockState;
 use cryptorun_core::directive::{Directive, HandOver, Want};
 use cryptorun_core::position::Position;
 use cryptorun_core::promotion::PromotionId;
+use cryptorun_core::quality::PROOFS_SINCE;
 use cryptorun_core::reconcile::{End as ReconcileEnd, Order, ReconcileResult};
 use cryptorun_core::scope::Role;
 use cryptorun_core::time::{Millis, WallTime};
@@ -30,7 +31,7 @@ use cryptorun_platform::clock::BootTime;
 use futures_util::future::OptionFuture;
 use std::time::Duration;
 use tokio::sync::oneshot;
-use tokio::time::{Instant, MissedTickBehavior};
+use tokio::time::MissedTickBehavior;
 use tokio_util::sync::CancellationToken;
 
 /// Given back at a planned stop; the scope waits this long for our return.
@@ -126,11 +127,7 @@ impl<'a, T: Tier> PrimaryWriter<'a, T> {
         }
         self.say(Role::Primary);
         self.tier.begin().await?;
-        self.drain_input().await?;
-        // After a failure the next attempt is made at once: the cause may have passed.
-        let is_retry = self.parts.status.borrow().failing.is_some();
-        let first = if is_retry { Duration::ZERO } else { self.parts.seal_every };
-        let mut tick = tokio::time::interval_at(Instant::now() + first, self.parts.seal_every);
+        let mut tick = tokio::time::interval(self.parts.seal_every);
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let import_waiting = self.tier.upkeep().map(|it| it.import_waiting()).unwrap_or_default();
         loop {
@@ -382,10 +379,14 @@ impl<'a, T: Tier> PrimaryWriter<'a, T> {
         let (token, opened_at) = (self.token, self.opened_at);
         let (sealed_at, watermark) =
             (self.parts.platform.clock.wall(), ready.watermark.max(self.watermark()));
-        let PendingWrite { rows, count, .. } = ready;
+        let PendingWrite { rows, count, proofs, .. } = ready;
+        let proofs = match proofs.filter(|_| self.parts.session.has_cluster_version(PROOFS_SINCE)) {
+            Some(proofs) => proofs.encode(),
+            None => self.parts.sink.view().proofs.encode(),
+        };
         move |prev| {
             let header = Header { token, prev, kind, opened_at, sealed_at, watermark, rows: count };
-            Record { header, rows }
+            Record { header, proofs, rows }
         }
     }
 

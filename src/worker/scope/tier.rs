@@ -4,6 +4,7 @@
 use crate::coverage::Refill;
 use crate::events::LoggedEvent;
 use crate::fenced_log::fence::SinkError;
+use crate::fenced_log::proofs::Proofs;
 use crate::scope::ScopeParts;
 use async_trait::async_trait;
 use cryptorun_core::position::Hash;
@@ -35,6 +36,8 @@ pub struct PendingWrite {
     pub count: u32,
     /// Everything at or below it has been taken in.
     pub watermark: WallTime,
+    /// `None` leaves those of the previous record in force.
+    pub proofs: Option<Arc<Proofs>>,
     /// Of the event log, to be acknowledged once the rows are visible.
     pub upto: LogOffset,
 }

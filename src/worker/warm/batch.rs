@@ -7,7 +7,7 @@
 //!  1. `decode(encode(b)) == b`, and no other bytes decode to `b`;
 //!  2. decoding never reads past the end and never trusts a count.
 
-use crate::fenced_log::record::{FieldReader, Header, Record, RecordError, take_header};
+use crate::fenced_log::record::{FieldReader, Header, Record, RecordError, take_header_and_proofs};
 use crate::ingest::model::{IdRange, Source, Symbol, VenueId};
 use crate::warm::candle::{Candle, CandleState};
 use cryptorun_client::session::state::ClockState;
@@ -18,30 +18,33 @@ const HOLES_MAX: usize = 65_535;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Batch {
     pub header: Header,
+    /// As in [`Record`].
+    pub proofs: Vec<u8>,
     pub rows: Vec<Candle>,
 }
 
 impl From<Batch> for Record {
-    fn from(Batch { header, rows }: Batch) -> Self {
-        Self { header, rows: encode_rows(&rows) }
+    fn from(Batch { header, proofs, rows }: Batch) -> Self {
+        Self { header, proofs, rows: encode_rows(&rows) }
     }
 }
 
 impl Batch {
     /// The bytes that are hashed.
     pub fn encode(&self) -> Vec<u8> {
-        Record { header: self.header, rows: encode_rows(&self.rows) }.encode()
+        Record { header: self.header, proofs: self.proofs.clone(), rows: encode_rows(&self.rows) }
+            .encode()
     }
 
     pub fn decode(bytes: &[u8]) -> Result<Self, RecordError> {
         let mut take = FieldReader { bytes, at: 0 };
-        let header = take_header(&mut take)?;
+        let (header, proofs) = take_header_and_proofs(&mut take)?;
         let mut rows = Vec::new();
         for _ in 0..header.rows {
             rows.push(take_row(&mut take)?);
         }
         take.end()?;
-        Ok(Self { header, rows })
+        Ok(Self { header, proofs: proofs.to_vec(), rows })
     }
 }
 
@@ -222,7 +225,7 @@ pub(crate) mod tests {
             watermark: WallTime(900),
             rows: u32::try_from(rows.len()).unwrap(),
         };
-        Batch { header, rows }
+        Batch { header, proofs: Vec::new(), rows }
     }
 
     #[test]

@@ -9,13 +9,15 @@
 //!  2. a candle closes once its source's watermark has passed its end by the allowed lateness;
 //!  3. `trades` is the number of ids in `first_trade_id..=last_trade_id` outside `holes`, which is
 //!     what makes a stored candle as good as the trades themselves for knowing what was counted;
-//!  4. a candle that may lack trades says so: `complete` is false.
+//!  4. `complete` follows [`quality::is_complete`], and is withdrawn if a hole opens after the newest candle.
 //!
 //! Open is the price of the lowest id and close that of the highest: ids are the venue's order,
 //! times may tie. An interval without trades has no candle.
 //!
 //! Deliberately absent: clocks, disks, leases. Time is what the watermark says.
 
+use crate::quality;
+use cryptorun_core::time::WallTime;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -68,7 +70,7 @@ pub struct Candle {
     pub last_trade_id: u64,
     /// Ids between first and last that are not in this candle, ascending.
     pub holes: Vec<IdRange>,
-    /// Whether every id up to its neighbours is accounted for.
+    /// See [`quality::is_complete`].
     pub complete: bool,
     #[serde(default)]
     pub clock: ClockState,
@@ -148,9 +150,11 @@ pub struct Aggregator {
 struct Series {
     /// Every id counted in any candle since the start or the seed.
     seen: IdSet,
-    /// The highest id that this region's feed has delivered. Its watermark confirms that nothing followed only that
-    /// trade: a feed that began later says nothing about the trades before its first.
-    feed_last: Option<u64>,
+    not_issued: IdSet,
+    proven_to: WallTime,
+    /// The open time of the candle that was the newest when candles were last handed out. Only its `complete` rests
+    /// on the proof instead of the next id.
+    newest_us: Option<u64>,
     /// Candles from this time on may have become complete through a neighbour.
     recheck_from_us: Option<u64>,
     watermark_us: u64,
@@ -167,8 +171,6 @@ struct Bucket {
     dirty: bool,
     /// Handed out as closed, or its absence was.
     published: bool,
-    /// The first id before which nothing is missing, as the store knew it.
-    sure_from: Option<u64>,
 }
 
 impl Aggregator {
@@ -218,12 +220,12 @@ impl Aggregator {
                 let bucket = Bucket {
                     dirty: false,
                     published: candle.state != CandleState::Open,
-                    sure_from: candle.complete.then_some(candle.first_trade_id),
                     ids,
                     candle,
                 };
                 series.buckets.insert(bucket.candle.open_us, bucket);
             }
+            series.newest_us = series.buckets.last_key_value().map(|(open_us, _)| *open_us);
         }
         Ok(())
     }
@@ -232,7 +234,6 @@ impl Aggregator {
         let open_us = trade.at_us - trade.at_us % self.interval_us;
         let closes_at = open_us.saturating_add(self.interval_us).saturating_add(self.lateness_us);
         let series = self.series.entry(trade.source.clone()).or_default();
-        series.feed_last = series.feed_last.max(Some(trade.id));
         series.recheck(open_us);
         if series.seen.contains(trade.id) {
             return Ok(Outcome::Duplicate);
@@ -250,7 +251,6 @@ impl Aggregator {
                     dirty: true,
                     // Nothing at all was said of this interval, and that was taken for "no trades".
                     published: late,
-                    sure_from: None,
                 };
                 series.buckets.insert(open_us, bucket);
             }
@@ -273,15 +273,29 @@ impl Aggregator {
             return Ok(Outcome::Duplicate);
         }
         series.seen.remove(trade.id);
-        let feed_last = series.feed_last;
-        let outcome = self.apply(trade);
-        self.series.entry(trade.source.clone()).or_default().feed_last = feed_last;
-        outcome
+        self.apply(trade)
     }
 
-    /// Takes the highest id that this region's feed had delivered before the first call of [`Self::apply`].
-    pub fn resume_feed(&mut self, source: &Source, last: u64) {
-        self.series.entry(source.clone()).or_default().feed_last = Some(last);
+    /// Takes the ids that the store holds. Those before the candles in memory tell whether the oldest is complete.
+    pub fn seed_older_ids(&mut self, source: &Source, stored: &IdSet) {
+        let Some(series) = self.series.get_mut(source) else { return };
+        if let Some(before) = series.seen.first().and_then(|first| first.checked_sub(1)) {
+            series.seen.insert_all(&stored.within(&IdSet::span(0, before)));
+        }
+    }
+
+    /// Takes what proves a source's candles besides its own ids.
+    pub fn set_proof(&mut self, source: &Source, not_issued: IdSet, proven_to: WallTime) {
+        let Some(series) = self.series.get_mut(source) else { return };
+        if series.not_issued != not_issued {
+            series.recheck(0);
+        }
+        (series.not_issued, series.proven_to) = (not_issued, proven_to);
+    }
+
+    /// Returns the ids that were counted.
+    pub fn ids(&self, source: &Source) -> IdSet {
+        self.series.get(source).map(|series| series.seen.clone()).unwrap_or_default()
     }
 
     /// Takes ids that older candles hold, and returns all that are known.
@@ -317,7 +331,7 @@ impl Aggregator {
     pub fn drain(&mut self, with_open: bool) -> Vec<Candle> {
         let mut changed = Vec::new();
         for series in self.series.values_mut() {
-            series.complete_neighbours();
+            series.reassess();
             for bucket in series.buckets.values_mut().filter(|bucket| bucket.dirty) {
                 let open = bucket.candle.state == CandleState::Open && !bucket.published;
                 if open && !with_open {
@@ -329,7 +343,9 @@ impl Aggregator {
                 }
                 bucket.published = !open;
                 bucket.dirty = false;
-                bucket.describe(&series.seen, series.feed_last);
+                bucket.candle.holes = bucket.ids.missing_in(bucket.candle.whole());
+                bucket.candle.complete =
+                    bucket.candle.is_proven(&series.seen, &series.not_issued, series.proven_to);
                 changed.push(bucket.candle.clone());
             }
             series.forget(self.keep, self.interval_us);
@@ -363,7 +379,6 @@ impl Aggregator {
         let (state, revision) = known.map_or((state, 0), |b| (b.candle.state, b.candle.revision));
         let bucket = Bucket {
             published: known.is_some_and(|bucket| bucket.published),
-            sure_from: known.and_then(|bucket| bucket.sure_from),
             candle: Candle { state, revision, ..candle },
             ids,
             dirty: true,
@@ -412,13 +427,21 @@ impl Series {
         self.recheck_from_us = Some(self.recheck_from_us.map_or(open_us, |from| from.min(open_us)));
     }
 
-    /// Hands out again the candles that a filled gap has made complete.
-    fn complete_neighbours(&mut self) {
-        let Some(from) = self.recheck_from_us.take() else { return };
+    /// Hands out again the candles that have become complete, and the formerly newest one if it no longer is.
+    fn reassess(&mut self) {
+        let newest_us = std::mem::replace(
+            &mut self.newest_us,
+            self.buckets.last_key_value().map(|(at, _)| *at),
+        );
+        let Some(from) = self.recheck_from_us.take().into_iter().chain(newest_us).min() else {
+            return;
+        };
         let from = self.buckets.range(..from).next_back().map_or(from, |(open_us, _)| *open_us);
-        for bucket in self.buckets.range_mut(from..).map(|(_, bucket)| bucket) {
-            bucket.dirty |=
-                !bucket.candle.complete && bucket.is_complete(&self.seen, self.feed_last);
+        for (open_us, bucket) in self.buckets.range_mut(from..) {
+            if !bucket.candle.complete || Some(*open_us) == newest_us {
+                bucket.dirty |= bucket.candle.complete
+                    != bucket.candle.is_proven(&self.seen, &self.not_issued, self.proven_to);
+            }
         }
     }
 
@@ -445,35 +468,21 @@ impl Series {
     }
 }
 
-impl Bucket {
-    /// Fills in what follows from the ids.
-    fn describe(&mut self, seen: &IdSet, feed_last: Option<u64>) {
-        self.candle.holes = self.ids.missing_in(self.candle.whole());
-        self.candle.complete = self.is_complete(seen, feed_last);
-    }
-
-    fn is_complete(&self, seen: &IdSet, feed_last: Option<u64>) -> bool {
-        let whole = self.candle.whole();
-        let head = self.sure_from == Some(whole.first)
-            || whole.first == 0
-            || seen.contains(whole.first - 1);
-        let tail = (seen.last(), feed_last) == (Some(whole.last), Some(whole.last))
-            || whole.last.checked_add(1).is_none_or(|next| seen.contains(next));
-        head && tail && seen.contains_all(whole)
-    }
-}
-
 impl Candle {
     /// Returns the ids of its trades.
     pub fn ids(&self) -> IdSet {
         IdSet::span(self.first_trade_id, self.last_trade_id).without(&self.holes.clone().into())
     }
 
-    /// Returns whether `ids` run without a gap from the trade before it to the trade after it.
-    pub fn is_enclosed_by(&self, ids: &IdSet) -> bool {
-        let (first, last) =
-            (self.first_trade_id.saturating_sub(1), self.last_trade_id.saturating_add(1));
-        ids.contains_all(IdRange { first, last })
+    /// Applies [`quality::is_complete`] to this candle.
+    pub fn is_proven(&self, held: &IdSet, not_issued: &IdSet, proven_to: WallTime) -> bool {
+        quality::is_complete(
+            self.whole(),
+            self.open_us.saturating_add(self.interval_us),
+            held,
+            not_issued,
+            proven_to,
+        )
     }
 
     /// Returns whether both have the same trade ids, prices and volumes, at whatever scales.

@@ -1,13 +1,15 @@
 //! The candles of one scope, for everybody on the runtime who reads them or computes further ones.
 
-use crate::coverage::{Conflict, SourceIds, StoredIds};
+use crate::coverage::{Conflict, Ledger, SourceIds, StoredIds};
 use crate::fenced_log::sqlite::SharedStore;
 use crate::fenced_log::store::{Store, StoreError};
 use crate::ingest::ids::IdSet;
 use crate::ingest::model::{IdRange, Source};
+use crate::lock;
 use crate::warm::cache::{self, Cache};
 use crate::warm::candle::{Candle, CandleState};
 use crate::warm::damage::Damage;
+use crate::warm::extent::Extents;
 use crate::warm::isolated_writer::IsolatedRows;
 use crate::warm::store::{CandleStore, CandleTable, Digest};
 use cryptorun_client::session::state::ClockState;
@@ -23,6 +25,8 @@ use std::sync::{Arc, Mutex};
 pub struct Candles {
     shared: SharedStore<CandleTable>,
     isolated: Arc<IsolatedRows>,
+    /// Those that were last read.
+    extents: Arc<Mutex<Arc<Extents>>>,
 }
 
 /// Candles of one source as they stand at a record of their chain.
@@ -37,7 +41,11 @@ pub struct CandlesAt {
 impl Candles {
     /// Those in SQLite's `file`; without one they are gone with the value.
     pub fn open(spawn: &Arc<dyn Spawn>, file: Option<&Path>) -> Result<Self, StoreError> {
-        Ok(Self { shared: SharedStore::open(spawn, file)?, isolated: Arc::default() })
+        Ok(Self {
+            shared: SharedStore::open(spawn, file)?,
+            isolated: Arc::default(),
+            extents: Arc::default(),
+        })
     }
 
     /// For the sink that writes them.
@@ -59,26 +67,49 @@ impl Candles {
         &self.shared.watch().damage
     }
 
-    /// Prepares rows of [`Candles::latest`] for a reader. Returns those that may be served, where `complete` also
-    /// requires that the candle is closed and continues its neighbours, and the open times of the others.
+    /// Returns the extents at the store's position. They are read once per record. Blocks.
+    pub fn extents(&self, ledger: &Ledger) -> Result<Arc<Extents>, StoreError> {
+        self.with(|store| self.extents_of(store, ledger))
+    }
+
+    /// As [`Candles::extents`], on a thread of its own.
+    pub async fn read_extents(&self, ledger: Arc<Ledger>) -> Result<Arc<Extents>, StoreError> {
+        let candles = self.clone();
+        self.ask(move |store| candles.extents_of(store, &ledger)).await
+    }
+
+    fn extents_of(&self, store: &CandleStore, ledger: &Ledger) -> Result<Arc<Extents>, StoreError> {
+        if let Some(known) = self.extents_at(store.position()) {
+            return Ok(known);
+        }
+        let read = Arc::new(Extents::read(store, ledger)?);
+        *lock(&self.extents) = Arc::clone(&read);
+        Ok(read)
+    }
+
+    /// Returns the extents at a position, if they are in memory.
+    pub fn extents_at(&self, position: Position) -> Option<Arc<Extents>> {
+        Some(Arc::clone(&lock(&self.extents))).filter(|it| it.position == position)
+    }
+
+    /// Prepares stored rows for a reader. Returns those that may be served, and the open times of the others. A row
+    /// stays `complete` only if it continues the rows beside it, because rows can be deleted from outside.
     pub fn for_reader(
         &self,
         mut rows: Vec<Candle>,
         source: &Source,
+        not_issued: &IdSet,
         times: Range<u64>,
-        limit: usize,
     ) -> (Vec<Candle>, Vec<u64>) {
-        let held: IdSet = rows.iter().flat_map(|row| Vec::from(row.ids())).collect();
+        let mut held: IdSet = rows.iter().flat_map(|row| Vec::from(row.ids())).collect();
         let (lowest, highest) = (held.first().unwrap_or(0), held.last().unwrap_or(0));
+        held.insert_all(not_issued);
         for row in &mut rows {
             let first = row.first_trade_id.saturating_sub(1).max(lowest);
             let last = row.last_trade_id.saturating_add(1).min(highest);
-            row.complete &=
-                row.state != CandleState::Open && held.contains_all(IdRange { first, last });
+            row.complete &= held.contains_all(IdRange { first, last });
         }
-        let from =
-            rows.first().filter(|_| rows.len() >= limit).map_or(times.start, |row| row.open_us);
-        let mut withheld = self.damage().of(source, &(from..times.end));
+        let mut withheld = self.damage().of(source, &times);
         withheld.extend(
             rows.extract_if(.., |row| row.clock == ClockState::Quarantined).map(|row| row.open_us),
         );

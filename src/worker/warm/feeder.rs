@@ -8,11 +8,14 @@ mod revisions;
 
 use crate::coverage::{Refill, StoredIds};
 use crate::events::{Consumer, EventLogError, LoggedEvent, trades_of};
+use crate::fenced_log::proofs::Proofs;
 use crate::fenced_log::record::ROWS_MAX;
 use crate::fenced_log::store::StoreError;
 use crate::ingest::feed::FeedEvent;
 use crate::ingest::history::History;
+use crate::ingest::ids::IdSet;
 use crate::ingest::model::Source;
+use crate::quality::Prover;
 use crate::replication::forks;
 use crate::scope::ScopeParts;
 use crate::scope::tier::{
@@ -72,6 +75,7 @@ pub struct Feeder {
     /// Changed, and too old to be kept among the candles.
     past: BTreeMap<(Source, u64), Candle>,
     refills: mpsc::Receiver<Refill>,
+    prover: Prover,
     /// Tells what to record about this host's clock in each row.
     clock: Box<dyn Fn() -> ClockState + Send + Sync>,
 }
@@ -88,7 +92,7 @@ impl Feeder {
     pub fn new(
         consumer: Consumer,
         sources: BTreeSet<Source>,
-        settings: CandleSettings,
+        prover: Prover,
         stored: Candles,
         history: Arc<dyn History>,
         refills: mpsc::Receiver<Refill>,
@@ -97,7 +101,8 @@ impl Feeder {
         Self {
             consumer,
             sources,
-            settings,
+            settings: CandleSettings::default(),
+            prover,
             stored,
             history,
             candles: None,
@@ -112,7 +117,8 @@ impl Feeder {
         &self.stored
     }
 
-    async fn read_in(&mut self, events: Vec<LoggedEvent>) -> Result<(), FeederError> {
+    async fn read_in(&mut self, mut events: Vec<LoggedEvent>) -> Result<(), FeederError> {
+        self.prover.observe(&mut events);
         let Some(candles) = &mut self.candles else {
             self.consumer.await_trades(trades_of(&events, &self.sources));
             return Ok(());
@@ -154,6 +160,35 @@ impl Feeder {
         Ok(taken)
     }
 
+    /// Extends the proofs over the candles that [`Feeder::drain_candles`] returns next, and returns them.
+    pub async fn prove(&mut self) -> Result<Arc<Proofs>, FeederError> {
+        // Readers get no candle that is written under a clock in quarantine, so such a record proves nothing new.
+        if (self.clock)() == ClockState::Quarantined {
+            return Ok(self.prover.proofs());
+        }
+        let (before, mut held) = (self.prover.proofs(), self.stored.stored_ids().await?);
+        let Some(candles) = &mut self.candles else { return Ok(before) };
+        for source in &self.sources {
+            held.entry(source.clone()).or_default().insert_all(&candles.ids(source));
+        }
+        for candle in self.past.values() {
+            held.entry(candle.source.clone()).or_default().insert_all(&candle.ids());
+        }
+        let proofs = self
+            .prover
+            .prove(&self.sources, |source| held.get(source).cloned().unwrap_or_default());
+        let mut skipped = Vec::new();
+        for (source, proof) in proofs.sources() {
+            let not_issued = self.prover.ledger().not_issued(source);
+            let passed = before.get(source).and_then(|it| it.last_id).zip(proof.last_id);
+            let passed = passed.map(|(from, to)| IdSet::span(from + 1, to)).unwrap_or_default();
+            skipped.extend(passed.within(&not_issued).ranges().map(|ids| (source.clone(), ids)));
+            candles.set_proof(source, not_issued, proof.proven_to);
+        }
+        self.complete_old_neighbours(skipped, &held).await?;
+        Ok(proofs)
+    }
+
     /// What changed since the last time, with the watermark behind it.
     pub fn drain_candles(&mut self, before: WallTime) -> Drained {
         let upto = self.consumer.position();
@@ -178,11 +213,15 @@ impl Tier for Feeder {
 
     async fn begin(&mut self) -> Result<(), TierError> {
         let keep = self.settings.keep;
-        let stored = self.stored.ask(move |store| store.newest(keep)).await;
+        let stored = self.stored.ask(move |store| Ok((store.newest(keep)?, store.ids()?))).await;
+        let (newest, ids) = stored.map_err(FeederError::from)?;
         let mut candles = Aggregator::new(self.settings);
-        candles.seed(stored.map_err(FeederError::from)?).map_err(FeederError::from)?;
-        for (source, last) in self.consumer.last_ids() {
-            candles.resume_feed(&source, last);
+        candles.seed(newest).map_err(FeederError::from)?;
+        self.prover.begin();
+        for (source, ids) in &ids {
+            candles.seed_older_ids(source, ids);
+            let proven_to = self.prover.proofs().get(source).unwrap_or_default().proven_to;
+            candles.set_proof(source, self.prover.ledger().not_issued(source), proven_to);
         }
         self.candles = Some(candles);
         self.consumer.rewind();
@@ -197,7 +236,8 @@ impl Tier for Feeder {
 
     async fn drain(&mut self, before: WallTime, _: Token) -> Result<PendingWrite, TierError> {
         self.release_quarantined().await?;
-        Ok(self.in_flight(before).unwrap_or_default())
+        let proofs = Some(self.prove().await?);
+        Ok(PendingWrite { proofs, ..self.in_flight(before).unwrap_or_default() })
     }
 
     async fn go_on_isolated(&mut self, parts: &ScopeParts, stop: &CancellationToken) {
@@ -249,7 +289,7 @@ impl EventReader for Feeder {
     fn in_flight(&mut self, before: WallTime) -> Option<PendingWrite> {
         let Drained { rows, watermark, upto } = self.drain_candles(before);
         let count = u32::try_from(rows.len()).unwrap_or(u32::MAX);
-        Some(PendingWrite { rows: encode_rows(&rows), count, watermark, upto })
+        Some(PendingWrite { rows: encode_rows(&rows), count, watermark, proofs: None, upto })
     }
 
     fn written(&mut self, upto: LogOffset) {

@@ -10,6 +10,7 @@
 //!  2. readers of other regions get nothing of it;
 //!  3. the first word of the cluster ends it; a restart does not.
 
+use crate::fenced_log::proofs::Proofs;
 use crate::fenced_log::record::{Header, Kind, ROWS_MAX};
 use crate::ingest::model::Source;
 use crate::scope::ScopeParts;
@@ -21,7 +22,7 @@ use crate::warm::feeder::{Drained, Feeder};
 use cryptorun_core::time::WallTime;
 use cryptorun_core::token::Token;
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
@@ -41,14 +42,14 @@ pub struct IsolatedRows(Mutex<Option<Published>>);
 #[derive(Default)]
 struct Published {
     minutes: Minutes,
-    at: WallTime,
+    proofs: Arc<Proofs>,
     watermark: WallTime,
 }
 
 impl IsolatedRows {
-    /// When something was last told, and up to where it is complete; none while nothing is written in isolation.
-    pub fn freshness(&self) -> Option<(WallTime, WallTime)> {
-        self.told().as_ref().map(|told| (told.at, told.watermark))
+    /// Returns the proofs and the watermark of these rows; none while nothing is written in isolation.
+    pub fn freshness(&self) -> Option<(Arc<Proofs>, WallTime)> {
+        self.told().as_ref().map(|told| (Arc::clone(&told.proofs), told.watermark))
     }
 
     /// The latest `limit` candles of a source that open in `from_us..to_us`, `stored` being the chain's.
@@ -69,11 +70,11 @@ impl IsolatedRows {
         rows.into_values().skip(before).collect()
     }
 
-    fn publish(&self, rows: &[Candle], at: WallTime, watermark: WallTime) {
+    fn publish(&self, rows: &[Candle], proofs: Arc<Proofs>, watermark: WallTime) {
         let mut told = self.told();
         let told = told.get_or_insert_default();
         told.minutes.extend(rows.iter().map(|row| (key(row), row.clone())));
-        (told.at, told.watermark) = (at, watermark);
+        (told.proofs, told.watermark) = (proofs, watermark);
     }
 
     fn told(&self) -> MutexGuard<'_, Option<Published>> {
@@ -131,10 +132,10 @@ impl Writer<'_> {
         let mut kept_at = Instant::now();
         loop {
             feeder.drain_input().await?;
+            let proofs = feeder.prove().await?;
             let before = self.told.isolated().freshness().map(|(_, watermark)| watermark);
             let Drained { rows, watermark, .. } = feeder.drain_candles(before.unwrap_or_default());
-            let now = self.parts.platform.clock.wall();
-            self.told.isolated().publish(&rows, now, watermark);
+            self.told.isolated().publish(&rows, proofs, watermark);
             self.owed.extend(rows.into_iter().map(|row| (key(&row), row)));
             let next = timeout(self.parts.seal_every, self.parts.session.heard());
             let (kind, over) = match stop.run_until_cancelled(next).await {
@@ -165,7 +166,7 @@ impl Writer<'_> {
             let count = u32::try_from(rows.len()).unwrap_or(u32::MAX);
             let token = Token::NONE;
             let header = Header { token, prev, kind, opened_at, sealed_at, watermark, rows: count };
-            Batch { header, rows }
+            Batch { header, proofs: Vec::new(), rows }
         };
         let written = match self.parts.sink.write_isolated(make).await {
             Ok(()) => ROWS_MAX,
@@ -196,8 +197,8 @@ mod tests {
         };
         assert_eq!((closes(9, u64::MAX), isolated.freshness()), (vec![1, 2], None));
         let news = [row("BTC/USD", 2, 5), row("BTC/USD", 3, 6), row("ETH/USD", 3, 9)];
-        isolated.publish(&news, WallTime(7), WallTime(4));
-        assert_eq!(isolated.freshness(), Some((WallTime(7), WallTime(4))));
+        isolated.publish(&news, Arc::default(), WallTime(4));
+        assert_eq!(isolated.freshness(), Some((Arc::default(), WallTime(4))));
         assert_eq!(closes(9, u64::MAX), [1, 5, 6]);
         assert_eq!(closes(2, u64::MAX), [5, 6], "the latest");
         assert_eq!(closes(9, news[1].open_us), [1, 5]);

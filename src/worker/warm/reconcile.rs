@@ -7,6 +7,7 @@
 use crate::fenced_log::store::StoreError;
 use crate::ingest::history::History;
 use crate::ingest::model::Source;
+use crate::ingest::series::in_series_of;
 use crate::replication::forks::FetchedForks;
 use crate::warm::batch::Batch;
 use crate::warm::candle::{Candle, UnionResult, of_trades, settle};
@@ -84,7 +85,10 @@ pub async fn prepare(
 async fn whole(history: &dyn History, row: &Candle) -> Option<Candle> {
     let Candle { source, open_us, interval_us, .. } = row;
     match history.trades(source, *open_us, open_us.saturating_add(*interval_us)).await {
-        Ok(trades) => of_trades(&trades),
+        Ok(trades) => {
+            let stored = |trade| in_series_of(row.first_trade_id, trade);
+            of_trades(&trades.into_iter().map(stored).collect::<Vec<_>>())
+        }
         Err(why) => {
             tracing::warn!(%source, open_us, why, "the venue's history does not cover a quarantined minute");
             None

@@ -5,16 +5,22 @@
 use super::{Api, Refusal, Scopes, asked, encoder, problem, query, with_origin};
 use crate::cold::settled;
 use crate::lock;
+use crate::read::candles::CandleReader;
+use crate::read::factors::Factors;
+use crate::read::history::History;
+use crate::read::timelines::Summary;
 use crate::read::{self, ReadError};
 use axum::extract::rejection::QueryRejection;
 use axum::extract::{ConnectInfo, Query, State};
 use axum::response::Response;
 use cryptorun_archive::export::{Cell, Format, Row};
+use cryptorun_archive::factors::WINDOW_HOURS;
+use cryptorun_archive::intervals::Interval;
 use cryptorun_archive::responses::{DataOrigin, FactorRow};
 use cryptorun_archive::scan::Selection;
+use cryptorun_core::quality::Quality;
 use cryptorun_core::scope::ScopeId;
 use cryptorun_core::symbol::Symbol;
-use cryptorun_core::time::Millis;
 use cryptorun_platform::net::Peer;
 use serde::Deserialize;
 use std::collections::BTreeMap;
@@ -55,9 +61,11 @@ enum Order {
 }
 
 struct Snapshot {
+    /// With the position and table versions that the rows were computed from.
     origin: DataOrigin,
-    taken: Instant,
-    rows: Vec<FactorRow>,
+    reader: CandleReader,
+    history: Option<History>,
+    rows: Vec<Factors>,
 }
 
 type Computed = Option<Result<Arc<Snapshot>, String>>;
@@ -79,14 +87,23 @@ pub(in crate::api) async fn factors(
     let selection = query::sources(q.venues.as_deref(), q.symbols.as_deref())?;
     let sort = q.sort.as_deref().map(factor_named).transpose()?;
     let snapshot =
-        api.latest_factors(scopes).await.map_err(|why| problem(503, "unreadable", &why))?;
-    let mut rows = snapshot.rows.clone();
+        api.latest_factors(scopes.clone()).await.map_err(|why| problem(503, "unreadable", &why))?;
     if selection != Selection::everything() {
-        query::ensure_known(&selection, api.known_sources(&peer, None))?;
-        rows.retain(|it| {
-            Symbol::exact(&it.symbol).is_ok_and(|symbol| selection.has_source(&it.venue, &symbol))
-        });
+        query::ensure_known(&selection, api.known_sources(&peer, snapshot.history.as_ref()))?;
+        query::ensure_known(
+            &selection,
+            api.known_sources(&peer, None)
+                .chain(snapshot.reader.live.iter().map(|it| it.source.to_string())),
+        )
+        .map_err(|_| not_live(&selection))?;
     }
+    let now = api.session.cluster_time();
+    let is_selected = |it: &&Factors| {
+        Symbol::exact(it.source().1)
+            .is_ok_and(|symbol| selection.has_source(it.source().0, &symbol))
+    };
+    let mut rows: Vec<FactorRow> =
+        snapshot.rows.iter().filter(is_selected).map(|it| it.at(now)).collect();
     if let Some(factor) = sort {
         let rank = |row: &FactorRow| match (factor(row), q.order) {
             (Cell::Float(Some(value)), Order::Asc) => value,
@@ -97,12 +114,38 @@ pub(in crate::api) async fn factors(
         rows.sort_by(|a, b| rank(a).total_cmp(&rank(b)));
     }
     rows.truncate(q.limit.unwrap_or(usize::MAX));
-    let staleness = Millis(snapshot.origin.staleness.0 + Millis::from(snapshot.taken.elapsed()).0);
-    let origin = DataOrigin { staleness, ..snapshot.origin.clone() };
+    let window =
+        now.0.saturating_mul(1000).saturating_sub(WINDOW_HOURS * Interval::Hour.micros())..u64::MAX;
+    let summary = snapshot.reader.summary(&selection.during(window));
+    let worst = rows.iter().max_by_key(|it| it.quality);
+    let origin = DataOrigin {
+        quality: worst.map_or(Some(Quality::Unknown), |it| it.quality),
+        reason: worst
+            .filter(|it| it.quality > Some(Quality::Proven))
+            .map(|it| it.reason.clone())
+            .unwrap_or_default(),
+        position: snapshot.origin.position,
+        tables: snapshot.origin.tables.clone(),
+        ..api.origin(&scopes, None, summary)
+    };
     let mut encoder = encoder(q.format, &origin)?;
     let mut bytes = encoder.encode(&rows).map_err(ReadError::from)?;
     bytes.extend(encoder.finish().map_err(ReadError::from)?);
     Ok(with_origin(q.format, &origin, bytes.into()))
+}
+
+fn not_live(selection: &Selection) -> Refusal {
+    let names: Vec<&str> = selection
+        .venues
+        .iter()
+        .map(String::as_str)
+        .chain(selection.symbols.iter().map(Symbol::as_str))
+        .collect();
+    let text = format!(
+        "factors need live trades, and some of {} are only in the history tables; read their candles instead",
+        names.join(", ")
+    );
+    problem(400, "unknown_symbol", &text)
 }
 
 fn factor_named(name: &str) -> Result<fn(&FactorRow) -> Cell<'_>, Refusal> {
@@ -165,13 +208,13 @@ impl Api {
     }
 
     async fn compute_factors(&self, scopes: &Scopes) -> Result<Snapshot, ReadError> {
-        let taken = Instant::now();
-        let (reader, _, origin) =
-            self.candle_reader(scopes, &Selection::everything(), None).await?;
-        Ok(Snapshot {
-            origin,
-            taken,
-            rows: self.offload(move || read::factors::latest(&reader)).await?,
-        })
+        let (reader, history) = self.candle_reader(scopes, &Selection::everything(), None).await?;
+        let origin = DataOrigin {
+            position: reader.position,
+            ..self.origin(scopes, history.as_ref(), Summary::default())
+        };
+        let (rows, reader) =
+            self.offload(move || Ok((read::factors::latest(&reader)?, reader))).await?;
+        Ok(Snapshot { origin, reader, history, rows })
     }
 }

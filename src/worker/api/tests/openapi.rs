@@ -44,12 +44,12 @@ const OBJECTS: Content = |_| json!({ "application/json": { "schema": { "type": "
 #[rustfmt::skip]
 const ROUTES: &[(&str, &str, &str, Content, &str)] = &[
     ("get", "/v1/data/candles", "symbols venues interval since until limit at format group", rows::<DataCandles>,
-        "Candles of many symbols, from any tier; without `since`, the last `limit` intervals (200)"),
+        "Candles of many symbols, from any tier; `limit` counts rows per symbol; without it and `since`, the last 200 intervals"),
     ("get", "/v1/data/factors", "symbols venues sort order limit format group", rows::<DataFactors>, "The latest factors"),
     ("get", "/v1/data/trades", "symbols venues since until at format group", rows::<DataTrades>,
         "Trades by time; without `since`, the last hour"),
-    ("get", "/v1/data/stream", "symbols venues interval events group", EVENTS,
-        "Events `trade`, `gap`, `candle` and `reset` of many symbols"),
+    ("get", "/v1/data/stream", "symbols venues interval events after group", EVENTS,
+        "Events `trade`, `candle` and `reset` of many symbols; resumes with `Last-Event-ID` or `after`"),
     ("get", "/v1/data/coverage", "", list::<SourceCoverage>, "Which trades each scope has"),
     ("get", "/v1/data/checks", "", list::<ScopeChecks>, "The latest validation results"),
     ("get", "/v1/data/conflicts", "", list::<TradeConflict>, "Trade ids that came with two payloads"),

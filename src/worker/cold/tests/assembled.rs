@@ -115,7 +115,7 @@ async fn tables_that_are_newer_than_the_state_make_the_holder_read_only_until_an
     lab.grant(&cold(), EAST);
     lab.run(20, &[BTC]).await;
     let read_only = || east.handle(&cold()).read_only(east.shared.platform.clock.boot());
-    assert!(read_only().unwrap().contains("table trades shows 3 versions"), "{:?}", read_only());
+    assert!(read_only().unwrap().contains("table trades shows 4 versions"), "{:?}", read_only());
     assert_eq!(east.shared.facts(east.handle(&cold())).authority, "degraded");
     assert_eq!(east.disk.list(log).unwrap(), newer);
 

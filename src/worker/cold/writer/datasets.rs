@@ -5,8 +5,10 @@ use crate::cold::closed::Closed;
 use crate::cold::folder::Folder;
 use crate::cold::quotes::{NewQuotes, RecentQuotes};
 use crate::cold::rollup::RollupOutput;
-use crate::cold::versions::Entry;
+use crate::cold::versions::{Entry, IMPORTED_MINUTES};
 use crate::cold::{CANDLES, INTERVALS, QUOTES};
+use cryptorun_archive::candles::TableCandle;
+use cryptorun_archive::intervals::Interval;
 use cryptorun_archive::{candles, intervals, quotes};
 use cryptorun_core::token::Token;
 use std::collections::BTreeMap;
@@ -65,6 +67,7 @@ impl TableWriter {
             Err(error) => return Err(error),
         };
         let RollupOutput { minutes, longer, whole } = summed;
+        self.note_seams(&minutes).await?;
         let ids = records.into_iter().chain(whole).collect();
         let write = move |folder: &Folder| {
             days(folder, CANDLES, minutes, |candle| candle.open_us, candles::write)
@@ -77,6 +80,19 @@ impl TableWriter {
             made.push(self.make(INTERVALS, token, BTreeMap::new(), Vec::new(), write).await?);
         }
         Ok(made)
+    }
+
+    /// Has the incomplete minutes near imported trades rebuilt, because the warm tier does not know those trades.
+    async fn note_seams(&mut self, minutes: &[TableCandle]) -> Result<(), WriterError> {
+        let imported = self.copier.versions.ask(|store| store.ids(IMPORTED_MINUTES)).await?;
+        let Some(writing) = &mut self.writing else { return Ok(()) };
+        for candle in minutes.iter().filter(|it| !it.complete) {
+            let (source, minute) = (candle.source(), candle.open_us / Interval::Minute.micros());
+            if imported.get(&source).is_some_and(|minutes| minutes.contains(minute)) {
+                writing.seams.entry(source).or_default().insert(minute);
+            }
+        }
+        Ok(())
     }
 
     async fn quotes(&mut self, token: Token) -> Result<Option<Entry>, WriterError> {

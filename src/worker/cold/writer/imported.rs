@@ -27,8 +27,8 @@ use std::time::Duration;
 pub(super) const STEP_TIME: Duration = Duration::from_millis(250);
 /// A version lists every run of ids that it adds.
 const RUNS_MAX: usize = 20_000;
-/// A changed trade can make a neighbouring minute complete or incomplete.
-const NEIGHBOUR_MINUTES: u64 = 60;
+/// Minutes this close to a changed trade count as changed too, which keeps the ranges of sparse trades few.
+const MARGIN_MINUTES: u64 = 60;
 
 /// What a batch adds to the table.
 #[derive(Default)]
@@ -123,7 +123,7 @@ impl TableWriter {
             let nearby = read_nearby(&folder, files, &selection, &batch.groups, unwritten)?;
             additions(batch, nearby, &stored_ids, &own)
         };
-        let Additions { trades, ids, stale, counts } =
+        let Additions { trades, ids, mut stale, counts } =
             self.versions().run(sift).await.ok_or(WriterError::Stopped)??;
         let added =
             counts.iter().filter(|it| it.new > 0).map(|it| (it.source.clone(), it.new)).collect();
@@ -133,12 +133,16 @@ impl TableWriter {
         }
         let (is_tracked, import) =
             (note.is_some(), note.map(|note| ImportNote { rows: added, ..note }));
+        self.add_neighbours(&ids, &mut stale).await?;
+        let lasts = trades.chunk_by(Trade::has_source_of).filter_map(<[Trade]>::last);
+        let lasts: Vec<_> = lasts.map(|it| (it.source(), (it.id, it.at_us))).collect();
         let stale = if is_tracked { spans(stale) } else { BTreeMap::new() };
         let notes = VersionNotes { import, stale, ..VersionNotes::default() };
         let write = move |folder: &Folder| write_trades(folder, trades);
         let made = self.make_noted(TRADES, token, (ids.clone(), notes), Vec::new(), write).await?;
         if let Some(writing) = &mut self.writing {
             writing.removal = None;
+            writing.last_imported.extend(lasts);
             for (source, ids) in ids {
                 if is_tracked {
                     writing.imported.entry(source.clone()).or_default().insert_all(&ids);
@@ -229,14 +233,14 @@ fn additions(
     Ok(all)
 }
 
-/// Returns the minutes whose candles depend on trades of these times.
+/// Returns the minutes of trades at these times, and some around them.
 pub(super) fn stale_minutes(times_us: impl Iterator<Item = u64>) -> IdSet {
     let (mut minutes, mut previous) = (IdSet::new(), None);
     for minute in times_us.map(|at_us| at_us / Interval::Minute.micros()) {
         if previous.replace(minute) != Some(minute) {
             minutes.insert_range(IdRange {
-                first: minute.saturating_sub(NEIGHBOUR_MINUTES),
-                last: minute + NEIGHBOUR_MINUTES,
+                first: minute.saturating_sub(MARGIN_MINUTES),
+                last: minute + MARGIN_MINUTES,
             });
         }
     }

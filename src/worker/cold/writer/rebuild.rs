@@ -1,6 +1,7 @@
 //! Keeps the candle tables equal to the imported trades, after an import or a revert.
 //!
-//! Only minutes without a live trade are rebuilt; the others come from the warm tier.
+//! Minutes with live trades come from the warm tier. They are rebuilt only where imported trades join them, and only
+//! once the table is proven to have all of their live trades.
 
 use super::imported::STEP_TIME;
 use super::{TableWriter, WriterError, days, spans};
@@ -8,8 +9,11 @@ use crate::cold::folder::Folder;
 use crate::cold::import::Reply;
 use crate::cold::versions::{Entry, IdsBySource, STALE_MINUTES, VersionStore};
 use crate::cold::{CANDLES, INTERVALS, TRADES};
+use crate::fenced_log::proofs::Proof;
 use crate::fenced_log::store::StoreError;
 use crate::ingest::ids::IdSet;
+use crate::ingest::model::{IdRange, Source};
+use crate::quality;
 use cryptorun_archive::candles::{self, TableCandle};
 use cryptorun_archive::intervals::{self, Interval};
 use cryptorun_archive::scan::{Scanner, Selection};
@@ -44,7 +48,21 @@ struct Step {
     imported: IdsBySource,
     /// The minutes that the warm tier has supplied.
     live: IdsBySource,
+    /// For each source that is followed live: how far the table is proven, and the ids that were not issued.
+    proofs: BTreeMap<String, (WallTime, IdSet)>,
     now_us: u64,
+}
+
+/// A minute as the table's trades make it.
+struct Summed {
+    sum: MinuteSum,
+    has_live: bool,
+    has_imported: bool,
+}
+
+enum Joined {
+    Ready(Box<TableCandle>),
+    Waiting,
 }
 
 #[derive(Default)]
@@ -59,13 +77,36 @@ impl TableWriter {
         token: Token,
     ) -> Result<(Vec<Entry>, Reply), WriterError> {
         let now_us = self.clock.wall().0 * 1000;
-        let Some(step) = self.versions().ask(move |store| Step::plan(store, now_us)).await? else {
+        let seams =
+            self.writing.as_mut().map(|it| std::mem::take(&mut it.seams)).unwrap_or_default();
+        let proofs = self.prover.iter().flat_map(|prover| {
+            let proof = |(source, proof): (&Source, &Proof)| {
+                (source.to_string(), (proof.proven_to, prover.ledger().not_issued(source)))
+            };
+            prover.proofs().sources().map(proof).collect::<Vec<_>>()
+        });
+        let (proofs, again) = (proofs.collect(), seams.clone());
+        let Some(step) =
+            self.versions().ask(move |store| Step::plan(store, again, proofs, now_us)).await?
+        else {
             return Ok(Default::default());
         };
         let folder = Arc::clone(&self.copier.folder);
         let run = self.versions().run(move || step.run(&folder)).await;
         let (changes, rebuilt, has_more) = run.ok_or(WriterError::Stopped)??;
+        if let Some(writing) = &mut self.writing {
+            let left = seams.into_iter().map(|(source, it)| {
+                (rebuilt.get(&source).map_or(it.clone(), |done| it.without(done)), source)
+            });
+            writing.seams.extend(
+                left.filter(|(minutes, _)| !minutes.is_empty())
+                    .map(|(minutes, source)| (source, minutes)),
+            );
+        }
         let mut made = Vec::new();
+        if rebuilt.values().all(IdSet::is_empty) {
+            return Ok((made, Reply::default()));
+        }
         for (table, Change { files, replaced }) in [CANDLES, INTERVALS].into_iter().zip(changes) {
             if !files.is_empty() || !replaced.is_empty() {
                 let notes =
@@ -91,8 +132,16 @@ impl TableWriter {
 }
 
 impl Step {
-    fn plan(store: &VersionStore, now_us: u64) -> Result<Option<Self>, StoreError> {
-        let (stale, latest) = (store.ids(STALE_MINUTES)?, WallTime(u64::MAX));
+    fn plan(
+        store: &VersionStore,
+        seams: IdsBySource,
+        proofs: BTreeMap<String, (WallTime, IdSet)>,
+        now_us: u64,
+    ) -> Result<Option<Self>, StoreError> {
+        let (mut stale, latest) = (store.ids(STALE_MINUTES)?, WallTime(u64::MAX));
+        seams
+            .into_iter()
+            .for_each(|(source, minutes)| stale.entry(source).or_default().insert_all(&minutes));
         let first_from = |minute: u64| {
             stale.values().filter_map(|it| it.within(&IdSet::span(minute, u64::MAX)).first()).min()
         };
@@ -129,7 +178,7 @@ impl Step {
         }
         let (stored, imported, live) =
             (store.ids(TRADES)?, store.ownership()?.of(None), store.ids(CANDLES)?);
-        Ok(Some(Self { days, has_more: next.is_some(), stored, imported, live, now_us }))
+        Ok(Some(Self { days, has_more: next.is_some(), stored, imported, live, proofs, now_us }))
     }
 
     /// Rebuilds days until its time is up. Returns the changes, the rebuilt minutes and whether any are left.
@@ -137,45 +186,70 @@ impl Step {
         let (mut changes, mut rebuilt, begun) =
             (Default::default(), IdsBySource::new(), Instant::now());
         for day in &self.days {
-            if !rebuilt.is_empty() && begun.elapsed() > STEP_TIME {
+            if rebuilt.values().any(|it| !it.is_empty()) && begun.elapsed() > STEP_TIME {
                 return Ok((changes, rebuilt, true));
             }
-            self.rebuild(folder, day, &mut changes)?;
+            let waiting = self.rebuild(folder, day, &mut changes)?;
             for (source, minutes) in &day.stale {
-                rebuilt.entry(source.clone()).or_default().insert_all(minutes);
+                let done = waiting.get(source).map_or(minutes.clone(), |it| minutes.without(it));
+                rebuilt.entry(source.clone()).or_default().insert_all(&done);
             }
         }
         Ok((changes, rebuilt, self.has_more))
     }
 
+    /// Returns the minutes that must wait until the table is proven to have their live trades.
     fn rebuild(
         &self,
         folder: &Folder,
         day: &Day,
         [minutes, longer]: &mut [Change; 2],
-    ) -> Result<(), WriterError> {
+    ) -> Result<IdsBySource, WriterError> {
         let selection = Selection::of_sources(day.stale.keys());
-        let (mut new, has_live_trade) =
-            self.sum_trades(folder, day, &selection.during(day.times.clone()))?;
+        let mut files = Vec::new();
+        for file in &day.minutes {
+            files.push((
+                file,
+                Scanner::open(folder.open_file(CANDLES, file)?)?
+                    .candles(Interval::Minute, &selection)?,
+            ));
+        }
+        let mut stored: Vec<TableCandle> =
+            files.iter().flat_map(|(_, rows)| rows.iter().cloned()).collect();
+        series::keep_latest(&mut stored);
+        let (mut new, mut waiting) = (Vec::new(), IdsBySource::new());
+        // Of the minutes that the warm tier supplies, only those that are joined here are replaced.
+        let (mut with_live, mut joined) = (IdsBySource::new(), IdsBySource::new());
+        for ((source, minute), summed) in
+            self.sum_trades(folder, day, &selection.during(day.times.clone()))?
+        {
+            if !summed.has_live {
+                new.push(summed.sum.finish(|id| has(&self.stored, &source, id)));
+                continue;
+            }
+            with_live.entry(source.clone()).or_default().insert(minute);
+            match self.join(&source, summed, &stored).filter(|_| has(&day.stale, &source, minute)) {
+                Some(Joined::Ready(candle)) => {
+                    joined.entry(source).or_default().insert(minute);
+                    new.push(*candle);
+                }
+                Some(Joined::Waiting) => _ = waiting.entry(source).or_default().insert(minute),
+                None => {}
+            }
+        }
         let is_rebuilt = |candle: &TableCandle| {
             let (source, minute) = (candle.source(), candle.open_us / MINUTE_US);
-            [&day.stale, &self.live, &has_live_trade].map(|it| has(it, &source, minute))
-                == [true, false, false]
+            has(&joined, &source, minute)
+                || [&day.stale, &self.live, &with_live].map(|it| has(it, &source, minute))
+                    == [true, false, false]
         };
         new.retain(is_rebuilt);
-        let (mut old, mut kept, mut affected) = (Vec::new(), Vec::new(), Vec::new());
-        for file in &day.minutes {
-            let rows = Scanner::open(folder.open_file(CANDLES, file)?)?
-                .candles(Interval::Minute, &selection)?;
-            let (rebuilt, others): (Vec<_>, Vec<_>) = rows.into_iter().partition(is_rebuilt);
-            affected.extend((!rebuilt.is_empty()).then_some(file));
-            old.extend(rebuilt);
-            kept.extend(others);
-        }
-        series::keep_latest(&mut old);
         series::keep_latest(&mut new);
+        let affected =
+            files.iter().filter(|(_, rows)| rows.iter().any(is_rebuilt)).map(|(file, _)| *file);
+        let (old, mut kept): (Vec<_>, Vec<_>) = stored.into_iter().partition(is_rebuilt);
         if old == new {
-            return Ok(());
+            return Ok(waiting);
         }
         let mut changed = BTreeSet::new();
         for candle in old.iter().chain(&new) {
@@ -223,18 +297,56 @@ impl Step {
             (a.as_str(), one.key(), one.revision).cmp(&(b.as_str(), other.key(), other.revision))
         });
         longer.files.extend(days(folder, INTERVALS, rows, |(_, it)| it.open_us, intervals::write)?);
-        Ok(())
+        Ok(waiting)
     }
 
-    /// Returns the minutes of the imported trades, and the minutes that have another trade.
+    /// Decides about a minute with live trades; `None` if imports neither touch it nor have touched it.
+    fn join(
+        &self,
+        source: &str,
+        Summed { sum, has_imported, .. }: Summed,
+        stored: &[TableCandle],
+    ) -> Option<Joined> {
+        let ids = sum.id_range().map(|(first, last)| IdRange { first, last });
+        let candle = sum.finish(|_| false);
+        let old =
+            stored.binary_search_by(|it| it.key().cmp(&candle.key())).ok().map(|at| &stored[at]);
+        let beside =
+            ids.iter().flat_map(|ids| [ids.first.wrapping_sub(1), ids.last.wrapping_add(1)]);
+        let is_touched = has_imported
+            || old.is_some() && beside.clone().any(|id| has(&self.imported, source, id));
+        let was_touched = old.is_some_and(|old| {
+            old.trades > candle.trades
+                || old.complete
+                    && ids.is_some_and(|it| !has(&self.stored, source, it.first.wrapping_sub(1)))
+        });
+        let (end_us, none) = (candle.open_us + MINUTE_US, IdSet::new());
+        let (proven_to, not_issued) =
+            self.proofs.get(source).map_or((WallTime(0), &none), |(to, ids)| (*to, ids));
+        if self.proofs.contains_key(source) && proven_to.0 * 1000 < end_us {
+            return is_touched.then_some(Joined::Waiting);
+        }
+        let held = self
+            .stored
+            .get(source)
+            .unwrap_or(&none)
+            .within(&IdSet::span(0, i64::MAX.cast_unsigned()));
+        let complete =
+            ids.is_some_and(|ids| quality::is_complete(ids, end_us, &held, not_issued, proven_to));
+        let candle = TableCandle { complete, revision: old.map_or(0, |it| it.revision), ..candle };
+        let revision = candle.revision + u32::from(old.is_some_and(|old| *old != candle));
+        (is_touched || was_touched)
+            .then(|| Joined::Ready(Box::new(TableCandle { revision, ..candle })))
+    }
+
+    /// Sums the selected trades by source and minute.
     fn sum_trades(
         &self,
         folder: &Folder,
         day: &Day,
         selection: &Selection,
-    ) -> Result<(Vec<TableCandle>, IdsBySource), WriterError> {
-        let (mut sums, mut has_live_trade) =
-            (BTreeMap::<(String, u64), MinuteSum>::new(), IdsBySource::new());
+    ) -> Result<BTreeMap<(String, u64), Summed>, WriterError> {
+        let mut sums = BTreeMap::<(String, u64), Summed>::new();
         let together =
             |a: &Trade, b: &Trade| a.at_us / MINUTE_US == b.at_us / MINUTE_US && a.has_source_of(b);
         for file in day.trades.iter().filter(|file| selection.may_be_in_file(file)) {
@@ -242,24 +354,22 @@ impl Step {
             while let Some(trades) = scanner.trades(selection)? {
                 for run in trades.chunk_by(together) {
                     let (source, minute) = (run[0].source(), run[0].at_us / MINUTE_US);
-                    if !self
-                        .imported
-                        .get(&source)
-                        .is_some_and(|ids| run.iter().all(|it| ids.contains(it.id)))
-                    {
-                        has_live_trade.entry(source).or_default().insert(minute);
-                        continue;
-                    }
-                    let sum = sums.entry((source, minute)).and_modify(|sum| sum.add(&run[0]));
-                    let sum = sum.or_insert_with(|| MinuteSum::new(&run[0]));
-                    run[1..].iter().for_each(|trade| sum.add(trade));
+                    let imported = self.imported.get(&source);
+                    let count = imported
+                        .map_or(0, |ids| run.iter().filter(|it| ids.contains(it.id)).count());
+                    let summed = sums.entry((source, minute)).and_modify(|it| it.sum.add(&run[0]));
+                    let summed = summed.or_insert_with(|| Summed {
+                        sum: MinuteSum::new(&run[0]),
+                        has_live: false,
+                        has_imported: false,
+                    });
+                    run[1..].iter().for_each(|trade| summed.sum.add(trade));
+                    summed.has_live |= count < run.len();
+                    summed.has_imported |= count > 0;
                 }
             }
         }
-        let minutes = sums
-            .into_iter()
-            .map(|((source, _), sum)| sum.finish(|id| has(&self.stored, &source, id)));
-        Ok((minutes.collect(), has_live_trade))
+        Ok(sums)
     }
 }
 

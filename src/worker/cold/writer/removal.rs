@@ -104,12 +104,14 @@ impl TableWriter {
             .retain(|file| selection.may_be_in_file(file) && !removal.checked.contains(&file.hash));
         let (folder, ids) = (Arc::clone(&self.copier.folder), removal.ids.clone());
         let run = self.versions().run(move || Removed::from_files(&folder, candidates, &ids)).await;
-        let Removed { replaced, files, rows, ids, stale, checked, has_more } =
+        let Removed { replaced, files, rows, ids, mut stale, checked, has_more } =
             run.ok_or(WriterError::Stopped)??;
         removal.checked.extend(checked.into_iter().chain(files.iter().map(|file| file.hash)));
         if note.is_none() && !rows.is_empty() {
             tracing::warn!(scope = %self.copier.scope, ?rows, "live trades replace imported rows with the same ids");
         }
+        self.writing.iter_mut().for_each(|writing| writing.last_imported.clear());
+        self.add_neighbours(&ids, &mut stale).await?;
         let released = if has_more { ids } else { removal.ids.clone() };
         let notes = VersionNotes {
             released: spans(released.clone()),

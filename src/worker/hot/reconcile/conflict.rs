@@ -4,8 +4,8 @@ use crate::coverage::{self, Decider};
 use crate::hot::Hot;
 use crate::ingest::decimal::render;
 use crate::ingest::model::{IdRange, Trade};
+use cryptorun_archive::export::text::exact_time;
 use cryptorun_core::region::RegionName;
-use cryptorun_core::time::WallTime;
 
 /// What was found, in words that may be told everywhere that the trades may be.
 pub type Conflict = String;
@@ -27,7 +27,7 @@ pub struct Resolution {
     pub conflict: Conflict,
 }
 
-/// Whether they say the same, with however many decimals.
+/// Whether they say the same, with however many decimals, and within the venue's precision of time.
 pub fn is_same(a: &Trade, b: &Trade) -> bool {
     let equal = |a: i64, a_scale: u8, b: i64, b_scale: u8| {
         let scale = a_scale.max(b_scale);
@@ -38,7 +38,10 @@ pub fn is_same(a: &Trade, b: &Trade) -> bool {
     };
     let price = equal(a.price, a.price_scale, b.price, b.price_scale);
     let qty = equal(a.qty, a.qty_scale, b.qty, b.qty_scale);
-    price && qty && (a.taker, a.at_us) == (b.taker, b.at_us)
+    price
+        && qty
+        && a.taker == b.taker
+        && a.at_us.abs_diff(b.at_us) <= a.source.venue.time_tolerance_us()
 }
 
 impl Hot {
@@ -95,5 +98,5 @@ fn is_later(a: &Trade, b: &Trade) -> bool {
 fn shown(trade: &Trade) -> String {
     let (price, qty) =
         (render(trade.price.into(), trade.price_scale), render(trade.qty.into(), trade.qty_scale));
-    format!("{} {qty} at {price}, {}", trade.taker.as_str(), WallTime(trade.at_us / 1000))
+    format!("{} {qty} at {price}, {}", trade.taker.as_str(), exact_time(trade.at_us))
 }

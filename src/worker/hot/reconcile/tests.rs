@@ -64,7 +64,7 @@ impl History for Listed {
         _: RangeInclusive<u64>,
     ) -> Result<ListedTrades, String> {
         let trades = self.0.iter().filter(|trade| ids.contains(trade.id)).cloned().collect();
-        Ok(ListedTrades { trades, answered_to: ids.last })
+        Ok(ListedTrades { trades, ..ListedTrades::default() })
     }
 }
 

@@ -77,6 +77,7 @@ fn a_candle_closes_when_the_watermark_is_past_its_end_by_the_lateness() {
 fn a_late_trade_revises_and_says_so() {
     let mut aggregator = fed((0..60).filter(|id| *id != 30).map(trade));
     aggregator.advance(&source(), 2 * MINUTE);
+    aggregator.set_proof(&source(), IdSet::new(), WallTime(2 * MINUTE / 1000));
     let before = aggregator.drain(false);
     assert_eq!((before[0].revision, before[0].complete), (0, false));
     assert_eq!(before[0].holes, [IdRange { first: 30, last: 30 }]);
@@ -116,7 +117,22 @@ fn an_open_candle_is_shown_only_when_asked_for_and_closes_without_a_revision() {
 fn the_first_candle_of_a_feed_that_joined_in_the_middle_is_not_complete() {
     let candles = closed(fed((1_000..1_200).map(trade)));
     let complete: Vec<bool> = candles.iter().map(|candle| candle.complete).collect();
-    assert_eq!(complete, [false, true, true, true]);
+    assert_eq!(complete, [false, true, true, false], "a watermark does not prove the last one");
+}
+
+#[test]
+fn a_proof_completes_the_newest_candle_until_a_hole_opens_after_it() {
+    let mut aggregator = fed((0..60).map(trade));
+    let mut flags = |change: &dyn Fn(&mut Aggregator)| {
+        change(&mut aggregator);
+        aggregator.drain(false).iter().map(|candle| candle.complete).collect::<Vec<_>>()
+    };
+    let prove =
+        |it: &mut Aggregator, skipped| it.set_proof(&source(), skipped, WallTime(MINUTE / 1000));
+    assert_eq!(flags(&|it| it.advance(&source(), 2 * MINUTE)), [false]);
+    assert_eq!(flags(&|it| prove(it, IdSet::new())), [true]);
+    assert_eq!(flags(&|it| drop(it.apply(&trade(200)))), [false]);
+    assert_eq!(flags(&|it| prove(it, IdSet::span(60, 199))), [true]);
 }
 
 #[test]

@@ -2,13 +2,15 @@
 
 use super::{Feeder, FeederError};
 use crate::coverage::{Conflict, SourceIds, StoredIds};
-use crate::ingest::model::{Source, Trade};
+use crate::ingest::model::{IdRange, Source, Trade};
 use crate::warm::candle::{Candle, CandleState, Outcome};
+use crate::warm::extent;
 use cryptorun_client::session::state::ClockState;
+use cryptorun_core::time::WallTime;
 use std::collections::BTreeMap;
 
 /// Rows that one batch releases from quarantine.
-const RELEASED_MAX: usize = 2_000;
+const RELEASED_MAX: usize = 50_000;
 
 impl Feeder {
     /// Adds trades that the store was found to lack.
@@ -76,8 +78,12 @@ impl Feeder {
                 *ids = candles.extend_ids(source, ids);
             }
         }
-        let is_enclosed =
-            |candle: &Candle| ids.get(&candle.source).is_some_and(|ids| candle.is_enclosed_by(ids));
+        let ledger = self.prover.ledger();
+        let is_enclosed = |candle: &Candle| {
+            let not_issued = ledger.not_issued(&candle.source);
+            ids.get(&candle.source)
+                .is_some_and(|ids| candle.is_proven(ids, &not_issued, WallTime(0)))
+        };
         for candle in around.into_iter().filter(|it| !it.complete && is_enclosed(it)) {
             if candles.current(&candle.source, candle.open_us).is_none() {
                 self.past
@@ -86,6 +92,35 @@ impl Feeder {
             }
         }
         self.past.values_mut().for_each(|candle| candle.complete = is_enclosed(candle));
+        Ok(())
+    }
+
+    /// Completes the candles around ids that turned out not to be issued, where they have left the memory by then.
+    pub(super) async fn complete_old_neighbours(
+        &mut self,
+        skipped: Vec<(Source, IdRange)>,
+        held: &SourceIds,
+    ) -> Result<(), FeederError> {
+        for (source, ids) in skipped {
+            let (of, not_issued) = (source.clone(), self.prover.ledger().not_issued(&source));
+            let around =
+                self.stored.ask(move |store| extent::candles_around(store, &of, ids)).await?;
+            let Some((candles, held)) = self.candles.as_ref().zip(held.get(&source)) else {
+                continue;
+            };
+            for candle in around
+                .into_iter()
+                .flatten()
+                .filter(|it| candles.current(&source, it.open_us).is_none())
+            {
+                if !candle.complete && candle.is_proven(held, &not_issued, WallTime(0)) {
+                    self.past
+                        .entry((source.clone(), candle.open_us))
+                        .or_insert_with(|| revised(candle))
+                        .complete = true;
+                }
+            }
+        }
         Ok(())
     }
 

@@ -1,0 +1,125 @@
+//! Compares what a worker's read paths say about completeness and age with the venue's own list.
+
+use super::{Reader, SourceIds, Sums, minute, source_of};
+use crate::cluster::warm;
+use crate::market::{self, MINUTE_US, PRICE_SCALE};
+use cryptorun_archive::intervals::Interval;
+use cryptorun_archive::scan::Selection;
+use cryptorun_core::time::WallTime;
+use cryptorun_worker::ingest::ids::IdSet;
+use cryptorun_worker::ingest::model::Source;
+use cryptorun_worker::read::candles::CandleReader;
+use cryptorun_worker::read::{factors, minutes};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// What readers are told about one source.
+#[derive(Default)]
+pub(crate) struct Served {
+    pub proven_to: Option<WallTime>,
+    /// The open times of the closed minutes that are not complete.
+    pub incomplete_us: Vec<u64>,
+}
+
+impl Reader {
+    /// Checks every claim about the candles, whose trades are `counted`, and about the `logged` trades.
+    pub async fn served(
+        &self,
+        counted: &SourceIds,
+        logged: &SourceIds,
+    ) -> Result<BTreeMap<Source, Served>, String> {
+        let (shared, mut all) = (&self.worker.shared, BTreeMap::new());
+        for source in market::sources() {
+            let found = minutes::latest(
+                shared,
+                &self.worker.candles,
+                &source,
+                0..u64::MAX,
+                usize::from(u16::MAX),
+                false,
+            );
+            let found = found.await.map_err(|error| format!("cannot read candles: {error}"))?;
+            let mut served = Served { proven_to: found.proven_to, ..Served::default() };
+            for (row, _) in &found.rows {
+                let issued = minute(&source, row.open_us);
+                if row.complete {
+                    self.world.tally("complete_candles");
+                    if row.trades != issued.count() {
+                        return Err(format!(
+                            "{row:?} is served as complete; the venue has {issued:?}"
+                        ));
+                    }
+                } else {
+                    served.incomplete_us.push(row.open_us);
+                }
+            }
+            let in_log = Some(shared.hot.proof(&source).proven_to);
+            for (tier, held, proven_to) in
+                [("candles", counted, found.proven_to), ("event log", logged, in_log)]
+            {
+                let lacking =
+                    self.lacking(&source, held.get(&source), proven_to.unwrap_or_default());
+                if !lacking.is_empty() {
+                    return Err(format!(
+                        "{source}: the {tier} lack {lacking:?}, and are proven to {proven_to:?}"
+                    ));
+                }
+            }
+            all.insert(source, served);
+        }
+        if shared.handles.contains_key(&warm()) {
+            self.derived_values()?;
+        }
+        Ok(all)
+    }
+
+    /// Returns the trades after the first held one and before `proven_to` that are neither held nor lost.
+    fn lacking(&self, source: &Source, held: Option<&IdSet>, proven_to: WallTime) -> IdSet {
+        let Some((held, first)) =
+            held.and_then(|held| Some((held, held.ranges().next_back()?.first)))
+        else {
+            return IdSet::new();
+        };
+        let listed =
+            self.world.state().venue.listed(source, (proven_to.0 * 1000).saturating_sub(1));
+        // Trades from before a copy's first one may still be arriving, and leave holes behind its last run.
+        listed.within(&IdSet::span(first, u64::MAX)).without(held)
+    }
+
+    /// Checks the longer candles and the factors that are served as complete.
+    fn derived_values(&self) -> Result<(), String> {
+        let (shared, everything) = (&self.worker.shared, Selection::everything());
+        let (warm, now) =
+            ((self.worker.candles.clone(), BTreeSet::new()), shared.session.cluster_time());
+        let unreadable = |error| format!("cannot read candles: {error}");
+        let reader = CandleReader::open(&shared.hot, Some(warm), None, &everything, now)
+            .map_err(unreadable)?;
+        let (interval, end) = (Interval::FiveMinutes, market::now_us(&self.world) + MINUTE_US);
+        let rows =
+            reader.read(interval, &everything.during(0..interval.ceil(end))).map_err(unreadable)?;
+        for row in rows.into_iter().map(|it| it.candle).filter(|it| it.complete) {
+            let source = source_of(&row.symbol);
+            let issued = market::ids_within(&source, row.open_us..row.open_us + interval.micros());
+            let issued = Sums::of(&market::trades(&source, &issued)).in_table_units();
+            if (row.trades, row.volume) != (issued.trades, issued.volume) {
+                return Err(format!("{row:?} is served as complete; the venue has {issued:?}"));
+            }
+        }
+        for row in factors::latest(&reader)
+            .map_err(unreadable)?
+            .iter()
+            .map(|it| it.at(now))
+            .filter(|it| it.complete)
+        {
+            self.world.tally("complete_factors");
+            let source =
+                source_of(&row.symbol.parse().map_err(|_| format!("{row:?} has no symbol"))?);
+            let last = market::trade(&source, market::last_id(&source, row.as_of.0 * 1000 - 1));
+            if row.price != last.price as f64 / 10_f64.powi(PRICE_SCALE.into()) {
+                return Err(format!(
+                    "{row:?} is served as complete; the venue's last trade was {last:?}"
+                ));
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,92 @@
+//! How far a reader can trust a span of market data, and why.
+
+use serde::{Deserialize, Serialize};
+use std::fmt;
+
+/// From this cluster version on, every warm and cold record says up to when each source is proven.
+pub const PROOFS_SINCE: u32 = 5;
+
+/// The state of a span of one source's trades, from best to worst. A derived value has the worst state of its inputs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub enum Quality {
+    /// The next trade id or the venue's own answer shows that every trade is there.
+    Proven,
+    /// Received, and not proven yet.
+    Provisional,
+    /// Not recorded, withheld, or being repaired.
+    Unknown,
+    /// No region and no venue has some of its trades.
+    Lost,
+}
+
+/// Why a span is not proven, from the mildest reason to the worst.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Doubt {
+    /// The interval is open, or the venue's answer is still due.
+    Unconfirmed,
+    /// The span is of an import whose trade ids do not prove it.
+    Imported,
+    /// The venue's answer is overdue.
+    Overdue,
+    /// Nothing was recording the source.
+    NotRecorded,
+    /// Trades are known to be missing and may still be recovered.
+    Repairing,
+    /// A candle is damaged, or was written under a clock in quarantine.
+    Withheld,
+    /// Trades are lost.
+    Lost,
+}
+
+impl Quality {
+    /// Returns the quality of a span with this doubt; `None` means that it is proven.
+    pub fn of(doubt: Option<Doubt>) -> Self {
+        match doubt {
+            None => Self::Proven,
+            Some(Doubt::Unconfirmed | Doubt::Imported) => Self::Provisional,
+            Some(Doubt::Overdue | Doubt::NotRecorded | Doubt::Repairing | Doubt::Withheld) => {
+                Self::Unknown
+            }
+            Some(Doubt::Lost) => Self::Lost,
+        }
+    }
+
+    /// Returns the word in JSON and CSV.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Proven => "proven",
+            Self::Provisional => "provisional",
+            Self::Unknown => "unknown",
+            Self::Lost => "lost",
+        }
+    }
+}
+
+impl Doubt {
+    /// Returns the `reason` that readers get; it is empty for a proven span.
+    pub fn reason(doubt: Option<Self>) -> &'static str {
+        match doubt {
+            None => "",
+            Some(Self::Unconfirmed) => "not confirmed yet",
+            Some(Self::Imported) => "imported without proof",
+            Some(Self::Overdue) => "no recent confirmation",
+            Some(Self::NotRecorded) => "not recorded",
+            Some(Self::Repairing) => "being repaired",
+            Some(Self::Withheld) => "withheld",
+            Some(Self::Lost) => "trades lost",
+        }
+    }
+
+    /// Returns whether no value may be derived from a span with this doubt.
+    pub fn voids_values(self) -> bool {
+        Quality::of(Some(self)) >= Quality::Unknown
+    }
+}
+
+impl fmt::Display for Quality {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.pad(self.as_str())
+    }
+}

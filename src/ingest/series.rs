@@ -1,0 +1,55 @@
+//! Series of trade ids: the one place that knows when ids are consecutive.
+//!
+//! A venue numbers a pair's trades upwards, but may skip ids, and may start again from a low id. Each restart begins
+//! a new series. A stored id is `series * SERIES_SPAN + venue id`, so stored ids always grow with time, and the jump
+//! between two series is a range of ids that were not issued.
+
+use crate::model::Trade;
+use crate::sequence::TradeMark;
+
+/// Above every venue's ids. Nine series stay below 2^53, where most JSON readers lose digits.
+pub const SERIES_SPAN: u64 = 1_000_000_000_000_000;
+
+/// Times of neighbouring ids may step back by this much, because venues stamp trades on several machines.
+const TIME_JITTER_US: u64 = 1_000_000;
+/// Ids that are further apart than this are no neighbours.
+const NEIGHBOUR_IDS: u64 = 100_000;
+
+/// Returns the stored id that stands for the venue's id 0 in the series of `id`.
+pub fn offset(id: u64) -> u64 {
+    id - venue_id(id)
+}
+
+/// Returns the id as the venue knows it.
+pub fn venue_id(id: u64) -> u64 {
+    id % SERIES_SPAN
+}
+
+/// Returns whether the trade with the lower id is too late to be of the same series as the other.
+pub fn is_out_of_order(a: TradeMark, b: TradeMark) -> bool {
+    let (lower, higher) = if a.id <= b.id { (a, b) } else { (b, a) };
+    let jitter_us = if higher.id - lower.id <= NEIGHBOUR_IDS { TIME_JITTER_US } else { 0 };
+    lower.at_us > higher.at_us.saturating_add(jitter_us)
+}
+
+/// Gives a trade from the venue its stored id in the series of `known`.
+pub fn in_series_of(known: u64, trade: Trade) -> Trade {
+    match offset(trade.id) {
+        0 => Trade { id: offset(known).saturating_add(trade.id), ..trade },
+        _ => trade,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_neighbouring_ids_may_step_back_in_time() {
+        let mark = |id, at_ms: u64| TradeMark { id, at_us: at_ms * 1000 };
+        assert!(!is_out_of_order(mark(7, 5_000), mark(8, 9_000)));
+        assert!(!is_out_of_order(mark(7, 5_900), mark(8, 5_000)));
+        assert!(is_out_of_order(mark(8, 5_000), mark(7, 6_001)));
+        assert!(is_out_of_order(mark(1, 5_001), mark(9_000_000, 5_000)));
+    }
+}

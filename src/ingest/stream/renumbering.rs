@@ -1,0 +1,162 @@
+//! Begins a new series when a venue restarts a pair's ids.
+//!
+//! A later trade with a lower id raises the suspicion. Only the venue's list confirms it, because one wrongly dated
+//! frame must not make old trades count again. The list also shows the series' first trade. Trades that arrive in the
+//! meantime are not kept; they become an ordinary gap of the new series.
+
+use super::Stream;
+use super::gap_repair::{REPAIR_WAIT, REPAIR_WAIT_MAX};
+use crate::feed::{Fact, FeedEvent, Via};
+use crate::intake::{Action, Fetch, FetchKind};
+use crate::model::{IdRange, Trade};
+use crate::pace::doubled;
+use crate::rest::Priority;
+use crate::sequence::{Placement, TradeMark};
+use crate::series::{self, SERIES_SPAN};
+use crate::venue::{TradePage, Venue};
+use cryptorun_platform::clock::BootTime;
+
+/// The venue's list must lack the suspect this often before the suspicion is dropped.
+const ATTEMPTS_MAX: u32 = 5;
+
+#[derive(Debug)]
+pub(super) struct Renumbering {
+    pub(super) since: BootTime,
+    /// The earliest known trade of the suspected series, with the venue's id.
+    earliest: TradeMark,
+    /// The stream delivered `earliest` directly after the last trade of the old series.
+    is_adjacent: bool,
+    pub(super) is_requested: bool,
+    retry_at: BootTime,
+    failures: u32,
+    absences: u32,
+}
+
+impl Stream {
+    /// Gives a trade from the venue its stored id. Returns `None` if its series is not known yet.
+    pub(super) fn place(
+        &mut self,
+        now: BootTime,
+        trade: Trade,
+        is_streamed: bool,
+    ) -> Option<Trade> {
+        match self.sequence.place(trade) {
+            Placement::Known(trade) => (!self.sequence.is_ahead(trade.id)).then_some(trade),
+            Placement::Renumbered(trade) => {
+                let is_adjacent =
+                    is_streamed && self.last_streamed == self.sequence.last().map(|last| last.id);
+                self.renumbering.get_or_insert(Renumbering {
+                    since: now,
+                    earliest: trade.mark(),
+                    is_adjacent,
+                    is_requested: false,
+                    retry_at: now,
+                    failures: 0,
+                    absences: 0,
+                });
+                None
+            }
+        }
+    }
+
+    /// Requests the trades before the earliest suspect.
+    pub(super) fn seek_series_start(
+        &mut self,
+        now: BootTime,
+        venue: &dyn Venue,
+        out: &mut Vec<Action>,
+    ) {
+        let due = self.renumbering.as_mut().filter(|it| !it.is_requested && now >= it.retry_at);
+        let Some((suspicion, last)) = due.zip(self.sequence.last()) else { return };
+        let from = venue.capabilities().paging.cursor_up_to(suspicion.earliest.id, last.at_us);
+        if let Some(path) = venue.trades_path(&self.source.symbol, from) {
+            suspicion.is_requested = true;
+            let (symbol, kind) = (self.source.symbol.clone(), FetchKind::SeriesStart);
+            out.push(Action::Fetch(Fetch { symbol, kind, path, priority: Priority::GapRepair }));
+        }
+    }
+
+    /// Takes the response to [`Stream::seek_series_start`]; `None` if the request failed.
+    pub fn take_series_start(
+        &mut self,
+        now: BootTime,
+        page: Option<TradePage>,
+        out: &mut Vec<Action>,
+    ) {
+        let Some((mut suspicion, last)) = self.renumbering.take().zip(self.sequence.last()) else {
+            return;
+        };
+        suspicion.is_requested = false;
+        let Some(TradePage { trades, unreadable, .. }) = page else {
+            suspicion.retry_at = now + doubled(REPAIR_WAIT, suspicion.failures, REPAIR_WAIT_MAX);
+            suspicion.failures = suspicion.failures.saturating_add(1);
+            self.renumbering = Some(suspicion);
+            return;
+        };
+        let (last_id, earliest) = (series::venue_id(last.id), suspicion.earliest);
+        let is_old_listed =
+            trades.iter().any(|it| it.id == last_id && !series::is_out_of_order(it.mark(), last));
+        // A venue that lists by time shows the rest of the old series first.
+        let is_old = |it: &&Trade| is_old_listed && it.id > last_id && it.at_us <= earliest.at_us;
+        for trade in trades.iter().filter(is_old) {
+            self.backfill(now, series::in_series_of(last.id, trade.clone()), Via::History, out);
+        }
+        let old_end = self.sequence.last().unwrap_or(last);
+        let is_new = |it: &&Trade| it.id <= earliest.id && it.at_us > old_end.at_us;
+        match trades.iter().find(is_new) {
+            // The page may have cut the series off, unless it also shows the old one.
+            Some(first) if first.id < earliest.id && !is_old_listed => {
+                (suspicion.earliest, suspicion.is_adjacent) = (first.mark(), false);
+                self.renumbering = Some(suspicion);
+            }
+            Some(first) => {
+                let is_proven = unreadable == 0
+                    && (is_old_listed
+                        || suspicion.is_adjacent
+                        || self.halted_after == Some(old_end.id));
+                self.begin_series(old_end, first.clone(), is_proven, out);
+            }
+            None if old_end != last => self.renumbering = Some(suspicion),
+            // The list may trail the stream. If the suspicion is right, the next trade raises it again.
+            None if suspicion.absences + 1 < ATTEMPTS_MAX => {
+                suspicion.retry_at =
+                    now + doubled(REPAIR_WAIT, suspicion.absences, REPAIR_WAIT_MAX);
+                suspicion.absences += 1;
+                self.renumbering = Some(suspicion);
+            }
+            None => {}
+        }
+    }
+
+    /// Where nothing proves that the old series ended with its last known trade, the id after it counts as lost.
+    fn begin_series(
+        &mut self,
+        old_end: TradeMark,
+        first: Trade,
+        is_proven: bool,
+        out: &mut Vec<Action>,
+    ) {
+        let first = series::in_series_of(old_end.id.saturating_add(SERIES_SPAN), first);
+        let (source, next) = (self.source.clone(), old_end.id.saturating_add(1));
+        let unused =
+            IdRange { first: next.saturating_add(u64::from(!is_proven)), last: first.id - 1 };
+        if !is_proven {
+            let ids = IdRange { first: next, last: next };
+            out.push(Action::Emit(FeedEvent::GapLost { source: source.clone(), ids }));
+        }
+        let not_issued = (unused.first <= unused.last).then_some(Fact::NotIssued(unused));
+        for fact in not_issued.into_iter().chain([Fact::SeriesBegan(first.mark())]) {
+            out.push(Action::Emit(FeedEvent::Evidence { source: source.clone(), fact }));
+        }
+        self.enter_series(first.mark(), out);
+        self.send(first, Via::History, out);
+    }
+
+    /// Continues after the first trade of a later series. The coverage repair takes over the old series' gaps.
+    pub(super) fn enter_series(&mut self, first: TradeMark, out: &mut Vec<Action>) {
+        self.sequence.dismiss(IdRange { first: 0, last: first.id });
+        self.close_filled(out);
+        self.sequence.begin_series(first);
+        (self.renumbering, self.page_request) = (None, None);
+    }
+}

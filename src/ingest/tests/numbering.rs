@@ -1,0 +1,318 @@
+//! Silent streams, skipped ids and restarted ids, at a venue of each kind of paging. The clock is moved by hand.
+
+use crate::book::Book;
+use crate::feed::{Fact, FeedEvent, Latest, Via};
+use crate::ids::IdSet;
+use crate::intake::{Action, Fetch, FetchKind};
+use crate::model::{IdRange, Instrument, PairStatus, Trade, VenueId};
+use crate::sequence::TradeMark;
+use crate::series::SERIES_SPAN;
+use crate::settings::VenueSettings;
+use crate::stream::{SnapshotSource, Stream};
+use crate::test_util::{source, trade};
+use crate::venue::{Channel, Cursor, Paging, TradePage, Venue};
+use cryptorun_platform::clock::BootTime;
+use std::time::Duration;
+
+const VENUES: [VenueId; 3] = [VenueId::Kraken, VenueId::Binance, VenueId::Okx];
+
+/// One pair of a venue, and the stream that follows it.
+struct Market {
+    venue: Box<dyn Venue>,
+    stream: Stream,
+    now: BootTime,
+    /// Every trade, and the first that REST lists.
+    trades: Vec<Trade>,
+    listed_from: usize,
+    next_id: u64,
+    is_streamed: bool,
+    events: Vec<FeedEvent>,
+    subscriptions: u32,
+}
+
+impl Market {
+    /// Begins with ten trades from id 5001 on.
+    fn open(venue: VenueId) -> Self {
+        let mut stream =
+            Stream::new(source(), &[Channel::Trade], Book::new(1), SnapshotSource::Stream, None);
+        let now = BootTime::default() + Duration::from_secs(600_000);
+        stream.listed(
+            now,
+            Some(Instrument {
+                symbol: source().symbol,
+                price_scale: 1,
+                qty_scale: 8,
+                status: PairStatus::Trading,
+            }),
+        );
+        let (venue, (trades, events)) = (VenueSettings::of(venue).adapter(), Default::default());
+        let mut market = Self {
+            venue,
+            stream,
+            now,
+            trades,
+            listed_from: 0,
+            next_id: 5_001,
+            is_streamed: true,
+            events,
+            subscriptions: 0,
+        };
+        market.run(10, 1);
+        market
+    }
+
+    fn now_us(&self) -> u64 {
+        self.now.0 / 1000
+    }
+
+    /// Lets seconds pass, with so many trades in each. The connection's time always moves, as other pairs' frames do it.
+    fn run(&mut self, seconds: u64, trades: u64) {
+        for _ in 0..seconds {
+            self.now = self.now + Duration::from_secs(1);
+            let (now, now_us, mut out) = (self.now, self.now_us(), Vec::new());
+            if self.stream.due_request(now, Channel::Trade).is_some() {
+                self.stream.request_sent(now, Channel::Trade, 1);
+                self.stream.acknowledged(now, Channel::Trade);
+                self.subscriptions += 1;
+            }
+            for n in 0..trades {
+                let new = Trade { at_us: now_us + n, ..trade(self.next_id) };
+                self.next_id += 1;
+                self.trades.push(new.clone());
+                if self.is_streamed {
+                    self.stream.take_trade(now, new, &mut out);
+                }
+            }
+            self.stream.advance(now, now_us, 0, &mut out);
+            self.stream.repair(now, self.venue.as_ref(), &mut out);
+            if let Some((priority, _)) = self.stream.confirmation_due(now, now_us) {
+                self.stream.confirm(priority, self.venue.as_ref(), &mut out);
+            }
+            while !out.is_empty() {
+                for action in std::mem::take(&mut out) {
+                    match action {
+                        Action::Emit(event) => self.events.push(event),
+                        Action::Fetch(fetch) => self.answer(&fetch, &mut out),
+                        _ => {}
+                    }
+                }
+            }
+        }
+    }
+
+    fn answer(&mut self, fetch: &Fetch, out: &mut Vec<Action>) {
+        let (now, page) = (self.now, self.page(fetch));
+        match fetch.kind {
+            FetchKind::Trades => self.stream.take_page(now, page, self.venue.as_ref(), out),
+            FetchKind::SeriesStart => self.stream.take_series_start(now, Some(page), out),
+            _ => _ = self.stream.take_latest(now, page, self.now_us(), true, out),
+        }
+        self.stream.repair(now, self.venue.as_ref(), out);
+    }
+
+    fn page(&self, Fetch { kind, path, .. }: &Fetch) -> TradePage {
+        let number = |name| {
+            path.split(['?', '&'])
+                .find_map(|it| it.strip_prefix(name)?.parse::<u64>().ok())
+                .unwrap()
+        };
+        let listed = self.trades[self.listed_from..].iter().cloned();
+        let (mut trades, full): (Vec<Trade>, _) = match self.venue.capabilities().paging {
+            _ if *kind == FetchKind::LatestTrades => (listed.rev().take(50).collect(), usize::MAX),
+            Paging::ByTime => {
+                (listed.filter(|it| it.at_us * 1000 > number("since=")).take(1000).collect(), 1000)
+            }
+            Paging::Forwards(_) => {
+                (listed.filter(|it| it.id >= number("fromId=")).take(1000).collect(), 1000)
+            }
+            Paging::Backwards(_) => {
+                (listed.rev().filter(|it| it.id < number("after=")).take(100).collect(), 100)
+            }
+        };
+        let next = trades
+            .last()
+            .filter(|_| trades.len() == full)
+            .map(|it| Cursor { at_us: it.at_us, id: None });
+        trades.sort_by_key(|it| it.id);
+        TradePage {
+            trades,
+            next: next.filter(|_| self.venue.capabilities().paging == Paging::ByTime),
+            unreadable: 0,
+        }
+    }
+
+    /// Only a venue that lists by time still lists the old numbering.
+    fn restart_ids(&mut self) {
+        self.next_id = 1;
+        if self.venue.capabilities().paging != Paging::ByTime {
+            self.listed_from = self.trades.len();
+        }
+    }
+
+    /// Returns the stored trades by id.
+    fn stored(&self) -> Vec<TradeMark> {
+        let mark = |event: &FeedEvent| {
+            if let FeedEvent::Trade(trade, _) = event { Some(trade.mark()) } else { None }
+        };
+        let mut marks: Vec<TradeMark> = self.events.iter().filter_map(mark).collect();
+        marks.sort_by_key(|it| it.id);
+        marks
+    }
+
+    fn assert_every_trade_once_and_in_order(&self) {
+        let stored = self.stored();
+        assert!(
+            stored.iter().map(|it| it.at_us).eq(self.trades.iter().map(|it| it.at_us)),
+            "{:?}",
+            self.venue.capabilities().venue
+        );
+        assert!(stored.iter().map(|it| it.id % SERIES_SPAN).eq(self.trades.iter().map(|it| it.id)));
+        assert_eq!(self.stream.report(self.now).gaps_open, 0);
+    }
+
+    /// Returns the ids that were not issued, and those that are lost.
+    fn absent(&self) -> (IdSet, IdSet) {
+        let (mut not_issued, mut lost) = (IdSet::new(), IdSet::new());
+        for event in &self.events {
+            match event {
+                FeedEvent::Evidence { fact: Fact::NotIssued(ids), .. } => {
+                    not_issued.insert_range(*ids)
+                }
+                FeedEvent::GapLost { ids, .. } => lost.insert_range(*ids),
+                _ => {}
+            }
+        }
+        (not_issued, lost)
+    }
+
+    fn answers(&self) -> Vec<Latest> {
+        let latest = |event: &FeedEvent| {
+            if let FeedEvent::Evidence { fact: Fact::Latest(it), .. } = event {
+                Some(*it)
+            } else {
+                None
+            }
+        };
+        self.events.iter().filter_map(latest).collect()
+    }
+}
+
+#[test]
+fn a_silent_stream_is_read_by_rest_and_subscribed_again_ever_more_rarely() {
+    for mut market in VENUES.map(Market::open) {
+        market.is_streamed = false;
+        market.run(200, 30);
+        market.run(15, 0);
+        market.assert_every_trade_once_and_in_order();
+        assert!((3..=6).contains(&market.subscriptions), "{}", market.subscriptions);
+        for Latest { last_id, to_us, .. } in market.answers() {
+            assert!(market.trades.iter().all(|it| it.at_us >= to_us || Some(it.id) <= last_id));
+        }
+    }
+}
+
+#[test]
+fn a_quiet_pair_is_proven_soon_after_its_minute_and_a_busy_one_needs_no_request() {
+    let mut market = Market::open(VenueId::Kraken);
+    market.run(103, 1);
+    assert_eq!(market.answers(), []);
+    market.run(11, 0);
+    assert!(market.answers().last().unwrap().to_us >= 600_120_000_000);
+    market.run(600, 0);
+    assert!((55..=65).contains(&market.answers().len()) && market.subscriptions == 1);
+}
+
+#[test]
+fn skipped_ids_are_not_issued_and_dropped_trades_beside_them_are_fetched() {
+    for (skipped, dropped) in [(1, 0), (150, 0), (5_000, 0), (150, 1_500)] {
+        for mut market in VENUES.map(Market::open) {
+            market.is_streamed = false;
+            market.run(1, dropped);
+            let ids = IdSet::span(market.next_id, market.next_id + skipped - 1);
+            market.next_id += skipped;
+            market.run(1, dropped);
+            market.is_streamed = true;
+            market.run(10, 1);
+            market.assert_every_trade_once_and_in_order();
+            assert_eq!(market.absent(), (ids, IdSet::new()));
+        }
+    }
+}
+
+#[test]
+fn trades_before_the_start_of_the_venues_history_are_lost() {
+    for mut market in VENUES.map(Market::open) {
+        market.is_streamed = false;
+        market.run(1, 300);
+        (market.is_streamed, market.listed_from) = (true, 10 + 250);
+        market.run(30, 1);
+        assert_eq!(market.absent(), (IdSet::new(), IdSet::span(5_011, 5_260)));
+    }
+}
+
+#[test]
+fn restarted_ids_begin_a_new_series_and_no_trade_is_dropped() {
+    for mut market in VENUES.map(Market::open) {
+        for series in 1..=2 {
+            let last = market.stored().last().unwrap().id;
+            market.run(2, 0);
+            market.restart_ids();
+            market.run(30, 3);
+            market.run(30, 0);
+            market.assert_every_trade_once_and_in_order();
+            let (not_issued, lost) = market.absent();
+            assert!(
+                lost.is_empty()
+                    && not_issued
+                        .contains_all(IdRange { first: last + 1, last: series * SERIES_SPAN })
+            );
+        }
+    }
+}
+
+#[test]
+fn a_restart_that_the_stream_missed_is_proven_only_where_the_venue_lists_both_series() {
+    for mut market in VENUES.map(Market::open) {
+        market.is_streamed = false;
+        market.run(1, 5);
+        market.restart_ids();
+        market.run(2, 1_200);
+        market.run(30, 0);
+        let is_listed = market.listed_from == 0;
+        assert_eq!(
+            market.absent().1,
+            if is_listed { IdSet::new() } else { IdSet::span(5_011, 5_011) }
+        );
+        market.trades.drain(10..if is_listed { 10 } else { 15 });
+        market.assert_every_trade_once_and_in_order();
+    }
+}
+
+#[test]
+fn one_wrongly_dated_frame_begins_no_series() {
+    for mut market in VENUES.map(Market::open) {
+        market.run(5, 0);
+        let again = Trade { at_us: market.now_us(), ..market.trades[3].clone() };
+        market.stream.take_trade(market.now, again, &mut Vec::new());
+        market.run(30, 1);
+        market.run(30, 0);
+        market.assert_every_trade_once_and_in_order();
+        assert!(
+            market.absent().0.is_empty()
+                && market.answers().last().unwrap().to_us + 15_000_000 > market.now_us()
+        );
+    }
+}
+
+#[test]
+fn a_worker_without_trades_continues_the_series_that_another_region_names() {
+    let mut stream =
+        Stream::new(source(), &[Channel::Trade], Book::new(1), SnapshotSource::Stream, None);
+    let (now, mut out) = (BootTime::default(), Vec::new());
+    stream.take_fact(now, Fact::SeriesBegan(TradeMark { id: SERIES_SPAN + 1, at_us: 1 }), &mut out);
+    stream.take_trade(now, trade(700), &mut out);
+    assert_eq!(
+        out,
+        [Action::Emit(FeedEvent::Trade(Trade { id: SERIES_SPAN + 700, ..trade(700) }, Via::Feed))]
+    );
+}

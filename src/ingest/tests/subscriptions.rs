@@ -1,0 +1,115 @@
+//! Subscriptions of many pairs at a venue that limits, refuses or delays them.
+
+use super::desk::Desk;
+use crate::binance::Binance;
+use crate::intake::FetchKind;
+use crate::kraken::Kraken;
+use crate::model::Symbol;
+use crate::test_util::symbol;
+use serde_json::{Value, json};
+use std::collections::{BTreeSet, VecDeque};
+use std::time::Duration;
+
+const TICK: Duration = Duration::from_millis(250);
+
+fn pairs(count: usize) -> Vec<Symbol> {
+    (0..count).map(|n| symbol(&format!("P{n:03}/USD"))).collect()
+}
+
+fn requests(desk: &mut Desk) -> Vec<Value> {
+    std::mem::take(&mut desk.sent).iter().map(|text| serde_json::from_str(text).unwrap()).collect()
+}
+
+/// Subscribes 600 pairs at a Kraken that takes `limit` messages in each second and answers after `delay` ticks, except
+/// the first time. Returns the seconds until all were acknowledged, and the most messages in one tick.
+fn kraken(limit: usize, delay: u64) -> (u64, usize) {
+    let pairs = pairs(600);
+    let mut desk = Desk::open(Box::new(Kraken::new(10)), &pairs, 10, 1_783_641_600_000);
+    let listed: Vec<_> = pairs
+        .iter()
+        .map(|it| json!({ "symbol": it, "price_precision": 1, "qty_precision": 1 }))
+        .collect();
+    desk.frame(
+        &json!({ "channel": "instrument", "type": "snapshot", "data": { "pairs": listed } })
+            .to_string(),
+    );
+    let (mut answers, mut subscribed, mut taken, mut most) =
+        (VecDeque::new(), BTreeSet::new(), 0, 0);
+    for tick in 0..400 {
+        taken *= usize::from(tick % 4 > 0);
+        let sent = requests(&mut desk);
+        most = most.max(sent.len());
+        for request in sent.iter().filter(|it| it["params"]["symbol"].is_array()) {
+            taken += 1;
+            let (id, channel) = (&request["req_id"], &request["params"]["channel"]);
+            if taken > limit {
+                desk.frame(&json!({ "method": "subscribe", "req_id": id, "success": false, "error": "Exceeded msg rate" }).to_string());
+                continue;
+            }
+            let due = if answers.is_empty() && subscribed.is_empty() { tick } else { tick + delay };
+            let results = request["params"]["symbol"].as_array().unwrap().iter();
+            answers.extend(results.map(|it| (due, json!({ "channel": channel, "symbol": it }))));
+        }
+        while let Some((_, result)) = answers.pop_front_if(|(due, _)| *due <= tick) {
+            desk.frame(
+                &json!({ "method": "subscribe", "success": true, "result": result }).to_string(),
+            );
+            if result["channel"] == "book" {
+                let book = json!({ "symbol": result["symbol"], "bids": [{ "price": 1, "qty": 1 }], "asks": [{ "price": 2, "qty": 1 }] });
+                desk.frame(
+                    &json!({ "channel": "book", "type": "snapshot", "data": [book] }).to_string(),
+                );
+            }
+            subscribed.insert(result.to_string());
+        }
+        desk.frame(r#"{"channel":"trade","type":"update","data":[]}"#);
+        assert_eq!(desk.ended, None);
+        if subscribed.len() == 1_200 && desk.intake.is_fully_subscribed() {
+            assert!(desk.report().symbols.values().all(|it| it.set_aside.is_none()));
+            return (tick / 4, most);
+        }
+        desk.pass(TICK);
+    }
+    panic!("{} of 1200 subscriptions", subscribed.len());
+}
+
+#[test]
+fn subscriptions_are_paced_repeated_after_a_rate_limit_and_accepted_late() {
+    let (seconds, most) = kraken(usize::MAX, 0);
+    assert!(seconds <= 8 && most <= 5, "{seconds} s, {most} messages at once");
+    assert!(kraken(2, 0).0 <= 60);
+    assert!(kraken(usize::MAX, 48).0 <= 21, "acknowledged after 12 s");
+}
+
+#[test]
+fn a_refused_request_is_halved_until_the_pair_at_fault_is_alone() {
+    let pairs = pairs(200);
+    let mut desk = Desk::open(Box::<Binance>::default(), &pairs, 100, 1_783_641_600_000);
+    let pair = |it: &Symbol| {
+        json!({ "status": "TRADING", "baseAsset": it.base(), "quoteAsset": "USD", "quotePrecision": 2,
+            "filters": [{ "filterType": "LOT_SIZE", "stepSize": "1" }] })
+    };
+    desk.answer(FetchKind::Instrument, |_| {
+        json!({ "symbols": pairs.iter().map(pair).collect::<Vec<_>>() }).to_string()
+    });
+    for _ in 0..56 {
+        for request in requests(&mut desk) {
+            assert!(request.to_string().len() < 4_096);
+            match request.to_string().contains("p077usd@aggTrade") {
+                true => desk
+                    .frame(&json!({ "id": request["id"], "msg": "Invalid request" }).to_string()),
+                false => desk.frame(&json!({ "id": request["id"], "result": null }).to_string()),
+            }
+        }
+        desk.pass(TICK);
+    }
+    let report = desk.report();
+    let set_aside: Vec<_> = report
+        .symbols
+        .iter()
+        .filter(|(_, it)| it.set_aside.is_some())
+        .map(|(it, _)| it.as_str())
+        .collect();
+    assert_eq!(set_aside, ["P077/USD"]);
+    assert!(report.refused <= 8, "{}", report.refused);
+}

@@ -1,0 +1,179 @@
+//! The candles of a stream. One is sent when it closes, and again when it is revised or proven.
+//!
+//! What is due follows from two records alone, so a stream resumes in any region. A resumed stream may repeat the
+//! candles of one record.
+
+use super::cursor::{Progress, RecordMark};
+use super::{Api, Step, reset};
+use crate::cold::closed::closed_to;
+use crate::fenced_log::proofs::{Proof, Proofs};
+use crate::fenced_log::store::{Store, StoreError};
+use crate::ingest::model::Source;
+use crate::read::ReadError;
+use crate::read::candles::selects;
+use crate::warm::batch::Batch;
+use crate::warm::candle::CandleState;
+use crate::warm::store::CandleStore;
+use axum::response::sse::Event;
+use cryptorun_archive::export::text::{TimeWriter, json_row};
+use cryptorun_archive::intervals::Interval;
+use cryptorun_archive::scan::Selection;
+use cryptorun_core::position::Position;
+use cryptorun_platform::net::Peer;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+use tokio::time::{sleep, timeout};
+
+const RECORDS_BYTES_MAX: usize = 8 << 20;
+/// How long this region's copy may take to reach a record that another region has sent.
+const CATCH_UP_MAX: Duration = Duration::from_secs(10);
+/// The wait while the store has not taken the chain's last record.
+const STORE_RETRY: Duration = Duration::from_secs(1);
+const MINUTE_US: u64 = 60_000_000;
+
+pub struct CandleWatch {
+    pub api: Api,
+    pub peer: Peer,
+    pub group: Option<String>,
+    pub selection: Selection,
+    pub interval: Interval,
+    pub sent: RecordMark,
+}
+
+/// The records after one that a reader has.
+struct Changes {
+    before: Proofs,
+    after: Proofs,
+    batches: Vec<Batch>,
+}
+
+/// The sources whose candle is due, by the start of its interval.
+type Due = BTreeMap<u64, BTreeSet<String>>;
+
+impl CandleWatch {
+    /// Waits for the next records. Ends when the caller may no longer read.
+    pub async fn step(mut self) -> Option<(Vec<Step>, Self)> {
+        let handle = self.api.handle(&self.peer, None, self.group.as_deref()).ok()?.clone();
+        let (sent, mut view) = (self.sent, handle.sink.watch());
+        drop(timeout(CATCH_UP_MAX, view.wait_for(|view| view.end.seq >= sent.seq)).await.map(drop));
+        view.wait_for(|view| RecordMark::of(view.end) != sent).await.ok()?;
+        let (end, changes) =
+            handle.candles().ok()?.ask(move |store| Changes::after(store, sent)).await.ok()?;
+        self.sent = RecordMark::of(end);
+        let events = match changes {
+            Some(changes) => self.read(changes.due(&self.selection, self.interval)).await?,
+            None => vec![reset()],
+        };
+        if self.sent == sent {
+            sleep(STORE_RETRY).await;
+        }
+        // Only the last event moves the cursor, so that a reader who is cut off in between misses none.
+        let mut steps: Vec<Step> = events.into_iter().map(|event| (Some(event), None)).collect();
+        let last = steps.pop().and_then(|(event, _)| event);
+        steps.push((last, Some(Progress::Record(self.sent))));
+        Some((steps, self))
+    }
+
+    async fn read(&self, due: Due) -> Option<Vec<Event>> {
+        if due.is_empty() {
+            return Some(Vec::new());
+        }
+        let scopes = self.api.scopes(&self.peer, self.group.as_deref(), true).ok()?;
+        let (reader, _) = self.api.candle_reader(&scopes, &self.selection, None).await.ok()?;
+        let (interval, now) = (self.interval, self.api.session.cluster_time());
+        let read = move || {
+            let (mut events, mut times) = (Vec::new(), TimeWriter::default());
+            let proven = reader
+                .live
+                .iter()
+                .map(|it| (it.source.to_string(), it.timeline.proven_to().unwrap_or_default()));
+            let proven: BTreeMap<_, _> = proven.collect();
+            for (start, sources) in due {
+                let rows = reader.read(
+                    interval,
+                    &Selection::of_sources(&sources).during(start..start + interval.micros()),
+                )?;
+                for row in
+                    rows.iter().filter(|it| it.closed && sources.contains(&it.candle.source()))
+                {
+                    let staleness =
+                        now.since(proven.get(&row.candle.source()).copied().unwrap_or_default());
+                    let mut json = Vec::new();
+                    json_row(&mut json, row, &mut times);
+                    json.pop();
+                    json.extend(format!(",\"staleness\":{}}}", staleness.0).as_bytes());
+                    events.push(
+                        Event::default().event("candle").data(String::from_utf8_lossy(&json)),
+                    );
+                }
+            }
+            Ok::<_, ReadError>(events)
+        };
+        self.api.offload(read).await.ok()
+    }
+}
+
+impl Changes {
+    /// Returns how far it has read, and the changes unless the store's chain lacks the reader's record.
+    fn after(
+        store: &CandleStore,
+        sent: RecordMark,
+    ) -> Result<(Position, Option<Self>), StoreError> {
+        let position_at =
+            |seq| Ok::<_, StoreError>(store.hash_at(seq)?.map(|hash| Position { seq, hash }));
+        let end = store.position();
+        if sent == RecordMark::of(end) {
+            return Ok((
+                end,
+                Some(Self {
+                    before: Proofs::default(),
+                    after: Proofs::default(),
+                    batches: Vec::new(),
+                }),
+            ));
+        }
+        let records = store.records(sent.seq.min(end.seq), end.seq, RECORDS_BYTES_MAX)?;
+        let batches: Vec<Batch> = records.iter().map_while(|it| Batch::decode(it).ok()).collect();
+        let follows = batches.first().is_some_and(|it| RecordMark::of(it.header.prev) == sent);
+        let Some(reached) =
+            position_at(sent.seq.saturating_add(batches.len() as u64).min(end.seq))?
+                .filter(|_| follows)
+        else {
+            return Ok((end, None));
+        };
+        let (before, after) =
+            (Proofs::stored(store, sent.seq)?, Proofs::stored(store, reached.seq)?);
+        Ok((reached, Some(Self { before, after, batches })))
+    }
+
+    fn due(&self, selection: &Selection, interval: Interval) -> Due {
+        let mut due = Due::new();
+        let rows =
+            self.batches.iter().flat_map(|it| &it.rows).filter(|it| selects(selection, &it.source));
+        let mut sources: BTreeSet<&Source> =
+            self.after.sources().map(|(source, _)| source).collect();
+        for row in rows {
+            sources.insert(&row.source);
+            if row.state != CandleState::Open {
+                due.entry(interval.floor(row.open_us)).or_default().insert(row.source.to_string());
+            }
+        }
+        // A longer interval can close or become proven without a change of any row.
+        let ends: [fn(Proof) -> u64; 2] =
+            [|it| closed_to(it.watermark) * MINUTE_US, |it| it.proven_to.0.saturating_mul(1000)];
+        for source in
+            sources.into_iter().filter(|it| interval != Interval::Minute && selects(selection, it))
+        {
+            let Some((before, after)) = self.before.get(source).zip(self.after.get(source)) else {
+                continue;
+            };
+            for end in ends.into_iter().filter(|end| end(before) > 0) {
+                let [first, last] = [before, after].map(|it| end(it) / interval.micros());
+                for number in first..last {
+                    due.entry(number * interval.micros()).or_default().insert(source.to_string());
+                }
+            }
+        }
+        due
+    }
+}

@@ -1,0 +1,80 @@
+//! The id of a stream's event: what the reader has received of candles and of trades.
+
+use cryptorun_core::position::{Hash, Position};
+use cryptorun_core::time::WallTime;
+use cryptorun_platform::segments::LogOffset;
+use std::fmt;
+use std::str::FromStr;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Cursor {
+    /// `None` in a stream without candles.
+    pub record: Option<RecordMark>,
+    pub trade: TradeMark,
+}
+
+/// A record of the warm scope, which is the same in every region. The candles up to it were sent.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct RecordMark {
+    pub seq: u64,
+    /// The start of its hash, which tells it from a record that replaced it after a failover.
+    hash: u64,
+}
+
+/// The last trade that was read. Its place is valid only in one worker's event log; its time is valid everywhere.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct TradeMark {
+    pub at: LogOffset,
+    pub at_us: u64,
+}
+
+#[derive(Clone, Copy)]
+pub enum Progress {
+    Record(RecordMark),
+    Trade(TradeMark),
+}
+
+impl RecordMark {
+    pub fn of(Position { seq, hash: Hash(hash) }: Position) -> Self {
+        Self { seq, hash: hash.first_chunk().map_or(0, |bytes| u32::from_be_bytes(*bytes)).into() }
+    }
+}
+
+impl TradeMark {
+    pub fn at_time(at: WallTime) -> Self {
+        Self { at: LogOffset::default(), at_us: at.0.saturating_mul(1000) }
+    }
+}
+
+impl Cursor {
+    pub fn advance(&mut self, progress: Progress) {
+        match progress {
+            Progress::Record(record) => self.record = Some(record),
+            Progress::Trade(trade) => self.trade = trade,
+        }
+    }
+}
+
+impl fmt::Display for Cursor {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let TradeMark { at: LogOffset { segment, offset }, at_us } = self.trade;
+        write!(f, "{at_us}-{segment}-{offset}")?;
+        self.record.iter().try_for_each(|RecordMark { seq, hash }| write!(f, "-{seq}-{hash}"))
+    }
+}
+
+impl FromStr for Cursor {
+    type Err = ();
+
+    fn from_str(text: &str) -> Result<Self, ()> {
+        let numbers: Vec<u64> =
+            text.splitn(6, '-').map(str::parse).collect::<Result<_, _>>().map_err(drop)?;
+        let (&[at_us, segment, offset], record) = numbers.split_first_chunk().ok_or(())?;
+        let record = match *record {
+            [] => None,
+            [seq, hash] => Some(RecordMark { seq, hash }),
+            _ => return Err(()),
+        };
+        Ok(Self { record, trade: TradeMark { at: LogOffset { segment, offset }, at_us } })
+    }
+}

@@ -1,0 +1,88 @@
+//! The trades of a stream, from the event log in the order of their arrival.
+
+use super::cursor::{Progress, TradeMark};
+use super::{Api, Step, reset};
+use crate::cold::writer::row;
+use crate::events::{LoggedTrade, Tail};
+use crate::ingest::ids::IdSet;
+use crate::ingest::model::Source;
+use crate::read::candles::selects;
+use axum::response::sse::Event;
+use cryptorun_archive::export::text::{TimeWriter, json_row};
+use cryptorun_archive::scan::Selection;
+use cryptorun_core::scope::{ScopeId, Tier};
+use cryptorun_platform::net::Peer;
+use cryptorun_platform::segments::LogOffset;
+use std::collections::BTreeMap;
+
+/// Regions receive trades in different orders, so a stream that moves repeats this much.
+const OVERLAP_US: u64 = 60_000_000;
+
+pub struct TradeWatch {
+    api: Api,
+    peer: Peer,
+    tail: Tail,
+    /// By selected source. The log may hold a trade twice.
+    sent: BTreeMap<Source, IdSet>,
+    /// While trades are replayed by time: the earliest time to send, and the end of the replay.
+    replay: Option<(u64, LogOffset)>,
+    /// The log does not reach back to the reader's cursor.
+    has_missed: bool,
+}
+
+impl TradeWatch {
+    pub fn new(api: &Api, peer: &Peer, selection: &Selection, after: Option<TradeMark>) -> Self {
+        let is_served =
+            |it: &&Source| selects(selection, it) && api.hot.leaves(it, &peer.id.region).is_ok();
+        let sent = api
+            .hot
+            .sources()
+            .iter()
+            .filter(is_served)
+            .map(|it| (it.clone(), IdSet::new()))
+            .collect();
+        let (mut tail, mut replay, mut has_missed) = (api.log.tail(), None, false);
+        if let Some(TradeMark { at, at_us }) = after {
+            match api.log.tail_after(at, at_us) {
+                Some(exact) => tail = exact,
+                None => {
+                    let from_us = at_us.saturating_sub(OVERLAP_US);
+                    let (earlier, reaches) = api.log.tail_since(from_us);
+                    (replay, has_missed) = (
+                        Some((from_us, std::mem::replace(&mut tail, earlier).position())),
+                        !reaches,
+                    );
+                }
+            }
+        }
+        Self { api: api.clone(), peer: peer.clone(), tail, sent, replay, has_missed }
+    }
+
+    /// Waits for the next trades. Ends when the caller may no longer read them.
+    pub async fn step(mut self) -> Option<(Vec<Step>, Self)> {
+        if std::mem::take(&mut self.has_missed) {
+            return Some((vec![(Some(reset()), None)], self));
+        }
+        let trades = self.tail.next().await.ok()?;
+        self.api.access.reads(&self.peer.id, Some(&ScopeId::new(Tier::Hot, "global"))).ok()?;
+        let (mut steps, mut times) = (Vec::new(), TimeWriter::default());
+        for LoggedTrade { trade, at } in trades {
+            if self
+                .replay
+                .as_ref()
+                .is_some_and(|(from_us, end)| at < *end && trade.at_us < *from_us)
+            {
+                continue;
+            }
+            let mut event = None;
+            if self.sent.get_mut(&trade.source).is_some_and(|ids| ids.insert(trade.id)) {
+                self.api.hot.leaves(&trade.source, &self.peer.id.region).ok()?;
+                let mut json = Vec::new();
+                json_row(&mut json, &row(&trade), &mut times);
+                event = Some(Event::default().event("trade").data(String::from_utf8_lossy(&json)));
+            }
+            steps.push((event, Some(Progress::Trade(TradeMark { at, at_us: trade.at_us }))));
+        }
+        Some((steps, self))
+    }
+}

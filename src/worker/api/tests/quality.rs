@@ -1,0 +1,346 @@
+//! What the routes say about completeness and age, compared with the venue's own list.
+
+use super::*;
+use crate::assembly::testkit::{REGIONS, START_MS, WEST, source, warm};
+use crate::cold::import::{ImportBatch, Work};
+use crate::cold::writer;
+use crate::ingest::ids::IdSet;
+use crate::ingest::model::Trade;
+use cryptorun_archive::import::batch::import_id;
+use cryptorun_archive::responses::{DataCandle, DataCandles, DataFactors, DataTrades};
+use cryptorun_archive::version::ImportNote;
+use cryptorun_core::quality::Quality;
+use cryptorun_core::wire::{Candles as WarmCandles, CoverageState, SourceCoverage};
+use futures_util::StreamExt;
+use serde::de::DeserializeOwned;
+use std::sync::atomic::Ordering;
+
+const BTC: &str = "BTC/USD";
+const HOUR_US: u64 = 3_600_000_000;
+
+async fn get<T: DeserializeOwned>(lab: &Lab, region: &str, path: &str) -> T {
+    let (api, _folder) = api_of(lab.site(region).shared);
+    let (status, text) = ask(&api, id(Class::Person, "ana"), path).await;
+    assert_eq!(status, 200, "{path}: {text}");
+    serde_json::from_str(&text).unwrap()
+}
+
+/// Returns the candles of an interval, after checking each complete one against the venue's list.
+async fn candles(lab: &Lab, interval: &str, minutes: u64) -> DataCandles {
+    let found: DataCandles =
+        get(lab, WEST, &format!("/v1/data/candles?interval={interval}&since=30d")).await;
+    for row in found.rows.iter().filter(|row| row.complete) {
+        let times = row.time.0 * 1000..(row.time.0 + minutes * 60_000) * 1000;
+        let listed = lab.state().listed.iter().filter(|it| times.contains(&it.at_us)).count();
+        assert_eq!((row.trades, row.quality), (listed as u64, Some(Quality::Proven)), "{row:?}");
+    }
+    found
+}
+
+fn qualities(rows: &[DataCandle]) -> Vec<&str> {
+    rows.iter().map(|row| row.quality.unwrap().as_str()).collect()
+}
+
+/// Returns the age in seconds that each route reports.
+async fn ages(lab: &Lab) -> [u64; 6] {
+    let coverage: Vec<SourceCoverage> = get(lab, WEST, "/v1/data/coverage").await;
+    [
+        get::<DataCandles>(lab, WEST, "/v1/data/candles").await.origin.staleness,
+        get::<DataFactors>(lab, WEST, "/v1/data/factors").await.origin.staleness,
+        get::<DataTrades>(lab, WEST, "/v1/data/trades").await.origin.staleness,
+        get::<WarmCandles>(lab, WEST, "/v1/warm/candles?symbol=BTC/USD").await.staleness,
+        get::<HotStream>(lab, WEST, "/v1/hot/trades?symbol=BTC/USD").await.staleness,
+        coverage.iter().filter_map(|it| it.staleness).min().unwrap(),
+    ]
+    .map(|age| age.0 / 1000)
+}
+
+/// Imports trades with the ids below the first live one, or reverts that import, and waits for its candles.
+async fn import(lab: &Lab, number: u64, trades: Option<&[Trade]>) {
+    let note =
+        ImportNote { id: import_id(number << 24), by: "ana".to_owned(), ..ImportNote::default() };
+    let work = match trades {
+        Some(trades) => {
+            let (venue, symbol) = ("kraken".parse().unwrap(), source(BTC).symbol);
+            let group = Group {
+                venue,
+                symbol,
+                covers: Vec::new(),
+                trades: trades.iter().map(writer::row).collect(),
+            };
+            Work::Batch(ImportBatch {
+                groups: vec![group],
+                note: Some(note),
+                ..ImportBatch::default()
+            })
+        }
+        None => Work::Revert(ImportNote { reverts: true, ..note }),
+    };
+    let (answer, answered) = tokio::sync::oneshot::channel();
+    lab.site(EAST).tables().copier.imports.add(work, answer).unwrap();
+    lab.run(30, &[BTC]).await;
+    answered.await.unwrap().unwrap();
+}
+
+/// Has the venue list trades before the first live one, which has id 101.
+fn history(lab: &Lab, marks: impl Iterator<Item = (u64, u64)>) -> Vec<Trade> {
+    let like = lab.state().listed.last().unwrap().clone();
+    let trades: Vec<Trade> = marks
+        .map(|(id, at_us)| Trade { id, at_us, price: 9_000 + id.cast_signed(), ..like.clone() })
+        .collect();
+    lab.state().listed.splice(0..0, trades.clone());
+    trades
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_minute_in_which_the_trades_stop_is_not_complete_until_they_are_repaired() {
+    let lab = Lab::three([BTC; 3]);
+    lab.run(450, &[BTC]).await;
+    lab.state().is_stream_silent = true;
+    lab.run(200, &[BTC]).await;
+    let minutes = candles(&lab, "1m", 1).await.rows;
+    assert_eq!(qualities(&minutes[5..]), ["proven", "proven", "unknown"]);
+    assert!(minutes[7].closed && !candles(&lab, "5m", 5).await.rows[1].complete);
+    assert!(ages(&lab).await.iter().all(|age| (200..205).contains(age)), "{:?}", ages(&lab).await);
+
+    lab.state().is_stream_silent = false;
+    lab.run(100, &[BTC]).await;
+    assert!(candles(&lab, "1m", 1).await.rows[1..12].iter().all(|row| row.complete));
+    assert_eq!(qualities(&candles(&lab, "5m", 5).await.rows), ["unknown", "proven", "provisional"]);
+    assert!(ages(&lab).await.iter().all(|age| *age < 25));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_quiet_pair_is_fresh_while_the_venue_answers_and_ages_when_it_is_down() {
+    let lab = Lab::three([BTC; 3]);
+    lab.run(150, &[BTC]).await;
+    lab.run(200, &[]).await;
+    assert!(ages(&lab).await.iter().all(|age| *age < 25));
+    let row = get::<DataFactors>(&lab, WEST, "/v1/data/factors").await.rows.remove(0);
+    assert!(row.complete && row.status == "trading", "{row:?}");
+
+    lab.state().is_venue_down = true;
+    lab.run(200, &[BTC]).await;
+    assert!(ages(&lab).await.iter().all(|age| (200..205).contains(age)), "{:?}", ages(&lab).await);
+    let row = get::<DataFactors>(&lab, WEST, "/v1/data/factors").await.rows.remove(0);
+    assert_eq!(
+        (row.complete, row.quality, row.staleness.0 / 10_000),
+        (false, Some(Quality::Unknown), 20)
+    );
+    let coverage: Vec<SourceCoverage> = get(&lab, WEST, "/v1/data/coverage").await;
+    assert!(coverage.iter().all(|it| it.state == CoverageState::Unknown));
+    let site = lab.site(WEST);
+    assert!(
+        [warm(), cold()]
+            .iter()
+            .all(|it| site.handle(it).staleness(&site.shared.session) >= Millis::secs(200))
+    );
+    let (api, _folder) = api_of(site.shared);
+    let limited = "/v1/warm/candles?symbol=BTC/USD&max_staleness_ms=90000";
+    assert_eq!(ask(&api, id(Class::Person, "ana"), limited).await.0, 409);
+}
+
+#[tokio::test(start_paused = true)]
+async fn skipped_ids_are_no_loss() {
+    let lab = Lab::three([BTC; 3]);
+    // Within a minute, and between two.
+    lab.state().not_issued =
+        [IdSet::span(200, 200), IdSet::span(282, 900)].iter().flat_map(IdSet::ranges).collect();
+    lab.run(400, &[BTC]).await;
+    assert_eq!(qualities(&candles(&lab, "1m", 1).await.rows[1..6]), ["proven"; 5]);
+    for region in REGIONS {
+        let coverage: Vec<SourceCoverage> = get(&lab, region, "/v1/data/coverage").await;
+        assert!(coverage.iter().all(|it| it.state == CoverageState::Complete), "{coverage:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn withheld_candles_are_named_and_give_no_price() {
+    let lab = Lab::three([BTC; 3]);
+    lab.run(390, &[BTC]).await;
+    lab.site(EAST).clock_offset_ms.store(30_000, Ordering::Relaxed);
+    lab.run(400, &[BTC]).await;
+    let found = candles(&lab, "5m", 5).await;
+    assert_eq!((found.origin.reason.as_str(), found.origin.withheld.len()), ("withheld", 8));
+    assert!(
+        found.rows.iter().all(|row| !row.complete) && found.origin.staleness >= Millis::secs(400)
+    );
+    let row = get::<DataFactors>(&lab, WEST, "/v1/data/factors").await.rows.remove(0);
+    let price = lab.state().listed.iter().rfind(|it| it.at_us < row.as_of.0 * 1000).unwrap().price;
+    assert_eq!((row.complete, row.price), (false, price as f64 / 10.0));
+
+    lab.site(EAST).clock_offset_ms.store(0, Ordering::Relaxed);
+    lab.run(250, &[BTC]).await;
+    assert_eq!(
+        qualities(&candles(&lab, "5m", 5).await.rows),
+        ["unknown", "proven", "proven", "provisional"]
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_new_holder_serves_its_backlog_at_once_and_an_epoch_resets_no_age() {
+    let lab = Lab::three([BTC; 3]);
+    lab.run(100, &[BTC]).await;
+    lab.kill(EAST);
+    lab.run(100, &[BTC]).await;
+    assert!(ages(&lab).await[0] >= 100);
+    lab.grant(&warm(), WEST);
+    lab.run(2, &[BTC]).await;
+    assert!(ages(&lab).await[0] <= 3);
+    assert_eq!(
+        qualities(&candles(&lab, "1m", 1).await.rows[1..]),
+        ["proven", "proven", "provisional"]
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn imported_trades_join_the_first_live_minute_and_leave_it_with_their_revert() {
+    let lab = Lab::three([BTC; 3]);
+    lab.run(30, &[]).await;
+    lab.run(60, &[BTC]).await;
+    let trades =
+        history(&lab, (1..=100).map(|id| (id, (START_MS + 30_000 - (101 - id) * 7_000) * 1000)));
+    import(&lab, 1, Some(&trades)).await;
+    lab.run(210, &[BTC]).await;
+    let seam = |rows: Vec<DataCandle>| {
+        rows.into_iter().find(|it| it.time.0 == START_MS).map(|it| (it.trades, it.complete))
+    };
+    assert_eq!(seam(candles(&lab, "1m", 1).await.rows), Some((34, true)));
+    assert_eq!(seam(candles(&lab, "5m", 5).await.rows), Some((274, true)));
+    import(&lab, 1, None).await;
+    assert_eq!(seam(candles(&lab, "1m", 1).await.rows), Some((30, false)));
+}
+
+#[tokio::test(start_paused = true)]
+async fn factors_are_null_across_a_gap_in_history_and_a_revert_reaches_distant_neighbours() {
+    let lab = Lab::three([BTC; 3]);
+    lab.run(30, &[]).await;
+    lab.run(100, &[BTC]).await;
+    let trades =
+        history(&lab, (1..=100).map(|id| (id, START_MS * 1000 - (101 - id) * 3 * HOUR_US)));
+    let factors = async || get::<DataFactors>(&lab, WEST, "/v1/data/factors").await.rows.remove(0);
+    import(&lab, 1, Some(&trades[..80])).await;
+    let row = factors().await;
+    assert_eq!([row.return_1h, row.return_24h, row.rsi, row.vwap], [None; 4]);
+    assert!(
+        row.return_7d.is_some()
+            && !row.complete
+            && row.reason.starts_with("not recorded: return_1h"),
+        "{row:?}"
+    );
+
+    import(&lab, 2, Some(&trades[80..])).await;
+    let row = factors().await;
+    assert_eq!((row.complete, row.return_24h), (true, Some(row.price / 909.3 - 1.0)), "{row:?}");
+    let incomplete = async || {
+        candles(&lab, "1h", 60).await.rows.iter().filter(|it| it.closed && !it.complete).count()
+    };
+    assert_eq!(incomplete().await, 1, "only the first of all");
+    import(&lab, 2, None).await;
+    assert_eq!(incomplete().await, 2, "and the one before the gap");
+
+    let times = async |query: &str| -> Vec<u64> {
+        let found: DataCandles =
+            get(&lab, WEST, &format!("/v1/data/candles?interval=1h&{query}")).await;
+        found.rows.iter().map(|it| it.time.0 * 1000).collect()
+    };
+    let listed =
+        |range: std::ops::Range<usize>| trades[range].iter().map(|it| it.at_us).collect::<Vec<_>>();
+    assert_eq!(times("since=2020-01-01&limit=10").await, listed(0..10));
+    assert_eq!(times("until=1d&limit=5").await, listed(75..80));
+}
+
+/// Returns a stream's events of some seconds as kind, data and id.
+async fn listen(
+    lab: &Lab,
+    region: &str,
+    after: &str,
+    seconds: u64,
+) -> Vec<(String, serde_json::Value, String)> {
+    let (api, _folder) = api_of(lab.site(region).shared);
+    let path = format!("/v1/data/stream?interval=5m&after={after}");
+    let body = send(&api, id(Class::Person, "ana"), hyper::Method::GET, &path).await.into_body();
+    let frames = body.into_data_stream().take_until(Box::pin(lab.run(seconds, &[BTC])));
+    let text: String =
+        frames.map(|it| String::from_utf8_lossy(&it.unwrap()).into_owned()).collect().await;
+    let event = |block: &str| {
+        let field =
+            |name| block.lines().find_map(|line| line.strip_prefix(name)).map(str::to_owned);
+        Some((field("event: ")?, serde_json::from_str(&field("data: ")?).unwrap(), field("id: ")?))
+    };
+    text.split("\n\n").filter_map(event).collect()
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_stream_resumes_here_and_in_another_region_and_sends_what_late_trades_correct() {
+    let lab = Lab::three([BTC; 3]);
+    lab.run(320, &[BTC]).await;
+    let mut events = listen(&lab, WEST, "", 200).await;
+    // The rest of the second interval's trades come late, and no reader is connected when it closes.
+    lab.state().is_stream_silent = true;
+    lab.run(130, &[BTC]).await;
+    events.extend(listen(&lab, WEST, &events.last().unwrap().2.clone(), 5).await);
+    lab.state().is_stream_silent = false;
+    events.extend(listen(&lab, WEST, &events.last().unwrap().2.clone(), 100).await);
+    let of = |events: &[(String, serde_json::Value, String)],
+              kind: &str,
+              field: &str|
+     -> Vec<u64> {
+        events.iter().filter(|it| it.0 == kind).map(|it| it.1[field].as_u64().unwrap()).collect()
+    };
+    let mut ids = of(&events, "trade", "id");
+    ids.sort_unstable();
+    assert!(
+        ids.iter().copied().eq(421..=lab.state().listed.last().unwrap().id),
+        "each trade once: {ids:?}"
+    );
+    let second: Vec<_> = events
+        .iter()
+        .filter(|it| it.0 == "candle" && it.1["trades"] != 300 || it.1["complete"] == true)
+        .collect();
+    assert!(
+        second.first().is_some_and(|it| it.1["trades"] == 220 && it.1["complete"] == false),
+        "{second:?}"
+    );
+    assert!(
+        second.last().is_some_and(|it| it.1["trades"] == 300 && it.1["quality"] == "proven"),
+        "{second:?}"
+    );
+
+    lab.run(200, &[BTC]).await;
+    let moved = listen(&lab, EAST, &events.last().unwrap().2, 5).await;
+    let repeated: IdSet = of(&moved, "trade", "id")
+        .into_iter()
+        .flat_map(|id| Vec::from(IdSet::span(id, id)))
+        .collect();
+    assert!(
+        repeated.contains_all(
+            IdSet::span(ids[ids.len() - 1], lab.state().listed.last().unwrap().id)
+                .ranges()
+                .next()
+                .unwrap()
+        )
+    );
+    assert_eq!(of(&moved, "candle", "trades"), [300]);
+    assert_eq!(
+        listen(&lab, EAST, "1-0-0-7-7", 2).await.iter().filter(|it| it.0 == "reset").count(),
+        1
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn records_have_no_proofs_until_the_upgrade_is_finished() {
+    let lab = Lab::three([BTC; 3]);
+    lab.state().cluster_version = Some(4);
+    lab.run(150, &[BTC]).await;
+    let proofs = |scope| lab.site(WEST).handle(&scope).sink.view().proofs.newest();
+    assert_eq!((proofs(warm()), proofs(cold())), (None, None));
+    assert!(candles(&lab, "1m", 1).await.rows[1].complete && ages(&lab).await[0] < 25);
+    lab.state().cluster_version = None;
+    lab.run(200, &[BTC]).await;
+    assert!(
+        proofs(warm()).is_some()
+            && proofs(cold()).is_some()
+            && ages(&lab).await.iter().all(|age| *age < 25)
+    );
+}

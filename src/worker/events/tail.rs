@@ -1,0 +1,82 @@
+//! Follows the event log's trades without holding back their deletion.
+
+use super::{EventLog, EventLogError, event_in, lock};
+use crate::ingest::feed::FeedEvent;
+use crate::ingest::model::Trade;
+use cryptorun_platform::boxed;
+use cryptorun_platform::segments::LogOffset;
+
+const READ_BYTES: usize = 256 << 10;
+
+pub struct Tail {
+    log: EventLog,
+    at: LogOffset,
+}
+
+pub struct LoggedTrade {
+    pub trade: Trade,
+    pub at: LogOffset,
+}
+
+impl EventLog {
+    /// Returns a reader of the trades that arrive from now on.
+    pub fn tail(&self) -> Tail {
+        Tail { log: self.clone(), at: self.inner.log().end() }
+    }
+
+    /// Returns a reader that continues after the trade at `at`, if the log has one with this time there. Blocks.
+    pub fn tail_after(&self, at: LogOffset, at_us: u64) -> Option<Tail> {
+        let record =
+            self.inner.log().read(at, 1).ok()?.into_iter().next().filter(|it| it.at == at)?;
+        let is_same = matches!(event_in(&record), Ok(Some(FeedEvent::Trade(trade, _))) if trade.at_us == at_us);
+        is_same.then(|| Tail { log: self.clone(), at: record.next })
+    }
+
+    /// Returns a reader that begins before every trade from `at_us` on, and whether the log reaches back that far.
+    pub fn tail_since(&self, at_us: u64) -> (Tail, bool) {
+        let (first, wanted) = (self.first_segment(), lock(&self.inner.starts).before_time(at_us));
+        let at = LogOffset { segment: wanted.unwrap_or(0).max(first), offset: 0 };
+        (
+            Tail { log: self.clone(), at },
+            first == 0 || wanted.is_some_and(|segment| segment >= first),
+        )
+    }
+}
+
+impl Tail {
+    pub fn position(&self) -> LogOffset {
+        self.at
+    }
+
+    /// Waits for the next trades, in the order of their arrival.
+    ///
+    /// # Errors
+    /// The log cannot be read, or has deleted what this reader needs next.
+    #[boxed]
+    pub async fn next(&mut self) -> Result<Vec<LoggedTrade>, EventLogError> {
+        let inner = self.log.inner.clone();
+        loop {
+            let grown = inner.grown.notified();
+            if self.at.segment < self.log.first_segment() {
+                return Err(EventLogError::Deleted);
+            }
+            let records = inner.log().read(self.at, READ_BYTES)?;
+            let Some(last) = records.last() else {
+                grown.await;
+                continue;
+            };
+            self.at = last.next;
+            let mut trades = Vec::new();
+            for record in &records {
+                if let Some(FeedEvent::Trade(trade, _)) = event_in(record)? {
+                    trades.push(LoggedTrade { trade, at: record.at });
+                }
+            }
+            // A replay must not keep the runtime's thread.
+            tokio::task::yield_now().await;
+            if !trades.is_empty() {
+                return Ok(trades);
+            }
+        }
+    }
+}

@@ -1,0 +1,71 @@
+use super::*;
+
+const NOW: WallTime = WallTime(1_000);
+
+fn ids(ranges: &[(u64, u64)]) -> IdSet {
+    ranges.iter().map(|(first, last)| IdRange { first: *first, last: *last }).collect()
+}
+
+/// Trade `id` happened at `id` milliseconds.
+fn evidence(latest: Option<(u64, u64)>) -> Evidence {
+    let latest = latest.map(|(id, to_ms)| Latest {
+        last_id: Some(id),
+        to_us: to_ms * 1000,
+        is_halted: false,
+    });
+    Evidence {
+        latest,
+        times_us: [10, 20, 30, 40].map(|id| (id, id * 1000)).into(),
+        ..Evidence::default()
+    }
+}
+
+fn proven_to(evidence: &Evidence, held: &[(u64, u64)]) -> u64 {
+    evidence.extend(Proof::default(), &ids(held), None, NOW).proven_to.0
+}
+
+#[test]
+fn a_proof_stops_at_a_hole_until_its_ids_are_held_lost_or_not_issued() {
+    let (answered, held) = (evidence(Some((40, 500))), [(10, 20), (30, 40)]);
+    assert_eq!(proven_to(&answered, &held), 20);
+    assert_eq!(proven_to(&answered, &[(10, 40)]), 500);
+    assert_eq!(
+        proven_to(
+            &Evidence { lost: ids(&[(21, 25)]), not_issued: ids(&[(26, 29)]), ..answered },
+            &held
+        ),
+        500
+    );
+}
+
+#[test]
+fn an_answer_proves_nothing_for_a_copy_that_lacks_its_last_trade_or_if_it_is_dated_ahead() {
+    assert_eq!(proven_to(&evidence(Some((41, 500))), &[(10, 40)]), 40);
+    assert_eq!(proven_to(&evidence(Some((40, 60_000))), &[(10, 40)]), 40);
+}
+
+#[test]
+fn gaps_in_imported_history_do_not_stop_a_proof() {
+    assert_eq!(proven_to(&evidence(None), &[(1, 3), (10, 40), (1 << 63, u64::MAX)]), 40);
+}
+
+#[test]
+fn a_candle_needs_both_neighbours_or_the_proof_of_its_end() {
+    let complete = |held: &[(u64, u64)], not_issued: &[(u64, u64)], proven_to| {
+        is_complete(
+            IdRange { first: 10, last: 20 },
+            60_000,
+            &ids(held),
+            &ids(not_issued),
+            WallTime(proven_to),
+        )
+    };
+    assert!(complete(&[(9, 21)], &[], 0) && complete(&[(9, 20)], &[], 60));
+    assert!(!complete(&[(9, 20)], &[], 59) && !complete(&[(10, 21)], &[], 60));
+    assert!(!complete(&[(9, 20), (22, 22)], &[], 60), "a later hole withdraws the proof");
+    assert!(complete(&[(5, 5), (10, 14), (16, 20), (30, 30)], &[(6, 9), (15, 15), (21, 29)], 0));
+    assert!(
+        !complete(&[(10, 21)], &[(6, 9)], 0),
+        "the trade before the skipped ids may be of this minute"
+    );
+}

@@ -1,0 +1,136 @@
+//! Streams the selected candles in windows of time, and limits the rows of each source.
+
+use super::ReadError;
+use super::candles::CandleReader;
+use cryptorun_archive::candles::TableCandle;
+use cryptorun_archive::export::IntervalCandle;
+use cryptorun_archive::intervals::Interval;
+use cryptorun_archive::scan::Selection;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// About this many rows are in memory at a time.
+const CHUNK_ROWS: u64 = 100_000;
+
+/// Which rows of each source are served.
+#[derive(Clone, Copy)]
+pub enum RowLimit {
+    All,
+    First(u64),
+    Last(u64),
+}
+
+pub struct CandleChunks {
+    reader: CandleReader,
+    interval: Interval,
+    /// Its times shrink as windows are read.
+    selection: Selection,
+    /// The sources that may have further rows.
+    wanted: BTreeMap<String, Wanted>,
+    window_us: u64,
+}
+
+#[derive(Clone, Copy)]
+struct Wanted {
+    from_us: u64,
+    rows: u64,
+}
+
+impl CandleChunks {
+    /// Blocks, because the last rows are found by reading backwards.
+    pub fn new(
+        reader: CandleReader,
+        interval: Interval,
+        selection: &Selection,
+        limit: RowLimit,
+    ) -> Result<Self, ReadError> {
+        let rows = match limit {
+            RowLimit::All => u64::MAX,
+            RowLimit::First(rows) | RowLimit::Last(rows) => rows,
+        };
+        let firsts = reader.first_times(selection);
+        let wanted =
+            |(source, first_us)| (source, Wanted { from_us: interval.floor(first_us), rows });
+        let wanted: BTreeMap<_, _> = firsts.into_iter().filter(|_| rows > 0).map(wanted).collect();
+        let end = interval.ceil(selection.times.end.min(reader.now_us() + Interval::Hour.micros()));
+        let selection = selection.during(interval.ceil(selection.times.start)..end);
+        let window_us = rows.min(intervals_max(wanted.len())).max(1) * interval.micros();
+        let mut chunks = Self { reader, interval, selection, wanted, window_us };
+        if matches!(limit, RowLimit::Last(_)) {
+            chunks.find_starts()?;
+        }
+        Ok(chunks)
+    }
+
+    pub fn next_chunk(&mut self) -> Result<Option<Vec<IntervalCandle>>, ReadError> {
+        let Some(first_us) = self.wanted.values().map(|it| it.from_us).min() else {
+            return Ok(None);
+        };
+        let start = self.selection.times.start.max(first_us);
+        let end = self.selection.times.end.min(start.saturating_add(self.window_us));
+        if start >= end {
+            return Ok(None);
+        }
+        self.selection.times.start = end;
+        let due = self.wanted.iter().filter(|(_, it)| it.from_us < end).map(|(source, _)| source);
+        let mut rows =
+            self.reader.read(self.interval, &Selection::of_sources(due).during(start..end))?;
+        let mut is_kept = Vec::with_capacity(rows.len());
+        for of_source in rows.chunk_by(|a, b| a.candle.has_source_of(&b.candle)) {
+            let mut wanted = self.wanted.get_mut(&of_source[0].candle.source());
+            is_kept.extend(
+                of_source.iter().map(|row| wanted.as_mut().is_some_and(|it| it.take(&row.candle))),
+            );
+        }
+        let mut is_kept = is_kept.into_iter();
+        rows.retain(|_| is_kept.next().unwrap_or(false));
+        self.wanted.retain(|_, it| it.rows > 0);
+        self.window_us = self.grown(self.window_us, self.wanted.len());
+        Ok(Some(rows))
+    }
+
+    /// Moves each source's start up to the first of its last rows.
+    fn find_starts(&mut self) -> Result<(), ReadError> {
+        let mut short: BTreeMap<String, u64> =
+            self.wanted.iter().map(|(source, it)| (source.clone(), it.rows)).collect();
+        let (mut end, mut window_us) = (self.selection.times.end, self.window_us);
+        let mut has_rows = BTreeSet::new();
+        while end > self.selection.times.start && !short.is_empty() {
+            let start = end.saturating_sub(window_us).max(self.selection.times.start);
+            let rows = self
+                .reader
+                .read(self.interval, &Selection::of_sources(short.keys()).during(start..end))?;
+            for of_source in rows.chunk_by(|a, b| a.candle.has_source_of(&b.candle)) {
+                let source = of_source[0].candle.source();
+                let Some(lacking) = short.get_mut(&source) else { continue };
+                let taken =
+                    usize::try_from(*lacking).map_or(of_source.len(), |it| it.min(of_source.len()));
+                *lacking -= taken as u64;
+                if let Some(wanted) = self.wanted.get_mut(&source).filter(|_| *lacking == 0) {
+                    wanted.from_us = of_source[of_source.len() - taken].candle.open_us;
+                }
+                has_rows.insert(source);
+            }
+            short.retain(|source, lacking| *lacking > 0 && self.wanted[source].from_us < start);
+            (end, window_us) = (start, self.grown(window_us, short.len()));
+        }
+        self.wanted.retain(|source, _| has_rows.contains(source));
+        Ok(())
+    }
+
+    /// Sparse sources need more than one window, so each is longer than the one before.
+    fn grown(&self, window_us: u64, sources: usize) -> u64 {
+        window_us.saturating_mul(4).min(intervals_max(sources) * self.interval.micros())
+    }
+}
+
+impl Wanted {
+    fn take(&mut self, candle: &TableCandle) -> bool {
+        let is_wanted = candle.open_us >= self.from_us && self.rows > 0;
+        self.rows -= u64::from(is_wanted);
+        is_wanted
+    }
+}
+
+fn intervals_max(sources: usize) -> u64 {
+    (CHUNK_ROWS / sources.max(1) as u64).max(1)
+}
