@@ -27,6 +27,8 @@ const ENOUGH_SEEDS: u64 = 1000;
 const MEDIAN_MAX: u64 = 100;
 /// A mutant that survives so many seeds of a start is not caught from there.
 const SEEDS_EACH_MAX: u64 = 250;
+/// The exit code of a run in which nothing failed and something was skipped, as in Automake.
+const EXIT_SKIPPED: u8 = 77;
 /// Starts far from each other: the median is over these.
 const STARTS: [u64; 5] = [1, 10_000, 20_000, 30_000, 40_000];
 
@@ -313,7 +315,7 @@ fn main() -> ExitCode {
             code(crashes(crash::Extent { jobs, step, every }, only.as_deref()))
         }
         Verb::Bend { runs, seed } => code(bends(runs, seed)),
-        Verb::PowerCut { cuts, seed } => code(power_cuts(cuts, seed)),
+        Verb::PowerCut { cuts, seed } => power_cuts(cuts, seed),
         // An error is what it waits for.
         Verb::PowerChild { dir, direct } => code(power::child(&dir, direct).is_ok()),
         Verb::Mutants { sample, only, seconds, starts, jobs } => {
@@ -478,7 +480,10 @@ fn runs(seeds: std::ops::Range<u64>, setting: Setting, pace: Pace, table: bool) 
         println!("never reached: {}", missing.join(", "));
     }
     let enough = seeds < ENOUGH_SEEDS || mutant.is_some() || missing.is_empty();
-    code(bad.is_empty() && enough && gave_up == 0)
+    match bad.is_empty() && enough && gave_up == 0 {
+        true if seeds < asked => ExitCode::from(EXIT_SKIPPED),
+        passed => code(passed),
+    }
 }
 
 fn print_table(tally: &tally::Tally) {
@@ -542,8 +547,8 @@ fn bends(runs: u64, seed: u64) -> bool {
     wrong == 0
 }
 
-/// True when nothing acknowledged was lost, or where this machine does not allow to try.
-fn power_cuts(cuts: u64, seed: u64) -> bool {
+/// Succeeds if nothing acknowledged was lost.
+fn power_cuts(cuts: u64, seed: u64) -> ExitCode {
     let begun = Instant::now();
     let scratch = std::env::temp_dir().join(format!("cryptorun-power-{}", std::process::id()));
     let ran = std::env::current_exe().and_then(|this| power::run(cuts, seed, &this, &scratch));
@@ -551,7 +556,7 @@ fn power_cuts(cuts: u64, seed: u64) -> bool {
     match ran {
         Ok(power::Outcome::Skipped(why)) => {
             println!("SKIPPED: no file system can be cut here: {why}");
-            true
+            ExitCode::from(EXIT_SKIPPED)
         }
         Ok(power::Outcome::Done { cuts, acked, wrong }) => {
             wrong.iter().for_each(|what| println!("WRONG {what}"));
@@ -560,11 +565,11 @@ fn power_cuts(cuts: u64, seed: u64) -> bool {
                 begun.elapsed().as_secs_f64(),
                 wrong.len()
             );
-            wrong.is_empty()
+            code(wrong.is_empty())
         }
         Err(error) => {
             println!("WRONG the test itself: {error}");
-            false
+            ExitCode::FAILURE
         }
     }
 }

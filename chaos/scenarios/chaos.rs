@@ -56,7 +56,7 @@ pub async fn run(arguments: &Arguments, verdicts: &mut Verdicts) -> Result<(), T
     let ground = match netns::step_inside() {
         Ok(()) => Some(Namespaces::make(&REGIONS)?),
         Err(why) => {
-            println!("SKIPPED: what needs network namespaces: {why}; regions share the loopback");
+            crate::verdict::skip(format!("faults that need network namespaces: {why}"));
             None
         }
     };

@@ -1,8 +1,8 @@
 //! Scenarios that run the built program in three regions and inject faults.
 //!
 //! Each scenario starts its own labs (`world.rs`) and prints one line per check (`verdict.rs`). Checks use journals,
-//! the audit log and API responses. The exit code is 1 if a check failed and 8 if a lab did not start. No process
-//! outlives its scenario.
+//! the audit log and API responses. The exit code is 1 if a check failed, 8 if a lab did not start, and 77 if
+//! checks were skipped. No process outlives its scenario.
 //!
 //! `chaos.rs` injects random faults, `day_two.rs` types the runbooks, and each other scenario has its own file.
 
@@ -248,6 +248,7 @@ fn main() -> ExitCode {
                 eprintln!("error: {trouble}");
                 ExitCode::from(8)
             }
+            Ok(()) if failed == 0 && verdict::has_skipped() => ExitCode::from(77),
             Ok(()) if failed > 0 || passed == 0 => ExitCode::FAILURE,
             Ok(()) => ExitCode::SUCCESS,
         }

@@ -29,7 +29,7 @@ const MENDED_WITHIN: Millis = Millis::secs(70);
 pub async fn run(arguments: &Arguments, verdicts: &mut Verdicts) -> Result<(), Trouble> {
     let lacking: Vec<&str> = NEEDS.into_iter().filter(|program| !is_there(program)).collect();
     if arguments.wants(NAME) && !lacking.is_empty() {
-        println!("SKIPPED: {NAME}: not installed: {}", lacking.join(", "));
+        crate::verdict::skip(format!("{NAME}: not installed: {}", lacking.join(", ")));
         return Ok(());
     }
     let act = async |world: &World, verdicts: &mut Verdicts| case(world, verdicts).await;

@@ -1,6 +1,20 @@
 //! Checks and the numbers behind their verdicts, printed as they come.
 
 use std::fmt::Display;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+static SKIPPED: AtomicBool = AtomicBool::new(false);
+
+/// Reports checks that cannot run here. The run then does not count as passed.
+pub fn skip(why: impl Display) {
+    println!("SKIPPED: {why}");
+    SKIPPED.store(true, Ordering::Relaxed);
+}
+
+/// Returns whether [`skip`] was called.
+pub fn has_skipped() -> bool {
+    SKIPPED.load(Ordering::Relaxed)
+}
 
 /// All verdicts of a run.
 #[derive(Default)]

@@ -64,7 +64,7 @@ impl Bends {
         match Self::build(&folder) {
             Ok(bends) => Some(Rc::new(bends)),
             Err(why) => {
-                println!("SKIPPED: what needs a C compiler: {why}");
+                crate::verdict::skip(format!("faults that need a C compiler: {why}"));
                 None
             }
         }

@@ -21,7 +21,7 @@ pub async fn run(arguments: &Arguments, verdicts: &mut Verdicts) -> Result<(), T
         return Ok(());
     }
     let Some(older) = &arguments.older else {
-        verdicts.note(format!("SKIPPED {name}: --older FILE names the program to begin with"));
+        crate::verdict::skip(format!("{name}: --older FILE names the program to begin with"));
         return Ok(());
     };
     let new = arguments.program.canonicalize()?;
