@@ -6,9 +6,9 @@ use crate::{boundaries, mutants};
 use async_trait::async_trait;
 use bytes::Bytes;
 use cryptorun_control::log::{
-    CallError, Changes, Committed, ForwardHandler, InFlight, Leadership, LocalSnapshot, Log,
-    LogPositions, Member, MemberError, MemberView, Proposal, ProposeError, ReadError, ReadInfo,
-    Voters,
+    CallError, Changes, ClusterClock, Committed, ForwardHandler, InFlight, Leadership,
+    LocalSnapshot, Log, LogPositions, Member, MemberError, MemberView, Proposal, ProposeError,
+    ReadError, ReadInfo, Voters,
 };
 use cryptorun_core::audit::AuditEntry;
 use cryptorun_core::machine::Machine;
@@ -43,6 +43,10 @@ impl SimLog {
 impl Log for SimLog {
     fn node(&self) -> u64 {
         self.inner.node()
+    }
+
+    fn clock(&self) -> &ClusterClock {
+        self.inner.clock()
     }
 
     async fn propose(&self, proposal: Proposal) -> Result<Committed, ProposeError> {

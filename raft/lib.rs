@@ -8,6 +8,7 @@
 //! `cryptorun-platform`. Only [`runtime`] differs between production and simulation.
 
 pub mod audit_log;
+pub mod cluster_clock;
 pub mod codec;
 pub mod decoders;
 pub mod disk_id;
@@ -32,6 +33,7 @@ pub mod state_store;
 mod tasks;
 pub mod types;
 
+pub use cluster_clock::ClusterClock;
 pub use disk_id::DiskId;
 pub use error::{MemberError, ProposeError, ReadError, StartError};
 pub use leadership::Leadership;

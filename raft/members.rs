@@ -175,7 +175,9 @@ impl Inner {
         let peers = now.replication.iter().flatten();
         peers
             .filter(|(id, _)| **id != self.id && voters.contains(id) && answered.contains(id))
-            .max_by_key(|(_, matched)| matched.as_ref().map(|id| id.index))
+            .max_by_key(|(id, matched)| {
+                (self.clock.is_peer_right(**id), matched.as_ref().map(|id| id.index))
+            })
             .map(|(id, _)| *id)
     }
 }

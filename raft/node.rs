@@ -7,6 +7,7 @@
 //! Deliberately absent: what commands mean (`cryptorun_core`), when to propose them (`control`).
 
 use crate::audit_log::AuditLog;
+use crate::cluster_clock::ClusterClock;
 use crate::codec::CodecError;
 use crate::disk_id::{DiskId, DiskPeers, MemberDisks};
 use crate::error::{MemberError, StartError};
@@ -54,6 +55,7 @@ pub(crate) struct Inner {
     pub cluster: String,
     pub timing: Timing,
     pub platform: Platform,
+    pub clock: ClusterClock,
     pub raft: Raft,
     pub machine: StateMachine,
     pub log: LogStore,
@@ -211,6 +213,7 @@ impl Node {
             id: settings.id,
             cluster: settings.cluster,
             timing: settings.timing,
+            clock: ClusterClock::new(platform.clock.clone()),
             platform,
             raft,
             anchor: machine.inner().anchor(),
@@ -236,6 +239,11 @@ impl Node {
     /// This node's number.
     pub fn id(&self) -> u64 {
         self.0.id
+    }
+
+    /// Returns the clock that stamps this node's entries.
+    pub fn clock(&self) -> &ClusterClock {
+        &self.0.clock
     }
 
     /// The id of its disk: what it joins a cluster with.

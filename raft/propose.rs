@@ -147,7 +147,7 @@ impl Node {
     pub fn log_time(&self) -> Option<LogTime> {
         let anchor =
             (*self.0.anchor.borrow()).filter(|_| self.0.leadership.borrow().may_propose)?;
-        Some(anchor.stamp(self.0.platform.clock.as_ref()).log)
+        Some(anchor.stamp(&self.0.clock).log)
     }
 
     /// What is in flight. Asked before a look at the machine, the two leave nothing out between them;
@@ -178,7 +178,7 @@ impl Inner {
             let Some(anchor) = anchor.filter(|_| self.leadership.borrow().may_propose) else {
                 return Err(elsewhere(&self.leadership.borrow()));
             };
-            let stamp = anchor.stamp(self.platform.clock.as_ref());
+            let stamp = anchor.stamp(&self.clock);
             let payload = Payload::new(Entry { stamp, actor, via, request, command })
                 .map_err(|error| ProposeError::TooLarge(error.to_string()))?;
             let entry = payload.shared();
@@ -205,7 +205,7 @@ impl Inner {
         let _order = self.lanes.appending.lock().await;
         let Some(anchor) = *self.anchor.borrow() else { return };
         let entry = Entry {
-            stamp: anchor.stamp(self.platform.clock.as_ref()),
+            stamp: anchor.stamp(&self.clock),
             actor: Actor::Node(self.id),
             via: None,
             request: None,

@@ -89,7 +89,7 @@ async fn follow_leadership(node: Arc<Inner>) {
 }
 
 /// Lets LogTime pass while something waits for it, and gives the lead away when this machine's
-/// clock cannot be trusted to count it or its disk is full.
+/// clock cannot be trusted to count it, its wall clock is wrong or its disk is full.
 async fn tick(node: Arc<Inner>) {
     let mut meter = RateMeter::default();
     // Half of what the protocol tolerates, in parts per million.
@@ -104,6 +104,13 @@ async fn tick(node: Arc<Inner>) {
             && let Some(to) = node.best_successor()
         {
             tracing::error!(rate_ppm = rate, "clock rate is off; transferring leadership");
+            drop(node.raft.trigger().transfer_leader(to).await);
+            continue;
+        }
+        if node.clock.is_host_wrong()
+            && let Some(to) = node.best_successor().filter(|to| node.clock.is_peer_right(*to))
+        {
+            tracing::error!(to, "wall clock is off; transferring leadership");
             drop(node.raft.trigger().transfer_leader(to).await);
             continue;
         }

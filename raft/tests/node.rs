@@ -35,7 +35,7 @@ impl Clock for SimClock {
         self.0.elapsed()
     }
     fn wall(&self) -> WallTime {
-        WallTime(1_735_689_600_000)
+        WallTime(1_735_689_600_000) + Millis::from(self.0.elapsed())
     }
 }
 
@@ -304,6 +304,27 @@ async fn log_time_grows_across_leaders_and_stands_without_one() {
     assert!(after.since(before).0 < 300, "{before} {after}");
     cluster.start(dead, disk, MemoryStore::default()).await;
     cluster.level().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_leader_with_a_wrong_clock_stamps_the_agreed_time_and_resigns() {
+    let cluster = Cluster::of_three().await;
+    cluster.found().await;
+    let first = cluster.leader().await;
+    let peers: Vec<u64> = cluster.nodes.keys().copied().filter(|id| *id != first).collect();
+    let clock = cluster.node(first).clock();
+    let agreed = WallTime(clock.wall().0 - 28_800_000);
+    clock.set_peers(&peers, false);
+    clock.record(peers[0], agreed, Duration::ZERO);
+    tokio::time::sleep(Duration::from_secs(5)).await;
+    assert_eq!(cluster.leader().await, first, "one peer is no majority");
+
+    clock.record(peers[1], agreed + Millis::secs(5), Duration::ZERO);
+    cluster.propose(worker(), session(1)).await;
+    let stamped = cluster.node(first).with_machine(|machine| machine.now().wall);
+    assert!(stamped.since(agreed) < Millis::secs(6), "{stamped} after {agreed}");
+    tokio::time::sleep(Duration::from_secs(2)).await;
+    assert_ne!(cluster.leader().await, first);
 }
 
 #[tokio::test(start_paused = true)]

@@ -283,20 +283,30 @@ fn longest_way(seen: &Observations) -> Found {
     ways.max()
 }
 
-/// The two clocks that are certainly furthest apart.
+/// The two clocks that are certainly furthest apart. A node that disagrees with all others is named alone.
 fn widest_clock(seen: &Observations) -> Found {
-    let pairs = seen.regions.iter().flat_map(|region| {
-        let offsets = region.report.iter().flat_map(|report| &report.offsets);
-        offsets
-            .map(|(other, offset)| (offset.certain_ms(), format!("{} and {other}", region.region)))
+    let reports =
+        || seen.regions.iter().filter_map(|it| Some((&it.region, &it.report.as_ref()?.offsets)));
+    let target = Objective::ClockSkew.thresholds().target;
+    let is_outlier = |region: &RegionName| {
+        let measured: Vec<_> = reports().filter_map(|(_, offsets)| offsets.get(region)).collect();
+        let agree =
+            |sign| measured.iter().all(|it| it.certain_ms() > target && it.ms.signum() == sign);
+        measured.len() > 1 && (agree(1) || agree(-1))
+    };
+    let pairs = reports().flat_map(|(region, offsets)| {
+        offsets.iter().map(move |(other, offset)| {
+            let at = match (is_outlier(region), is_outlier(other)) {
+                (true, false) => format!("the node in {region}"),
+                (false, true) => format!("the node in {other}"),
+                _ => format!("{region} and {other}"),
+            };
+            (offset.certain_ms(), at)
+        })
     });
     let workers = seen.samples.iter().filter(|sample| sample.objective == Objective::ClockSkew);
     pairs
-        .chain(
-            workers.filter_map(|it| {
-                Some((it.value?, format!("a worker in {} and its node", it.region)))
-            }),
-        )
+        .chain(workers.filter_map(|it| Some((it.value?, format!("a worker in {}", it.region)))))
         .max()
 }
 

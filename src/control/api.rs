@@ -47,9 +47,9 @@ use cryptorun_core::machine::Machine;
 use cryptorun_core::path::HEARD_WITHIN;
 use cryptorun_core::region::{RegionName, resolve};
 use cryptorun_core::scope::{ScopeId, Tier};
-use cryptorun_core::time::Profile;
+use cryptorun_core::time::{Profile, WallTime};
 use cryptorun_platform::Platform;
-use cryptorun_platform::clock::BootTime;
+use cryptorun_platform::clock::{BootTime, Clock};
 use cryptorun_platform::metrics::Metrics;
 use cryptorun_platform::tls::TlsStore;
 use std::collections::BTreeMap;
@@ -125,6 +125,11 @@ impl Api {
     /// This node's region.
     pub fn region(&self) -> &RegionName {
         &self.0.parts.region
+    }
+
+    /// Returns the wall time on which the nodes agree. Only clock measurements use the host's own.
+    pub(crate) fn cluster_time(&self) -> WallTime {
+        self.log().clock().wall()
     }
 
     pub(crate) fn parts(&self) -> &ApiParts {

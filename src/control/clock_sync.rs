@@ -5,7 +5,8 @@
 
 use crate::api::Api;
 use crate::drivers::command;
-use cryptorun_core::diagnose::{Class, Diagnosis, Severity, diagnose};
+use cryptorun_core::diagnose::{CLOCK_CRITICAL_MS, Class, Diagnosis, Severity, diagnose, offset};
+use cryptorun_core::machine::Machine;
 use cryptorun_core::region::RegionName;
 use cryptorun_platform::clock::BootTime;
 use std::time::Duration;
@@ -40,6 +41,11 @@ pub async fn run(api: Api, program: Vec<String>) {
             }
         }
     }
+}
+
+/// Returns whether the other regions report the clock of a region's node as critically wrong.
+pub(crate) fn is_clock_wrong(machine: &Machine, region: &RegionName) -> bool {
+    offset(machine, region).is_some_and(|it| it.certain_ms() > CLOCK_CRITICAL_MS)
 }
 
 /// What is said of this region's clocks, where it is far enough off to wake somebody.

@@ -66,7 +66,7 @@ async fn look_around(api: &Api, stalls: &Stalls) {
         let answers = counted.lately(&api.parts().metrics, clock.boot());
         let (longest, all) = stalls.recent(clock.boot());
         let (report, every) = api.read_machine(|machine, _| {
-            let now = (clock.boot(), clock.wall());
+            let now = (clock.boot(), api.cluster_time());
             let report = compose(api, machine, &probes, now).map(|report| RegionReport {
                 answers,
                 stood_still: longest.into(),

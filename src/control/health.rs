@@ -130,7 +130,7 @@ async fn lag(State(health): State<Health>, Query(query): Query<LagQuery>) -> Res
                 .into_response();
         }
     };
-    let wall = health.api.parts().platform.clock.wall();
+    let wall = health.api.cluster_time();
     let region = health.api.region().clone();
     let worst = health.api.read_machine(|machine, _| {
         machine

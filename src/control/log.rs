@@ -21,8 +21,8 @@ use cryptorun_core::wire::Consistency;
 pub use cryptorun_platform::net::CallError;
 pub use cryptorun_raft::state_machine::changes::Changes;
 pub use cryptorun_raft::{
-    Committed, ForwardHandler, InFlight, Leadership, LocalSnapshot, Member, MemberError, Proposal,
-    ProposeError, ReadError, ReadInfo,
+    ClusterClock, Committed, ForwardHandler, InFlight, Leadership, LocalSnapshot, Member,
+    MemberError, Proposal, ProposeError, ReadError, ReadInfo,
 };
 use std::collections::BTreeMap;
 use std::io;
@@ -72,6 +72,8 @@ pub struct LogPositions {
 pub trait Log: Send + Sync + 'static {
     /// This node's number.
     fn node(&self) -> u64;
+    /// Returns the clock on which the nodes agree.
+    fn clock(&self) -> &ClusterClock;
     /// Puts a command into the log and waits for what applying it answered.
     async fn propose(&self, proposal: Proposal) -> Result<Committed, ProposeError>;
     /// Makes the local machine good for a read.

@@ -31,7 +31,7 @@ pub fn export(api: &Api, metrics: &Metrics) {
         Mutex::new(api.read_machine(|machine, _| Counted::since(machine.now().log, machine)));
     let api = api.clone();
     metrics.on_render(move |metrics| {
-        let wall = api.parts().platform.clock.wall();
+        let wall = api.cluster_time();
         let partition = api.partition();
         let in_partition = f64::from(u8::from(partition.partition_mode));
         metrics.partition_mode.set([partition.region.as_str()], in_partition);

@@ -1,9 +1,9 @@
 //! The log in production: the Raft node of this process.
 
 use crate::log::{
-    CallError, Changes, Committed, ForwardHandler, InFlight, Leadership, LocalSnapshot, Log,
-    LogPositions, Member, MemberError, MemberView, Proposal, ProposeError, ReadError, ReadInfo,
-    Voters,
+    CallError, Changes, ClusterClock, Committed, ForwardHandler, InFlight, Leadership,
+    LocalSnapshot, Log, LogPositions, Member, MemberError, MemberView, Proposal, ProposeError,
+    ReadError, ReadInfo, Voters,
 };
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -26,6 +26,10 @@ use tokio::sync::watch;
 impl Log for Node {
     fn node(&self) -> u64 {
         self.id()
+    }
+
+    fn clock(&self) -> &ClusterClock {
+        self.clock()
     }
 
     async fn propose(&self, proposal: Proposal) -> Result<Committed, ProposeError> {

@@ -14,6 +14,7 @@ use cryptorun_core::region::{Link, RegionName};
 use cryptorun_core::scope::{Lease, Pause, Phase, Scope, ScopeId};
 use cryptorun_core::time::WallTime;
 use cryptorun_platform::Platform;
+use cryptorun_platform::clock::Clock;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::{Arc, mpsc};
@@ -31,7 +32,7 @@ pub async fn record(log: Arc<dyn Log>, platform: Platform, history: Arc<History>
     let mut next = platform.clock.boot();
     let mut full = false;
     loop {
-        let (now, wall) = (platform.clock.boot(), platform.clock.wall());
+        let (now, wall) = (platform.clock.boot(), log.clock().wall());
         let asked = Asked { due: now >= next, whole: history.needs_full_records(wall) };
         let records = read_machine(&*log, |machine, index| unwritten.take(machine, index, asked));
         if let Some(records) = records {

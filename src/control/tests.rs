@@ -2,6 +2,7 @@
 
 mod applications;
 mod approvals;
+mod clocks;
 mod configuration;
 mod dry_runs;
 mod forwarding;

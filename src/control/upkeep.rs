@@ -85,6 +85,7 @@ impl Lead {
                 member.at.region == *region
                     && member.voter
                     && member.answered.is_some()
+                    && api.log().clock().is_peer_right(member.node)
                     && member.matched.is_some_and(|at| at + NEARLY_ALL >= target)
             })
         };

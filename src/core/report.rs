@@ -24,7 +24,7 @@ pub struct WorkerReport {
     pub scopes: BTreeMap<ScopeId, ScopeReport>,
     /// Its disk.
     pub disk: DiskState,
-    /// Offset of its wall clock against the node it renews with, in milliseconds; positive is ahead.
+    /// Offset of its wall clock against the cluster's time, in milliseconds; positive is ahead.
     pub clock_offset_ms: i64,
     /// The uncertainty of that offset, in milliseconds.
     pub clock_within_ms: u64,

@@ -248,8 +248,8 @@ impl SessionState {
         book.node_time = Some((WallTime(node.0 + took / 2), self.clock.boot()));
     }
 
-    /// Returns the time by the nodes' clock, which a step of this host's wall clock does not move. Before the first
-    /// renewal it is this host's time.
+    /// Returns the time on which a majority of the nodes agrees. A wrong clock on this host does not move it, even
+    /// if the local node shares that clock. Before the first renewal it is this host's time.
     pub fn cluster_time(&self) -> WallTime {
         let Some((wall, at)) = self.book().node_time else { return self.clock.wall() };
         WallTime(wall.0 + Millis::from(self.clock.boot() - at).0)
@@ -273,7 +273,7 @@ impl SessionState {
         self.book().beliefs.all()
     }
 
-    /// Our wall clock against the node we renew with; positive is ahead.
+    /// Returns this host's wall clock minus the cluster's time.
     pub fn clock_offset(&self) -> Offset {
         self.book().clock.best().unwrap_or_default().reversed()
     }

@@ -112,7 +112,7 @@ impl Api {
     pub(crate) fn checkpoint(&self) -> Option<Signed> {
         let checkpoint = self.read_machine(|machine, _| {
             let (cluster, head) = (machine.cluster()?.id, machine.audit_head());
-            let at = self.parts().platform.clock.wall();
+            let at = self.cluster_time();
             Some(Checkpoint { cluster, end: head.end, root: head.tree.root(), at })
         })?;
         self.parts().tls.as_ref()?.sign(checkpoint)

@@ -5,6 +5,7 @@
 use super::nodes::STANDING_TTL;
 use super::{Api, ReadQuery, region_named};
 use crate::caller::Caller;
+use crate::clock_sync::is_clock_wrong;
 use crate::log::MemberView;
 use crate::peer_rpc::{self, Forwarded, Reply};
 use crate::problem::ApiError;
@@ -84,6 +85,10 @@ impl Api {
         self.leader_only()?;
         let (region, node) = self.read_machine(|machine, _| {
             let region = region_named(machine, &request.to)?;
+            if is_clock_wrong(machine, &region) {
+                let why = format!("the node in {region} cannot lead until its clock is corrected");
+                return Err(ApiError::Conflict { why });
+            }
             let node =
                 machine.cluster().and_then(|c| c.config.regions.get(&region)).map(|r| r.node);
             Ok::<_, ApiError>((region, node.ok_or(Refusal::NotFounded)?))

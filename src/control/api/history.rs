@@ -61,7 +61,7 @@ impl Api {
     ) -> Result<Refusals, ApiError> {
         const A_DAY: Millis = Millis::mins(24 * 60);
         let scope = self.scope_id(tier, group)?;
-        let end = end.unwrap_or_else(|| self.parts().platform.clock.wall());
+        let end = end.unwrap_or_else(|| self.cluster_time());
         let start = start.unwrap_or(end - A_DAY);
         check_window(start, end)?;
         self.read_history(move |history| refusals(history, &scope, (start, end))).await

@@ -81,7 +81,7 @@ impl Api {
             info,
             voters: self.log().voters(),
             via: parts.region.clone(),
-            wall: parts.platform.clock.wall(),
+            wall: self.cluster_time(),
             consistency: query.consistency,
             quorum_lost: self.log().quorum_lost_for(),
         })
@@ -108,7 +108,7 @@ impl Api {
         query: ReadQuery,
     ) -> Result<Vec<ScopeStatus>, ApiError> {
         self.ready(query).await?;
-        let wall = self.parts().platform.clock.wall();
+        let wall = self.cluster_time();
         Ok(self.read_machine(|machine, index| {
             let scopes = machine.scopes().values();
             let by = caller.operator();
@@ -139,7 +139,7 @@ impl Api {
         show: impl FnOnce(StatusInputs, &dyn Fn() -> ScopeStatus) -> R,
     ) -> Result<R, ApiError> {
         self.ready(query).await?;
-        let wall = self.parts().platform.clock.wall();
+        let wall = self.cluster_time();
         self.read_machine(|machine, index| {
             let id = scope_named(machine, tier, group)?;
             let scope = machine.scopes().get(&id).ok_or_else(|| ApiError::not_found("no scope"))?;

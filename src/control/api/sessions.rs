@@ -114,7 +114,7 @@ impl Api {
         // Directives say by `rev` how new they are: no waiting on the renewal's path.
         Ok(self.read_machine(|machine, at| RenewAnswer {
             index,
-            wall: self.parts().platform.clock.wall(),
+            wall: self.cluster_time(),
             renewed,
             directed: Some(at),
             directives: match known.directed.is_some_and(|known| machine.last_change() <= known) {

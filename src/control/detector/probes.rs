@@ -1,6 +1,7 @@
 //! The control path: this node asks every other node once a second.
 
 use crate::api::Api;
+use crate::clock_sync::is_clock_wrong;
 use crate::peer_rpc::{self, Forwarded, Reply};
 use cryptorun_core::offset::{Offset, OffsetFilter};
 use cryptorun_core::path::{Path, PathMonitor};
@@ -35,9 +36,15 @@ impl Probes {
             configured.map(|region| region.node).filter(|node| *node != me).collect()
         });
         self.0.retain(|node, _| others.contains(node));
+        let is_diagnosed = api.read_machine(|machine, _| is_clock_wrong(machine, api.region()));
+        let others = &others;
         let asking = others.iter().map(|node| async move {
             let sent = (clock.boot(), clock.wall());
             let answer = peer_rpc::ask(api.log(), *node, &Forwarded::Ping, PROBE_WITHIN).await;
+            if let Ok(Reply::Pong { wall, .. }) = &answer {
+                api.log().clock().record(*node, *wall, clock.boot() - sent.0);
+                api.log().clock().set_peers(others, is_diagnosed);
+            }
             (*node, sent, answer.ok(), (clock.boot(), clock.wall()))
         });
         for (node, sent, answer, heard) in join_all(asking).await {

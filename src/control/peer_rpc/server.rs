@@ -56,7 +56,7 @@ impl PeerHandler {
             let why = format!("node {from} may report only for its own region");
             return Reply::Failed(ForwardError::Refused { why });
         }
-        let at = self.0.parts().platform.clock.wall();
+        let at = self.0.cluster_time();
         for report in reports {
             let line = Line { at, what: LineBody::Late(Box::new(report)) };
             if let Err(error) = self.0.parts().history.append(&line) {

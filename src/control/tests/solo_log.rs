@@ -3,9 +3,9 @@
 //! Time is the clock's; leadership, quorum and other nodes are what the test says they are. Two of them can be joined so that one forwards to the other.
 
 use crate::log::{
-    CallError, Changes, Committed, ForwardHandler, InFlight, Leadership, LocalSnapshot, Log,
-    LogPositions, Member, MemberError, MemberView, Proposal, ProposeError, ReadError, ReadInfo,
-    Voters,
+    CallError, Changes, ClusterClock, Committed, ForwardHandler, InFlight, Leadership,
+    LocalSnapshot, Log, LogPositions, Member, MemberError, MemberView, Proposal, ProposeError,
+    ReadError, ReadInfo, Voters,
 };
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -29,7 +29,7 @@ use tokio::sync::watch;
 /// See the header.
 pub struct SoloLog {
     node: u64,
-    clock: Arc<dyn Clock>,
+    clock: ClusterClock,
     state: Mutex<State>,
     applied: watch::Sender<u64>,
     last_change: watch::Sender<u64>,
@@ -55,7 +55,7 @@ impl SoloLog {
     pub fn new(node: u64, clock: Arc<dyn Clock>) -> Arc<Self> {
         Arc::new(Self {
             node,
-            clock,
+            clock: ClusterClock::new(clock),
             state: Mutex::default(),
             applied: watch::Sender::new(0),
             last_change: watch::Sender::new(0),
@@ -121,6 +121,10 @@ impl SoloLog {
 impl Log for SoloLog {
     fn node(&self) -> u64 {
         self.node
+    }
+
+    fn clock(&self) -> &ClusterClock {
+        &self.clock
     }
 
     async fn propose(&self, proposal: Proposal) -> Result<Committed, ProposeError> {

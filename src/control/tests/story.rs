@@ -8,6 +8,7 @@ use crate::{controller, recorder};
 use cryptorun_core::command::{Command, Report};
 use cryptorun_core::config::ClusterId;
 use cryptorun_core::directive::{Directive, Want};
+use cryptorun_core::offset::Offset;
 use cryptorun_core::path::Path;
 use cryptorun_core::people::Actor;
 use cryptorun_core::plan::Step;
@@ -81,6 +82,8 @@ pub(super) struct Story {
     /// The region that nobody hears of.
     pub silent: Option<&'static str>,
     silent_for: u64,
+    /// How far the other regions measure the clock of us-east-1 ahead.
+    pub east_ahead_ms: i64,
 }
 
 impl Story {
@@ -100,7 +103,7 @@ impl Story {
         for (_, region) in REGIONS {
             hands.push(Hand::start(&world, region).await);
         }
-        Self { world, hands, silent: None, silent_for: 0 }
+        Self { world, hands, silent: None, silent_for: 0, east_ahead_ms: 0 }
     }
 
     /// A region is back after its session was forgotten: its worker starts anew, with the sink it had.
@@ -172,8 +175,16 @@ impl Story {
                     ((*other).into(), if Some(*other) == silent { down } else { up })
                 })
                 .collect();
-            let report =
-                RegionReport { wall, control: ways.clone(), data: ways, ..Default::default() };
+            let east = (EAST.into(), Offset { ms: self.east_ahead_ms, within_ms: 35 });
+            let offsets =
+                (*region != EAST && self.east_ahead_ms != 0).then_some(east).into_iter().collect();
+            let report = RegionReport {
+                wall,
+                control: ways.clone(),
+                data: ways,
+                offsets,
+                ..Default::default()
+            };
             let command = Command::Report(Report { region: (*region).into(), report });
             self.propose(Actor::Node(*node), command).await;
         }
@@ -200,7 +211,7 @@ impl Story {
         })
     }
 
-    async fn status(&self, who: &str) -> Status {
+    pub async fn status(&self, who: &str) -> Status {
         self.world.json(&person(who), "GET", "/v1/status", "").await.1
     }
 

@@ -19,6 +19,7 @@ pub fn next_steps(
 ) -> Vec<String> {
     let scopes = || machine.scopes().values().map(|scope| Advice { machine, scope, caller });
     let mut lines: Vec<String> = scopes().filter_map(|it| it.vacancy()).collect();
+    lines.extend(scopes().filter_map(|it| it.withheld_candles()));
     let needs_operator = |found: &&Diagnosis| {
         let is_shown = found.confirmed || matches!(found.class, Class::RegionLost { .. });
         is_shown && found.severity != Severity::Info
@@ -46,7 +47,7 @@ fn remedy(class: &Class) -> Option<String> {
         ),
         Class::HolderDegraded { scope, region } => format!(
             "remove the cause in {region}, or move the scope now: \
-             cryptorun replication failover --tier {scope} --target REGION"
+             cryptorun replication failover --tier {scope} --to REGION"
         ),
         Class::CheckFailed { region, .. } => format!(
             "{region} repairs its copy by itself; watch it with: cryptorun data checks, \
@@ -103,6 +104,21 @@ impl Advice<'_> {
         }
         let (cause, next) = self.cause_and_next();
         Some(format!("{} has no holder: {cause}; {next}", scope.id))
+    }
+
+    /// The quarantine outlasts the diagnosis by a minute, so this line does not depend on the diagnosis.
+    fn withheld_candles(&self) -> Option<String> {
+        let Self { machine, scope: Scope { id, assigned, policy, .. }, .. } = *self;
+        machine
+            .live_lease(id)
+            .filter(|_| id.tier == Tier::Warm && machine.is_quarantined(assigned))?;
+        let next = match policy.members.len() {
+            1 => "they resume once it has been right for a minute".to_owned(),
+            _ => format!("to move the scope, {}", self.command_elsewhere()),
+        };
+        Some(format!(
+            "readers of {id} get no new candles, because the clock in {assigned} is in quarantine; {next}"
+        ))
     }
 
     fn cause_and_next(&self) -> (String, String) {

@@ -68,7 +68,7 @@ pub struct RenewRequest {
 pub struct RenewAnswer {
     /// The log index that committed it.
     pub index: u64,
-    /// The answering node's wall clock, for measuring the worker's offset.
+    /// The wall time on which the nodes agree, for measuring the worker's offset.
     pub wall: WallTime,
     /// Which leases were extended.
     pub renewed: Renewed,

@@ -1,0 +1,168 @@
+//! The wall time on which a majority of the nodes agrees.
+//!
+//! A node and the worker beside it share their host's clock, so neither can judge the other. The peers' clocks are
+//! therefore carried forward on this host's boot clock, and a step of any one wall clock does not move the result.
+
+use cryptorun_core::diagnose::{CLOCK_CRITICAL_MS, CLOCK_TARGET_MS, CLOCK_WARN_MS};
+use cryptorun_core::offset::Offset;
+use cryptorun_core::time::{Millis, WallTime};
+use cryptorun_platform::clock::{BootTime, Clock};
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+/// A clock whose wall time is the host's, unless a majority of the nodes contradicts it. It is then their median.
+pub struct ClusterClock {
+    host: Arc<dyn Clock>,
+    peers: Mutex<PeerClocks>,
+}
+
+#[derive(Default)]
+struct PeerClocks {
+    /// The last reading of each peer. That of an unreachable peer stays valid.
+    readings: BTreeMap<u64, Reading>,
+    /// The number of peers that outvote this host.
+    majority: usize,
+}
+
+struct Reading {
+    wall: WallTime,
+    at: BootTime,
+    within_ms: u64,
+}
+
+impl ClusterClock {
+    /// Returns a clock that follows the host until it has readings of its peers.
+    pub fn new(host: Arc<dyn Clock>) -> Self {
+        Self { host, peers: Mutex::default() }
+    }
+
+    /// Sets the other nodes of the cluster. If the cluster has already diagnosed this host's clock as wrong, the
+    /// peers that have answered since the start are enough to outvote it.
+    pub fn set_peers(&self, nodes: &[u64], is_diagnosed: bool) {
+        let mut peers = self.peers();
+        peers.readings.retain(|node, _| nodes.contains(node));
+        let majority = nodes.len().div_ceil(2) + 1;
+        peers.majority = if is_diagnosed { majority.min(peers.readings.len()) } else { majority };
+    }
+
+    /// Records a peer's wall time from a response that has just arrived.
+    pub fn record(&self, node: u64, wall: WallTime, round_trip: Duration) {
+        let one_way = Millis::from(round_trip / 2);
+        let reading = Reading { wall: wall + one_way, at: self.host.boot(), within_ms: one_way.0 };
+        self.peers().readings.insert(node, reading);
+    }
+
+    /// Returns whether this host's clock is so far off that its node must not lead.
+    pub fn is_host_wrong(&self) -> bool {
+        self.correction(self.host.wall()).certain_ms() > CLOCK_CRITICAL_MS
+    }
+
+    /// Returns whether a peer's clock is good enough to lead. The bound is tighter than that of
+    /// [`Self::is_host_wrong`], so that a clock near the limit does not pass leadership back and forth.
+    pub fn is_peer_right(&self, node: u64) -> bool {
+        let (wall, now) = (self.wall(), self.host.boot());
+        let offset = self.peers().readings.get(&node).map(|it| it.offset(wall, now));
+        offset.is_none_or(|it| it.certain_ms() <= CLOCK_WARN_MS)
+    }
+
+    /// Returns the agreed time minus the host's.
+    fn correction(&self, host: WallTime) -> Offset {
+        let (now, peers) = (self.host.boot(), self.peers());
+        let offsets = peers.readings.values().map(|it| it.offset(host, now));
+        let mut offsets: Vec<Offset> =
+            offsets.filter(|it| it.certain_ms() > CLOCK_TARGET_MS).collect();
+        offsets.sort_by_key(|it| std::cmp::Reverse(it.ms.unsigned_abs()));
+        let median = |sign: i64| {
+            let mut same_side = offsets.iter().filter(|it| it.ms.signum() == sign);
+            same_side.nth(peers.majority.checked_sub(1)?).copied()
+        };
+        median(1).or_else(|| median(-1)).unwrap_or_default()
+    }
+
+    fn peers(&self) -> MutexGuard<'_, PeerClocks> {
+        self.peers.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Clock for ClusterClock {
+    fn boot(&self) -> BootTime {
+        self.host.boot()
+    }
+
+    fn raw(&self) -> Duration {
+        self.host.raw()
+    }
+
+    fn wall(&self) -> WallTime {
+        let host = self.host.wall();
+        WallTime(host.0.saturating_add_signed(self.correction(host).ms))
+    }
+}
+
+impl Reading {
+    /// Returns the peer's clock minus `wall`.
+    fn offset(&self, wall: WallTime, now: BootTime) -> Offset {
+        let theirs = self.wall + Millis::from(now - self.at);
+        Offset { ms: theirs.0.wrapping_sub(wall.0).cast_signed(), within_ms: self.within_ms }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use cryptorun_platform::clock::ManualClock;
+
+    const TRUE_MS: u64 = 1_735_689_600_000;
+    const HOURS_8: i64 = 28_800_000;
+
+    fn off_by(ms: i64) -> WallTime {
+        WallTime(TRUE_MS.saturating_add_signed(ms))
+    }
+
+    /// Returns a clock with peers 2 and 3, of which the first `peers.len()` have answered.
+    fn clock(host: i64, peers: &[i64]) -> (Arc<ManualClock>, ClusterClock) {
+        let host = Arc::new(ManualClock::new(off_by(host)));
+        let clock = ClusterClock::new(host.clone());
+        for (node, ms) in (2..).zip(peers) {
+            clock.record(node, off_by(ms - 35), Duration::from_millis(70));
+        }
+        clock.set_peers(&[2, 3], false);
+        (host, clock)
+    }
+
+    #[test]
+    fn one_wrong_clock_does_not_move_the_time_on_any_node() {
+        for ms in [3_000, -3_000, HOURS_8, -HOURS_8] {
+            let ((_, wrong), (_, right)) = (clock(ms, &[0, 0]), clock(0, &[ms, 0]));
+            assert_eq!((wrong.wall(), right.wall()), (off_by(0), off_by(0)), "{ms}");
+            assert!(wrong.is_host_wrong() && wrong.is_peer_right(2) && wrong.is_peer_right(3));
+            assert!(!right.is_host_wrong() && !right.is_peer_right(2) && right.is_peer_right(3));
+        }
+    }
+
+    #[test]
+    fn a_step_of_the_host_needs_no_new_reading() {
+        let (host, clock) = clock(0, &[0, 0]);
+        host.set_wall(off_by(-HOURS_8));
+        host.advance(Duration::from_secs(600));
+        assert_eq!(clock.wall(), off_by(600_000));
+        host.set_wall(off_by(600_020));
+        assert_eq!(clock.wall(), off_by(600_020), "a clock within its target is not corrected");
+    }
+
+    #[test]
+    fn three_different_clocks_agree_on_their_median() {
+        for (host, peers) in [(0, [3_000, HOURS_8]), (3_000, [0, HOURS_8]), (HOURS_8, [0, 3_000])] {
+            assert_eq!(clock(host, &peers).1.wall(), off_by(3_000), "{host}");
+        }
+    }
+
+    #[test]
+    fn one_peer_outvotes_the_host_only_after_a_diagnosis() {
+        let (_, clock) = clock(HOURS_8, &[0]);
+        assert_eq!(clock.wall(), off_by(HOURS_8));
+        clock.set_peers(&[2, 3], true);
+        assert_eq!(clock.wall(), off_by(0));
+    }
+}
