@@ -62,6 +62,15 @@ pub struct ImportError {
 }
 
 impl ImportError {
+    /// Returns whether the file has nothing but white space.
+    pub fn is_empty_file(&self) -> bool {
+        *self == Self::empty_file()
+    }
+
+    fn empty_file() -> Self {
+        Self::file("it is empty")
+    }
+
     fn file(why: impl Into<String>) -> Self {
         Self { line: None, why: why.into(), hint: None }
     }

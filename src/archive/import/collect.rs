@@ -23,6 +23,8 @@ const DAY_US: u64 = 24 * 60 * 60 * SECOND_US;
 const RUNS_MAX: usize = 2_000;
 /// Keeps the groups' headers within the size of a batch.
 const GROUPS_MAX: usize = 10_000;
+/// A recorder may write a trade a few times. A whole batch of rows that repeat more often is no recording.
+const COPIES_MAX: usize = 1_000;
 
 type SourceKey = (Cow<'static, str>, Symbol);
 
@@ -33,6 +35,8 @@ pub enum CollectError {
     OutOfOrder { at: WallTime },
     #[error("too many rows have about the time {at}: is that column their time?")]
     Crowded { at: WallTime },
+    #[error("nearly all rows of {source_name} repeat an earlier row")]
+    Repetitive { source_name: String },
     #[error(
         "two different trades of {source_name} have the id {id}; --without-ids identifies them by time"
     )]
@@ -53,16 +57,36 @@ pub enum Order {
 /// Finds the direction of a file before anything is sent.
 #[derive(Default)]
 pub struct OrderDetector {
-    /// The oldest and the newest time of each source.
-    ends: BTreeMap<SourceKey, (u64, u64)>,
+    sources: BTreeMap<SourceKey, Seen>,
     /// The first time that is too late for each order.
     late: [Option<u64>; 2],
 }
 
+/// The times of one source so far.
+struct Seen {
+    oldest_us: u64,
+    newest_us: u64,
+    /// For each of [`CROWDS`], a time and the number of consecutive rows near it.
+    crowds: [(u64, usize); 2],
+}
+
+/// Spans of time, each with the most rows that a [`Collector`] accepts in it.
+const CROWDS: [(u64, usize); 2] = [(SECOND_US, ROWS_MAX), (LATE_US, HELD_MAX)];
+
 impl OrderDetector {
-    pub fn add(&mut self, trade: &Trade) {
+    /// Takes a row, and fails as soon as the file cannot be imported.
+    pub fn add(&mut self, trade: &Trade) -> Result<(), CollectError> {
         let (at, source) = (trade.at_us, (trade.venue.clone(), trade.symbol.clone()));
-        let (oldest, newest) = self.ends.entry(source).or_insert((at, at));
+        let first = Seen { oldest_us: at, newest_us: at, crowds: [(at, 0); 2] };
+        let Seen { oldest_us: oldest, newest_us: newest, crowds } =
+            self.sources.entry(source).or_insert(first);
+        for ((near, rows), (span, most)) in crowds.iter_mut().zip(CROWDS) {
+            let distance = (at / SECOND_US).abs_diff(*near / SECOND_US);
+            (*near, *rows) = if distance < span / SECOND_US { (*near, *rows + 1) } else { (at, 1) };
+            if *rows > most {
+                return Err(CollectError::Crowded { at: WallTime(at / 1000) });
+            }
+        }
         (*oldest, *newest) = (at.min(*oldest), at.max(*newest));
         let [behind, before] = &mut self.late;
         if *newest - at > LATE_US {
@@ -71,6 +95,7 @@ impl OrderDetector {
         if at - *oldest > LATE_US {
             before.get_or_insert(at);
         }
+        self.order().map(drop)
     }
 
     pub fn order(&self) -> Result<Order, CollectError> {
@@ -208,6 +233,9 @@ impl Collector {
                 None => {
                     let count = held.trades.len();
                     let trades = distinct(std::mem::take(&mut held.trades), &source_name)?;
+                    if count > ROWS_MAX / 2 && count > trades.len() * COPIES_MAX {
+                        return Err(CollectError::Repetitive { source_name });
+                    }
                     *self.repeated.entry(source_name).or_default() += (count - trades.len()) as u64;
                     trades
                 }
@@ -366,6 +394,19 @@ mod tests {
         day.trades.iter_mut().for_each(|trade| trade.at_us += DAY_US);
         runs.add(&day);
         assert!(matches!(runs.check(), Err(CollectError::SameId { id: 1, .. })));
+    }
+
+    #[test]
+    fn endless_equal_rows_are_refused_early() {
+        let refused_at = |apart_us: u64| {
+            let mut detector = OrderDetector::default();
+            (0..2 * HELD_MAX).find(|n| detector.add(&at(BEGIN + *n as u64 % 2 * apart_us)).is_err())
+        };
+        assert_eq!(refused_at(0), Some(ROWS_MAX));
+        assert_eq!(refused_at(30 * SECOND_US), Some(HELD_MAX));
+        assert_eq!(refused_at(DAY_US), Some(2));
+        let numbered = vec![trade(1); ROWS_MAX];
+        assert!(matches!(all(None, &numbered), Err(CollectError::Repetitive { .. })));
     }
 
     #[test]

@@ -51,11 +51,11 @@ impl Dialect {
             return Err(ImportError::file("line 1 is longer than 256 KiB; is it a table?"));
         }
         let first = String::from_utf8_lossy(text);
-        let first = first.lines().next().unwrap_or_default().trim();
-        let why = match first.is_empty() {
-            true => "it is empty".to_owned(),
-            false => format!("no table with a time, a price and a quantity: {}", quoted(first)),
-        };
+        if is_whole && first.trim().is_empty() {
+            return Err(ImportError::empty_file());
+        }
+        let first = first.trim_start().lines().next().unwrap_or_default().trim();
+        let why = format!("no table with a time, a price and a quantity: {}", quoted(first));
         Err(ImportError::file(why).hint("if it is a table, name its separator: --separator ';'"))
     }
 }

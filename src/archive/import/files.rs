@@ -1,6 +1,6 @@
 //! What is in a file: a text, packed or not, or Parquet; of an archive each file in it.
 
-use super::{ImportError, json, quoted};
+use super::{ImportError, ImportOptions, instrument, json, quoted};
 use flate2::read::MultiGzDecoder;
 use std::fs::File;
 use std::io::{self, Cursor, Read, Seek, SeekFrom};
@@ -20,6 +20,8 @@ pub struct Part {
     entry: Option<usize>,
     /// For people: the path as it was given, and the name in the archive.
     pub name: String,
+    /// The path inside the archive.
+    pub member: Option<String>,
 }
 
 pub enum Body<'a> {
@@ -39,12 +41,18 @@ pub fn parts(path: &Path) -> Result<Vec<Part>, ImportError> {
         _ => None,
     };
     let path = copy.as_deref().map_or(path, |copy| copy);
-    let part = |entry, name| Part { path: path.to_owned(), _copy: copy.clone(), entry, name };
+    let part = |entry, name, member| Part {
+        path: path.to_owned(),
+        _copy: copy.clone(),
+        entry,
+        name,
+        member,
+    };
     let mut file = File::open(path).map_err(failed)?;
     let mut first = Vec::new();
     file.by_ref().take(4).read_to_end(&mut first).map_err(failed)?;
     if first != *b"PK\x03\x04" {
-        return Ok(vec![part(None, name)]);
+        return Ok(vec![part(None, name, None)]);
     }
     let archive = ZipArchive::new(file).map_err(damaged)?;
     if archive.file_names().any(|name| name == "[Content_Types].xml") {
@@ -58,7 +66,7 @@ pub fn parts(path: &Path) -> Result<Vec<Part>, ImportError> {
             && !inside.ends_with(".DS_Store")
         {
             let name = format!("{name}/{inside}");
-            parts.push(part(Some(entry), name));
+            parts.push(part(Some(entry), name, Some(inside.to_owned())));
         }
     }
     Ok(parts)
@@ -74,7 +82,34 @@ fn copied(mut pipe: impl Read) -> Result<Arc<TempPath>, ImportError> {
     Ok(Arc::new(copy.into_temp_path()))
 }
 
+/// Returns whether an archive is organised by pair: one of its members is named after the pair of `--source`.
+pub fn is_by_pair(parts: &[Part], options: &ImportOptions) -> bool {
+    let mut members = parts.iter().filter_map(|part| part.member.as_deref());
+    options.symbol.as_ref().is_some_and(|given| members.any(|it| instrument::spells(it, given)))
+}
+
 impl Part {
+    /// Refuses a member without a pair column whose place in its archive contradicts the pair of `--source`.
+    pub fn check_pair(&self, options: &ImportOptions, is_by_pair: bool) -> Result<(), ImportError> {
+        let (Some(member), Some(venue), Some(given)) =
+            (&self.member, &options.venue, &options.symbol)
+        else {
+            return Ok(());
+        };
+        if instrument::spells(member, given) {
+            return Ok(());
+        }
+        // The file, its folders, and the archive itself.
+        let mut names = self.name.rsplit('/').take(member.split('/').count() + 1);
+        names.try_for_each(|name| instrument::check_name(name, venue, given))?;
+        match is_by_pair {
+            true => Err(ImportError::file(format!(
+                "other members are named after {given}, and this one is not"
+            ))),
+            false => Ok(()),
+        }
+    }
+
     /// Hands out what is in it; `done` counts bytes of the file.
     pub fn read<T>(
         &self,

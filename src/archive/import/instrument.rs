@@ -10,17 +10,20 @@ const COMMON_QUOTES: [&str; 16] = [
     "JPY", "BTC", "XBT", "ETH",
 ];
 /// These also end ordinary words, so a file's name must have them in capitals.
-const OTHER_QUOTES: [&str; 22] = [
+const OTHER_QUOTES: [&str; 23] = [
     "FDUSD", "TUSD", "BUSD", "GUSD", "RLUSD", "USDP", "USDS", "USDE", "USD1", "DAI", "BNB", "TRY",
-    "BRL", "ARS", "MXN", "PLN", "RON", "ZAR", "UAH", "KRW", "AEUR", "EURI",
+    "BRL", "ARS", "MXN", "PLN", "RON", "ZAR", "UAH", "KRW", "AEUR", "EURI", "AED",
 ];
 /// These venues quote in none of [`OTHER_QUOTES`] that could be confused with a common one.
 const COMMON_QUOTE_VENUES: [&str; 2] = ["kraken", "coinbase"];
 /// Assets whose names read like a pair.
 const WRAPPED: [&str; 6] = ["STETH", "WSTETH", "WBETH", "CBETH", "WEETH", "CBBTC"];
 /// Lower-case words that are no asset.
-const ORDINARY: [&str; 12] =
-    ["trade", "data", "tick", "ticks", "spot", "all", "my", "old", "new", "raw", "dump", "okx"];
+const ORDINARY: [&str; 26] = [
+    "trade", "trades", "data", "tick", "ticks", "spot", "all", "my", "old", "new", "raw", "dump",
+    "okx", "history", "export", "price", "prices", "daily", "final", "test", "copy", "in", "to",
+    "bybit", "gate", "huobi",
+];
 const DERIVATIVE_WORDS: [&str; 8] =
     ["SWAP", "PERP", "XPERP", "PERPETUAL", "FUTURE", "FUTURES", "DELIVERY", "OPTIONS"];
 const MONTHS: [&str; 12] =
@@ -41,7 +44,8 @@ pub(super) fn of_cell(
     if is_derivative {
         let given = derivative(cell, venue, given)?;
         let names_base = words.iter().any(|word| {
-            (1..=word.len()).any(|len| pair(&word[..len], given.quote()).as_ref() == Some(&given))
+            let mut bases = (1..=word.len()).filter_map(|len| word.get(..len));
+            bases.any(|base| pair(base, given.quote()).as_ref() == Some(&given))
         });
         let other =
             || ImportError::file(format!("its instrument is {}, not {given}", quoted(cell)));
@@ -65,7 +69,7 @@ pub(super) fn of_cell(
     }
 }
 
-/// Returns the pair of a file without a symbol column: `given`, or the one in its name.
+/// Returns the pair of a file without a symbol column: the one in its name, or `given` unless the name contradicts it.
 pub(super) fn of_file(
     name: &str,
     venue: &Venue,
@@ -80,25 +84,103 @@ pub(super) fn of_file(
     });
     let is_marked = expires || words.iter().any(|word| marks_derivative(word));
     if is_marked && (!is_derivative_venue(venue) || expires) {
-        return derivative(name, venue, given);
+        let given = derivative(name, venue, given)?;
+        return check_name(name, venue, &given).map(|()| given);
     }
-    if let Some(given) = given {
-        return Ok(given.clone());
+    match given {
+        Some(given) => check_name(name, venue, given).map(|()| given.clone()),
+        None => only(name, pairs_in(name, venue)),
     }
+}
+
+/// Refuses a file's or a folder's name that names another pair than `given`.
+pub(super) fn check_name(name: &str, venue: &Venue, given: &Symbol) -> Result<(), ImportError> {
+    if spells(name, given) {
+        return Ok(());
+    }
+    let pairs = pairs_in(name, venue);
+    let mut quotes = words(name).into_iter().filter_map(|word| quote_of_market(word, venue));
+    let other = match pairs.first() {
+        Some(pair) => Some(pair.to_string()).filter(|_| !pairs.contains(given)),
+        None => quotes.find(|it| it != given.quote()).map(|it| format!("a pair quoted in {it}")),
+    };
+    other.map_or(Ok(()), |other| {
+        Err(ImportError::file(format!("{} names {other}, not {given}", quoted(name)))
+            .hint("correct --source, or rename the file if its name is wrong"))
+    })
+}
+
+/// Returns whether a name has the pair, in one word or in two.
+pub(super) fn spells(name: &str, given: &Symbol) -> bool {
+    let is_given = |base: &str, quote: &str| {
+        pair(base, quote).is_some_and(|it| it.as_str().eq_ignore_ascii_case(given.as_str()))
+    };
+    let is_joined = |word: &&str| {
+        let mut halves = (1..word.len()).filter_map(|at| word.split_at_checked(at));
+        halves.any(|(base, quote)| is_given(base, quote))
+    };
+    let words = words(name);
+    words.iter().any(is_joined) || words.windows(2).any(|two| is_given(two[0], two[1]))
+}
+
+/// Returns every pair that a name can mean.
+fn pairs_in(name: &str, venue: &Venue) -> Vec<Symbol> {
+    let words = words(name);
+    let joined = |word: &str| match quote_of_market(word, venue) {
+        Some(_) => Vec::new(),
+        None => readings(word.trim_end_matches(|c: char| !c.is_ascii()), venue, false),
+    };
     let is_base = |word: &str| {
         let is_asset = match word.bytes().any(|it| it.is_ascii_lowercase()) {
-            true => word.len() <= 5 && !ORDINARY.contains(&word.to_ascii_lowercase().as_str()),
+            true => word.len() <= 5 && !is_ordinary(word),
             false => !["TRADES", "HISTORY"].contains(&word),
         };
-        let is_name = word.eq_ignore_ascii_case(venue.as_str()) || is_digits(word);
-        is_asset && !is_name && (!is_pair(word) || is_wrapped(word))
+        is_asset
+            && !is_venue(word, venue)
+            && !is_digits(word)
+            && (joined(word).is_empty() || is_wrapped(word))
     };
-    let split = words.windows(2).filter(|two| is_base(two[0]) && is_quote(two[1]));
-    let mut found: Vec<Symbol> = split.filter_map(|two| pair(two[0], two[1])).collect();
+    // The `B` of `BRK.B` and the `3L` of `BTC_3L` are the end of an asset's name.
+    let is_suffix = |at: usize| {
+        let is_capital = |word: &str| word.starts_with(|c: char| c.is_ascii_uppercase());
+        words[at].len() <= 2 && at > 0 && is_base(words[at - 1]) && is_capital(words[at - 1])
+    };
+    let split = (1..words.len())
+        .filter(|at| is_base(words[at - 1]) && !is_suffix(at - 1) && is_quote(words[*at]));
+    let mut found: Vec<Symbol> = split.filter_map(|at| pair(words[at - 1], words[at])).collect();
     if found.is_empty() {
-        found = words.iter().flat_map(|word| readings(word, venue, false)).collect();
+        let whole = |at: &usize| {
+            *at == 0
+                || !name.contains(&format!("{}.{}", words[at - 1], words[*at]))
+                || !is_base(words[at - 1])
+        };
+        found = (0..words.len()).filter(whole).flat_map(|at| joined(words[at])).collect();
     }
-    only(name, found)
+    // Kraken's downloads are named after their pairs, and none of its pairs is quoted in TUSD, BUSD or GUSD.
+    if let ([stem, "csv"], "kraken") = (&words[..], venue.as_str())
+        && let Some(base) = stem.strip_suffix("USD").filter(|base| base.len() == 1)
+    {
+        found.extend(pair(base, "USD"));
+    }
+    found
+}
+
+/// Returns the quote currency of a word that names a market and no asset, such as `bitstampUSD` or `tradesusd`.
+fn quote_of_market(word: &str, venue: &Venue) -> Option<String> {
+    let read = word.parse::<Symbol>().ok().filter(|_| !is_wrapped(word))?;
+    let (base, quote) = word.split_at_checked(word.len().checked_sub(read.quote().len())?)?;
+    let is_lower = base.bytes().all(|it| it.is_ascii_lowercase() || it.is_ascii_digit());
+    // Bitcoincharts writes the venue in small letters and the currency in capitals.
+    let is_label = is_lower && (is_ordinary(base) || base.len() > 3 && quote == read.quote());
+    (is_label || is_venue(base, venue)).then(|| read.quote().to_owned())
+}
+
+fn is_ordinary(word: &str) -> bool {
+    ORDINARY.iter().any(|it| it.eq_ignore_ascii_case(word))
+}
+
+fn is_venue(word: &str, venue: &Venue) -> bool {
+    words(venue.as_str()).first().is_some_and(|it| it.eq_ignore_ascii_case(word))
 }
 
 fn only(text: &str, mut readings: Vec<Symbol>) -> Result<Symbol, ImportError> {
@@ -151,8 +233,11 @@ fn pair(base: &str, quote: &str) -> Option<Symbol> {
     format!("{base}/{quote}").parse().ok()
 }
 
+/// Letters of other scripts belong to their word: `人生K` is not the asset `K`.
 fn words(text: &str) -> Vec<&str> {
-    text.split(|c: char| !c.is_ascii_alphanumeric()).filter(|word| !word.is_empty()).collect()
+    text.split(|c: char| c.is_whitespace() || c.is_ascii() && !c.is_ascii_alphanumeric())
+        .filter(|word| !word.is_empty())
+        .collect()
 }
 
 fn is_quote(word: &str) -> bool {
@@ -210,6 +295,33 @@ mod tests {
             ("XRPTUSD-trades-2026-04.csv", "binance.com", "may be XRP/TUSD or XRPT/USD"),
             ("XRPTUSD-trades-2026-04.csv", "binance.com:XRP/TUSD", "XRP/TUSD"),
             ("BTCUSD_ETHUSD.csv", "kraken", "may be"),
+            ("TUSD.csv", "kraken", "T/USD"),
+            ("TUSD.csv", "kraken:T/USD", "T/USD"),
+            ("TUSD.csv", "binance.com", "nothing says"),
+            ("TUSD.csv", "kraken:BTC/USD", "names T/USD, not BTC/USD"),
+            ("XBTUSD.csv", "kraken:T/USD", "names BTC/USD, not T/USD"),
+            ("XBTAED.csv", "kraken:BTC/USD", "names BTC/AED, not"),
+            ("XBTUSD.csv", "kraken:BTC/USD", "BTC/USD"),
+            ("eth-usdt_2024.csv", "x:ETH/USD", "names ETH/USDT, not"),
+            ("ETHXYZ.csv", "x:ETH/XYZ", "ETH/XYZ"),
+            ("2024-01-01.csv", "x:ETH/USD", "ETH/USD"),
+            ("trades_btc.csv", "x:BTC/USD", "BTC/USD"),
+            ("stETH.csv", "x:STETH/USD", "STETH/USD"),
+            ("AAPLxUSD.csv", "kraken", "AAPLx/USD"),
+            ("bitstampUSD.csv", "bitstamp", "nothing says"),
+            ("bitstampusd.csv", "bitstamp", "nothing says"),
+            ("mtgoxUSD.csv", "x", "nothing says"),
+            ("bitstampUSD.csv", "bitstamp:BTC/USD", "BTC/USD"),
+            ("bitstampEUR.csv", "bitstamp:BTC/USD", "quoted in EUR"),
+            ("daily_usd.csv", "x", "nothing says"),
+            ("人生K线_USDT-trades.csv", "gate", "nothing says"),
+            ("人生KUSDT.csv", "gate", "nothing says"),
+            ("人生K线_USDT-trades.csv", "gate:LIFE/USDT", "LIFE/USDT"),
+            ("ETHUSDT成交.csv", "gate:BTC/USDT", "names ETH/USDT, not"),
+            ("BRK.B-USD.csv", "x", "nothing says"),
+            ("ETH2.SETH.csv", "kraken", "nothing says"),
+            ("BTC_3L_USDT.csv", "gate", "nothing says"),
+            ("kraken_OP_USD.csv", "kraken", "OP/USD"),
             ("trades_btc.csv", "kraken", "nothing says"),
             ("country.csv", "x", "nothing says"),
             ("WBTC.csv", "x", "nothing says"),
@@ -240,6 +352,7 @@ mod tests {
             ("XBTUSD", "bitmex", "is a derivative"),
             ("XBTUSD", "bitmex-swap:BTC/USD", "BTC/USD"),
             ("PF_XBTUSD", "kraken", "is a derivative"),
+            ("人生-USDT-SWAP", "okx-swap:BTC/USDT", "not BTC/USDT"),
             ("PI-USDT", "okx", "PI/USDT"),
             ("DOGE-USD_UM_XPERP", "okx", "is a derivative"),
             ("ETH-USDT-SWAP", "okx-swap:BTC/USDT", "not BTC/USDT"),

@@ -155,6 +155,11 @@ impl<'a> Rows<'a> {
         self.has(ColumnRole::Id)
     }
 
+    /// Returns whether a column names each row's pair.
+    pub fn has_pairs(&self) -> bool {
+        self.has(ColumnRole::Symbol)
+    }
+
     fn has(&self, role: ColumnRole) -> bool {
         self.cells[role as usize].is_some()
     }
@@ -309,7 +314,10 @@ impl<'a> Rows<'a> {
             ("", None) if self.has(ColumnRole::Symbol) => {
                 return Err(ImportError::file("its pair is empty"));
             }
-            ("", given) => instrument::of_file(&self.file_name, &venue, given)?,
+            ("", given) => {
+                let named = instrument::of_file(&self.file_name, &venue, given);
+                named.inspect_err(|_| self.has_ended = true)?
+            }
             (name, given) => instrument::of_cell(name, &venue, given)?,
         };
         if self.symbol.is_some() && instrument::is_derivative_venue(&venue) {
@@ -348,7 +356,8 @@ impl Iterator for Rows<'_> {
             Ok(None) => None,
             Ok(Some(line)) => {
                 let trade = self.trade();
-                Some(trade.map(|trade| Row { line, trade }).map_err(|why| why.at(line)))
+                let place = |why: ImportError| if self.has_ended { why } else { why.at(line) };
+                Some(trade.map(|trade| Row { line, trade }).map_err(place))
             }
             Err(why) => {
                 self.has_ended = why.line.is_none();

@@ -30,7 +30,7 @@ use cryptorun_core::wire::ImportedRows;
 use cryptorun_platform::clock::{Clock, SystemClock};
 use cryptorun_platform::random::{OsRandom, Random};
 use indicatif::{ProgressBar, ProgressStyle};
-use reading::{FileReport, Source, check, send};
+use reading::{FileReport, Filter, Source, check, send};
 use serde::Serialize;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -55,6 +55,9 @@ pub struct Import {
     /// Venue and symbol for files that do not name them: kraken:BTC/USD, or only kraken
     #[arg(long, value_name = "VENUE[:PAIR]", value_parser = source::read)]
     source: Option<(Venue, Option<Symbol>)>,
+    /// Read only the members of a zip archive that match, such as '*USD.csv'; may be repeated
+    #[arg(long = "member", value_name = "PATTERN")]
+    members: Vec<glob::Pattern>,
     /// Show how the files are read and what would be imported
     #[arg(long)]
     dry_run: bool,
@@ -127,17 +130,24 @@ pub async fn run(args: Import, context: &mut Context) -> Ended {
         latest_us: Some(SystemClock.wall().0 * 1000 + FUTURE_TOLERANCE_US),
     });
     let (mut files, mut runs) = (Vec::new(), IdRuns::default());
+    let filter = Filter { members: args.members.clone(), skips_unreadable: args.skip_unreadable };
     for path in &args.files {
         let (path, said, done) = (path.clone(), Arc::clone(&said), Arc::new(AtomicU64::new(0)));
         let bar = bar("reading", &path, context);
         let read = spawn_blocking({
-            let (path, done) = (path.clone(), Arc::clone(&done));
-            move || check(&path, &said, &done)
+            let (path, filter, done) = (path.clone(), filter.clone(), Arc::clone(&done));
+            move || check(&path, &said, &filter, &done)
         });
         let read = watched(read, &bar, &done).await;
         let (reports, ids) = read.map_err(|_| damaged(&path))?;
         files.extend(reports);
         runs.append(ids);
+    }
+    // A venue's download has an empty file for each pair without trades.
+    if files.iter().any(|file| !file.is_empty) {
+        for file in files.extract_if(.., |file| file.is_empty) {
+            context.screen.say(format_args!("{} is empty and is skipped", file.file));
+        }
     }
     let is_refused = |file: &FileReport| !file.is_readable(args.skip_unreadable);
     if files.iter().any(is_refused) {

@@ -121,3 +121,65 @@ async fn skipping_rows_hides_no_refusal_of_a_file_and_restarting_ids_are_found_b
     }
     assert!(cluster.sent().is_empty());
 }
+
+/// Imports a zip archive whose members each have one trade or none, and returns the sources that were sent.
+async fn import_archive(
+    name: &str,
+    members: &[(&str, bool)],
+    options: &str,
+) -> Result<Vec<String>, String> {
+    let (folder, (cluster, came)) = (tempfile::tempdir().unwrap(), cluster());
+    let path = folder.path().join(name);
+    let mut archive = zip::ZipWriter::new(std::fs::File::create(&path).unwrap());
+    for (member, has_trade) in members {
+        archive.start_file(*member, zip::write::SimpleFileOptions::default()).unwrap();
+        std::io::Write::write_all(
+            &mut archive,
+            if *has_trade { b"1690000000,5.8,1\n" } else { b"" },
+        )
+        .unwrap();
+    }
+    archive.finish().unwrap();
+    let ran = run(&cluster, &format!("cryptorun cold import {} {options}", path.display())).await;
+    let sources: Vec<String> = came.lock().unwrap().iter().map(Group::source).collect();
+    if ran.exit == Exit::Done {
+        return Ok(sources);
+    }
+    assert_eq!((ran.exit, sources), (Exit::Usage, Vec::new()), "{ran:?}");
+    Err(ran.err)
+}
+
+#[tokio::test(start_paused = true)]
+async fn members_of_an_archive_are_filed_only_under_their_own_pairs() {
+    let members = [
+        ("q/XBTUSD.csv", true),
+        ("q/XBTEUR.csv", false),
+        ("q/TUSD.csv", true),
+        ("q/DOTXYZ.csv", true),
+    ];
+    let import = async |options| import_archive("quarter.zip", &members, options).await;
+    let usd_and_eur = import("--source kraken --member *USD.csv --member q/*EUR.csv").await;
+    assert_eq!(usd_and_eur.unwrap(), ["kraken:BTC/USD", "kraken:T/USD"]);
+    assert_eq!(import("--source kraken:DOT/XYZ --member DOT*").await.unwrap(), ["kraken:DOT/XYZ"]);
+    for (options, cause) in [
+        ("--source kraken", "select members with --member"),
+        ("--source kraken:T/USD --skip-unreadable", "names BTC/USD, not T/USD"),
+        ("--source kraken:T/USD --member DOT*", "named after T/USD, and this one is not"),
+        ("--source kraken --member ETH*", "no member matches"),
+        ("--source kraken --member XBTEUR.csv", "it is empty"),
+    ] {
+        let error = import(options).await.unwrap_err();
+        assert!(error.contains(cause), "{options}: {error}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_names_of_an_archive_and_its_folders_can_contradict_the_source() {
+    for (archive, member) in [("ETHUSD.zip", "2024.csv"), ("all.zip", "ETH-USD/2024.csv")] {
+        let import = async |source| import_archive(archive, &[(member, true)], source).await;
+        assert_eq!(import("--source x:ETH/USD").await.unwrap(), ["x:ETH/USD"]);
+        assert!(
+            import("--source x:BTC/USD").await.unwrap_err().contains("names ETH/USD, not BTC/USD")
+        );
+    }
+}

@@ -4,12 +4,13 @@ use bytes::Bytes;
 use cryptorun_archive::file::SCALE;
 use cryptorun_archive::import::batch::{Group, encode};
 use cryptorun_archive::import::collect::{CollectError, Collector, IdRuns, Order, OrderDetector};
-use cryptorun_archive::import::files::{Part, parts};
+use cryptorun_archive::import::files::{Part, is_by_pair, parts};
 use cryptorun_archive::import::rows::{DetectedFormat, Row, Rows};
 use cryptorun_archive::import::{ImportError, ImportOptions};
 use cryptorun_archive::trades::Trade;
 use cryptorun_core::decimal::render;
 use cryptorun_core::time::WallTime;
+use glob::Pattern;
 use serde::Serialize;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -17,6 +18,26 @@ use std::sync::atomic::AtomicU64;
 
 /// Rows that are named one by one; the others are counted.
 const NAMED_MAX: usize = 10;
+/// Reading stops after this many unreadable rows, unless they are skipped.
+const UNREADABLE_MAX: u64 = 100_000;
+
+/// The parts of the input that are read.
+#[derive(Clone)]
+pub struct Filter {
+    /// Members of archives; all if empty.
+    pub members: Vec<Pattern>,
+    pub skips_unreadable: bool,
+}
+
+impl Filter {
+    fn selects(&self, part: &Part) -> bool {
+        let Some(path) = part.member.as_deref().filter(|_| !self.members.is_empty()) else {
+            return true;
+        };
+        let name = path.rsplit('/').next().unwrap_or(path);
+        self.members.iter().any(|it| it.matches(path) || it.matches(name))
+    }
+}
 
 /// What a file has, read to its end.
 #[derive(Clone, Debug, Serialize)]
@@ -34,6 +55,8 @@ pub struct FileReport {
     pub refusals: Vec<Refusal>,
     #[serde(skip)]
     pub repeated: BTreeMap<String, u64>,
+    #[serde(skip)]
+    pub is_empty: bool,
 }
 
 #[derive(Clone, Debug, Serialize)]
@@ -88,7 +111,12 @@ impl FileReport {
 }
 
 /// Reads all that is in a file.
-pub fn check(path: &Path, said: &ImportOptions, done: &AtomicU64) -> (Vec<FileReport>, IdRuns) {
+pub fn check(
+    path: &Path,
+    said: &ImportOptions,
+    filter: &Filter,
+    done: &AtomicU64,
+) -> (Vec<FileReport>, IdRuns) {
     let mut runs = IdRuns::default();
     let report = |file: String| FileReport {
         file,
@@ -100,22 +128,52 @@ pub fn check(path: &Path, said: &ImportOptions, done: &AtomicU64) -> (Vec<FileRe
         refused: 0,
         refusals: Vec::new(),
         repeated: BTreeMap::new(),
+        is_empty: false,
     };
-    let all = match parts(path) {
-        Ok(all) => all,
+    let selected = parts(path).and_then(|mut all| {
+        let is_by_pair = is_by_pair(&all, said);
+        all.retain(|part| filter.selects(part));
+        if all.is_empty() && !filter.members.is_empty() {
+            let hint = Some("list its members with unzip -l".to_owned());
+            return Err(ImportError {
+                line: None,
+                why: "no member matches --member".to_owned(),
+                hint,
+            });
+        }
+        Ok((all, is_by_pair))
+    });
+    let (all, is_by_pair) = match selected {
+        Ok(selected) => selected,
         Err(refused) => {
             let mut none = report(path.display().to_string());
             none.refuse(refused);
             return (vec![none], runs);
         }
     };
+    let is_one_of_many = all.len() > 1;
     let of = |part: Part| {
         let mut report = report(part.name.clone());
-        match part
-            .read(done, |body| look(Rows::open(body, &part.name, said)?, &mut report, &mut runs))
-        {
+        let read = part.read(done, |body| {
+            let rows = Rows::open(body, &part.name, said)?;
+            if !rows.has_pairs() {
+                part.check_pair(said, is_by_pair)?;
+            }
+            look(rows, filter, &mut report, &mut runs)
+        });
+        match read {
             Ok(order) => report.source = Some(Source { path: path.to_owned(), part, order }),
-            Err(refused) => report.refuse(refused),
+            Err(mut refused) => {
+                report.is_empty = refused.is_empty_file();
+                if is_one_of_many {
+                    let own = refused.hint.map(|hint| format!("; for this one alone, {hint}"));
+                    refused.hint = Some(format!(
+                        "select members with --member PATTERN{}",
+                        own.unwrap_or_default()
+                    ));
+                }
+                report.refuse(refused);
+            }
         }
         report
     };
@@ -125,6 +183,7 @@ pub fn check(path: &Path, said: &ImportOptions, done: &AtomicU64) -> (Vec<FileRe
 /// Reads rows to their end, and says which way they go where they have no numbers.
 fn look(
     mut rows: Rows<'_>,
+    filter: &Filter,
     report: &mut FileReport,
     runs: &mut IdRuns,
 ) -> Result<Option<Order>, ImportError> {
@@ -138,6 +197,10 @@ fn look(
             Err(refused) if refused.line.is_none() => return Err(refused),
             Err(refused) => {
                 report.refuse(refused);
+                if report.refused == UNREADABLE_MAX && !filter.skips_unreadable {
+                    let why = format!("reading stopped after {UNREADABLE_MAX} unreadable rows");
+                    return Err(ImportError { line: None, why, hint: None });
+                }
                 continue;
             }
         };
@@ -153,7 +216,7 @@ fn look(
                 .iter()
                 .flatten()
                 .for_each(|it| runs.add(it)),
-            None => course.add(&trade),
+            None => course.add(&trade).map_err(unfit)?,
         }
         last = Some(trade);
     }
