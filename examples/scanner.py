@@ -3,30 +3,69 @@
 Start `cryptorun demo --hold`, load `demo-data/demo.env`, and run this file.
 """
 
+import http.client
 import json
 import os
 import ssl
+import sys
 import urllib.parse
 import urllib.request
 from typing import Any
 
-worker = os.environ["CRYPTORUN_WORKERS"].split(",")[0].split("=")[-1]
+STALENESS_MAX_MS = 90_000
+TIMEOUT_SECONDS = 5
+SHOWN = 10
+
 tls = ssl.create_default_context(cafile=os.environ["CRYPTORUN_CA"])
 tls.load_cert_chain(os.environ["CRYPTORUN_CERT"], os.environ["CRYPTORUN_KEY"])
 https = urllib.request.build_opener(urllib.request.ProxyHandler({}), urllib.request.HTTPSHandler(context=tls))
 
 
-def read(route: str, **query: str) -> Any:
-    with https.open(f"https://{worker}/v1/data/{route}?{urllib.parse.urlencode(query)}", timeout=30) as response:
-        body = json.load(response)
-    if body["staleness"] > 90_000:
-        raise SystemExit(f"the data in {body['region']} is {body['staleness'] // 1000} s old")
-    return body["rows"]
+class NoUsableData(Exception):
+    """A worker responded, but none of its rows can be ranked."""
 
 
-movers = [it for it in read("factors", venues="kraken", sort="return_4h", limit="10") if it["rsi"] is not None]
-hours = read("candles", venues="kraken", symbols=",".join(it["symbol"] for it in movers), interval="1h", since="25h")
-for it in movers:
-    high = max((float(c["high"]) for c in hours if c["symbol"] == it["symbol"] and c["closed"]), default=it["price"])
-    notes = ["breakout"] * (it["price"] > high) + ["incomplete input"] * (not it["complete"])
-    print(f"{it['symbol']:10} 4h {it['return_4h']:+7.2%}  RSI {it['rsi']:3.0f}  {', '.join(notes)}")
+def read(worker: str, route: str, **query: str) -> Any:
+    url = f"https://{worker}/v1/data/{route}?{urllib.parse.urlencode(query)}"
+    with https.open(url, timeout=TIMEOUT_SECONDS) as response:
+        return json.load(response)
+
+
+def scan(worker: str) -> list[str]:
+    factors = read(worker, "factors", venues="kraken", sort="return_4h")
+    usable = [
+        it
+        for it in factors["rows"]
+        if it["complete"]
+        and None not in (it["price"], it["return_4h"], it["rsi"])
+        and it.get("staleness", factors["staleness"]) <= STALENESS_MAX_MS
+    ]
+    if not usable:
+        raise NoUsableData(f"none of its {len(factors['rows'])} symbols has complete and fresh factors")
+    movers = usable[:SHOWN]
+    symbols = ",".join(it["symbol"] for it in movers)
+    hours = read(worker, "candles", venues="kraken", symbols=symbols, interval="1h", since="25h")["rows"]
+    lines = []
+    for it in movers:
+        highs = [float(c["high"]) for c in hours if c["symbol"] == it["symbol"] and c["closed"]]
+        note = "breakout" if highs and it["price"] > max(highs) else ""
+        lines.append(f"{it['symbol']:10} 4h {it['return_4h']:+7.2%}  RSI {it['rsi']:3.0f}  {note}")
+    if left_out := len(factors["rows"]) - len(usable):
+        lines.append(f"{left_out} symbols are left out: their input is incomplete, too short or too old")
+    return lines
+
+
+def main() -> None:
+    # Each entry is REGION=HOST:PORT or HOST:PORT. Every region serves the same data.
+    for entry in os.environ["CRYPTORUN_WORKERS"].split(","):
+        try:
+            lines = scan(entry.split("=")[-1])
+        except (OSError, http.client.HTTPException, NoUsableData) as error:
+            print(f"skipping {entry}: {error}", file=sys.stderr)
+        else:
+            print(*lines, sep="\n")
+            return
+    sys.exit("no worker has usable data; see why with: cryptorun status")
+
+
+main()

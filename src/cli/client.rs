@@ -7,18 +7,24 @@ use cryptorun_platform::tls::{TlsFiles, TlsStore};
 use std::error::Error;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::Duration;
 
 pub use cryptorun_client::api::query;
 
 /// The API client, with the command line's error type.
 pub type Client = cryptorun_client::api::Client<Failure>;
 
+/// A read waits this long for one node before it also asks the next.
+pub(crate) const HEDGE_AFTER: Duration = Duration::from_millis(1_500);
+
 const WHERE_FROM: &str = "add your bundle with `cryptorun context add FOLDER`, or set CRYPTORUN_ENDPOINTS, _CA, _CERT and _KEY";
 
 /// Builds a client from the options, the environment and the context.
 pub fn connect(args: &ClientArgs) -> Result<Client, Failure> {
     let (endpoints, tls) = credentials(args)?;
-    Ok(Client::over_tls(endpoints, &tls).with_request(args.request.clone()))
+    Ok(Client::over_tls(endpoints, &tls)
+        .with_hedged_reads(HEDGE_AFTER)
+        .with_request(args.request.clone()))
 }
 
 /// Returns the endpoints and the certificate that the options, the environment and the context name.

@@ -8,11 +8,12 @@ mod rollback;
 use crate::Ended;
 use crate::client::query;
 use crate::context::Context;
+use crate::copies::{Regions, each_region};
 use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::render::table::{Cell, Table, Tone};
 use crate::render::text::{list, moment, or_none};
-use crate::workers::workers;
+use crate::workers::Answers;
 use clap::{Args, Subcommand};
 use cryptorun_core::region::RegionName;
 use cryptorun_core::scope::{ScopeId, Tier};
@@ -146,7 +147,8 @@ pub async fn run(verb: Verb, context: &mut Context) -> Ended {
         Verb::MarkLost(args) => return mark_lost(args, context).await,
         Verb::Import(args) => return import::run(*args, context).await,
     };
-    for workers in workers(which.region.as_ref(), &context.client).await? {
+    let Regions { responding, silent } = each_region(which.region.as_ref(), context).await?;
+    for workers in responding {
         let screen = RefCell::new(&mut context.screen);
         let of_region = workers.ask(async |worker| {
             let worker = worker.clone().within(READ_WITHIN);
@@ -169,6 +171,9 @@ pub async fn run(verb: Verb, context: &mut Context) -> Ended {
     }
     let differ = differing(&tables);
     context.show(&tables, |tables, screen| draw(tables, &differ).draw(&screen.facts))?;
+    if act.is_some() {
+        Answers::<()> { rows: Vec::new(), silent }.require_all()?;
+    }
     let whole = tables.iter().all(|it| it.missing == 0 && it.breaks_at.is_none());
     Ok(if whole && differ.is_empty() { Exit::Done } else { Exit::CheckFailed })
 }

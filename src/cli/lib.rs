@@ -19,6 +19,7 @@ mod compliance;
 mod config;
 pub mod context;
 pub mod contexts;
+mod copies;
 mod data;
 pub mod decoders;
 pub mod doctor;

@@ -19,7 +19,7 @@ const READ_WITHIN: Duration = Duration::from_secs(120);
 /// Which copy to read.
 #[derive(Clone, Debug, Args)]
 pub struct CopyArgs {
-    /// Read this region's copy instead of the primary's
+    /// Read this region's copy [default: the holder's, or another if the holder does not respond]
     #[arg(long, value_name = "REGION", value_parser = crate::args::region)]
     region: Option<RegionName>,
     /// Query this worker directly, without the control plane
@@ -44,17 +44,14 @@ impl CopyArgs {
         &self,
         tier: Tier,
         group: &str,
-        context: &Context,
+        context: &mut Context,
     ) -> Result<(Client, String), Failure> {
         let asked = ScopeId::new(tier, group);
         let (worker, scope) = match &self.worker {
-            Some(worker) => (worker.clone(), asked),
-            None => crate::warm::worker(&asked, self.region.as_ref(), context).await?,
+            Some(worker) => (context.client.at(worker), asked),
+            None => crate::copies::of_scope(&asked, self.region.as_ref(), context).await?,
         };
-        Ok((
-            context.client.at(&worker).within(READ_WITHIN),
-            format!("group={}", query(&scope.group)),
-        ))
+        Ok((worker.within(READ_WITHIN), format!("group={}", query(&scope.group))))
     }
 }
 

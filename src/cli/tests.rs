@@ -8,6 +8,7 @@ mod files;
 pub(crate) mod fixtures;
 mod grammar;
 mod import;
+mod lost_region;
 mod names;
 mod notify;
 mod output;

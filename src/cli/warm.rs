@@ -7,11 +7,11 @@ mod scan;
 use crate::Ended;
 use crate::context::Context;
 use crate::failure::Failure;
-use crate::workers::named;
+use crate::workers::{named, scope_named};
 use clap::Subcommand;
 use cryptorun_core::region::RegionName;
 use cryptorun_core::scope::ScopeId;
-use cryptorun_core::wire::{SessionStatus, Status};
+use cryptorun_core::wire::SessionStatus;
 
 /// The subcommands.
 #[derive(Clone, Debug, Subcommand)]
@@ -34,11 +34,11 @@ pub async fn run(verb: Verb, context: &mut Context) -> Ended {
 
 /// The scope that was meant, by its own name.
 pub(crate) async fn known(asked: &ScopeId, context: &Context) -> Result<ScopeId, Failure> {
-    let status: Status = context.client.get("/v1/status").await?;
-    asked.resolve(status.scopes.iter().map(|it| &it.scope)).map_err(Failure::usage)
+    scope_named(asked, &[], &context.client).await
 }
 
-/// The worker to ask, the region's or else the scope's holder, and the scope's own name.
+/// Returns the address of the region's worker or else of the holder, and the scope's own name. Reads that any
+/// copy can serve use [`crate::copies`] instead.
 pub(crate) async fn worker(
     asked: &ScopeId,
     region: Option<&RegionName>,
@@ -46,11 +46,7 @@ pub(crate) async fn worker(
 ) -> Result<(String, ScopeId), Failure> {
     let region = named(region, &context.client).await?;
     let sessions: Vec<SessionStatus> = context.client.get("/v1/sessions").await?;
-    let held = sessions.iter().flat_map(|s| &s.holds).map(|lease| &lease.scope);
-    let scope = match asked.resolve(held) {
-        Ok(scope) => scope,
-        Err(_) => known(asked, context).await?, // Nobody holds it, or there is none.
-    };
+    let scope = scope_named(asked, &sessions, &context.client).await?;
     let fits = |s: &&SessionStatus| match &region {
         Some(region) => s.region == *region && (s.scopes.is_empty() || s.scopes.contains(&scope)),
         None => s.holds.iter().any(|lease| lease.scope == scope),
@@ -61,9 +57,7 @@ pub(crate) async fn worker(
             Some(region) => format!("no worker in {region} with a session serves {scope}"),
             None => format!("nobody holds {scope}"),
         },
-        hint: Some(
-            "read another region's copy: --region; see: cryptorun replication status".into(),
-        ),
+        hint: Some("see: cryptorun replication status".into()),
     })?;
     Ok((found, scope))
 }

@@ -9,6 +9,10 @@ use futures_util::future::join_all;
 use serde::de::DeserializeOwned;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+/// How long a lookup waits for a quorum before one node's own view is used.
+const QUORUM_WITHIN: Duration = Duration::from_secs(3);
 
 /// Workers that together keep all that their region has.
 pub struct Workers {
@@ -48,13 +52,37 @@ impl Workers {
     }
 }
 
+/// Reads a list that only tells where data is. Workers serve data without a quorum, so this needs none either.
+pub(crate) async fn lookup<T: DeserializeOwned>(path: &str, client: &Client) -> Result<T, Failure> {
+    match tokio::time::timeout(QUORUM_WITHIN, client.get(path)).await {
+        Ok(Err(Failure::Unreachable { .. })) | Err(_) => {
+            client.get(&format!("{path}?consistency=stale")).await
+        }
+        Ok(found) => found,
+    }
+}
+
+/// Returns the scope that was meant, by its own name.
+pub(crate) async fn scope_named(
+    asked: &ScopeId,
+    sessions: &[SessionStatus],
+    client: &Client,
+) -> Result<ScopeId, Failure> {
+    let held = sessions.iter().flat_map(|it| &it.holds).map(|lease| &lease.scope);
+    if let Ok(scope) = asked.resolve(held.chain(sessions.iter().flat_map(|it| &it.scopes))) {
+        return Ok(scope);
+    }
+    let status: Status = lookup("/v1/status", client).await?;
+    asked.resolve(status.scopes.iter().map(|it| &it.scope)).map_err(Failure::usage)
+}
+
 /// The region that was typed, by its own name.
 pub(crate) async fn named(
     typed: Option<&RegionName>,
     client: &Client,
 ) -> Result<Option<RegionName>, Failure> {
     let Some(typed) = typed else { return Ok(None) };
-    let regions: Vec<RegionStatus> = client.get("/v1/regions").await?;
+    let regions: Vec<RegionStatus> = lookup("/v1/regions", client).await?;
     let known = regions.into_iter().map(|r| (r.region, r.aliases)).collect();
     resolve(typed.as_str(), &known).map(Some).map_err(Failure::usage)
 }
@@ -65,7 +93,7 @@ pub(crate) async fn workers(
     client: &Client,
 ) -> Result<Vec<Workers>, Failure> {
     let region = named(region, client).await?;
-    let mut sessions: Vec<SessionStatus> = client.get("/v1/sessions").await?;
+    let mut sessions: Vec<SessionStatus> = lookup("/v1/sessions", client).await?;
     sessions.retain(|s| !s.barred && region.as_ref().is_none_or(|region| s.region == *region));
     if sessions.is_empty() {
         let of = region.map(|region| format!(" of {region}")).unwrap_or_default();
@@ -143,7 +171,8 @@ pub(crate) async fn without_worker(
     only: Option<&RegionName>,
     client: &Client,
 ) -> Result<BTreeMap<RegionName, String>, Failure> {
-    let (only, status) = (named(only, client).await?, client.get::<Status>("/v1/status").await?);
+    let (only, status) =
+        (named(only, client).await?, lookup::<Status>("/v1/status", client).await?);
     let data = status.scopes.into_iter().filter(|it| !it.scope.is_application());
     let members = data.flat_map(|scope| scope.regions.into_keys());
     let absent = members.filter(|region| {

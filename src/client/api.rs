@@ -17,11 +17,12 @@ use bytes::Bytes;
 use cryptorun_core::command::Outcome;
 use cryptorun_core::wire::{Accepted, Problem};
 use cryptorun_platform::random::Random;
+use futures_util::stream::{FuturesUnordered, StreamExt};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use std::marker::PhantomData;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 use transport::{Download, Events, Method, Reply, Request, SendError, Transport};
 
@@ -36,6 +37,9 @@ pub struct Client<E = ApiError> {
     transport: Arc<dyn Transport>,
     random: Arc<dyn Random>,
     attempt: Duration,
+    hedge_after: Option<Duration>,
+    /// The endpoint that last overtook a silent one.
+    quickest: Arc<AtomicUsize>,
     request: Option<String>,
     changed: Arc<AtomicBool>,
     error: PhantomData<fn() -> E>,
@@ -49,6 +53,7 @@ impl<E> Clone for Client<E> {
             random: Arc::clone(&self.random),
             request: self.request.clone(),
             changed: Arc::clone(&self.changed),
+            quickest: Arc::clone(&self.quickest),
             ..*self
         }
     }
@@ -78,6 +83,8 @@ impl<E: From<ApiError>> Client<E> {
             transport,
             random,
             attempt: ATTEMPT,
+            hedge_after: None,
+            quickest: Arc::default(),
             request: None,
             changed: Arc::default(),
             error: PhantomData,
@@ -87,6 +94,12 @@ impl<E: From<ApiError>> Client<E> {
     /// Bounds one attempt.
     pub fn with_attempt(self, attempt: Duration) -> Self {
         Self { attempt, ..self }
+    }
+
+    /// Sends a `GET` to the next endpoint as well if it has no response after `delay`. An endpoint that overtakes
+    /// another in this way is asked first from then on, so a frozen node delays only one read.
+    pub fn with_hedged_reads(self, delay: Duration) -> Self {
+        Self { hedge_after: Some(delay), ..self }
     }
 
     /// Sends the next change under this key instead of a fresh one.
@@ -148,13 +161,32 @@ impl<E: From<ApiError>> Client<E> {
     }
 
     async fn read<T: DeserializeOwned>(&self, request: Request) -> Result<T, ApiError> {
-        let mut tried = Vec::new();
-        for endpoint in &self.endpoints {
-            match self.hear(endpoint, &request).await {
+        let hedge_after = self.hedge_after.filter(|_| request.method == Method::Get);
+        let first = hedge_after.map_or(0, |_| self.quickest.load(Ordering::Relaxed));
+        let count = self.endpoints.len();
+        let (mut waiting, request) = ((first..first + count).map(|at| at % count), &request);
+        let ask = |at: usize| async move { (at, self.hear(&self.endpoints[at], request).await) };
+        let (mut asked, mut tried) = (FuturesUnordered::new(), Vec::new());
+        loop {
+            asked.extend(waiting.next().map(ask));
+            let next = match hedge_after.filter(|_| waiting.len() > 0) {
+                Some(delay) => match tokio::time::timeout(delay, asked.next()).await {
+                    Ok(next) => next,
+                    Err(_) => continue,
+                },
+                None => asked.next().await,
+            };
+            let Some((at, heard)) = next else { return Err(unreachable(tried)) };
+            match heard {
                 Heard::Answer(reply) => match serde_json::from_slice(&reply.body) {
-                    Ok(value) => return Ok(value),
+                    Ok(value) => {
+                        if !asked.is_empty() {
+                            self.quickest.store(at, Ordering::Relaxed);
+                        }
+                        return Ok(value);
+                    }
                     Err(e) => tried.push(FailedEndpoint {
-                        endpoint: endpoint.clone(),
+                        endpoint: self.endpoints[at].clone(),
                         cause: format!("cannot decode its response: {e}"),
                     }),
                 },
@@ -162,7 +194,6 @@ impl<E: From<ApiError>> Client<E> {
                 Heard::Later(one) | Heard::Open(one) => tried.push(one),
             }
         }
-        Err(unreachable(tried))
     }
 
     /// Changes something, at most once.

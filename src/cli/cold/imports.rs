@@ -28,12 +28,13 @@ pub struct Revert {
 }
 
 pub async fn list(group: &str, region: Option<&RegionName>, context: &mut Context) -> Ended {
-    context.show(&read(group, region, context).await?, |imports, screen| table(imports, screen))?;
+    let imports = read(group, region, context).await?;
+    context.show(&imports, |imports, screen| table(imports, screen))?;
     Ok(Exit::Done)
 }
 
 pub async fn revert(args: Revert, context: &mut Context) -> Ended {
-    let find = async |context: &Context| {
+    let find = async |context: &mut Context| {
         let found = read(&args.group, None, context).await?.into_iter().find(|it| it.id == args.id);
         found.ok_or_else(|| {
             Failure::usage_hint(
@@ -59,21 +60,18 @@ pub async fn revert(args: Revert, context: &mut Context) -> Ended {
     let mut writer = Writer::new(super::scope(&args.group));
     writer.repeat("imports/revert", &format!("&id={}", args.id), context).await?;
     writer.repeat("imports/finish", "", context).await?;
-    context.show(&[find(context).await?], |imports, screen| table(imports, screen))?;
+    let reverted = [find(context).await?];
+    context.show(&reverted, |imports, screen| table(imports, screen))?;
     Ok(Exit::Done)
 }
 
 async fn read(
     group: &str,
     region: Option<&RegionName>,
-    context: &Context,
+    context: &mut Context,
 ) -> Result<Vec<ImportStatus>, Failure> {
-    let (worker, scope) = crate::warm::worker(&super::scope(group), region, context).await?;
-    context
-        .client
-        .at(&worker)
-        .get(&format!("/v1/cold/imports?scope={}", query(&scope.to_string())))
-        .await
+    let (worker, scope) = crate::copies::of_scope(&super::scope(group), region, context).await?;
+    worker.get(&format!("/v1/cold/imports?scope={}", query(&scope.to_string()))).await
 }
 
 fn table(imports: &[ImportStatus], screen: &Screen) -> String {

@@ -2,10 +2,10 @@
 
 use crate::Ended;
 use crate::context::Context;
+use crate::copies::each_region;
 use crate::exit::Exit;
 use crate::render::table::{Cell, Table, Tone};
 use crate::render::text::{NONE, list};
-use crate::workers::workers;
 use clap::Args;
 use cryptorun_core::region::RegionName;
 use cryptorun_core::time::Millis;
@@ -21,7 +21,7 @@ pub struct Feeds {
 
 pub async fn run(args: Feeds, context: &mut Context) -> Ended {
     let mut feeds: Vec<HotFeed> = Vec::new();
-    for workers in workers(args.region.as_ref(), &context.client).await? {
+    for workers in each_region(args.region.as_ref(), context).await?.responding {
         feeds.extend(workers.ask(async |worker| worker.get("/v1/hot/feeds").await).await?);
     }
     feeds.sort_by(|a, b| (&a.venue, &a.region).cmp(&(&b.venue, &b.region)));

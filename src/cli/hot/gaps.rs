@@ -2,10 +2,11 @@
 
 use crate::Ended;
 use crate::context::Context;
+use crate::copies::{Regions, each_region};
 use crate::exit::Exit;
 use crate::render::table::{Cell, Table, Tone};
 use crate::render::text::{list, moment, or_none};
-use crate::workers::{Answers, without_worker, workers};
+use crate::workers::Answers;
 use clap::Args;
 use cryptorun_core::region::RegionName;
 use cryptorun_core::slo::Objective;
@@ -23,9 +24,8 @@ pub struct Gaps {
 
 pub async fn run(args: Gaps, context: &mut Context) -> Ended {
     let mut streams: Vec<HotStream> = Vec::new();
-    let reached = workers(args.region.as_ref(), &context.client).await?;
-    let silent = without_worker(&reached, args.region.as_ref(), &context.client).await?;
-    for workers in reached {
+    let Regions { responding, silent } = each_region(args.region.as_ref(), context).await?;
+    for workers in responding {
         streams.extend(workers.ask(async |worker| worker.get("/v1/hot/streams").await).await?);
     }
     context.show(&streams, |streams, screen| {

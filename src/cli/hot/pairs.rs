@@ -3,10 +3,10 @@
 use crate::Ended;
 use crate::client::query;
 use crate::context::Context;
+use crate::copies::one_region;
 use crate::exit::Exit;
 use crate::render::table::{Cell, Table, Tone};
 use crate::render::text::NONE;
-use crate::workers::workers;
 use clap::Args;
 use cryptorun_core::region::RegionName;
 use cryptorun_core::wire::HotPairs;
@@ -23,8 +23,7 @@ pub struct Pairs {
 }
 
 pub async fn run(args: Pairs, context: &mut Context) -> Ended {
-    let all = workers(args.region.as_ref(), &context.client).await?;
-    let Some(workers) = all.into_iter().next() else { return Ok(Exit::Done) };
+    let workers = one_region(args.region.as_ref(), context).await?;
     let path = format!("/v1/hot/pairs?quote={}", query(&args.quote));
     let mut venues: Vec<HotPairs> = Vec::new();
     for told in workers.ask(async |worker| worker.get::<Vec<HotPairs>>(&path).await).await? {

@@ -3,10 +3,10 @@
 use crate::Ended;
 use crate::client::query;
 use crate::context::Context;
+use crate::copies::each_region;
 use crate::exit::Exit;
 use crate::render::table::Table;
 use crate::render::text::{NONE, moment};
-use crate::workers::workers;
 use clap::Args;
 use cryptorun_core::region::RegionName;
 use cryptorun_core::symbol::Symbol;
@@ -28,7 +28,7 @@ pub async fn run(args: Quotes, context: &mut Context) -> Ended {
     let of = args.symbol.map(|symbol| format!("?symbol={}", query(symbol.as_str())));
     let path = format!("/v1/hot/quotes{}", of.unwrap_or_default());
     let mut quotes: Vec<HotQuote> = Vec::new();
-    for workers in workers(args.region.as_ref(), &context.client).await? {
+    for workers in each_region(args.region.as_ref(), context).await?.responding {
         quotes.extend(workers.ask(async |worker| worker.get(&path).await).await?);
     }
     // Of the venues that have a pair the one to go by comes first, and stays there.

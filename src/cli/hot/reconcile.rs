@@ -2,11 +2,11 @@
 
 use crate::Ended;
 use crate::context::Context;
+use crate::copies::one_region;
 use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::render::table::{Cell, Table, Tone};
 use crate::replication::follow::spinner;
-use crate::workers::workers;
 use clap::Args;
 use cryptorun_core::region::RegionName;
 use cryptorun_core::time::WallTime;
@@ -28,8 +28,7 @@ pub struct Reconcile {
 }
 
 pub async fn run(args: Reconcile, context: &mut Context) -> Ended {
-    let all = workers(args.region.as_ref(), &context.client).await?;
-    let Some(workers) = all.into_iter().next() else { return Ok(Exit::Done) };
+    let workers = one_region(args.region.as_ref(), context).await?;
     let region = &workers.region;
     let look = async || workers.ask(async |worker| Ok(vec![worker.get(PATH).await?])).await;
     let found = if args.last {

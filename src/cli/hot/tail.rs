@@ -4,10 +4,10 @@ use crate::Ended;
 use crate::args::Format;
 use crate::client::{Client, query};
 use crate::context::Context;
+use crate::copies::{one_region, responds};
 use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::render::text::moment;
-use crate::workers::workers;
 use clap::Args;
 use cryptorun_core::region::RegionName;
 use cryptorun_core::symbol::Symbol;
@@ -18,6 +18,8 @@ use std::time::Duration;
 
 /// Before a stream that ended is opened again.
 const AGAIN: Duration = Duration::from_secs(1);
+/// A stream that is silent for this long may come from a frozen worker.
+const PROBE_AFTER: Duration = Duration::from_secs(3);
 
 #[derive(Clone, Debug, Args)]
 pub struct Tail {
@@ -27,7 +29,7 @@ pub struct Tail {
     /// Venue
     #[arg(long)]
     venue: Option<String>,
-    /// Region to read from [default: the first with a worker]
+    /// Region to read from [default: the first that responds]
     #[arg(long, value_name = "REGION", value_parser = crate::args::region)]
     region: Option<RegionName>,
     /// Number of past trades to print
@@ -42,20 +44,13 @@ pub struct Tail {
 }
 
 pub async fn run(args: Tail, context: &mut Context) -> Ended {
-    let Some(workers) = workers(args.region.as_ref(), &context.client).await?.into_iter().next()
-    else {
-        return Ok(Exit::CheckFailed);
-    };
     let mut of = format!("symbol={}", query(args.symbol.as_str()));
     if let Some(venue) = &args.venue {
         of.push_str(&format!("&venue={}", query(&venue.to_lowercase())));
     }
     let behind = |id: Option<u64>| id.map(|id| format!("&after={id}")).unwrap_or_default();
     let page = |id| format!("/v1/hot/trades?{of}{}&limit={}", behind(id), args.lines);
-    let first = page(args.after);
-    let follow = async |worker: &Client| Ok(vec![(worker.clone(), worker.get(&first).await?)]);
-    let mut followed: Vec<(Client, HotStream)> = workers.ask(follow).await?;
-    let Some((worker, first)) = followed.pop() else { return Ok(Exit::CheckFailed) };
+    let (mut worker, first) = connect(&page(args.after), args.region.as_ref(), context).await?;
     show(&first, context)?;
     if !args.follow {
         return Ok(Exit::Done);
@@ -69,7 +64,12 @@ pub async fn run(args: Tail, context: &mut Context) -> Ended {
     }
     loop {
         let mut events = worker.events(&format!("/v1/hot/stream?{of}{}", behind(last))).await?;
-        while let Some(Ok(event)) = events.next().await {
+        loop {
+            let event = match tokio::time::timeout(PROBE_AFTER, events.next()).await {
+                Ok(Some(Ok(event))) => event,
+                Err(_) if responds(&worker).await => continue,
+                _ => break,
+            };
             if let Ok(IdSpan { first, last }) = serde_json::from_str(&event.data) {
                 context.screen.say(format_args!(
                     "trades {first} to {last} are not in this region's event log"
@@ -80,7 +80,20 @@ pub async fn run(args: Tail, context: &mut Context) -> Ended {
             show_next(&row, context)?;
         }
         tokio::time::sleep(AGAIN).await; // The worker stopped, or the way to it is cut.
+        // Trade ids are the venue's, so the stream continues in any region.
+        worker = connect(&page(last), args.region.as_ref(), context).await?.0;
     }
+}
+
+/// Returns the worker that serves the symbol, and its page of trades.
+async fn connect(
+    page: &str,
+    region: Option<&RegionName>,
+    context: &mut Context,
+) -> Result<(Client, HotStream), Failure> {
+    let read = async |worker: &Client| Ok(vec![(worker.clone(), worker.get(page).await?)]);
+    let found = one_region(region, context).await?.ask(read).await?.pop();
+    found.ok_or_else(|| Failure::Check { message: "no worker serves it".to_owned(), hint: None })
 }
 
 fn show_next(row: &HotTrade, context: &mut Context) -> Result<(), Failure> {

@@ -23,7 +23,7 @@ use cryptorun_core::wire::{
 use insta::assert_snapshot;
 use std::collections::BTreeMap;
 
-fn regions() -> Vec<RegionStatus> {
+pub fn regions() -> Vec<RegionStatus> {
     let shipped = cryptorun_core::region::SHIPPED_ALIASES.iter();
     shipped
         .map(|(name, aliases)| RegionStatus {
@@ -487,7 +487,7 @@ async fn candles_come_from_the_holder_or_from_the_region_that_is_named() {
     assert_eq!(serde_json::from_str::<Candles>(&there).unwrap().authority, "replica");
     let asked = "w1:7410 GET /v1/warm/candles?group=global&symbol=BTC%2FUSD&limit=5\
                  &since=2026-01-01T00:00:00Z";
-    assert_eq!(cluster.sent()[1], asked);
+    assert_eq!(cluster.sent()[1..3], ["w1:7410 GET /v1/certs", asked]);
     let nobody = run(&cluster, "cryptorun warm get --symbol BTC/USD --region eu-west").await;
     assert_eq!(nobody.exit, Exit::CheckFailed);
     assert!(

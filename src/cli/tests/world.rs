@@ -53,6 +53,8 @@ pub enum Node {
     Up(Router),
     /// Cannot be reached.
     Down,
+    /// Accepts connections and never responds.
+    Frozen,
     /// Does what it is asked and loses the answer to every change.
     Mute(Router),
 }
@@ -92,17 +94,27 @@ impl Cluster {
     pub fn client(&self) -> Client {
         let random = Arc::new(SeededRandom::new(7));
         Client::new(self.order.clone(), Arc::new(self.clone()), random)
+            .with_hedged_reads(crate::client::HEDGE_AFTER)
     }
 }
 
 #[async_trait]
 impl Transport for Cluster {
-    async fn send(&self, at: &str, request: &Request, _: Duration) -> Result<Reply, SendError> {
+    async fn send(
+        &self,
+        at: &str,
+        request: &Request,
+        within: Duration,
+    ) -> Result<Reply, SendError> {
         let line = format!("{at} {} {}", request.method.as_str(), request.path);
         self.sent.lock().unwrap_or_else(PoisonError::into_inner).push(line);
         let (router, heard) = match self.nodes.get(at) {
             None => return Err(SendError::NotSent(format!("{at} is no host"))),
             Some(Node::Down) => return Err(SendError::NotSent("connection refused".to_owned())),
+            Some(Node::Frozen) => {
+                tokio::time::sleep(within).await;
+                return Err(SendError::NoAnswer("timed out".to_owned()));
+            }
             Some(Node::Up(router)) => (router, true),
             Some(Node::Mute(router)) => (router, request.method == Method::Get),
         };
