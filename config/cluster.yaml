@@ -52,7 +52,7 @@ scopes:
 # These are the defaults.
 limits:
   report_fresh: 10s
-  detection: 60s
+  # detection: 60s           # overrides `unhealthy_timeout` in data_sources.yaml
   approval: 30m
   cooldown: 10m
   daily_budget: 3
@@ -60,7 +60,7 @@ limits:
   emergency_age: 300s
   regrant_max: 3             # after crashes; clean restarts do not count
   regrant_window: 10m
-  error_rate_max: 0.05
+  # error_rate_max: 0.05     # overrides `error_rate_threshold` there
   audit_kept: 730d           # also the minimum
 
 # Redirects clients to the region that writes a scope (docs/runbooks/traffic.md).

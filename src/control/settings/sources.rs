@@ -16,7 +16,7 @@ use std::path::Path;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct DataSources {
     /// Whether the cold stream is replicated at all.
-    pub enabled: bool,
+    pub enabled: Option<bool>,
     /// Its first primary.
     pub primary: Option<RegionName>,
     /// Who follows.
@@ -94,11 +94,11 @@ const RESOLUTIONS: [&str; 3] = ["timestamp_wins", "primary_region_wins", "manual
 
 fn sources(r: &Reader) -> Option<DataSources> {
     let replication = r.map("cold").map("streaming").map("replication");
-    let enabled = replication.bool("enable").example("true").default(false);
+    let enabled = replication.bool("enable").example("true").optional();
     let primary = region_field(&replication, "primary_region").optional();
     let secondaries: Vec<RegionName> =
         replication.strings("secondary_regions").into_iter().map(RegionName::from).collect();
-    if enabled && primary.is_none() && !replication.has("primary_region") {
+    if enabled == Some(true) && primary.is_none() && !replication.has("primary_region") {
         replication.problem("primary_region", "is missing", "us-east-1");
     }
     if primary.as_ref().is_some_and(|primary| secondaries.contains(primary)) {

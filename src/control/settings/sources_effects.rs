@@ -74,7 +74,9 @@ impl DataSources {
         match cold {
             Some((id, policy)) => self.cold_scope(id, policy, found),
             None => {
-                found.add(&key("enable"), self.enabled, absent(), false);
+                if let Some(enabled) = self.enabled {
+                    found.add(&key("enable"), enabled, absent(), false);
+                }
                 if let Some(region) = &self.primary {
                     found.add(&key("primary_region"), region, absent(), false);
                 }
@@ -103,8 +105,11 @@ impl DataSources {
         let key = |key: &str| format!("{REPLICATION}.{key}");
         let exists = format!("scopes.{id}");
         match self.enabled {
-            true => found.add(&key("enable"), true, format!("is {exists}"), false),
-            false => found.add(&key("enable"), false, format!("overridden by {exists}"), true),
+            None => {}
+            Some(true) => found.add(&key("enable"), true, format!("is {exists}"), false),
+            Some(false) => {
+                found.add(&key("enable"), false, format!("overridden by {exists}"), true)
+            }
         }
         if let Some(region) = &self.primary {
             let place = format!("scopes.{id}.primary");

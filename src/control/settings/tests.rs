@@ -78,22 +78,44 @@ fn residency_keeps_every_copy_at_home() {
 fn detection_comes_from_the_data_sources_unless_the_cluster_says_it() {
     let sources = SOURCES.replace("unhealthy_timeout: \"60s\"", "unhealthy_timeout: \"7s\"");
     let sources = read_sources_text("data_sources.yaml", &sources).unwrap();
-    let silent = CLUSTER.replace("  detection: 60s\n", "");
-    let cluster = read_cluster_text("cluster.yaml", &silent, Some(&sources)).unwrap();
-    assert_eq!(cluster.limits.detection, Millis::secs(7));
     let cluster = read_cluster_text("cluster.yaml", CLUSTER, Some(&sources)).unwrap();
+    assert_eq!(cluster.limits.detection, Millis::secs(7));
+    let own = CLUSTER.replace("# detection:", "detection:");
+    let cluster = read_cluster_text("cluster.yaml", &own, Some(&sources)).unwrap();
     assert_eq!(cluster.limits.detection, Millis::secs(60));
+}
+
+#[test]
+fn every_key_of_the_shipped_data_sources_takes_effect() {
+    let changed = SOURCES.replace("\"60s\"", "7s").replace("0.05", "0.2");
+    let sources = read_sources_text("data_sources.yaml", &changed).unwrap();
+    let keys =
+        sources.effects(&read_cluster_text("cluster.yaml", CLUSTER, Some(&sources)).unwrap());
+    assert_eq!(keys.len(), 7, "{keys:?}");
+    assert!(keys.iter().all(|it| !it.effect.contains("overridden")), "{keys:?}");
+}
+
+#[test]
+fn keys_that_only_repeat_the_cluster_file_are_compared_with_it() {
+    let text = "cold: {streaming: {replication: {enable: true, primary_region: us-west-2, \
+                secondary_regions: [us-east-1]}}}\ntiers: {hot: {slo: {target: 1s}}}\n\
+                venues: {kraken: {symbols: [BTC/USD]}}\n";
+    let sources = read_sources_text("data_sources.yaml", text).unwrap();
+    let keys =
+        sources.effects(&read_cluster_text("cluster.yaml", CLUSTER, Some(&sources)).unwrap());
+    let contradicted: Vec<bool> = keys.iter().map(|it| it.contradicted).collect();
+    assert_eq!(contradicted, [false, true, true, false, false], "{keys:?}");
 }
 
 #[test]
 fn so_does_the_rate_of_errors() {
     let sources = SOURCES.replace("error_rate_threshold: 0.05", "error_rate_threshold: 0.2");
     let sources = read_sources_text("data_sources.yaml", &sources).unwrap();
-    let silent = CLUSTER.replace("  error_rate_max: 0.05\n", "");
+    let own = CLUSTER.replace("# error_rate_max:", "error_rate_max:");
     let read = |text: &str| read_cluster_text("cluster.yaml", text, Some(&sources));
-    assert_eq!(read(&silent).unwrap().limits.errors_max_permille, 200);
-    assert_eq!(read(CLUSTER).unwrap().limits.errors_max_permille, 50);
-    let wrong = CLUSTER.replace("error_rate_max: 0.05", "error_rate_max: 5");
+    assert_eq!(read(CLUSTER).unwrap().limits.errors_max_permille, 200);
+    assert_eq!(read(&own).unwrap().limits.errors_max_permille, 50);
+    let wrong = own.replace("error_rate_max: 0.05", "error_rate_max: 5");
     let problems = read(&wrong).unwrap_err().to_string();
     assert!(problems.contains("limits.error_rate_max"), "{problems}");
 }
