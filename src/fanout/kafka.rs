@@ -82,11 +82,14 @@ impl Kafka {
             let (config, topic) = (self.config.clone(), self.topic.clone());
             let newest = tokio::task::spawn_blocking(move || newest(&config, &topic)).await;
             let newest = newest.map_err(|error| error.to_string())?;
-            let unreadable = |error| {
-                format!(
-                    "cannot read topic {} to detect duplicates (the worker needs Read and Describe on it): {error}",
-                    self.topic
-                )
+            let unreadable = |error: KafkaError| {
+                let hint = match error.rdkafka_error_code() {
+                    Some(RDKafkaErrorCode::TopicAuthorizationFailed) => {
+                        " (the worker needs Read and Describe on it)"
+                    }
+                    _ => "",
+                };
+                format!("cannot read topic {} to detect duplicates{hint}: {error}", self.topic)
             };
             *known = Known::Ids(newest.map_err(unreadable)?);
         }

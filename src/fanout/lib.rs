@@ -21,7 +21,7 @@ pub const HAS_KAFKA: bool = cfg!(feature = "kafka");
 pub struct Message {
     /// The same wherever and however often it is sent.
     pub id: String,
-    /// What readers choose by, parts apart by dots; behind the broker's own.
+    /// `VENUE.BASE-QUOTE`: the key in Kafka, and the end of the subject in NATS.
     pub subject: String,
     pub headers: Vec<(&'static str, String)>,
     pub body: Bytes,

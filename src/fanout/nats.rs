@@ -97,7 +97,7 @@ impl Nats {
             for (name, value) in headers {
                 message = message.header(*name, value.as_str());
             }
-            let subject = format!("{}.{subject}", self.subject);
+            let subject = format!("{}.{}", self.subject, two_tokens(subject));
             stored.push(self.context.send_publish(subject, message).await?);
         }
         for stored in stored {
@@ -117,5 +117,13 @@ impl Broker for Nats {
 
     fn warnings(&self) -> Vec<String> {
         self.warnings.clone()
+    }
+}
+
+/// Replaces the dots in the pair of `VENUE.PAIR`, so that `VENUE.*` matches every pair. No symbol has a `_`.
+fn two_tokens(subject: &str) -> String {
+    match subject.split_once('.') {
+        Some((venue, pair)) => format!("{venue}.{}", pair.replace('.', "_")),
+        None => subject.to_owned(),
     }
 }

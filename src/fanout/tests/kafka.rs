@@ -124,3 +124,31 @@ async fn keys_are_partitioned_by_crc32_unless_the_properties_choose_murmur2() {
         assert_eq!(reader.fetch_watermarks("trades", partition as i32, PATIENCE).unwrap(), (0, 1));
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_topic_with_zstd_batches_is_read_for_duplicates() {
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("kafka.properties");
+    // The mock cluster keeps batches as they were sent.
+    std::fs::write(&file, "compression.type=zstd\nlinger.ms=100\n").unwrap();
+    let (cluster, compressing) = cluster(Some(file));
+    compressing.connect().await.unwrap().publish(&trades(0..900)).await.unwrap();
+
+    let brokers = cluster.bootstrap_servers();
+    let plain =
+        KafkaSettings { brokers: vec![brokers.clone()], topic: "trades".into(), properties: None };
+    Target::Kafka(plain).connect().await.unwrap().publish(&trades(600..1_000)).await.unwrap();
+    let all = tokio::task::spawn_blocking(move || stored(&brokers)).await.unwrap();
+    let mut ids: Vec<u64> = all.into_iter().map(|(_, id)| id).collect();
+    ids.sort_unstable();
+    assert_eq!(ids, (0..1_000).collect::<Vec<u64>>());
+}
+
+#[test]
+fn the_documented_codecs_and_sasl_mechanisms_are_built_in() {
+    let accepts = |features: &str| {
+        ClientConfig::new().set("builtin.features", features).create_native_config().is_ok()
+    };
+    assert!(accepts("gzip,snappy,lz4,zstd,ssl,sasl_plain,sasl_scram"));
+    assert!(!accepts("oidc"), "the manual says that OIDC is missing");
+}

@@ -189,3 +189,18 @@ async fn a_client_certificate_is_presented_to_a_server_that_requires_one() {
         .await
         .unwrap();
 }
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs nats-server on the PATH"]
+async fn a_wildcard_matches_a_pair_with_a_dot() {
+    use futures_util::StreamExt;
+    let (port, data) = (free_port(), tempfile::tempdir().unwrap());
+    let _server = serve(port, data.path(), &[]);
+    let reader = async_nats::connect(settings(port).url).await.unwrap();
+    let mut pairs = reader.subscribe("trades.kraken.*").await.unwrap();
+    reader.flush().await.unwrap();
+    let message = Message { subject: "kraken.BRK.Bx-USD".into(), ..trades(0..1).remove(0) };
+    Target::Nats(settings(port)).connect().await.unwrap().publish(&[message]).await.unwrap();
+    let received = tokio::time::timeout(PATIENCE, pairs.next()).await.unwrap().unwrap();
+    assert_eq!(received.subject.as_str(), "trades.kraken.BRK_Bx-USD");
+}
