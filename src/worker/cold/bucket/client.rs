@@ -13,7 +13,7 @@ use async_trait::async_trait;
 use cryptorun_core::time::WallTime;
 use cryptorun_platform::segments::Owner;
 use futures_util::TryStreamExt;
-use object_store::aws::{AmazonS3, AmazonS3Builder, AwsCredential};
+use object_store::aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey, AwsCredential};
 use object_store::path::Path as Key;
 use object_store::{
     BackoffConfig, Certificate, ClientOptions, CredentialProvider, Error, GetOptions, GetRange,
@@ -310,7 +310,8 @@ fn is_final(error: &io::Error) -> bool {
 fn client(settings: &BucketSettings) -> io::Result<AmazonS3> {
     // Refused where somebody chose one before, which is as good.
     let _ = rustls::crypto::ring::default_provider().install_default();
-    let is_plain = settings.endpoint.as_ref().is_some_and(|url| url.starts_with("http://"));
+    let endpoint = endpoint(settings, |name| std::env::var(name).ok());
+    let is_plain = endpoint.as_ref().is_some_and(|it| it.url.starts_with("http://"));
     let mut options = ClientOptions::new()
         .with_allow_http(is_plain)
         .with_connect_timeout(CONNECT_WITHIN)
@@ -352,12 +353,37 @@ fn client(settings: &BucketSettings) -> io::Result<AmazonS3> {
     if let Some(key) = &settings.kms_key {
         builder = builder.with_sse_kms_encryption(key);
     }
-    builder = match &settings.endpoint {
-        Some(url) => builder.with_endpoint(url).with_virtual_hosted_style_request(false),
+    builder = match endpoint {
+        // This key takes precedence over whatever `from_env` has read.
+        Some(Endpoint { url, has_bucket }) => builder
+            .with_config(AmazonS3ConfigKey::S3Endpoint, url)
+            .with_virtual_hosted_style_request(has_bucket),
         // No certificate is for names with another dot.
         None => builder.with_virtual_hosted_style_request(!settings.bucket.contains('.')),
     };
     Ok(builder.build()?)
+}
+
+/// A store other than Amazon's default for the region.
+#[derive(Debug, PartialEq, Eq)]
+struct Endpoint {
+    url: String,
+    /// The host name begins with the bucket, so paths must not.
+    has_bucket: bool,
+}
+
+/// Returns the configured endpoint. Only `credentials: instance` falls back to the environment's, as the AWS SDKs do.
+fn endpoint(
+    settings: &BucketSettings,
+    variable: impl Fn(&str) -> Option<String>,
+) -> Option<Endpoint> {
+    if let Some(url) = settings.endpoint.clone() {
+        return Some(Endpoint { url, has_bucket: false });
+    }
+    let names = ["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL", "AWS_ENDPOINT"];
+    let url = names.into_iter().filter_map(variable).find(|url| !url.is_empty());
+    let url = url.filter(|_| matches!(settings.credentials, Credentials::Instance))?;
+    Some(Endpoint { has_bucket: url.contains(&format!("://{}.", settings.bucket)), url })
 }
 
 /// A file with keys, whose content may change.
@@ -409,4 +435,37 @@ fn keys_of(value: impl Fn(&str) -> Option<String>) -> Option<AwsCredential> {
 
 fn named(path: &Path, error: io::Error) -> io::Error {
     io::Error::new(error.kind(), format!("{}: {error}", path.display()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_endpoint_from_the_environment_gets_the_bucket_in_its_paths() {
+        let instance = BucketSettings {
+            bucket: "history".to_owned(),
+            prefix: "east".to_owned(),
+            region: "us-east-1".to_owned(),
+            endpoint: None,
+            ca: None,
+            credentials: Credentials::Instance,
+            kms_key: None,
+            worker_region: "us-east-1".into(),
+        };
+        let with = |settings: &BucketSettings, url: &str| {
+            endpoint(settings, |name| (name == "AWS_ENDPOINT_URL").then(|| url.to_owned()))
+        };
+        let at = |url: &str, has_bucket| Some(Endpoint { url: url.to_owned(), has_bucket });
+        assert_eq!(with(&instance, "https://s3.example"), at("https://s3.example", false));
+        assert_eq!(
+            with(&instance, "https://history.s3.example"),
+            at("https://history.s3.example", true)
+        );
+        let configured =
+            BucketSettings { endpoint: Some("https://own.example".to_owned()), ..instance.clone() };
+        assert_eq!(with(&configured, "https://s3.example"), at("https://own.example", false));
+        let with_keys = BucketSettings { credentials: Credentials::Environment, ..instance };
+        assert_eq!(with(&with_keys, "https://s3.example"), None);
+    }
 }
