@@ -2,6 +2,7 @@
 
 use crate::program::{file, run};
 use cryptorun_platform::metrics::DECLARED;
+use std::collections::BTreeSet;
 use std::path::Path;
 
 #[test]
@@ -60,4 +61,21 @@ fn alerts_use_declared_metrics_and_existing_runbooks() {
     for link in links {
         assert!(root.join(link).is_file(), "{link} is not there");
     }
+}
+
+#[test]
+fn the_documented_alertmanager_routes_match_every_severity_that_needs_an_operator() {
+    let read = |path: &str| {
+        std::fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join(path)).unwrap()
+    };
+    let page = read("docs/notifications.md");
+    let matchers = page.split("severity=~\"").skip(1).filter_map(|rest| rest.split('"').next());
+    let routed: BTreeSet<&str> = matchers.flat_map(|it| it.split('|')).collect();
+    let (rules, driver) =
+        (read("config/prometheus/alerts.yaml"), read("src/control/drivers/alertmanager.rs"));
+    let of_rules =
+        rules.split("severity: ").skip(1).filter_map(|rest| rest.split_whitespace().next());
+    let of_driver = driver.split("(\"Cryptorun").skip(1).filter_map(|rest| rest.split('"').nth(2));
+    let sent = of_rules.map(|it| it.trim_end_matches([',', '}'])).chain(of_driver);
+    assert_eq!(sent.filter(|it| !["none", "info"].contains(it)).collect::<BTreeSet<_>>(), routed);
 }
