@@ -11,14 +11,22 @@ mod roles;
 
 use clap::{CommandFactory, Parser, Subcommand};
 use cryptorun_cli::Host;
+use cryptorun_core::wire::Versions;
 use std::process::ExitCode;
+use std::sync::LazyLock;
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
+static VERSION: LazyLock<String> = LazyLock::new(|| {
+    let (release, commit) = (env!("CARGO_PKG_VERSION"), env!("CRYPTORUN_COMMIT"));
+    let Versions { min, max } = Versions::OWN;
+    format!("{release} (commit {commit}, cluster versions {min} to {max})")
+});
+
 /// Ingests and replicates market data across regions, and decides which region may write
 #[derive(Parser)]
-#[command(name = "cryptorun", version, max_term_width = 110)]
+#[command(name = "cryptorun", version = VERSION.as_str(), max_term_width = 110)]
 struct Program {
     #[command(subcommand)]
     command: Command,
