@@ -1,7 +1,8 @@
 """Checks and measures the clients of a cluster: leases, the read API, imports, Trino, the console and the dashboard.
 
 `fencing` needs Debian's postgresql, `lease-bench` its etcd-server and etcd-client, and `dashboard` its prometheus. The
-parts about data and the console need the packages that `.ci/full` installs.
+parts about data and the console need the packages that `.ci/full` installs. `oracle` needs deltalake and pyarrow, and
+for some faults libfaketime and root.
 """
 
 import argparse
@@ -27,14 +28,36 @@ PARTS: dict[str, tuple[str, str, list[int]]] = {
 }
 
 
+def seeds(text: str) -> range:
+    first, _, last = text.partition("-")
+    return range(int(first), int(last or first) + 1)
+
+
+def run_oracle(options: argparse.Namespace) -> None:
+    import oracle
+
+    faults = None if options.faults is None else [it for it in options.faults.split(",") if it != "none"]
+    chosen = oracle.Options(options.program, options.short, faults, options.stop_early, options.plan, options.base_port)
+    oracle.run(options.seed, chosen)
+
+
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("part", choices=PARTS)
+    parser.add_argument("part", choices=[*PARTS, "oracle"])
     parser.add_argument("--program", type=Path, default=Path("target/release/cryptorun"))
     parser.add_argument("--size", type=int, help="the number of faults, hand-overs, rows or symbols")
+    oracle = parser.add_argument_group("oracle")
+    oracle.add_argument("--seed", type=seeds, default="1", help="a seed, or a range such as 1-20")
+    oracle.add_argument("--short", action="store_true", help="inject faults for 85 s instead of 175 s")
+    oracle.add_argument("--faults", metavar="NAME,...", help="inject these faults instead of drawn ones, or `none`")
+    oracle.add_argument("--stop-early", action="store_true", help="end a seed at its first failure")
+    oracle.add_argument("--plan", action="store_true", help="only print the schedules")
+    oracle.add_argument("--base-port", type=int, default=18400, help="the first of the demo's 64 ports")
     options = parser.parse_args()
-    module, function, sizes = PARTS[options.part]
     try:
+        if options.part == "oracle":
+            return run_oracle(options)
+        module, function, sizes = PARTS[options.part]
         getattr(importlib.import_module(module), function)(options.program, *[options.size or it for it in sizes])
     except Failure as failure:
         sys.exit(f"FAIL  {failure}")

@@ -168,10 +168,10 @@ class Demo:
 
 
 @contextmanager
-def demo(program: Path, *options: str) -> Iterator[Demo]:
+def demo(program: Path, *options: str, base_port: int = 18400) -> Iterator[Demo]:
     """Runs a demo. Its folder is kept after a failure."""
     world = Demo(program.resolve(), Path(tempfile.mkdtemp()))
-    command = ["cryptorun", "demo", "--hold", "--setup-only", "--base-port=18400", *options]
+    command = ["cryptorun", "demo", "--hold", "--setup-only", f"--base-port={base_port}", *options]
     driver = Started([*command, "--data", str(world.data)], world.environment, world.folder)
     try:
         wait_for("demo", lambda: (world.data / "demo.json").exists() or driver.poll() is not None, 600)

@@ -1,0 +1,204 @@
+"""The reader's oracle: combinations of faults on a demo, with every read judged by the venues' own lists.
+
+`rules` has verdicts (a) and (b). Verdict (c): within `HEALED_WITHIN` of the last fault's end and without an operator,
+every region serves every closed candle as complete, and its tables have the same rows as the others'.
+"""
+
+import shlex
+import sys
+import time
+from collections.abc import Callable, Iterator
+from concurrent.futures import Future, ThreadPoolExecutor
+from contextlib import suppress
+from dataclasses import dataclass
+from itertools import cycle, islice
+from pathlib import Path
+
+from world import REGIONS, Failure, demo
+
+from .faults import Fault
+from .reader import ROUTES, Follower, Poller, Unavailable
+from .rules import Read, Rules
+from .schedule import draw_schedule, losable
+from .stage import NotPossible, Stage
+from .tables import Tables
+from .truth import MINUTE, SYMBOLS, ceil
+
+# A quarantine ends a minute after the clock is right, and a venue's list of pairs is read once a minute.
+HEALED_WITHIN = 180
+TABLES_EVERY = 15
+
+
+@dataclass
+class Options:
+    program: Path
+    is_short: bool
+    faults: list[str] | None
+    stops_early: bool
+    only_prints: bool
+    base_port: int
+
+
+def run(seeds: range, options: Options) -> None:
+    failed = []
+    for seed in seeds:
+        schedule = draw_schedule(seed, options.is_short, options.faults)
+        print(f"seed {seed}")
+        for it in schedule:
+            print(f"  {it.start:3} to {it.start + it.lasts:3} s  {it.name:16} {it.text}", flush=True)
+        try:
+            if not options.only_prints:
+                run_seed(schedule, options)
+        except Failure as failure:
+            failed.append(seed)
+            print(f"FAIL  seed {seed}: {failure}\nreplay: {replay(seed, options)}", flush=True)
+    if failed:
+        raise Failure(f"seeds {failed}")
+
+
+def replay(seed: int, options: Options) -> str:
+    forced = [] if options.faults is None else ["--faults", ",".join(options.faults) or "none"]
+    words = ["python3", sys.argv[0], "oracle", "--program", str(options.program), "--seed", str(seed), *forced]
+    return shlex.join(words + ["--short"] * options.is_short)
+
+
+def run_seed(schedule: list[Fault], options: Options) -> None:
+    launched, cpu = time.time(), time.process_time()
+    with demo(options.program, "--no-history", f"--pairs={len(SYMBOLS)}", base_port=options.base_port) as world:
+        stage = Stage(world, launched)
+        try:
+            Run(stage, schedule, options).play()
+        finally:
+            stage.unmount()
+            stage.verdicts.say(
+                f"took {time.time() - launched:.0f} s; the oracle used {time.process_time() - cpu:.0f} s of CPU"
+            )
+
+
+class Run:
+    def __init__(self, stage: Stage, schedule: list[Fault], options: Options) -> None:
+        self.stage, self.schedule, self.options, self.verdicts = stage, schedule, options, stage.verdicts
+        self.rules = rules = Rules(stage.truth, stage.verdicts)
+        self.followers = [Follower(stage.world, *it) for it in zip(REGIONS, cycle([rules]), ["1m", "1m", "5m"])]
+        self.tables = [Tables(stage.world, it, rules) for it in REGIONS]
+        self.readers: list[Future[None]] = []
+        self.skipped: list[str] = []
+
+    def play(self) -> None:
+        stage, prepared = self.stage, [it for it in self.schedule if self.attempt(it, it.prepare)]
+        zero = self.verdicts.zero = ceil(time.time())
+        stage.truth.losable = [(source, zero + start, zero + end) for source, start, end in losable(prepared)]
+        focus = list(dict.fromkeys(it.sources[0] for it in prepared if it.sources))
+        with ThreadPoolExecutor(len(prepared) + 3 * len(REGIONS)) as pool:
+            try:
+                for region, follower in zip(REGIONS, self.followers, strict=True):
+                    self.readers.append(pool.submit(Poller(stage.world, region, self.rules).run, focus, stage.stop))
+                    self.readers.append(pool.submit(follower.run, stage.stop))
+                self.readers.append(pool.submit(self.sample_tables))
+                faults = [pool.submit(self.inject, it) for it in prepared]
+                # Even without faults, a whole minute is judged.
+                while time.time() < zero + MINUTE or not all(it.done() for it in faults):
+                    self.supervise()
+                for fault in faults:
+                    fault.result()
+                self.judge_healing()
+            finally:
+                stage.stop.set()
+        self.conclude()
+
+    def attempt(self, fault: Fault, step: Callable[[Stage], object]) -> bool:
+        try:
+            step(self.stage)
+        except NotPossible as reason:
+            self.skipped.append(fault.name)
+            self.verdicts.say(f"SKIPPED {fault.name}: {reason}")
+            return False
+        return True
+
+    def inject(self, fault: Fault) -> None:
+        if not self.stage.stop.wait(self.verdicts.zero + fault.start - time.time()):
+            self.verdicts.say(f"{fault.name} begins: {fault.text}")
+            if self.attempt(fault, fault.act):
+                self.verdicts.say(f"{fault.name} is over")
+
+    def sample_tables(self) -> None:
+        for tables in cycle(self.tables):
+            if self.stage.stop.wait(TABLES_EVERY):
+                return
+            if tables.region not in self.stage.damaged:
+                with suppress(Unavailable):
+                    tables.sample()
+
+    def supervise(self) -> None:
+        """Waits a second. A reader that has crashed ends the run, because it judges nothing any more."""
+        time.sleep(1)
+        self.stage.restart_exited()
+        for reader in self.readers:
+            if reader.done():
+                reader.result()
+        if self.options.stops_early and self.verdicts.findings:
+            raise Failure(self.summary())
+
+    def judge_healing(self) -> None:
+        healed = time.time()
+        # A short run judges the minutes that have ended; a full one also the minute in which the last fault ended.
+        until = healed if self.options.is_short else ceil(healed)
+        pollers = [Poller(self.stage.world, it, self.rules) for it in REGIONS]
+        while time.time() < until + 10:
+            self.supervise()
+        awaited = ""
+        while True:
+            is_last = time.time() > healed + HEALED_WITHIN
+            # Only the last round reads on after the first problem.
+            problems = list(islice(self.unhealed(pollers, until), 20 if is_last else 1))
+            if not problems:
+                self.verdicts.say(f"everything is complete, {time.time() - healed:.0f} s after the last fault")
+                return
+            if is_last:
+                break
+            if awaited != (awaited := ": ".join(problems[0])):
+                self.verdicts.say(f"waiting for {awaited}")
+            for _ in range(3):
+                self.supervise()
+        for region, problem in problems:
+            self.verdicts.fail("c", Read(region, problem.partition(" ")[0], time.time()), "not healed", problem)
+        for check in ("data coverage", "data checks", "replication status --check"):
+            self.verdicts.say(f"`{check}` exits with {self.stage.world.attempt(*check.split()).returncode}")
+
+    def unhealed(self, pollers: list[Poller], until: float) -> Iterator[tuple[str, str]]:
+        """Yields each region with a problem that it still has. The cheapest checks come first."""
+        contents: dict[str, dict[str, set[object]]] = {it: {} for it in REGIONS}
+        versions = sorted(self.stage.damaged_versions)
+        for checks in (
+            [it.unhealed(until) for it in self.followers],
+            [it.unhealed(until) for it in pollers],
+            [it.unhealed(until, versions, contents[it.region]) for it in self.tables],
+        ):
+            for region, check in zip(REGIONS, checks, strict=True):
+                try:
+                    yield from ((region, it) for it in check)
+                except Unavailable as error:
+                    yield region, str(error)
+        for region in REGIONS[1:]:
+            for name, rows in contents[region].items():
+                if differing := rows ^ contents[REGIONS[0]].get(name, rows):
+                    yield region, f"{name} and that of {REGIONS[0]} differ in {len(differing)} rows: {differing.pop()}"
+        done = self.stage.world.attempt("data", "coverage")
+        if done.returncode != 0 and not (self.stage.truth.losable and done.returncode == 1):
+            yield "all regions", f"`data coverage` exits with {done.returncode}:\n{done.stdout}{done.stderr}"
+
+    def summary(self) -> str:
+        findings = sorted(self.verdicts.findings.items())
+        return "; ".join(f"({rule}) {route}: {kind}, {count} times" for (rule, route, kind), count in findings)
+
+    def conclude(self) -> None:
+        compared, routes = self.verdicts.compared, [*ROUTES, "table trades", "table candles"]
+        if self.verdicts.findings:
+            raise Failure(self.summary())
+        if unjudged := [(region, route) for region in REGIONS for route in routes if not compared[region, route]]:
+            raise Failure(f"nothing was compared for {unjudged}")
+        if self.skipped and self.options.faults:
+            raise Failure(f"forced faults were skipped: {', '.join(self.skipped)}")
+        resumes = sum(it.resumes for it in self.followers)
+        skipped = f"; SKIPPED {', '.join(self.skipped)}" if self.skipped else ""
+        print(f"pass  {compared.total()} rows equal the venues'; {resumes} streams were resumed{skipped}")
