@@ -1,18 +1,21 @@
 //! Losses: a leader is killed and something is committed again, beside etcd's; a region is lost and
-//! another one has the right to write.
+//! another one has the right to write, and then serves fresh candles.
 //!
 //! The first acknowledged write counts. Each survivor is asked by a client of its own, which gives an
 //! attempt so long and asks again: both systems hold a request back while they have no leader.
+
+mod fresh;
 
 use crate::BenchError;
 use crate::etcd::Etcd;
 use crate::machine;
 use crate::ours::{self, Ours, Place};
 use clap::Args;
-use cryptorun_lab::demo::RegionLinks;
+use cryptorun_lab::demo::{DemoOptions, RegionLinks};
 use cryptorun_platform::clock::{Clock, SystemClock};
 use futures_util::future::select_all;
 use std::future::Future;
+use std::path::PathBuf;
 use std::pin::Pin;
 use std::time::Duration;
 
@@ -30,6 +33,12 @@ pub struct Options {
     /// Times a region is lost: each takes half a minute
     #[arg(long, default_value_t = 3)]
     regions: usize,
+    /// Failovers with shipped timers, timed from the grant to fresh candles: each takes two minutes
+    #[arg(long, default_value_t = 3)]
+    fresh: usize,
+    /// An earlier program to measure as well, for --fresh
+    #[arg(long, value_name = "FILE")]
+    older: Option<PathBuf>,
     #[command(flatten)]
     place: Place,
 }
@@ -49,6 +58,9 @@ pub async fn run(options: Options) -> Result<bool, BenchError> {
     }
     if options.regions > 0 {
         held &= regions(&options).await?;
+    }
+    if options.fresh > 0 {
+        held &= fresh_candles(&options).await?;
     }
     println!("load {before:.1} before and {:.1} after", machine::load());
     Ok(held)
@@ -116,6 +128,23 @@ async fn regions(options: &Options) -> Result<bool, BenchError> {
         took.push(ours::region_lost(options.place.lab("region")).await?);
     }
     Ok(shown("region lost to new authority, profile near, auto, detection 5 s", &took) <= 8_000.0)
+}
+
+/// The two programs take turns, so that both meet the same load.
+async fn fresh_candles(options: &Options) -> Result<bool, BenchError> {
+    let (mut own, mut older) = (Vec::new(), Vec::new());
+    for _ in 0..options.fresh {
+        let lab = options.place.lab("fresh");
+        own.push(fresh::measure(lab.clone()).await?);
+        if let Some(program) = options.older.clone() {
+            older.push(fresh::measure(DemoOptions { program, ..lab }).await?);
+        }
+    }
+    let own = shown("grant to fresh candles in both remaining regions, shipped timers", &own);
+    if !older.is_empty() {
+        shown("the same of the older program", &older);
+    }
+    Ok(own <= 3_000.0)
 }
 
 /// Prints and returns the median in ms.

@@ -1,6 +1,8 @@
 //! A region's feed loses frames, also while no control node runs, and falls silent; a link is cut, or all of a
 //! region's. Afterwards every region has the trades of the venue's own list, each once; and what that cost is counted.
 
+mod many_pairs;
+
 use crate::Arguments;
 use crate::judge;
 use crate::venue::{Listed, Venue, units};
@@ -43,7 +45,8 @@ const BYTES_AN_HOUR_MAX: u64 = 5_000_000;
 
 pub async fn run(arguments: &Arguments, verdicts: &mut Verdicts) -> Result<(), Trouble> {
     let act = async |world: &World, verdicts: &mut Verdicts| case(world, arguments, verdicts).await;
-    judge::case(&Wish { feeds: true, ..Wish::default() }, NAME, arguments, verdicts, act).await
+    judge::case(&Wish { feeds: true, ..Wish::default() }, NAME, arguments, verdicts, act).await?;
+    many_pairs::run(arguments, verdicts).await
 }
 
 async fn case(
@@ -298,7 +301,7 @@ async fn same(
         return Err("the venue lists nothing".to_owned());
     };
     let whole = world.until("all of the venue's trades", WHOLE_WITHIN, async |world| {
-        let kept = trades(world, region, symbol, first.id, last.id).await?;
+        let kept = trades(world, region, ("kraken", symbol), first.id, last.id).await?;
         let is_same = |(kept, listed): (&HotTrade, &Listed)| {
             kept.id == listed.id
                 && units(&kept.price) == Ok(listed.price)
@@ -325,7 +328,7 @@ async fn same(
 async fn trades(
     world: &World,
     region: &str,
-    symbol: &str,
+    (venue, symbol): (&str, &str),
     first: u64,
     last: u64,
 ) -> Result<Vec<HotTrade>, String> {
@@ -333,7 +336,7 @@ async fn trades(
     let mut all: Vec<HotTrade> = Vec::new();
     loop {
         let after = all.last().map_or(first - 1, |trade| trade.id);
-        let path = format!("/v1/hot/trades?symbol={symbol}&after={after}&limit=1000");
+        let path = format!("/v1/hot/trades?venue={venue}&symbol={symbol}&after={after}&limit=1000");
         let page: HotStream = world.ana().of_worker(&worker, &path).await?;
         let end = page.rows.last().is_none_or(|trade| trade.id >= last);
         all.extend(page.rows.into_iter().filter(|trade| trade.id <= last));

@@ -4,6 +4,7 @@
 pub mod failover;
 pub mod faults;
 mod prometheus;
+mod timeliness;
 pub mod watch;
 
 use crate::Arguments;
@@ -16,17 +17,20 @@ use cryptorun_core::time::{Millis, WallTime};
 use cryptorun_lab::demo::DemoOptions;
 use cryptorun_platform::clock::{Clock, SystemClock};
 use prometheus::Prometheus;
+use timeliness::Timeliness;
 use watch::Watch;
 
 const PAIRS: u16 = 100;
 
-/// Without faults, nothing may raise an alarm.
+/// Without faults, nothing may raise an alarm, and candles become complete in time. `--for` needs at
+/// least three minutes, so that one minute is due.
 pub async fn quiet(arguments: &Arguments, verdicts: &mut Verdicts) -> Result<(), Trouble> {
     let span = arguments.span.unwrap_or(Millis::mins(30));
     Soak::run("soak", arguments, verdicts, async |soak, verdicts| {
         let mut watch = soak.watch().await?;
-        watch.during(span).await;
+        let ((), timeliness) = tokio::join!(watch.during(span), Timeliness::measure(soak, span));
         watch.judge_silence(verdicts);
+        timeliness?.judge(verdicts);
         stored::judge_event_logs(&soak.world, &(soak.begun..SystemClock.wall()), verdicts).await
     })
     .await

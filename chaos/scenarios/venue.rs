@@ -10,6 +10,8 @@ use std::ops::Range;
 use std::time::Duration;
 
 const WITHIN: Duration = Duration::from_secs(5);
+/// A stored id is the venue's id plus this much for each restart of its numbering.
+const SERIES_SPAN: u64 = 1_000_000_000_000_000;
 
 /// A trade as the venue's REST history has it.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -47,7 +49,7 @@ impl Venue {
         Ok(http::get(self.control, "/status", WITHIN).await?)
     }
 
-    /// Returns a venue's own list of a pair's trades within a time span.
+    /// Returns a venue's own list of a pair's trades within a time span, under their stored ids.
     pub async fn listed(
         &self,
         (venue, symbol): (&str, &str),
@@ -55,7 +57,9 @@ impl Venue {
     ) -> Result<Vec<ListedTrade>, Trouble> {
         let (from, to) = (span.start.0 * 1_000, span.end.0 * 1_000);
         let path = format!("/trades?venue={venue}&symbol={symbol}&from_us={from}&to_us={to}");
-        Ok(http::get(self.control, &path, WITHIN).await?)
+        let mut listed: Vec<ListedTrade> = http::get(self.control, &path, WITHIN).await?;
+        listed.iter_mut().for_each(|trade| trade.id += u64::from(trade.series) * SERIES_SPAN);
+        Ok(listed)
     }
 
     /// Its trades from a moment on, page by page.

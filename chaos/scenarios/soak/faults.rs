@@ -23,6 +23,8 @@ const CALM_WITHIN: Millis = Millis::mins(7);
 struct Case {
     name: &'static str,
     faults: Vec<VenueFault>,
+    /// A fault that follows the others after this long.
+    later: Option<(Millis, VenueFault)>,
     lasts: Millis,
     /// As [`super::prometheus::Prometheus::firing`] names it.
     alert: Option<&'static str>,
@@ -48,6 +50,7 @@ fn cases() -> Vec<Case> {
     let case = |name, ms, alert, faults, affected| Case {
         name,
         faults,
+        later: None,
         lasts: Millis(ms),
         alert,
         may_fire: &[],
@@ -88,7 +91,49 @@ fn cases() -> Vec<Case> {
     refused.extend(each("kraken").map(|client| VenueFault::Disconnect { client }));
     let ticks = Exchange::ALL.map(|venue| pair(venue, "ETH/USD", PairFault::TickSize, SHORT / 2));
     let stall = VenueFault::Stall { ms: LONG, client: Some("us-west-2/kraken".into()) };
+    let skip = |venue, ids| VenueFault::SkipIds { venue, symbol: "BTC/USD".into(), ids };
+    let at_all = |symbol, kind, ms| Exchange::ALL.map(|venue| pair(venue, symbol, kind, ms)).into();
+    let mut late = vec![VenueFault::LateAcks { venue: Kraken, ms: 20_000, delay_ms: 12_000 }];
+    late.extend(each("kraken").map(|client| VenueFault::Disconnect { client }));
+    let block = |venue, status, ms, region: Option<&str>, rest_only| VenueFault::Block {
+        venue,
+        status,
+        ms,
+        region: region.map(str::to_owned),
+        rest_only,
+    };
+    let unheard = vec![
+        block(Okx, 503, 15_000, None, true),
+        pair(Okx, "ETH/USD", PairFault::SilentTrades, 15_000),
+    ];
     vec![
+        case(
+            "silent trades",
+            LONG,
+            None,
+            at_all("C002/USD", PairFault::SilentTrades, LONG),
+            vec![],
+        ),
+        case(
+            "skipped ids",
+            LONG,
+            None,
+            vec![skip(Coinbase, 1), skip(Okx, 150), skip(Kraken, 1_500), skip(Binance, 1_500)],
+            vec![],
+        ),
+        case("restarted ids", LONG, None, at_all("C003/USD", PairFault::RestartIds, 0), vec![]),
+        case("late acknowledgements", LONG, None, late, vec![(Kraken, None)]),
+        case(
+            "refused region",
+            LONG,
+            Some("CryptorunTicketDiagnosis provider_degraded_local"),
+            vec![block(Binance, 451, LONG, Some("eu-west-1"), false)],
+            vec![(Binance, None)],
+        ),
+        Case {
+            later: Some((Millis::secs(6), pair(Okx, "ETH/USD", PairFault::ForgetHistory, 0))),
+            ..case("forgotten history", SHORT, Some("CryptorunTradesLost okx"), unheard, vec![])
+        },
         case(
             "no trades at OKX",
             LONG,
@@ -156,6 +201,10 @@ async fn play(soak: &Soak, case: &Case, verdicts: &mut Verdicts) -> Result<(), T
     let (begun, mut watch) = (SystemClock.wall(), soak.watch().await?);
     let (halted, mut stale) = (stale_quotes(soak).await?, Sightings::new());
     for fault in &case.faults {
+        soak.venue.fault(fault).await?;
+    }
+    if let Some((after, fault)) = &case.later {
+        tokio::time::sleep(after.to_duration()).await;
         soak.venue.fault(fault).await?;
     }
     while watch.elapsed() < case.lasts {

@@ -1,0 +1,82 @@
+//! Counts the candles that are complete a minute after their end, against the venues' own lists.
+
+use super::Soak;
+use crate::verdict::Verdicts;
+use crate::world::Trouble;
+use cryptorun_archive::responses::{DataCandle, DataCandles};
+use cryptorun_core::time::{Millis, WallTime};
+use cryptorun_lab::protocol::Exchange;
+use cryptorun_platform::clock::{Clock, SystemClock};
+use futures_util::future::try_join_all;
+use std::ops::Range;
+
+const MINUTE_MS: u64 = 60_000;
+const COMPLETE_WITHIN: Millis = Millis::secs(60);
+/// The request is sent this much earlier, so that its response is in time.
+const READ_TAKES: Millis = Millis::secs(1);
+const PERCENT_MIN: usize = 99;
+/// A pair with at most this many trades in a minute counts as quiet.
+const QUIET_TRADES_MAX: u64 = 4;
+
+/// Each candle counts once for each region.
+#[derive(Default)]
+pub struct Timeliness {
+    candles: usize,
+    quiet: usize,
+    late: Vec<String>,
+}
+
+impl Timeliness {
+    /// Reads each minute that begins and becomes due within `span` from now.
+    pub(super) async fn measure(soak: &Soak, span: Millis) -> Result<Self, Trouble> {
+        let (begun, mut counted) = (SystemClock.wall(), Self::default());
+        for start in (begun.0.next_multiple_of(MINUTE_MS)..).step_by(MINUTE_MS as usize) {
+            let due = WallTime(start + MINUTE_MS + COMPLETE_WITHIN.0 - READ_TAKES.0);
+            if due.since(begun) > span {
+                break;
+            }
+            tokio::time::sleep(due.since(SystemClock.wall()).to_duration()).await;
+            counted.count(soak, WallTime(start)..WallTime(start + MINUTE_MS)).await?;
+        }
+        Ok(counted)
+    }
+
+    async fn count(&mut self, soak: &Soak, minute: Range<WallTime>) -> Result<(), Trouble> {
+        let (world, Range { start, end }) = (&soak.world, &minute);
+        let path = format!("/v1/data/candles?interval=1m&since={start}&until={end}");
+        let reads = world.lab.sites.iter().map(async |site| {
+            world.ana().of_worker::<DataCandles>(&site.worker_api.to_string(), &path).await
+        });
+        let responses = try_join_all(reads).await.map_err(Trouble::new)?;
+        for venue in Exchange::ALL.map(Exchange::name) {
+            for symbol in world.options.symbols() {
+                let trades = soak.venue.listed((venue, symbol), &minute).await?.len() as u64;
+                let is_right = |row: &DataCandle| {
+                    (row.venue.as_str(), row.symbol.as_str(), row.trades) == (venue, symbol, trades)
+                        && row.complete
+                };
+                for response in responses.iter().filter(|_| trades > 0) {
+                    self.candles += 1;
+                    self.quiet += usize::from(trades <= QUIET_TRADES_MAX);
+                    if !response.rows.iter().any(is_right) {
+                        self.late.push(format!(
+                            "{venue} {symbol} {start} in {}",
+                            response.origin.region
+                        ));
+                    }
+                }
+            }
+        }
+        Ok(())
+    }
+
+    pub fn judge(&self, verdicts: &mut Verdicts) {
+        let Self { candles, quiet, late } = self;
+        let name =
+            format!("{PERCENT_MIN} % of closed candles are complete within {COMPLETE_WITHIN}");
+        let timely = candles - late.len();
+        let examples = &late[..late.len().min(6)];
+        let evidence = format!("{timely} of {candles}, {quiet} of quiet pairs; late: {examples:?}");
+        verdicts.check(&name, *quiet > 0 && 100 * timely >= PERCENT_MIN * candles, evidence);
+    }
+}
