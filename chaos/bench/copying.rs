@@ -230,6 +230,7 @@ fn told(other: &str, data: String) -> Directive {
     Directive {
         members: Vec::new(),
         validate: None,
+        merged_at: None,
         scope: scope(),
         rev: 1,
         want: Want::Idle,

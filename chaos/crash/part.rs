@@ -1,6 +1,7 @@
 //! What a part of the product has to show to be crashed.
 
 use cryptorun_platform::disk::SimDisk;
+use cryptorun_worker::validation::Findings;
 use std::future::Future;
 
 /// Something that keeps what it was given.
@@ -21,10 +22,16 @@ pub trait Part: Sync {
 /// How a restart went wrong.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Wrong {
-    /// It did not start, and says why.
+    /// It did not start, or started without damaged data, and says why.
     Refused(String),
     /// It started and something is not as it was acknowledged.
     Lost(String),
+}
+
+/// Fails with the damage that a worker's log has reported. Its records come back from other regions.
+pub fn ensure_undamaged(findings: &Findings) -> Result<(), Wrong> {
+    let result = findings.take_result();
+    if result.is_failure() { Err(Wrong::Refused(result.cause().to_owned())) } else { Ok(()) }
 }
 
 /// `error` and everything behind it, on one line.

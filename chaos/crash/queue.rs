@@ -94,6 +94,7 @@ async fn check(disk: &SimDisk, knows: &Knows) -> Result<u64, Wrong> {
     let failed = |error: EventLogError| Wrong::Lost(chain(&error));
     let mut consumer = queue.consumer(CONSUMER).map_err(failed)?;
     let found = read(&mut consumer).map_err(failed)?;
+    super::part::ensure_undamaged(queue.findings())?;
     let first = found.first().copied().unwrap_or(knows.done);
     let dense = found.iter().copied().eq(first..first + found.len() as u64);
     let end = first + found.len() as u64;

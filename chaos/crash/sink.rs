@@ -100,6 +100,7 @@ async fn run(sink: &Sink, knows: &mut Knows) -> Result<(), SinkError> {
 async fn check(disk: &SimDisk, knows: &Knows) -> Result<(), Wrong> {
     let lost = |what: String| Err(Wrong::Lost(what));
     let (sink, candles) = open(disk).map_err(|error| Wrong::Refused(chain(&error)))?;
+    super::part::ensure_undamaged(sink.findings())?;
     let failed = |error: SinkError| Wrong::Lost(chain(&error));
     let view = sink.view();
     if view.highest < knows.highest {

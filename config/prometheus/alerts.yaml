@@ -220,6 +220,21 @@ groups:
           do: "cryptorun data checks shows the cause; cryptorun data coverage shows the missing trades"
           runbook: docs/runbooks/lost-copy.md
 
+      - alert: CryptorunCheckFailingAfterSplitBrain
+        # A copy that is still fetching what it missed fails `coverage` for some seconds.
+        expr: >-
+          max by (tier, group, region, check) (
+            cryptorun_check_failing{check!~"staleness|anomaly|writable"} == 1
+            and on (tier, group, region) cryptorun_enhanced_alerting == 1
+          )
+          unless on (region) cryptorun_region_drained == 1
+        for: 30s
+        labels: { severity: page }
+        annotations:
+          summary: "{{ $labels.tier }}/{{ $labels.group }} in {{ $labels.region }} fails the {{ $labels.check }} check after a rejoin or a merge"
+          do: "cryptorun data checks shows the cause; cryptorun replication forks list shows what was cut off"
+          runbook: docs/runbooks/forks.md
+
       - alert: CryptorunCopyDamaged
         # Also reports damage that was repaired between two scrapes. Only workers have an event log: on nodes,
         # `corrupt` counts order books.

@@ -66,6 +66,8 @@ const SCHEMA: &str = "message checkpoint {
   }
 }";
 
+const CREATED_BY: &str = concat!("cryptorun ", env!("CARGO_PKG_VERSION"));
+
 /// Actions before those of files: the protocol, then the table's settings.
 const HEAD: usize = 2;
 
@@ -82,7 +84,7 @@ pub fn write(
     removed: &[(DataFile, WallTime)],
 ) -> Result<Vec<u8>, FileError> {
     let properties = WriterProperties::builder()
-        .set_created_by(concat!("cryptorun ", env!("CARGO_PKG_VERSION")).to_owned())
+        .set_created_by(CREATED_BY.to_owned())
         .set_compression(Compression::ZSTD(ZstdLevel::try_new(3)?));
     let (schema_of_file, properties) =
         (Arc::new(parse_message_type(SCHEMA)?), Arc::new(properties.build()));
@@ -132,6 +134,14 @@ pub fn write(
     put::<BoolType>(&mut group, rows, |row| remove(row).map(|_| vec![false]))?;
     group.close()?;
     Ok(file.into_inner()?)
+}
+
+/// Returns whether another release wrote a checkpoint, which then differs from this one's without being damaged.
+pub fn is_of_other_release(checkpoint: Bytes) -> bool {
+    SerializedFileReader::new(checkpoint).is_ok_and(|file| {
+        let writer = file.metadata().file_metadata().created_by();
+        writer.is_some_and(|it| it.starts_with("cryptorun ") && it != CREATED_BY)
+    })
 }
 
 /// The files that a checkpoint names; what else it says of them is left out.

@@ -16,12 +16,17 @@ use std::fmt;
 /// The cluster version from which nodes know which failed checks block a promotion.
 pub const CHECKS_SINCE: u32 = 4;
 
+/// The cluster version from which nodes know [`Check::Storage`], [`Check::EventLog`] and enhanced alerting.
+pub const STORAGE_CHECKS_SINCE: u32 = 5;
+
 /// Every renewal carries the causes into the Raft log.
 const CAUSE_BYTES_MAX: usize = 200;
 /// Key prefix for the last validation round that a worker finished.
 const ROUND: &str = "validated ";
 /// Key prefix for the token that every entry of a worker's cache was read under.
 const CACHE_TOKEN: &str = "cached under ";
+/// Key that is present while a check keeps failing after a rejoin or a merge.
+const ESCALATED: &str = "escalated";
 
 /// A check of one region's copy of a scope.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -48,11 +53,15 @@ pub enum Check {
     Files,
     /// The tier holds every trade that this region has received.
     Coverage,
+    /// The copy's store, batch log, forks and table logs have no unrepaired damage.
+    Storage,
+    /// The worker's event log and coverage record have no unrepaired damage.
+    EventLog,
 }
 
 impl Check {
     /// Every check, in the order of display.
-    pub const ALL: [Self; 11] = [
+    pub const ALL: [Self; 13] = [
         Self::Chain,
         Self::Writable,
         Self::Schema,
@@ -64,6 +73,8 @@ impl Check {
         Self::Anomaly,
         Self::Files,
         Self::Coverage,
+        Self::Storage,
+        Self::EventLog,
     ];
 
     /// Returns the name in reports and output.
@@ -80,6 +91,16 @@ impl Check {
             Self::Anomaly => "anomaly",
             Self::Files => "files",
             Self::Coverage => "coverage",
+            Self::Storage => "storage",
+            Self::EventLog => "event_log",
+        }
+    }
+
+    /// Returns the cluster version from which workers may report this check.
+    pub fn since(self) -> u32 {
+        match self {
+            Self::Storage | Self::EventLog => STORAGE_CHECKS_SINCE,
+            _ => CHECKS_SINCE,
         }
     }
 
@@ -91,8 +112,10 @@ impl Check {
         match self {
             Self::Chain | Self::Writable => true,
             Self::Schema | Self::Structure | Self::Digest | Self::Cache => kind != Kind::Emergency,
-            Self::Files => kind == Kind::Switchover,
-            Self::Recompute | Self::Staleness | Self::Anomaly | Self::Coverage => false,
+            Self::Files | Self::Storage => kind == Kind::Switchover,
+            Self::Recompute | Self::Staleness | Self::Anomaly | Self::Coverage | Self::EventLog => {
+                false
+            }
         }
     }
 
@@ -271,6 +294,16 @@ impl ScopeReport {
             let round = key.strip_prefix(ROUND)?.parse().ok()?;
             Some(Validated { round, is_current: *verdict == Verdict::Yes })
         })
+    }
+
+    /// Records that a check keeps failing after a rejoin or a merge of forks, which pages.
+    pub fn set_escalated(&mut self) {
+        self.checks.insert(ESCALATED.to_owned(), Verdict::Yes);
+    }
+
+    /// Returns whether a check keeps failing after a rejoin or a merge of forks.
+    pub fn is_escalated(&self) -> bool {
+        self.checks.contains_key(ESCALATED)
     }
 
     /// Records that the cache holds nothing from before `token`.

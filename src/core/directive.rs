@@ -13,7 +13,7 @@ use crate::reconcile::Order;
 use crate::region::RegionName;
 use crate::scope::{Epoch, PartitionWrites, Phase, Reservation, Scope, ScopeId};
 use crate::session::{Session, SessionKey, WorkerAddresses};
-use crate::time::Millis;
+use crate::time::{Millis, WallTime};
 use crate::token::Token;
 use serde::{Deserialize, Serialize};
 
@@ -54,6 +54,9 @@ pub struct Directive {
     /// A validation round that a promotion waits for ([`crate::checks::round`]).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub validate: Option<u64>,
+    /// When forks were last merged into the scope. Its copies are then checked more often.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub merged_at: Option<WallTime>,
 }
 
 impl Directive {
@@ -72,6 +75,7 @@ impl Directive {
             cluster_version: 0,
             members: Vec::new(),
             validate: None,
+            merged_at: None,
         }
     }
 
@@ -195,6 +199,7 @@ pub fn for_session(machine: &Machine, key: &SessionKey) -> Vec<Directive> {
                 peers: peers(machine, scope, session),
                 members: scope.policy.members.clone(),
                 validate: validation_round(machine, scope, &session.region),
+                merged_at: machine.reconciliations().get(&scope.id).and_then(|it| it.merged_at()),
             }
         })
         .collect()

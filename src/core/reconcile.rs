@@ -16,7 +16,7 @@ use crate::position::{Hash, Position};
 use crate::region::RegionName;
 use crate::report::Fork;
 use crate::scope::ScopeId;
-use crate::time::Stamp;
+use crate::time::{Stamp, WallTime};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fmt;
@@ -150,6 +150,16 @@ pub struct Reconciliation {
     pub at: Stamp,
     /// The result and its time; absent while the order waits for the holder.
     pub ended: Option<(End, Stamp)>,
+}
+
+impl Reconciliation {
+    /// Returns when the holder finished the merge, unless it is open or has failed.
+    pub fn merged_at(&self) -> Option<WallTime> {
+        match &self.ended {
+            Some((End::Settled { .. }, at)) => Some(at.wall),
+            _ => None,
+        }
+    }
 }
 
 #[cfg(test)]

@@ -14,6 +14,7 @@
 pub mod private;
 mod real;
 mod sim;
+mod space_watch;
 mod stream;
 
 use std::io;
@@ -23,6 +24,7 @@ use cryptorun_core::time::WallTime;
 
 pub use real::RealDisk;
 pub use sim::{Fault, Keep, SimDisk};
+pub use space_watch::SpaceWatch;
 pub use stream::FileStream;
 
 /// How what was written reaches the medium.

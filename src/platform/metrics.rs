@@ -88,6 +88,10 @@ families! {
     Gauge check_failing = "cryptorun_check_failing" ["tier", "group", "region", "check"];
     /// History files found damaged or gone, and those of them that were repaired.
     Counter history_files_total = "cryptorun_history_files_total" ["group", "region", "outcome"];
+    /// Repairs of stored data, by the part that was damaged.
+    Counter repairs_total = "cryptorun_repairs_total" ["region", "scope", "part"];
+    /// 1 from a rejoin or a merge of forks until a copy's checks have passed.
+    Gauge enhanced_alerting = "cryptorun_enhanced_alerting" ["tier", "group", "region"];
     /// 1 while a link's delivery delay is above its `lag_threshold_ms`.
     Gauge link_lagging = "cryptorun_link_lagging" ["tier", "region", "source"];
     /// Duration of a service level's current breach; 0 while it is met.

@@ -36,14 +36,17 @@
 //! used again. What stays undecidable: the very last batch, synced, then damaged by zeros. `close`
 //! writes an empty batch behind it, so this needs a crash first.
 //!
-//! Deliberately absent: truncation (Raft writes it as a record), deletion inside a segment, a
-//! repair that drops records, reuse of old files.
+//! The log never drops a record by itself. An owner that can restore records from elsewhere has damage replaced
+//! with filler (`segments/mend.rs`); Raft and the audit never do.
+//!
+//! Deliberately absent: truncation (Raft writes it as a record), deletion inside a segment, reuse of old files.
 //! Next: `segments/recover.rs` for the rules above as code, `segments/driver.rs` for who writes when.
 
 pub(crate) mod decoders;
 mod driver;
 mod error;
 mod format;
+mod mend;
 mod read;
 mod recover;
 mod space;
@@ -64,6 +67,7 @@ use crate::spawn::Spawn;
 use driver::{Completion, Shared};
 pub use error::{Failure, NoSpace, OpenError, ReadError};
 pub use format::{MAX_KIND, Owner};
+pub use mend::{Mended, mend_closed};
 pub use writer::Batch;
 
 /// A place in the log. Later is greater. The default is before everything.
@@ -141,6 +145,7 @@ impl Settings {
 }
 
 /// Who runs the writer.
+#[derive(Clone)]
 pub enum Driver {
     /// A thread for writing and one that zeroes the next segment ahead of time.
     Thread,
@@ -254,6 +259,17 @@ impl Log {
     /// if there is one. `from` is [`LogOffset::default`], a record's `at` or its `next`. Blocks.
     pub fn read(&self, from: LogOffset, max_bytes: usize) -> Result<Vec<Record>, ReadError> {
         read::read(self.shared(), from, max_bytes)
+    }
+
+    /// Reads one segment from the disk and verifies its checksums. Blocks.
+    pub fn verify(&self, segment: u64) -> Result<(), ReadError> {
+        read::verify(self.shared(), segment)
+    }
+
+    /// Replaces a segment's damaged batches with a record of kind `filler`; other records keep their offsets.
+    /// Returns `None` if nothing was changed. Stops the log if the file that it appends to is gone. Blocks.
+    pub fn mend(&self, segment: u64, filler: u8) -> io::Result<Option<Mended>> {
+        self.shared().mend(segment, filler)
     }
 
     /// Deletes whole segments below `segment`, never the current one; says how many. Blocks.

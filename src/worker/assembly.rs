@@ -12,7 +12,7 @@ pub use running::Running;
 
 use crate::access::{self, Access};
 use crate::coverage::{Coverage, CoverageParts};
-use crate::events::{self, EventLog, EventLogSettings};
+use crate::events::{self, EventLog, EventLogScrubber, EventLogSettings};
 use crate::fenced_log::fence::Sink;
 use crate::hot::stand_in::StandIn;
 use crate::hot::{self, Hot, HotParts};
@@ -26,6 +26,7 @@ use crate::replication::server::DataService;
 use crate::report::Sources;
 use crate::run::StartError;
 use crate::scope::handle::{Rows, ScopeHandle};
+use crate::scope::scrubber::Scrubber;
 use crate::scope::tier_store::{self, StoreOptions, TierStore};
 use crate::service_levels::ServiceLevels;
 use crate::settings::WorkerSettings;
@@ -35,12 +36,14 @@ use crate::{cold, removed_scopes, warm};
 use cryptorun_client::session::client::{Participant, SessionClient};
 use cryptorun_client::session::control::Caller;
 use cryptorun_client::session::state::SessionState;
+use cryptorun_core::checks::Check;
 use cryptorun_core::config::CLUSTER_VERSION_MIN;
 use cryptorun_core::region::RegionName;
-use cryptorun_core::scope::ScopeId;
+use cryptorun_core::scope::{ScopeId, Tier};
 use cryptorun_core::time::Millis;
 use cryptorun_core::trade_comparison::ComparedTrades;
 use cryptorun_platform::Platform;
+use cryptorun_platform::disk::SpaceWatch;
 use cryptorun_platform::metrics::Metrics;
 use cryptorun_platform::net::Peers;
 use futures_util::future::BoxFuture;
@@ -98,6 +101,8 @@ pub struct Shared {
 /// A worker that is put together; [`Worker::start`] runs it.
 pub struct Worker {
     pub shared: Shared,
+    #[cfg(test)]
+    reporter: Arc<Sources>,
     scopes: Vec<Job>,
     /// Stopped together with the scopes, by name.
     jobs: Vec<(&'static str, Job)>,
@@ -117,6 +122,9 @@ impl Worker {
         let Environment { id, instance, stores, peers, locate, control, venues, metrics } =
             environment;
         let (region, clock) = (&settings.region, &platform.clock);
+        let space = SpaceWatch::new(Arc::clone(clock));
+        let platform =
+            &Platform { disk: space.watch(Arc::clone(&platform.disk)), ..platform.clone() };
         let log = open_log(settings, platform, &stores)?;
         let mut opened: BTreeMap<ScopeId, (Sink, TierStore)> = BTreeMap::new();
         for scope in settings.scopes.keys() {
@@ -155,6 +163,7 @@ impl Worker {
                 .map(|(venue, it)| (venue.venue.to_string(), it.feed.report.clone()))
                 .collect(),
             proving: Arc::default(),
+            space,
         });
         let addresses = settings.addresses();
         let client = SessionClient::new(
@@ -215,6 +224,7 @@ impl Worker {
             covered.extend(coverage.map(|coverage| (id.clone(), coverage)));
             jobs.extend(validator.clone().map(|validator| {
                 let schedule = Schedule {
+                    sink: sink.clone(),
                     validator,
                     results: Arc::clone(&context.results),
                     session: Arc::clone(&session),
@@ -223,12 +233,33 @@ impl Worker {
                 };
                 job("validation", |stop| schedule.run(stop))
             }));
+            let scrubber = Scrubber {
+                sink: sink.clone(),
+                others: context.others(),
+                validator: validator.clone(),
+                clock: Arc::clone(clock),
+                scrub_every: settings.scrub_every,
+            };
+            jobs.push(job("scrub", |stop| scrubber.run(stop)));
+            context.results.watch(Check::Storage, sink.findings());
             let (status, results) = (context.status.subscribe(), context.results);
             handles.insert(
                 id.clone(),
                 ScopeHandle { sink: sink.clone(), rows, status, results, validator },
             );
         }
+        // Checks belong to scopes, and the hot scope stands for the event log.
+        let hot_scope = handles.get(&ScopeId::new(Tier::Hot, region.as_str()));
+        if let Some(handle) = hot_scope.or(handles.values().next()) {
+            handle.results.watch(Check::EventLog, log.findings());
+        }
+        let scrubber = EventLogScrubber {
+            log: log.clone(),
+            ledger: Arc::clone(hot.ledger()),
+            platform: platform.clone(),
+            scrub_every: settings.scrub_every,
+        };
+        jobs.push(job("scrub", |stop| scrubber.run(stop)));
         let handles = Arc::clone(reporter.scopes.get_or_init(|| Arc::new(handles)));
         let coverage = Coverage::new(CoverageParts {
             region: region.clone(),
@@ -272,7 +303,14 @@ impl Worker {
             ),
         };
         crate::metrics::export(&shared);
-        Ok(Self { shared, scopes, jobs, inputs: Some((received, comparisons)) })
+        Ok(Self {
+            shared,
+            #[cfg(test)]
+            reporter,
+            scopes,
+            jobs,
+            inputs: Some((received, comparisons)),
+        })
     }
 
     /// Returns what answers other workers on the data port.

@@ -33,7 +33,7 @@ pub mod rollup;
 mod sharing;
 pub mod storage;
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;
 mod throttle;
 pub mod transfer;
 mod validator;

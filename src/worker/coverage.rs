@@ -9,6 +9,7 @@
 //!
 //! Next: `ledger.rs` for what is remembered, `exchange.rs` and `facts.rs` for what regions tell each other.
 
+mod checksum;
 mod conflict;
 pub mod exchange;
 mod facts;

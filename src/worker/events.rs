@@ -16,12 +16,14 @@
 //!     others: it goes on where half of the bound begins. What its scope lacks then is a hole in
 //!     `coverage`.
 //!
+//! Damage is the exception to 1 and 2: its trades are fetched again and appended (`events/damage.rs`).
 //! A full disk is waited out, and said. Any other I/O error is final, as it is for every log here.
 //! Next: `events/consumer.rs` for readers, `codec.rs` for the records, `retention.rs` for how long they stay,
 //! `platform/segments` for the log beneath.
 
 mod codec;
 mod consumer;
+mod damage;
 mod retention;
 mod segments;
 mod state;
@@ -44,12 +46,14 @@ use cryptorun_platform::clock::Clock;
 use cryptorun_platform::disk::{Disk, SyncMode, is_full};
 use cryptorun_platform::segments::{
     Driver, Log, LogOffset, OpenError, Owner, ReadError, Record, Replay, Restate, Settings,
+    mend_closed,
 };
 use tokio::sync::{Notify, mpsc};
 use tokio::time::Instant;
 
 pub use self::codec::CodecError;
 pub use self::consumer::Consumer;
+pub use self::damage::EventLogScrubber;
 use self::segments::SegmentStarts;
 use self::state::LogSummary;
 use self::status::Status;
@@ -59,6 +63,7 @@ use crate::ingest::feed::FeedEvent;
 use crate::ingest::model::{Source, Trade, VenueId};
 use crate::ingest::sequence::{ResumePoint, ResumePoints};
 use crate::lock;
+use crate::validation::{Findings, StoredPart};
 
 /// Hours of every market this is meant for, and no disk worth the name is smaller.
 pub const BYTES_MAX: u64 = 8 << 30;
@@ -150,6 +155,9 @@ struct Inner {
     grown: Notify,
     /// There may be room again.
     shrunk: Notify,
+    findings: Findings,
+    /// Damage may have taken trades that the coverage record still claims.
+    has_lost_events: AtomicBool,
 }
 
 /// An event with the position to acknowledge once it and all before it are done.
@@ -169,7 +177,8 @@ impl EventLog {
     ) -> Result<Self, EventLogError> {
         let summary = Arc::new(Mutex::new(LogSummary::default()));
         let mut recovered = LogSummary::default();
-        let (mut damage, mut starts) = (None, SegmentStarts::default());
+        let (mut damage, mut starts, findings) =
+            (None, SegmentStarts::default(), Findings::default());
         let visit = |record: Record| match recovered.take(&record) {
             Ok(()) if record.kind == codec::SMALL => {
                 starts.begin(record.at.segment, &recovered.resume);
@@ -179,7 +188,11 @@ impl EventLog {
                 damage.get_or_insert(EventLogError::Record { at: record.at, source });
             }
         };
-        let log = open_log(&disk, &settings, &driver, summary.clone(), visit)?;
+        let log = open_log(&disk, &settings, &driver, &summary, &findings, visit)?;
+        // An earlier process may have stopped before it had looked for the lost trades.
+        let names = disk.list(&settings.dir).unwrap_or_default();
+        let has_lost_events = names.iter().any(|name| name.ends_with(".damaged"))
+            || findings.damage(StoredPart::EventLog).is_some();
         if let Some(error) = damage {
             return Err(error);
         }
@@ -205,6 +218,8 @@ impl EventLog {
             status: Mutex::new(status),
             grown: Notify::new(),
             shrunk: Notify::new(),
+            findings,
+            has_lost_events: AtomicBool::new(has_lost_events),
         };
         Ok(Self { inner: Arc::new(inner) })
     }
@@ -251,7 +266,7 @@ impl EventLog {
         let segment = (log.first_segment() + 1).min(log.current_segment());
         let at = LogOffset { segment, offset: 0 };
         let mut before = LogSummary::default();
-        for record in log.read(at, 1)? {
+        for record in self.inner.read(at, 1)? {
             before.take(&record).map_err(|source| EventLogError::Record { at, source })?;
         }
         Ok(before.resume.into_iter().map(|(source, resume)| (source, resume.last.id)).collect())
@@ -260,7 +275,7 @@ impl EventLog {
     /// Some events from there on, whoever still needs them, and where to go on; the same place at the end.
     /// Blocks.
     pub fn read(&self, from: LogOffset) -> Result<(Vec<FeedEvent>, LogOffset), EventLogError> {
-        let records = self.inner.log().read(from, READ_BYTES)?;
+        let records = self.inner.read(from, READ_BYTES)?;
         let next = records.last().map_or(from, |last| last.next);
         let mut events = Vec::with_capacity(records.len());
         for record in &records {
@@ -440,8 +455,8 @@ impl EventLog {
         loop {
             tokio::time::sleep(FULL_RETRY).await;
             let inner = &self.inner;
-            let summary = inner.summary.clone();
-            match open_log(&inner.disk, &inner.settings, &inner.driver, summary, |_| {}) {
+            let Inner { disk, settings, driver, summary, findings, .. } = &**inner;
+            match open_log(disk, settings, driver, summary, findings, |_| {}) {
                 Ok(log) => {
                     *lock(&inner.log) = log;
                     inner.grown.notify_waiters(); // What was under way may have arrived.
@@ -496,13 +511,16 @@ fn event_in(record: &Record) -> Result<Option<FeedEvent>, EventLogError> {
     event.map_err(|source| EventLogError::Record { at: record.at, source })
 }
 
+/// Opens the log and mends its damaged segments. `visit` then sees the records again from the first on.
 fn open_log(
     disk: &Arc<dyn Disk>,
     settings: &EventLogSettings,
     driver: &MakeDriver,
-    summary: Arc<Mutex<LogSummary>>,
-    visit: impl FnMut(Record),
+    summary: &Arc<Mutex<LogSummary>>,
+    findings: &Findings,
+    mut visit: impl FnMut(Record),
 ) -> Result<Log, OpenError> {
+    let summary = Arc::clone(summary);
     let restate: Restate = Arc::new(move |batch| {
         let mut body = Vec::new();
         codec::write_summary(&lock(&summary), &mut body);
@@ -517,7 +535,16 @@ fn open_log(
         replay: Replay::Newest,
         ..Settings::new(settings.owner)
     };
-    Log::open_with(disk.clone(), &settings.dir, log_settings, driver(), visit)
+    loop {
+        let dir = &settings.dir;
+        match Log::open_with(disk.clone(), dir, log_settings.clone(), driver(), &mut visit) {
+            Ok(log) => return Ok(log),
+            Err(error) => {
+                let mended = mend_closed(disk.as_ref(), dir, &log_settings, damage::FILLER, error)?;
+                mended.iter().for_each(|mended| findings.found(StoredPart::EventLog, mended));
+            }
+        }
+    }
 }
 
 /// Records that nobody wrote; the first byte is the kind. See [`crate::decoders`].

@@ -4,6 +4,7 @@ use crate::assembly::Shared;
 use crate::ingest::feed::SetAsideCause;
 use crate::scope::handle::Rows;
 use crate::service_levels::missing_trades;
+use crate::validation::StoredPart;
 use cryptorun_core::scope::{ScopeId, Tier};
 use cryptorun_core::time::Millis;
 use cryptorun_platform::metrics::Metrics;
@@ -46,6 +47,11 @@ pub fn export(worker: &Shared) {
                 None => page.lease_remaining_seconds.remove([tier, group]),
             }
             handle.refresh_checks(&known.session, known.platform.clock.boot());
+            handle.results.refresh();
+            for part in StoredPart::OF_SCOPE {
+                let repairs = handle.sink.findings().repairs(part);
+                page.repairs_total.record([own, &scope.to_string(), part.as_str()], repairs);
+            }
             match &handle.rows {
                 Rows::Candles(candles) => {
                     let (reads, _) = candles.cache().reads();
@@ -106,6 +112,11 @@ fn event_log(worker: &Shared, page: &Metrics) {
     let (region, status, skipped) =
         (worker.region.as_str(), worker.log.status(), worker.log.skipped_bytes());
     page.event_log_fill_ratio.set([region], ratio(status.waiting_bytes, status.bytes_max));
+    let scope = worker.coverage.hot_scope().to_string();
+    for part in StoredPart::OF_WORKER {
+        page.repairs_total
+            .record([region, &scope, part.as_str()], worker.log.findings().repairs(part));
+    }
     for (consumer, bytes) in worker.log.needs() {
         page.event_log_backlog_bytes.set([region, &consumer], ratio(bytes, 1));
         page.event_log_skipped_bytes_total

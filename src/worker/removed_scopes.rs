@@ -46,7 +46,8 @@ pub fn dismiss(
 
 fn is_isolated(disk: &dyn Disk, region: &RegionName, scope: &ScopeId) -> io::Result<bool> {
     let forks = folder(scope).join("forks");
-    Ok(disk.exists(Path::new(&forks))? && Forks::open(disk, &forks, scope, region)?.isolated().1)
+    Ok(disk.exists(Path::new(&forks))?
+        && Forks::open(disk, &forks, scope, region, &Default::default())?.isolated().1)
 }
 
 #[cfg(test)]
@@ -87,7 +88,7 @@ mod tests {
         ] {
             let scope = name.parse().unwrap();
             let dir = folder(&scope).join("forks");
-            let mut forks = Forks::open(&disk, &dir, &scope, &region).unwrap();
+            let mut forks = Forks::open(&disk, &dir, &scope, &region, &Default::default()).unwrap();
             let mut end = Position::START;
             for kind in kinds {
                 let record = Bytes::from(batch(Token::NONE, end, *kind, vec![]).encode());

@@ -8,10 +8,11 @@ use cryptorun_client::session::client::Reporter;
 use cryptorun_client::session::state::SessionState;
 use cryptorun_core::checks::CHECKS_SINCE;
 use cryptorun_core::decide::Verdict;
-use cryptorun_core::report::{ScopeReport, WorkerReport};
+use cryptorun_core::report::{DiskState, ScopeReport, WorkerReport};
 use cryptorun_core::scope::ScopeId;
 use cryptorun_core::time::{Millis, WallTime};
 use cryptorun_platform::clock::{BootTime, Clock};
+use cryptorun_platform::disk::SpaceWatch;
 use cryptorun_platform::spawn::Spawn;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -22,6 +23,8 @@ use tokio::sync::{oneshot, watch};
 /// A disk that takes longer than this for one small record does not hold up the renewal; the queue
 /// times the record to its end, and says when it does not come.
 const PROVE_WITHIN: Duration = Duration::from_millis(250);
+/// The disk counts as full for this long after a "no space" error. Writers retry every second.
+const FULL_FOR: Duration = Duration::from_secs(5);
 
 /// Where reports come from.
 pub struct Sources {
@@ -35,6 +38,7 @@ pub struct Sources {
     pub feeds: BTreeMap<String, watch::Receiver<Arc<FeedReport>>>,
     /// A proof that the disk takes writes is under way.
     pub proving: Arc<AtomicBool>,
+    pub space: SpaceWatch,
 }
 
 #[async_trait::async_trait]
@@ -51,9 +55,15 @@ impl Reporter for Sources {
         for (id, handle) in scopes() {
             reports.insert(id.clone(), self.scope_report(handle, now).await);
         }
+        let is_full = self.space.last_full().is_some_and(|at| now - at < FULL_FOR)
+            || scopes().any(|(_, handle)| handle.sink.view().is_store_full);
         WorkerReport {
             scopes: reports,
-            disk: queue.disk,
+            disk: if is_full && queue.disk != DiskState::Failed {
+                DiskState::Full
+            } else {
+                queue.disk
+            },
             clock_offset_ms: clock.ms,
             clock_within_ms: clock.within_ms,
             queue_bytes: queue.waiting_bytes,
@@ -72,7 +82,7 @@ impl Sources {
         handle.refresh_checks(&self.session, now);
         // Older nodes would refuse a promotion for any failed check.
         if self.session.has_cluster_version(CHECKS_SINCE) {
-            handle.results.report(&mut report);
+            handle.results.report(&mut report, &self.session);
         }
         if let Some(validator) = &handle.validator {
             validator.amend(&mut report).await;

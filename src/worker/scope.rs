@@ -10,6 +10,7 @@
 
 pub mod handle;
 pub mod primary_writer;
+pub mod scrubber;
 pub mod tier;
 pub mod tier_store;
 
@@ -279,8 +280,11 @@ impl<T: Tier> ScopeWorker<T> {
             // The grant says that we have it all; what is missing comes from the others.
             return self.follow(directive, None, token, news).await;
         }
-        let epoch = PrimaryWriter::new(&self.parts, &mut self.tier, token);
-        let end = epoch.run(stop).await;
+        // A tier that began from a store without the newest records would write their rows again.
+        let end = match self.parts.sink.ensure_stored().await {
+            Ok(()) => PrimaryWriter::new(&self.parts, &mut self.tier, token).run(stop).await,
+            Err(error) => EpochEnd::Failed(error.to_string()),
+        };
         let role = match end {
             EpochEnd::Fenced => Role::Fenced,
             // It keeps the lease and serves what it has.

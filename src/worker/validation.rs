@@ -3,19 +3,29 @@
 //! A tier's [`Validator`] checks recent data at the start, when a promotion asks for it, after a partition and on a
 //! schedule, and more often while a check fails. Its scrub covers older data at a bounded share of a core.
 
+mod enhanced;
+mod findings;
+#[cfg(test)]
+mod tests;
+
+pub use findings::{Findings, StoredPart};
+
+use crate::fenced_log::fence::Sink;
 use crate::hot::message::{decode, encode};
 use crate::replication::peers::Regions;
 use crate::replication::protocol::COMPARE_ROWS;
 use async_trait::async_trait;
 use bytes::Bytes;
 use cryptorun_client::session::state::SessionState;
-use cryptorun_core::checks::{Check, CheckResult, Validated};
+use cryptorun_core::checks::{Check, CheckResult, STORAGE_CHECKS_SINCE, Validated};
 use cryptorun_core::position::Position;
 use cryptorun_core::region::RegionName;
 use cryptorun_core::report::ScopeReport;
 use cryptorun_core::scope::ScopeId;
+use cryptorun_core::time::{Millis, WallTime};
 use cryptorun_platform::boxed;
 use cryptorun_platform::metrics::Metrics;
+use enhanced::EnhancedAlerting;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use std::collections::BTreeMap;
@@ -31,6 +41,10 @@ const RETRY_INTERVAL_MAX: Duration = Duration::from_secs(30);
 const QUICK_RETRIES: u32 = 30;
 /// A scrub rests this many times as long as it worked: half a percent of a core.
 const SCRUB_REST: u32 = 200;
+/// The longest interval between two scrubs of files on this host. `scrub_every` is longer with a bucket.
+pub const LOCAL_SCRUB_EVERY: Duration = Duration::from_secs(60 * 60);
+/// A worker that starts this soon after a merge takes part in the enhanced alerting.
+const RECENT_MERGE: Millis = Millis::mins(5);
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The checks of one tier's copy.
@@ -42,6 +56,11 @@ pub trait Validator: Send + Sync + 'static {
 
     /// Checks all stored data once, resting with [`rest_after`].
     async fn scrub(&self);
+
+    /// Restores damaged rows of the store from the tier's other files; returns whether there were any.
+    async fn restore_rows(&self) -> bool {
+        false
+    }
 
     /// Returns once a read or a scan has met damage.
     async fn damage_found(&self);
@@ -67,6 +86,9 @@ struct Results {
     /// Failures that no report has carried yet. One that is repaired at once must still reach the audit.
     unreported: BTreeMap<Check, CheckResult>,
     validated: Option<Validated>,
+    /// The checks that fail while there is unrepaired damage.
+    watched: Vec<(Check, Findings)>,
+    enhanced: Option<EnhancedAlerting>,
 }
 
 impl CheckResults {
@@ -96,12 +118,26 @@ impl CheckResults {
         self.metrics.check_failing.set(labels, f64::from(u8::from(fails)));
     }
 
+    /// Has a check fail for these findings.
+    pub fn watch(&self, check: Check, findings: &Findings) {
+        self.state().watched.push((check, findings.clone()));
+    }
+
+    /// Updates the checks of [`CheckResults::watch`].
+    pub fn refresh(&self) {
+        let watched = self.state().watched.clone();
+        watched.iter().for_each(|(check, findings)| self.set(*check, findings.take_result()));
+    }
+
     pub fn latest(&self) -> BTreeMap<Check, CheckResult> {
+        self.refresh();
         self.state().latest.clone()
     }
 
-    /// Writes the results into a report to the cluster.
-    pub fn report(&self, report: &mut ScopeReport) {
+    /// Writes the results into a report. Nodes of different releases must draw the same conclusions from it, so it has
+    /// only the checks that the cluster's version knows.
+    pub fn report(&self, report: &mut ScopeReport, session: &SessionState) {
+        self.refresh();
         let mut state = self.state();
         let mut results = std::mem::take(&mut state.unreported);
         for (check, result) in &state.latest {
@@ -109,12 +145,42 @@ impl CheckResults {
                 results.insert(*check, result.clone());
             }
         }
+        results.retain(|check, _| session.has_cluster_version(check.since()));
         results.iter().for_each(|(check, result)| report.set_check(*check, result));
+        if session.has_cluster_version(STORAGE_CHECKS_SINCE)
+            && state.enhanced.is_some_and(EnhancedAlerting::is_escalated)
+        {
+            report.set_escalated();
+        }
         state.validated.inspect(|validated| report.set_validated(*validated));
     }
 
+    fn set_enhanced(&self, enhanced: Option<EnhancedAlerting>) {
+        let (scope, before) =
+            (&self.scope, std::mem::replace(&mut self.state().enhanced, enhanced));
+        match (before, enhanced) {
+            (None, Some(_)) => {
+                tracing::info!(%scope, "enhanced alerting begins after a rejoin or a merge")
+            }
+            (Some(_), None) => tracing::info!(%scope, "enhanced alerting ends"),
+            _ => {}
+        }
+        let labels = [scope.tier.as_str(), scope.group.as_str(), self.region.as_str()];
+        self.metrics.enhanced_alerting.set(labels, f64::from(u8::from(enhanced.is_some())));
+    }
+
+    /// Counts a validation towards the end of enhanced alerting.
+    fn count_validation(&self, is_compared: bool) {
+        let is_failing =
+            self.latest().iter().any(|(check, it)| check.is_about_integrity() && it.is_failure());
+        let enhanced = self.state().enhanced;
+        self.set_enhanced(enhanced.and_then(|it| it.after(is_compared, is_failing)));
+    }
+
     fn has_damage(&self) -> bool {
-        let is_own = |check: &Check| check.is_about_integrity() && *check != Check::Coverage;
+        let is_own = |check: &Check| {
+            check.is_about_integrity() && !matches!(check, Check::Coverage | Check::EventLog)
+        };
         self.state().latest.iter().any(|(check, result)| is_own(check) && result.is_failure())
     }
 
@@ -127,13 +193,14 @@ impl CheckResults {
 fn error_label(check: Check) -> Option<&'static str> {
     match check {
         Check::Writable => None,
-        Check::Structure | Check::Files => Some("corrupt"),
+        Check::Structure | Check::Files | Check::Storage | Check::EventLog => Some("corrupt"),
         other => Some(other.as_str()),
     }
 }
 
 /// Runs a validator until told to stop.
 pub struct Schedule {
+    pub sink: Sink,
     pub validator: Arc<dyn Validator>,
     pub results: Arc<CheckResults>,
     pub session: Arc<SessionState>,
@@ -161,12 +228,14 @@ impl Schedule {
         let mut directives = self.session.watch_directives();
         let asked =
             || self.session.directive(&self.results.scope).and_then(|it| it.validate).unwrap_or(0);
+        let mut divergence = Divergence::of(&self.sink);
         loop {
             let round = asked().max(validated.round);
             let is_compared = self.validator.validate().await;
             let is_current = !self.session.is_cut_off() && (validated.is_current || is_compared);
             let before = std::mem::replace(&mut validated, Validated { round, is_current });
             self.results.state().validated = Some(validated);
+            self.results.count_validation(is_current && is_compared);
             if validated != before {
                 self.session.renew_now();
             }
@@ -177,6 +246,10 @@ impl Schedule {
                     _ = directives.changed() => {}
                     () = sleep_until(due.min(Instant::now() + RETRY_INTERVAL)) => {}
                     () = self.validator.damage_found() => break,
+                }
+                if divergence.has_ended(&self.sink, &self.session) {
+                    self.results.set_enhanced(Some(EnhancedAlerting::default()));
+                    break;
                 }
                 // The first report after a partition must not claim that the copy is verified.
                 if self.session.is_cut_off() {
@@ -190,7 +263,8 @@ impl Schedule {
     }
 
     fn interval(&self, retries: u32) -> Duration {
-        self.validate_every.min(match retries {
+        let enhanced = self.results.state().enhanced.map_or(Duration::MAX, |_| enhanced::INTERVAL);
+        self.validate_every.min(enhanced).min(match retries {
             0 => Duration::MAX,
             1..=QUICK_RETRIES => RETRY_INTERVAL,
             _ => RETRY_INTERVAL_MAX,
@@ -198,9 +272,45 @@ impl Schedule {
     }
 }
 
+/// The events after which a copy may differ from the others.
+struct Divergence {
+    was_cut_off: bool,
+    fork_bytes: u64,
+    merged_at: Option<WallTime>,
+}
+
+impl Divergence {
+    fn of(sink: &Sink) -> Self {
+        let fork_bytes = sink.view().forks.iter().map(|fork| fork.bytes).sum();
+        Self { was_cut_off: false, fork_bytes, merged_at: None }
+    }
+
+    /// Returns whether the region has rejoined, cut off a fork or learnt of a merge since the last call.
+    fn has_ended(&mut self, sink: &Sink, session: &SessionState) -> bool {
+        if session.is_cut_off() {
+            // A worker that is starting has not been answered yet.
+            self.was_cut_off |= session.answered_ago().is_some();
+            return false;
+        }
+        let merged_at =
+            session.directive(sink.scope()).and_then(|it| it.merged_at).max(self.merged_at);
+        let before = std::mem::replace(self, Self { merged_at, ..Self::of(sink) });
+        let is_recent =
+            |at| before.merged_at.is_some() || session.cluster_time().since(at) < RECENT_MERGE;
+        before.was_cut_off
+            || before.fork_bytes != self.fork_bytes
+            || before.merged_at != merged_at && merged_at.is_some_and(is_recent)
+    }
+}
+
+/// Returns how long a scrub rests after this much work.
+pub fn rest_for(work: Duration) -> Duration {
+    (work * SCRUB_REST).max(Duration::from_millis(10))
+}
+
 /// Rests in proportion to the work that a scrub has just done.
 pub async fn rest_after(work: Duration) {
-    sleep((work * SCRUB_REST).max(Duration::from_millis(10))).await;
+    sleep(rest_for(work)).await;
 }
 
 /// The other regions that keep a scope.

@@ -50,8 +50,8 @@ fn remedy(class: &Class) -> Option<String> {
              cryptorun replication failover --tier {scope} --to REGION"
         ),
         Class::CheckFailed { region, .. } => format!(
-            "{region} repairs its copy by itself; watch it with: cryptorun data checks, \
-             cryptorun data coverage"
+            "see the cause with: cryptorun data checks, cryptorun data coverage; if it persists, \
+             read the log of the worker in {region} and follow docs/runbooks/lost-copy.md"
         ),
         Class::SlowDisk { region } => {
             format!(

@@ -4,8 +4,15 @@
 use super::{Class, Diagnosis, Severity};
 use crate::checks::{CHECKS_SINCE, Check};
 use crate::machine::Machine;
-use crate::scope::Scope;
+use crate::region::RegionName;
+use crate::report::ScopeReport;
+use crate::scope::{Scope, ScopeId};
+use crate::session::Session;
 use crate::time::Millis;
+use std::collections::BTreeMap;
+
+/// Reports are made at different moments, and a holder may write a batch and a compaction at once.
+const RECORDS_IN_FLIGHT: u64 = 2;
 
 /// Returns a diagnosis if the scope's holder reports that its writes fail.
 ///
@@ -25,31 +32,53 @@ pub fn degraded_holder(machine: &Machine, scope: &Scope) -> Option<Diagnosis> {
 }
 
 pub(super) fn failed_checks(machine: &Machine) -> Vec<Diagnosis> {
-    let mut found = Vec::new();
+    let mut found: BTreeMap<(&ScopeId, &RegionName), Diagnosis> = BTreeMap::new();
     for session in machine.live_workers().filter(|_| machine.has_cluster_version(CHECKS_SINCE)) {
         for (scope, report) in &session.report.scopes {
-            // Without a holder nothing is written, and that has a diagnosis of its own.
-            let is_explained =
-                |check| check == Check::Coverage && machine.live_lease(scope).is_none();
-            let failures = report.failures();
-            let evidence: Vec<String> = failures
-                .filter(|(check, _)| check.is_about_integrity() && !is_explained(*check))
-                .map(|(check, cause)| format!("{check}: {cause}"))
-                .collect();
-            if !evidence.is_empty() {
-                found.push(Diagnosis {
-                    class: Class::CheckFailed {
-                        scope: scope.clone(),
-                        region: session.region.clone(),
-                    },
+            for (check, cause) in report.failures().filter(|(check, _)| check.is_about_integrity())
+            {
+                let (region, evidence) = match (check, holder(machine, scope)) {
+                    // Without a holder nothing is written, and that has a diagnosis of its own.
+                    (Check::Coverage, None) => continue,
+                    (Check::Coverage, Some(holder))
+                        if is_hole_of_holder(machine, scope, holder) =>
+                    {
+                        (&holder.region, format!("{check} in {}: {cause}", session.region))
+                    }
+                    _ => (&session.region, format!("{check}: {cause}")),
+                };
+                let diagnosis = found.entry((scope, region)).or_insert_with(|| Diagnosis {
+                    class: Class::CheckFailed { scope: scope.clone(), region: region.clone() },
                     severity: Severity::Ticket,
                     lasting: Millis::ZERO,
                     confirmed: true,
                     doubt: None,
-                    evidence,
+                    evidence: Vec::new(),
                 });
+                diagnosis.evidence.push(evidence);
+                if report.is_escalated() {
+                    diagnosis.severity = Severity::Page;
+                }
             }
         }
     }
-    found
+    found.into_values().collect()
+}
+
+fn holder<'a>(machine: &'a Machine, scope: &ScopeId) -> Option<&'a Session> {
+    machine.live_session(&machine.live_lease(scope)?.holder)
+}
+
+/// Returns whether every replica lacks trades although it has the holder's records. Only the holder can write them.
+fn is_hole_of_holder(machine: &Machine, scope: &ScopeId, holder: &Session) -> bool {
+    let written = holder.report.scopes.get(scope).map_or(0, |report| report.end.seq);
+    let replicas = machine.live_workers().filter(|session| session.region != holder.region);
+    let mut reports = replicas.filter_map(|session| session.report.scopes.get(scope)).peekable();
+    let fails = |report: &ScopeReport, check| report.check(check).is_some_and(|it| it.is_failure());
+    reports.peek().is_some()
+        && reports.all(|report| {
+            report.end.seq + RECORDS_IN_FLIGHT >= written
+                && fails(report, Check::Coverage)
+                && !fails(report, Check::Chain)
+        })
 }

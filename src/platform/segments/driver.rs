@@ -11,6 +11,7 @@ use tokio::sync::{Notify, watch};
 
 use super::error::{FileFailure, IoContext};
 use super::format::{MAX_KIND, Owner, file_name};
+use super::mend::{Layout, Mended, Mender, Tail, kept_name};
 use super::recover::{Recovered, Segment};
 use super::space::{RETRY, Space};
 use super::spare::Spares;
@@ -31,6 +32,7 @@ pub struct Shared {
     pub disk: Arc<dyn Disk>,
     pub dir: PathBuf,
     pub owner: Owner,
+    layout: Layout,
     queue: Mutex<Queue>,
     /// For a writer that is a thread.
     work: Condvar,
@@ -48,6 +50,8 @@ pub struct View {
     pub segments: BTreeMap<u64, Segment>,
     /// Where the last batch on it ends.
     pub end: LogOffset,
+    /// The number of the batch that follows `end`.
+    next_batch: u64,
 }
 
 impl View {
@@ -120,8 +124,9 @@ pub fn start(
         )?,
         Driver::Task { .. } => Spares::inline(disk.clone(), dir.clone(), size, space.clone()),
     };
+    let layout = Layout::of(&settings);
     let (writer, founded) = Writer::new(recovered, settings, spares)?;
-    let mut view = View { segments, end: LogOffset::default() };
+    let mut view = View { segments, end: LogOffset::default(), next_batch: writer.next_batch() };
     view.segments.extend(founded.map(|segment| (0, segment)));
     let mut newest = view.segments.iter().rev();
     let last = newest.find(|(_, state)| state.has_records).or(view.segments.first_key_value());
@@ -132,6 +137,7 @@ pub fn start(
         disk,
         dir,
         owner,
+        layout,
         queue: Mutex::default(),
         work: Condvar::new(),
         work_for_task: Notify::new(),
@@ -345,10 +351,44 @@ impl Shared {
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {}
                 other => other?,
             }
+            let kept = self.dir.join(kept_name(first));
+            if self.disk.exists(&kept)? {
+                self.disk.remove(&kept)?;
+            }
             self.disk.sync_dir(&self.dir)?;
             self.view().segments.remove(&first);
             removed += 1;
         }
+    }
+
+    pub fn mend(&self, number: u64, filler: u8) -> io::Result<Option<Mended>> {
+        let _one = lock(&self.removing);
+        let (first, LogOffset { segment: last, offset: end }, size, next_batch) = {
+            let view = self.view();
+            let size = view.segments.get(&view.end.segment).map_or(0, |last| last.size);
+            (view.first(), view.end, size, view.next_batch)
+        };
+        if !(first..=last).contains(&number) {
+            return Ok(None);
+        }
+        let mender =
+            Mender { disk: self.disk.as_ref(), dir: &self.dir, layout: self.layout, filler };
+        if mender.is_detached(last, end, size)? {
+            // Further appends would be acknowledged and lost. The next start mends the log.
+            let gone = || io::Error::other("the file was deleted or replaced");
+            if self.disk.exists(&self.dir.join("LOCK"))? {
+                let path = self.disk.show(&self.dir.join(file_name(last)));
+                self.fail(FileFailure { action: "append to", path, source: gone() });
+            }
+            return Err(gone());
+        }
+        let tail =
+            if number == last { Tail::Written { end, size, next_batch } } else { Tail::Followed };
+        let Some((mended, state)) = mender.mend(number, tail)? else { return Ok(None) };
+        if number < last {
+            self.view().segments.insert(number, state);
+        }
+        Ok(Some(mended))
     }
 
     fn once(&self, what: impl Fn(&State) -> bool) -> impl Future<Output = State> {
@@ -409,6 +449,7 @@ impl Shared {
                 let mut view = self.view();
                 view.segments.insert(written.segment, written.state);
                 view.end = LogOffset { segment: written.segment, offset: written.state.end };
+                view.next_batch = written.number + 1;
                 written.places
             }
             Ok(None) => Vec::new(),

@@ -41,6 +41,18 @@ pub enum ReadError {
     Io { path: PathBuf, source: io::Error },
 }
 
+impl ReadError {
+    /// Describes a failure to read a segment that the log has. A missing file is damage.
+    pub(super) fn of(path: PathBuf, segment: u64, source: io::Error) -> Self {
+        match source.kind() {
+            io::ErrorKind::NotFound => {
+                Self::Corrupt { path, segment, offset: 0, why: "the file is missing" }
+            }
+            _ => Self::Io { path, source },
+        }
+    }
+}
+
 /// The I/O error that stopped a log, for everybody who asks.
 #[derive(Clone, Debug, thiserror::Error)]
 #[error("log stopped: cannot {action} {path}")]

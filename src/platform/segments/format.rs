@@ -226,14 +226,22 @@ pub fn size_claimed(bytes: &[u8]) -> Option<u64> {
 
 /// The first place from `from` on where a valid BEGIN above `number` stands.
 pub fn find_begin_above(segment: &[u8], salt: Salt, from: usize, number: u64) -> Option<usize> {
+    let next = |(at, _): &(usize, Begin)| find_begin(segment, salt, at + 1);
+    let mut all = std::iter::successors(find_begin(segment, salt, from), next);
+    all.find(|(_, begin)| begin.number > number).map(|(at, _)| at)
+}
+
+/// Returns the first valid BEGIN from `from` on, with its offset.
+pub fn find_begin(segment: &[u8], salt: Salt, from: usize) -> Option<(usize, Begin)> {
     let len = (BEGIN_SIZE - FRAME) as u8;
     let mut at = from;
     while let Some(rest) = segment.get(at..)
+        && !all_zero(rest)
         && let Some(found) = rest.windows(4).position(|w| w == [len, 0, 0, 0])
     {
         at += found;
-        if salt.begin(segment, at).is_some_and(|begin| begin.number > number) {
-            return Some(at);
+        if let Some(begin) = salt.begin(segment, at) {
+            return Some((at, begin));
         }
         at += 1;
     }

@@ -48,6 +48,29 @@ pub fn read(shared: &Shared, from: LogOffset, max: usize) -> Result<Vec<Record>,
     Ok(records)
 }
 
+/// Reads all that a segment has on the medium, whether or not it was read before.
+pub fn verify(shared: &Shared, number: u64) -> Result<(), ReadError> {
+    let (segment, last) = {
+        let view = shared.view();
+        (view.segments.get(&number).copied(), view.end.segment)
+    };
+    match segment {
+        Some(_) if number < last => {
+            check(shared.disk.as_ref(), &shared.dir, number, shared.owner).map(drop)
+        }
+        Some(segment) => {
+            let from = LogOffset { segment: number, offset: 0 };
+            let mut reader = Reader::open(shared, from, segment)?;
+            while reader.next()?.is_some() {}
+            match reader.file.len() {
+                Ok(len) if len < segment.size => Err(reader.corrupt("the file is truncated")),
+                _ => Ok(()),
+            }
+        }
+        None => Ok(()),
+    }
+}
+
 struct Reader {
     path: PathBuf,
     file: Box<dyn DiskFile>,
@@ -68,7 +91,7 @@ impl Reader {
     fn open(shared: &Shared, from: LogOffset, segment: Segment) -> Result<Self, ReadError> {
         let path = shared.dir.join(file_name(from.segment));
         let shown = shared.disk.show(&path);
-        let io = |source| ReadError::Io { path: shown.clone(), source };
+        let io = |source| ReadError::of(shown.clone(), from.segment, source);
         let file = shared.disk.open(&path, Open::Read).map_err(io)?;
         let mut bytes = [0; HEADER];
         file.read_at(&mut bytes, 0).map_err(io)?;

@@ -109,7 +109,7 @@ pub fn recover(
     Ok(Recovered { disk, dir, lock, segments, last, next_batch })
 }
 
-fn take_lock(disk: &dyn Disk, path: &Path) -> Result<Box<dyn DiskLock>, OpenError> {
+pub fn take_lock(disk: &dyn Disk, path: &Path) -> Result<Box<dyn DiskLock>, OpenError> {
     match disk.lock(path) {
         Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
             Err(OpenError::InUse { path: disk.show(path) })
@@ -155,7 +155,7 @@ fn look_into(
 pub fn check(disk: &dyn Disk, dir: &Path, number: u64, owner: Owner) -> Result<Segment, ReadError> {
     let (path, following) = (dir.join(file_name(number)), dir.join(file_name(number + 1)));
     let failed = |path: &Path, source| ReadError::Io { path: disk.show(path), source };
-    let bytes = disk.read(&path).map_err(|source| failed(&path, source))?;
+    let bytes = disk.read(&path).map_err(|it| ReadError::of(disk.show(&path), number, it))?;
     let scan = Scan::whole(disk, &path, &bytes, number);
     let checked = || -> Result<(Header, Found), OpenError> {
         let header = scan.header(owner, None)?;
@@ -171,7 +171,7 @@ pub fn check(disk: &dyn Disk, dir: &Path, number: u64, owner: Owner) -> Result<S
     let mut next = [0; HEADER];
     let open = disk.open(&following, Open::Read);
     let read = open.and_then(|file| file.read_at(&mut next, 0));
-    read.map_err(|source| failed(&following, source))?;
+    read.map_err(|source| ReadError::of(disk.show(&following), number + 1, source))?;
     if Header::decode(&next).is_some_and(|next| next.first_batch != found.next_batch) {
         let (path, offset) = (disk.show(&path), found.end as u64);
         let why = "batches are missing between this segment and the next";

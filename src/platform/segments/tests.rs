@@ -2,6 +2,7 @@
 
 mod crash;
 mod damage;
+mod mend;
 mod model;
 mod space;
 

@@ -73,6 +73,7 @@ impl Active {
 pub struct Written {
     pub segment: u64,
     pub state: Segment,
+    pub number: u64,
     next: u64,
     /// One place for each record of the caller.
     pub places: Vec<LogOffset>,
@@ -127,6 +128,10 @@ impl Writer {
             writer.go_direct()?;
         }
         Ok((writer, is_new.then_some(first)))
+    }
+
+    pub fn next_batch(&self) -> u64 {
+        self.next_batch
     }
 
     /// How many bytes of records to hand over at once.
@@ -299,6 +304,7 @@ impl Writer {
                 end: at + size as u64,
                 has_records: true, // Nobody is told of the other ones.
             },
+            number: self.next_batch,
             next: at + self.buf.len() as u64,
             places,
         })
@@ -351,7 +357,7 @@ impl Place<'_> {
 }
 
 /// Where a segment's first batch begins.
-fn start_of(sync: SyncMode) -> u32 {
+pub fn start_of(sync: SyncMode) -> u32 {
     match sync {
         SyncMode::Direct => BLOCK as u32,
         SyncMode::FdataSync => HEADER as u32,

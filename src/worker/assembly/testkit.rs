@@ -1,6 +1,7 @@
 //! Three assembled workers in one process, on paused time. The test plays the cluster and the venue.
 
 use super::{Environment, Running, Shared, Worker};
+use crate::fenced_log::sqlite::SqliteStore;
 use crate::ingest::feed::{Fact, Latest};
 use crate::ingest::feed::{FeedEvent, FeedReport, Via};
 use crate::ingest::history::{History, ListedTrades};
@@ -27,6 +28,7 @@ use cryptorun_core::config::CLUSTER_VERSION;
 use cryptorun_core::config::{ClusterId, Limits};
 use cryptorun_core::directive::{Directive, DirectivePeer, Want};
 use cryptorun_core::position::Position;
+use cryptorun_core::reconcile::Order;
 use cryptorun_core::scope::{Epoch, ScopeId, Tier};
 use cryptorun_core::session::{SessionKey, WorkerAddresses};
 use cryptorun_core::time::{LogTime, Profile, Timing, WallTime};
@@ -93,6 +95,14 @@ pub struct State {
     pub running: BTreeMap<&'static str, Running>,
     /// Further lines of `worker.yaml`.
     pub yaml: String,
+    /// Holds each region's SQLite files, which are in memory otherwise.
+    pub data: Option<tempfile::TempDir>,
+    /// The regions that keep the scopes; all three, if absent.
+    pub members: Option<Vec<&'static str>>,
+    /// Two seconds, if absent.
+    pub seal_every: Option<&'static str>,
+    pub reconcile: Option<(ScopeId, Order)>,
+    pub merged_at: Option<WallTime>,
     /// By scope, its epochs; the last one's region holds it.
     epochs: BTreeMap<ScopeId, Vec<Epoch>>,
     services: BTreeMap<&'static str, Arc<DataService>>,
@@ -104,6 +114,7 @@ pub struct State {
 #[derive(Clone)]
 pub struct Site {
     pub shared: Shared,
+    pub reporter: Arc<crate::report::Sources>,
     pub disk: SimDisk,
     /// Added to its wall clock.
     pub clock_offset_ms: Arc<AtomicI64>,
@@ -152,16 +163,25 @@ impl Lab {
 
     /// Assembles a worker on an empty disk.
     pub fn open(&self, region: &'static str, symbols: &str) -> Worker {
+        self.open_on(region, symbols, SimDisk::new())
+    }
+
+    fn open_on(&self, region: &'static str, symbols: &str, disk: SimDisk) -> Worker {
+        let seal_every = self.state().seal_every.unwrap_or("2s");
+        let data = self.state().data.as_ref().map(|data| data.path().join(region));
+        for folder in data.iter().flat_map(|it| [it.join("warm-global"), it.join("cold-global")]) {
+            std::fs::create_dir_all(folder).unwrap();
+        }
         let yaml = format!(
             "region: {region}\ndata: data\ntls: {{ cert: c, key: k, ca: a }}\ncontrol: ['127.0.0.1:1']\n\
-             seal_every: 2s\ncold: {{ commit_every: 5s, look_every: 10s }}\nscrub_every: 10s\n\
+             seal_every: {seal_every}\ncold: {{ commit_every: 5s, look_every: 10s }}\nscrub_every: 10s\n\
              scopes:\n  warm/global: {{ symbols: [{symbols}] }}\n  cold/global: {{ symbols: [{symbols}] }}\n{}",
             self.state().yaml
         );
         let settings =
             worker_of(Reader::parse("worker.yaml", &yaml).unwrap(), Path::new("worker.yaml"))
                 .unwrap();
-        let (disk, clock_offset_ms) = (SimDisk::new(), Arc::<AtomicI64>::default());
+        let clock_offset_ms = Arc::<AtomicI64>::default();
         let platform = Platform {
             clock: Arc::new(PausedClock(self.began, Arc::clone(&clock_offset_ms))),
             random: Arc::new(SeededRandom::new(1)),
@@ -181,7 +201,7 @@ impl Lab {
                 owner: Owner([7; 16]),
                 driver: Arc::new(driver),
                 segment_bytes: Some(64 << 10),
-                data: None,
+                data,
                 bucket: None,
                 read_group: None,
             },
@@ -198,16 +218,53 @@ impl Lab {
             metrics: Metrics::new(),
         };
         let worker = Worker::open(&settings, &platform, environment).unwrap();
-        self.state()
-            .sites
-            .insert(region, Site { shared: worker.shared.clone(), disk, clock_offset_ms });
+        self.state().sites.insert(
+            region,
+            Site {
+                shared: worker.shared.clone(),
+                reporter: worker.reporter.clone(),
+                disk,
+                clock_offset_ms,
+            },
+        );
         worker
     }
 
     /// Starts a worker on an empty disk, in the place of the one before.
     pub fn start(&self, region: &'static str, symbols: &str) {
         self.kill(region);
-        let mut worker = self.open(region, symbols);
+        self.start_on(region, symbols, SimDisk::new());
+    }
+
+    /// Stops a worker, lets `change` at its disk, and starts it again. It keeps its epochs.
+    pub async fn restart(
+        &self,
+        region: &'static str,
+        symbols: &str,
+        change: impl FnOnce(&SimDisk),
+    ) {
+        let site = self.site(region);
+        self.kill(region);
+        sleep(Duration::from_millis(500)).await;
+        site.shared.close().await;
+        site.disk.crash(cryptorun_platform::disk::Keep::Everything);
+        let disk = site.disk.restarted();
+        // The old worker's tasks still refer to its stores, whose files must be closed.
+        for handle in site.shared.handles.values() {
+            match &handle.rows {
+                Rows::Candles(it) => it.with(|store| *store = SqliteStore::in_memory().unwrap()),
+                Rows::Tables(it) => {
+                    it.copier.versions.with(|store| *store = SqliteStore::in_memory().unwrap())
+                }
+                Rows::None => {}
+            }
+        }
+        change(&disk);
+        self.start_on(region, symbols, disk);
+    }
+
+    fn start_on(&self, region: &'static str, symbols: &str, disk: SimDisk) {
+        let mut worker = self.open_on(region, symbols, disk);
         worker.shared.session.opened(
             &renewed(0, Vec::new()),
             Timing::of(Profile::Wan),
@@ -309,7 +366,19 @@ impl Lab {
                 directives.push(Directive {
                     epochs: epochs.to_vec(),
                     peers: state.sites.keys().filter(|other| *other != region).map(peer).collect(),
-                    members: REGIONS.map(Into::into).into(),
+                    members: state
+                        .members
+                        .as_deref()
+                        .unwrap_or(&REGIONS)
+                        .iter()
+                        .map(|it| (*it).into())
+                        .collect(),
+                    reconcile: state
+                        .reconcile
+                        .as_ref()
+                        .filter(|it| holds && it.0 == *scope)
+                        .map(|it| it.1),
+                    merged_at: state.merged_at,
                     cluster_version: state.cluster_version.unwrap_or(CLUSTER_VERSION),
                     ..Directive::new(scope.clone(), state.rev, want)
                 });

@@ -5,9 +5,8 @@
 //!
 //! Blocking, as `folder.rs`.
 
-use crate::cold::folder::{Folder, hash, log_name, numbered};
-use cryptorun_archive::checkpoint;
-use std::collections::BTreeSet;
+use crate::cold::folder::{Folder, entry_name, log_name, numbered};
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
 /// Versions between two checkpoints: a reader opens at most so many entries.
@@ -31,24 +30,78 @@ pub fn wanted(first: u64, count: u64) -> BTreeSet<u64> {
     kept.filter(|number| *number > 0).chain(last(count)).collect()
 }
 
+/// The files in a table's log that readers interpret.
+#[derive(Clone, Debug, Default)]
+pub struct LogListing {
+    table: String,
+    /// The lengths of the entries, by version.
+    pub entries: BTreeMap<u64, u64>,
+    pub checkpoints: BTreeSet<u64>,
+    has_pointer: bool,
+    /// Entries and checkpoints under names that cryptorun never writes.
+    foreign: Vec<String>,
+}
+
+impl LogListing {
+    /// Returns the names that do not belong in the log of a table with `count` versions.
+    pub fn strays(&self, count: u64) -> impl Iterator<Item = String> {
+        let entries =
+            self.entries.range(count..).map(|(number, _)| entry_name(&self.table, *number));
+        let checkpoints =
+            self.checkpoints.range(count..).map(|it| checkpoint_name(&self.table, *it));
+        let pointer =
+            (self.has_pointer && last(count).is_none()).then(|| pointer_name(&self.table));
+        pointer.into_iter().chain(checkpoints).chain(entries).chain(self.foreign.iter().cloned())
+    }
+}
+
 impl Folder {
-    /// Whether readers find the checkpoint of a version, and it is what was written.
-    pub fn has_checkpoint(&self, table: &str, number: u64) -> bool {
-        let pointer = self.find(&pointer_name(table)).ok().flatten();
-        let Some((of, is)) = pointer.and_then(|pointer| checkpoint::parse_pointer(&pointer)) else {
-            return false;
-        };
-        let name = checkpoint_name(table, number);
-        let found = || hash(self.parts(&name));
-        of == number && found().is_ok_and(|(found, _)| found == is)
+    pub fn list_log(&self, table: &str) -> io::Result<LogListing> {
+        let mut log = LogListing { table: table.to_owned(), ..LogListing::default() };
+        for found in self.storage.list(&log_name(table))? {
+            let file = found.name.rsplit('/').next().unwrap_or_default();
+            let is_read = file.starts_with(|it: char| it.is_ascii_digit())
+                && (file.ends_with(".json") || file.contains(".checkpoint."));
+            match (numbered(file, ".json"), numbered(file, ENDING)) {
+                (Some(number), _) if found.name == entry_name(table, number) => {
+                    log.entries.insert(number, found.bytes);
+                }
+                (_, Some(number))
+                    if last(number.saturating_add(1)) == Some(number)
+                        && found.name == checkpoint_name(table, number) =>
+                {
+                    log.checkpoints.insert(number);
+                }
+                _ if is_read => log.foreign.push(found.name),
+                _ => log.has_pointer |= file == POINTER,
+            }
+        }
+        Ok(log)
     }
 
-    /// Writes the checkpoint of a version, unless it is there as it should be.
+    pub fn checkpoint(&self, table: &str, number: u64) -> io::Result<Option<Vec<u8>>> {
+        self.find(&checkpoint_name(table, number))
+    }
+
+    pub fn pointer(&self, table: &str) -> io::Result<Option<Vec<u8>>> {
+        self.find(&pointer_name(table))
+    }
+
+    /// Whether readers find the checkpoint of a version, and it is what was written.
+    #[cfg(test)]
+    pub fn has_checkpoint(&self, table: &str, number: u64) -> bool {
+        let named = self
+            .pointer(table)
+            .unwrap()
+            .and_then(|it| cryptorun_archive::checkpoint::parse_pointer(&it));
+        let found = self.checkpoint(table, number).unwrap();
+        named.is_some()
+            && named == found.map(|it| (number, cryptorun_core::position::Hash::of(&it)))
+    }
+
+    /// Writes the checkpoint of a version.
     pub fn put_checkpoint(&self, table: &str, number: u64, bytes: &[u8]) -> io::Result<()> {
         let name = checkpoint_name(table, number);
-        if self.find(&name)?.is_some_and(|found| found == bytes) {
-            return Ok(());
-        }
         let staged = self.stage.join(format!("{table}.{number}{ENDING}"));
         self.write_staged(&staged, bytes)?;
         self.storage.replace(&staged, &name)
@@ -89,10 +142,10 @@ impl Folder {
     }
 }
 
-fn checkpoint_name(table: &str, number: u64) -> String {
+pub(super) fn checkpoint_name(table: &str, number: u64) -> String {
     format!("{}/{number:020}{ENDING}", log_name(table))
 }
 
-fn pointer_name(table: &str) -> String {
+pub(super) fn pointer_name(table: &str) -> String {
     format!("{}/{POINTER}", log_name(table))
 }

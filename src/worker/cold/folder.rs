@@ -87,6 +87,12 @@ impl Folder {
         Ok(Self { storage, disk, stage, merges: AtomicU64::new(0) })
     }
 
+    /// Writes staged files through `disk`, which must show the host's file system.
+    #[must_use]
+    pub fn staging_on(self, disk: Arc<dyn Disk>) -> Self {
+        Self { disk, ..self }
+    }
+
     /// What a reader opens.
     pub fn table(&self, table: &str) -> String {
         self.storage.address(table)
@@ -248,16 +254,29 @@ impl Folder {
         }
     }
 
-    /// Republishes missing or corrupt log entries.
-    pub fn republish(&self, entries: &[Entry]) -> io::Result<()> {
-        let show = |entry: &Entry| match self.shows(entry)? {
-            true => Ok(()),
-            false => {
-                let name = entry_name(&entry.table, entry.version.number);
-                self.storage.replace(&self.stage_entry(entry)?, &name)
-            }
-        };
-        self.each(entries, show).map(drop)
+    /// Writes a version's entry over whatever has its name.
+    pub fn republish(&self, entry: &Entry) -> io::Result<()> {
+        let name = entry_name(&entry.table, entry.version.number);
+        self.storage.replace(&self.stage_entry(entry)?, &name)
+    }
+
+    /// Returns the bytes that readers find for a version.
+    pub fn read_entry(&self, table: &str, number: u64) -> io::Result<Option<Vec<u8>>> {
+        self.find(&entry_name(table, number))
+    }
+
+    pub fn entry_address(&self, entry: &Entry) -> String {
+        self.storage.address(&entry_name(&entry.table, entry.version.number))
+    }
+
+    /// Takes a file that does not belong in a table's log from readers. It stays under `.stage`.
+    pub fn set_stray_aside(&self, name: &str) -> io::Result<()> {
+        self.set_aside(name, &format!("{}.stray", name.replace('/', ".")))
+    }
+
+    /// Returns whether the tables are on this host's disk.
+    pub fn is_local(&self) -> bool {
+        self.storage.path("").is_some()
     }
 
     /// How many versions of a table readers see, of some `count`. They are shown in their order, so the last one
@@ -295,8 +314,7 @@ impl Folder {
 
     /// The versions whose entries are there, with their lengths.
     pub fn entries(&self, table: &str) -> io::Result<BTreeMap<u64, u64>> {
-        let found = self.storage.list(&log_name(table))?.into_iter();
-        Ok(found.filter_map(|it| Some((numbered(&it.name, ".json")?, it.bytes))).collect())
+        Ok(self.list_log(table)?.entries)
     }
 
     /// Takes a version from readers: it is no part of the chain any more. It stays under `.stage`.
@@ -324,8 +342,8 @@ impl Folder {
     }
 
     /// Whether readers see a version, byte for byte.
-    fn shows(&self, entry: &Entry) -> io::Result<bool> {
-        let found = self.find(&entry_name(&entry.table, entry.version.number))?;
+    pub(super) fn shows(&self, entry: &Entry) -> io::Result<bool> {
+        let found = self.read_entry(&entry.table, entry.version.number)?;
         Ok(found.is_some_and(|found| found == entry.bytes))
     }
 
@@ -465,7 +483,7 @@ pub(super) fn log_name(table: &str) -> String {
     format!("{table}/{LOG}")
 }
 
-fn entry_name(table: &str, number: u64) -> String {
+pub(super) fn entry_name(table: &str, number: u64) -> String {
     format!("{table}/{LOG}/{number:020}.json")
 }
 
@@ -648,7 +666,7 @@ mod tests {
             write(folder, &entry_name("trades", 1), b"{}");
             folder.storage.remove(&entry_name("trades", 0)).unwrap();
             assert_ne!(folder.entries("trades").unwrap(), lengths);
-            folder.republish(&versions).unwrap();
+            versions.iter().for_each(|entry| folder.republish(entry).unwrap());
             assert_eq!(folder.entries("trades").unwrap(), lengths);
             assert!(versions.iter().all(|entry| folder.shows(entry).unwrap()));
 

@@ -8,11 +8,15 @@
 //! comes from another region; what nobody has is named, and stays named until it is there. Files that merging
 //! replaced are looked for as long as readers may go back to them, and counted no more.
 //!
-//! Next: `replica/publish.rs` for what readers see of it, `replica/cleaner.rs` for what is deleted and when.
+//! Next: `replica/publish.rs` for what readers see of it, `replica/log_scrub.rs` for keeping that intact,
+//! `replica/cleaner.rs` for what is deleted and when.
 
 mod cleaner;
 pub mod damage;
+mod log_scrub;
 mod publish;
+
+pub use log_scrub::LogDepth;
 
 use crate::cold::copier::{Copier, CopyError, MissingFile};
 use crate::cold::folder::Folder;
@@ -20,6 +24,8 @@ use crate::cold::storage::AT_ONCE;
 use crate::cold::versions::{Entry, RetainedRange, TableFile};
 use crate::fenced_log::fence::Sink;
 use crate::fenced_log::store::StoreError;
+use crate::lock;
+use crate::validation::StoredPart;
 use cryptorun_archive::file::FileError;
 use cryptorun_archive::version::DataFile;
 use cryptorun_client::session::state::SessionState;
@@ -27,6 +33,7 @@ use cryptorun_core::position::Hash;
 use cryptorun_core::time::WallTime;
 use cryptorun_platform::clock::Clock;
 use damage::DamageLog;
+use publish::WrittenCheckpoint;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -124,6 +131,10 @@ pub struct TableReplica {
     /// The flag says whether the folder has been searched for tables that the state does not know.
     showing: tokio::sync::Mutex<bool>,
     looking: tokio::sync::Mutex<()>,
+    /// By table and version, the checkpoints that this process has written or verified.
+    checkpoints: Mutex<BTreeMap<(String, u64), WrittenCheckpoint>>,
+    /// By table, the version before which entries were left out in order to show the newest first.
+    skipped: Mutex<BTreeMap<String, u64>>,
     pub damage: DamageLog,
 }
 
@@ -146,11 +157,20 @@ impl TableReplica {
             seen: Mutex::default(),
             showing,
             looking,
+            checkpoints: Mutex::default(),
+            skipped: Mutex::default(),
             damage,
         }
     }
 
     pub async fn run(self: Arc<Self>, stop: CancellationToken) {
+        tokio::join!(
+            self.keep_showing(&stop),
+            stop.run_until_cancelled(self.keep_scrubbing_logs())
+        );
+    }
+
+    async fn keep_showing(&self, stop: &CancellationToken) {
         let mut changes = self.sink.watch();
         let mut next = Instant::now();
         loop {
@@ -216,6 +236,7 @@ impl TableReplica {
                 let (now, last) = (store.last_at(&of, seen.versions, at)?, store.last(&of)?);
                 let Some((now, last)) = now.zip(last) else { return Ok(None) };
                 let reach = store.reach(&last, last.version.at)?;
+                store.verify_files(&of)?;
                 let files = store.files(&of, now.version.at.min(reach.since))?;
                 Ok(Some((now, reach, files)))
             });
@@ -243,10 +264,8 @@ impl TableReplica {
                 false => (seen.followed.filter(|(next, _)| *next >= reach.first), seen.breaks_at),
             };
             if is_first {
-                self.look_at_log(&table, reach, read, &mut now).await?;
-                if read {
-                    self.renew_checkpoints(&table, reach.first, now.versions).await?;
-                }
+                self.follow_chain(&table, reach, &mut now).await?;
+                self.scrub_log(&table, if read { LogDepth::All } else { LogDepth::Newest }).await?;
             }
             let ends = look.from.as_ref().map(|_| begun + PART);
             self.look_at_files(&table, reach, files, &look, (day, ends), &mut now).await?;
@@ -259,7 +278,8 @@ impl TableReplica {
                 let (scope, missing) = (self.sink.scope(), now.missing);
                 tracing::error!(%scope, table, missing, files = ?now.named, "files are missing in every region");
             }
-            (now.damaged, now.ahead) = (self.damage.recent(&table), seen.ahead);
+            now.damaged = self.damage.recent(&table);
+            now.ahead = self.seen().get(&table).map_or(0, |seen| seen.ahead);
             let is_part = now.next.is_some();
             if until.is_none() && is_first && !is_part {
                 self.keep_found(&table, &now);
@@ -281,13 +301,11 @@ impl TableReplica {
         seen.named.clone_from(&now.named);
     }
 
-    /// Follows the chain of entries, of those that nobody has followed yet or of all, and shows again what readers
-    /// lack of it.
-    async fn look_at_log(
+    /// Follows the chain of entries, of those that nobody has followed yet or of all.
+    async fn follow_chain(
         &self,
         table: &str,
         reach: RetainedRange,
-        read: bool,
         now: &mut Inventory,
     ) -> Result<(), ReplicaError> {
         let (mut next, mut head) = match now.followed {
@@ -307,26 +325,8 @@ impl TableReplica {
                 }
                 (next, head) = (entry.version.number + 1, Some(entry.head()));
             }
-            if read {
-                let mut shown = page;
-                shown.retain(|it| it.version.number >= reach.first);
-                self.copier.in_folder(move |folder| folder.republish(&shown)).await?;
-            }
         }
         now.followed = head.map(|head| (next, head));
-
-        let (of, to) = (table.to_owned(), now.versions);
-        let lengths = self.copier.versions.ask(move |store| store.lengths(&of, reach.first, to));
-        let (lengths, of) = (lengths.await?, table.to_owned());
-        let there = self.copier.in_folder(move |folder| folder.entries(&of)).await?;
-        for (number, len) in lengths {
-            if there.get(&number) == Some(&len) {
-                continue;
-            }
-            if let Some(entry) = self.version(table, number).await? {
-                self.copier.in_folder(move |folder| folder.republish(&[entry])).await?;
-            }
-        }
         Ok(())
     }
 
@@ -417,7 +417,8 @@ impl TableReplica {
         files
             .iter()
             .filter(|file| !missing.contains(file))
-            .for_each(|file| self.damage.repaired(table, file));
+            .filter(|file| self.damage.repaired(table, file))
+            .for_each(|_| self.sink.findings().count(StoredPart::TableFile, 1));
         missing
     }
 
@@ -433,6 +434,14 @@ impl TableReplica {
             .versions
             .ask(move |store| Ok(store.versions(&table, number, u64::MAX, 1)?.pop()));
         Ok(found.await?.filter(|entry| entry.version.number == number))
+    }
+
+    fn checkpoints(&self) -> MutexGuard<'_, BTreeMap<(String, u64), WrittenCheckpoint>> {
+        lock(&self.checkpoints)
+    }
+
+    fn skipped(&self) -> MutexGuard<'_, BTreeMap<String, u64>> {
+        lock(&self.skipped)
     }
 
     fn seen(&self) -> MutexGuard<'_, BTreeMap<String, Inventory>> {

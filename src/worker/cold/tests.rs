@@ -2,7 +2,7 @@
 
 mod assembled;
 mod datasets;
-mod imports;
+pub(crate) mod imports;
 mod steps;
 
 use super::copier::{Copier, MissingFile};

@@ -1,12 +1,12 @@
 //! The validation checks of a cold scope's copy, and the scrub of its files.
 
 use crate::cold::TRADES;
-use crate::cold::replica::{ReplicaError, TableReplica};
-use crate::cold::versions::{Entry, VersionStore, entries};
+use crate::cold::replica::{LogDepth, ReplicaError, TableReplica};
+use crate::cold::versions::{Entry, VersionStore, entries, is_table};
 use crate::fenced_log::fence::Sink;
 use crate::fenced_log::store::{Store, StoreError};
 use crate::hot::message::encode;
-use crate::validation::{Answer, CheckResults, Others, Validator, rest_after};
+use crate::validation::{Answer, CheckResults, Others, StoredPart, Validator, rest_after};
 use async_trait::async_trait;
 use bytes::Bytes;
 use cryptorun_archive::version::DataFile;
@@ -26,6 +26,8 @@ const RECENT_FILES_MAX: usize = 8;
 const RECENT_FILE_BYTES_MAX: u64 = 4 << 20;
 /// A renewal does not wait longer for the store.
 const REPORT_WAIT: Duration = Duration::from_millis(200);
+/// With more damaged versions than this, the store is rebuilt.
+const RESTORED_VERSIONS_MAX: u32 = 1_000;
 
 /// By table, the number and the head of its last version.
 type Heads = BTreeMap<String, (u64, Hash)>;
@@ -44,8 +46,12 @@ impl TableValidator {
         let mut tables = Vec::new();
         for (table, shown) in self.replica.inventory() {
             let of = table.clone();
-            let mut files =
-                self.replica.copier.versions.ask(move |store| store.live_files(&of)).await?;
+            let mut files = self
+                .replica
+                .copier
+                .versions
+                .ask(move |store| store.verify_files(&of).and_then(|()| store.live_files(&of)))
+                .await?;
             files.retain(|kept| kept.since <= shown.at);
             files.sort_by_key(|kept| Reverse(kept.since));
             tables.push((table, files.into_iter().map(|kept| kept.file).collect()));
@@ -116,13 +122,21 @@ impl TableValidator {
         for region in self.others.reachable() {
             match self.others.ask::<Heads>(&region, &(), at).await {
                 Answer::Comparable(other) if other == own => return Ok((CheckResult::Pass, false)),
-                Answer::Comparable(_) => differs = Some(region),
+                Answer::Comparable(other) => {
+                    if differs
+                        .replace((region, other.clone()))
+                        .is_some_and(|(_, first)| first == other)
+                    {
+                        let cause = "two other regions agree on other table versions";
+                        self.sink.findings().found(StoredPart::Store, cause);
+                    }
+                }
                 Answer::OtherPosition => is_catching_up = true,
                 Answer::Silent => {}
             }
         }
         Ok(match differs {
-            Some(region) => (
+            Some((region, _)) => (
                 CheckResult::Fail(format!("the tables' versions differ from those in {region}")),
                 false,
             ),
@@ -153,6 +167,9 @@ impl Validator for TableValidator {
     async fn scrub(&self) {
         // The inventory is empty until the first look at the tables has ended.
         tokio::time::sleep(Duration::from_secs(2)).await;
+        if let Err(error) = self.replica.scrub_logs(LogDepth::Paced).await {
+            tracing::warn!(scope = %self.others.scope, %error, "cannot scrub the tables' logs");
+        }
         for (table, files) in self.shown_files().await.unwrap_or_default() {
             for file in files {
                 let begun = self.clock.boot();
@@ -163,6 +180,23 @@ impl Validator for TableValidator {
                 rest_after(self.clock.boot() - begun).await;
             }
         }
+    }
+
+    /// A version's entry is in the table's log as well.
+    async fn restore_rows(&self) -> bool {
+        let (copier, mut is_restored) = (&self.replica.copier, false);
+        let damaged =
+            copier.versions.ask(|store| store.damaged_versions(RESTORED_VERSIONS_MAX)).await;
+        for (table, number) in damaged.unwrap_or_default().into_iter().filter(|it| is_table(&it.0))
+        {
+            let of = table.clone();
+            let read = copier.in_folder(move |folder| folder.read_entry(&of, number)).await;
+            let Ok(Some(entry)) = read else { continue };
+            let restored =
+                copier.versions.ask(move |store| store.restore_version(&table, number, &entry));
+            is_restored |= restored.await.unwrap_or(false);
+        }
+        is_restored
     }
 
     async fn damage_found(&self) {
@@ -192,18 +226,14 @@ impl Validator for TableValidator {
                 .and_then(Result::ok)
                 .unwrap_or(0),
         };
-        if report.forks.is_empty() {
-            return;
-        }
-        let Ok(records) = timeout(REPORT_WAIT, self.sink.cut_off()).await else { return };
-        let records: Vec<_> = records.iter().filter_map(|record| entries(record).ok()).collect();
-        for fork in &mut report.forks {
-            let own = records.iter().filter(|(it, _)| {
-                it.token == fork.token && (fork.from_seq..=fork.to_seq).contains(&it.seq())
-            });
-            fork.rows = own.flat_map(|(_, entries)| entries).map(Entry::new_trades).sum();
-        }
+        // The plan and the merge name the forks by a digest of these numbers, and take them from the sink too.
+        drop(timeout(REPORT_WAIT, self.sink.count_fork_rows_with(trades_in)).await);
+        report.forks = self.sink.view().forks;
     }
+}
+
+fn trades_in(record: &[u8]) -> u64 {
+    entries(record).map_or(0, |(_, entries)| entries.iter().map(Entry::new_trades).sum())
 }
 
 fn heads(store: &VersionStore) -> Result<(Position, Heads), StoreError> {

@@ -6,18 +6,19 @@
 mod files;
 mod ids;
 mod imports;
+mod recovery;
 mod regions;
 
 pub use files::{RetainedRange, TableFile};
 pub use imports::{IMPORTED_MINUTES, IdsBySource, STALE_MINUTES};
 
 use crate::fenced_log::record::{FieldReader, Header, RecordError, take_header};
-use crate::fenced_log::sqlite::{SharedStore, SqliteStore, Table};
+use crate::fenced_log::sqlite::{self, Checksummed, SharedStore, SqliteStore, Table, corrupt};
 use crate::fenced_log::store::{Page, StoreError};
 use crate::ingest::ids::IdSet;
 use crate::ingest::model::IdRange;
 use cryptorun_archive::version::Version;
-use cryptorun_core::position::Hash;
+use cryptorun_core::position::{Hash, Position};
 use cryptorun_core::time::WallTime;
 use files::{files, files_by_end};
 use regions::regions;
@@ -113,7 +114,7 @@ macro_rules! tables {
             "CREATE TABLE IF NOT EXISTS ",
             $before,
             "version (name TEXT NOT NULL, number INTEGER NOT NULL, seq INTEGER NOT NULL, entry BLOB NOT NULL,
-               PRIMARY KEY (name, number)) WITHOUT ROWID;
+               sum INTEGER, PRIMARY KEY (name, number)) WITHOUT ROWID;
              CREATE TABLE IF NOT EXISTS ",
             $before,
             "ids (seq INTEGER NOT NULL, name TEXT NOT NULL, source TEXT NOT NULL, ids BLOB NOT NULL,
@@ -121,6 +122,14 @@ macro_rules! tables {
         )
     };
 }
+
+/// The columns that [`entry`] reads. A version that an earlier program has just staged has no checksum.
+macro_rules! selected {
+    () => {
+        "SELECT name, number, entry, coalesce(sum = checksum(name, number, seq, entry), 1)"
+    };
+}
+use selected;
 
 impl Table for VersionTable {
     type Row = Entry;
@@ -138,8 +147,33 @@ impl Table for VersionTable {
         files_by_end!()
     );
 
+    const CHECKSUMMED: &'static [Checksummed] = recovery::CHECKSUMMED;
+
     fn set_up(db: &mut Connection) -> rusqlite::Result<()> {
+        for table in ["version", "staged_version"] {
+            if db.table_exists(None, table)? && !db.column_exists(None, table, "sum")? {
+                db.execute_batch(&format!("ALTER TABLE {table} ADD COLUMN sum INTEGER"))?;
+            }
+        }
         files::set_up(db)
+    }
+
+    fn reindex(tx: &Transaction<'_>, damaged: &[&str]) -> rusqlite::Result<()> {
+        recovery::reindex(tx, damaged)
+    }
+
+    fn verify_staged(db: &Connection) -> rusqlite::Result<()> {
+        recovery::walk(db, "staged_", |_, _| Ok(()))
+    }
+
+    /// All versions or none: a table with a gap would lose track of files that readers need.
+    fn salvage(
+        db: &Connection,
+        _: Position,
+        keep: &mut dyn FnMut(&Entry) -> rusqlite::Result<()>,
+    ) -> rusqlite::Result<Position> {
+        recovery::walk(db, "", |_, entry| keep(entry))?;
+        sqlite::position(db)
     }
 
     fn rows(record: &[u8]) -> Result<Vec<Entry>, RecordError> {
@@ -187,19 +221,18 @@ impl Table for VersionTable {
     fn page(db: &Connection, after: Option<&str>, bytes_max: usize) -> rusqlite::Result<Page> {
         let (name, number) = after.and_then(|key| key.split_once(' ')).unwrap_or_default();
         let number: i64 = number.parse().unwrap_or(-1);
-        let mut query = db.prepare_cached(
-            "SELECT name, number, entry FROM version WHERE (name, number) > (?1, ?2)
-             ORDER BY name, number",
-        )?;
+        let mut query = db.prepare_cached(concat!(
+            selected!(),
+            " FROM version WHERE (name, number) > (?1, ?2) ORDER BY name, number"
+        ))?;
         let mut found = query.query(params![name, number])?;
         let (mut rows, mut size, mut last) = (Vec::<Vec<u8>>::new(), 0, None);
         while let Some(row) = found.next()? {
             if size >= bytes_max {
                 return Ok(Page { rows, next: last });
             }
-            let (name, number): (String, i64) = (row.get(0)?, row.get(1)?);
-            last = Some(format!("{name} {number}"));
-            let Some(entry) = entry(name, number, row.get(2)?) else { continue };
+            let entry = entry(row)?;
+            last = Some(format!("{} {}", entry.table, entry.version.number));
             let bytes = entry.encode();
             size += bytes.len();
             rows.push(bytes);
@@ -208,18 +241,27 @@ impl Table for VersionTable {
     }
 }
 
-fn entry(table: String, number: i64, bytes: Vec<u8>) -> Option<Entry> {
-    // Read before it was stored.
-    let version = Version::parse(number.cast_unsigned(), &bytes).ok()?;
-    Some(Entry { table, version, bytes })
+/// Reads a row of [`selected`].
+fn entry(row: &rusqlite::Row<'_>) -> rusqlite::Result<Entry> {
+    let (table, number, bytes): (String, i64, Vec<u8>) = (row.get(0)?, row.get(1)?, row.get(2)?);
+    match Version::parse(number.cast_unsigned(), &bytes) {
+        Ok(version) if row.get(3)? => Ok(Entry { table, version, bytes }),
+        _ => Err(corrupt(format!("version {number} of {table} does not match its checksum"))),
+    }
 }
 
 fn put(tx: &Transaction<'_>, before: &str, seq: u64, row: &Entry) -> rusqlite::Result<()> {
     let Entry { table, version, bytes } = row;
     tx.prepare_cached(&format!(
-        "INSERT INTO {before}version (name, number, seq, entry) VALUES (?1, ?2, ?3, ?4)"
+        "INSERT INTO {before}version (name, number, seq, entry, sum)
+         VALUES (?1, ?2, ?3, ?4, checksum(?1, ?2, ?3, ?4))"
     ))?
     .execute(params![table, version.number.cast_signed(), seq.cast_signed(), bytes])?;
+    put_derived(tx, before, seq, row)
+}
+
+fn put_derived(tx: &Transaction<'_>, before: &str, seq: u64, row: &Entry) -> rusqlite::Result<()> {
+    let Entry { table, version, .. } = row;
     files::put(tx, before, row)?;
     imports::put(tx, before, seq, row)?;
     let released =
@@ -279,8 +321,7 @@ impl SqliteStore<VersionTable> {
     ) -> Result<Vec<Entry>, StoreError> {
         let limit = i64::try_from(limit).unwrap_or(i64::MAX);
         self.select(
-            "SELECT name, number, entry FROM version WHERE name = ?1 AND number >= ?2 AND seq <= ?3
-             ORDER BY number LIMIT ?4",
+            concat!(selected!(), " FROM version WHERE name = ?1 AND number >= ?2 AND seq <= ?3 ORDER BY number LIMIT ?4"),
             params![table, from.cast_signed(), i64::try_from(seq).unwrap_or(i64::MAX), limit],
         )
     }
@@ -292,8 +333,10 @@ impl SqliteStore<VersionTable> {
     /// The last version of records up to `seq`.
     pub fn last_of(&self, table: &str, seq: u64) -> Result<Option<Entry>, StoreError> {
         let last = self.select(
-            "SELECT name, number, entry FROM version WHERE name = ?1 AND seq <= ?2
-             ORDER BY number DESC LIMIT 1",
+            concat!(
+                selected!(),
+                " FROM version WHERE name = ?1 AND seq <= ?2 ORDER BY number DESC LIMIT 1"
+            ),
             params![table, i64::try_from(seq).unwrap_or(i64::MAX)],
         );
         Ok(last?.pop())
@@ -361,11 +404,7 @@ impl SqliteStore<VersionTable> {
 
     fn select(&self, sql: &str, with: impl rusqlite::Params) -> Result<Vec<Entry>, StoreError> {
         let read = || -> rusqlite::Result<Vec<Entry>> {
-            let mut query = self.connection().prepare_cached(sql)?;
-            let found = query
-                .query_map(with, |row| Ok(entry(row.get(0)?, row.get(1)?, row.get(2)?)))?
-                .collect::<rusqlite::Result<Vec<_>>>()?;
-            Ok(found.into_iter().flatten().collect())
+            self.connection().prepare_cached(sql)?.query_map(with, entry)?.collect()
         };
         read().map_err(|source| self.failed(source))
     }
@@ -377,7 +416,6 @@ pub(crate) mod tests {
     use crate::fenced_log::record::{Kind, Record, position_after};
     use crate::fenced_log::store::Store as _;
     use cryptorun_archive::version::{DataFile, TableSettings};
-    use cryptorun_core::position::Position;
     use cryptorun_core::time::WallTime;
     use cryptorun_core::token::Token;
     use cryptorun_core::wire::IdSpan;

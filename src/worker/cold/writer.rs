@@ -8,20 +8,23 @@
 
 mod csv_copies;
 mod datasets;
+mod forks;
 mod imported;
 mod neighbours;
 mod rebuild;
 mod removal;
 mod repairs;
 
+pub use forks::compare;
+
 use crate::cold::closed::ClosedCandles;
-use crate::cold::copier::{Copier, CopyError, MissingFile};
+use crate::cold::copier::{Copier, CopyError};
 use crate::cold::folder::Folder;
 use crate::cold::import::{Answer, Reply};
 use crate::cold::merger::Merger;
 use crate::cold::quotes::NewQuotes;
 use crate::cold::rollup::Rollup;
-use crate::cold::versions::{Entry, IdsBySource, Versions, entries};
+use crate::cold::versions::{Entry, IdsBySource, Versions};
 use crate::cold::{TABLES, TRADES, TRADES_CSV, day, in_tables};
 use crate::coverage::{Conflict, Refill, StoredIds};
 use crate::events::{Consumer, EventLogError, LoggedEvent, trades_of};
@@ -30,11 +33,7 @@ use crate::ingest::feed::FeedEvent;
 use crate::ingest::ids::IdSet;
 use crate::ingest::model::{self, IdRange, Side, Source};
 use crate::quality::Prover;
-use crate::replication::forks;
-use crate::scope::ScopeParts;
-use crate::scope::tier::{
-    EventReader, ForkMergeResult, ForkMerger, Input, PendingWrite, Tier, TierError, Upkeep,
-};
+use crate::scope::tier::{EventReader, ForkMerger, Input, PendingWrite, Tier, TierError, Upkeep};
 use async_trait::async_trait;
 use bytes::Bytes;
 use cryptorun_archive::file::FileError;
@@ -47,15 +46,15 @@ use cryptorun_archive::version::{DataFile, Ids, TableSettings, Version, VersionN
 use cryptorun_client::session::state::SessionState;
 use cryptorun_core::diagnose::CLOCK_WARN_MS;
 use cryptorun_core::position::Hash;
-use cryptorun_core::region::RegionName;
 use cryptorun_core::time::WallTime;
 use cryptorun_core::token::Token;
 use cryptorun_core::wire::IdSpan;
 use cryptorun_platform::clock::Clock;
 use cryptorun_platform::segments::LogOffset;
-use futures_util::future::{BoxFuture, OptionFuture};
+use forks::ForkedVersion;
+use futures_util::future::OptionFuture;
 use removal::Removal;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
@@ -135,6 +134,8 @@ struct Writing {
     removal: Option<Removal>,
     /// Whether a batch has come since the last version of live trades.
     is_importing: bool,
+    /// Batches of imports that a merge of forks has taken; `Some` until a version of live trades has followed them.
+    merged_imports: Option<VecDeque<ForkedVersion>>,
     /// By source, the id and time of the last trade of the latest batch.
     last_imported: BTreeMap<String, (u64, u64)>,
     /// Minutes beside imported trades whose candle the warm tier has just supplied without them.
@@ -311,7 +312,11 @@ impl TableWriter {
         self.copier.ensure_allowed()?;
         let offset = self.session.as_ref().map(|session| session.clock_offset());
         notes.clock_offset_ms = offset.filter(|it| it.certain_ms() > CLOCK_WARN_MS).map(|it| it.ms);
+        let replaces = !replaced.is_empty();
         let told = self.versions().ask(move |store| {
+            if replaces {
+                store.verify_files(table)?; // Else a damaged row would reach every region's log.
+            }
             let now = WallTime(u64::MAX);
             Ok((
                 store.last(table)?,
@@ -454,8 +459,7 @@ pub(crate) fn row(trade: &model::Trade) -> Trade {
 
 #[async_trait]
 impl Tier for TableWriter {
-    /// The trades of each version that was cut off, where the table lacks some.
-    type Forked = Vec<Vec<Trade>>;
+    type Forked = Vec<ForkedVersion>;
 
     async fn begin(&mut self) -> Result<(), TierError> {
         self.ensure_not_behind_tables().await?;
@@ -480,6 +484,9 @@ impl Tier for TableWriter {
     }
 
     async fn drain(&mut self, before: WallTime, token: Token) -> Result<PendingWrite, TierError> {
+        if let Some(entry) = self.merged_import(token).await? {
+            return Ok(PendingWrite { rows: entry.encode(), count: 1, ..PendingWrite::default() });
+        }
         let (watermark, upto) = (before.max(self.watermark()), self.consumer.position());
         let mut ready = PendingWrite { watermark, upto, ..PendingWrite::default() };
         let Some(writing) = &mut self.writing else { return Ok(ready) };
@@ -555,7 +562,7 @@ impl EventReader for TableWriter {
     }
 
     fn has_backlog(&self) -> bool {
-        self.is_full()
+        self.is_full() || self.writing.as_ref().is_some_and(|it| it.merged_imports.is_some())
     }
 
     /// The event logs of all regions have those trades.
@@ -605,90 +612,4 @@ impl Upkeep for TableWriter {
     async fn import(&mut self, token: Token) -> Result<PendingWrite, TierError> {
         Ok(self.import_next(token).await?)
     }
-}
-
-#[async_trait]
-impl ForkMerger<Vec<Vec<Trade>>> for TableWriter {
-    fn gather(
-        &self,
-        parts: &ScopeParts,
-        others: Vec<RegionName>,
-        looked_at: Hash,
-    ) -> BoxFuture<'static, Result<Vec<Vec<Trade>>, String>> {
-        let (sink, copier) = (parts.sink.clone(), Arc::clone(&self.copier));
-        let known = self.writing.as_ref().map(|writing| writing.ids.clone()).unwrap_or_default();
-        Box::pin(async move {
-            let gathered = forks::gather(&sink, &copier.regions, &others).await;
-            let mut found = Vec::new();
-            for (region, record) in gathered.of(looked_at)? {
-                let (_, entries) = entries(&record).map_err(|error| error.to_string())?;
-                // Candles come of the warm scope's own forks.
-                for Entry { table, version, .. } in entries.into_iter().filter(is_trades) {
-                    let mut trades = Vec::new();
-                    if lacking(&known, &version) > 0 {
-                        let files = version.files.iter().cloned();
-                        let files = files.map(|file| MissingFile::new(&table, file)).collect();
-                        let brought = copier.fetch_missing(files, Some(&region)).await;
-                        brought.map_err(|error| error.to_string())?;
-                        for file in &version.files {
-                            let read = copier.trades(&table, file).await;
-                            trades.extend(read.map_err(|error| error.to_string())?);
-                        }
-                    }
-                    found.push(trades);
-                }
-            }
-            Ok(found)
-        })
-    }
-
-    async fn merge_fork(&mut self, forked: &Vec<Vec<Trade>>) -> Result<ForkMergeResult, TierError> {
-        let Some(writing) = &mut self.writing else { return Ok(ForkMergeResult::default()) };
-        let mut taken = ForkMergeResult::default();
-        for trades in forked {
-            let mut gained = 0;
-            for trade in trades {
-                gained += u64::from(writing.add(&trade.source(), trade.clone()));
-            }
-            if gained > 0 {
-                writing.cover(trades);
-            }
-            taken.add(gained);
-        }
-        Ok(taken)
-    }
-}
-
-fn is_trades(entry: &Entry) -> bool {
-    entry.table == TRADES
-}
-
-/// How many trades of a version are not known.
-fn lacking(known: &BTreeMap<String, IdSet>, version: &Version) -> u64 {
-    let count = |(source, ids): (&String, &Vec<IdSpan>)| -> u64 {
-        let known = known.get(source);
-        let missing = |ids: &IdSpan| -> u64 {
-            let ids = IdRange { first: ids.first, last: ids.last };
-            let missing = known.map_or_else(|| vec![ids], |known| known.missing_in(ids));
-            missing.iter().map(IdRange::count).fold(0, u64::saturating_add)
-        };
-        ids.iter().map(missing).fold(0, u64::saturating_add)
-    };
-    let ids = version.ids.iter().map(count).fold(0, u64::saturating_add);
-    // Ids that stand for times are more than there are rows.
-    ids.min(version.files.iter().map(|file| file.rows).sum())
-}
-
-/// What taking versions that were cut off back in would give, and how many trades.
-pub fn compare(
-    known: &BTreeMap<String, IdSet>,
-    records: &[(RegionName, Bytes)],
-) -> ForkMergeResult {
-    let mut taken = ForkMergeResult::default();
-    for (_, entries) in records.iter().filter_map(|(_, record)| entries(record).ok()) {
-        for entry in entries.into_iter().filter(is_trades) {
-            taken.add(lacking(known, &entry.version));
-        }
-    }
-    taken
 }

@@ -6,7 +6,7 @@
 
 use super::exchange::{SourceSummary, Summary};
 use super::facts::{FactsPage, SourceFacts};
-use super::{Conflict, SourceIds, lock};
+use super::{Conflict, SourceIds, checksum, lock};
 use crate::events::{EventLog, EventLogError, LoggedEvent};
 use crate::ingest::feed::{Fact, FeedEvent};
 use crate::ingest::ids::IdSet;
@@ -14,6 +14,7 @@ use crate::ingest::model::{IdRange, Source, Trade};
 use crate::ingest::sequence::TradeMark;
 use crate::ingest::series;
 use crate::quality::Evidence;
+use crate::validation::StoredPart;
 use cryptorun_core::position::Hash;
 use cryptorun_core::region::RegionName;
 use cryptorun_core::scope::ScopeId;
@@ -97,7 +98,8 @@ impl Ledger {
     /// Reads the saved ledger, or derives one from the log. The caller adds the log's newest events. Blocks.
     pub fn open(disk: &dyn Disk, log: &EventLog) -> Result<Self, EventLogError> {
         let saved = read(disk).unwrap_or_else(|error| {
-            tracing::warn!(%error, file = FILE, "cannot read the coverage record; rebuilding it");
+            log.findings().found(StoredPart::Coverage, format!("{FILE}: {error}"));
+            log.findings().repaired(StoredPart::Coverage, "derived from the event log");
             None
         });
         // The log's resume points lack the holes that the repair left, so they count only without a saved ledger.
@@ -135,7 +137,7 @@ impl Ledger {
             let sources = state.sources.clone().into_iter().collect();
             Saved { sources, peers: state.peers.clone(), conflicts: state.conflicts.clone() }
         };
-        disk::replace(disk, Path::new(FILE), &serde_json::to_vec(&saved)?)
+        disk::replace(disk, Path::new(FILE), &checksum::add(&serde_json::to_vec(&saved)?))
     }
 
     /// Takes events that are on the disk.
@@ -573,7 +575,8 @@ fn read(disk: &dyn Disk) -> io::Result<Option<State>> {
     if !disk.exists(Path::new(FILE))? {
         return Ok(None);
     }
-    let Saved { sources, peers, conflicts } = serde_json::from_slice(&disk.read(Path::new(FILE))?)?;
+    let Saved { sources, peers, conflicts } =
+        serde_json::from_slice(checksum::verify(&disk.read(Path::new(FILE))?)?)?;
     Ok(Some(State { sources: sources.into_iter().collect(), peers, conflicts, changes: 0 }))
 }
 

@@ -54,7 +54,7 @@ impl Consumer {
         loop {
             let kept = lock(&self.queue.inner.summary).acknowledged.get(&self.name).copied();
             self.at = self.at.max(kept.unwrap_or_default()); // It may have been passed over.
-            let records = self.queue.inner.log().read(self.at, max_bytes)?;
+            let records = self.queue.inner.read(self.at, max_bytes)?;
             let Some(last) = records.last() else { return Ok(Vec::new()) };
             self.at = last.next;
             let mut events = Vec::new();

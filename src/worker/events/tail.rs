@@ -60,7 +60,7 @@ impl Tail {
             if self.at.segment < self.log.first_segment() {
                 return Err(EventLogError::Deleted);
             }
-            let records = inner.log().read(self.at, READ_BYTES)?;
+            let records = inner.read(self.at, READ_BYTES)?;
             let Some(last) = records.last() else {
                 grown.await;
                 continue;

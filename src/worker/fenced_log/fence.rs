@@ -19,20 +19,23 @@
 
 mod catch_up;
 mod copies;
+mod recovery;
 
 pub use copies::RowsCopy;
+pub use recovery::Replacement;
 
-use crate::fenced_log::fork::{self, Forks};
+use crate::fenced_log::fork::{self, Forks, RowCounter};
 use crate::fenced_log::journal::{JournalEntry, Timestamp};
-use crate::fenced_log::log::{ChainError, Draft, Entry, LogError, Origin, RecordLog};
+use crate::fenced_log::log::{ChainError, Draft, Entry, FILLER, LogError, Origin, RecordLog};
 use crate::fenced_log::proofs::Proofs;
 use crate::fenced_log::record::{Header, Record, RecordError, decode_header, position_after};
 use crate::fenced_log::start::LogStart;
 use crate::fenced_log::store::{Store, StoreError};
 use crate::lock;
+use crate::validation::{Findings, StoredPart};
 use crate::watchdog;
 use bytes::Bytes;
-use catch_up::{CatchUpError, catch_up};
+use catch_up::catch_up;
 use cryptorun_core::position::Position;
 use cryptorun_core::region::RegionName;
 use cryptorun_core::report::{Fork, Sealed};
@@ -41,12 +44,13 @@ use cryptorun_core::token::Token;
 use cryptorun_core::wire::{Fate, JournalRange};
 use cryptorun_platform::Platform;
 use cryptorun_platform::boxed;
-use cryptorun_platform::segments::{Driver, Log, NoSpace, Owner, Settings};
+use cryptorun_platform::disk::Disk;
+use cryptorun_platform::segments::{self, Driver, Log, NoSpace, Owner, Settings};
 use std::future::Future;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use tokio::sync::{oneshot, watch};
 
 /// A day of batches; zeroing one takes milliseconds.
@@ -71,6 +75,8 @@ pub struct SinkView {
     pub forks: Vec<Fork>,
     /// Why the data is not to be trusted, while it is not.
     pub degraded: Option<String>,
+    /// The store rejects records for lack of space.
+    pub is_store_full: bool,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -133,7 +139,7 @@ struct Inner {
     scope: ScopeId,
     region: RegionName,
     platform: Platform,
-    log: RecordLog,
+    log: Arc<RecordLog>,
     log_dir: PathBuf,
     store: Arc<Mutex<dyn Store>>,
     check: RecordValidator,
@@ -146,6 +152,8 @@ struct Inner {
     start: tokio::sync::Mutex<PathBuf>,
     /// No older program will have to open it.
     may_shorten: AtomicBool,
+    findings: Findings,
+    count_fork_rows: OnceLock<RowCounter>,
 }
 
 /// What the gate guards beyond the log.
@@ -184,8 +192,45 @@ fn proofs_in(store: &dyn Store) -> Arc<Proofs> {
     Arc::new(Proofs::stored(store, store.position().seq).unwrap_or_default())
 }
 
+/// Opens the log, mending its damaged segments and taking the records that they had from the store.
+fn open_log(
+    disk: &Arc<dyn Disk>,
+    place: &SinkLocation<'_>,
+    start: &Path,
+    driver: Driver,
+) -> Result<RecordLog, LogError> {
+    let settings = Settings { segment_bytes: place.segment_bytes, ..Settings::new(place.owner) };
+    let (dir, store) = (place.dir.join("log"), lock(&place.store));
+    let found = |cause: String| store.findings().found(StoredPart::BatchLog, cause);
+    let start = match LogStart::read(disk.as_ref(), start) {
+        Err(error) if error.kind() == io::ErrorKind::InvalidData => {
+            found(error.to_string());
+            None
+        }
+        read => Some(read.map_err(LogError::Start)?),
+    };
+    let bytes_max = usize::try_from(2 * place.segment_bytes).unwrap_or(usize::MAX);
+    let stored = |after| store.records(after, store.position().seq, 1).unwrap_or_default();
+    let log = loop {
+        let open = |visit: &mut dyn FnMut(_)| {
+            Log::open_with(Arc::clone(disk), &dir, settings.clone(), driver.clone(), visit)
+        };
+        match RecordLog::open(start.clone(), bytes_max, &stored, open) {
+            Err(LogError::Open(error)) => {
+                let mended = segments::mend_closed(disk.as_ref(), &dir, &settings, FILLER, error)?;
+                mended.iter().for_each(|mended| found(mended.to_string()));
+            }
+            opened => break opened?,
+        }
+    };
+    if log.was_incomplete() {
+        found(format!("{} lacks entries", disk.show(&dir).display()));
+    }
+    Ok(log)
+}
+
 impl Sink {
-    /// Opens or founds a sink; replays what the store lacks.
+    /// Opens or founds a sink; replays what the store lacks. Damage is left to `scope/scrubber.rs` to repair.
     pub fn open(
         platform: &Platform,
         place: SinkLocation<'_>,
@@ -193,29 +238,23 @@ impl Sink {
         region: &RegionName,
         driver: Driver,
     ) -> Result<Self, OpenError> {
-        let settings =
-            Settings { segment_bytes: place.segment_bytes, ..Settings::new(place.owner) };
-        let disk = Arc::clone(&platform.disk);
-        let (dir, start) = (place.dir.join("log"), place.dir.join("log.start"));
-        let log = LogStart::read(disk.as_ref(), &start)
-            .map_err(LogError::Start)
-            .and_then(|start| {
-                let bytes_max = usize::try_from(2 * place.segment_bytes).unwrap_or(usize::MAX);
-                let open = |visit: &mut dyn FnMut(_)| {
-                    Log::open_with(Arc::clone(&disk), dir, settings, driver, visit)
-                };
-                RecordLog::open(start, bytes_max, open)
-            })
+        let (start, findings) = (place.dir.join("log.start"), lock(&place.store).findings());
+        let was_set_aside = findings.damage(StoredPart::Store).is_some();
+        let log = open_log(&platform.disk, &place, &start, driver)
             .map_err(|source| OpenError::Log { scope: scope.clone(), source })?;
-        let forks = Forks::open(platform.disk.as_ref(), &place.dir.join("forks"), scope, region)
-            .map_err(|source| OpenError::Forks { scope: scope.clone(), source })?;
+        let forks =
+            Forks::open(platform.disk.as_ref(), &place.dir.join("forks"), scope, region, &findings)
+                .map_err(|source| OpenError::Forks { scope: scope.clone(), source })?;
         let at = Timestamp { wall: platform.clock.wall(), boot_ns: platform.clock.boot().0 };
         note_forks_again(&log, &forks, at);
         let SinkLocation { store, check, .. } = place;
-        catch_up(&mut *lock(&store), &log).map_err(|lacks| match lacks {
-            CatchUpError::Store(source) => OpenError::Store { scope: scope.clone(), source },
-            CatchUpError::Log(source) => OpenError::Log { scope: scope.clone(), source },
-        })?;
+        let stored = catch_up(&mut *lock(&store), &log).and_then(|()| {
+            // The log does not continue a copy of another region's rows that is still staged.
+            Ok(lock(&store).take_staged(false)?)
+        });
+        if stored.is_ok() && was_set_aside {
+            findings.repaired(StoredPart::Store, "rebuilt from the log");
+        }
         let fenced = log.with_journal(|journal| {
             journal.ranges().iter().filter(|r| r.fate == Fate::Fenced).count() as u64
         });
@@ -229,11 +268,11 @@ impl Sink {
             forks: forks.list(),
             ..SinkView::default()
         };
-        Ok(Self(Arc::new(Inner {
+        let inner = Inner {
             scope: scope.clone(),
             region: region.clone(),
             platform: platform.clone(),
-            log,
+            log: Arc::new(log),
             log_dir: place.dir.join("log"),
             store,
             check,
@@ -242,7 +281,11 @@ impl Sink {
             behind: Mutex::default(),
             start: tokio::sync::Mutex::new(start),
             may_shorten: AtomicBool::new(false),
-        })))
+            findings,
+            count_fork_rows: OnceLock::new(),
+        };
+        drop(inner.note_stored(stored));
+        Ok(Self(Arc::new(inner)))
     }
 
     pub fn scope(&self) -> &ScopeId {
@@ -280,6 +323,9 @@ impl Sink {
     }
 
     /// Writes a record as holder. `make` gets the position it will follow.
+    ///
+    /// # Errors
+    /// If the store rejects the record, it is part of the chain all the same.
     pub async fn write<R: Into<Record>>(
         &self,
         token: Token,
@@ -442,6 +488,22 @@ impl Sink {
         self.0.gate.lock().await.forks.records()
     }
 
+    /// Has the rows of forks counted as the tier's users count them, in the view and in [`Sink::describe_fork`].
+    #[boxed]
+    pub async fn count_fork_rows_with(&self, count: RowCounter) {
+        if self.0.count_fork_rows.get().is_none() {
+            let gate = self.0.gate.lock().await;
+            self.0.count_fork_rows.get_or_init(|| count);
+            self.0.show(Some(&gate.forks));
+        }
+    }
+
+    /// Returns what a region reports of the records that it cut off under one token.
+    pub fn describe_fork(&self, region: &RegionName, token: Token, records: &[Bytes]) -> Fork {
+        let fork = fork::summary(&self.0.scope, region, token, records);
+        fork::recounted(fork, records, self.0.count_fork_rows.get())
+    }
+
     /// From now on what the store has may leave the log.
     pub fn may_shorten(&self) {
         self.0.may_shorten.store(true, Ordering::Relaxed);
@@ -519,6 +581,9 @@ impl Inner {
             return Err(SinkError::Late { token, synced: false });
         }
         self.has_space()?;
+        if self.behind().is_some() {
+            self.catch_up().await?;
+        }
         let bytes = Bytes::from(record.encode());
         let draft = Draft { bytes, origin: Origin::Own, shown: token, at };
         let entries = self.log.append(vec![draft]).await?;
@@ -649,7 +714,8 @@ impl Inner {
             return Err(ChainError::Diverged { seq: to.seq }.into());
         }
         let entries = self.log.append(drafts).await?;
-        self.publish(&entries).await?;
+        // The log has them, which is all that another region relies on. The store is offered them again.
+        drop(self.publish(&entries).await);
         self.replicated(self.log.end().seq);
         Ok(entries.len())
     }
@@ -674,42 +740,18 @@ impl Inner {
 
     async fn publish(&self, entries: &[Entry]) -> Result<(), SinkError> {
         self.log.publish(entries, self.moment());
-        let behind = self.behind();
-        let missed = match behind {
-            // The store did not take what came before: a full disk, perhaps. The chain has it.
-            Some(_) => {
-                let at = self.with_store(|store| store.position().seq).await?;
-                self.log.since(at)
-            }
-            None => None,
-        };
-        let entries = missed.as_deref().unwrap_or(entries);
         let records: Vec<_> = entries.iter().map(|e| (e.bytes.clone(), e.position.hash)).collect();
-        let (applied, proofs) = self
-            .with_store(move |store| {
-                let applied = records
-                    .iter()
-                    .try_for_each(|(bytes, hash)| store.apply(bytes, *hash).map(drop));
-                (applied, proofs_in(store))
-            })
-            .await?;
-        self.set_proofs(proofs);
-        self.show(None);
-        // Readers are told; the next record tries again, and a restart replays the log.
-        let now = applied.err().map(|error| error.to_string());
-        if let (Some(error), None) = (&now, &behind) {
-            tracing::warn!(error, "the store rejected a record; retrying with the next");
-        }
-        self.view.send_if_modified(|view| {
-            if now.is_some() || view.degraded == behind {
-                let changed = view.degraded != now;
-                view.degraded.clone_from(&now);
-                return changed;
+        match self.behind() {
+            Some(_) => self.catch_up().await,
+            None => {
+                self.change_store(move |store| {
+                    Ok(records
+                        .iter()
+                        .try_for_each(|(bytes, hash)| store.apply(bytes, *hash).map(drop))?)
+                })
+                .await
             }
-            false
-        });
-        *self.behind.lock().unwrap_or_else(PoisonError::into_inner) = now;
-        Ok(())
+        }
     }
 
     /// Takes away segments of the log that only repeat what the store has.
@@ -763,8 +805,8 @@ impl Inner {
         }
         self.log.cut(to).await?;
         self.view.send_modify(|view| view.replicated = view.replicated.min(to));
-        let roll_back = move |store: &mut dyn Store| store.roll_back(to).map(|()| proofs_in(store));
-        self.set_proofs(self.with_store(roll_back).await??);
+        // The chain is cut whether or not the store follows at once.
+        drop(self.catch_up().await);
         self.show(Some(forks));
         Ok(())
     }
@@ -829,7 +871,7 @@ impl Inner {
             view.rows = self.log.rows();
             view.highest = self.log.fence();
             if let Some(forks) = forks {
-                view.forks = forks.list();
+                view.forks = forks.counted(self.count_fork_rows.get());
             }
         });
     }

@@ -9,6 +9,7 @@
 //! Next: `reconcile.rs` for taking one back in, which leaves it here.
 
 use crate::fenced_log::record::{self, FieldReader, Kind, RecordError};
+use crate::validation::{Findings, StoredPart};
 use bytes::Bytes;
 use cryptorun_core::position::Position;
 use cryptorun_core::region::RegionName;
@@ -18,6 +19,7 @@ use cryptorun_core::token::Token;
 use cryptorun_platform::disk::{self, Disk};
 use std::collections::BTreeMap;
 use std::io;
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 
 const MAGIC: &[u8; 8] = b"crfork 2";
@@ -33,7 +35,12 @@ pub struct Forks {
     scope: ScopeId,
     region: RegionName,
     kept: BTreeMap<Token, Kept>,
+    /// The token and the records of each file.
+    files: BTreeMap<PathBuf, (Token, Range<usize>)>,
 }
+
+/// Counts the rows of a record as its tier's users do.
+pub type RowCounter = fn(&[u8]) -> u64;
 
 struct Kept {
     summary: Fork,
@@ -45,34 +52,40 @@ struct Kept {
 }
 
 impl Forks {
-    /// Reads what earlier lives left.
+    /// Reads what earlier lives left. A damaged file has no other copy, and is set aside.
     pub fn open(
         disk: &dyn Disk,
         dir: &Path,
         scope: &ScopeId,
         region: &RegionName,
+        findings: &Findings,
     ) -> io::Result<Self> {
         disk.create_dir_all(dir)?;
         let (scope, region) = (scope.clone(), region.clone());
         let mut parts = BTreeMap::new();
         for name in disk.list(dir)?.iter().filter_map(|name| name.strip_suffix(".fork")) {
             let path = dir.join(format!("{name}.fork"));
-            let (token, records) = read(&disk.read(&path)?).map_err(|error| {
-                let text = format!(
-                    "{} is damaged: {error}; restore it, or move it away to continue without it",
-                    disk.show(&path).display()
-                );
-                io::Error::new(io::ErrorKind::InvalidData, text)
-            })?;
+            let (token, records) = match read(&disk.read(&path)?) {
+                Ok(read) => read,
+                Err(error) => {
+                    let shown = disk.show(&path);
+                    findings.found(StoredPart::Fork, format!("{}: {error}", shown.display()));
+                    disk.rename(&path, &path.with_extension("fork.damaged"))?;
+                    findings.repaired(StoredPart::Fork, "set aside; its records cannot be merged");
+                    continue;
+                }
+            };
             let part = name.rsplit_once('+').and_then(|(_, part)| part.parse().ok()).unwrap_or(0);
-            parts.insert((token, part), records);
+            parts.insert((token, part), (path, records));
         }
-        let mut forks = Self { dir: dir.to_owned(), scope, region, kept: BTreeMap::new() };
-        for ((token, part), records) in parts {
+        let (kept, files) = Default::default();
+        let mut forks = Self { dir: dir.to_owned(), scope, region, kept, files };
+        for ((token, part), (path, records)) in parts {
             let new = forks.summary(token, &records);
             let kept = forks.kept.entry(token).or_insert_with(|| Kept::new(&new));
             (kept.done, kept.in_done) = (part, kept.records.len());
             kept.add(new, records);
+            forks.files.insert(path, (token, kept.in_done..kept.records.len()));
         }
         Ok(forks)
     }
@@ -94,12 +107,37 @@ impl Forks {
             part => format!("{}+{part}.fork", summary.name),
         };
         if !new.is_empty() || kept.is_none() {
-            disk::replace(disk, &self.dir.join(name), &write(token, &last))?;
+            let path = self.dir.join(name);
+            disk::replace(disk, &path, &write(token, &last))?;
+            self.files.insert(path, (token, in_done..in_done + last.len()));
         }
         let kept = self.kept.entry(token).or_insert_with(|| Kept::new(&summary));
         (kept.done, kept.in_done) = (done, in_done);
         kept.add(summary, new);
         Ok(kept.summary.clone())
+    }
+
+    /// Writes every file again that no longer has the records in memory.
+    pub fn scrub(&self, disk: &dyn Disk, findings: &Findings) -> io::Result<()> {
+        for (path, (token, range)) in &self.files {
+            let records = self.kept.get(token).and_then(|kept| kept.records.get(range.clone()));
+            let records = records.unwrap_or_default();
+            let stored = disk.read(path).ok().and_then(|bytes| read(&bytes).ok());
+            if stored.is_none_or(|stored| stored.0 != *token || stored.1 != records) {
+                let cause = format!("{} is damaged or missing", disk.show(path).display());
+                findings.found(StoredPart::Fork, cause);
+                disk::replace(disk, path, &write(*token, records))?;
+                findings.repaired(StoredPart::Fork, "written again from memory");
+            }
+        }
+        findings.dismiss(StoredPart::Fork);
+        Ok(())
+    }
+
+    /// Returns [`Forks::list`] with the rows as `count` counts them, if it is given.
+    pub fn counted(&self, count: Option<&RowCounter>) -> Vec<Fork> {
+        let counted = |kept: &Kept| recounted(kept.summary.clone(), &kept.records, count);
+        self.kept.values().map(counted).collect()
     }
 
     /// Where the chain that was written in isolation ends, and whether whoever wrote it meant to go on.
@@ -159,6 +197,12 @@ pub fn summary(scope: &ScopeId, region: &RegionName, token: Token, records: &[By
         rows: headers().map(|h| u64::from(h.rows)).sum(),
         bytes: records.iter().map(|bytes| bytes.len() as u64).sum(),
     }
+}
+
+/// Returns a fork's summary with the rows as `count` counts them, if it is given.
+pub fn recounted(fork: Fork, records: &[Bytes], count: Option<&RowCounter>) -> Fork {
+    let rows = count.map_or(fork.rows, |count| records.iter().map(|record| count(record)).sum());
+    Fork { rows, ..fork }
 }
 
 /// The number behind which a chain must be cut: every record of an older token beyond the start
@@ -263,7 +307,9 @@ mod tests {
         let disk = SimDisk::new();
         let scope = ScopeId::new(Tier::Warm, "global");
         let region = RegionName::from("us-west-2");
-        let open = || Forks::open(&disk, Path::new("forks"), &scope, &region).unwrap();
+        let open = || {
+            Forks::open(&disk, Path::new("forks"), &scope, &region, &Findings::default()).unwrap()
+        };
         let rows = vec![row("BTC/USD", 1, 2), row("ETH/USD", 1, 2)];
         let record = Bytes::from(batch(token(3), Position::START, Kind::Data, rows).encode());
         let mut forks = open();
@@ -280,7 +326,9 @@ mod tests {
         let disk = SimDisk::new();
         let scope = ScopeId::new(Tier::Warm, "global");
         let region = RegionName::from("us-west-2");
-        let open = || Forks::open(&disk, Path::new("forks"), &scope, &region).unwrap();
+        let open = || {
+            Forks::open(&disk, Path::new("forks"), &scope, &region, &Findings::default()).unwrap()
+        };
         let mut forks = open();
         let rows: Vec<_> = (0..300).map(|minute| row("BTC/USD", minute, 1)).collect();
         let keep = |forks: &mut Forks| {
@@ -312,7 +360,9 @@ mod tests {
         let disk = SimDisk::new();
         let scope = ScopeId::new(Tier::Warm, "global");
         let region = RegionName::from("us-west-2");
-        let open = || Forks::open(&disk, Path::new("forks"), &scope, &region).unwrap();
+        let open = || {
+            Forks::open(&disk, Path::new("forks"), &scope, &region, &Findings::default()).unwrap()
+        };
         let mut forks = open();
         assert_eq!(forks.isolated(), (Position::START, false));
         for (turn, kind) in (1..).zip([Kind::EpochStart, Kind::Barrier, Kind::EpochStart]) {

@@ -15,6 +15,10 @@
 //!
 //! Deliberately absent: leases, tokens' meaning, concurrency of writers; `fence.rs` has them.
 
+mod recovery;
+
+pub use recovery::StoredRecords;
+
 use crate::fenced_log::journal::{Journal, JournalEntry, Timestamp};
 use crate::fenced_log::record::{self, FieldReader, Header, Kind, RecordError};
 use crate::fenced_log::start::LogStart;
@@ -33,6 +37,8 @@ const RECORD: u8 = 1;
 const CUT: u8 = 2;
 const FENCE: u8 = 3;
 const NOTE: u8 = 4;
+/// Stands where entries were lost to damage.
+pub(super) const FILLER: u8 = 5;
 
 /// What a cut may still need, whatever it weighs.
 const MEMORY_RECORDS_MIN: usize = 512;
@@ -145,6 +151,10 @@ struct Memory {
     base_last: Option<Header>,
     fence: Token,
     journal: Journal,
+    /// Entries after `from` are lost, so records need not follow each other.
+    is_incomplete: bool,
+    /// The last change of the chain was a cut, which the store may not have seen.
+    ends_with_cut: bool,
 }
 
 /// What the disk tells of the chain, in the order in which it happened.
@@ -165,27 +175,53 @@ pub struct Draft {
 
 impl RecordLog {
     /// Opens the log behind `open`, which hands each of its records to the visitor. `bytes_max` of
-    /// its end stay in memory.
+    /// its end stay in memory. `start` is `None` if it is unreadable.
     pub fn open(
-        start: LogStart,
+        start: Option<LogStart>,
         bytes_max: usize,
+        stored: StoredRecords<'_>,
         open: impl FnOnce(&mut dyn FnMut(segments::Record)) -> Result<Log, segments::OpenError>,
     ) -> Result<Self, LogError> {
-        let mut memory = Memory::new(start.clone(), bytes_max);
-        let (mut number, mut wrong) = (0, None);
+        let (is_incomplete, start) = (start.is_none(), start.unwrap_or_default());
+        let new = |bytes_max| Memory { is_incomplete, ..Memory::new(start.clone(), bytes_max) };
+        let (mut memory, mut number, mut wrong) = (new(bytes_max), 0, None);
         let log = open(&mut |record| {
             number += 1;
             if wrong.is_none() {
-                wrong = memory.replay(number, &record).err();
+                wrong = memory.replay(number, &record, stored).err();
             }
         })?;
         match wrong {
             None => {}
-            Some(LogError::CutTooDeep { .. }) => memory = Memory::whole(&log, start, bytes_max)?,
+            // Programs that had the whole log in memory could cut deeper than `bytes_max`.
+            Some(LogError::CutTooDeep { .. }) => {
+                memory = new(usize::MAX);
+                read_all(&log, |number, record| memory.replay(number, &record, stored))?;
+                memory.bytes_max = bytes_max;
+                memory.trim();
+            }
             Some(error) => return Err(error),
+        }
+        // The log is synced before the store is written, so a store that is ahead shows that the log lost its end.
+        memory.is_incomplete |= log.current_segment() < start.from.segment;
+        if memory.is_incomplete || !memory.ends_with_cut {
+            memory.is_incomplete |= memory.fill(stored, u64::MAX, log.end());
+        }
+        if memory.is_incomplete {
+            log.append(FILLER, |_| {}, None);
         }
         memory.note_again();
         Ok(Self { log, memory: Mutex::new(memory) })
+    }
+
+    /// Returns the position before the oldest record in memory.
+    pub fn base(&self) -> Position {
+        self.memory().base
+    }
+
+    /// Returns whether segments have been deleted.
+    pub fn is_shortened(&self) -> bool {
+        self.log.first_segment() > 0
     }
 
     /// Whether the disk has whole segments from before what memory has.
@@ -361,11 +397,7 @@ impl RecordLog {
 
     /// The position of a record in memory, or of the one before the first.
     pub fn position_at(&self, seq: u64) -> Option<Position> {
-        let memory = self.memory();
-        if seq == memory.base.seq {
-            return Some(memory.base);
-        }
-        memory.entries.iter().find(|entry| entry.position.seq == seq).map(|entry| entry.position)
+        self.memory().position_at(seq)
     }
 
     /// Why there is no room for the log's next segment, while there is none.
@@ -403,14 +435,11 @@ impl Memory {
         }
     }
 
-    /// Replays a log in which a cut went deeper than `bytes_max`: programs did that once which had
-    /// all of it in memory.
-    fn whole(log: &Log, start: LogStart, bytes_max: usize) -> Result<Self, LogError> {
-        let mut memory = Self::new(start, usize::MAX);
-        read_all(log, |number, record| memory.replay(number, &record))?;
-        memory.bytes_max = bytes_max;
-        memory.trim();
-        Ok(memory)
+    fn position_at(&self, seq: u64) -> Option<Position> {
+        match seq.checked_sub(self.base.seq)? {
+            0 => Some(self.base),
+            count => self.entries.get(usize::try_from(count - 1).ok()?).map(|entry| entry.position),
+        }
     }
 
     /// All that the disk need not say any more, once `noted` is known.
@@ -463,13 +492,30 @@ impl Memory {
         }
     }
 
-    fn replay(&mut self, number: u64, record: &segments::Record) -> Result<(), LogError> {
+    fn replay(
+        &mut self,
+        number: u64,
+        record: &segments::Record,
+        stored: StoredRecords<'_>,
+    ) -> Result<(), LogError> {
         let damaged = |source| LogError::Damaged { number, source };
         let body = &record.body;
         let mut take = FieldReader { bytes: body, at: 0 };
+        self.is_incomplete |= number == 1 && record.at.segment > self.from.segment;
+        if matches!(record.kind, RECORD | CUT) && record.at >= self.from {
+            self.ends_with_cut = record.kind == CUT;
+        }
         match record.kind {
-            RECORD | CUT if record.at < self.from => {}
+            RECORD | CUT | FILLER if record.at < self.from => {}
             NOTE if record.at < self.noted => {}
+            FILLER => self.is_incomplete = true,
+            RECORD if self.is_incomplete => {
+                let (origin, shown, at, bytes) = take_entry(body).map_err(damaged)?;
+                let header = record::decode_header(&bytes).map_err(damaged)?;
+                let (position, behind) = (record::position_after(header.prev, &bytes), record.at);
+                self.fill(stored, header.prev.seq, behind);
+                self.join(Entry { position, header, bytes, origin, shown, at, rows: 0, behind });
+            }
             RECORD => {
                 let (origin, shown, at, bytes) = take_entry(body).map_err(damaged)?;
                 // A record that was appended and never published was cut at once, or the process
@@ -480,6 +526,11 @@ impl Memory {
                 self.trim();
             }
             CUT => match take.u64("cut").map_err(damaged)? {
+                to if to < self.base.seq && self.is_incomplete => {
+                    self.cut(0);
+                    (self.base, self.base_rows, self.base_last) = (Position::START, 0, None);
+                    self.fill(stored, to, record.at);
+                }
                 to if to < self.base.seq => {
                     return Err(LogError::CutTooDeep { to, oldest: self.base.seq });
                 }
@@ -516,9 +567,9 @@ impl Memory {
 pub(crate) fn replay_any(entries: &[(u8, Bytes)]) {
     let mut memory = Memory::default();
     for (number, (kind, body)) in (1..).zip(entries) {
-        let (at, body) = (segments::LogOffset { segment: 1, offset: number }, body.clone());
+        let (at, body) = (segments::LogOffset { segment: 0, offset: number }, body.clone());
         let record = segments::Record { at, next: at, kind: *kind, version: 1, body };
-        let _ = memory.replay(number, &record);
+        let _ = memory.replay(number, &record, &|_| Vec::new());
     }
     memory.note_again();
 }
@@ -601,7 +652,7 @@ mod tests {
         let sync_delay: segments::SyncDelay = Arc::new(|| Duration::ZERO);
         let driver = Driver::Task { spawn: Arc::new(TokioSpawn), sync_delay };
         let open = |visit: &mut dyn FnMut(_)| Log::open_with(disk, "log", settings, driver, visit);
-        RecordLog::open(LogStart::default(), bytes_max, open).unwrap()
+        RecordLog::open(Some(LogStart::default()), bytes_max, &|_| Vec::new(), open).unwrap()
     }
 
     #[tokio::test(start_paused = true)]

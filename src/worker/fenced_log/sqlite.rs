@@ -8,10 +8,16 @@
 //!  2. a record is applied only at `position + 1` and only on the hash it names as its predecessor; the same
 //!     number with another hash is a divergence and changes nothing.
 //!
-//! Blocking. Next: [`SharedStore`] for those who ask from the runtime.
+//! Blocking. Next: [`SharedStore`] for those who ask from the runtime, `sqlite/recovery.rs` for damage.
 
-use crate::fenced_log::record::{RecordError, decode_header};
-use crate::fenced_log::store::{Applied, Page, Rows, Store, StoreError};
+mod checksums;
+mod recovery;
+
+pub use checksums::Checksummed;
+
+use crate::fenced_log::record::{Header, RecordError, decode_header, position_after};
+use crate::fenced_log::store::{Applied, Page, Recovery, Rows, Store, StoreError};
+use crate::validation::{Findings, StoredPart};
 use bytes::Bytes;
 use cryptorun_core::position::{Hash, Position};
 use cryptorun_core::time::WallTime;
@@ -19,7 +25,7 @@ use cryptorun_core::token::Token;
 use cryptorun_platform::disk::private;
 use cryptorun_platform::spawn::Spawn;
 use rusqlite::config::DbConfig;
-use rusqlite::{Connection, OpenFlags, OptionalExtension, Transaction, params};
+use rusqlite::{Connection, ErrorCode, OpenFlags, OptionalExtension, Transaction, params};
 use std::io;
 use std::marker::PhantomData;
 use std::path::{Path, PathBuf};
@@ -31,12 +37,14 @@ use tokio::sync::oneshot;
 const BUSY_FOR: Duration = Duration::from_secs(5);
 /// Records that can be taken back: a day at one in ten seconds. A fork is cut within minutes of the epoch
 /// that ends it.
-const UNDO_KEPT: u64 = 8_640;
+pub const UNDO_KEPT: u64 = 8_640;
 /// A region that was away for so long catches up record by record. Who was away for longer, or is new, gets
 /// the rows as they stand.
 pub const RECORDS_KEPT: Duration = Duration::from_secs(7 * 24 * 60 * 60);
 /// Old records are looked for whenever so many new ones came, and at most twice as many go at once.
 const PRUNE_EVERY: u64 = 64;
+
+const IN_MEMORY: &str = ":memory:";
 
 const SCHEMA: &str = "
 CREATE TABLE IF NOT EXISTS position (one INTEGER PRIMARY KEY CHECK (one = 1), seq INTEGER NOT NULL, hash BLOB NOT NULL);
@@ -56,6 +64,8 @@ pub trait Table: Send + 'static {
     const STAGE: &'static str;
     const DROP_STAGED: &'static str;
     const TAKE_STAGED: &'static str;
+    /// The tables whose rows have no verification of their own.
+    const CHECKSUMMED: &'static [Checksummed] = &[];
 
     /// Makes what `SCHEMA` alone cannot: of rows that an earlier program stored.
     fn set_up(_: &mut Connection) -> rusqlite::Result<()> {
@@ -86,6 +96,32 @@ pub trait Table: Send + 'static {
 
     /// All rows behind a cursor, about `bytes_max` of them.
     fn page(db: &Connection, after: Option<&str>, bytes_max: usize) -> rusqlite::Result<Page>;
+
+    /// Returns damage that [`Table::reindex`] repairs and no checksum reveals.
+    fn examine(_: &Connection) -> rusqlite::Result<Option<String>> {
+        Ok(None)
+    }
+
+    /// Computes the derived tables from the rows; fails with [`corrupt`] if those do not allow it. `damaged` names the
+    /// tables that do not match their checksums.
+    fn reindex(_: &Transaction<'_>, _damaged: &[&str]) -> rusqlite::Result<()> {
+        Ok(())
+    }
+
+    /// Fails with [`corrupt`] unless the staged rows are consistent with each other.
+    fn verify_staged(_: &Connection) -> rusqlite::Result<()> {
+        Ok(())
+    }
+
+    /// Passes on the intact rows of a damaged file, and returns the position from which the log's records must be
+    /// applied to them. The log has the records after `base`.
+    fn salvage(
+        _: &Connection,
+        base: Position,
+        _keep: &mut dyn FnMut(&Self::Row) -> rusqlite::Result<()>,
+    ) -> rusqlite::Result<Position> {
+        Ok(base)
+    }
 }
 
 /// Keeps something of the rows beside the store. Clones share it.
@@ -109,34 +145,46 @@ pub struct SqliteStore<T: Table> {
     path: PathBuf,
     position: Position,
     watch: T::Observer,
+    findings: Findings,
+    is_withheld: bool,
+    replacement: Option<Arc<Mutex<Self>>>,
 }
 
 impl<T: Table> SqliteStore<T> {
+    /// Opens or creates a store. A damaged file is set aside, and the store is then empty.
     pub fn open(path: &Path) -> Result<Self, StoreError> {
-        let db = Connection::open(path).map_err(|source| at(path, source))?;
-        Self::set_up(db, path)
+        match connect(path, OpenFlags::default()).and_then(|db| Self::set_up(db, path)) {
+            Ok(store) => Ok(store),
+            Err(error) if is_environmental(&error) => Err(at(path, error)),
+            Err(error) => Self::open_anew(path, &error),
+        }
     }
 
     /// One that is gone with the value; for tests.
     pub fn in_memory() -> Result<Self, StoreError> {
-        let path = Path::new(":memory:");
-        Self::set_up(Connection::open_in_memory().map_err(|source| at(path, source))?, path)
+        let path = Path::new(IN_MEMORY);
+        let opened = connect(path, OpenFlags::default()).and_then(|db| Self::set_up(db, path));
+        opened.map_err(|source| at(path, source))
     }
 
-    fn set_up(mut db: Connection, path: &Path) -> Result<Self, StoreError> {
-        let mut set_up = || -> rusqlite::Result<Position> {
-            db.busy_timeout(BUSY_FOR)?;
-            // Else each new value of a parameter has its statement planned anew: a third of a write's time.
-            db.set_db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_QPSG, true)?;
-            // NORMAL: a power cut may take the last transactions, never the file's soundness.
-            db.execute_batch("PRAGMA journal_mode = WAL; PRAGMA synchronous = NORMAL;")?;
-            db.execute_batch(SCHEMA)?;
-            db.execute_batch(T::SCHEMA)?;
-            T::set_up(&mut db)?;
-            position(&db)
-        };
-        let position = set_up().map_err(|source| at(path, source))?;
-        Ok(Self { db, path: path.to_owned(), position, watch: T::Observer::default() })
+    fn set_up(mut db: Connection, path: &Path) -> rusqlite::Result<Self> {
+        // Else each new value of a parameter has its statement planned anew: a third of a write's time.
+        db.set_db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_QPSG, true)?;
+        // NORMAL: a power cut may take the last transactions, never the file's soundness.
+        db.execute_batch("PRAGMA journal_mode = WAL; PRAGMA synchronous = NORMAL;")?;
+        // Else the checksums would miss a row that `INSERT OR REPLACE` deletes.
+        db.execute_batch("PRAGMA recursive_triggers = ON")?;
+        [SCHEMA, checksums::SCHEMA, T::SCHEMA].iter().try_for_each(|sql| db.execute_batch(sql))?;
+        T::set_up(&mut db)?;
+        let (position, tx) = (position(&db)?, db.transaction()?);
+        match checksums::are_current(&tx, position)? {
+            true => T::CHECKSUMMED.iter().try_for_each(|table| table.track(&tx))?,
+            false => recovery::reindex::<T>(&tx, &[])?,
+        }
+        tx.commit()?;
+        let (watch, findings) = Default::default();
+        let path = path.to_owned();
+        Ok(Self { db, path, position, watch, findings, is_withheld: false, replacement: None })
     }
 
     /// For questions about its tier's own tables.
@@ -150,11 +198,16 @@ impl<T: Table> SqliteStore<T> {
 
     /// Where to read without waiting for whoever writes; none for a store in memory.
     pub fn file(&self) -> Option<&Path> {
-        self.db.path().filter(|path| !path.is_empty()).map(|_| self.path.as_path())
+        (self.path != Path::new(IN_MEMORY)).then_some(&self.path)
     }
 
+    /// Describes an error, and has the store repaired if it is damage.
     pub(crate) fn failed(&self, source: rusqlite::Error) -> StoreError {
-        at(&self.path, source)
+        let error = at(&self.path, source);
+        if error.is_damage() {
+            self.findings.found(StoredPart::Store, &error);
+        }
+        error
     }
 
     pub(crate) fn damaged(&self, source: RecordError) -> StoreError {
@@ -198,7 +251,7 @@ impl<T: Table> Store for SqliteStore<T> {
             set_position::<T>(&tx, end)?;
             tx.commit()
         };
-        commit(&mut self.db).map_err(|source| at(&self.path, source))?;
+        commit(&mut self.db).map_err(|source| self.failed(source))?;
         self.position = end;
         self.watch.applied(&rows, end, header.token);
         Ok(Applied::New)
@@ -224,7 +277,7 @@ impl<T: Table> Store for SqliteStore<T> {
             set_position::<T>(&tx, end)?;
             tx.commit()
         };
-        commit(&mut self.db).map_err(|source| at(&self.path, source))?;
+        commit(&mut self.db).map_err(|source| self.failed(source))?;
         self.position = end;
         self.watch.replaced();
         Ok(())
@@ -238,7 +291,7 @@ impl<T: Table> Store for SqliteStore<T> {
             .db
             .prepare_cached("SELECT hash FROM batch WHERE seq = ?1")
             .and_then(|mut q| q.query_row([seq.cast_signed()], |r| r.get(0)).optional())
-            .map_err(|source| at(&self.path, source))?;
+            .map_err(|source| self.failed(source))?;
         if own.is_some() {
             return Ok(own.map(Hash));
         }
@@ -249,19 +302,23 @@ impl<T: Table> Store for SqliteStore<T> {
     fn oldest(&self) -> Result<u64, StoreError> {
         let first: rusqlite::Result<Option<i64>> =
             self.db.query_row("SELECT min(seq) FROM batch", [], |row| row.get(0));
-        let first = first.map_err(|source| at(&self.path, source))?;
+        let first = first.map_err(|source| self.failed(source))?;
         Ok(first.map_or(self.position.seq + 1, i64::cast_unsigned))
     }
 
     fn records(&self, after: u64, to: u64, bytes_max: usize) -> Result<Vec<Vec<u8>>, StoreError> {
         let read = || -> rusqlite::Result<Vec<Vec<u8>>> {
             let mut query = self.db.prepare_cached(
-                "SELECT bytes FROM batch WHERE seq > ?1 AND seq <= ?2 ORDER BY seq",
+                "SELECT seq, hash, bytes FROM batch WHERE seq > ?1 AND seq <= ?2 ORDER BY seq",
             )?;
             let mut rows = query.query([after.cast_signed(), to.cast_signed()])?;
             let (mut found, mut size) = (Vec::<Vec<u8>>::new(), 0);
             while let Some(row) = rows.next()? {
-                let bytes: Vec<u8> = row.get(0)?;
+                if verified_record(row)?.is_none() {
+                    let seq: i64 = row.get(0)?;
+                    return Err(corrupt(format!("record {seq} does not match its hash")));
+                }
+                let bytes: Vec<u8> = row.get(2)?;
                 size += bytes.len();
                 if size > bytes_max && !found.is_empty() {
                     break;
@@ -270,7 +327,7 @@ impl<T: Table> Store for SqliteStore<T> {
             }
             Ok(found)
         };
-        read().map_err(|source| at(&self.path, source))
+        read().map_err(|source| self.failed(source))
     }
 
     fn settle(&self) -> Result<bool, StoreError> {
@@ -278,11 +335,12 @@ impl<T: Table> Store for SqliteStore<T> {
         // Waits for nobody, and syncs the file once it has every page.
         let done: rusqlite::Result<(i64, i64, i64)> =
             self.db.query_row("PRAGMA wal_checkpoint(PASSIVE)", [], read);
-        let (busy, pages, settled) = done.map_err(|source| at(&self.path, source))?;
+        let (busy, pages, settled) = done.map_err(|source| self.failed(source))?;
         Ok(busy == 0 && pages >= 0 && pages == settled)
     }
 
     fn rows(&self) -> Result<Box<dyn Rows>, StoreError> {
+        self.ensure_readable()?;
         let rows = || -> rusqlite::Result<Box<dyn Rows>> {
             Ok(match self.file() {
                 Some(path) => {
@@ -291,7 +349,7 @@ impl<T: Table> Store for SqliteStore<T> {
                 None => Box::new(Loaded(self.position, T::page(&self.db, None, usize::MAX)?.rows)),
             })
         };
-        rows().map_err(|source| at(&self.path, source))
+        rows().map_err(|source| self.failed(source))
     }
 
     fn stage(&mut self, rows: &[Bytes], anew: bool) -> Result<(), StoreError> {
@@ -308,10 +366,11 @@ impl<T: Table> Store for SqliteStore<T> {
             }
             tx.commit()
         };
-        commit(&mut self.db).map_err(|source| at(&self.path, source))
+        commit(&mut self.db).map_err(|source| self.failed(source))
     }
 
     fn staged(&mut self, to: Position) -> Result<(), StoreError> {
+        T::verify_staged(&self.db).map_err(|source| at(&self.path, source))?;
         let commit = |db: &Connection| -> rusqlite::Result<()> {
             // Synced, with all that was staged before: the log forgets what it had on the strength of it.
             db.execute_batch("PRAGMA synchronous = FULL")?;
@@ -320,12 +379,12 @@ impl<T: Table> Store for SqliteStore<T> {
             db.execute_batch("PRAGMA synchronous = NORMAL")?;
             done.map(drop)
         };
-        commit(&self.db).map_err(|source| at(&self.path, source))
+        commit(&self.db).map_err(|source| self.failed(source))
     }
 
     fn staged_at(&self) -> Result<Option<Position>, StoreError> {
         position_by(&self.db, "SELECT seq, hash FROM staged_position")
-            .map_err(|source| at(&self.path, source))
+            .map_err(|source| self.failed(source))
     }
 
     fn take_staged(&mut self, take: bool) -> Result<(), StoreError> {
@@ -334,16 +393,21 @@ impl<T: Table> Store for SqliteStore<T> {
             let tx = db.transaction()?;
             match stands {
                 Some(stands) => {
+                    T::CHECKSUMMED.iter().try_for_each(|table| table.untrack(&tx))?;
                     tx.execute_batch(T::TAKE_STAGED)?;
                     tx.execute_batch("DELETE FROM batch; DELETE FROM staged_position;")?;
                     set_position::<T>(&tx, stands)?;
+                    recovery::reset_checksums::<T>(&tx)?;
                 }
                 None => drop_staged::<T>(&tx)?,
             }
             tx.commit()
         };
-        commit(&mut self.db).map_err(|source| at(&self.path, source))?;
+        commit(&mut self.db).map_err(|source| self.failed(source))?;
         if let Some(stands) = stands {
+            if std::mem::take(&mut self.is_withheld) {
+                self.findings.repaired(StoredPart::Store, "copied from another region");
+            }
             self.position = stands;
             self.watch.replaced();
         }
@@ -383,6 +447,7 @@ fn prune(tx: &Transaction<'_>, now: WallTime) -> rusqlite::Result<()> {
 fn set_position<T: Table>(tx: &Transaction<'_>, end: Position) -> rusqlite::Result<()> {
     tx.prepare_cached("INSERT OR REPLACE INTO position (one, seq, hash) VALUES (1, ?1, ?2)")?
         .execute(params![end.seq.cast_signed(), end.hash.0])?;
+    checksums::set_position(tx, end)?;
     T::positioned(tx, end)
 }
 
@@ -398,7 +463,62 @@ fn position_by(db: &Connection, query: &str) -> rusqlite::Result<Option<Position
 }
 
 pub(crate) fn at(path: &Path, source: rusqlite::Error) -> StoreError {
-    StoreError::Unusable { path: path.to_owned(), source: Box::new(source) }
+    use rusqlite::Error::{
+        FromSqlConversionFailure, IntegralValueOutOfRange, InvalidColumnType, Utf8Error,
+    };
+    let path = path.to_owned();
+    match (source.sqlite_error_code(), &source) {
+        (Some(ErrorCode::DiskFull), _) => StoreError::Full { path },
+        (Some(ErrorCode::DatabaseCorrupt | ErrorCode::NotADatabase), _)
+        | (_, FromSqlConversionFailure(..) | InvalidColumnType(..))
+        | (_, IntegralValueOutOfRange(..) | Utf8Error(..)) => {
+            StoreError::Corrupt { path, cause: source.to_string() }
+        }
+        _ => StoreError::Unusable { path, source: Box::new(source) },
+    }
+}
+
+/// Returns the error for damage that SQLite itself does not notice.
+pub(crate) fn corrupt(cause: String) -> rusqlite::Error {
+    let code = rusqlite::ffi::Error::new(rusqlite::ffi::SQLITE_CORRUPT);
+    rusqlite::Error::SqliteFailure(code, Some(cause))
+}
+
+/// Returns whether an error is the host's, and says nothing about the file's contents.
+fn is_environmental(error: &rusqlite::Error) -> bool {
+    use ErrorCode::{
+        CannotOpen, DatabaseBusy, DatabaseLocked, DiskFull, FileLockingProtocolFailed, OutOfMemory,
+        PermissionDenied, ReadOnly, SystemIoFailure,
+    };
+    matches!(
+        error.sqlite_error_code(),
+        Some(
+            CannotOpen
+                | DatabaseBusy
+                | DatabaseLocked
+                | DiskFull
+                | FileLockingProtocolFailed
+                | OutOfMemory
+                | PermissionDenied
+                | ReadOnly
+                | SystemIoFailure
+        )
+    )
+}
+
+fn connect(path: &Path, flags: OpenFlags) -> rusqlite::Result<Connection> {
+    let db = Connection::open_with_flags(path, flags)?;
+    db.busy_timeout(BUSY_FOR)?;
+    checksums::define(&db)?;
+    Ok(db)
+}
+
+/// Returns the header and position of a row of `batch` (`seq, hash, bytes`), unless they disagree.
+fn verified_record(row: &rusqlite::Row<'_>) -> rusqlite::Result<Option<(Header, Position)>> {
+    let (seq, hash) = (row.get::<_, i64>(0)?.cast_unsigned(), row.get_ref(1)?.as_blob().ok());
+    let bytes = row.get_ref(2)?.as_blob().unwrap_or_default();
+    let found = decode_header(bytes).ok().map(|it| (it, position_after(it.prev, bytes)));
+    Ok(found.filter(|(_, at)| at.seq == seq && Some(&at.hash.0[..]) == hash))
 }
 
 fn diverged(seq: u64, stored: Hash, offered: Hash) -> StoreError {
@@ -414,8 +534,7 @@ pub(crate) struct Snapshot {
 
 impl Snapshot {
     pub fn of(path: &Path) -> rusqlite::Result<Self> {
-        let db = Connection::open_with_flags(path, OpenFlags::SQLITE_OPEN_READ_ONLY)?;
-        db.busy_timeout(BUSY_FOR)?;
+        let db = connect(path, OpenFlags::SQLITE_OPEN_READ_ONLY)?;
         db.execute_batch("BEGIN")?;
         let at = position(&db)?; // The first read is the moment.
         Ok(Self { db, path: path.to_owned(), at })
@@ -516,7 +635,11 @@ impl<T: Table> SharedStore<T> {
         ask: impl FnOnce(&mut SqliteStore<T>) -> Result<A, StoreError> + Send + 'static,
     ) -> Result<A, StoreError> {
         let store = Arc::clone(&self.store);
-        let ask = move || ask(&mut store.lock().unwrap_or_else(PoisonError::into_inner));
+        let ask = move || {
+            let mut store = store.lock().unwrap_or_else(PoisonError::into_inner);
+            store.ensure_readable()?;
+            ask(&mut store)
+        };
         self.run(ask).await.unwrap_or(Err(StoreError::Stopped))
     }
 

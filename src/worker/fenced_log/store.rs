@@ -6,15 +6,24 @@
 //! from there. Blocking: callers on the runtime bring a thread.
 
 use crate::fenced_log::record::RecordError;
+use crate::validation::Findings;
 use bytes::Bytes;
 use cryptorun_core::position::{Hash, Position};
 use std::error::Error;
-use std::path::PathBuf;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex};
 
 #[derive(Debug, thiserror::Error)]
 pub enum StoreError {
     #[error("the store {path} cannot be used: {source}")]
     Unusable { path: PathBuf, source: Box<dyn Error + Send + Sync> },
+    #[error("no space left for the store {path}")]
+    Full { path: PathBuf },
+    #[error("the store {path} is damaged: {cause}")]
+    Corrupt { path: PathBuf, cause: String },
+    #[error("the store {path} is damaged and not rebuilt yet")]
+    Withheld { path: PathBuf },
     #[error("the store {path} holds a row it did not write: {source}")]
     Damaged { path: PathBuf, source: RecordError },
     #[error("record {seq} has hash {offered} where the store has {stored}: histories differ")]
@@ -25,13 +34,74 @@ pub enum StoreError {
         "the store cannot roll back to record {to}: the rows that record {oldest} replaced are gone"
     )]
     TooFarBack { to: u64, oldest: u64 },
-    #[error(
-        "the store ends at record {at} and the log has nothing that follows it: restore the store's file, \
-         or move all but `forks` out of this scope's folder to copy it from other regions"
-    )]
+    #[error("the store ends at record {at} and the log has nothing that follows it")]
     Unfollowed { at: u64 },
     #[error("the worker is stopping")]
     Stopped,
+}
+
+impl StoreError {
+    pub(crate) fn of_file(path: &Path, source: io::Error) -> Self {
+        match cryptorun_platform::disk::is_full(&source) {
+            true => Self::Full { path: path.to_owned() },
+            false => Self::Unusable { path: path.to_owned(), source: Box::new(source) },
+        }
+    }
+
+    /// Returns whether the stored bytes are at fault, so that retrying cannot help.
+    pub fn is_damage(&self) -> bool {
+        matches!(self, Self::Corrupt { .. } | Self::Withheld { .. })
+    }
+}
+
+/// Damage that an examination has found, with its cause.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum StoreFault {
+    /// The file's pages or schema.
+    File(String),
+    /// A kept record does not match the hash chain; those after `to` do.
+    Records { to: i64, cause: String },
+    /// The rows of a tier's table.
+    Tables(String),
+}
+
+impl StoreFault {
+    pub fn cause(&self) -> &str {
+        match self {
+            Self::File(cause) | Self::Records { cause, .. } | Self::Tables(cause) => cause,
+        }
+    }
+}
+
+/// Reads a whole store without its lock. Blocks.
+pub type Examination = Box<dyn FnOnce() -> Result<Option<StoreFault>, StoreError> + Send>;
+
+/// Finding and repairing damage to a store.
+pub trait Recovery {
+    /// Returns where the store reports damage that a read or a write meets.
+    fn findings(&self) -> Findings;
+
+    /// Refuses all reads until the store is replaced: its rows are not those of the chain.
+    fn withhold(&mut self, cause: &str);
+
+    /// Fails while the store is withheld.
+    fn ensure_readable(&self) -> Result<(), StoreError>;
+
+    fn examination(&self) -> Examination;
+
+    /// Repairs a fault from the store's own rows, or fails with [`StoreError::is_damage`] and changes nothing.
+    fn repair(&mut self, fault: &StoreFault) -> Result<(), StoreError>;
+
+    /// Returns an empty store beside this one, in place of any earlier replacement.
+    fn begin_replacement(&mut self) -> Result<Arc<Mutex<dyn Store>>, StoreError>;
+
+    /// Fills the replacement with the rows that can still be read. The log has the records after `base`.
+    fn salvage(&mut self, base: Position) -> Result<(), StoreError>;
+
+    /// Continues with the replacement's contents, and keeps the old file as `*.damaged`. Durable on return.
+    fn take_replacement(&mut self) -> Result<(), StoreError>;
+
+    fn drop_replacement(&mut self);
 }
 
 /// What became of a record.
@@ -41,7 +111,7 @@ pub enum Applied {
     Duplicate,
 }
 
-pub trait Store: Send {
+pub trait Store: Recovery + Send {
     /// The record up to which it is applied.
     fn position(&self) -> Position;
 
@@ -58,6 +128,7 @@ pub trait Store: Send {
     fn oldest(&self) -> Result<u64, StoreError>;
 
     /// Records behind `after` up to `to` that are kept, at most `bytes_max` of them in bytes but always one.
+    /// Each is verified against its hash.
     fn records(&self, after: u64, to: u64, bytes_max: usize) -> Result<Vec<Vec<u8>>, StoreError>;
 
     /// Puts all that was applied on the disk for good, as far as readers let it; whether all of it is.

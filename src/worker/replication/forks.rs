@@ -1,7 +1,6 @@
 //! What was cut off in each region that keeps a scope, for whoever takes it back in.
 
 use crate::fenced_log::fence::Sink;
-use crate::fenced_log::fork;
 use crate::fenced_log::record::decode_header;
 use crate::replication::peers::Regions;
 use crate::replication::protocol::{self, FORKS, ForksRequest};
@@ -43,14 +42,15 @@ impl FetchedForks {
         })
     }
 
-    fn take(&mut self, scope: &ScopeId, region: &RegionName, records: Vec<Bytes>) {
+    fn take(&mut self, sink: &Sink, region: &RegionName, records: Vec<Bytes>) {
         let mut by_token: BTreeMap<Token, Vec<Bytes>> = BTreeMap::new();
         for record in records {
             let Ok(header) = decode_header(&record) else { continue };
             self.records.push((region.clone(), record.clone()));
             by_token.entry(header.token).or_default().push(record);
         }
-        let forks = by_token.iter().map(|(t, records)| fork::summary(scope, region, *t, records));
+        let forks =
+            by_token.iter().map(|(token, records)| sink.describe_fork(region, *token, records));
         let forks: Vec<_> = forks.collect();
         if !forks.is_empty() {
             self.forks.insert(region.clone(), forks);
@@ -62,10 +62,10 @@ impl FetchedForks {
 pub async fn gather(sink: &Sink, regions: &Regions, others: &[RegionName]) -> FetchedForks {
     let scope = sink.scope();
     let mut gathered = FetchedForks::default();
-    gathered.take(scope, sink.region(), sink.cut_off().await);
+    gathered.take(sink, sink.region(), sink.cut_off().await);
     for region in others.iter().filter(|region| *region != sink.region()) {
         match ask(scope, regions, region).await {
-            Ok(records) => gathered.take(scope, region, records),
+            Ok(records) => gathered.take(sink, region, records),
             Err(why) => drop(gathered.unheard.insert(region.clone(), why)),
         }
     }

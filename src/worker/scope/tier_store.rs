@@ -102,7 +102,9 @@ pub fn open_with(
                     let opened = bucket.open(&dir, options.owner);
                     let opened = opened
                         .map_err(|source| unusable_at(bucket.address(&dir).into(), source))?;
-                    Folder::over(folder, opened)
+                    // Relative to the platform's disk, the stage's path would be another one.
+                    let folder = std::path::absolute(folder).map_err(unusable)?;
+                    Folder::over(&folder, opened).map(|it| it.staging_on(platform.disk.clone()))
                 }
                 (Some(_), None) => {
                     Err(io::Error::other("a bucket requires a data folder to stage uploads in"))

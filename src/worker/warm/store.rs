@@ -9,11 +9,12 @@
 //! `fenced_log/sqlite.rs` for the store beneath, `candles.rs` for those who ask from the runtime.
 
 mod ids;
+mod recovery;
 pub mod scan;
 
 use crate::coverage::Conflict;
 use crate::fenced_log::record::RecordError;
-use crate::fenced_log::sqlite::{self, RowObserver, Snapshot, SqliteStore, Table};
+use crate::fenced_log::sqlite::{self, Checksummed, RowObserver, Snapshot, SqliteStore, Table};
 use crate::fenced_log::store::{Page, StoreError};
 use crate::ingest::ids::IdSet;
 use crate::ingest::model::{Source, Symbol, VenueId};
@@ -295,6 +296,8 @@ impl Table for CandleTable {
         quarantined_index!()
     );
 
+    const CHECKSUMMED: &'static [Checksummed] = recovery::CHECKSUMMED;
+
     /// Earlier programs neither have these columns and ids nor keep them current, and ignore them.
     fn set_up(db: &mut Connection) -> rusqlite::Result<()> {
         let tx = db.transaction()?;
@@ -308,6 +311,23 @@ impl Table for CandleTable {
         tx.execute_batch(quarantined_index!())?;
         ids::set_up(&tx)?;
         tx.commit()
+    }
+
+    fn examine(db: &Connection) -> rusqlite::Result<Option<String>> {
+        recovery::examine(db)
+    }
+
+    fn reindex(tx: &Transaction<'_>, damaged: &[&str]) -> rusqlite::Result<()> {
+        recovery::reindex(tx, damaged)
+    }
+
+    /// A record replaces whole candles, so it may be applied to rows that are newer.
+    fn salvage(
+        db: &Connection,
+        base: Position,
+        keep: &mut dyn FnMut(&Candle) -> rusqlite::Result<()>,
+    ) -> rusqlite::Result<Position> {
+        recovery::salvage(db, keep).map(|()| base)
     }
 
     fn positioned(tx: &Transaction<'_>, at: Position) -> rusqlite::Result<()> {

@@ -4,7 +4,7 @@ use super::world::{World, warm};
 use crate::checks::{Check, CheckResult, Validated, is_verified};
 use crate::command::{AuditDataAct, Command, Outcome};
 use crate::decide::{Choice, MoveRequest, decide};
-use crate::diagnose::{Class, diagnose};
+use crate::diagnose::{Class, Diagnosis, Severity, diagnose};
 use crate::people::Actor;
 use crate::promotion::{self, Kind, PromotionId, State};
 use crate::report::{ScopeReport, WorkerReport};
@@ -201,4 +201,33 @@ fn a_region_is_verified_only_by_a_current_validation_without_a_difference() {
     let verified =
         |says| is_verified(&world_where(Mode::Approve, WEST, says).machine, &WEST.into());
     assert_eq!([verified(passes), verified(was_cut_off), verified(differs)], [true, false, false]);
+}
+
+fn failed_checks(world: &World) -> Vec<(String, Severity)> {
+    let named = |found: Diagnosis| match found.class {
+        Class::CheckFailed { region, .. } => Some((region.to_string(), found.severity)),
+        _ => None,
+    };
+    diagnose(&world.machine).into_iter().filter_map(named).collect()
+}
+
+#[test]
+fn a_hole_that_both_replicas_report_names_the_holder() {
+    fn has_hole(it: &mut WorkerReport) {
+        report(it, Check::Coverage, CheckResult::Fail("202 trades missing".into()));
+    }
+    let mut world = world_where(Mode::Approve, WEST, has_hole);
+    assert_eq!(failed_checks(&world), [(WEST.to_owned(), Severity::Ticket)]);
+    world.worker_says.insert("eu-west-1".into(), has_hole);
+    world.advance(Millis::secs(5));
+    assert_eq!(failed_checks(&world), [(EAST.to_owned(), Severity::Ticket)]);
+}
+
+#[test]
+fn a_check_that_keeps_failing_after_a_split_brain_pages() {
+    let world = world_where(Mode::Approve, WEST, |it| {
+        differs(it);
+        scope_report(it).set_escalated();
+    });
+    assert_eq!(failed_checks(&world), [(WEST.to_owned(), Severity::Page)]);
 }

@@ -54,6 +54,7 @@ impl TableReplica {
             let Some(last) = store.last_of(&of, seq)? else { return Ok(None) };
             let now = last.version.at.min(now);
             let reach = store.reach(&last, now)?;
+            store.verify_files(&of)?;
             Ok(Some((now, reach, store.files(&of, reach.since)?)))
         });
         let Some((now, reach, files)) = needed.await? else { return Ok(()) };
@@ -86,7 +87,8 @@ impl TableReplica {
             unneeded.extend(strays);
         }
         if reach.first > 0 {
-            self.write_checkpoint(table, reach.first, false).await?;
+            let _one = self.showing.lock().await;
+            self.ensure_checkpoint(table, reach.first, false).await?;
         }
         let (of, files) = (table.to_owned(), unneeded.len());
         let remove = move |folder: &Folder| {

@@ -62,13 +62,16 @@ impl DamageLog {
         }
     }
 
-    pub fn repaired(&self, table: &str, file: &DataFile) {
+    /// Returns whether the file was known to be damaged.
+    pub fn repaired(&self, table: &str, file: &DataFile) -> bool {
         let (mut state, path) = (self.state(), file.path());
         let known = state.files.get_mut(&(table.to_owned(), path.clone()));
-        if known.is_some_and(|(_, is_repaired)| !std::mem::replace(is_repaired, true)) {
+        let is_repair = known.is_some_and(|(_, is_repaired)| !std::mem::replace(is_repaired, true));
+        if is_repair {
             tracing::info!(scope = %self.scope, table, file = path, "history file repaired from another region");
             state.totals.repaired += 1;
         }
+        is_repair
     }
 
     /// Returns how many files of a table were recently found damaged.

@@ -2,16 +2,27 @@
 //! long after years as on its first day.
 
 use super::{Inventory, ReplicaError, TOGETHER, TableReplica};
-use crate::cold::checkpoints;
+use crate::cold::checkpoints::{self, checkpoint_name, pointer_name};
 use crate::cold::copier::{CopyError, MissingFile};
 use crate::cold::folder::Folder;
 use crate::cold::versions::{Entry, entries};
 use crate::cold::{TABLES, settled};
+use crate::validation::StoredPart;
+use bytes::Bytes;
 use cryptorun_archive::checkpoint;
 use cryptorun_archive::version::DataFile;
+use cryptorun_core::position::Hash;
 use cryptorun_core::time::WallTime;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
+
+/// A checkpoint as this process knows it to be right.
+#[derive(Clone)]
+pub(super) struct WrittenCheckpoint {
+    hash: Hash,
+    /// The `_last_checkpoint` that names it, once that has been written.
+    pointer: Option<Vec<u8>>,
+}
 
 impl TableReplica {
     /// Shows what may be seen now and is not yet; takes away what left the chain. Whether versions in between
@@ -42,6 +53,7 @@ impl TableReplica {
                 self.copier.in_folder(move |folder| folder.hide(&of, number)).await?;
                 tracing::warn!(scope = %self.sink.scope(), table, number, "a table version was rolled back");
                 shown = number;
+                self.checkpoints().retain(|(of, _), _| *of != table);
                 self.seen().entry(table.clone()).or_default().followed = None;
             }
             self.set_ahead(&table, shown.saturating_sub(count));
@@ -56,10 +68,9 @@ impl TableReplica {
             }
             has_gaps |= done?;
             if let Some(number) = checkpoints::last(shown) {
-                let of = table.clone();
-                let has = move |folder: &Folder| Ok(folder.has_checkpoint(&of, number));
-                if !self.copier.in_folder(has).await? {
-                    self.write_checkpoint(&table, number, true).await?;
+                let known = self.checkpoints().get(&(table.clone(), number)).cloned();
+                if known.is_none_or(|known| known.pointer.is_none()) {
+                    self.ensure_checkpoint(&table, number, true).await?;
                 }
             }
         }
@@ -110,6 +121,7 @@ impl TableReplica {
             };
             self.copier.in_folder(hide).await?;
             self.seen().remove(table);
+            self.checkpoints().retain(|(of, _), _| of != table);
         }
         drop(one);
         self.show().await.map(drop)
@@ -131,7 +143,8 @@ impl TableReplica {
             let files = self.files_of(&entry).await?.into_iter();
             let files = files.map(|(file, _)| MissingFile::new(table, file)).collect();
             self.copier.fetch_missing(files, None).await?;
-            self.write_checkpoint(table, number, true).await?;
+            self.ensure_checkpoint(table, number, true).await?;
+            self.skipped().insert(table.to_owned(), number);
             self.copier.in_folder(move |folder| folder.show(&entry)).await?;
             (*shown, has_gaps) = (number + 1, true);
         }
@@ -205,33 +218,98 @@ impl TableReplica {
         Ok(files.map(|kept| (kept.file, kept.since)).collect())
     }
 
-    /// Makes every checkpoint again that is not as it should be.
-    pub(super) async fn renew_checkpoints(
-        &self,
-        table: &str,
-        first: u64,
-        count: u64,
-    ) -> Result<(), ReplicaError> {
-        for number in checkpoints::wanted(first, count) {
-            self.write_checkpoint(table, number, checkpoints::last(count) == Some(number)).await?;
-        }
-        Ok(())
-    }
-
-    /// Writes the checkpoint of a version, and leads readers to it where it is the last one.
-    pub(super) async fn write_checkpoint(
+    /// Makes the checkpoint of a version as it should be, and leads readers to it where it is the last one.
+    pub(super) async fn ensure_checkpoint(
         &self,
         table: &str,
         number: u64,
         is_last: bool,
     ) -> Result<(), ReplicaError> {
-        let Some(entry) = self.version(table, number).await? else { return Ok(()) };
+        let (key, of) = ((table.to_owned(), number), table.to_owned());
+        let read = move |folder: &Folder| {
+            Ok((folder.checkpoint(&of, number)?, if is_last { folder.pointer(&of)? } else { None }))
+        };
+        let (found, found_pointer) = self.copier.in_folder(read).await?;
+        let (known, found) = (self.checkpoints().get(&key).cloned(), found.map(Bytes::from));
+        let is_intact = |known: &WrittenCheckpoint| {
+            found.as_ref().is_some_and(|found| Hash::of(found) == known.hash)
+                && (!is_last || known.pointer.is_some() && known.pointer == found_pointer)
+        };
+        if known.as_ref().is_some_and(is_intact) {
+            return Ok(());
+        }
+        let Some((bytes, pointer)) = self.render_checkpoint(table, number).await? else {
+            return Ok(());
+        };
+        let is_equal = found.as_ref().is_some_and(|found| *found == bytes);
+        let is_damaged = match (&known, found) {
+            (Some(known), found) => found.is_none_or(|found| Hash::of(&found) != known.hash),
+            (None, Some(found)) => !is_equal && !self.is_outdated(table, found).await?,
+            (None, None) => false,
+        };
+        // A crash may have come before the pointer was moved.
+        let is_pointer_damaged = is_last
+            && match known.and_then(|known| known.pointer) {
+                Some(written) => Some(written) != found_pointer,
+                None => {
+                    is_equal
+                        && found_pointer.as_ref().is_some_and(|found| {
+                            *found != pointer
+                                && checkpoint::parse_pointer(found)
+                                    .is_none_or(|(of, _)| of >= number)
+                        })
+                }
+            };
+        let damaged = is_damaged.then(|| checkpoint_name(table, number));
+        let damaged = damaged.or(is_pointer_damaged.then(|| pointer_name(table)));
+        if let Some(name) = &damaged {
+            let cause = format!("{} is damaged or missing", self.copier.folder.table(name));
+            self.sink.findings().found(StoredPart::Checkpoint, cause);
+        }
+        let written =
+            WrittenCheckpoint { hash: Hash::of(&bytes), pointer: is_last.then(|| pointer.clone()) };
+        let of = table.to_owned();
+        let write = move |folder: &Folder| {
+            if !is_equal {
+                folder.put_checkpoint(&of, number, &bytes)?;
+            }
+            match is_last && found_pointer.is_none_or(|found| found != pointer) {
+                true => folder.point_to(&of, number, &pointer),
+                false => Ok(()),
+            }
+        };
+        self.copier.in_folder(write).await?;
+        self.checkpoints().insert(key, written);
+        if damaged.is_some() {
+            self.sink.findings().repaired(StoredPart::Checkpoint, "written again from the store");
+        }
+        Ok(())
+    }
+
+    /// Returns whether a checkpoint was right when it was written: by another release, or before a file was lost.
+    async fn is_outdated(&self, table: &str, found: Bytes) -> Result<bool, ReplicaError> {
+        if checkpoint::is_of_other_release(found.clone()) {
+            return Ok(true);
+        }
+        let (of, files) = (table.to_owned(), checkpoint::files(found).unwrap_or_default());
+        Ok(self.copier.versions.ask(move |store| store.is_any_lost(&of, &files)).await?)
+    }
+
+    /// Returns the checkpoint of a version and the pointer to it.
+    async fn render_checkpoint(
+        &self,
+        table: &str,
+        number: u64,
+    ) -> Result<Option<(Vec<u8>, Vec<u8>)>, ReplicaError> {
+        let Some(entry) = self.version(table, number).await? else { return Ok(None) };
+        let of = table.to_owned();
+        self.copier.versions.ask(move |store| store.verify_files(&of)).await?;
         let (files, at, of) = (self.files_of(&entry).await?, entry.version.at, table.to_owned());
         let told = self
             .copier
             .versions
             .ask(move |store| Ok(store.settings(&of, at)?.zip(store.schema(&of, at)?)));
-        let Some((settings, schema)) = told.await? else { return Ok(()) };
+        let Some((settings, schema)) = told.await? else { return Ok(None) };
         let (of, since) =
             (table.to_owned(), WallTime(at.0.saturating_sub(settings.keep_s.saturating_mul(1000))));
         let kept = self.copier.versions.ask(move |store| store.files(&of, since)).await?;
@@ -243,18 +321,7 @@ impl TableReplica {
             removed.filter(|(file, _)| !live.contains(file)).collect();
         let removed: Vec<_> = removed.into_iter().collect();
         let bytes = checkpoint::write(table, settings, &schema, &files, &removed)?;
-        let (of, count, removed) = (table.to_owned(), files.len(), removed.len());
-        let write = move |folder: &Folder| {
-            folder.put_checkpoint(&of, number, &bytes)?;
-            match is_last {
-                true => folder.point_to(
-                    &of,
-                    number,
-                    &checkpoint::pointer(number, &bytes, count, removed),
-                ),
-                false => Ok(()),
-            }
-        };
-        Ok(self.copier.in_folder(write).await?)
+        let pointer = checkpoint::pointer(number, &bytes, files.len(), removed.len());
+        Ok(Some((bytes, pointer)))
     }
 }

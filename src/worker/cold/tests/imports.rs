@@ -15,7 +15,7 @@ use proptest::prelude::*;
 use tokio::sync::oneshot;
 
 /// The trades that `Site::hear` brings, as a download has them.
-pub(super) fn numbered(ids: impl IntoIterator<Item = u64>) -> Group {
+pub(crate) fn numbered(ids: impl IntoIterator<Item = u64>) -> Group {
     let row = |id: u64| Row {
         venue: "kraken".into(),
         symbol: source().symbol,
@@ -40,11 +40,11 @@ fn timed(ids: impl IntoIterator<Item = u64>) -> Group {
     group
 }
 
-fn note(import: u64) -> ImportNote {
+pub(crate) fn note(import: u64) -> ImportNote {
     ImportNote { id: import_id(import << 24), by: "ana".to_owned(), ..ImportNote::default() }
 }
 
-pub(super) fn batch(import: u64, group: Group) -> ImportBatch {
+pub(crate) fn batch(import: u64, group: Group) -> ImportBatch {
     ImportBatch { groups: vec![group], note: Some(note(import)), ..ImportBatch::default() }
 }
 

@@ -4,7 +4,8 @@
 //! Times are those of versions, which only grow. So the files of a version are those that came at its time or
 //! before and were not replaced by then.
 
-use super::{Entry, VersionTable};
+use super::recovery::{self, SETTINGS};
+use super::{Entry, VersionTable, selected};
 use crate::cold::checkpoints::KEPT_EVERY;
 use crate::cold::day;
 use crate::fenced_log::sqlite::SqliteStore;
@@ -92,26 +93,15 @@ pub(super) fn set_up(db: &mut Connection) -> rusqlite::Result<()> {
     }
     if !exists(&tx, "file")? {
         tx.execute_batch(concat!(files!(""), files_by_end!()))?;
-        fill(&tx, "")?;
+        // The store then computes all derived tables.
+        tx.execute_batch("DELETE FROM checksum")?;
     }
     // A copy of another region's rows may have been on its way.
     if exists(&tx, "staged_version")? && !exists(&tx, "staged_file")? {
         tx.execute_batch(files!("staged_"))?;
-        fill(&tx, "staged_")?;
+        recovery::walk(&tx, "staged_", |_, entry| put(&tx, "staged_", entry))?;
     }
     tx.commit()
-}
-
-fn fill(tx: &Transaction<'_>, before: &str) -> rusqlite::Result<()> {
-    let all = format!("SELECT name, number, entry FROM {before}version ORDER BY name, number");
-    let mut query = tx.prepare(&all)?;
-    let mut found = query.query([])?;
-    while let Some(row) = found.next()? {
-        if let Some(entry) = super::entry(row.get(0)?, row.get(1)?, row.get(2)?) {
-            put(tx, before, &entry)?;
-        }
-    }
-    Ok(())
 }
 
 pub(super) fn put(tx: &Transaction<'_>, before: &str, entry: &Entry) -> rusqlite::Result<()> {
@@ -173,14 +163,12 @@ pub(super) fn undo(tx: &Transaction<'_>, to: u64) -> rusqlite::Result<()> {
     let tables: rusqlite::Result<Vec<String>> = tables.query_map([], |row| row.get(0))?.collect();
     for table in tables? {
         // From the end: a table may have many versions, and few are taken back.
-        let mut last = tx.prepare_cached(
-            "SELECT name, number, entry FROM version WHERE name = ?1 AND seq <= ?2
-             ORDER BY number DESC LIMIT 1",
-        )?;
-        let last = last.query_row(params![table, to.cast_signed()], |row| {
-            Ok(super::entry(row.get(0)?, row.get(1)?, row.get(2)?))
-        });
-        let at = last.optional()?.flatten().map_or(-1, |last| last.version.at.0.cast_signed());
+        let mut last = tx.prepare_cached(concat!(
+            selected!(),
+            " FROM version WHERE name = ?1 AND seq <= ?2 ORDER BY number DESC LIMIT 1"
+        ))?;
+        let last = last.query_row(params![table, to.cast_signed()], super::entry);
+        let at = last.optional()?.map_or(-1, |last| last.version.at.0.cast_signed());
         tx.execute("DELETE FROM settings WHERE name = ?1 AND since > ?2", params![table, at])?;
         let since = "DELETE FROM file WHERE name = ?1 AND until > ?2 AND since > ?2";
         tx.execute(since, params![table, at])?;
@@ -284,6 +272,12 @@ impl SqliteStore<VersionTable> {
         }
     }
 
+    /// Returns whether one of these files has been given up.
+    pub fn is_any_lost(&self, table: &str, files: &[DataFile]) -> Result<bool, StoreError> {
+        let is_lost = |file| Ok(self.end_of(table, file)?.is_some_and(|(_, is_lost)| is_lost));
+        files.iter().try_fold(false, |any, file| Ok(any || is_lost(file)?))
+    }
+
     /// Whether some version names a file.
     pub fn is_named(&self, table: &str, file: &DataFile) -> Result<bool, StoreError> {
         Ok(self.end_of(table, file)?.is_some())
@@ -310,6 +304,7 @@ impl SqliteStore<VersionTable> {
         let last = "SELECT created, keep_s FROM settings WHERE name = ?1 AND since <= ?2
                     ORDER BY since DESC LIMIT 1";
         let found = self.connection().prepare_cached(last).and_then(|mut query| {
+            SETTINGS.verify(self.connection(), None)?;
             query.query_row(params![table, i64::try_from(at.0).unwrap_or(NEVER)], read).optional()
         });
         found.map_err(|source| self.failed(source))

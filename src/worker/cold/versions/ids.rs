@@ -76,6 +76,8 @@ impl VersionStore {
             return Ok(ids.clone());
         }
         let read = || -> rusqlite::Result<_> {
+            // A writer drops every trade whose id is listed here.
+            super::recovery::IDS.verify(self.connection(), Some(table))?;
             let all = "SELECT source, ids FROM ids WHERE name = ?1 ORDER BY seq, name, source";
             let mut query = self.connection().prepare_cached(all)?;
             let mut rows = query.query([table])?;

@@ -1,31 +1,29 @@
-//! Brings a store to the end of its log when a sink opens.
+//! Brings a store to the end of its log.
 
-use crate::fenced_log::log::{LogError, RecordLog, ReplayedRecord};
+use super::SinkError;
+use crate::fenced_log::log::{RecordLog, ReplayedRecord};
 use crate::fenced_log::store::{Store, StoreError};
 
-/// Why a store cannot be brought to the end of the log.
-pub(super) enum CatchUpError {
-    Store(StoreError),
-    Log(LogError),
-}
-
-impl From<StoreError> for CatchUpError {
-    fn from(error: StoreError) -> Self {
-        Self::Store(error)
-    }
-}
-
-impl From<LogError> for CatchUpError {
-    fn from(error: LogError) -> Self {
-        Self::Log(error)
-    }
-}
-
-/// Brings a store to the end of the log: back to where they agree, then forward.
-pub(super) fn catch_up(store: &mut dyn Store, log: &RecordLog) -> Result<(), CatchUpError> {
+/// Brings a store to the end of the log. One that the log cannot lead there is withheld until it is rebuilt.
+pub(super) fn catch_up(store: &mut dyn Store, log: &RecordLog) -> Result<(), SinkError> {
+    use StoreError::{Diverged, Gap, TooFarBack, Unfollowed};
     // A copy of another region's rows was on its way: the log says whether it goes on behind it.
-    let staged = store.staged_at()?;
-    store.take_staged(staged.is_some_and(|at| log.position_at(at.seq) == Some(at)))?;
+    if store.staged_at()?.is_some_and(|at| log.position_at(at.seq) == Some(at)) {
+        store.take_staged(true)?;
+    }
+    store.ensure_readable()?;
+    roll_and_replay(store, log).inspect_err(|error| {
+        if let SinkError::Store(
+            Diverged { .. } | Gap { .. } | TooFarBack { .. } | Unfollowed { .. },
+        ) = error
+        {
+            store.withhold(&error.to_string());
+        }
+    })
+}
+
+/// Goes back to where store and log agree, then forward.
+fn roll_and_replay(store: &mut dyn Store, log: &RecordLog) -> Result<(), SinkError> {
     let mut at = store.position().seq.min(log.end().seq);
     while at > 0
         && let Some(position) = log.position_at(at)
@@ -42,7 +40,7 @@ pub(super) fn catch_up(store: &mut dyn Store, log: &RecordLog) -> Result<(), Cat
     }
     // More than memory has: as it happened, from the first record that follows what is stored.
     let mut follows = false;
-    log.replay(|past| -> Result<(), CatchUpError> {
+    log.replay(|past| -> Result<(), SinkError> {
         match past {
             ReplayedRecord::Record(bytes, hash, header) => {
                 follows |= header.prev == store.position();

@@ -107,9 +107,6 @@ impl Inner {
         let path = self.start.lock().await;
         start.write(self.platform.disk.as_ref(), &path).map_err(LogError::from)?;
         self.log.resume_from(start);
-        self.with_store(|store| store.take_staged(true)).await??;
-        *self.behind.lock().unwrap_or_else(PoisonError::into_inner) = None;
-        self.show(None);
-        Ok(())
+        self.catch_up().await
     }
 }

@@ -545,14 +545,15 @@ async fn a_store_that_fails_is_said_and_catches_up_with_the_next_record() {
         })
     };
     rename("candle", "gone").await.unwrap();
-    write(&sink, 1, Kind::Data, 2).await.unwrap();
+    write(&sink, 1, Kind::Data, 2).await.unwrap_err();
     assert!(sink.view().degraded.is_some());
-    write(&sink, 1, Kind::Data, 3).await.unwrap();
+    write(&sink, 1, Kind::Data, 3).await.unwrap_err();
+    assert_eq!(sink.view().end.seq, 3, "nothing follows a record that the store lacks");
     rename("gone", "candle").await.unwrap();
     write(&sink, 1, Kind::Data, 4).await.unwrap();
     assert_eq!(sink.view().degraded, None);
     let Digest { position, rows, .. } = digest(&sink).await;
-    assert_eq!((position, rows), (sink.view().end, 4));
+    assert_eq!((position, rows), (sink.view().end, 3));
 }
 
 /// Segments that opening the log would read.
@@ -599,10 +600,11 @@ async fn opening_reads_no_more_of_a_log_that_is_three_times_as_long_and_everythi
     host.crash(Keep::Nothing);
 
     std::fs::remove_file(host.store.as_ref().unwrap()).unwrap();
-    let refused = host.open().err().unwrap();
-    let OpenError::Store { source: StoreError::Unfollowed { at: 0 }, .. } = refused else {
-        panic!("{refused}")
-    };
+    let empty = host.open().unwrap();
+    assert!(
+        empty.view().degraded.is_some() && empty.findings().damage(StoredPart::Store).is_some()
+    );
+    assert!(matches!(empty.candles.digest().await, Err(StoreError::Withheld { .. })));
 }
 
 #[tokio::test(start_paused = true)]

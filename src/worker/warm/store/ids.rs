@@ -2,9 +2,8 @@
 //!
 //! They answer coverage without reading candles, and reveal rows that were deleted from outside.
 
-use super::{CandleStore, select, source_of, verified};
+use super::{CandleStore, recovery, source_of, verified};
 use crate::coverage::SourceIds;
-use crate::fenced_log::sqlite;
 use crate::fenced_log::store::StoreError;
 use crate::hot::message::{decode, encode};
 use crate::ingest::ids::IdSet;
@@ -27,19 +26,14 @@ macro_rules! ids_table {
 }
 pub(super) use ids_table;
 
-/// Rebuilds the ids from the rows where an earlier program has written since.
+/// `ids_position` tells the previous release that the ids are current. This one goes by the store's checksums.
 pub(super) fn set_up(tx: &Transaction<'_>) -> rusqlite::Result<()> {
-    tx.execute_batch(concat!(
-        ids_table!("ids"),
-        "CREATE TABLE IF NOT EXISTS ids_position (one INTEGER PRIMARY KEY CHECK (one = 1), hash BLOB NOT NULL);"
-    ))?;
-    let at = sqlite::position(tx)?;
-    let known: Option<[u8; 32]> =
-        tx.query_row("SELECT hash FROM ids_position", [], |row| row.get(0)).optional()?;
-    if known != Some(at.hash.0) {
-        rebuild(tx, select!(""), CURRENT)?;
-        positioned(tx, at)?;
+    if !tx.table_exists(None, CURRENT)? {
+        tx.execute_batch(concat!(ids_table!("ids"), "DELETE FROM checksum;"))?;
     }
+    tx.execute_batch(
+        "CREATE TABLE IF NOT EXISTS ids_position (one INTEGER PRIMARY KEY CHECK (one = 1), hash BLOB NOT NULL);",
+    )?;
     if tx.table_exists(None, "staged")? {
         tx.execute_batch(ids_table!("staged_ids"))?;
         rebuild(tx, "SELECT venue, symbol, open_us, row, sum FROM staged", STAGED)?;
@@ -47,7 +41,7 @@ pub(super) fn set_up(tx: &Transaction<'_>) -> rusqlite::Result<()> {
     Ok(())
 }
 
-fn rebuild(tx: &Transaction<'_>, rows: &str, table: &str) -> rusqlite::Result<()> {
+pub(super) fn rebuild(tx: &Transaction<'_>, rows: &str, table: &str) -> rusqlite::Result<()> {
     let mut all = SourceIds::new();
     for row in tx.prepare(rows)?.query_map([], verified)? {
         if let Ok((candle, _)) = row? {
@@ -93,6 +87,7 @@ impl CandleStore {
             Ok(source_of(row.get(0)?, row.get_ref(1)?.as_str()?).map(|source| (source, ids)))
         };
         let read = || -> rusqlite::Result<SourceIds> {
+            recovery::IDS.verify(self.connection(), None)?;
             let mut query =
                 self.connection().prepare_cached("SELECT venue, symbol, ids FROM ids")?;
             query.query_map([], entry)?.filter_map(Result::transpose).collect()

@@ -2,9 +2,10 @@
 
 use super::{CandleStore, EARLIEST, LATEST, StoredRow, ids, replace, source_of};
 use crate::fenced_log::sqlite::RowObserver;
-use crate::fenced_log::store::{Store, StoreError};
+use crate::fenced_log::store::{Recovery, Store, StoreError};
 use crate::ingest::ids::IdSet;
 use crate::ingest::model::Source;
+use crate::validation::StoredPart;
 use crate::warm::candle::Candle;
 use crate::warm::damage::Flaw;
 use cryptorun_core::position::Position;
@@ -158,6 +159,7 @@ impl CandleStore {
             tx.commit()
         };
         commit().map_err(|source| self.failed(source))?;
+        self.findings().count(StoredPart::Candle, patch.len().max(1) as u64);
         patch
             .keys()
             .for_each(|(source, open_us)| self.watch().damage.clear(source, *open_us..open_us + 1));

@@ -42,12 +42,12 @@ const SET_ROW: &str = "UPDATE candle SET row = ?2 WHERE open_us = ?1";
 async fn a_healthy_copy_passes_every_check_that_has_evidence() {
     let lab = five_minutes().await;
     for (scope, expected) in [
-        (warm(), "9 pass; anomaly inconclusive (no symbol has a busy minute at two venues)"),
-        (cold(), "8 pass"),
+        (warm(), "11 pass; anomaly inconclusive (no symbol has a busy minute at two venues)"),
+        (cold(), "9 pass"),
     ] {
         let (site, mut report) = (lab.site(WEST), ScopeReport::default());
         site.handle(&scope).refresh_checks(&site.shared.session, site.shared.platform.clock.boot());
-        site.handle(&scope).results.report(&mut report);
+        site.handle(&scope).results.report(&mut report, &site.shared.session);
         assert_eq!(report.summary(), expected);
         assert!(report.validated().unwrap().is_current);
     }
@@ -101,12 +101,12 @@ async fn a_plausible_row_without_a_checksum_is_outvoted_by_two_regions() {
         (1, 1, 0)
     );
     let mut report = ScopeReport::default();
-    lab.site(WEST).handle(&warm()).results.report(&mut report);
+    lab.site(WEST).handle(&warm()).results.report(&mut report, &lab.site(WEST).shared.session);
     assert!(
         report.check(Check::Digest).unwrap().is_failure(),
         "a repaired fault is still reported once"
     );
-    lab.site(WEST).handle(&warm()).results.report(&mut report);
+    lab.site(WEST).handle(&warm()).results.report(&mut report, &lab.site(WEST).shared.session);
     assert_eq!(report.check(Check::Digest), Some(CheckResult::Pass));
 }
 

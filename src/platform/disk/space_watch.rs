@@ -1,0 +1,128 @@
+//! A disk that remembers when it last had no room, whichever component met the error.
+
+use super::{Disk, DiskFile, DiskLock, FileInfo, Open, SyncMode, is_full};
+use crate::clock::{BootTime, Clock};
+use cryptorun_core::time::WallTime;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, PoisonError};
+
+/// The time of the last "no space" error on the disks that it watches. Clones share it.
+#[derive(Clone)]
+pub struct SpaceWatch {
+    clock: Arc<dyn Clock>,
+    last_full: Arc<Mutex<Option<BootTime>>>,
+}
+
+impl SpaceWatch {
+    pub fn new(clock: Arc<dyn Clock>) -> Self {
+        Self { clock, last_full: Arc::default() }
+    }
+
+    /// Returns the same disk, with its errors recorded here.
+    pub fn watch(&self, disk: Arc<dyn Disk>) -> Arc<dyn Disk> {
+        Arc::new(Watched { inner: disk, watch: self.clone() })
+    }
+
+    pub fn last_full(&self) -> Option<BootTime> {
+        *self.last_full.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn note<T>(&self, result: io::Result<T>) -> io::Result<T> {
+        if result.as_ref().is_err_and(is_full) {
+            let now = self.clock.boot();
+            *self.last_full.lock().unwrap_or_else(PoisonError::into_inner) = Some(now);
+        }
+        result
+    }
+}
+
+struct Watched<T> {
+    inner: T,
+    watch: SpaceWatch,
+}
+
+impl Disk for Watched<Arc<dyn Disk>> {
+    fn create_dir_all(&self, dir: &Path) -> io::Result<()> {
+        self.watch.note(self.inner.create_dir_all(dir))
+    }
+
+    fn list(&self, dir: &Path) -> io::Result<Vec<String>> {
+        self.inner.list(dir)
+    }
+
+    fn list_dirs(&self, dir: &Path) -> io::Result<Vec<String>> {
+        self.inner.list_dirs(dir)
+    }
+
+    fn file_info(&self, path: &Path) -> io::Result<FileInfo> {
+        self.inner.file_info(path)
+    }
+
+    fn set_modified(&self, path: &Path, at: WallTime) -> io::Result<()> {
+        self.watch.note(self.inner.set_modified(path, at))
+    }
+
+    fn sync_files(&self, paths: &[&Path]) -> io::Result<()> {
+        self.watch.note(self.inner.sync_files(paths))
+    }
+
+    fn read(&self, path: &Path) -> io::Result<Vec<u8>> {
+        self.inner.read(path)
+    }
+
+    fn open(&self, path: &Path, open: Open) -> io::Result<Box<dyn DiskFile>> {
+        let inner = self.watch.note(self.inner.open(path, open))?;
+        Ok(Box::new(Watched { inner, watch: self.watch.clone() }))
+    }
+
+    fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
+        self.watch.note(self.inner.rename(from, to))
+    }
+
+    fn remove(&self, path: &Path) -> io::Result<()> {
+        self.watch.note(self.inner.remove(path))
+    }
+
+    fn sync_dir(&self, dir: &Path) -> io::Result<()> {
+        self.watch.note(self.inner.sync_dir(dir))
+    }
+
+    fn exists(&self, path: &Path) -> io::Result<bool> {
+        self.inner.exists(path)
+    }
+
+    fn lock(&self, path: &Path) -> io::Result<Box<dyn DiskLock>> {
+        self.watch.note(self.inner.lock(path))
+    }
+
+    fn free(&self, path: &Path) -> io::Result<u64> {
+        self.inner.free(path)
+    }
+
+    fn show(&self, path: &Path) -> PathBuf {
+        self.inner.show(path)
+    }
+}
+
+impl DiskFile for Watched<Box<dyn DiskFile>> {
+    fn read_at(&self, buf: &mut [u8], offset: u64) -> io::Result<usize> {
+        self.inner.read_at(buf, offset)
+    }
+
+    fn write_at(&mut self, bytes: &[u8], offset: u64) -> io::Result<()> {
+        self.watch.note(self.inner.write_at(bytes, offset))
+    }
+
+    fn sync_data(&mut self) -> io::Result<()> {
+        self.watch.note(self.inner.sync_data())
+    }
+
+    fn len(&self) -> io::Result<u64> {
+        self.inner.len()
+    }
+
+    fn mode(&self) -> SyncMode {
+        self.inner.mode()
+    }
+}

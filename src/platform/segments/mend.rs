@@ -1,0 +1,283 @@
+//! Makes a damaged segment readable again, for owners that can restore its records from elsewhere.
+//!
+//! Intact batches keep their offsets and numbers. Each damaged stretch becomes as many batches as it had, which hold
+//! one filler record of a kind that the owner names. The damaged file is kept as `*.seg.damaged`.
+
+use std::io;
+use std::ops::Range;
+use std::path::{Path, PathBuf};
+
+use super::error::IoContext;
+use super::format::{
+    AROUND, AROUND_BATCH, BEGIN, BEGIN_SIZE, Begin, END, FORMAT, HEADER, Header, MARK, MAX_KIND,
+    Owner, Salt, all_zero, file_name, find_begin, push_record,
+};
+use super::recover::{Segment, take_lock};
+use super::writer::start_of;
+use super::{OpenError, Settings};
+use crate::disk::{self, BLOCK, Disk, Open};
+
+/// A segment that was damaged and is readable again.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{path} was damaged at offset {offset}")]
+pub struct Mended {
+    pub path: PathBuf,
+    pub segment: u64,
+    pub offset: u64,
+}
+
+/// Mends the segments for which a log did not open. The caller then opens it again.
+///
+/// # Errors
+/// `error` itself, if it is not about damage or the damage cannot be mended.
+pub fn mend_closed(
+    disk: &dyn Disk,
+    dir: &Path,
+    settings: &Settings,
+    filler: u8,
+    error: OpenError,
+) -> Result<Vec<Mended>, OpenError> {
+    let (OpenError::Corrupt { segment, .. } | OpenError::Missing { segment, .. }) = error else {
+        return Err(error);
+    };
+    let _lock = take_lock(disk, &dir.join("LOCK"))?;
+    let mender = Mender { disk, dir, layout: Layout::of(settings), filler };
+    let names = disk.list(dir).doing(disk, "list", dir)?;
+    let numbers = || names.iter().filter_map(|name| super::format::segment_of(name));
+    let (first, last) = (numbers().min().unwrap_or(0), numbers().max().unwrap_or(0));
+    let mut mended = Vec::new();
+    // Batches that are missing at the end of a segment show when the next one is read.
+    for number in segment.saturating_sub(1).max(first)..=segment {
+        let tail = if number == last { Tail::Last } else { Tail::Followed };
+        let done = mender.mend(number, tail).doing(disk, "mend", &dir.join(file_name(number)))?;
+        mended.extend(done.map(|(mended, _)| mended));
+    }
+    if mended.is_empty() { Err(error) } else { Ok(mended) }
+}
+
+/// Returns the name under which a damaged segment is kept.
+pub(super) fn kept_name(segment: u64) -> String {
+    format!("{}.damaged", file_name(segment))
+}
+
+/// The settings that decide a segment's bytes.
+#[derive(Clone, Copy)]
+pub(super) struct Layout {
+    owner: Owner,
+    segment_bytes: u64,
+    start: u32,
+    record_version: u8,
+}
+
+impl Layout {
+    pub fn of(settings: &Settings) -> Self {
+        Self {
+            owner: settings.owner,
+            segment_bytes: settings.segment_bytes.max(1).next_multiple_of(BLOCK),
+            start: start_of(settings.sync),
+            record_version: settings.record_version,
+        }
+    }
+}
+
+/// What follows a segment's last batch.
+#[derive(Clone, Copy)]
+pub(super) enum Tail {
+    /// Another segment.
+    Followed,
+    /// Nothing, and the log is closed.
+    Last,
+    /// The writer, which continues at `end` with batch `next_batch`.
+    Written { end: u64, size: u64, next_batch: u64 },
+}
+
+pub(super) struct Mender<'a> {
+    pub disk: &'a dyn Disk,
+    pub dir: &'a Path,
+    pub layout: Layout,
+    pub filler: u8,
+}
+
+/// What can be read of a segment.
+struct Remains {
+    bytes: Vec<u8>,
+    header: Option<Header>,
+    batches: Vec<(Range<usize>, Begin)>,
+}
+
+impl Mender<'_> {
+    /// Returns `None`, and changes nothing, if the segment is intact or its batches contradict its neighbours'.
+    pub fn mend(&self, number: u64, tail: Tail) -> io::Result<Option<(Mended, Segment)>> {
+        let limit = match tail {
+            Tail::Written { end, .. } => end as usize,
+            Tail::Followed | Tail::Last => usize::MAX,
+        };
+        let old = self.read(number, limit)?;
+        let Some((new, end)) = self.rebuild(number, &old, tail)? else { return Ok(None) };
+        let (path, known) = (self.dir.join(file_name(number)), new.len().min(limit));
+        let differs = (0..known).find(|at| old.bytes.get(*at) != new.get(*at));
+        let resized = (old.bytes.len() != new.len()).then(|| old.bytes.len().min(new.len()));
+        let Some(offset) = differs.or(resized) else { return Ok(None) };
+        // A disk without room for the evidence must not prevent the repair.
+        drop(disk::replace(self.disk, &self.dir.join(kept_name(number)), &old.bytes));
+        if let Tail::Written { .. } = tail {
+            let mut file = self.disk.open(&path, Open::Write)?;
+            file.write_at(&new[..known], 0)?;
+            if old.bytes.len() < new.len() && known < new.len() {
+                file.write_at(&[0], new.len() as u64 - 1)?;
+            }
+            file.sync_data()?;
+        } else {
+            disk::replace(self.disk, &path, &new)?;
+        }
+        let mended = Mended { path: self.disk.show(&path), segment: number, offset: offset as u64 };
+        let (size, end) = (new.len() as u64, end as u64);
+        Ok(Some((mended, Segment { size, end, is_checked: true, has_records: true })))
+    }
+
+    /// Returns whether the writer's batches no longer reach the file of that name.
+    pub fn is_detached(&self, number: u64, end: u64, size: u64) -> io::Result<bool> {
+        let path = self.dir.join(file_name(number));
+        if !self.disk.exists(&path)? {
+            return Ok(true);
+        }
+        let (file, mut last) = (self.disk.open(&path, Open::Read)?, [0; AROUND_BATCH]);
+        file.read_at(&mut last, end.saturating_sub(AROUND_BATCH as u64))?;
+        Ok(end > u64::from(self.layout.start) && file.len()? == size && all_zero(&last))
+    }
+
+    fn read(&self, number: u64, limit: usize) -> io::Result<Remains> {
+        let bytes = match self.disk.read(&self.dir.join(file_name(number))) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
+            read => read?,
+        };
+        let header = Header::decode(&bytes).filter(|header| header.segment == number);
+        let salt = Salt::new(self.layout.owner, number);
+        let searched = &bytes[..bytes.len().min(limit)];
+        let (mut batches, mut from) = (Vec::new(), HEADER);
+        while let Some((at, begin)) = find_begin(searched, salt, from) {
+            let range = at..at + begin.bytes as usize;
+            from = at + 1;
+            if is_intact(searched, salt, range.clone()) {
+                from = range.end;
+                batches.push((range, begin));
+            }
+        }
+        Ok(Remains { bytes, header, batches })
+    }
+
+    /// Returns the segment as it should be and the end of its last batch.
+    fn rebuild(
+        &self,
+        number: u64,
+        old: &Remains,
+        tail: Tail,
+    ) -> io::Result<Option<(Vec<u8>, usize)>> {
+        let Layout { owner, segment_bytes, start, .. } = self.layout;
+        if old.header.is_some_and(|header| header.owner != owner || header.format > FORMAT) {
+            return Ok(None);
+        }
+        let following = match tail {
+            Tail::Followed => self.read(number + 1, usize::MAX)?.first_batch(start),
+            Tail::Last => None,
+            Tail::Written { next_batch, .. } => Some(next_batch),
+        };
+        let mut first_batch = old.first_batch(start);
+        if first_batch.is_none() && number > 0 {
+            let before = self.read(number - 1, usize::MAX)?;
+            first_batch = before.batches.last().map(|(_, begin)| begin.number + 1);
+        }
+        let later = old.batches.first().map(|(_, begin)| begin.number).or(following);
+        let guessed = later.filter(|_| number > 0).unwrap_or(0).saturating_sub(1);
+        let size = match tail {
+            Tail::Written { size, .. } => size,
+            _ => segment_bytes.max((old.bytes.len() as u64).next_multiple_of(BLOCK)),
+        };
+        let first_batch = first_batch.unwrap_or(guessed);
+        let made = Header { format: FORMAT, start, owner, segment: number, size, first_batch };
+        Ok(self.assemble(old.header.unwrap_or(made), old, tail, following))
+    }
+
+    fn assemble(
+        &self,
+        header: Header,
+        old: &Remains,
+        tail: Tail,
+        following: Option<u64>,
+    ) -> Option<(Vec<u8>, usize)> {
+        let mut new = vec![0; usize::try_from(header.size).ok()?];
+        new.get_mut(..HEADER)?.copy_from_slice(&header.encode());
+        let (mut next, mut end, mut number) =
+            (header.start as usize, header.start as usize, header.first_batch);
+        for (range, begin) in &old.batches {
+            self.fill(&mut new, &header, next..range.start, number..begin.number)?;
+            new.get_mut(range.clone())?.copy_from_slice(&old.bytes[range.clone()]);
+            (end, number) = (range.end, begin.number + 1);
+            next = if begin.padded { end.next_multiple_of(BLOCK as usize) } else { end };
+        }
+        // Where the number of lost batches is unknown, one filler tells the owner that records may be gone.
+        let is_clean = old.bytes.len() == new.len() && all_zero(&old.bytes[end..]);
+        let has_room = next + AROUND_BATCH <= new.len();
+        let unknown = number + u64::from(!is_clean && has_room);
+        let numbers = number..following.unwrap_or(unknown);
+        let empty = next + AROUND_BATCH * numbers.clone().count();
+        let until = match tail {
+            _ if numbers.is_empty() => return (numbers.start == numbers.end).then_some((new, end)),
+            Tail::Written { end, .. } => end as usize,
+            _ if empty + AROUND <= new.len() => empty + AROUND,
+            _ => empty,
+        };
+        self.fill(&mut new, &header, next..until, numbers)?;
+        Some((new, until))
+    }
+
+    /// Covers `span` exactly with batches of these numbers, if they fit.
+    fn fill(
+        &self,
+        segment: &mut [u8],
+        header: &Header,
+        span: Range<usize>,
+        numbers: Range<u64>,
+    ) -> Option<()> {
+        let count = usize::try_from(numbers.end.checked_sub(numbers.start)?).ok()?;
+        let mut spare = span.end.checked_sub(span.start + count.checked_mul(AROUND_BATCH)?)?;
+        let mut at = span.start;
+        let mut put = |kind: u8, version: u8, body: &[u8]| {
+            let mut record = Vec::new();
+            push_record(&mut record, kind, version, body);
+            header.salt().close(&mut record, at as u64);
+            segment.get_mut(at..at + record.len())?.copy_from_slice(&record);
+            at += record.len();
+            Some(())
+        };
+        for number in numbers.clone() {
+            let bytes = u32::try_from(AROUND_BATCH + spare).ok()?;
+            let padded = number + 1 == numbers.end && u64::from(header.start) == BLOCK;
+            put(BEGIN, 1, &Begin { number, bytes, padded }.body())?;
+            if spare > 0 {
+                let body = vec![0; std::mem::take(&mut spare).checked_sub(AROUND)?];
+                put(self.filler, self.layout.record_version, &body)?;
+            }
+            put(END, 1, &[MARK])?;
+        }
+        (spare == 0).then_some(())
+    }
+}
+
+impl Remains {
+    fn first_batch(&self, start: u32) -> Option<u64> {
+        let first = self.batches.first().filter(|(range, _)| range.start == start as usize);
+        self.header.map(|header| header.first_batch).or(first.map(|(_, begin)| begin.number))
+    }
+}
+
+fn is_intact(segment: &[u8], salt: Salt, batch: Range<usize>) -> bool {
+    let mut at = batch.start + BEGIN_SIZE;
+    while let Some(frame) = segment.get(at..batch.end).and_then(|it| salt.frame(it, at as u64)) {
+        at += frame.size;
+        if frame.kind > MAX_KIND {
+            return frame.kind == END && at == batch.end;
+        }
+    }
+    false
+}

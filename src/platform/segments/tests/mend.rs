@@ -1,0 +1,115 @@
+//! Mending: only damaged batches are lost, other records keep their offsets, and the log goes on.
+
+use super::*;
+use format::file_name;
+
+const FILLER: u8 = 9;
+const LENGTHS: [usize; 12] = [40, 700, 1100, 90, 1600, 1900, 30, 800, 1200, 20, 900, 700];
+
+#[derive(Clone, Copy, Debug)]
+enum Harm {
+    Flip(usize),
+    Zero(usize),
+    Truncate(usize),
+    Delete,
+}
+
+impl Harm {
+    fn all() -> impl Iterator<Item = Self> {
+        let flips = (0..160).chain((160..4096).step_by(37)).map(Self::Flip);
+        let sectors = (0..4096).step_by(512).map(Self::Zero);
+        flips.chain(sectors).chain([0, 63, 900, 4095].map(Self::Truncate)).chain([Self::Delete])
+    }
+
+    /// Returns the offsets that may have changed.
+    fn apply(self, disk: &SimDisk, segment: u64) -> std::ops::Range<u64> {
+        let path = Path::new(DIR).join(file_name(segment));
+        let (done, from, to) = match self {
+            Self::Flip(at) => (disk.corrupt(&path, |it| it[at] ^= 4), at, at + 1),
+            Self::Zero(at) => (disk.corrupt(&path, |it| it[at..at + 512].fill(0)), at, at + 512),
+            Self::Truncate(at) => (disk.corrupt(&path, |it| it.truncate(at)), at, 4096),
+            Self::Delete => (disk.remove(&path), 0, 4096),
+        };
+        done.unwrap();
+        from as u64..to as u64
+    }
+}
+
+async fn written(disk: &SimDisk, settings: &Settings) -> (Log, Vec<Record>) {
+    let (log, _) = open(disk, settings).unwrap();
+    for (id, len) in (0..).zip(LENGTHS) {
+        log.append_durable(1, &body(id, len)).await.unwrap();
+    }
+    assert_eq!(log.current_segment(), 2);
+    let records = log.read(LogOffset::default(), usize::MAX).unwrap();
+    (log, records)
+}
+
+/// Appends one more record, reopens strictly, and compares with what was written.
+async fn assert_mended(
+    (disk, settings, log): (&SimDisk, &Settings, Log),
+    before: &[Record],
+    (segment, harmed): (u64, std::ops::Range<u64>),
+) {
+    log.append_durable(1, &body(99, 10)).await.unwrap();
+    let read = log.read(LogOffset::default(), usize::MAX).unwrap();
+    log.close().await.unwrap();
+    let (_, mut records) = open(disk, settings).unwrap();
+    assert_eq!(records, read);
+    records.retain(|record| record.kind != FILLER);
+    assert_eq!(ids(&[records.pop().unwrap()]), [99]);
+    assert!(records.iter().all(|record| before.contains(record)));
+    for lost in before.iter().filter(|record| !records.contains(record)) {
+        let from = lost.at.offset - format::BEGIN_SIZE as u64;
+        let to = lost.next.offset + format::END_SIZE as u64;
+        let is_harmed = lost.at.segment == segment && from < harmed.end && harmed.start < to;
+        assert!(is_harmed, "{:?} was lost to damage at {segment}: {harmed:?}", lost.at);
+    }
+}
+
+#[test]
+fn a_closed_log_opens_after_any_damage_and_loses_only_the_damaged_batches() {
+    let settings = Settings { at_segment_start: None, ..settings(SyncMode::FdataSync, 4096) };
+    for (segment, harm) in (0..3).flat_map(|segment| Harm::all().map(move |it| (segment, it))) {
+        block(async {
+            let disk = SimDisk::new();
+            let (log, before) = written(&disk, &settings).await;
+            log.close().await.unwrap();
+            let harmed = harm.apply(&disk, segment);
+            let log = loop {
+                match open(&disk, &settings) {
+                    Ok((log, _)) => break log,
+                    Err(error) => mend_closed(&disk, Path::new(DIR), &settings, FILLER, error)
+                        .unwrap_or_else(|error| panic!("{segment} {harm:?}: {error}")),
+                };
+            };
+            assert_mended((&disk, &settings, log), &before, (segment, harmed)).await;
+        });
+    }
+}
+
+#[test]
+fn an_open_log_is_mended_while_it_is_written() {
+    let settings = Settings { at_segment_start: None, ..settings(SyncMode::FdataSync, 4096) };
+    for (segment, harm) in (0..3).flat_map(|segment| Harm::all().map(move |it| (segment, it))) {
+        block(async {
+            let disk = SimDisk::new();
+            let (log, before) = written(&disk, &settings).await;
+            let end = log.end();
+            assert!((0..3).all(|segment| log.mend(segment, FILLER).unwrap().is_none()));
+            let harmed = harm.apply(&disk, segment);
+            if segment == end.segment && matches!(harm, Harm::Flip(at) if at as u64 >= end.offset) {
+                return; // Nothing is stored there yet.
+            }
+            let is_damaged = log.verify(segment).is_err();
+            match log.mend(segment, FILLER) {
+                Ok(mended) => assert_eq!(mended.is_some(), is_damaged, "{segment} {harm:?}"),
+                Err(_) => {
+                    assert!(segment == end.segment && harmed.contains(&(end.offset - 1)));
+                    return assert!(log.append_durable(1, b"lost").await.is_err());
+                }
+            }
+            assert_mended((&disk, &settings, log), &before, (segment, harmed)).await;
+        });
+    }
+}

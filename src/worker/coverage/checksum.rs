@@ -1,0 +1,23 @@
+//! A checksum as the first field of a JSON object, which earlier releases ignore.
+
+use cryptorun_core::position::Hash;
+use std::io;
+
+const FIELD: &str = "{\"checksum\":\"";
+
+/// Returns a JSON object, which has at least one field, with the hash of its fields before them.
+pub fn add(object: &[u8]) -> Vec<u8> {
+    let fields = object.get(1..).unwrap_or_default();
+    [format!("{FIELD}{}\",", Hash::of(fields)).as_bytes(), fields].concat()
+}
+
+/// Returns the object, unless it has a checksum that does not match.
+pub fn verify(object: &[u8]) -> io::Result<&[u8]> {
+    let Some(rest) = object.strip_prefix(FIELD.as_bytes()) else { return Ok(object) };
+    let mut parts = rest.splitn(2, |byte| *byte == b',');
+    let (stored, fields) = (parts.next().unwrap_or_default(), parts.next().unwrap_or_default());
+    match stored == format!("{}\"", Hash::of(fields)).as_bytes() {
+        true => Ok(object),
+        false => Err(io::Error::new(io::ErrorKind::InvalidData, "its checksum is wrong")),
+    }
+}

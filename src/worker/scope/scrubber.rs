@@ -1,0 +1,157 @@
+//! Scrubs a scope's store, log and forks, and repairs them from the cheapest intact source.
+//!
+//! A store is repaired from its own rows if they allow it. Otherwise it is rebuilt from the log, from another region,
+//! or, if no other region keeps the scope, from the rows that can still be read.
+
+use crate::fenced_log::fence::{Sink, SinkError};
+use crate::fenced_log::store::StoreFault;
+use crate::ingest::pace::doubled;
+use crate::replication::protocol::{self, ROWS, RowsRequest};
+use crate::validation::{LOCAL_SCRUB_EVERY, Others, StoredPart, Validator, rest_for};
+use cryptorun_core::region::RegionName;
+use cryptorun_platform::boxed;
+use cryptorun_platform::clock::Clock;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::{Instant, sleep, sleep_until, timeout};
+use tokio_util::sync::CancellationToken;
+
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+const RETRY_INTERVAL_MAX: Duration = Duration::from_secs(30);
+/// For a page of rows, and for the log to reach the record at which they were copied.
+const COPY_TIMEOUT: Duration = Duration::from_secs(10);
+
+pub struct Scrubber {
+    pub sink: Sink,
+    pub others: Others,
+    pub validator: Option<Arc<dyn Validator>>,
+    pub clock: Arc<dyn Clock>,
+    pub scrub_every: Duration,
+}
+
+impl Scrubber {
+    #[boxed]
+    pub async fn run(self, stop: CancellationToken) {
+        stop.run_until_cancelled(async { tokio::join!(self.keep_scrubbing(), self.keep_stored()) })
+            .await;
+    }
+
+    /// A replica would otherwise retry only with the next record.
+    async fn keep_stored(&self) {
+        let mut view = self.sink.watch();
+        while view.wait_for(|view| view.degraded.is_some()).await.is_ok() {
+            sleep(RETRY_INTERVAL).await;
+            drop(self.sink.ensure_stored().await); // The sink reports the failure.
+        }
+    }
+
+    async fn keep_scrubbing(&self) {
+        let (findings, mut view, mut retries) = (self.sink.findings(), self.sink.watch(), 0);
+        let is_damaged = || {
+            let parts = [StoredPart::Store, StoredPart::BatchLog, StoredPart::Fork];
+            parts.into_iter().any(|part| findings.damage(part).is_some())
+        };
+        loop {
+            let begun = self.clock.boot();
+            for error in
+                [self.sink.scrub_log().await.err().map(text), self.scrub_store().await.err()]
+            {
+                error.inspect(
+                    |error| tracing::warn!(scope = %self.sink.scope(), error, "the scrub failed"),
+                );
+            }
+            let rest = rest_for(self.clock.boot() - begun);
+            let due = Instant::now() + self.scrub_every.min(LOCAL_SCRUB_EVERY).max(rest);
+            // A store may reject records because of damage that no read has met.
+            let is_rejecting = || self.sink.store_failure().is_some();
+            if is_damaged() {
+                sleep(doubled(RETRY_INTERVAL, retries, RETRY_INTERVAL_MAX)).await;
+                retries = retries.saturating_add(1);
+                continue;
+            }
+            retries = 0;
+            let was_rejecting = is_rejecting();
+            while Instant::now() < due && !is_damaged() && (was_rejecting || !is_rejecting()) {
+                tokio::select! {
+                    () = sleep_until(due) => {}
+                    () = findings.changed() => {}
+                    _ = view.changed() => {}
+                }
+            }
+        }
+    }
+
+    async fn scrub_store(&self) -> Result<(), String> {
+        let findings = self.sink.findings();
+        let was_reported = findings.damage(StoredPart::Store).is_some();
+        let Some(mut fault) = self.sink.examine_store().await.map_err(text)? else {
+            // The connection in use has met damage that a fresh one does not see.
+            return if was_reported { self.rebuild().await } else { Ok(()) };
+        };
+        findings.found(StoredPart::Store, fault.cause());
+        if let (StoreFault::Tables(_), Some(validator)) = (&fault, &self.validator)
+            && validator.restore_rows().await
+        {
+            match self.sink.examine_store().await.map_err(text)? {
+                Some(remaining) => fault = remaining,
+                None => {
+                    return Ok(findings.repaired(StoredPart::Store, "restored rows from the tables"));
+                }
+            }
+        }
+        match self.sink.repair_store(fault).await {
+            Err(SinkError::Store(error)) if error.is_damage() => self.rebuild().await,
+            repaired => repaired.map_err(text),
+        }
+    }
+
+    async fn rebuild(&self) -> Result<(), String> {
+        let rebuilt = self.rebuild_from_any_source().await;
+        self.sink.drop_replacement().await;
+        rebuilt
+    }
+
+    async fn rebuild_from_any_source(&self) -> Result<(), String> {
+        let replacement = self.sink.replace_store().await.map_err(text)?;
+        let Err(error) = replacement.finish("rebuilt from the log".to_owned()).await else {
+            return Ok(());
+        };
+        let mut causes = vec![text(error)];
+        for region in self.others.reachable() {
+            match self.copy_from(&region).await {
+                Ok(()) => return Ok(()),
+                Err(error) => causes.push(format!("{region}: {error}")),
+            }
+        }
+        if self.others.count() != Some(0) {
+            return Err(format!("no other region has supplied the store: {}", causes.join("; ")));
+        }
+        let replacement = self.sink.replace_store().await.map_err(text)?;
+        replacement.salvage().await.map_err(text)?;
+        replacement.finish("rebuilt from its readable rows".to_owned()).await.map_err(text)
+    }
+
+    async fn copy_from(&self, region: &RegionName) -> Result<(), String> {
+        let (scope, mut copy) = (self.sink.scope(), None);
+        let replacement = self.sink.replace_store().await.map_err(text)?;
+        let at = loop {
+            let is_first = copy.is_none();
+            let request = protocol::ask(&RowsRequest { scope: scope.clone(), copy });
+            let page = self.others.regions.ask(scope, region, ROWS, request, COPY_TIMEOUT).await;
+            let (head, _, rows) = protocol::paged(protocol::answered(&page.map_err(text)?)?.1)?;
+            replacement.stage(rows, is_first).await.map_err(text)?;
+            match head.next {
+                Some(cursor) => copy = Some((head.copy, cursor)),
+                None => break head.at,
+            }
+        };
+        replacement.take_staged(at).await.map_err(text)?;
+        let mut view = self.sink.watch();
+        drop(timeout(COPY_TIMEOUT, view.wait_for(|view| view.end.seq >= at.seq)).await);
+        replacement.finish(format!("copied from {region}")).await.map_err(text)
+    }
+}
+
+fn text(error: impl ToString) -> String {
+    error.to_string()
+}

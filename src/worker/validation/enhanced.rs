@@ -1,0 +1,29 @@
+//! Enhanced alerting: after a rejoin or a merge of forks, checks run more often and a failure pages, until they have
+//! passed several times in a row.
+
+use std::time::Duration;
+use tokio::time::Instant;
+
+pub const INTERVAL: Duration = Duration::from_secs(10);
+const PASSES: u32 = 6;
+/// A copy that is still fetching what it missed fails `coverage` for some seconds, which must not page.
+const ESCALATE_AFTER: Duration = Duration::from_secs(30);
+
+#[derive(Clone, Copy, Debug, Default)]
+pub struct EnhancedAlerting {
+    passes: u32,
+    failing_since: Option<Instant>,
+}
+
+impl EnhancedAlerting {
+    /// Takes the outcome of a validation; returns `None` once the copy has passed often enough.
+    pub fn after(self, is_compared: bool, is_failing: bool) -> Option<Self> {
+        let passes = if is_compared && !is_failing { self.passes + 1 } else { 0 };
+        let failing_since = is_failing.then(|| self.failing_since.unwrap_or_else(Instant::now));
+        (passes < PASSES).then_some(Self { passes, failing_since })
+    }
+
+    pub fn is_escalated(self) -> bool {
+        self.failing_since.is_some_and(|since| since.elapsed() >= ESCALATE_AFTER)
+    }
+}

@@ -1,0 +1,125 @@
+//! Damage to stored data from its discovery to its repair. Every repair is logged and counted here.
+
+use crate::lock;
+use cryptorun_core::checks::CheckResult;
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex};
+use tokio::sync::Notify;
+
+/// A kind of stored data.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum StoredPart {
+    /// A scope's SQLite file.
+    Store,
+    /// A scope's fenced log.
+    BatchLog,
+    Fork,
+    Candle,
+    TableFile,
+    /// The entries of a table's `_delta_log`.
+    TableLog,
+    /// A table's checkpoints and `_last_checkpoint`.
+    Checkpoint,
+    EventLog,
+    /// `coverage.json`.
+    Coverage,
+}
+
+impl StoredPart {
+    /// The parts of a scope's copy.
+    pub const OF_SCOPE: [Self; 7] = [
+        Self::Store,
+        Self::BatchLog,
+        Self::Fork,
+        Self::Candle,
+        Self::TableFile,
+        Self::TableLog,
+        Self::Checkpoint,
+    ];
+    /// The parts that all scopes of a worker share.
+    pub const OF_WORKER: [Self; 2] = [Self::EventLog, Self::Coverage];
+
+    /// Returns the label in metrics and logs.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Store => "store",
+            Self::BatchLog => "batch_log",
+            Self::Fork => "fork",
+            Self::Candle => "candle",
+            Self::TableFile => "table_file",
+            Self::TableLog => "table_log",
+            Self::Checkpoint => "checkpoint",
+            Self::EventLog => "event_log",
+            Self::Coverage => "coverage",
+        }
+    }
+}
+
+/// A handle; clones share the findings.
+#[derive(Clone, Default)]
+pub struct Findings {
+    state: Arc<Mutex<State>>,
+    found: Arc<Notify>,
+}
+
+#[derive(Default)]
+struct State {
+    /// The cause of each part's unrepaired damage.
+    open: BTreeMap<StoredPart, String>,
+    /// Damage that is repaired at once must still fail the check once, so that it reaches the audit.
+    unseen: Option<String>,
+    repairs: BTreeMap<StoredPart, u64>,
+}
+
+impl Findings {
+    /// Records damage, unless that part is known to be damaged. `cause` names the file.
+    pub fn found(&self, part: StoredPart, cause: impl ToString) {
+        let mut state = lock(&self.state);
+        if !state.open.contains_key(&part) {
+            let cause = cause.to_string();
+            tracing::warn!(part = part.as_str(), cause, "stored data is damaged");
+            state.open.insert(part, cause.clone());
+            state.unseen = Some(cause);
+            self.found.notify_one();
+        }
+    }
+
+    /// Records that a part's damage is repaired, and how.
+    pub fn repaired(&self, part: StoredPart, how: &str) {
+        let cause = lock(&self.state).open.remove(&part);
+        tracing::warn!(part = part.as_str(), cause, how, "stored data repaired");
+        self.count(part, 1);
+    }
+
+    /// Counts repairs that have their own check and log line.
+    pub fn count(&self, part: StoredPart, repairs: u64) {
+        *lock(&self.state).repairs.entry(part).or_default() += repairs;
+    }
+
+    /// Withdraws a finding whose damage has gone without a repair.
+    pub fn dismiss(&self, part: StoredPart) {
+        lock(&self.state).open.remove(&part);
+    }
+
+    /// Returns the cause of a part's unrepaired damage.
+    pub fn damage(&self, part: StoredPart) -> Option<String> {
+        lock(&self.state).open.get(&part).cloned()
+    }
+
+    /// Returns the number of repairs since the start.
+    pub fn repairs(&self, part: StoredPart) -> u64 {
+        lock(&self.state).repairs.get(&part).copied().unwrap_or(0)
+    }
+
+    /// Returns a failure while damage is unrepaired, and once for damage that was repaired since the last call.
+    pub fn take_result(&self) -> CheckResult {
+        let mut state = lock(&self.state);
+        let unseen = state.unseen.take();
+        state.open.values().next().cloned().or(unseen).map_or(CheckResult::Pass, CheckResult::Fail)
+    }
+
+    /// Returns once further damage has been found. For one waiter.
+    pub async fn changed(&self) {
+        self.found.notified().await;
+    }
+}

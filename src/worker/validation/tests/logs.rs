@@ -1,0 +1,138 @@
+//! Damage to the event log, the batch logs and the coverage record.
+
+use super::*;
+use crate::ingest::feed::FeedEvent;
+use crate::ingest::ids::IdSet;
+use cryptorun_core::scope::Tier;
+use cryptorun_platform::segments::LogOffset;
+
+fn segment(folder: &str, number: u64) -> PathBuf {
+    Path::new(folder).join(format!("{number:020}.seg"))
+}
+
+fn zero(disk: &SimDisk, path: &Path) {
+    disk.corrupt(path, |bytes| bytes[2_000..6_000].fill(0)).unwrap();
+}
+
+fn event_log_repairs(lab: &Lab, region: &str, part: StoredPart) -> u64 {
+    repairs(lab, region, &ScopeId::new(Tier::Hot, region), part)
+}
+
+fn assert_event_log_is_whole(lab: &Lab, region: &str) {
+    let (log, mut at, mut ids) = (lab.site(region).shared.log, LogOffset::default(), IdSet::new());
+    while let (events, next) = log.read(at).unwrap()
+        && next != at
+    {
+        for event in events {
+            if let FeedEvent::Trade(trade, _) = event {
+                ids.insert(trade.id);
+            }
+        }
+        at = next;
+    }
+    assert_eq!(ids, IdSet::span(101, lab.state().listed.last().unwrap().id), "{region}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn trades_that_the_event_log_loses_come_back_from_another_region() {
+    let lab = Lab::three([BTC; 3]);
+    lab.run(60, &[BTC]).await;
+    lab.state().is_history_down = true;
+    zero(&lab.site(WEST).disk, &segment("queue", 0));
+    lab.run(20, &[BTC]).await;
+    assert_event_log_is_whole(&lab, WEST);
+    assert_eq!(event_log_repairs(&lab, WEST, StoredPart::EventLog), 1);
+    assert!(
+        lab.site(WEST).disk.exists(&segment("queue", 0).with_extension("seg.damaged")).unwrap()
+    );
+    lab.state().is_history_down = false;
+    assert_recovered(&lab).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_region_without_a_second_copy_starts_and_fails_a_check_until_the_venue_has_refilled_its_log()
+ {
+    let lab = on_files(&[EU], "2s");
+    lab.run(60, &[BTC]).await;
+    lab.state().is_history_down = true;
+    lab.restart(EU, BTC, |disk| zero(disk, &segment("queue", 0))).await;
+    lab.run(20, &[BTC]).await;
+    for _ in 0..2 {
+        assert!(lab.check(EU, &warm(), Check::EventLog).cause().contains("00.seg was damaged"));
+    }
+    assert_eq!(event_log_repairs(&lab, EU, StoredPart::EventLog), 0);
+    lab.state().is_history_down = false;
+    assert_recovered(&lab).await;
+    assert_event_log_is_whole(&lab, EU);
+    assert_eq!(event_log_repairs(&lab, EU, StoredPart::EventLog), 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_consumer_reads_on_when_its_position_is_in_the_damaged_part() {
+    let lab = Lab::three([BTC; 3]);
+    let site = lab.site(WEST);
+    let mut consumer = site.shared.log.consumer("test").unwrap();
+    lab.run(5, &[BTC]).await;
+    assert!(!consumer.poll(1).unwrap().is_empty());
+    flip(&site.disk, segment("queue", 0), consumer.position().offset as usize + 5);
+    let is_trade = |event: &FeedEvent| matches!(event, FeedEvent::Trade(..));
+    assert_eq!(
+        consumer.poll(usize::MAX).unwrap().iter().filter(|it| is_trade(&it.event)).count(),
+        4
+    );
+    assert!(lab.check(WEST, &warm(), Check::EventLog).is_failure());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_coverage_record_with_a_changed_digit_is_not_believed() {
+    let lab = on_files(&REGIONS, "2s");
+    lab.run(20, &[BTC]).await;
+    let change = |bytes: &mut Vec<u8>| {
+        let text = String::from_utf8(bytes.clone()).unwrap();
+        *bytes = text.replace("\"first\":101", "\"first\":100").into_bytes();
+        assert_ne!(text.as_bytes(), bytes, "{text}");
+    };
+    lab.restart(WEST, BTC, |disk| disk.corrupt(Path::new("coverage.json"), change).unwrap()).await;
+    assert_eq!(lab.site(WEST).shared.hot.ledger().received(&source(BTC)).first(), Some(101));
+    assert_eq!(event_log_repairs(&lab, WEST, StoredPart::Coverage), 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_batch_log_is_written_again_whether_the_scrub_or_the_start_meets_the_damage() {
+    const LOG: &str = "warm-global/log";
+    fn newest(disk: &SimDisk) -> PathBuf {
+        let names = disk.list(Path::new(LOG)).unwrap();
+        Path::new(LOG).join(names.iter().rfind(|name| name.ends_with(".seg")).unwrap())
+    }
+    let lab = on_files(&[EU], "2s");
+    lab.run(70, &[BTC]).await;
+    let state = || {
+        let view = lab.site(EU).handle(&warm()).sink.view();
+        (view.end, view.rows, view.highest)
+    };
+    type Harm<'a> = &'a dyn Fn(&SimDisk);
+    let harms: [(bool, Harm<'_>); 6] = [
+        (false, &|disk| zero(disk, &newest(disk))),
+        (false, &|disk| flip(disk, "warm-global/log.start", 20)),
+        (true, &|disk| flip(disk, newest(disk), 200)),
+        (true, &|disk| flip(disk, newest(disk), 20)),
+        (true, &|disk| flip(disk, "warm-global/log.start", 20)),
+        (true, &|disk| disk.corrupt(&newest(disk), |it| it.truncate(100)).unwrap()),
+    ];
+    for (case, (is_stopped, harm)) in harms.into_iter().enumerate() {
+        let before = state();
+        let counted = if is_stopped { 0 } else { repairs(&lab, EU, &warm(), StoredPart::BatchLog) };
+        match is_stopped {
+            true => lab.restart(EU, BTC, harm).await,
+            false => harm(&lab.site(EU).disk),
+        }
+        assert!(state().0.seq >= before.0.seq && state().1 >= before.1, "case {case}");
+        assert_eq!(state().2, before.2, "case {case}");
+        lab.run(12, &[BTC]).await;
+        assert_eq!(repairs(&lab, EU, &warm(), StoredPart::BatchLog), counted + 1, "case {case}");
+        lab.restart(EU, BTC, |_| {}).await;
+        lab.run(3, &[BTC]).await;
+        assert_eq!(repairs(&lab, EU, &warm(), StoredPart::BatchLog), 0, "case {case} left damage");
+    }
+    assert_recovered(&lab).await;
+}
