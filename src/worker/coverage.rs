@@ -285,8 +285,9 @@ impl Coverage {
     }
 
     fn standing(&self, source: &Source, expected: Option<(u64, u64)>, stored: &IdSet) -> Standing {
-        let expected = expected.filter(|(first, last)| first <= last);
-        let expected = expected.map(|(first, last)| IdRange { first, last });
+        let expected = expected.filter(|(first, due)| first <= due);
+        let expected =
+            expected.map(|(first, due)| IdRange { first, last: self.settled(source, due, stored) });
         let missing: IdSet = expected.into_iter().flat_map(|it| stored.missing_in(it)).collect();
         let (missing, lost) = match missing.is_empty() {
             true => Default::default(),
@@ -296,6 +297,14 @@ impl Coverage {
             ),
         };
         Standing { source: source.clone(), expected, holes: missing.without(&lost), lost }
+    }
+
+    /// Returns the id before the first hole after `due`, so that trades count as soon as they are stored.
+    fn settled(&self, source: &Source, due: u64, stored: &IdSet) -> u64 {
+        let Some(last) = stored.last().filter(|last| *last > due) else { return due };
+        let missing: IdSet = stored.missing_in(IdRange { first: due + 1, last }).into_iter().collect();
+        let holes = missing.without(&self.ledger.not_issued(source)).without(&self.ledger.lost(source));
+        holes.first().map_or(last, |hole| hole - 1)
     }
 
     fn describe(&self, scope: &ScopeId, standing: Standing) -> (Source, SourceCoverage) {

@@ -26,6 +26,7 @@ ROUTES = [
 ROUND_SECONDS, TIMEOUT_SECONDS, RESUME_EVERY = 6, 10, 25
 # Longer than the interval of the stream's keep-alive comments.
 STREAM_TIMEOUT_SECONDS = 20
+IDLE_SECONDS_MAX = 60
 STREAMED = [Source(venue, symbol) for venue in VENUES for symbol in SYMBOLS[:2]]
 
 
@@ -44,7 +45,7 @@ def only(source: Source) -> dict[str, str]:
 class Client:
     def __init__(self, world: Demo, region: str, timeout: float) -> None:
         self.region, self.connection = region, Worker(world, region).connection
-        self.connection.timeout = timeout
+        self.connection.timeout, self.used = timeout, time.time()
 
     def open(self, route: str, query: dict[str, Any], headers: dict[str, str]) -> tuple[Read, http.client.HTTPResponse]:
         read = Read(self.region, route, time.time(), f"?{urllib.parse.urlencode(query, safe='/:,')}" if query else "")
@@ -55,6 +56,10 @@ class Client:
         return read, response
 
     def get(self, route: str, **query: Any) -> tuple[Read, Any]:
+        # The worker closes idle connections.
+        if time.time() - self.used > IDLE_SECONDS_MAX:
+            self.connection.close()
+        self.used = time.time()
         try:
             read, response = self.open(route, query, {})
             return read, json.load(response)

@@ -22,8 +22,8 @@ Row = Mapping[str, Any]
 WRITE_INTERVAL = 20
 INTERVALS = {"1m": MINUTE, "5m": 5 * MINUTE, "15m": 15 * MINUTE, "1h": HOUR, "4h": 4 * HOUR, "1d": 24 * HOUR}
 # The manual's limits for coverage: a source is `unknown` after 30 s without proof. A trade is due in a warm or cold
-# scope after three write intervals, and the due trades are sampled as often.
-UNKNOWN_AFTER, DUE_IN_SCOPE = 30, 2 * 3 * WRITE_INTERVAL
+# scope after three write intervals.
+UNKNOWN_AFTER, DUE_IN_SCOPE = 30, 3 * WRITE_INTERVAL
 # Binance and OKX publish milliseconds, and Kraken's REST API rounds.
 TIME_PRECISION = 0.0011
 FACTOR_PRECISION = 1e-9
@@ -192,7 +192,7 @@ class Rules:
             return
         lacked = self.first_after(source, row["expected"]["last"] if row["expected"] else 0, read.settled)
         unreachable = self.truth.unreachable_since(source, read.at)
-        allowed = WRITE_INTERVAL + (UNKNOWN_AFTER if row["scope"].startswith("hot/") else DUE_IN_SCOPE)
+        allowed = WRITE_INTERVAL + UNKNOWN_AFTER + (0 if row["scope"].startswith("hot/") else DUE_IN_SCOPE)
         if (since := min(lacked.time if lacked else read.at, unreachable)) < read.at - allowed:
             text = f"{source} in {row['scope']} is {row['state']}, and has nothing since {clock(since)}"
             self.verdicts.fail("a", read, "coverage is complete without trades", text)

@@ -95,7 +95,9 @@ impl Scrubber {
             match self.sink.examine_store().await.map_err(text)? {
                 Some(remaining) => fault = remaining,
                 None => {
-                    return Ok(findings.repaired(StoredPart::Store, "restored rows from the tables"));
+                    return Ok(
+                        findings.repaired(StoredPart::Store, "restored rows from the tables")
+                    );
                 }
             }
         }
