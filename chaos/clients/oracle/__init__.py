@@ -27,6 +27,7 @@ from .truth import MINUTE, SYMBOLS, ceil
 # A quarantine ends a minute after the clock is right, and a venue's list of pairs is read once a minute.
 HEALED_WITHIN = 180
 TABLES_EVERY = 15
+EXIT_SKIPPED = 77
 
 
 @dataclass
@@ -40,7 +41,7 @@ class Options:
 
 
 def run(seeds: range, options: Options) -> None:
-    failed = []
+    failed, skipped = [], []
     for seed in seeds:
         schedule = draw_schedule(seed, options.is_short, options.faults)
         print(f"seed {seed}")
@@ -48,12 +49,16 @@ def run(seeds: range, options: Options) -> None:
             print(f"  {it.start:3} to {it.start + it.lasts:3} s  {it.name:16} {it.text}", flush=True)
         try:
             if not options.only_prints:
-                run_seed(schedule, options)
+                skipped += run_seed(schedule, options)
         except Failure as failure:
             failed.append(seed)
             print(f"FAIL  seed {seed}: {failure}\nreplay: {replay(seed, options)}", flush=True)
     if failed:
         raise Failure(f"seeds {failed}")
+    # A refused switchover is a result of the other faults. A missing tool means that a fault was never tried.
+    if skipped:
+        print(f"SKIPPED on this machine: {', '.join(sorted(set(skipped)))}")
+        sys.exit(EXIT_SKIPPED)
 
 
 def replay(seed: int, options: Options) -> str:
@@ -62,12 +67,13 @@ def replay(seed: int, options: Options) -> str:
     return shlex.join(words + ["--short"] * options.is_short)
 
 
-def run_seed(schedule: list[Fault], options: Options) -> None:
+def run_seed(schedule: list[Fault], options: Options) -> list[str]:
+    """Returns the faults that this machine cannot inject."""
     launched, cpu = time.time(), time.process_time()
     with demo(options.program, "--no-history", f"--pairs={len(SYMBOLS)}", base_port=options.base_port) as world:
         stage = Stage(world, launched)
         try:
-            Run(stage, schedule, options).play()
+            return Run(stage, schedule, options).play()
         finally:
             stage.unmount()
             stage.verdicts.say(
@@ -84,7 +90,7 @@ class Run:
         self.readers: list[Future[None]] = []
         self.skipped: list[str] = []
 
-    def play(self) -> None:
+    def play(self) -> list[str]:
         stage, prepared = self.stage, [it for it in self.schedule if self.attempt(it, it.prepare)]
         zero = self.verdicts.zero = ceil(time.time())
         stage.truth.losable = [(source, zero + start, zero + end) for source, start, end in losable(prepared)]
@@ -105,6 +111,7 @@ class Run:
             finally:
                 stage.stop.set()
         self.conclude()
+        return [it.name for it in self.schedule if it not in prepared]
 
     def attempt(self, fault: Fault, step: Callable[[Stage], object]) -> bool:
         try:

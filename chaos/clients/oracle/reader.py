@@ -178,7 +178,6 @@ class Follower:
         self.owes_from = time.time()
         self.ids: dict[Source, set[int]] = defaultdict(set)
         self.unjudged: deque[tuple[Read, Row]] = deque()
-        self.gaps: list[Row] = []
         self.candles: dict[tuple[Source, int], Row] = {}
 
     def run(self, stop: threading.Event) -> None:
@@ -219,19 +218,14 @@ class Follower:
         elif event == "candle":
             self.rules.candle(read, row)
             self.candles[source_of(row), start_of(row)] = row
-        elif event == "gap":
-            self.gaps.append(row)
         elif event == "reset":
             self.rules.verdicts.say(f"{read.region} resets its stream")
             self.owes_from = time.time()
 
     def unhealed(self, until: float) -> Iterator[str]:
-        """Yields the events before `until` that the stream has neither sent nor declared as missing."""
+        """Yields the events before `until` that the stream has not sent."""
         for source in STREAMED:
-            gaps = [it for it in self.gaps if source_of(it) == source]
-            due = self.rules.due(source, self.owes_from + 1, until)
-            declared = {it.id for it in due if any(gap["first"] <= it.id <= gap["last"] for gap in gaps)}
-            missing = self.rules.missing_trades(source, self.ids[source] | declared, self.owes_from + 1, until)
+            missing = self.rules.missing_trades(source, self.ids[source], self.owes_from + 1, until)
             yield from (f"/v1/data/stream has not sent {it}" for it in missing)
         sent = list(self.candles.values())
         missing = self.rules.missing_candles(sent, STREAMED, self.interval, floor(until), self.owes_from)
