@@ -302,8 +302,10 @@ impl Coverage {
     /// Returns the id before the first hole after `due`, so that trades count as soon as they are stored.
     fn settled(&self, source: &Source, due: u64, stored: &IdSet) -> u64 {
         let Some(last) = stored.last().filter(|last| *last > due) else { return due };
-        let missing: IdSet = stored.missing_in(IdRange { first: due + 1, last }).into_iter().collect();
-        let holes = missing.without(&self.ledger.not_issued(source)).without(&self.ledger.lost(source));
+        let missing: IdSet =
+            stored.missing_in(IdRange { first: due + 1, last }).into_iter().collect();
+        let holes =
+            missing.without(&self.ledger.not_issued(source)).without(&self.ledger.lost(source));
         holes.first().map_or(last, |hole| hole - 1)
     }
 
