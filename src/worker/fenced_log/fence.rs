@@ -248,10 +248,11 @@ impl Sink {
         let at = Timestamp { wall: platform.clock.wall(), boot_ns: platform.clock.boot().0 };
         note_forks_again(&log, &forks, at);
         let SinkLocation { store, check, .. } = place;
-        let stored = catch_up(&mut *lock(&store), &log).and_then(|()| {
+        let stored = {
+            let mut store = lock(&store);
             // The log does not continue a copy of another region's rows that is still staged.
-            Ok(lock(&store).take_staged(false)?)
-        });
+            catch_up(&mut *store, &log).and_then(|()| Ok(store.take_staged(false)?))
+        };
         if stored.is_ok() && was_set_aside {
             findings.repaired(StoredPart::Store, "rebuilt from the log");
         }
