@@ -128,6 +128,9 @@ def read(folder, names, number):
     by_pandas = pandas.concat([pandas.read_parquet(file) for file in files])
     query = f"SELECT count(*), count(DISTINCT ({', '.join(names)})), sum({number}) FROM read_parquet($1)"
     by_duckdb = duckdb.execute(query, [files]).fetchone()
+    # `venue` has no statistics, which must not make deltalake skip files.
+    filtered = table.to_pyarrow_table(columns=["venue"], filters=[("venue", "!=", "")])
+    assert filtered.num_rows == by_duckdb[0], f"a filter leaves {filtered.num_rows} of {by_duckdb[0]} rows of {folder}"
     return version, made_s + keep_s, {
         "polars": (by_polars.height, by_polars.select(names).n_unique(), text(by_polars[number].sum())),
         "pandas": (len(by_pandas), len(by_pandas[names].drop_duplicates()), text(by_pandas[number].sum())),

@@ -114,8 +114,9 @@ impl TableSettings {
         uuid(&Hash::of(format!("{table} {}", self.created.0).as_bytes()))
     }
 
-    pub(crate) fn configuration(self) -> [(&'static str, String); 3] {
+    pub(crate) fn configuration(self) -> [(&'static str, String); 4] {
         [
+            (STATS_COLUMNS, "symbol,time".to_owned()),
             ("delta.deletedFileRetentionDuration", self.keep()),
             ("delta.enableInCommitTimestamps", "true".to_owned()),
             ("delta.logRetentionDuration", self.keep()),
@@ -134,6 +135,17 @@ impl TableSettings {
             "createdTime": self.created.0,
         })
     }
+}
+
+/// Names the columns that have statistics. Without it, `deltalake` finds no rows when it filters by another column.
+const STATS_COLUMNS: &str = "delta.dataSkippingStatsColumns";
+
+/// Returns whether an entry has a table's settings, with everything that this program states in them.
+pub fn has_current_settings(entry: &[u8]) -> bool {
+    entry.split(|byte| *byte == b'\n').any(|line| match serde_json::from_slice(line) {
+        Ok(Action::MetaData(metadata)) => metadata["configuration"][STATS_COLUMNS].is_string(),
+        _ => false,
+    })
 }
 
 pub(crate) const PARTITIONED_BY: &str = "date";

@@ -30,6 +30,8 @@ const LOOK: Duration = Duration::from_millis(100);
 
 /// How long the demo waits for latencies to meet their targets.
 const LATENCY_PATIENCE: Duration = Duration::from_secs(20);
+/// The busy pairs have traded this long after the feeds are live.
+const FIRST_TRADES_WITHIN: Duration = Duration::from_secs(1);
 
 /// A line of `cryptorun slo -o json`.
 #[derive(Deserialize)]
@@ -293,6 +295,16 @@ impl Story<'_> {
 
     async fn replication(&mut self) -> Result<(), DemoError> {
         const STAGE: &str = "replication";
+        // The holder's first batch is written at once, and may be older than most pairs' first trades.
+        let live_since = SystemClock.boot() + FIRST_TRADES_WITHIN;
+        self.until(STAGE, "candles of the live feeds", Millis::secs(90), async |ana| {
+            let (asked, status) = (SystemClock.boot(), ana.status().await?);
+            let is_newer = |age: Millis| live_since + age.to_duration() < asked;
+            let has_candles = scope_of(&status, &warm())
+                .is_some_and(|scope| scope.regions.values().all(|it| it.age.is_some_and(is_newer)));
+            if has_candles { Ok(Some(())) } else { Err(diagnostics(&status)) }
+        })
+        .await?;
         let status = self.all_level(STAGE, Millis::secs(90)).await?;
         let ages: Vec<String> = scope_of(&status, &warm())
             .map(|scope| {

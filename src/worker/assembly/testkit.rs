@@ -101,6 +101,8 @@ pub struct State {
     pub members: Option<Vec<&'static str>>,
     /// Two seconds, if absent.
     pub seal_every: Option<&'static str>,
+    /// Ten seconds, if absent. Scrubs take most of a long test's time.
+    pub scrub_every: Option<&'static str>,
     pub reconcile: Option<(ScopeId, Order)>,
     pub merged_at: Option<WallTime>,
     /// By scope, its epochs; the last one's region holds it.
@@ -143,10 +145,20 @@ impl Lab {
 
     /// Starts three workers with these symbols; the east holds warm and cold.
     pub fn three(symbols: [&str; 3]) -> Self {
+        Self::new().with_three(symbols)
+    }
+
+    /// The same, with the shipped interval between scrubs.
+    pub fn seldom_scrubbed(symbols: [&str; 3]) -> Self {
         let lab = Self::new();
-        REGIONS.into_iter().zip(symbols).for_each(|(region, symbols)| lab.start(region, symbols));
-        [warm(), cold()].iter().for_each(|scope| lab.grant(scope, EAST));
-        lab
+        lab.state().scrub_every = Some("1h");
+        lab.with_three(symbols)
+    }
+
+    fn with_three(self, symbols: [&str; 3]) -> Self {
+        REGIONS.into_iter().zip(symbols).for_each(|(region, symbols)| self.start(region, symbols));
+        [warm(), cold()].iter().for_each(|scope| self.grant(scope, EAST));
+        self
     }
 
     pub fn state(&self) -> std::sync::MutexGuard<'_, State> {
@@ -168,13 +180,14 @@ impl Lab {
 
     fn open_on(&self, region: &'static str, symbols: &str, disk: SimDisk) -> Worker {
         let seal_every = self.state().seal_every.unwrap_or("2s");
+        let scrub_every = self.state().scrub_every.unwrap_or("10s");
         let data = self.state().data.as_ref().map(|data| data.path().join(region));
         for folder in data.iter().flat_map(|it| [it.join("warm-global"), it.join("cold-global")]) {
             std::fs::create_dir_all(folder).unwrap();
         }
         let yaml = format!(
             "region: {region}\ndata: data\ntls: {{ cert: c, key: k, ca: a }}\ncontrol: ['127.0.0.1:1']\n\
-             seal_every: {seal_every}\ncold: {{ commit_every: 5s, look_every: 10s }}\nscrub_every: 10s\n\
+             seal_every: {seal_every}\ncold: {{ commit_every: 5s, look_every: 10s }}\nscrub_every: {scrub_every}\n\
              scopes:\n  warm/global: {{ symbols: [{symbols}] }}\n  cold/global: {{ symbols: [{symbols}] }}\n{}",
             self.state().yaml
         );

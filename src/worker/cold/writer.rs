@@ -42,7 +42,9 @@ use cryptorun_archive::intervals::Interval;
 use cryptorun_archive::scan::Scanner;
 use cryptorun_archive::schema;
 use cryptorun_archive::trades::{self, Taker, Trade};
-use cryptorun_archive::version::{DataFile, Ids, TableSettings, Version, VersionNotes};
+use cryptorun_archive::version::{
+    DataFile, Ids, TableSettings, Version, VersionNotes, has_current_settings,
+};
 use cryptorun_client::session::state::SessionState;
 use cryptorun_core::diagnose::CLOCK_WARN_MS;
 use cryptorun_core::position::Hash;
@@ -321,11 +323,11 @@ impl TableWriter {
             Ok((
                 store.last(table)?,
                 store.settings(table, now)?,
-                store.schema(table, now)?,
+                store.settings_entry(table, now)?,
                 (table == TRADES).then(|| store.ownership()).transpose()?,
             ))
         });
-        let (last, settings, schema, ownership) = told.await?;
+        let (last, settings, stated, ownership) = told.await?;
         if let Some(ownership) = ownership {
             // Ids that are released, or lie within an earlier import's range of times, leave that import.
             let mut changed = ids.clone();
@@ -346,10 +348,12 @@ impl TableWriter {
         let keep_s =
             if table == TRADES_CSV { csv_copies::KEEP } else { self.keep }.as_secs().max(1);
         let created = settings.map_or(at, |settings| settings.created);
-        let schema = schema.unwrap_or_default();
+        let stated = stated.map(|entry| entry.bytes).unwrap_or_default();
+        let schema = schema::from_entry(&stated).unwrap_or_default();
         let grown = schema::evolve(table, &schema);
+        let is_outdated = grown.is_some() || !has_current_settings(&stated);
         let settings = Some(TableSettings { created, keep_s })
-            .filter(|told| settings != Some(*told) || grown.is_some());
+            .filter(|told| settings != Some(*told) || is_outdated);
         let schema = grown.unwrap_or(schema);
         let folder = Arc::clone(&self.copier.folder);
         let write = move || {

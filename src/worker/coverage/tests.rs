@@ -175,6 +175,7 @@ async fn the_trades_of_a_file_that_was_marked_lost_are_stored_again() {
 
 /// The east has stored trade 170 with another price than the venue lists.
 async fn with_a_wrong_trade(lab: &Lab) {
+    lab.state().scrub_every = Some("1h");
     REGIONS.iter().for_each(|region| lab.start(region, BTC));
     [warm(), cold()].iter().for_each(|scope| lab.grant(scope, EAST));
     lab.run(69, &[BTC]).await;

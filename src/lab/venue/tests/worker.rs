@@ -8,7 +8,7 @@ use cryptorun_platform::Platform;
 use cryptorun_platform::dial::TcpDial;
 use cryptorun_platform::web::WebClient;
 use cryptorun_worker::ingest::connections::Connections;
-use cryptorun_worker::ingest::feed::{BookGap, FeedEvent, FeedReport, Gap, SymbolState};
+use cryptorun_worker::ingest::feed::{BookGap, Fact, FeedEvent, FeedReport, Gap, SymbolState};
 use cryptorun_worker::ingest::model::{Symbol, VenueId};
 use cryptorun_worker::ingest::sequence::ResumePoints;
 use cryptorun_worker::ingest::session::{EVENTS_MAX, Feed};
@@ -85,6 +85,7 @@ impl Worker {
                         assert!(self.ids.insert(trade.id), "trade {} came twice", trade.id);
                     }
                     FeedEvent::Trade(..) | FeedEvent::Watermark { .. } => {}
+                    FeedEvent::Evidence { fact: Fact::Latest(_), .. } => {}
                     gap => self.gaps.push(gap),
                 }
             }

@@ -95,6 +95,8 @@ fn an_open_log_is_mended_while_it_is_written() {
         block(async {
             let disk = SimDisk::new();
             let (log, before) = written(&disk, &settings).await;
+            // A real disk has this file, which shows that the folder is still there.
+            crate::disk::replace(&disk, &Path::new(DIR).join("LOCK"), &[]).unwrap();
             let end = log.end();
             assert!((0..3).all(|segment| log.mend(segment, FILLER).unwrap().is_none()));
             let harmed = harm.apply(&disk, segment);

@@ -94,7 +94,7 @@ fn history(lab: &Lab, marks: impl Iterator<Item = (u64, u64)>) -> Vec<Trade> {
 
 #[tokio::test(start_paused = true)]
 async fn a_minute_in_which_the_trades_stop_is_not_complete_until_they_are_repaired() {
-    let lab = Lab::three([BTC; 3]);
+    let lab = Lab::seldom_scrubbed([BTC; 3]);
     lab.run(450, &[BTC]).await;
     lab.state().is_stream_silent = true;
     lab.run(200, &[BTC]).await;
@@ -112,7 +112,7 @@ async fn a_minute_in_which_the_trades_stop_is_not_complete_until_they_are_repair
 
 #[tokio::test(start_paused = true)]
 async fn a_quiet_pair_is_fresh_while_the_venue_answers_and_ages_when_it_is_down() {
-    let lab = Lab::three([BTC; 3]);
+    let lab = Lab::seldom_scrubbed([BTC; 3]);
     lab.run(150, &[BTC]).await;
     lab.run(200, &[]).await;
     assert!(ages(&lab).await.iter().all(|age| *age < 25));
@@ -142,7 +142,7 @@ async fn a_quiet_pair_is_fresh_while_the_venue_answers_and_ages_when_it_is_down(
 
 #[tokio::test(start_paused = true)]
 async fn skipped_ids_are_no_loss() {
-    let lab = Lab::three([BTC; 3]);
+    let lab = Lab::seldom_scrubbed([BTC; 3]);
     // Within a minute, and between two.
     lab.state().not_issued =
         [IdSet::span(200, 200), IdSet::span(282, 900)].iter().flat_map(IdSet::ranges).collect();
@@ -156,7 +156,7 @@ async fn skipped_ids_are_no_loss() {
 
 #[tokio::test(start_paused = true)]
 async fn withheld_candles_are_named_and_give_no_price() {
-    let lab = Lab::three([BTC; 3]);
+    let lab = Lab::seldom_scrubbed([BTC; 3]);
     lab.run(390, &[BTC]).await;
     lab.site(EAST).clock_offset_ms.store(30_000, Ordering::Relaxed);
     lab.run(400, &[BTC]).await;
@@ -179,7 +179,7 @@ async fn withheld_candles_are_named_and_give_no_price() {
 
 #[tokio::test(start_paused = true)]
 async fn a_new_holder_serves_its_backlog_at_once_and_an_epoch_resets_no_age() {
-    let lab = Lab::three([BTC; 3]);
+    let lab = Lab::seldom_scrubbed([BTC; 3]);
     lab.run(100, &[BTC]).await;
     lab.kill(EAST);
     lab.run(100, &[BTC]).await;
@@ -195,7 +195,7 @@ async fn a_new_holder_serves_its_backlog_at_once_and_an_epoch_resets_no_age() {
 
 #[tokio::test(start_paused = true)]
 async fn imported_trades_join_the_first_live_minute_and_leave_it_with_their_revert() {
-    let lab = Lab::three([BTC; 3]);
+    let lab = Lab::seldom_scrubbed([BTC; 3]);
     lab.run(30, &[]).await;
     lab.run(60, &[BTC]).await;
     let trades =
@@ -213,7 +213,7 @@ async fn imported_trades_join_the_first_live_minute_and_leave_it_with_their_reve
 
 #[tokio::test(start_paused = true)]
 async fn factors_are_null_across_a_gap_in_history_and_a_revert_reaches_distant_neighbours() {
-    let lab = Lab::three([BTC; 3]);
+    let lab = Lab::seldom_scrubbed([BTC; 3]);
     lab.run(30, &[]).await;
     lab.run(100, &[BTC]).await;
     let trades =
@@ -273,7 +273,7 @@ async fn listen(
 
 #[tokio::test(start_paused = true)]
 async fn a_stream_resumes_here_and_in_another_region_and_sends_what_late_trades_correct() {
-    let lab = Lab::three([BTC; 3]);
+    let lab = Lab::seldom_scrubbed([BTC; 3]);
     lab.run(320, &[BTC]).await;
     let mut events = listen(&lab, WEST, "", 200).await;
     // The rest of the second interval's trades come late, and no reader is connected when it closes.
@@ -330,7 +330,7 @@ async fn a_stream_resumes_here_and_in_another_region_and_sends_what_late_trades_
 
 #[tokio::test(start_paused = true)]
 async fn records_have_no_proofs_until_the_upgrade_is_finished() {
-    let lab = Lab::three([BTC; 3]);
+    let lab = Lab::seldom_scrubbed([BTC; 3]);
     lab.state().cluster_version = Some(4);
     lab.run(150, &[BTC]).await;
     let proofs = |scope| lab.site(WEST).handle(&scope).sink.view().proofs.newest();

@@ -303,12 +303,10 @@ async fn candles_wait_for_a_lost_file_until_it_is_given_up_and_say_that_minutes_
     }
 }
 
-#[tokio::test]
-async fn a_table_of_another_program_keeps_its_columns_and_gets_those_that_it_lacks() {
+/// Writes two versions after another program's first one, and asserts that the first of them states the settings.
+async fn continue_table(first: impl FnOnce(Version) -> Entry) -> (Site, WallTime) {
     let site = site(EAST, NOBODY);
     site.sink.acknowledge(vec![epoch_of(1, EAST, Position::START)]).await.unwrap();
-    let field = |name| format!(r#"{{"name":"{name}","type":"string","metadata":{{}}}}"#);
-    let old = format!(r#"{{"fields":[{},{}]}}"#, field("venue"), field("fee"));
     let at = site.clock.wall();
     let settings = Some(TableSettings { created: at, keep_s: KEEP.as_secs() });
     let (files, replaced, ids) = Default::default();
@@ -324,7 +322,7 @@ async fn a_table_of_another_program_keeps_its_columns_and_gets_those_that_it_lac
         replaced,
         ids,
     };
-    let rows = Entry::with_schema(TRADES, version, &old).encode();
+    let rows = first(version).encode();
     site.write(PendingWrite { rows, count: 1, ..PendingWrite::default() }).await;
 
     let consumer = site.queue.consumer("cold/global").unwrap();
@@ -335,11 +333,32 @@ async fn a_table_of_another_program_keeps_its_columns_and_gets_those_that_it_lac
         site.hear(first..first + 9).await;
         assert_eq!(site.commit(&mut writer).await, 1);
     }
+    let entries = site.copier.versions.ask(|store| store.versions(TRADES, 0, u64::MAX, 9)).await;
+    let told = entries.unwrap().into_iter().map(|entry| entry.version.settings.is_some());
+    assert_eq!(told.collect::<Vec<_>>(), [true, true, false], "said once");
+    (site, at)
+}
+
+#[tokio::test]
+async fn a_table_of_another_program_keeps_its_columns_and_gets_those_that_it_lacks() {
+    let field = |name| format!(r#"{{"name":"{name}","type":"string","metadata":{{}}}}"#);
+    let old = format!(r#"{{"fields":[{},{}]}}"#, field("venue"), field("fee"));
+    let (site, at) = continue_table(|version| Entry::with_schema(TRADES, version, &old)).await;
     let said = |at| site.copier.versions.ask(move |store| store.schema(TRADES, at));
     assert_eq!(said(at).await.unwrap(), Some(old), "checkpoints say what the log said then");
     let now = said(WallTime(u64::MAX)).await.unwrap().unwrap();
     assert!(["venue", "fee", "price", "comment"].iter().all(|word| now.contains(word)), "{now}");
-    let entries = site.copier.versions.ask(|store| store.versions(TRADES, 0, u64::MAX, 9)).await;
-    let told = entries.unwrap().into_iter().map(|entry| entry.version.settings.is_some());
-    assert_eq!(told.collect::<Vec<_>>(), [true, true, false], "said once");
+}
+
+#[tokio::test]
+async fn a_table_of_an_earlier_release_gets_the_list_of_columns_with_statistics() {
+    const SETTING: &str = r#""delta.dataSkippingStatsColumns":"symbol,time","#;
+    let (site, _) = continue_table(|version| {
+        let entry = Entry::new(TRADES, version);
+        let bytes = String::from_utf8_lossy(&entry.bytes).replace(SETTING, "").into_bytes();
+        Entry { bytes, ..entry }
+    })
+    .await;
+    let stated = site.copier.versions.ask(|store| store.settings_entry(TRADES, WallTime(u64::MAX)));
+    assert!(String::from_utf8_lossy(&stated.await.unwrap().unwrap().bytes).contains(SETTING));
 }

@@ -312,6 +312,11 @@ impl SqliteStore<VersionTable> {
 
     /// What a table's log said of its columns at a moment.
     pub fn schema(&self, table: &str, at: WallTime) -> Result<Option<String>, StoreError> {
+        Ok(self.settings_entry(table, at)?.and_then(|entry| schema::from_entry(&entry.bytes)))
+    }
+
+    /// Returns the version whose settings and columns were in force at a moment.
+    pub fn settings_entry(&self, table: &str, at: WallTime) -> Result<Option<Entry>, StoreError> {
         let last = "SELECT since FROM settings WHERE name = ?1 AND since <= ?2
                     ORDER BY since DESC LIMIT 1";
         let with = params![table, i64::try_from(at.0).unwrap_or(NEVER)];
@@ -321,8 +326,7 @@ impl SqliteStore<VersionTable> {
             .and_then(|mut query| query.query_row(with, |row| row.get::<_, i64>(0)).optional());
         let since = since.map_err(|source| self.failed(source))?;
         let Some((since, last)) = since.zip(self.last(table)?) else { return Ok(None) };
-        let told = self.last_at(table, last.version.number + 1, WallTime(since.cast_unsigned()))?;
-        Ok(told.and_then(|told| schema::from_entry(&told.bytes)))
+        self.last_at(table, last.version.number + 1, WallTime(since.cast_unsigned()))
     }
 
     /// How far readers may go back from `now` in a table whose last version this is.

@@ -55,6 +55,7 @@ async fn an_import_that_was_cut_off_is_merged_with_its_candles_and_can_be_revert
 
     // The cluster, the plan and the holder must name the same forks.
     let reported = Forks::from([(EAST.into(), report(&lab, EAST).await.forks)]);
+    assert_eq!(report(&lab, WEST).await.forks, []);
     let west = lab.site(WEST);
     let planned =
         forks::gather(&west.handle(&cold()).sink, &west.shared.regions, &[EAST.into()]).await;

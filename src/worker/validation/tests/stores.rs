@@ -30,8 +30,17 @@ fn destroy_page(path: &Path, of: Option<&str>) {
     file.write_all_at(&[0x5a; 200], u64::from(page - 1) * PAGE_BYTES).unwrap();
 }
 
+/// Trades ten times a second for 130 s, so that there are more records than the log keeps.
 async fn shorten_warm_log(lab: &Lab, region: &str) {
-    lab.run(130, &[BTC]).await;
+    let trade = async {
+        for _ in 0..1290 {
+            tokio::time::sleep(std::time::Duration::from_millis(100)).await;
+            let (at_us, mut state) = (lab.now().0 * 1000, lab.state());
+            let trade = [state.issue(source(BTC), at_us)];
+            state.sites.keys().for_each(|region| state.deliver(region, &trade));
+        }
+    };
+    tokio::join!(lab.run(130, &[]), trade);
     assert!(lab.site(region).disk.exists(Path::new("warm-global/log.start")).unwrap());
 }
 
@@ -63,7 +72,7 @@ async fn damage_to_any_table_of_a_running_store_is_repaired() {
         (cold(), "DELETE FROM version WHERE name = 'trades' AND number = 1"),
         (cold(), "DROP TABLE settings"),
         (warm(), "UPDATE ids SET ids = x'00' WHERE true"),
-        (warm(), "UPDATE candle SET quarantined = 1 WHERE true"),
+        (warm(), "UPDATE candle SET revision = revision + 7 WHERE true"),
         (warm(), "UPDATE candle SET venue = 77 WHERE open_us = (SELECT min(open_us) FROM candle)"),
         (warm(), "DELETE FROM batch WHERE seq = 9"),
         (warm(), "UPDATE undo SET old = NULL WHERE true"),
