@@ -690,18 +690,22 @@ tests:
       - *silent
       - { eval_time: 47m, expr: *firing, exp_samples: [{ labels: '{alertname="CryptorunCheckFailing"}', value: 1 }] }
       - *cleared
-  - name: a check that fails after a split brain pages, and the same failure at another time does not
+  - name: a check that fails after a split brain
     interval: 1m
-    input_series:
+    input_series: &split_brain
       - { series: 'cryptorun_check_failing{tier="cold",group="global",region="us-east-1",check="digest"}', values: '0x1 1x3 0x39 1x3 0x99' }
       - { series: 'cryptorun_check_failing{tier="cold",group="global",region="us-east-1",check="staleness"}', values: '1x149' }
       - { series: 'cryptorun_enhanced_alerting{tier="cold",group="global",region="us-east-1"}', values: '0x39 1x14 0x94' }
     promql_expr_test:
       - *silent
-      - { eval_time: 5m, expr: *firing, exp_samples: [] }
-      - { eval_time: 44m, expr: *firing, exp_samples: [] }
       - { eval_time: 47m, expr: *firing, exp_samples: [{ labels: '{alertname="CryptorunCheckFailingAfterSplitBrain"}', value: 1 }] }
       - *cleared
+  - name: neither a short failure at another time nor the split brain alone pages
+    interval: 1m
+    input_series: *split_brain
+    promql_expr_test:
+      - { eval_time: 5m, expr: *firing, exp_samples: [] }
+      - { eval_time: 44m, expr: *firing, exp_samples: [] }
   - name: a damaged copy
     interval: 1m
     input_series:
