@@ -80,11 +80,12 @@ def compare(commit: str, released: dict[Command, Result], today: dict[Command, R
         if before.returncode not in [command.code, *(it.get("exit") for it in changes)]:
             problems.append(f"{place}: exit {before.returncode}, not {command.code}\n    {before.stderr[-300:]}")
         excused = [path for it in changes for path in it.get("paths", [])]
+        now = shape(today[command].stdout)
         for it in permitted["varying"]:
             if any(command.typed.split(" ", 1)[1].startswith(start) for start in it["commands"]):
                 # A field that this run lacks must at least still be in today's API.
-                excused += [path for path in it["paths"] if f'"{re.findall(r"[a-z_]+", path)[-1]}"' in documented]
-        for path, change in lost(shape(before.stdout), shape(today[command].stdout)).items():
+                excused += [path for path in it["paths"] if path in now or f'"{last_name(path)}"' in documented]
+        for path, change in lost(shape(before.stdout), now).items():
             if not any(is_within(path, it) for it in excused):
                 problems.append(f"{place}: {path or 'the output'} {change}")
     return problems
@@ -98,6 +99,10 @@ def lost(before: Shape, now: Shape) -> dict[str, str]:
             absent = "null" if path in now else "absent"
             found[path] = f"was {sorted(kinds) or 'null'}, is {sorted(now.get(path, [])) or absent}"
     return found
+
+
+def last_name(path: str) -> str:
+    return str(re.findall(r"[a-z_]+", path)[-1])
 
 
 def is_within(path: str, outer: str) -> bool:
