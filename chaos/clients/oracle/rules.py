@@ -190,7 +190,11 @@ class Rules:
             self.age_since(read, row, source, read.at)
         if row["state"] not in ("complete", "quiet"):
             return
-        lacked = self.first_after(source, row["expected"]["last"] if row["expected"] else 0, read.settled)
+        if row["expected"]:
+            lacked = self.first_after(source, row["expected"]["last"], read.settled)
+        else:
+            # No trade is due yet after a worker's start, so the row vouches only for a time.
+            lacked = next(iter(self.due(source, seconds(row.get("confirmed_to") or 0), read.settled)), None)
         unreachable = self.truth.unreachable_since(source, read.at)
         allowed = WRITE_INTERVAL + UNKNOWN_AFTER + (0 if row["scope"].startswith("hot/") else DUE_IN_SCOPE)
         if (since := min(lacked.time if lacked else read.at, unreachable)) < read.at - allowed:
