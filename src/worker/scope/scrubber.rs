@@ -95,9 +95,8 @@ impl Scrubber {
             match self.sink.examine_store().await.map_err(text)? {
                 Some(remaining) => fault = remaining,
                 None => {
-                    return Ok(
-                        findings.repaired(StoredPart::Store, "restored rows from the tables")
-                    );
+                    findings.repaired(StoredPart::Store, "restored rows from the tables");
+                    return Ok(());
                 }
             }
         }

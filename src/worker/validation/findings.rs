@@ -3,6 +3,7 @@
 use crate::lock;
 use cryptorun_core::checks::CheckResult;
 use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 use std::sync::{Arc, Mutex};
 use tokio::sync::Notify;
 
@@ -75,10 +76,10 @@ impl Findings {
     /// Records damage, unless that part is known to be damaged. `cause` names the file.
     pub fn found(&self, part: StoredPart, cause: impl ToString) {
         let mut state = lock(&self.state);
-        if !state.open.contains_key(&part) {
+        if let Entry::Vacant(entry) = state.open.entry(part) {
             let cause = cause.to_string();
             tracing::warn!(part = part.as_str(), cause, "stored data is damaged");
-            state.open.insert(part, cause.clone());
+            entry.insert(cause.clone());
             state.unseen = Some(cause);
             self.found.notify_one();
         }
