@@ -61,6 +61,14 @@ impl Damage {
         rows.get(source).into_iter().flatten().filter(|it| times.contains(it)).copied().collect()
     }
 
+    /// Returns the source and the open time of each damaged row.
+    pub fn all(&self) -> Vec<(Source, u64)> {
+        let rows = self.rows();
+        rows.iter()
+            .flat_map(|(source, times)| times.iter().map(|it| (source.clone(), *it)))
+            .collect()
+    }
+
     /// Returns the open times of all damaged rows.
     pub fn times(&self) -> BTreeSet<u64> {
         self.rows().values().flatten().copied().collect()

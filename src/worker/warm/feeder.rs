@@ -14,7 +14,7 @@ use crate::fenced_log::store::StoreError;
 use crate::ingest::feed::FeedEvent;
 use crate::ingest::history::History;
 use crate::ingest::ids::IdSet;
-use crate::ingest::model::Source;
+use crate::ingest::model::{Source, Trade};
 use crate::quality::Prover;
 use crate::replication::forks;
 use crate::scope::ScopeParts;
@@ -74,6 +74,9 @@ pub struct Feeder {
     candles: Option<Aggregator>,
     /// Changed, and too old to be kept among the candles.
     past: BTreeMap<(Source, u64), Candle>,
+    /// The minutes whose stored candles were damaged when the epoch began, with the trades that wait for their
+    /// repair. A candle of these trades alone would replace the intact one in every region.
+    awaiting_repair: BTreeMap<(Source, u64), Vec<Trade>>,
     refills: mpsc::Receiver<Refill>,
     prover: Prover,
     /// Tells what to record about this host's clock in each row.
@@ -107,6 +110,7 @@ impl Feeder {
             history,
             candles: None,
             past: BTreeMap::new(),
+            awaiting_repair: BTreeMap::new(),
             refills,
             clock,
         }
@@ -119,6 +123,7 @@ impl Feeder {
 
     async fn read_in(&mut self, mut events: Vec<LoggedEvent>) -> Result<(), FeederError> {
         self.prover.observe(&mut events);
+        let interval_us = self.interval_us();
         let Some(candles) = &mut self.candles else {
             self.consumer.await_trades(trades_of(&events, &self.sources));
             return Ok(());
@@ -127,7 +132,10 @@ impl Feeder {
         for LoggedEvent { event, .. } in events {
             match event {
                 FeedEvent::Trade(trade, _) if self.sources.contains(&trade.source) => {
-                    if let Outcome::Forgotten { .. } = candles.apply(&trade)? {
+                    let minute = (trade.source.clone(), trade.at_us - trade.at_us % interval_us);
+                    if let Some(waiting) = self.awaiting_repair.get_mut(&minute) {
+                        waiting.push(trade);
+                    } else if let Outcome::Forgotten { .. } = candles.apply(&trade)? {
                         old.push(trade);
                     }
                 }
@@ -213,8 +221,11 @@ impl Tier for Feeder {
 
     async fn begin(&mut self) -> Result<(), TierError> {
         let keep = self.settings.keep;
-        let stored = self.stored.ask(move |store| Ok((store.newest(keep)?, store.ids()?))).await;
-        let (newest, ids) = stored.map_err(FeederError::from)?;
+        let stored = self
+            .stored
+            .ask(move |store| Ok((store.newest(keep)?, store.ids()?, store.watch().damage.all())));
+        let (newest, ids, damaged) = stored.await.map_err(FeederError::from)?;
+        self.awaiting_repair = damaged.into_iter().map(|minute| (minute, Vec::new())).collect();
         let mut candles = Aggregator::new(self.settings);
         candles.seed(newest).map_err(FeederError::from)?;
         self.prover.begin();
@@ -231,10 +242,12 @@ impl Tier for Feeder {
     fn end(&mut self) {
         self.candles = None;
         self.past.clear();
+        self.awaiting_repair.clear();
         self.consumer.rewind();
     }
 
     async fn drain(&mut self, before: WallTime, _: Token) -> Result<PendingWrite, TierError> {
+        self.continue_repaired().await?;
         self.release_quarantined().await?;
         let proofs = Some(self.prove().await?);
         Ok(PendingWrite { proofs, ..self.in_flight(before).unwrap_or_default() })

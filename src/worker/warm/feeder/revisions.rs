@@ -1,4 +1,4 @@
-//! Revises candles that were written before: for refilled holes, corrections and released quarantine.
+//! Revises candles that were written before: for refilled holes, corrections, repairs and released quarantine.
 
 use super::{Feeder, FeederError};
 use crate::coverage::{Conflict, SourceIds, StoredIds};
@@ -158,6 +158,30 @@ impl Feeder {
         Ok(())
     }
 
+    /// Takes up the candles that have been repaired since the epoch began, and adds the trades that waited for them.
+    pub(super) async fn continue_repaired(&mut self) -> Result<(), FeederError> {
+        for (source, open_us) in self.awaiting_repair.keys().cloned().collect::<Vec<_>>() {
+            let of = source.clone();
+            let repaired = self.stored.ask(move |store| {
+                let row = store.candles(&of, open_us, open_us + 1, 1)?.pop();
+                let is_damaged = !store.watch().damage.of(&of, &(open_us..open_us + 1)).is_empty();
+                Ok((!is_damaged).then_some(row))
+            });
+            let (Some(row), Some(candles)) = (repaired.await?, &mut self.candles) else { continue };
+            if let Some(row) = row.filter(|_| candles.current(&source, open_us).is_none()) {
+                candles.seed(vec![row])?;
+            }
+            let mut old = Vec::new();
+            for trade in self.awaiting_repair.remove(&(source, open_us)).unwrap_or_default() {
+                if let Outcome::Forgotten { .. } = candles.apply(&trade)? {
+                    old.push(trade);
+                }
+            }
+            self.add_old(old).await?;
+        }
+        Ok(())
+    }
+
     /// Writes quarantined rows again once this host's clock is good: their numbers come from venue time alone.
     pub(super) async fn release_quarantined(&mut self) -> Result<(), FeederError> {
         let Some(candles) =
@@ -175,7 +199,7 @@ impl Feeder {
         Ok(())
     }
 
-    fn interval_us(&self) -> u64 {
+    pub(super) fn interval_us(&self) -> u64 {
         u64::try_from(self.settings.interval.as_micros()).unwrap_or(u64::MAX).max(1)
     }
 }

@@ -135,6 +135,28 @@ async fn a_new_holder_with_a_damaged_row_goes_on_writing() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_new_holder_does_not_replace_its_damaged_open_candle_with_the_later_trades() {
+    let lab = Lab::seldom_scrubbed([BTC; 3]);
+    lab.run(80, &[BTC]).await;
+    let right = candle(&lab, 1).await;
+    lab.kill(EAST);
+    lab.run(5, &[BTC]).await;
+    let damaged = encode_row(&Candle { close: right.close * 10, ..right.clone() });
+    edit(&lab, WEST, SET_ROW, 1, Some(damaged)).await;
+    lab.grant(&warm(), WEST);
+    for _ in 0..15 {
+        lab.run(1, &[BTC]).await;
+        let stored =
+            lab.site(EU).candles().ask(|it| it.candles(&source(BTC), minute(1), u64::MAX, 1)).await;
+        let stored = stored.unwrap().remove(0);
+        assert_eq!(stored.first_trade_id, right.first_trade_id, "{stored:?}");
+    }
+    lab.run(30, &[BTC]).await;
+    assert_eq!(lab.incomplete_candles(EU, BTC).await, 0);
+    assert_eq!(lab.read(EU, BTC).await.0.len(), 2);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_cache_that_differs_from_the_store_is_emptied() {
     let lab = five_minutes().await;
     let (site, right) = (lab.site(WEST), candle(&lab, 0).await);
