@@ -15,15 +15,22 @@ use std::collections::BTreeMap;
 const AS_OF_AGE_MAX: Millis = Millis::secs(150);
 /// How far before the window a quiet pair's previous price is looked for.
 const EARLIER_US: u64 = 30 * 24 * 3_600_000_000;
+const TRADING: &str = "trading";
 
 /// A source's factors as of one record.
 #[derive(Clone)]
 pub struct Factors {
     row: FactorRow,
-    proven_to: WallTime,
+    /// While it trades, at most a minute after `as_of`: later trades may be proven, but are in no closed candle yet.
+    pub proven_to: WallTime,
 }
 
 impl Factors {
+    /// Returns whether the source is recorded and not halted.
+    pub fn is_trading(&self) -> bool {
+        self.row.status == TRADING
+    }
+
     /// Returns the row as it stands at `now`: factors that have stopped moving are no longer complete.
     pub fn at(&self, now: WallTime) -> FactorRow {
         let mut row = FactorRow { staleness: now.since(self.proven_to), ..self.row.clone() };
@@ -95,16 +102,20 @@ pub fn latest(reader: &CandleReader) -> Result<Vec<Factors>, ReadError> {
 fn with_status(row: FactorRow, LiveSource { timeline, .. }: &LiveSource) -> Factors {
     let status = match timeline.proof {
         Some(proof) if proof.is_halted => "halted",
-        Some(_) => "trading",
+        Some(_) => TRADING,
         None => "unfollowed",
     };
+    let mut proven_to = timeline.proven_to().unwrap_or_default();
+    if status == TRADING {
+        proven_to = proven_to.min(row.as_of + Millis::mins(1));
+    }
     Factors {
         row: FactorRow {
-            complete: row.complete && status == "trading",
+            complete: row.complete && status == TRADING,
             status: status.to_owned(),
             ..row
         },
-        proven_to: timeline.proven_to().unwrap_or_default(),
+        proven_to,
     }
 }
 

@@ -116,7 +116,10 @@ pub(in crate::api) async fn factors(
     rows.truncate(q.limit.unwrap_or(usize::MAX));
     let window =
         now.0.saturating_mul(1000).saturating_sub(WINDOW_HOURS * Interval::Hour.micros())..u64::MAX;
-    let summary = snapshot.reader.summary(&selection.during(window));
+    let trading = snapshot.rows.iter().filter(is_selected).filter(|it| it.is_trading());
+    let oldest = trading.map(|it| it.proven_to).min();
+    let mut summary = snapshot.reader.summary(&selection.during(window));
+    summary.proven_to = summary.proven_to.into_iter().chain(oldest).min();
     let worst = rows.iter().max_by_key(|it| it.quality);
     let origin = DataOrigin {
         quality: worst.map_or(Some(Quality::Unknown), |it| it.quality),

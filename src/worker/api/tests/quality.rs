@@ -138,6 +138,13 @@ async fn a_quiet_pair_is_fresh_while_the_venue_answers_and_ages_when_it_is_down(
     let (api, _folder) = api_of(site.shared);
     let limited = "/v1/warm/candles?symbol=BTC/USD&max_staleness_ms=90000";
     assert_eq!(ask(&api, id(Class::Person, "ana"), limited).await.0, 409);
+
+    // The trades are repaired before a watermark closes their candles.
+    let repaired = lab.state().listed[150..].to_vec();
+    REGIONS.iter().for_each(|region| lab.state().deliver(region, &repaired));
+    lab.run(6, &[]).await;
+    let [candles, factors, ..] = ages(&lab).await;
+    assert!(candles < 25 && factors >= 190, "{candles} s, {factors} s");
 }
 
 #[tokio::test(start_paused = true)]
