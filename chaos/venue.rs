@@ -196,8 +196,15 @@ impl Connection {
             if let Some((priority, _)) = stream.confirmation_due(now, now_us) {
                 stream.confirm(priority, self.adapter.as_ref(), &mut requests);
             }
-            for request in requests {
-                let Action::Fetch(fetch) = request else { continue };
+            // A page that fills part of a gap leads to the next request.
+            while !requests.is_empty() {
+                let fetch = match requests.remove(0) {
+                    Action::Fetch(fetch) => fetch,
+                    other => {
+                        out.push(other);
+                        continue;
+                    }
+                };
                 let page = |ids: &IdSet| TradePage {
                     trades: market::trades(&stream.source, ids),
                     next: None,
@@ -205,7 +212,7 @@ impl Connection {
                 };
                 match (fetch.kind, self.venue.listed_for_repair(&stream.source)) {
                     (FetchKind::Trades, Ok(ids)) => {
-                        stream.take_page(now, page(&ids), self.adapter.as_ref(), out);
+                        stream.take_page(now, page(&ids), self.adapter.as_ref(), &mut requests);
                     }
                     (FetchKind::Trades, Err(_)) => stream.page_failed(now),
                     (_, Ok(ids)) => {

@@ -39,6 +39,8 @@ use unsent::UnsentReports;
 const PROBE_EVERY: Duration = Duration::from_secs(1);
 /// The longest time between two reports while nothing changes.
 const REPORT_EVERY: Duration = Duration::from_secs(5);
+/// Workers renew more often, so a state without a newer entry has fallen behind.
+const STATE_CURRENT_FOR: Millis = Millis::secs(5);
 /// Putting a report into the log may take a while; the next one comes anyway.
 const PROPOSE_WITHIN: Duration = Duration::from_secs(3);
 
@@ -142,12 +144,16 @@ fn compose(
         .filter(|session| session.region == *own)
         .map(|session| (session, machine.now().log.since(session.renewed_at)))
         .collect();
+    // A node that the leader does not reach has only old reports of its workers, whose feeds may be back.
+    let is_current = wall.since(machine.now().wall) <= STATE_CURRENT_FOR;
+    let mut feeds = workers::best_feeds(&workers);
+    feeds.retain(|_, feed| feed.live || is_current);
     Some(RegionReport {
         wall,
         control: probes.paths(region_of, now),
         data: workers::best_paths(&workers),
         arrived_ago: workers::last_arrivals(&workers),
-        feeds: workers::best_feeds(&workers),
+        feeds,
         disk: workers::worst_disk(&workers),
         hears: probes.hears(region_of),
         offsets: probes.offsets(region_of),
