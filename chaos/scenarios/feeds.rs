@@ -36,8 +36,10 @@ const LAG_MAX: Millis = Millis(500);
 const EVERYWHERE_WITHIN: Millis = Millis(250);
 /// Trades in one look.
 const AT_ONCE: usize = 50;
-/// How far trades are complete is told twice a second, and waits for those that are missing.
+/// The age of the busiest pair. Progress is reported twice a second, and waits for missing trades.
 const AGE_MAX: Millis = Millis::secs(5);
+/// The age of any pair. A quiet one is confirmed after 10 s of silence.
+const QUIET_AGE_MAX: Millis = Millis::secs(15);
 /// What came later is not compared yet.
 const SETTLED_AFTER: Duration = Duration::from_secs(11);
 /// Between two regions, in both directions, in a quiet market.
@@ -259,17 +261,23 @@ async fn without_control_plane(
     let lost = lose_frames(venue, span).await;
     let mut ages = Vec::new();
     for region in REGIONS {
-        for stream in streams(world, region).await? {
-            ages.push((stream.staleness, format!("{} in {region}", stream.symbol)));
+        let streams = streams(world, region).await?;
+        let most_trades = streams.iter().map(|stream| stream.trades).max();
+        for stream in streams {
+            let is_busiest = Some(stream.trades) == most_trades;
+            ages.push((is_busiest, stream.staleness, format!("{} in {region}", stream.symbol)));
         }
     }
     for site in &world.lab.sites {
         supervisor.thaw(&site.node_process())?;
     }
     lost?;
-    let (age, oldest) = ages.iter().max().cloned().unwrap_or_default();
-    let text = format!("the oldest after {span} without it: {age}, {oldest}");
-    verdicts.check("live reads need no control plane", age <= AGE_MAX, text);
+    for (busiest, which, limit) in [(true, "busy", AGE_MAX), (false, "quiet", QUIET_AGE_MAX)] {
+        let oldest = ages.iter().filter(|(is_busiest, ..)| *is_busiest == busiest).max();
+        let (_, age, pair) = oldest.ok_or_else(|| Trouble::new(format!("no {which} pair")))?;
+        let name = format!("live reads of {which} pairs need no control plane");
+        verdicts.check(&name, *age <= limit, format!("the oldest after {span}: {age}, {pair}"));
+    }
     world.status().await.map(drop)
 }
 

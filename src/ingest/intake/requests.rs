@@ -11,22 +11,41 @@ use std::time::Duration;
 
 /// Binance disconnects a client that sends more than five messages a second, and Kraken's limit is not published.
 const MESSAGES_PER_BATCH: usize = 4;
+/// The pause between batches. It counts from the venue's answer, because two batches that are sent this far apart
+/// arrive together if the first is delayed.
 const BATCH_EVERY: Duration = Duration::from_millis(1_100);
+/// The time after which the next batch follows, however late the answers are.
+const BATCH_WAIT_MAX: Duration = Duration::from_millis(2_200);
 /// The longest pause after batches that the venue refused for their rate.
 const PAUSE_MAX: Duration = Duration::from_secs(8);
 
 #[derive(Debug, Default)]
 pub(super) struct Requests {
-    next_batch: BootTime,
+    /// When the last batch was sent.
+    sent_at: Option<BootTime>,
+    /// When the venue last answered a request, if it has since that batch.
+    answered_at: Option<BootTime>,
+    /// The end of the pause after a refusal for the rate.
+    paused_until: BootTime,
     /// Batches that met the venue's rate limit since it last acknowledged a request.
     throttled: u32,
     /// The venue's last error that named no pair: the likely reason for an unanswered request.
     unattributed_error: Option<String>,
 }
 
+impl Requests {
+    fn next_batch(&self) -> BootTime {
+        let waits = [
+            self.sent_at.map(|at| at + BATCH_WAIT_MAX),
+            self.sent_at.and(self.answered_at).map(|at| at + BATCH_EVERY),
+        ];
+        waits.into_iter().flatten().min().unwrap_or_default().max(self.paused_until)
+    }
+}
+
 impl Intake {
     pub(super) fn send_requests(&mut self, now: Now, out: &mut Vec<Action>) {
-        if now.boot < self.requests.next_batch {
+        if now.boot < self.requests.next_batch() {
             return;
         }
         let before = out.len();
@@ -49,7 +68,7 @@ impl Intake {
             }
         }
         if out.len() > before {
-            self.requests.next_batch = now.boot + BATCH_EVERY;
+            (self.requests.sent_at, self.requests.answered_at) = (Some(now.boot), None);
         }
         if self.phase == Phase::Instruments {
             if out.len() > before {
@@ -91,7 +110,7 @@ impl Intake {
         if let Some(stream) = symbol.and_then(|symbol| self.streams.get_mut(&symbol)) {
             stream.acknowledged(now.boot, channel);
             self.requests.throttled = 0;
-            self.venue_answered();
+            self.venue_answered(now);
         }
     }
 
@@ -103,7 +122,7 @@ impl Intake {
         reason: String,
     ) {
         self.counts.refused += 1;
-        self.venue_answered();
+        self.venue_answered(now);
         let Some(stream) = symbol.and_then(|symbol| self.streams.get_mut(&symbol)) else {
             tracing::warn!(venue = self.abilities.venue.as_str(), reason, "request refused");
             self.requests.unattributed_error = Some(reason);
@@ -123,7 +142,7 @@ impl Intake {
         reason: &str,
     ) {
         self.counts.refused += 1;
-        self.venue_answered();
+        self.venue_answered(now);
         tracing::warn!(
             venue = self.abilities.venue.as_str(),
             pairs = symbols.len(),
@@ -132,7 +151,7 @@ impl Intake {
         );
         if failure == Failure::RateLimit {
             self.requests.throttled = self.requests.throttled.saturating_add(1);
-            self.requests.next_batch =
+            self.requests.paused_until =
                 now.boot + doubled(BATCH_EVERY, self.requests.throttled, PAUSE_MAX);
         }
         for symbol in symbols {
@@ -142,7 +161,8 @@ impl Intake {
         }
     }
 
-    fn venue_answered(&mut self) {
+    fn venue_answered(&mut self, now: Now) {
+        self.requests.answered_at = Some(now.boot);
         if self.phase == Phase::Subscribing {
             self.phase = Phase::Live;
         }

@@ -20,6 +20,18 @@ fn requests(desk: &mut Desk) -> Vec<Value> {
     std::mem::take(&mut desk.sent).iter().map(|text| serde_json::from_str(text).unwrap()).collect()
 }
 
+fn open_binance(pairs: &[Symbol]) -> Desk {
+    let mut desk = Desk::open(Box::<Binance>::default(), pairs, 100, 1_783_641_600_000);
+    let pair = |it: &Symbol| {
+        json!({ "status": "TRADING", "baseAsset": it.base(), "quoteAsset": "USD", "quotePrecision": 2,
+            "filters": [{ "filterType": "LOT_SIZE", "stepSize": "1" }] })
+    };
+    desk.answer(FetchKind::Instrument, |_| {
+        json!({ "symbols": pairs.iter().map(pair).collect::<Vec<_>>() }).to_string()
+    });
+    desk
+}
+
 /// Subscribes 600 pairs at a Kraken that takes `limit` messages in each second and answers after `delay` ticks, except
 /// the first time. Returns the seconds until all were acknowledged, and the most messages in one tick.
 fn kraken(limit: usize, delay: u64) -> (u64, usize) {
@@ -78,20 +90,30 @@ fn subscriptions_are_paced_repeated_after_a_rate_limit_and_accepted_late() {
     let (seconds, most) = kraken(usize::MAX, 0);
     assert!(seconds <= 8 && most <= 5, "{seconds} s, {most} messages at once");
     assert!(kraken(2, 0).0 <= 60);
-    assert!(kraken(usize::MAX, 48).0 <= 21, "acknowledged after 12 s");
+    assert!(kraken(usize::MAX, 48).0 <= 26, "acknowledged after 12 s");
+}
+
+#[test]
+fn a_delayed_batch_does_not_reach_the_venue_in_the_same_second_as_the_next() {
+    let pairs = pairs(600);
+    let mut desk = open_binance(&pairs);
+    // The first batch takes 750 ms to arrive and the second none.
+    let first = requests(&mut desk);
+    assert_eq!(first.len(), 4);
+    (0..3).for_each(|_| desk.pass(TICK));
+    for request in first {
+        desk.frame(&json!({ "id": request["id"], "result": null }).to_string());
+    }
+    (0..4).for_each(|_| desk.pass(TICK));
+    assert_eq!(requests(&mut desk).len(), 0);
+    desk.pass(TICK);
+    assert_eq!(requests(&mut desk).len(), 4);
 }
 
 #[test]
 fn a_refused_request_is_halved_until_the_pair_at_fault_is_alone() {
     let pairs = pairs(200);
-    let mut desk = Desk::open(Box::<Binance>::default(), &pairs, 100, 1_783_641_600_000);
-    let pair = |it: &Symbol| {
-        json!({ "status": "TRADING", "baseAsset": it.base(), "quoteAsset": "USD", "quotePrecision": 2,
-            "filters": [{ "filterType": "LOT_SIZE", "stepSize": "1" }] })
-    };
-    desk.answer(FetchKind::Instrument, |_| {
-        json!({ "symbols": pairs.iter().map(pair).collect::<Vec<_>>() }).to_string()
-    });
+    let mut desk = open_binance(&pairs);
     for _ in 0..56 {
         for request in requests(&mut desk) {
             assert!(request.to_string().len() < 4_096);
