@@ -31,17 +31,21 @@ def read(worker: str, route: str, **query: str) -> Any:
         return json.load(response)
 
 
+def is_usable(row: dict[str, Any]) -> bool:
+    # History from a file without trade ids is `provisional`. Require `complete` to accept only proven input.
+    return (
+        row["quality"] in ("proven", "provisional")
+        and row["status"] == "trading"
+        and row["staleness"] <= STALENESS_MAX_MS
+        and None not in (row["price"], row["return_4h"], row["rsi"])
+    )
+
+
 def scan(worker: str) -> list[str]:
     factors = read(worker, "factors", venues="kraken", sort="return_4h")
-    usable = [
-        it
-        for it in factors["rows"]
-        if it["complete"]
-        and None not in (it["price"], it["return_4h"], it["rsi"])
-        and it.get("staleness", factors["staleness"]) <= STALENESS_MAX_MS
-    ]
+    usable = [it for it in factors["rows"] if is_usable(it)]
     if not usable:
-        raise NoUsableData(f"none of its {len(factors['rows'])} symbols has complete and fresh factors")
+        raise NoUsableData(f"none of its {len(factors['rows'])} symbols has usable and fresh factors")
     movers = usable[:SHOWN]
     symbols = ",".join(it["symbol"] for it in movers)
     hours = read(worker, "candles", venues="kraken", symbols=symbols, interval="1h", since="25h")["rows"]
@@ -49,9 +53,9 @@ def scan(worker: str) -> list[str]:
     for it in movers:
         highs = [float(c["high"]) for c in hours if c["symbol"] == it["symbol"] and c["closed"]]
         note = "breakout" if highs and it["price"] > max(highs) else ""
-        lines.append(f"{it['symbol']:10} 4h {it['return_4h']:+7.2%}  RSI {it['rsi']:3.0f}  {note}")
+        lines.append(f"{it['symbol']:10} 4h {it['return_4h']:+7.2%}  RSI {it['rsi']:3.0f}  {it['quality']:11}  {note}")
     if left_out := len(factors["rows"]) - len(usable):
-        lines.append(f"{left_out} symbols are left out: their input is incomplete, too short or too old")
+        lines.append(f"{left_out} symbols are left out: their input has gaps, or is too short or too old")
     return lines
 
 

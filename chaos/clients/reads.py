@@ -69,7 +69,8 @@ def compare(world: Demo, when: str) -> None:
         check(f"{name}: candles of six intervals equal DuckDB's", not wrong, wrong)
         minutes = duckdb.execute(CANDLES, [trades, 60_000_000]).df().sort_values("start")
         minutes.index = pandas.to_datetime(minutes.start, unit="us", utc=True)
-        served.append(worker.rows("factors"))
+        # The age depends on the time of the request.
+        served.append([{**it, "staleness": None} for it in worker.rows("factors")])
         with_history = [it for it in served[-1] if it["return_7d"] is not None]
         for row in with_history:
             own = minutes[(minutes.venue == row["venue"]) & (minutes.symbol == row["symbol"])]
