@@ -69,9 +69,8 @@ impl Damage {
             .collect()
     }
 
-    /// Returns the open times of all damaged rows.
-    pub fn times(&self) -> BTreeSet<u64> {
-        self.rows().values().flatten().copied().collect()
+    pub fn has(&self, source: &Source, open_us: u64) -> bool {
+        self.rows().get(source).is_some_and(|times| times.contains(&open_us))
     }
 
     /// Returns once a further row has been found damaged.

@@ -44,6 +44,9 @@ use tokio_util::sync::CancellationToken;
 /// Read from the queue at once.
 const READ_BYTES: usize = 256 << 10;
 
+/// [`Aggregator::apply`] or [`Aggregator::restore`].
+type AddTrade = fn(&mut Aggregator, &Trade) -> Result<Outcome, ApplyError>;
+
 #[derive(Debug, thiserror::Error)]
 pub enum FeederError {
     #[error(transparent)]
@@ -74,8 +77,8 @@ pub struct Feeder {
     candles: Option<Aggregator>,
     /// Changed, and too old to be kept among the candles.
     past: BTreeMap<(Source, u64), Candle>,
-    /// The minutes whose stored candles were damaged when the epoch began, with the trades that wait for their
-    /// repair. A candle of these trades alone would replace the intact one in every region.
+    /// The minutes whose candles are damaged in the store and absent from memory, with the trades that wait for
+    /// their repair. A candle of these trades alone would replace the intact one in every region.
     awaiting_repair: BTreeMap<(Source, u64), Vec<Trade>>,
     refills: mpsc::Receiver<Refill>,
     prover: Prover,
@@ -123,29 +126,36 @@ impl Feeder {
 
     async fn read_in(&mut self, mut events: Vec<LoggedEvent>) -> Result<(), FeederError> {
         self.prover.observe(&mut events);
-        let interval_us = self.interval_us();
-        let Some(candles) = &mut self.candles else {
+        if self.candles.is_none() {
             self.consumer.await_trades(trades_of(&events, &self.sources));
             return Ok(());
-        };
+        }
         let mut old = Vec::new();
         for LoggedEvent { event, .. } in events {
             match event {
                 FeedEvent::Trade(trade, _) if self.sources.contains(&trade.source) => {
-                    let minute = (trade.source.clone(), trade.at_us - trade.at_us % interval_us);
-                    if let Some(waiting) = self.awaiting_repair.get_mut(&minute) {
-                        waiting.push(trade);
-                    } else if let Outcome::Forgotten { .. } = candles.apply(&trade)? {
-                        old.push(trade);
-                    }
+                    old.extend(self.count(trade, Aggregator::apply)?);
                 }
                 FeedEvent::Watermark { source, at_us } if self.sources.contains(&source) => {
-                    candles.advance(&source, at_us);
+                    self.candles.iter_mut().for_each(|candles| candles.advance(&source, at_us));
                 }
                 _ => {}
             }
         }
         self.add_old(old).await
+    }
+
+    /// Counts a trade in its candle, or keeps it for that candle's repair. Returns the trade if the candle has left
+    /// the memory.
+    fn count(&mut self, trade: Trade, add: AddTrade) -> Result<Option<Trade>, FeederError> {
+        if !self.awaiting_repair.is_empty()
+            && let Some(waiting) = self.awaiting_repair.get_mut(&self.minute_of(&trade))
+        {
+            waiting.push(trade);
+            return Ok(None);
+        }
+        let Some(candles) = &mut self.candles else { return Ok(None) };
+        Ok(matches!(add(candles, &trade)?, Outcome::Forgotten { .. }).then_some(trade))
     }
 
     async fn compare(&mut self, forked: &Prepared) -> Result<ForkMergeResult, FeederError> {
@@ -278,7 +288,9 @@ impl EventReader for Feeder {
     async fn take(&mut self, input: Input) -> Result<(), TierError> {
         Ok(match input {
             Input::Events(events) => self.read_in(events).await,
-            Input::Refill(Refill::Missing(trades)) => self.restore(trades).await,
+            Input::Refill(Refill::Missing(trades)) => {
+                self.count_all(trades, Aggregator::restore).await
+            }
             Input::Refill(Refill::Corrected { conflict, neighbours }) => {
                 self.correct(*conflict, neighbours).await
             }

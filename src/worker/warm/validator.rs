@@ -63,7 +63,7 @@ impl CandleValidator {
         let newest =
             bucket(span.map_or(self.others.session.cluster_time().0 * 1000, |(_, newest)| newest));
         let mut older: BTreeSet<u64> =
-            self.candles.damage().times().into_iter().map(bucket).collect();
+            self.candles.damage().all().into_iter().map(|(_, open_us)| bucket(open_us)).collect();
         older.extend(lock(&self.unresolved).keys());
         let mut buckets: BTreeSet<u64> = older.into_iter().rev().take(RECHECKED_MAX).collect();
         buckets.extend([newest.saturating_sub(BUCKET_US), newest]);

@@ -1,9 +1,9 @@
 //! Revises candles that were written before: for refilled holes, corrections, repairs and released quarantine.
 
-use super::{Feeder, FeederError};
+use super::{AddTrade, Feeder, FeederError};
 use crate::coverage::{Conflict, SourceIds, StoredIds};
 use crate::ingest::model::{IdRange, Source, Trade};
-use crate::warm::candle::{Candle, CandleState, Outcome};
+use crate::warm::candle::{Aggregator, Candle, CandleState, Outcome};
 use crate::warm::extent;
 use cryptorun_client::session::state::ClockState;
 use cryptorun_core::time::WallTime;
@@ -13,14 +13,14 @@ use std::collections::BTreeMap;
 const RELEASED_MAX: usize = 50_000;
 
 impl Feeder {
-    /// Adds trades that the store was found to lack.
-    pub(super) async fn restore(&mut self, trades: Vec<Trade>) -> Result<(), FeederError> {
-        let Some(candles) = &mut self.candles else { return Ok(()) };
+    pub(super) async fn count_all(
+        &mut self,
+        trades: Vec<Trade>,
+        add: AddTrade,
+    ) -> Result<(), FeederError> {
         let mut old = Vec::new();
         for trade in trades {
-            if let Outcome::Forgotten { .. } = candles.restore(&trade)? {
-                old.push(trade);
-            }
+            old.extend(self.count(trade, add)?);
         }
         self.add_old(old).await
     }
@@ -43,10 +43,7 @@ impl Feeder {
         let interval_us = self.interval_us();
         let mut minutes: BTreeMap<(Source, u64), Vec<Trade>> = BTreeMap::new();
         for trade in trades {
-            minutes
-                .entry((trade.source.clone(), trade.at_us - trade.at_us % interval_us))
-                .or_default()
-                .push(trade);
+            minutes.entry(self.minute_of(&trade)).or_default().push(trade);
         }
         let mut around = Vec::new();
         for ((source, open_us), trades) in minutes {
@@ -54,16 +51,21 @@ impl Feeder {
             let near = self.stored.ask(move |store| {
                 let mut near = store.candles_latest(&of, 0, open_us, 1)?;
                 near.extend(store.candles(&of, open_us, u64::MAX, 2)?);
-                Ok(near)
+                Ok((near, store.watch().damage.has(&of, open_us)))
             });
+            let (near, is_damaged) = near.await?;
             let (own, others): (Vec<_>, Vec<_>) =
-                near.await?.into_iter().partition(|it| it.open_us == open_us);
+                near.into_iter().partition(|it| it.open_us == open_us);
             around.extend(others);
             let base = self
                 .past
                 .remove(&(source.clone(), open_us))
                 .or(own.into_iter().next().map(revised));
             let is_new = base.is_none();
+            if is_new && is_damaged {
+                self.awaiting_repair.entry((source, open_us)).or_default().extend(trades);
+                continue;
+            }
             if let Some(candle) = Candle::with_trades(base, &trades, interval_us)? {
                 let state = if is_new { CandleState::Closed } else { candle.state };
                 self.past.insert((source, open_us), Candle { state, ..candle });
@@ -132,10 +134,11 @@ impl Feeder {
     ) -> Result<(), FeederError> {
         let (interval_us, kept) = (self.interval_us(), conflict.kept.clone());
         let stored = self.stored.ask(move |store| store.holding(&conflict)).await?;
+        let minute = self.minute_of(&kept);
         let Some((candles, stored)) = self.candles.as_mut().zip(stored) else { return Ok(()) };
         let key = (stored.source.clone(), stored.open_us);
         let pending = candles.current(&key.0, key.1).or_else(|| self.past.get(&key).cloned());
-        let has_moved = kept.at_us - kept.at_us % interval_us != stored.open_us;
+        let has_moved = minute != key;
         trades.extend((!has_moved).then(|| kept.clone()));
         let rebuilt = Candle::with_trades(None, &trades, interval_us)?;
         let Some(rebuilt) = rebuilt.filter(|_| pending.is_none_or(|it| it.ids() == stored.ids()))
@@ -158,26 +161,20 @@ impl Feeder {
         Ok(())
     }
 
-    /// Takes up the candles that have been repaired since the epoch began, and adds the trades that waited for them.
+    /// Takes up the candles that have been repaired, and adds the trades that waited for them.
     pub(super) async fn continue_repaired(&mut self) -> Result<(), FeederError> {
         for (source, open_us) in self.awaiting_repair.keys().cloned().collect::<Vec<_>>() {
             let of = source.clone();
             let repaired = self.stored.ask(move |store| {
                 let row = store.candles(&of, open_us, open_us + 1, 1)?.pop();
-                let is_damaged = !store.watch().damage.of(&of, &(open_us..open_us + 1)).is_empty();
-                Ok((!is_damaged).then_some(row))
+                Ok((!store.watch().damage.has(&of, open_us)).then_some(row))
             });
             let (Some(row), Some(candles)) = (repaired.await?, &mut self.candles) else { continue };
             if let Some(row) = row.filter(|_| candles.current(&source, open_us).is_none()) {
                 candles.seed(vec![row])?;
             }
-            let mut old = Vec::new();
-            for trade in self.awaiting_repair.remove(&(source, open_us)).unwrap_or_default() {
-                if let Outcome::Forgotten { .. } = candles.apply(&trade)? {
-                    old.push(trade);
-                }
-            }
-            self.add_old(old).await?;
+            let waiting = self.awaiting_repair.remove(&(source, open_us)).unwrap_or_default();
+            self.count_all(waiting, Aggregator::apply).await?;
         }
         Ok(())
     }
@@ -199,7 +196,12 @@ impl Feeder {
         Ok(())
     }
 
-    pub(super) fn interval_us(&self) -> u64 {
+    /// Returns the source and the open time of a trade's candle.
+    pub(super) fn minute_of(&self, trade: &Trade) -> (Source, u64) {
+        (trade.source.clone(), trade.at_us - trade.at_us % self.interval_us())
+    }
+
+    fn interval_us(&self) -> u64 {
         u64::try_from(self.settings.interval.as_micros()).unwrap_or(u64::MAX).max(1)
     }
 }

@@ -1,6 +1,7 @@
 use crate::assembly::testkit::{EAST, EU, Lab, REGIONS, START_MS, WEST, cold, source, warm};
 use crate::warm::batch::encode_row;
 use crate::warm::candle::Candle;
+use crate::warm::store::CandleStore;
 use cryptorun_client::session::state::ClockState;
 use cryptorun_core::checks::{Check, CheckResult};
 use cryptorun_core::report::ScopeReport;
@@ -14,13 +15,13 @@ async fn five_minutes() -> Lab {
     lab
 }
 
-fn minute(number: u64) -> u64 {
-    (START_MS + number * 60_000) * 1000
+fn minute(number: i64) -> u64 {
+    START_MS.saturating_add_signed(number * 60_000) * 1000
 }
 
 /// Changes a region's store from outside, as a user with `sqlite3` would.
-async fn edit(lab: &Lab, region: &str, sql: &'static str, number: u64, row: Option<Vec<u8>>) {
-    let change = move |store: &mut crate::warm::store::CandleStore| {
+async fn edit(lab: &Lab, region: &str, sql: &'static str, number: i64, row: Option<Vec<u8>>) {
+    let change = move |store: &mut CandleStore| {
         let mut statement = store.connection().prepare(sql).unwrap();
         statement.raw_bind_parameter(1, minute(number).cast_signed()).unwrap();
         row.into_iter().for_each(|row| statement.raw_bind_parameter(2, row).unwrap());
@@ -29,10 +30,9 @@ async fn edit(lab: &Lab, region: &str, sql: &'static str, number: u64, row: Opti
     assert!(lab.site(region).candles().ask(change).await.unwrap() > 0);
 }
 
-async fn candle(lab: &Lab, number: u64) -> Candle {
-    let read = move |store: &mut crate::warm::store::CandleStore| {
-        store.candles(&source(BTC), minute(number), u64::MAX, 1)
-    };
+async fn candle(lab: &Lab, number: i64) -> Candle {
+    let read =
+        move |store: &mut CandleStore| store.candles(&source(BTC), minute(number), u64::MAX, 1);
     lab.site(EAST).candles().ask(read).await.unwrap().remove(0)
 }
 
@@ -154,6 +154,31 @@ async fn a_new_holder_does_not_replace_its_damaged_open_candle_with_the_later_tr
     lab.run(30, &[BTC]).await;
     assert_eq!(lab.incomplete_candles(EU, BTC).await, 0);
     assert_eq!(lab.read(EU, BTC).await.0.len(), 2);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_late_trade_does_not_replace_a_damaged_candle_that_has_left_the_memory() {
+    let lab = Lab::seldom_scrubbed([BTC; 3]);
+    let deliver = |minutes: std::ops::Range<i64>| {
+        let mut state = lab.state();
+        let trades: Vec<_> = minutes.map(|it| state.issue(source(BTC), minute(it))).collect();
+        REGIONS.into_iter().for_each(|region| state.deliver(region, &trades));
+    };
+    deliver(-200..0);
+    lab.run(20, &[BTC]).await;
+    let right = candle(&lab, -195).await;
+    let damaged = encode_row(&Candle { close: right.close * 10, ..right.clone() });
+    edit(&lab, EAST, SET_ROW, -195, Some(damaged)).await;
+    deliver(-195..-194);
+    let mut trades = 0;
+    for _ in 0..20 {
+        lab.run(1, &[BTC]).await;
+        let read = |store: &mut CandleStore| store.candles(&source(BTC), minute(-195), u64::MAX, 1);
+        let stored = lab.site(EU).candles().ask(read).await.unwrap().remove(0);
+        assert!(stored.ids().contains(right.first_trade_id), "{stored:?}");
+        trades = stored.trades;
+    }
+    assert_eq!(trades, 2);
 }
 
 #[tokio::test(start_paused = true)]
