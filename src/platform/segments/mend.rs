@@ -80,14 +80,14 @@ impl Layout {
     }
 }
 
-/// What follows a segment's last batch.
+/// A segment's place in the log, which decides where its last batch must end.
 #[derive(Clone, Copy)]
 pub(super) enum Tail {
-    /// Another segment.
+    /// Another segment follows it.
     Followed,
-    /// Nothing, and the log is closed.
+    /// It is the last segment of a closed log.
     Last,
-    /// The writer, which continues at `end` with batch `next_batch`.
+    /// It is being written, and the writer continues at `end` with batch `next_batch`.
     Written { end: u64, size: u64, next_batch: u64 },
 }
 
@@ -98,7 +98,7 @@ pub(super) struct Mender<'a> {
     pub filler: u8,
 }
 
-/// What can be read of a segment.
+/// The parts of a segment that are still readable.
 struct Remains {
     bytes: Vec<u8>,
     header: Option<Header>,

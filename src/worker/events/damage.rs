@@ -1,5 +1,5 @@
-//! Damage to the event log. Whoever meets it has the segment mended, and reads on. The scrub then withdraws the lost
-//! trades from the coverage record, which makes them holes that the repair refills from other regions or the venue.
+//! Repairs the event log. A reader that finds a damaged segment has it mended and continues. The scrub then removes
+//! the lost trades from the coverage record, so that gap repair fetches them from other regions or the venue.
 
 use super::{EventLog, EventLogError, Inner, codec};
 use crate::coverage::{Ledger, SourceIds};

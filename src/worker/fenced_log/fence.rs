@@ -19,23 +19,23 @@
 
 mod catch_up;
 mod copies;
+mod open;
 mod recovery;
 
 pub use copies::RowsCopy;
+pub use open::{OpenError, SinkLocation};
 pub use recovery::Replacement;
 
 use crate::fenced_log::fork::{self, Forks, RowCounter};
 use crate::fenced_log::journal::{JournalEntry, Timestamp};
-use crate::fenced_log::log::{ChainError, Draft, Entry, FILLER, LogError, Origin, RecordLog};
+use crate::fenced_log::log::{ChainError, Draft, Entry, LogError, Origin, RecordLog};
 use crate::fenced_log::proofs::Proofs;
 use crate::fenced_log::record::{Header, Record, RecordError, decode_header, position_after};
-use crate::fenced_log::start::LogStart;
 use crate::fenced_log::store::{Store, StoreError};
 use crate::lock;
-use crate::validation::{Findings, StoredPart};
+use crate::validation::Findings;
 use crate::watchdog;
 use bytes::Bytes;
-use catch_up::catch_up;
 use cryptorun_core::position::Position;
 use cryptorun_core::region::RegionName;
 use cryptorun_core::report::{Fork, Sealed};
@@ -44,11 +44,10 @@ use cryptorun_core::token::Token;
 use cryptorun_core::wire::{Fate, JournalRange};
 use cryptorun_platform::Platform;
 use cryptorun_platform::boxed;
-use cryptorun_platform::disk::Disk;
-use cryptorun_platform::segments::{self, Driver, Log, NoSpace, Owner, Settings};
+use cryptorun_platform::segments::NoSpace;
 use std::future::Future;
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use tokio::sync::{oneshot, watch};
@@ -118,17 +117,6 @@ impl From<LogError> for SinkError {
     }
 }
 
-/// What prevents a sink from opening.
-#[derive(Debug, thiserror::Error)]
-pub enum OpenError {
-    #[error("cannot open the log of {scope}: {source}")]
-    Log { scope: ScopeId, source: LogError },
-    #[error("cannot open the store of {scope}: {source}")]
-    Store { scope: ScopeId, source: StoreError },
-    #[error("cannot open the forks of {scope}: {source}")]
-    Forks { scope: ScopeId, source: io::Error },
-}
-
 pub use cryptorun_client::session::state::LeaseCheck;
 
 /// A cheap handle; clones are the same sink.
@@ -167,128 +155,12 @@ struct Guarded {
 /// Says whether a record has rows that its tier can read: asked before one of another region is written.
 pub type RecordValidator = fn(&[u8]) -> Result<(), RecordError>;
 
-/// Where a sink's parts are.
-pub struct SinkLocation<'a> {
-    /// Relative to the platform's disk.
-    pub dir: &'a Path,
-    /// Gets every record, in order.
-    pub store: Arc<Mutex<dyn Store>>,
-    pub check: RecordValidator,
-    pub owner: Owner,
-    pub segment_bytes: u64,
-}
-
-/// Notes that a crash took while their forks stayed: a fork is on the disk before its note.
-fn note_forks_again(log: &RecordLog, forks: &Forks, at: Timestamp) {
-    for Fork { token, from_seq, to_seq, rows, .. } in forks.list() {
-        if !log.with_journal(|journal| journal.has_forked(token, from_seq, to_seq)) {
-            log.note(JournalEntry { token, fate: Fate::Forked, from_seq, to_seq, rows, at });
-        }
-    }
-}
-
 /// A store that cannot be read proves nothing.
 fn proofs_in(store: &dyn Store) -> Arc<Proofs> {
     Arc::new(Proofs::stored(store, store.position().seq).unwrap_or_default())
 }
 
-/// Opens the log, mending its damaged segments and taking the records that they had from the store.
-fn open_log(
-    disk: &Arc<dyn Disk>,
-    place: &SinkLocation<'_>,
-    start: &Path,
-    driver: Driver,
-) -> Result<RecordLog, LogError> {
-    let settings = Settings { segment_bytes: place.segment_bytes, ..Settings::new(place.owner) };
-    let (dir, store) = (place.dir.join("log"), lock(&place.store));
-    let found = |cause: String| store.findings().found(StoredPart::BatchLog, cause);
-    let start = match LogStart::read(disk.as_ref(), start) {
-        Err(error) if error.kind() == io::ErrorKind::InvalidData => {
-            found(error.to_string());
-            None
-        }
-        read => Some(read.map_err(LogError::Start)?),
-    };
-    let bytes_max = usize::try_from(2 * place.segment_bytes).unwrap_or(usize::MAX);
-    let stored = |after| store.records(after, store.position().seq, 1).unwrap_or_default();
-    let log = loop {
-        let open = |visit: &mut dyn FnMut(_)| {
-            Log::open_with(Arc::clone(disk), &dir, settings.clone(), driver.clone(), visit)
-        };
-        match RecordLog::open(start.clone(), bytes_max, &stored, open) {
-            Err(LogError::Open(error)) => {
-                let mended = segments::mend_closed(disk.as_ref(), &dir, &settings, FILLER, error)?;
-                mended.iter().for_each(|mended| found(mended.to_string()));
-            }
-            opened => break opened?,
-        }
-    };
-    if log.was_incomplete() {
-        found(format!("{} lacks entries", disk.show(&dir).display()));
-    }
-    Ok(log)
-}
-
 impl Sink {
-    /// Opens or founds a sink; replays what the store lacks. Damage is left to `scope/scrubber.rs` to repair.
-    pub fn open(
-        platform: &Platform,
-        place: SinkLocation<'_>,
-        scope: &ScopeId,
-        region: &RegionName,
-        driver: Driver,
-    ) -> Result<Self, OpenError> {
-        let (start, findings) = (place.dir.join("log.start"), lock(&place.store).findings());
-        let was_set_aside = findings.damage(StoredPart::Store).is_some();
-        let log = open_log(&platform.disk, &place, &start, driver)
-            .map_err(|source| OpenError::Log { scope: scope.clone(), source })?;
-        let forks =
-            Forks::open(platform.disk.as_ref(), &place.dir.join("forks"), scope, region, &findings)
-                .map_err(|source| OpenError::Forks { scope: scope.clone(), source })?;
-        let at = Timestamp { wall: platform.clock.wall(), boot_ns: platform.clock.boot().0 };
-        note_forks_again(&log, &forks, at);
-        let SinkLocation { store, check, .. } = place;
-        let stored = {
-            let mut store = lock(&store);
-            // The log does not continue a copy of another region's rows that is still staged.
-            catch_up(&mut *store, &log).and_then(|()| Ok(store.take_staged(false)?))
-        };
-        if stored.is_ok() && was_set_aside {
-            findings.repaired(StoredPart::Store, "rebuilt from the log");
-        }
-        let fenced = log.with_journal(|journal| {
-            journal.ranges().iter().filter(|r| r.fate == Fate::Fenced).count() as u64
-        });
-        let view = SinkView {
-            end: log.end(),
-            last: log.last(),
-            proofs: proofs_in(&*lock(&store)),
-            rows: log.rows(),
-            highest: log.fence(),
-            fenced,
-            forks: forks.list(),
-            ..SinkView::default()
-        };
-        let inner = Inner {
-            scope: scope.clone(),
-            region: region.clone(),
-            platform: platform.clone(),
-            log: Arc::new(log),
-            log_dir: place.dir.join("log"),
-            store,
-            check,
-            gate: tokio::sync::Mutex::new(Guarded { forks, unseen: None }),
-            view: watch::Sender::new(view),
-            behind: Mutex::default(),
-            start: tokio::sync::Mutex::new(start),
-            may_shorten: AtomicBool::new(false),
-            findings,
-            count_fork_rows: OnceLock::new(),
-        };
-        drop(inner.note_stored(stored));
-        Ok(Self(Arc::new(inner)))
-    }
-
     pub fn scope(&self) -> &ScopeId {
         &self.0.scope
     }

@@ -23,7 +23,7 @@ const UNKNOWN_READ_MAX: usize = 8;
 /// How much of a log is read. Names and lengths are always compared for all of it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LogDepth {
-    /// What a reader of the newest version opens: the last checkpoint and the entries since.
+    /// The last checkpoint and the entries after it, which a reader of the newest version opens.
     Newest,
     All,
     /// All of it, at the scrub's pace.
