@@ -114,6 +114,18 @@ pub const ROWS: &[Row] = &[
         ..COLD
     },
     Row {
+        name: "flipped bit in a table's log",
+        indicators: &[Fails(Check::Storage)],
+        inject: step!(tables::flip_bit_in_log),
+        ..COLD
+    },
+    Row {
+        name: "flipped bit in the event log",
+        indicators: &[Fails(Check::EventLog)],
+        inject: step!(tables::flip_bit_in_event_log),
+        ..COLD
+    },
+    Row {
         name: "file lost everywhere and marked lost",
         indicators: &[Fails(Check::Files), Slo(Objective::Integrity), Command(&["cold", "ls"])],
         inject: step!(tables::delete_everywhere),

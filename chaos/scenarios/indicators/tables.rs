@@ -1,4 +1,4 @@
-//! Faults of the cold tier.
+//! Faults of the cold tier, and of the event log that feeds it.
 
 use super::trial::{PATIENCE, Trial};
 use crate::world::{Trouble, page};
@@ -7,8 +7,11 @@ use cryptorun_lab::demo::layout::Site;
 use cryptorun_lab::demo::stages::scope_of;
 use cryptorun_lab::demo::tiers;
 use cryptorun_lab::protocol::KillSignal;
+use std::collections::BTreeSet;
 use std::fs;
-use std::path::PathBuf;
+use std::io;
+use std::os::unix::fs::FileExt;
+use std::path::{Path, PathBuf};
 
 const ALL_SYMBOLS: &str = "cold/global: { symbols: [BTC/USD, ETH/USD]";
 const FEWER_SYMBOLS: &str = "cold/global: { symbols: [BTC/USD]";
@@ -126,6 +129,41 @@ pub async fn flip_bit(trial: &mut Trial<'_>) -> Result<(), Trouble> {
     })
 }
 
+/// Changes the word `add` in the newest entry of the table's log that has it, which hides a file from readers.
+pub async fn flip_bit_in_log(trial: &mut Trial<'_>) -> Result<(), Trouble> {
+    let log = trades_table(trial, trial.replica).join("_delta_log");
+    frozen(trial, trial.replica, || {
+        for entry in files_in(&log, "json")?.into_iter().rev() {
+            let text = fs::read_to_string(&entry)?;
+            if text.contains(r#"{"add""#) {
+                return fs::write(entry, text.replacen(r#"{"add""#, r#"{"ade""#, 1));
+            }
+        }
+        Err(io::Error::other("no entry adds a file"))
+    })
+}
+
+pub async fn flip_bit_in_event_log(trial: &mut Trial<'_>) -> Result<(), Trouble> {
+    let queue = trial.world.lab.folder.join(trial.replica.worker_process()).join("queue");
+    frozen(trial, trial.replica, || {
+        let segment = files_in(&queue, "seg")?.into_iter().next();
+        let segment = segment.ok_or_else(|| io::Error::other("the event log has no segment"))?;
+        let bytes = fs::read(&segment)?;
+        // A segment is allocated ahead, so its end is empty.
+        let middle = bytes.iter().rposition(|byte| *byte != 0).unwrap_or(0) / 2;
+        let file = fs::OpenOptions::new().write(true).open(segment)?;
+        file.write_all_at(&[bytes[middle] ^ 1], middle as u64)
+    })
+}
+
+/// Returns a folder's files with that extension, in the order of their names.
+fn files_in(folder: &Path, extension: &str) -> io::Result<BTreeSet<PathBuf>> {
+    let mut files: BTreeSet<_> =
+        fs::read_dir(folder)?.map(|it| Ok(it?.path())).collect::<io::Result<_>>()?;
+    files.retain(|file| file.extension().is_some_and(|it| it == extension));
+    Ok(files)
+}
+
 /// Deletes the largest file of live trades from every region.
 pub async fn delete_everywhere(trial: &mut Trial<'_>) -> Result<(), Trouble> {
     let (world, table) = (trial.world, trades_table(trial, trial.holder));
@@ -135,7 +173,7 @@ pub async fn delete_everywhere(trial: &mut Trial<'_>) -> Result<(), Trouble> {
         let files = tiers::files(&table).map_err(|it| it.to_string())?;
         let names = files.iter().filter_map(|(file, _)| file.strip_prefix(&table).ok());
         let names = names.filter(|name| tables.iter().all(|table| table.join(name).exists()));
-        let day_and_size = |name: &&std::path::Path| {
+        let day_and_size = |name: &&Path| {
             (
                 name.parent().map(PathBuf::from),
                 fs::metadata(table.join(name)).map_or(0, |it| it.len()),
@@ -155,7 +193,7 @@ pub async fn mark_lost(trial: &mut Trial<'_>) -> Result<(), Trouble> {
 }
 
 async fn expect_audited(trial: &mut Trial<'_>, action: &str, text: &str) {
-    let entry = trial.audited(action, text).await.unwrap_or_else(|missing| missing);
+    let entry = trial.audited(&trial.scope, action, text).await.unwrap_or_else(|missing| missing);
     trial.verdicts.check(
         &format!("the audit names who asked for the {action}"),
         entry.contains("ana"),
@@ -178,7 +216,7 @@ async fn reconfigure_holder(trial: &Trial<'_>, from: &str, to: &str) -> Result<(
 fn frozen(
     trial: &Trial<'_>,
     site: &Site,
-    change: impl FnOnce() -> std::io::Result<()>,
+    change: impl FnOnce() -> io::Result<()>,
 ) -> Result<(), Trouble> {
     let (supervisor, process) = (&trial.world.lab.supervisor, site.worker_process());
     supervisor.freeze(&process)?;
