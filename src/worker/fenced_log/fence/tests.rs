@@ -1,5 +1,6 @@
 use super::*;
 use crate::fenced_log::record::Kind;
+use crate::validation::StoredPart;
 use crate::warm::batch::tests::{batch, row};
 use crate::warm::candles::Candles;
 use crate::warm::store::Digest;
@@ -9,8 +10,10 @@ use cryptorun_core::time::{Stamp, WallTime};
 use cryptorun_platform::clock::ManualClock;
 use cryptorun_platform::disk::{Disk, Fault, Keep, SimDisk};
 use cryptorun_platform::random::SeededRandom;
+use cryptorun_platform::segments::{Driver, Owner};
 use cryptorun_platform::spawn::TokioSpawn;
 use proptest::prelude::*;
+use std::path::Path;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
