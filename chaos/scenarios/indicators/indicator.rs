@@ -91,7 +91,7 @@ impl Indicator {
         // Damage that is repaired at once shows only in the audit.
         let Self::Fails(check) = self else { return Err(evidence) };
         let prefix = format!("{check} in {}:", trial.watched.name);
-        trial.audited(&trial.scope_of(check), "check_failed", &prefix).await.map_err(|_| evidence)
+        trial.audited("check_failed", &prefix).await.map_err(|_| evidence)
     }
 }
 
@@ -149,7 +149,7 @@ async fn read_breach(trial: &Trial<'_>, objective: Objective) -> Result<Reading,
 }
 
 async fn read_check(trial: &Trial<'_>, check: Check) -> Result<Reading, String> {
-    let (scope, site) = (&trial.scope_of(check), trial.watched);
+    let (scope, site) = (&trial.scope, trial.watched);
     let copies: Vec<ScopeChecks> =
         trial.world.ana().of_worker(&site.worker_api.to_string(), "/v1/data/checks").await?;
     let mut statuses =

@@ -123,7 +123,8 @@ pub const ROWS: &[Row] = &[
         name: "flipped bit in the event log",
         indicators: &[Fails(Check::EventLog)],
         inject: step!(tables::flip_bit_in_event_log),
-        ..COLD
+        // This lab has no hot scope, so the worker's first scope reports the check.
+        ..WARM
     },
     Row {
         name: "file lost everywhere and marked lost",

@@ -193,7 +193,7 @@ pub async fn mark_lost(trial: &mut Trial<'_>) -> Result<(), Trouble> {
 }
 
 async fn expect_audited(trial: &mut Trial<'_>, action: &str, text: &str) {
-    let entry = trial.audited(&trial.scope, action, text).await.unwrap_or_else(|missing| missing);
+    let entry = trial.audited(action, text).await.unwrap_or_else(|missing| missing);
     trial.verdicts.check(
         &format!("the audit names who asked for the {action}"),
         entry.contains("ana"),

@@ -9,7 +9,6 @@ use crate::reader::Reader;
 use crate::stored;
 use crate::verdict::Verdicts;
 use crate::world::{Trouble, World, now, since};
-use cryptorun_core::checks::Check;
 use cryptorun_core::promotion::{Outcome, State};
 use cryptorun_core::scope::{ScopeId, Tier};
 use cryptorun_core::time::{Millis, WallTime};
@@ -210,26 +209,13 @@ impl<'a> Trial<'a> {
         Ok(())
     }
 
-    /// Returns the first audit entry of this row about `scope` with that action whose detail contains `text`.
-    pub async fn audited(
-        &self,
-        scope: &ScopeId,
-        action: &str,
-        text: &str,
-    ) -> Result<String, String> {
+    /// Returns the first audit entry of this row and scope with that action whose detail contains `text`.
+    pub async fn audited(&self, action: &str, text: &str) -> Result<String, String> {
         let entries = self.world.audited(self.audit_start).await.map_err(|it| it.to_string())?;
-        let mut of_scope = entries.into_iter().filter(|it| it.subject == scope.to_string());
+        let mut of_scope = entries.into_iter().filter(|it| it.subject == self.scope.to_string());
         let entry = of_scope.find(|it| it.action == action && it.detail.contains(text));
         let entry = entry.ok_or_else(|| format!("no `{action}` entry mentions {text}"))?;
         Ok(format!("{} {}: {}", entry.actor, entry.action, entry.detail))
-    }
-
-    /// Returns the scope that reports a check in the watched region.
-    pub fn scope_of(&self, check: Check) -> ScopeId {
-        match check {
-            Check::EventLog => ScopeId::new(Tier::Hot, self.watched.name),
-            _ => self.scope.clone(),
-        }
     }
 
     pub async fn stop_worker(&self, site: &Site, signal: KillSignal) -> Result<(), Trouble> {

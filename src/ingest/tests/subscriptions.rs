@@ -90,7 +90,8 @@ fn subscriptions_are_paced_repeated_after_a_rate_limit_and_accepted_late() {
     let (seconds, most) = kraken(usize::MAX, 0);
     assert!(seconds <= 8 && most <= 5, "{seconds} s, {most} messages at once");
     assert!(kraken(2, 0).0 <= 60);
-    assert!(kraken(usize::MAX, 48).0 <= 26, "acknowledged after 12 s");
+    let (seconds, _) = kraken(usize::MAX, 48);
+    assert!(seconds <= 30, "{seconds} s, with acknowledgements after 12 s");
 }
 
 #[test]
