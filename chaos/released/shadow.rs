@@ -10,7 +10,7 @@ use std::fmt::Debug;
 
 /// Today's state machine; left out where tests compare two released ones.
 #[derive(Clone, Default, Eq)]
-pub struct Shadow(today::machine::Machine);
+pub struct Shadow(pub today::machine::Machine);
 
 impl PartialEq for Shadow {
     fn eq(&self, _: &Self) -> bool {
