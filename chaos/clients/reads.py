@@ -70,7 +70,7 @@ def compare(world: Demo, when: str) -> None:
         minutes = duckdb.execute(CANDLES, [trades, 60_000_000]).df().sort_values("start")
         minutes.index = pandas.to_datetime(minutes.start, unit="us", utc=True)
         # The age depends on the time of the request.
-        served.append([{**it, "staleness": None} for it in worker.rows("factors")])
+        served.append([{key: it[key] for key in it if key != "staleness"} for it in worker.rows("factors")])
         with_history = [it for it in served[-1] if it["return_7d"] is not None]
         for row in with_history:
             own = minutes[(minutes.venue == row["venue"]) & (minutes.symbol == row["symbol"])]
