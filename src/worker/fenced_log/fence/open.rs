@@ -22,7 +22,7 @@ use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex, OnceLock};
 use tokio::sync::watch;
 
-/// What prevents a sink from opening.
+/// An error while opening a sink.
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
     #[error("cannot open the log of {scope}: {source}")]
@@ -33,7 +33,7 @@ pub enum OpenError {
     Forks { scope: ScopeId, source: io::Error },
 }
 
-/// Where a sink's parts are.
+/// The folder, store and settings of a sink.
 pub struct SinkLocation<'a> {
     /// Relative to the platform's disk.
     pub dir: &'a Path,

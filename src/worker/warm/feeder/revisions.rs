@@ -13,6 +13,7 @@ use std::collections::BTreeMap;
 const RELEASED_MAX: usize = 50_000;
 
 impl Feeder {
+    /// Counts trades in their candles, whether those are in memory or only in the store.
     pub(super) async fn count_all(
         &mut self,
         trades: Vec<Trade>,
