@@ -1,7 +1,7 @@
 //! What a part of the product has to show to be crashed.
 
 use cryptorun_platform::disk::SimDisk;
-use cryptorun_worker::validation::{Findings, StoredPart};
+use cryptorun_worker::validation::Findings;
 use std::future::Future;
 
 /// Something that keeps what it was given.
@@ -31,12 +31,10 @@ pub enum Wrong {
 /// Fails with the damage that a worker's log has reported. Its records come back from other regions.
 pub fn ensure_undamaged(findings: &Findings) -> Result<(), Wrong> {
     let result = findings.take_result();
-    if !result.is_failure() {
-        return Ok(());
+    match result.is_failure() {
+        true => Err(Wrong::Refused(result.cause().to_owned())),
+        false => Ok(()),
     }
-    // The store is in memory here, so it lacks whatever the batch log has lost, and is reported first.
-    let cause = findings.damage(StoredPart::BatchLog);
-    Err(Wrong::Refused(cause.unwrap_or_else(|| result.cause().to_owned())))
 }
 
 /// `error` and everything behind it, on one line.

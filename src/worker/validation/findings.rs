@@ -112,11 +112,12 @@ impl Findings {
         lock(&self.state).repairs.get(&part).copied().unwrap_or(0)
     }
 
-    /// Returns a failure while damage is unrepaired, and once for damage that was repaired since the last call.
+    /// Returns a failure with every cause while damage is unrepaired, and once for damage that was repaired since the last call.
     pub fn take_result(&self) -> CheckResult {
         let mut state = lock(&self.state);
         let unseen = state.unseen.take();
-        state.open.values().next().cloned().or(unseen).map_or(CheckResult::Pass, CheckResult::Fail)
+        let open = state.open.values().cloned().reduce(|all, cause| format!("{all}; {cause}"));
+        open.or(unseen).map_or(CheckResult::Pass, CheckResult::Fail)
     }
 
     /// Returns once further damage has been found. For one waiter.
