@@ -36,7 +36,9 @@ const LAG_MAX: Millis = Millis(500);
 const EVERYWHERE_WITHIN: Millis = Millis(250);
 /// Trades in one look.
 const AT_ONCE: usize = 50;
-/// The age of the busiest pair. Progress is reported twice a second, and waits for missing trades.
+/// The pairs that trade at least once a second.
+const BUSY: [&str; 2] = ["BTC/USD", "ETH/USD"];
+/// The age of a busy pair. Progress is reported twice a second, and waits for missing trades.
 const AGE_MAX: Millis = Millis::secs(5);
 /// The age of any pair. A quiet one is confirmed after 10 s of silence.
 const QUIET_AGE_MAX: Millis = Millis::secs(15);
@@ -261,19 +263,17 @@ async fn without_control_plane(
     let lost = lose_frames(venue, span).await;
     let mut ages = Vec::new();
     for region in REGIONS {
-        let streams = streams(world, region).await?;
-        let most_trades = streams.iter().map(|stream| stream.trades).max();
-        for stream in streams {
-            let is_busiest = Some(stream.trades) == most_trades;
-            ages.push((is_busiest, stream.staleness, format!("{} in {region}", stream.symbol)));
+        for stream in streams(world, region).await? {
+            let is_busy = BUSY.contains(&stream.symbol.as_str());
+            ages.push((is_busy, stream.staleness, format!("{} in {region}", stream.symbol)));
         }
     }
     for site in &world.lab.sites {
         supervisor.thaw(&site.node_process())?;
     }
     lost?;
-    for (busiest, which, limit) in [(true, "busy", AGE_MAX), (false, "quiet", QUIET_AGE_MAX)] {
-        let oldest = ages.iter().filter(|(is_busiest, ..)| *is_busiest == busiest).max();
+    for (busy, which, limit) in [(true, "busy", AGE_MAX), (false, "quiet", QUIET_AGE_MAX)] {
+        let oldest = ages.iter().filter(|(is_busy, ..)| *is_busy == busy).max();
         let (_, age, pair) = oldest.ok_or_else(|| Trouble::new(format!("no {which} pair")))?;
         let name = format!("live reads of {which} pairs need no control plane");
         verdicts.check(&name, *age <= limit, format!("the oldest after {span}: {age}, {pair}"));
