@@ -33,8 +33,9 @@ def read(worker: str, route: str, **query: str) -> Any:
 
 def is_usable(row: dict[str, Any]) -> bool:
     # History from a file without trade ids is `provisional`. Require `complete` to accept only proven input.
+    # A worker older than 0.4.0 reports no quality, and is skipped.
     return (
-        row["quality"] in ("proven", "provisional")
+        row.get("quality") in ("proven", "provisional")
         and row["status"] == "trading"
         and row["staleness"] <= STALENESS_MAX_MS
         and None not in (row["price"], row["return_4h"], row["rsi"])
