@@ -226,7 +226,7 @@ impl Api {
     }
 
     fn age(&self, at: WallTime) -> Millis {
-        self.session.cluster_time().since(at)
+        self.session.reader_time().since(at)
     }
 
     fn partition(&self) -> PartitionState {

@@ -311,7 +311,7 @@ impl Coverage {
 
     fn describe(&self, scope: &ScopeId, standing: Standing) -> (Source, SourceCoverage) {
         let Standing { source, expected, holes, lost } = standing;
-        let now = self.parts.session.cluster_time();
+        let now = self.parts.session.reader_time();
         let last_trade =
             WallTime(self.ledger.last_trade(&source).map_or(0, |(_, at_us)| at_us / 1000));
         let in_log = self.parts.hot.proof(&source).proven_to;

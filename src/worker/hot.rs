@@ -53,7 +53,7 @@ use cryptorun_client::session::state::SessionState;
 use cryptorun_core::directive::Want;
 use cryptorun_core::region::RegionName;
 use cryptorun_core::scope::{ScopeId, Tier};
-use cryptorun_core::time::{Millis, WallTime};
+use cryptorun_core::time::WallTime;
 use cryptorun_core::token::Token;
 use cryptorun_core::trade_comparison::ComparedTrades;
 use cryptorun_core::wire::HotTrade;
@@ -97,8 +97,6 @@ pub struct Hot {
     /// By venue, the trades that the coverage repair has given up.
     lost: Mutex<BTreeMap<VenueId, u64>>,
     conflict_found: Notify,
-    /// The newest watermark of any source, and when it arrived.
-    venue_time: Mutex<Option<(WallTime, BootTime)>>,
     recent: Mutex<RecentTrades>,
     lags: Mutex<LagTracker>,
     told_quotes: Mutex<quotes::PeerQuotes>,
@@ -194,7 +192,6 @@ impl Hot {
             stand_in: Mutex::default(),
             lost: Mutex::default(),
             conflict_found: Notify::new(),
-            venue_time: Mutex::default(),
             recent: Mutex::new(recent),
             lags: Mutex::default(),
             told_quotes: Mutex::default(),
@@ -225,9 +222,7 @@ impl Hot {
             FeedEvent::Watermark { at_us, .. } => Some(WallTime(at_us / 1000)),
             _ => None,
         });
-        if let Some(newest) = watermarks.max().filter(|it| Some(*it) > self.venue_time()) {
-            *lock(&self.venue_time) = Some((newest, now));
-        }
+        watermarks.max().inspect(|newest| self.parts.session.observe_venue_time(*newest));
         let end = {
             let mut recent = self.recent();
             events.iter().for_each(|event| recent.take(event, now));
@@ -267,11 +262,6 @@ impl Hot {
             lost: lost.into(),
             ..self.recent().read(source, after, limit)
         }
-    }
-
-    /// Returns the time by the venues' clocks, a few seconds late, once a venue has been heard.
-    pub fn venue_time(&self) -> Option<WallTime> {
-        lock(&self.venue_time).map(|(wall, at)| WallTime(wall.0 + Millis::from(self.now() - at).0))
     }
 
     /// Returns the sources of all scopes.

@@ -37,6 +37,8 @@ pub type LeaseCheck = Arc<dyn Fn() -> bool + Send + Sync>;
 
 /// Causes of having no session that are told apart; nodes that answer in turns give a few.
 const CAUSES_MAX: usize = 16;
+/// How long after the start readers wait for the cluster's time. Without it, the venues have been heard by then.
+const FIRST_TIME_WITHIN: Duration = Duration::from_secs(3);
 
 /// The people table, and of which cluster: versions count within one.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -59,6 +61,7 @@ pub enum ClockState {
 
 pub struct SessionState {
     clock: Arc<dyn Clock>,
+    started: BootTime,
     book: Mutex<LeaseTable>,
     directives: watch::Sender<Arc<BTreeMap<ScopeId, Directive>>>,
     people: watch::Sender<Option<Arc<KnownPeople>>>,
@@ -92,6 +95,8 @@ struct LeaseTable {
     clock: OffsetFilter,
     /// A node's wall clock at its last answer, and when that was here.
     node_time: Option<(WallTime, BootTime)>,
+    /// The newest time that a venue has reported, and when that was here.
+    venue_time: Option<(WallTime, BootTime)>,
     answered_at: Option<BootTime>,
     /// Why there is no session now.
     trouble: Option<String>,
@@ -103,6 +108,7 @@ struct LeaseTable {
 impl SessionState {
     pub fn new(clock: Arc<dyn Clock>) -> Arc<Self> {
         Arc::new(Self {
+            started: clock.boot(),
             clock,
             book: Mutex::default(),
             directives: watch::Sender::default(),
@@ -245,13 +251,53 @@ impl SessionState {
         let asked = answered.saturating_sub(took);
         let mut book = self.book();
         book.clock.take(node.0, (asked, answered), rtt_us);
-        book.node_time = Some((WallTime(node.0 + took / 2), self.clock.boot()));
+        let before = book.node_time.replace((WallTime(node.0 + took / 2), self.clock.boot()));
+        drop(book);
+        if before.is_none() {
+            self.changed();
+        }
     }
 
     /// Returns the time on which a majority of the nodes agrees. A wrong clock on this host does not move it, even
     /// if the local node shares that clock. Before the first renewal it is this host's time.
     pub fn cluster_time(&self) -> WallTime {
-        let Some((wall, at)) = self.book().node_time else { return self.clock.wall() };
+        self.node_time().unwrap_or_else(|| self.clock.wall())
+    }
+
+    /// Returns the time from which the age of data is measured: the cluster's, or before the first renewal the later
+    /// of this host's and the venues'. So one wrong clock can make data look older, but not fresher.
+    pub fn reader_time(&self) -> WallTime {
+        self.node_time()
+            .unwrap_or_else(|| self.clock.wall().max(self.venue_time().unwrap_or_default()))
+    }
+
+    /// Returns once the cluster's time is known, and at the latest a few seconds after the start.
+    pub async fn wait_for_time(&self) {
+        let mut changes = self.watch_changes();
+        while self.node_time().is_none()
+            && let Some(left) = FIRST_TIME_WITHIN.checked_sub(self.clock.boot() - self.started)
+            && tokio::time::timeout(left, changes.changed()).await.is_ok()
+        {}
+    }
+
+    /// Records a time that a venue has reported, unless a later one is known.
+    pub fn observe_venue_time(&self, at: WallTime) {
+        if Some(at) > self.venue_time() {
+            self.book().venue_time = Some((at, self.clock.boot()));
+        }
+    }
+
+    /// Returns the time by the venues' clocks, slightly late, once a venue has been heard.
+    pub fn venue_time(&self) -> Option<WallTime> {
+        self.book().venue_time.map(|reading| self.advanced(reading))
+    }
+
+    fn node_time(&self) -> Option<WallTime> {
+        self.book().node_time.map(|reading| self.advanced(reading))
+    }
+
+    /// Returns what a clock shows now, given an earlier reading of it.
+    fn advanced(&self, (wall, at): (WallTime, BootTime)) -> WallTime {
         WallTime(wall.0 + Millis::from(self.clock.boot() - at).0)
     }
 

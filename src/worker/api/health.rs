@@ -80,6 +80,7 @@ async fn lag(State(api): State<Api>, Query(q): Query<LagQuery>) -> Response {
             return problem(400, "malformed_span", &text).into_response();
         }
     };
+    api.session.wait_for_time().await;
     let staleness = api.facts(handle).staleness;
     let status = match max.is_some_and(|max| staleness > max) {
         true => StatusCode::SERVICE_UNAVAILABLE,

@@ -87,7 +87,7 @@ pub(super) async fn candles(
     ConnectInfo(peer): ConnectInfo<Peer>,
     query: Result<Query<RowsQuery>, QueryRejection>,
 ) -> Result<Response, Refusal> {
-    let (q, now) = (asked(query)?, api.session.cluster_time());
+    let (q, now) = (asked(query)?, api.session.reader_time());
     let (interval, at) = (query::interval(q.interval.as_deref())?, time(q.at.as_deref(), now)?);
     let scopes = api.scopes(&peer, q.group.as_deref(), at.is_none())?;
     let mut selection = q.selection(now)?;
@@ -126,7 +126,7 @@ pub(super) async fn trades(
     ConnectInfo(peer): ConnectInfo<Peer>,
     query: Result<Query<RowsQuery>, QueryRejection>,
 ) -> Result<Response, Refusal> {
-    let (q, now) = (asked(query)?, api.session.cluster_time());
+    let (q, now) = (asked(query)?, api.session.reader_time());
     if q.interval.is_some() || q.limit.is_some() {
         return Err(problem(
             400,
@@ -219,7 +219,7 @@ impl Api {
         let warm = scopes.warm.as_ref().and_then(|it| it.candles().ok());
         let warm = warm.map(|candles| (candles.clone(), self.followed(scopes).cloned().collect()));
         let (hot, tables, selection) = (Arc::clone(&self.hot), history.clone(), selection.clone());
-        let now = at.unwrap_or(self.session.cluster_time());
+        let now = at.unwrap_or(self.session.reader_time());
         let reader =
             self.offload(move || CandleReader::open(&hot, warm, tables, &selection, now)).await?;
         Ok((reader, history))
@@ -237,7 +237,7 @@ impl Api {
         selection: &Selection,
         with_log: bool,
     ) -> Summary {
-        let now = self.session.cluster_time();
+        let now = self.session.reader_time();
         let live = self.followed(scopes).filter(|it| selects(selection, it));
         let live: Vec<_> = live
             .map(|it| (it, timelines::of_trades(&self.hot, it, history, with_log, now)))

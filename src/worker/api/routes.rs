@@ -82,7 +82,7 @@ pub(super) fn router(api: &Api) -> Router<Api> {
     table().into_iter().fold(Router::new(), add)
 }
 
-/// Rejects a caller without the role, and ends a request that takes too long.
+/// Rejects a caller without the role, waits for the time that ages are measured from, and ends a request that takes too long.
 async fn guard(
     State((api, role, tier)): State<(Api, Role, Option<Tier>)>,
     ConnectInfo(peer): ConnectInfo<Peer>,
@@ -95,6 +95,7 @@ async fn guard(
         tracing::debug!(who = %peer.id, path = request.uri().path(), why = %denied, "request rejected");
         return Refusal::from(denied).into_response();
     }
+    api.session.wait_for_time().await;
     tokio::time::timeout(ANSWER_WITHIN, next.run(request)).await.unwrap_or_else(|_| {
         let text = format!("no answer within {} s", ANSWER_WITHIN.as_secs());
         problem(503, "too_slow", &text).into_response()

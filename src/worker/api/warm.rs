@@ -54,7 +54,7 @@ pub(super) async fn candles(
             None => Ok(default),
             Some(text) => text
                 .parse::<u64>()
-                .or_else(|_| parse_past_time(text, api.session.cluster_time()).map(|at| at.0))
+                .or_else(|_| parse_past_time(text, api.session.reader_time()).map(|at| at.0))
                 .map(|ms| ms.saturating_mul(1000))
                 .map_err(|why| problem(400, "malformed_time", &why)),
         };

@@ -91,6 +91,8 @@ pub struct State {
     pub cluster_version: Option<u32>,
     /// Regions that reach neither the venue nor other regions.
     pub cut_off: BTreeSet<&'static str>,
+    /// Regions whose worker no node answers.
+    pub unanswered: BTreeSet<&'static str>,
     pub sites: BTreeMap<&'static str, Site>,
     pub running: BTreeMap<&'static str, Running>,
     /// Further lines of `worker.yaml`.
@@ -348,7 +350,7 @@ impl Lab {
     fn direct(&self) {
         let mut state = self.state();
         state.rev += 1;
-        for (region, site) in &state.sites {
+        for (region, site) in state.sites.iter().filter(|it| !state.unanswered.contains(it.0)) {
             let (session, mut directives, mut extended) =
                 (&site.shared.session, Vec::new(), Vec::new());
             for (scope, epochs) in &state.epochs {

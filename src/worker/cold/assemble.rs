@@ -12,7 +12,6 @@ use crate::assembly::{AssembledScope, ScopeContext, job, scope_job};
 use crate::coverage::{CoveredScope, REFILLS_MAX};
 use crate::events::EventLogError;
 use crate::fenced_log::fence::Sink;
-use crate::hot::Hot;
 use crate::scope::handle::Rows;
 use crate::scope::tier_store::TierStore;
 use cryptorun_client::session::state::SessionState;
@@ -35,8 +34,7 @@ pub(crate) fn assemble(
 ) -> Result<AssembledScope, EventLogError> {
     let ScopeContext { settings, id, sources, session, sink, hot, .. } = *context;
     let host = Arc::clone(&context.platform.clock);
-    let clock: Arc<dyn Clock> =
-        Arc::new(TableClock { host, session: Arc::clone(session), hot: Arc::clone(hot) });
+    let clock: Arc<dyn Clock> = Arc::new(TableClock { host, session: Arc::clone(session) });
     let copier =
         Copier::new(id.clone(), Arc::clone(folder), versions.clone(), Arc::clone(context.regions));
     let copier = Arc::new(copier.at_most(settings.copy_rate).unless(bucket_veto(context)));
@@ -124,12 +122,11 @@ fn bucket_veto(context: &ScopeContext<'_>) -> impl Fn() -> Option<String> + Send
 struct TableClock {
     host: Arc<dyn Clock>,
     session: Arc<SessionState>,
-    hot: Arc<Hot>,
 }
 
 impl Clock for TableClock {
     fn wall(&self) -> WallTime {
-        let latest = self.hot.venue_time().map(|at| WallTime(at.0 + CLOCK_QUARANTINE_MS));
+        let latest = self.session.venue_time().map(|at| WallTime(at.0 + CLOCK_QUARANTINE_MS));
         self.session.cluster_time().min(latest.unwrap_or(WallTime(u64::MAX)))
     }
 

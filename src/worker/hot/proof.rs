@@ -14,7 +14,7 @@ use std::collections::BTreeMap;
 impl Hot {
     /// Returns how far the event log holds every trade of a source.
     pub fn proof(&self, source: &Source) -> Proof {
-        let (received, now) = (self.ledger.received(source), self.parts.session.cluster_time());
+        let (received, now) = (self.ledger.received(source), self.parts.session.reader_time());
         self.ledger.evidence(source).extend(Proof::default(), &received, None, now)
     }
 
@@ -27,7 +27,7 @@ impl Hot {
 
     /// Returns whether a source in the event log should have been proven beyond `proven_to` by now.
     pub fn is_overdue(&self, source: &Source, proven_to: WallTime) -> bool {
-        self.parts.session.cluster_time().since(proven_to) > self.overdue_after(source.venue)
+        self.parts.session.reader_time().since(proven_to) > self.overdue_after(source.venue)
     }
 
     /// Records a venue's answer to this or another region; returns whether it was new.

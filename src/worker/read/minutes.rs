@@ -32,7 +32,7 @@ pub async fn latest(
     limit: usize,
     is_local: bool,
 ) -> Result<ServedMinutes, StoreError> {
-    let (ledger, now) = (worker.hot.ledger(), worker.session.cluster_time());
+    let (ledger, now) = (worker.hot.ledger(), worker.session.reader_time());
     // The proofs must not be newer than the rows.
     let (extents, CandlesAt { mut rows, at: position, others }) = loop {
         let found = candles.latest(source, times.clone(), limit).await?;

@@ -46,7 +46,7 @@ impl ScopeHandle {
     /// unreachable source does not make the copy late; readers get the age of the sources that they select.
     pub fn staleness(&self, session: &SessionState) -> Millis {
         match self.sink.view().proofs.newest() {
-            Some(proven_to) => session.cluster_time().since(proven_to),
+            Some(proven_to) => session.reader_time().since(proven_to),
             None => self.record_age(session),
         }
     }
@@ -59,7 +59,7 @@ impl ScopeHandle {
                 false => last.sealed_at,
             }
         });
-        session.cluster_time().since(stamp.unwrap_or_default())
+        session.reader_time().since(stamp.unwrap_or_default())
     }
 
     /// Updates the checks that follow from the sink's state alone.

@@ -97,7 +97,7 @@ pub(in crate::api) async fn factors(
         )
         .map_err(|_| not_live(&selection))?;
     }
-    let now = api.session.cluster_time();
+    let now = api.session.reader_time();
     let is_selected = |it: &&Factors| {
         Symbol::exact(it.source().1)
             .is_ok_and(|symbol| selection.has_source(it.source().0, &symbol))

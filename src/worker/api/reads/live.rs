@@ -61,7 +61,7 @@ pub(in crate::api) async fn stream(
     let after = after
         .map_err(|()| problem(400, "malformed_query", "the event id is not one of this route"))?;
     let mut cursor = after
-        .unwrap_or(Cursor { record: None, trade: TradeMark::at_time(api.session.cluster_time()) });
+        .unwrap_or(Cursor { record: None, trade: TradeMark::at_time(api.session.reader_time()) });
     let mut parts = Vec::new();
     if wanted.contains("candles") {
         let end = api.handle(&peer, None, q.group.as_deref())?.sink.view().end;

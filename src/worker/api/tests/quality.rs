@@ -184,6 +184,40 @@ async fn withheld_candles_are_named_and_give_no_price() {
     );
 }
 
+/// Restarts a worker whose clock is 30 s behind and which no node answers, a minute after the last proof.
+async fn restart_with_a_slow_clock(lab: &Lab) {
+    lab.run(70, &[BTC]).await;
+    lab.state().is_stream_silent = true;
+    lab.state().is_history_down = true;
+    lab.run(60, &[BTC]).await;
+    lab.state().unanswered.insert(WEST);
+    lab.restart(WEST, BTC, |_| {}).await;
+    lab.site(WEST).clock_offset_ms.store(-30_000, Ordering::Relaxed);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_starting_worker_waits_for_the_clusters_time_before_it_reports_an_age() {
+    let lab = Lab::seldom_scrubbed([BTC; 3]);
+    restart_with_a_slow_clock(&lab).await;
+    lab.state().is_venue_down = true;
+    let first_renewal = async {
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        lab.state().unanswered.clear();
+        lab.run(1, &[BTC]).await;
+    };
+    let (ages, ()) = tokio::join!(ages(&lab), first_renewal);
+    assert!(ages.iter().all(|age| (60..70).contains(age)), "{ages:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_worker_that_no_node_has_answered_measures_ages_by_the_venues_clock() {
+    let lab = Lab::seldom_scrubbed([BTC; 3]);
+    restart_with_a_slow_clock(&lab).await;
+    lab.run(5, &[BTC]).await;
+    let ages = ages(&lab).await;
+    assert!(ages.iter().all(|age| (65..70).contains(age)), "{ages:?}");
+}
+
 #[tokio::test(start_paused = true)]
 async fn a_new_holder_serves_its_backlog_at_once_and_an_epoch_resets_no_age() {
     let lab = Lab::seldom_scrubbed([BTC; 3]);

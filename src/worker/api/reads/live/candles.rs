@@ -80,7 +80,7 @@ impl CandleWatch {
         }
         let scopes = self.api.scopes(&self.peer, self.group.as_deref(), true).ok()?;
         let (reader, _) = self.api.candle_reader(&scopes, &self.selection, None).await.ok()?;
-        let (interval, now) = (self.interval, self.api.session.cluster_time());
+        let (interval, now) = (self.interval, self.api.session.reader_time());
         let read = move || {
             let (mut events, mut times) = (Vec::new(), TimeWriter::default());
             let proven = reader
