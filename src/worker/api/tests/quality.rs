@@ -20,7 +20,8 @@ const HOUR_US: u64 = 3_600_000_000;
 
 async fn get<T: DeserializeOwned>(lab: &Lab, region: &str, path: &str) -> T {
     let (api, _folder) = api_of(lab.site(region).shared);
-    let (status, text) = ask(&api, id(Class::Person, "ana"), path).await;
+    let reader = SpiffeId::new("test.example", "trial", Class::Person, region, "ana").unwrap();
+    let (status, text) = ask(&api, reader, path).await;
     assert_eq!(status, 200, "{path}: {text}");
     serde_json::from_str(&text).unwrap()
 }
