@@ -35,6 +35,11 @@ fn invariants_hold_in_seeds_that_broke_one() {
     hold(2372..2373, Options::default());
     // A table file whose folder could not be synced was taken for stored, and lost in a crash.
     hold(2428..2429, Options::default());
+    // The time of a scope's first record counted as proof for the older trades that followed it.
+    hold(298..299, Options::default());
+    // Below cluster version 5, a watermark made factors complete; after the upgrade it became a proof.
+    hold(517..518, Options::default());
+    hold(581..582, Options::default());
 }
 
 #[test]

@@ -115,8 +115,10 @@ impl Reader {
                 source_of(&row.symbol.parse().map_err(|_| format!("{row:?} has no symbol"))?);
             let last = market::trade(&source, market::last_id(&source, row.as_of.0 * 1000 - 1));
             if row.price != last.price as f64 / 10_f64.powi(PRICE_SCALE.into()) {
+                let timeline =
+                    reader.live.iter().find(|it| it.source == source).map(|it| &it.timeline);
                 return Err(format!(
-                    "{row:?} is served as complete; the venue's last trade was {last:?}"
+                    "{row:?} is served as complete by {timeline:?}; the venue's last trade was {last:?}"
                 ));
             }
         }

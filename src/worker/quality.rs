@@ -36,6 +36,9 @@ pub struct Evidence {
 
 impl Evidence {
     /// Extends a proof as far as the `held` ids continue it. `newest` is the last of them, if its time is known.
+    ///
+    /// The time of a proof without an id may be only the start of recording or a watermark, which says nothing about
+    /// the trades before it. The first id with a known time replaces it, even by an earlier time.
     pub fn extend(
         &self,
         proof: Proof,
@@ -52,11 +55,15 @@ impl Evidence {
             last_id.and_then(|id| self.times_us.range(..=id).next_back()).map(|(_, at_us)| *at_us);
         let newest = newest.filter(|it| Some(it.id) <= last_id).map(|it| it.at_us);
         let times = [answer.map(|it| it.to_us), known, newest].into_iter().flatten();
-        let times =
-            times.filter(|at_us| is_plausible(*at_us, now)).map(|at_us| WallTime(at_us / 1000));
+        let shown = times.filter(|at_us| is_plausible(*at_us, now)).max();
+        let proven_to = match (proof.last_id, shown.map(|at_us| WallTime(at_us / 1000))) {
+            (None, None) => return proof,
+            (None, Some(shown)) if last_id.is_some() => shown,
+            (_, shown) => proof.proven_to.max(shown.unwrap_or_default()),
+        };
         Proof {
             last_id,
-            proven_to: times.fold(proof.proven_to, WallTime::max),
+            proven_to,
             is_halted: answer.map_or(proof.is_halted, |it| it.is_halted && it.last_id == last_id),
             ..proof
         }

@@ -15,7 +15,7 @@ use std::collections::BTreeMap;
 pub struct Proof {
     /// Every id up to this one is held, lost or not issued. `None` before the first trade.
     pub last_id: Option<u64>,
-    /// No trade before this time has a higher id. It never goes back.
+    /// No trade before this time has a higher id. It never goes back once there is a `last_id`.
     pub proven_to: WallTime,
     /// The source's own watermark, by which its candles close.
     pub watermark: WallTime,

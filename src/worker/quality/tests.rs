@@ -45,6 +45,17 @@ fn an_answer_proves_nothing_for_a_copy_that_lacks_its_last_trade_or_if_it_is_dat
 }
 
 #[test]
+fn the_first_ids_replace_a_time_that_no_id_has_proven() {
+    let extended = |last_id, held: &[(u64, u64)]| {
+        let before = Proof { last_id, proven_to: WallTime(900), ..Proof::default() };
+        evidence(None).extend(before, &ids(held), None, NOW).proven_to.0
+    };
+    assert_eq!(extended(None, &[]), 900);
+    assert_eq!(extended(None, &[(10, 20)]), 20);
+    assert_eq!(extended(Some(20), &[(10, 20)]), 900);
+}
+
+#[test]
 fn gaps_in_imported_history_do_not_stop_a_proof() {
     assert_eq!(proven_to(&evidence(None), &[(1, 3), (10, 40), (1 << 63, u64::MAX)]), 40);
 }

@@ -35,6 +35,11 @@ pub fn of_candles(
     history: Option<&History>,
     now: WallTime,
 ) -> Timeline {
+    // A record below cluster version 5 has only a watermark, so this region's own evidence must prove its candles.
+    let proof = proof.map(|proof| match extent.filter(|_| proof.last_id.is_none()) {
+        Some(it) => hot.ledger().evidence(source).extend(proof, &it.ids, it.newest, now),
+        None => proof,
+    });
     let allowed =
         Millis(hot.overdue_after(source.venue).0 + Objective::WarmLag.thresholds().target);
     let is_overdue = proof.is_some_and(|it| now.since(it.proven_to) > allowed);

@@ -5,6 +5,7 @@ use crate::fenced_log::proofs::Proofs;
 use crate::fenced_log::store::{Store, StoreError};
 use crate::ingest::ids::IdSet;
 use crate::ingest::model::{IdRange, Source};
+use crate::ingest::sequence::TradeMark;
 use crate::quality::Hole;
 use crate::warm::candle::{Candle, CandleState};
 use crate::warm::store::CandleStore;
@@ -31,6 +32,9 @@ pub struct Extent {
     pub linked_to_us: u64,
     /// The end of the last closed candle.
     pub closed_to_us: u64,
+    pub ids: IdSet,
+    /// The last trade, dated by the open time of its candle.
+    pub newest: Option<TradeMark>,
     pub holes: Vec<Hole>,
     pub quarantined_us: Vec<u64>,
 }
@@ -61,6 +65,10 @@ impl Extents {
                     .filter(|_| quarantined.len() < QUARANTINED_MAX)
                     .map_or(0, |it| it.open_us),
                 closed_to_us: closed.filter(|_| quarantined.is_empty()).map_or(0, end),
+                ids,
+                newest: newest
+                    .last()
+                    .map(|it| TradeMark { id: it.last_trade_id, at_us: it.open_us }),
                 holes,
                 quarantined_us: Vec::new(),
             };

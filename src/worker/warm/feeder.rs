@@ -241,7 +241,8 @@ impl Tier for Feeder {
         self.prover.begin();
         for (source, ids) in &ids {
             candles.seed_older_ids(source, ids);
-            let proven_to = self.prover.proofs().get(source).unwrap_or_default().proven_to;
+            let proof = self.prover.proofs().get(source).filter(|it| it.last_id.is_some());
+            let proven_to = proof.unwrap_or_default().proven_to;
             candles.set_proof(source, self.prover.ledger().not_issued(source), proven_to);
         }
         self.candles = Some(candles);

@@ -386,3 +386,22 @@ async fn records_have_no_proofs_until_the_upgrade_is_finished() {
             && ages(&lab).await.iter().all(|age| *age < 25)
     );
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_watermark_proves_nothing_before_or_after_the_upgrade() {
+    let lab = Lab::seldom_scrubbed([BTC; 3]);
+    lab.state().cluster_version = Some(4);
+    lab.run(90, &[BTC]).await;
+    lab.state().is_stream_silent = true;
+    lab.state().is_history_down = true;
+    lab.run(60, &[BTC]).await;
+    let row = get::<DataFactors>(&lab, WEST, "/v1/data/factors").await.rows.remove(0);
+    assert!(!row.complete && row.staleness >= Millis::secs(60), "{row:?}");
+
+    lab.state().cluster_version = None;
+    lab.grant(&warm(), WEST);
+    lab.run(10, &[BTC]).await;
+    assert_eq!(qualities(&candles(&lab, "1m", 1).await.rows[1..]), ["provisional"]);
+    let ages = ages(&lab).await;
+    assert!(ages.iter().all(|age| *age >= 70), "{ages:?}");
+}
