@@ -40,6 +40,8 @@ fn invariants_hold_in_seeds_that_broke_one() {
     // Below cluster version 5, a watermark made factors complete; after the upgrade it became a proof.
     hold(517..518, Options::default());
     hold(581..582, Options::default());
+    // A feed was reported as silent at its start, and the time without a further report counted as silence.
+    hold(871..872, Options::default());
 }
 
 #[test]

@@ -24,7 +24,7 @@ pub fn next(machine: &Machine, scope: &Scope) -> Option<(RegionName, String)> {
         return None;
     }
     let holder = machine.regions().get(&scope.assigned)?;
-    let (targets, why) = match silent_for(machine, holder).filter(|silent| *silent > wait) {
+    let (targets, why) = match silent_for(holder).filter(|silent| *silent > wait) {
         Some(silent) => {
             let why = format!("stand in: {} has heard no venue for {silent}", holder.name);
             (nearest(machine, scope, home), why)
@@ -92,10 +92,12 @@ fn hears(region: &RegionRecord) -> bool {
     region.report.feeds.values().any(|feed| feed.live)
 }
 
-/// For how long a region has heard none of its venues; none while it hears one, or follows none.
-fn silent_for(machine: &Machine, region: &RegionRecord) -> Option<Millis> {
+/// Returns how long a region had received none of its venues at its last report. The time since then does not count,
+/// because the feed may be back while the reports are cut off.
+fn silent_for(region: &RegionRecord) -> Option<Millis> {
+    let reported_at = region.reported_at?;
     let silent = region.troubles.iter().filter_map(|(trouble, since)| match trouble {
-        Trouble::Venue(_) => Some(machine.now().log.since(*since)),
+        Trouble::Venue(_) => Some(reported_at.since(*since)),
         _ => None,
     });
     silent.min().filter(|_| !hears(region))
@@ -194,6 +196,19 @@ mod tests {
             world.advance(Millis::mins(4));
             assert_eq!((world.holder(), reason(&world)), (Some(HOME.into()), None));
         }
+    }
+
+    #[test]
+    fn time_without_reports_is_not_silence_of_the_feed() {
+        let mut world = world(Mode::Auto);
+        world.says.insert(HOME.into(), |report| feed(report, false));
+        world.advance(Millis::secs(27));
+        world.mute.insert(HOME.into());
+        world.advance(Millis::secs(6));
+        world.mute.clear();
+        world.says.insert(HOME.into(), |report| feed(report, true));
+        world.advance(Millis::secs(30));
+        assert_eq!(moves(&world), Vec::<&Promotion>::new());
     }
 
     #[test]
