@@ -13,6 +13,7 @@
 
 use crate::cold::closed::ChainEnd;
 use crate::cold::copier::{Copier, MissingFile};
+use crate::cold::versions::IdsBySource;
 use crate::cold::writer::WriterError;
 use crate::cold::{CANDLES, day};
 use crate::ingest::ids::IdSet;
@@ -56,7 +57,7 @@ impl Rollup {
         self.whole = whole;
     }
 
-    /// Takes new minutes in.
+    /// Takes new minutes in. `imported` has, by pair, the minutes that have imported trades or are near them.
     ///
     /// # Errors
     /// A file that it takes cannot be read. Then it must begin again.
@@ -64,9 +65,10 @@ impl Rollup {
         &mut self,
         minutes: Vec<TableCandle>,
         reach: ChainEnd,
+        imported: &IdsBySource,
         copier: &Copier,
     ) -> Result<RollupOutput, WriterError> {
-        let (days, whole) = self.plan(minutes, reach);
+        let (days, whole) = self.plan(minutes, reach, imported);
         let mut summed = RollupOutput { whole, ..RollupOutput::default() };
         for (number, mut work) in days {
             let date = day(WallTime(number * DAY * MINUTE_US / 1_000));
@@ -99,6 +101,7 @@ impl Rollup {
         &mut self,
         minutes: Vec<TableCandle>,
         reach: ChainEnd,
+        imported: &IdsBySource,
     ) -> (BTreeMap<u64, Work>, CompleteMinutes) {
         let (mut days, mut gained) = (BTreeMap::<u64, Work>::new(), CompleteMinutes::new());
         // Pairs without new minutes may have candles whose time is over.
@@ -132,15 +135,20 @@ impl Rollup {
                 whole.insert_range(more);
                 gained.entry(pair.clone()).or_default().insert_range(more);
             }
+            let near_import =
+                |minute: &u64| imported.get(&pair).is_some_and(|it| it.contains(*minute));
+            // If imports are near the first live minute, the flags of the minutes up to it show what is missing.
+            let seam = whole.first().filter(near_import);
             for (interval, first) in due {
                 let end = first + interval.minutes();
-                let is_whole = whole.contains_all(IdRange { first, last: end - 1 });
+                let live_from = seam.filter(|seam| (first..end).contains(seam)).unwrap_or(first);
+                let is_whole = whole.contains_all(IdRange { first: live_from, last: end - 1 });
                 let work = days.entry(first / DAY).or_default();
                 work.read(first..end);
                 work.due.entry(pair.clone()).or_default().insert((interval, first), is_whole);
             }
-            // What the table has of them already must stay below.
-            for minute in minutes.into_iter().filter(|minute| Some(*minute) <= before) {
+            // A new row needs a revision above the stored one, which may also come from an import.
+            for minute in minutes.into_iter().filter(|it| Some(*it) <= before || near_import(it)) {
                 days.entry(minute / DAY).or_default().read(minute..minute + 1);
             }
         }

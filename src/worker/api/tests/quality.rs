@@ -58,6 +58,10 @@ async fn ages(lab: &Lab) -> [u64; 6] {
 
 /// Imports trades with the ids below the first live one, or reverts that import, and waits for its candles.
 async fn import(lab: &Lab, number: u64, trades: Option<&[Trade]>) {
+    import_while_trading(lab, number, trades, &[BTC]).await;
+}
+
+async fn import_while_trading(lab: &Lab, number: u64, trades: Option<&[Trade]>, pairs: &[&str]) {
     let note =
         ImportNote { id: import_id(number << 24), by: "ana".to_owned(), ..ImportNote::default() };
     let work = match trades {
@@ -79,7 +83,7 @@ async fn import(lab: &Lab, number: u64, trades: Option<&[Trade]>) {
     };
     let (answer, answered) = tokio::sync::oneshot::channel();
     lab.site(EAST).tables().copier.imports.add(work, answer).unwrap();
-    lab.run(30, &[BTC]).await;
+    lab.run(30, pairs).await;
     answered.await.unwrap().unwrap();
 }
 
@@ -251,6 +255,26 @@ async fn imported_trades_join_the_first_live_minute_and_leave_it_with_their_reve
     assert_eq!(seam(candles(&lab, "5m", 5).await.rows), Some((274, true)));
     import(&lab, 1, None).await;
     assert_eq!(seam(candles(&lab, "1m", 1).await.rows), Some((30, false)));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_longer_candle_that_ends_after_an_import_is_complete_in_its_table_if_the_ids_join() {
+    // The import comes while the first live minute is open, or after it; the pair then has no further trade.
+    for (wait, last_id, expected) in
+        [(0, 100, (32, true)), (90, 100, (32, true)), (0, 99, (31, false))]
+    {
+        let lab = Lab::seldom_scrubbed(["BTC/USD, ETH/USD"; 3]);
+        lab.run(90, &[]).await;
+        lab.run(20, &[BTC]).await;
+        lab.run(wait, &[]).await;
+        let marks = (1..=100).map(|id| (id, (START_MS + 90_000 - (101 - id) * 7_000) * 1000));
+        import_while_trading(&lab, 1, Some(&history(&lab, marks)[..last_id]), &[]).await;
+        lab.run(260 - wait, &["ETH/USD"]).await;
+        let path = "/v1/data/candles?symbol=BTC/USD&interval=5m&since=30d&at=1s";
+        let rows = get::<DataCandles>(&lab, WEST, path).await.rows;
+        let seam = rows.iter().find(|it| it.time.0 == START_MS).unwrap();
+        assert_eq!((seam.trades, seam.complete), expected, "{wait} s, ids to {last_id}");
+    }
 }
 
 #[tokio::test(start_paused = true)]

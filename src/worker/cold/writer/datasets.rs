@@ -5,7 +5,7 @@ use crate::cold::closed::Closed;
 use crate::cold::folder::Folder;
 use crate::cold::quotes::{NewQuotes, RecentQuotes};
 use crate::cold::rollup::RollupOutput;
-use crate::cold::versions::{Entry, IMPORTED_MINUTES};
+use crate::cold::versions::{Entry, IMPORTED_MINUTES, IdsBySource};
 use crate::cold::{CANDLES, INTERVALS, QUOTES};
 use cryptorun_archive::candles::TableCandle;
 use cryptorun_archive::intervals::Interval;
@@ -53,7 +53,8 @@ impl TableWriter {
         let Some(Closed { rows, records, reach }) = closed.take().await? else {
             return Ok(Vec::new());
         };
-        let summed = match self.longer.take(rows, reach, &self.copier).await {
+        let imported = self.copier.versions.ask(|store| store.ids(IMPORTED_MINUTES)).await?;
+        let summed = match self.longer.take(rows, reach, &imported, &self.copier).await {
             Ok(summed) => summed,
             // Other tables go on. The warm scope keeps what closed, for a week.
             Err(
@@ -67,7 +68,7 @@ impl TableWriter {
             Err(error) => return Err(error),
         };
         let RollupOutput { minutes, longer, whole } = summed;
-        self.note_seams(&minutes).await?;
+        self.note_seams(&minutes, &imported);
         let ids = records.into_iter().chain(whole).collect();
         let write = move |folder: &Folder| {
             days(folder, CANDLES, minutes, |candle| candle.open_us, candles::write)
@@ -83,16 +84,14 @@ impl TableWriter {
     }
 
     /// Has the incomplete minutes near imported trades rebuilt, because the warm tier does not know those trades.
-    async fn note_seams(&mut self, minutes: &[TableCandle]) -> Result<(), WriterError> {
-        let imported = self.copier.versions.ask(|store| store.ids(IMPORTED_MINUTES)).await?;
-        let Some(writing) = &mut self.writing else { return Ok(()) };
+    fn note_seams(&mut self, minutes: &[TableCandle], imported: &IdsBySource) {
+        let Some(writing) = &mut self.writing else { return };
         for candle in minutes.iter().filter(|it| !it.complete) {
             let (source, minute) = (candle.source(), candle.open_us / Interval::Minute.micros());
             if imported.get(&source).is_some_and(|minutes| minutes.contains(minute)) {
                 writing.seams.entry(source).or_default().insert(minute);
             }
         }
-        Ok(())
     }
 
     async fn quotes(&mut self, token: Token) -> Result<Option<Entry>, WriterError> {

@@ -280,7 +280,10 @@ impl Step {
                 .get(&sum.source())
                 .and_then(IdSet::last)
                 .map(|minute| (minute + 1) * MINUTE_US);
-            sum.complete &= sum.open_us + interval.micros() <= live_to.unwrap_or(self.now_us);
+            if sum.open_us + interval.micros() > live_to.unwrap_or(self.now_us) {
+                // The finished candle must have a higher revision, even if no minute is added.
+                (sum.complete, sum.revision) = (false, sum.revision - 1);
+            }
         }
         for file in &day.longer {
             let mut stored = Vec::new();
