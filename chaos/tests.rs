@@ -42,6 +42,8 @@ fn invariants_hold_in_seeds_that_broke_one() {
     hold(581..582, Options::default());
     // A feed was reported as silent at its start, and the time without a further report counted as silence.
     hold(871..872, Options::default());
+    // A wiped region knew only later trades as live, and took a watermark for the proof of older candles.
+    hold(3061..3062, Options::default());
 }
 
 #[test]

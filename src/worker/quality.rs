@@ -38,7 +38,8 @@ impl Evidence {
     /// Extends a proof as far as the `held` ids continue it. `newest` is the last of them, if its time is known.
     ///
     /// The time of a proof without an id may be only the start of recording or a watermark, which says nothing about
-    /// the trades before it. The first id with a known time replaces it, even by an earlier time.
+    /// the trades before it. The first id with a known time replaces it, even by an earlier time. If all held trades
+    /// precede the first that this region knows as live, the time ends at the newest of them.
     pub fn extend(
         &self,
         proof: Proof,
@@ -53,11 +54,14 @@ impl Evidence {
         });
         let known =
             last_id.and_then(|id| self.times_us.range(..=id).next_back()).map(|(_, at_us)| *at_us);
-        let newest = newest.filter(|it| Some(it.id) <= last_id).map(|it| it.at_us);
-        let times = [answer.map(|it| it.to_us), known, newest].into_iter().flatten();
+        let linked = newest.filter(|it| Some(it.id) <= last_id).map(|it| it.at_us);
+        let times = [answer.map(|it| it.to_us), known, linked].into_iter().flatten();
         let shown = times.filter(|at_us| is_plausible(*at_us, now)).max();
         let proven_to = match (proof.last_id, shown.map(|at_us| WallTime(at_us / 1000))) {
-            (None, None) => return proof,
+            (None, None) => {
+                let held_to = newest.map_or(proof.proven_to, |it| WallTime(it.at_us / 1000));
+                return Proof { proven_to: proof.proven_to.min(held_to), ..proof };
+            }
             (None, Some(shown)) if last_id.is_some() => shown,
             (_, shown) => proof.proven_to.max(shown.unwrap_or_default()),
         };

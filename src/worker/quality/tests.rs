@@ -56,6 +56,14 @@ fn the_first_ids_replace_a_time_that_no_id_has_proven() {
 }
 
 #[test]
+fn a_time_without_an_id_does_not_prove_what_follows_trades_from_before_the_first_live_one() {
+    let before = Proof { proven_to: WallTime(900), ..Proof::default() };
+    let newest = Some(TradeMark { id: 3, at_us: 3_000 });
+    let proof = evidence(None).extend(before, &ids(&[(1, 3)]), newest, NOW);
+    assert_eq!((proof.last_id, proof.proven_to), (None, WallTime(3)));
+}
+
+#[test]
 fn gaps_in_imported_history_do_not_stop_a_proof() {
     assert_eq!(proven_to(&evidence(None), &[(1, 3), (10, 40), (1 << 63, u64::MAX)]), 40);
 }
