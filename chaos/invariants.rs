@@ -148,7 +148,7 @@ pub enum Event<'a> {
         /// The owner of the disk.
         end: u64,
     },
-    /// A dead worker's disk was replaced with an empty one.
+    /// A dead worker's disk was replaced with an empty or an older one.
     Wiped {
         /// The worker's end.
         worker: u64,

@@ -1,5 +1,6 @@
 //! The log as the control plane has it, with the invariants looking at every answer.
 
+use cryptorun_core::wire::NodeCondition;
 use crate::invariants::Event;
 use crate::world::World;
 use crate::{boundaries, mutants};
@@ -159,6 +160,10 @@ impl Log for SimLog {
 
     fn state_hash(&self) -> (u64, Hash) {
         self.inner.state_hash()
+    }
+
+    fn conditions(&self) -> BTreeMap<u64, NodeCondition> {
+        self.inner.conditions()
     }
 
     fn no_space(&self) -> Option<String> {

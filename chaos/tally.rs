@@ -54,6 +54,8 @@ pub const FAULTS: &[(&str, &str)] = &[
     ("streams_silent", "the venue's streams carried no trades"),
     ("history_forgotten", "the venue stopped listing its older trades"),
     ("disk_wiped", "a worker's disk was replaced with an empty one"),
+    ("node_disk_restored", "a node's disk was restored to an earlier state"),
+    ("worker_disk_restored", "a worker's disk was restored to an earlier state"),
     ("symbol_omitted", "a worker was configured without a symbol that the others have"),
     ("late_joiner", "a worker first started long after the others"),
     ("bit_flip", "one bit of a table file was flipped"),

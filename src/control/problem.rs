@@ -136,7 +136,7 @@ impl From<ReadError> for ApiError {
             ReadError::Stopped => Self::Stopping,
             ReadError::NoLeader | ReadError::NoQuorum | ReadError::TooSlow { .. } => {
                 let why =
-                    "no quorum confirmed the read; ?consistency=stale reads this node's own state";
+                    "no quorum confirmed the read, or nothing commits; ?consistency=stale reads this node's own state";
                 Self::NotReady { why: why.to_owned() }
             }
         }

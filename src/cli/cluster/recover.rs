@@ -166,6 +166,7 @@ mod tests {
             last_term,
             quorum_lost: None,
             no_space: None,
+            condition: None,
             wall: WallTime(0),
         });
         Asked { endpoint: format!("n{node}:1"), standing, cause: None }

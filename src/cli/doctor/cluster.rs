@@ -110,6 +110,9 @@ async fn check_processes(context: &Context, findings: &mut Vec<Finding>) -> Resu
 
 fn check_node(node: &NodeSeen) -> Finding {
     let probe = Probe::new("node", format!("{} in {}", node.node, node.region));
+    if let Some(condition) = node.standing.as_ref().and_then(|it| it.condition) {
+        return probe.fail(format!("it {condition}"), "see the next step: cryptorun status");
+    }
     match (node.standing.as_ref().map(|it| it.no_space.as_ref()), node.agrees) {
         (None, _) => probe.fail(node.cause.as_deref().unwrap_or("does not respond"), CHECK_SERVICE),
         (Some(Some(why)), _) => {

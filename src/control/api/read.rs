@@ -46,8 +46,8 @@ impl Api {
     /// Makes the local machine good for this read.
     #[boxed]
     pub(crate) async fn ready(&self, query: ReadQuery) -> Result<ReadInfo, ApiError> {
-        if query.consistency != Consistency::Stale && self.log().is_empty() {
-            return Err(ApiError::no_local_state());
+        if query.consistency != Consistency::Stale {
+            self.ensure_current()?;
         }
         let info = self.log().read(query.consistency).await?;
         let Some(index) = query.wait_index.filter(|index| *index > info.index) else {

@@ -2,6 +2,7 @@
 //!
 //! Time is the clock's; leadership, quorum and other nodes are what the test says they are. Two of them can be joined so that one forwards to the other.
 
+use cryptorun_core::wire::NodeCondition;
 use crate::log::{
     CallError, Changes, ClusterClock, Committed, ForwardHandler, InFlight, Leadership,
     LocalSnapshot, Log, LogPositions, Member, MemberError, MemberView, Proposal, ProposeError,
@@ -249,6 +250,10 @@ impl Log for SoloLog {
 
     fn disk(&self) -> Option<u64> {
         None
+    }
+
+    fn conditions(&self) -> BTreeMap<u64, NodeCondition> {
+        BTreeMap::new()
     }
 
     fn no_space(&self) -> Option<String> {
