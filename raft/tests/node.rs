@@ -189,6 +189,7 @@ impl Cluster {
             traffic: Default::default(),
             market: Default::default(),
             services: Default::default(),
+            detection: Default::default(),
         };
         let found = Command::Found(Found { id: ClusterId(7), config });
         self.propose(Actor::Node(1), found).await
@@ -645,6 +646,7 @@ async fn real_disks_threads_and_sled_come_back_with_everything() {
         traffic: Default::default(),
         market: Default::default(),
         services: Default::default(),
+        detection: Default::default(),
     };
     let found = Command::Found(Found { id: ClusterId(7), config });
     let done = nodes[0].propose(Proposal::new(Actor::Node(1), found)).await.expect("commits");

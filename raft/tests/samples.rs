@@ -98,6 +98,7 @@ pub fn config() -> ClusterConfig {
         traffic: notify().drivers,
         market: Default::default(),
         services: Default::default(),
+        detection: Default::default(),
     }
 }
 

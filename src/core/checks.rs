@@ -27,6 +27,8 @@ const ROUND: &str = "validated ";
 const CACHE_TOKEN: &str = "cached under ";
 /// Key that is present while a check keeps failing after a rejoin or a merge.
 const ESCALATED: &str = "escalated";
+/// Key that is present from the loss of a session until the same process holds the scope.
+const RESUMED: &str = "resumed";
 
 /// A check of one region's copy of a scope.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -304,6 +306,16 @@ impl ScopeReport {
     /// Returns whether a check keeps failing after a rejoin or a merge of forks.
     pub fn is_escalated(&self) -> bool {
         self.checks.contains_key(ESCALATED)
+    }
+
+    /// Records that this process has lost a session and kept running.
+    pub fn set_resumed(&mut self) {
+        self.checks.insert(RESUMED.to_owned(), Verdict::Yes);
+    }
+
+    /// Returns whether this process has lost a session and kept running, and has not held the scope since.
+    pub fn has_resumed(&self) -> bool {
+        self.checks.contains_key(RESUMED)
     }
 
     /// Records that the cache holds nothing from before `token`.

@@ -129,6 +129,7 @@ pub fn past_target(status: &Status) -> Vec<String> {
     let mut past = Vec::new();
     for scope in &status.scopes {
         match &scope.phase {
+            Phase::Vacant if scope.job => {}
             Phase::Vacant => past.push(format!("{} is vacant", scope.scope)),
             Phase::Degraded { why } => past.push(format!("{} is degraded: {why}", scope.scope)),
             Phase::Active | Phase::Draining | Phase::Sealing => {}
@@ -298,6 +299,7 @@ pub fn mode(scope: &ScopeStatus) -> String {
 
 pub fn phase(scope: &ScopeStatus) -> Cell {
     let tone = match scope.phase {
+        Phase::Vacant if scope.job => return "idle".into(),
         Phase::Vacant | Phase::Degraded { .. } => Tone::Bad,
         Phase::Active | Phase::Draining | Phase::Sealing => Tone::Plain,
     };

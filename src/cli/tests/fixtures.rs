@@ -50,6 +50,7 @@ pub fn config() -> ClusterConfig {
         traffic: Default::default(),
         market: Default::default(),
         services: Default::default(),
+        detection: Default::default(),
     }
 }
 
@@ -86,6 +87,7 @@ pub fn sink(role: Role, age: u64, level: Level) -> SinkStatus {
 pub fn scope(id: ScopeId, holder: &str, regions: &[&str]) -> ScopeStatus {
     let role = |name: &str| if name == holder { Role::Primary } else { Role::Replica };
     ScopeStatus {
+        job: false,
         scope: id,
         mode: Mode::Approve,
         phase: Phase::Active,

@@ -102,6 +102,9 @@ impl Advice<'_> {
         if machine.live_lease(&scope.id).is_some() || open.any(|it| it.state == State::Waiting) {
             return None;
         }
+        if machine.is_job(scope) && gone(machine, scope).is_none_or(|found| !found.confirmed) {
+            return None;
+        }
         let (cause, next) = self.cause_and_next();
         Some(format!("{} has no holder: {cause}; {next}", scope.id))
     }
@@ -145,7 +148,7 @@ impl Advice<'_> {
             return (format!("it is being granted in {region}"), watch);
         }
         let (regrants, limits) = (machine.recent_regrants(scope), machine.limits());
-        if regrants >= limits.regrant_max as usize {
+        if machine.is_regrant_refused(scope, session) {
             let cause = format!(
                 "its worker in {region} failed again after {regrants} regrants within {} \
                  (limits.regrant_max)",
@@ -174,7 +177,7 @@ impl Advice<'_> {
             true => self.how_to_start(),
             false => "start the worker: systemctl start cryptorun-worker".to_owned(),
         };
-        let detection = machine.limits().detection;
+        let detection = machine.detection(&scope.id);
         let next = match gone(machine, scope).filter(|_| scope.policy.members.len() > 1) {
             None => start,
             Some(found) if !found.confirmed => {
@@ -205,6 +208,7 @@ impl Advice<'_> {
         let others = members.filter(|it| **it != self.scope.assigned);
         if id.is_application() {
             let line = |region| format!("{id} has no standby in {region}: {}", self.how_to_start());
+            let others = others.filter(|_| !self.machine.is_job(self.scope));
             return others.filter(|it| self.machine.sink_of(it, id).is_none()).map(line).collect();
         }
         let line = |region| format!("{id} has no copy in {region}: {}", self.how_to_configure());

@@ -86,7 +86,9 @@ impl Machine {
         self.clock.next_promotion += 1;
         let limits = self.limits();
         let mode = self.scopes.get(&ask.scope).map(|scope| scope.mode);
-        let alone = *context.actor == Actor::Controller && mode == Some(Mode::Auto);
+        let alone = *context.actor == Actor::Controller
+            && mode == Some(Mode::Auto)
+            && (ask.kind == Kind::Switchover || decision.people.0 == 0);
         let evidence = sentence::evidence(&decision);
         let bundle = Hash::of(evidence.as_bytes());
         let promotion = Promotion {

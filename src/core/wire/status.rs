@@ -66,6 +66,9 @@ pub struct ScopeStatus {
     pub forks: Vec<ForkStatus>,
     /// The region its data may not leave.
     pub residency: Option<RegionName>,
+    /// Whether the scope belongs to a scheduled job, so that it is vacant between runs.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub job: bool,
 }
 
 /// One sink of a scope, as last reported.

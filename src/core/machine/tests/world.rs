@@ -153,6 +153,7 @@ pub(crate) fn config(mode: Mode) -> ClusterConfig {
         traffic: Default::default(),
         market: Default::default(),
         services: Default::default(),
+        detection: Default::default(),
         regions,
     }
 }
