@@ -1,6 +1,5 @@
 //! The log as the control plane has it, with the invariants looking at every answer.
 
-use cryptorun_core::wire::NodeCondition;
 use crate::invariants::Event;
 use crate::world::World;
 use crate::{boundaries, mutants};
@@ -17,6 +16,7 @@ use cryptorun_core::position::Hash;
 use cryptorun_core::record::RecordKey;
 use cryptorun_core::time::{LogTime, Millis};
 use cryptorun_core::wire::Consistency;
+use cryptorun_core::wire::NodeCondition;
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;

@@ -20,9 +20,9 @@ use cryptorun_core::position::Hash;
 use cryptorun_core::time::Profile;
 use cryptorun_platform::Platform;
 use cryptorun_platform::disk::{Keep, SimDisk};
-use cryptorun_platform::segments::Driver;
 use cryptorun_platform::metrics::Metrics;
 use cryptorun_platform::random::SeededRandom;
+use cryptorun_platform::segments::Driver;
 use cryptorun_platform::spawn::Spawn;
 use cryptorun_raft::probe::{self, AppliedEntry, Probe};
 use cryptorun_raft::{Io, Member, MemoryStore, Node, NodeSettings};
@@ -88,7 +88,8 @@ pub(crate) fn remembered(id: u64, remains: &Remains, peer: u64) -> u64 {
         sync_delay: Arc::new(std::time::Duration::default),
     };
     let disk = Arc::new(disk.restarted());
-    probe::remembered_batches(peer, disk, &settings.dir, settings.owner(), driver).unwrap_or_default()
+    probe::remembered_batches(peer, disk, &settings.dir, settings.owner(), driver)
+        .unwrap_or_default()
 }
 
 /// Shows a node's inside to the invariants.

@@ -56,6 +56,7 @@ pub const FAULTS: &[(&str, &str)] = &[
     ("disk_wiped", "a worker's disk was replaced with an empty one"),
     ("node_disk_restored", "a node's disk was restored to an earlier state"),
     ("worker_disk_restored", "a worker's disk was restored to an earlier state"),
+    ("vacancy_reported", "a scope stayed vacant, and had a request or a notice"),
     ("symbol_omitted", "a worker was configured without a symbol that the others have"),
     ("late_joiner", "a worker first started long after the others"),
     ("bit_flip", "one bit of a table file was flipped"),

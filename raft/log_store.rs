@@ -210,7 +210,8 @@ impl Memory {
         let vote = self.vote.map(LogRecord::Vote);
         let purged = self.purged.map(LogRecord::Purge);
         let committed = self.committed.map(|id| LogRecord::Committed(Some(id)));
-        let peers = self.peer_batches.iter().map(|(&node, &batches)| LogRecord::Peer { node, batches });
+        let peers =
+            self.peer_batches.iter().map(|(&node, &batches)| LogRecord::Peer { node, batches });
         [disk, vote, purged, committed].into_iter().flatten().chain(peers).collect()
     }
 

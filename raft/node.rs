@@ -209,7 +209,8 @@ impl Node {
         drop(gate.0.set(machine.gate()));
         let promise = VotePromise::of(settings.id, log.vote(), &settings.timing);
         let applied = machine.inner().applied();
-        let recovery = Recovery::new(settings.id, log.clone(), peers.clone(), applied, &settings.timing);
+        let recovery =
+            Recovery::new(settings.id, log.clone(), peers.clone(), applied, &settings.timing);
         let (recovery, next) = (Arc::new(recovery), NextIndex::new(log.clone()));
         let network = Network { peers: peers.clone(), next, recovery: recovery.clone() };
         let raft = Raft::new(settings.id, config, network, log.clone(), machine.clone())

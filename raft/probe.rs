@@ -106,7 +106,12 @@ pub fn remembered_batches(
     Ok(open_log(disk, dir, owner, driver)?.peer_batches().remove(&peer).unwrap_or_default())
 }
 
-fn open_log(disk: Arc<dyn Disk>, dir: &Path, owner: Owner, driver: Driver) -> Result<LogStore, StartError> {
+fn open_log(
+    disk: Arc<dyn Disk>,
+    dir: &Path,
+    owner: Owner,
+    driver: Driver,
+) -> Result<LogStore, StartError> {
     // A copy of an initialized disk has an id already.
     let drawn = DiskId::draw(&SeededRandom::new(0));
     LogStore::open(disk, &dir.join("log"), owner, Some(256 << 10), driver, Arc::new(NoGate), drawn)

@@ -154,8 +154,8 @@ impl Recovery {
 
     fn message(&self, peer: u64) -> Progress {
         let state = self.state();
-        let is_valid =
-            state.checked.contains(&peer) && matches!(state.phase, Phase::Normal | Phase::Recovered);
+        let is_valid = state.checked.contains(&peer)
+            && matches!(state.phase, Phase::Normal | Phase::Recovered);
         Progress {
             own_batches: is_valid.then(|| self.log.segments().synced_batches()),
             peer_batches: state.batches.get(&peer).copied().unwrap_or_default(),
@@ -169,7 +169,8 @@ impl Recovery {
     fn receive(&self, peer: u64, message: &Progress) {
         let (mut state, now) = (self.state(), Instant::now());
         let is_first = state.checked.insert(peer);
-        if is_first && state.phase == Phase::Normal && message.peer_batches > self.batches_at_start {
+        if is_first && state.phase == Phase::Normal && message.peer_batches > self.batches_at_start
+        {
             tracing::warn!(
                 peer,
                 batches = self.batches_at_start,
@@ -232,7 +233,7 @@ impl Recovery {
 /// Exchanges progress with all peers, and drives a recovery.
 pub(crate) async fn run(node: Arc<Inner>) {
     let recovery = &node.recovery;
-    loop {
+    while node.raft.metrics().borrow_watched().running_state.is_ok() {
         let phase = recovery.state().phase;
         if node.machine.inner().with_machine(|it| it.has_cluster_version(RECORDED_SINCE)) {
             recovery.record();
@@ -269,7 +270,8 @@ fn peers_of(node: &Inner) -> BTreeSet<u64> {
 
 /// Returns this node's vote and the end of its log, if a quorum confirms now that it leads.
 async fn floor_of(node: &Inner) -> Option<Floor> {
-    let vote = node.log.vote().filter(|vote| vote.committed && vote.leader_id.node_id == node.id)?;
+    let vote =
+        node.log.vote().filter(|vote| vote.committed && vote.leader_id.node_id == node.id)?;
     node.confirm(false).await.ok()?;
     let last = node.log.ends().0;
     (node.log.vote() == Some(vote)).then_some(Floor { vote, last })

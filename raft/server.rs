@@ -6,8 +6,8 @@
 
 use crate::codec::frame::Kind;
 use crate::codec::rpc::{self, Chunk, ChunkReply, ReadFrom};
-use crate::network::lane;
 use crate::disk_id::WrongDisk;
+use crate::network::lane;
 use crate::node::Inner;
 use crate::types::{SnapshotOf, Vote};
 use async_trait::async_trait;
@@ -218,7 +218,9 @@ impl Service for PeerService {
                     Ok(request) => request,
                     Err(error) => return node.heard_newer(from, &error),
                 };
-                if Self::speaks_for_itself(from, &request.vote).is_err() || !node.recovery.may_follow(&request.vote) {
+                if Self::speaks_for_itself(from, &request.vote).is_err()
+                    || !node.recovery.may_follow(&request.vote)
+                {
                     return;
                 }
                 node.heard_from(from);

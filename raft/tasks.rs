@@ -165,7 +165,8 @@ async fn watch_quorum(node: Arc<Inner>) {
         let committed = node.committed_below_last().filter(|_| leader == Some(node.id));
         let unchanged = waiting.filter(|(index, _)| Some(*index) == committed);
         waiting = unchanged.or(committed.map(|index| (index, now)));
-        let is_stalled = waiting.is_some_and(|(_, since)| now - since > node.timing.ttl.to_duration());
+        let is_stalled =
+            waiting.is_some_and(|(_, since)| now - since > node.timing.ttl.to_duration());
         if is_stalled && !node.is_stalled.load(Ordering::Relaxed) {
             tracing::error!(committed, "nothing commits; check the nodes' disks");
         }

@@ -54,7 +54,8 @@ impl Nemesis {
             return;
         };
         let remembers = |peer: u64| {
-            let remembered = cluster.nodes.get(&peer).map(|it| crate::node::remembered(peer, it, image.id));
+            let remembered =
+                cluster.nodes.get(&peer).map(|it| crate::node::remembered(peer, it, image.id));
             // A sync of the image may have been complete and not counted yet.
             remembered.is_some_and(|batches| batches > image.batches + 1)
         };

@@ -137,7 +137,10 @@ fn commands_are_forwarded_under_their_released_json() {
 
 /// Only the leader proposes it, so it is never sent as JSON.
 fn is_internal(command: &Command) -> bool {
-    matches!(command, Command::NotificationResult(_))
+    matches!(
+        command,
+        Command::NotificationResult(_) | Command::OpenIncident(_) | Command::CloseIncident(_)
+    )
 }
 
 #[test]

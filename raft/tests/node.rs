@@ -590,6 +590,16 @@ async fn a_follower_that_is_started_again_elects_nobody_while_its_leader_reads_b
     lock(&cluster.services).clear();
     cluster.start(follower, disk, MemoryStore::default()).await;
     lock(&cluster.services).clear();
+    let progress = crate::codec::rpc::Progress {
+        own_batches: None,
+        peer_batches: 0,
+        applied: 0,
+        condition: None,
+        wants_floor: false,
+        floor: None,
+    };
+    let progress = crate::codec::rpc::progress(&progress).expect("encodes");
+    cluster.says(third, follower, lane::PROGRESS, &progress).await.expect("is answered");
     let last = cluster.node(third).0.log.ends().0;
     let ask = crate::codec::rpc::AskVote::new(crate::types::Vote::new(99, third), last);
     let ask = crate::codec::rpc::ask_vote(&ask).expect("encodes");
@@ -738,7 +748,10 @@ async fn restored_node_does_not_elect_a_leader_that_lacks_what_it_acknowledged()
     tokio::time::sleep(Duration::from_secs(10)).await;
     for (node, _) in cluster.nodes.values() {
         assert!(node.hash_at(acknowledged.index).is_some() && node.conditions().is_empty());
-        assert_eq!(node.hash_at(acknowledged.index), cluster.node(leader).hash_at(acknowledged.index));
+        assert_eq!(
+            node.hash_at(acknowledged.index),
+            cluster.node(leader).hash_at(acknowledged.index)
+        );
     }
 }
 
@@ -755,7 +768,9 @@ async fn two_restored_nodes_stop_the_cluster() {
     }
     tokio::time::sleep(Duration::from_secs(30)).await;
     let node = cluster.node(leader);
-    assert!(node.read(Consistency::Linearizable).await.is_err() && node.quorum_lost_for().is_some());
+    assert!(
+        node.read(Consistency::Linearizable).await.is_err() && node.quorum_lost_for().is_some()
+    );
     assert_eq!(node.conditions().into_values().collect::<Vec<_>>(), [NodeCondition::Restored; 2]);
 }
 

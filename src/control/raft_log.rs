@@ -46,8 +46,9 @@ impl Log for Node {
             true => figures.voters_up.len(),
             // Only the leader hears everybody; the others go by who reports through the log.
             false => {
- let conditions = self.conditions();
- self.with_machine(|machine| reporting(machine, &conditions)).min(all) }
+                let conditions = self.conditions();
+                self.with_machine(|machine| reporting(machine, &conditions)).min(all)
+            }
         };
         let count = |n: usize| u32::try_from(n).unwrap_or(u32::MAX);
         Voters { up: count(up), all: count(all) }

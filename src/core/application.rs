@@ -6,16 +6,16 @@
 //! Invariant: an application's session has no effect on any other scope, or on the diagnosis of its region's workers.
 
 use crate::checks::{Check, CheckResult};
+use crate::config::LIVENESS_SINCE;
+use crate::decide::Verdict;
 use crate::machine::Machine;
 use crate::name::Name;
 use crate::refusal::Refusal;
 use crate::region::RegionName;
 use crate::report::{ScopeReport, WorkerReport};
 use crate::scope::{Phase, Scope, ScopeId, Tier};
-use crate::time::LogTime;
-use crate::config::LIVENESS_SINCE;
-use crate::decide::Verdict;
 use crate::session::SessionKey;
+use crate::time::LogTime;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The first cluster version with application scopes.

@@ -121,6 +121,11 @@ impl Check {
         }
     }
 
+    /// Returns whether the check fails in every region while a scope has no writer, and passes again with one.
+    pub fn needs_writer(self) -> bool {
+        matches!(self, Self::Staleness | Self::Coverage)
+    }
+
     /// Returns whether a failure means that stored data is damaged or incomplete.
     pub fn is_about_integrity(self) -> bool {
         !matches!(self, Self::Writable | Self::Staleness | Self::Anomaly)
@@ -269,15 +274,21 @@ impl ScopeReport {
 
     /// Summarizes the results, such as `7 pass; digest inconclusive (no other region answers)`.
     pub fn summary(&self) -> String {
+        self.summary_without(|_| false)
+    }
+
+    /// Returns the summary without the checks that are expected not to pass.
+    pub fn summary_without(&self, is_expected: impl Fn(Check) -> bool) -> String {
         let (passed, others): (Vec<_>, Vec<_>) =
             self.results().partition(|(_, result)| *result == CheckResult::Pass);
-        let others = others.into_iter().map(|(check, result)| {
-            let word = if result.is_failure() { "fails" } else { "inconclusive" };
-            match result.cause() {
-                "" => format!("{check} {word}"),
-                cause => format!("{check} {word} ({cause})"),
-            }
-        });
+        let others =
+            others.into_iter().filter(|(check, _)| !is_expected(*check)).map(|(check, result)| {
+                let word = if result.is_failure() { "fails" } else { "inconclusive" };
+                match result.cause() {
+                    "" => format!("{check} {word}"),
+                    cause => format!("{check} {word} ({cause})"),
+                }
+            });
         let parts: Vec<String> =
             [format!("{} pass", passed.len())].into_iter().chain(others).collect();
         parts.join("; ")

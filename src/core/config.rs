@@ -151,11 +151,12 @@ impl ClusterConfig {
     pub fn since(&self) -> u32 {
         let has_applications =
             !self.services.is_empty() || self.people.values().any(Person::names_applications);
-        match self.market.is_empty() && !has_applications {
+        let version = match self.market.is_empty() && !has_applications {
             _ if !self.detection.is_empty() => LIVENESS_SINCE,
             true => CLUSTER_VERSION_MIN,
             false => market::MARKET_SINCE,
-        }
+        };
+        version.max(self.notify.since())
     }
 
     /// Names and aliases, for [`crate::region::resolve`].

@@ -187,9 +187,12 @@ fn ask(machine: &Machine, scope: &Scope) -> Option<Command> {
 /// Says why a scope in mode `auto` needs approval, if it does.
 fn limit_reached(machine: &Machine, scope: &Scope, kind: Kind, to: &RegionName) -> Option<String> {
     let (scope, to, by) = (scope.id.clone(), to.clone(), Requester::Controller);
-    let decision = decide::decide(machine, &MoveRequest { kind, scope, to, by, promotion: None }).ok()?;
-    let is_limit = |it: &&Predicate| it.name == PredicateName::Cooldown && it.verdict == Verdict::No;
-    let limit = decision.predicates.iter().find(is_limit).filter(|_| decision.choice == Choice::Ask)?;
+    let decision =
+        decide::decide(machine, &MoveRequest { kind, scope, to, by, promotion: None }).ok()?;
+    let is_limit =
+        |it: &&Predicate| it.name == PredicateName::Cooldown && it.verdict == Verdict::No;
+    let limit =
+        decision.predicates.iter().find(is_limit).filter(|_| decision.choice == Choice::Ask)?;
     Some(format!("; the controller may not fail over by itself now ({})", limit.summary()))
 }
 
@@ -473,7 +476,9 @@ impl<'a> Run<'a> {
             && self.scope.lease.is_none()
             && self.scope.reservation.is_none();
         has_ended.then(|| match (self.scope.kept_until, self.record.step) {
-            (None, Step::Activate) => self.failed("the lease expired before the holder reported its start"),
+            (None, Step::Activate) => {
+                self.failed("the lease expired before the holder reported its start")
+            }
             (None, _) => self.skip("the lease has expired"),
             (Some(_), _) => self.skip("the holder has released the lease"),
         })

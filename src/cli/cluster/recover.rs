@@ -167,6 +167,7 @@ mod tests {
             quorum_lost: None,
             no_space: None,
             condition: None,
+            unusable_drivers: Vec::new(),
             wall: WallTime(0),
         });
         Asked { endpoint: format!("n{node}:1"), standing, cause: None }

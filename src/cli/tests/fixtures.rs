@@ -121,6 +121,7 @@ pub fn status() -> Status {
     let mut eu = scope(ScopeId::new(Tier::Warm, "eu"), "eu-west-1", &["eu-west-1"]);
     eu.residency = Some(region("eu-west-1"));
     Status {
+        incidents: Vec::new(),
         expiring: Vec::new(),
         at: read_at(),
         diagnoses: Vec::new(),

@@ -13,12 +13,11 @@
 //!
 //! Deliberately absent: what to write. Next: `state.rs` for what others see of this.
 
-use std::collections::BTreeSet;
 use crate::session::control::{Answer, Call, Caller, delete, post};
 use crate::session::state::{KnownPeople, SessionState};
 use cryptorun_core::command::{Outcome, Renewed};
-use cryptorun_core::config::{ClusterId, LIVENESS_SINCE};
 use cryptorun_core::config::market::Assignment;
+use cryptorun_core::config::{ClusterId, LIVENESS_SINCE};
 use cryptorun_core::directive::Directive;
 use cryptorun_core::people::PeopleTable;
 use cryptorun_core::position::Position;
@@ -40,6 +39,7 @@ use cryptorun_platform::clock::BootTime;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use serde_json::value::RawValue;
+use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -190,7 +190,8 @@ impl SessionClient {
             self.state.closed();
             self.set_session(None);
             self.reporter.stopped().await;
-            *self.held_since_loss.lock().unwrap_or_else(PoisonError::into_inner) = Some(BTreeSet::new());
+            *self.held_since_loss.lock().unwrap_or_else(PoisonError::into_inner) =
+                Some(BTreeSet::new());
             // Nothing acts under it any more: its leases are free as soon as this arrives.
             if matches!(lost, Lost::RunOut | Lost::Suspended(_)) {
                 let call = delete(format!("/v1/sessions/{}", session.key));

@@ -39,8 +39,22 @@ impl Api {
             quorum_lost: log.quorum_lost_for(),
             no_space: log.no_space(),
             condition: log.conditions().remove(&log.node()),
+            unusable_drivers: self.unusable_drivers(),
             wall: parts.platform.clock.wall(),
         }
+    }
+
+    fn unusable_drivers(&self) -> Vec<String> {
+        let drivers = self.read_machine(|machine, _| {
+            let config = machine.cluster().map(|cluster| &cluster.config);
+            let all = config.into_iter().flat_map(|it| it.notify.drivers.iter().chain(&it.traffic));
+            all.map(|(name, driver)| (name.clone(), driver.clone())).collect::<Vec<_>>()
+        });
+        let sender = &self.parts().notification_sender;
+        drivers
+            .iter()
+            .filter_map(|(name, driver)| Some(format!("{name}: {}", sender.check(driver).err()?)))
+            .collect()
     }
 
     /// `GET /v1/cluster/nodes`: every member asked, and their states compared.
@@ -55,9 +69,13 @@ impl Api {
         for (member, answer) in members.iter().zip(answers) {
             let (standing, cause) = match answer {
                 Ok((standing, _)) => (Some(standing), None),
-                Err(_) if conditions.get(&member.node) == Some(&NodeCondition::Wiped) => {
-                    (None, Some(format!("it {}; see: cryptorun cluster replace --help", NodeCondition::Wiped)))
-                }
+                Err(_) if conditions.get(&member.node) == Some(&NodeCondition::Wiped) => (
+                    None,
+                    Some(format!(
+                        "it {}; see: cryptorun cluster replace --help",
+                        NodeCondition::Wiped
+                    )),
+                ),
                 Err(why) => (None, Some(why)),
             };
             let agrees = match (&standing, compared) {
@@ -87,11 +105,16 @@ impl Api {
 
     /// Refuses to call the cluster uninitialized if a peer belongs to one. Members reject a wiped node's calls.
     pub(super) async fn ensure_peers_are_uninitialized(&self) -> Result<(), ApiError> {
-        let is_member = async |peer: &u64| {
-            match peer_rpc::call(self.log(), *peer, &Forwarded::Hello, STANDING_TTL).await {
-                Ok(Reply::Hello(hello)) => hello.cluster.is_some(),
-                other => matches!(other, Err(CallError::Refused(_))),
-            }
+        let is_member = async |peer: &u64| match peer_rpc::call(
+            self.log(),
+            *peer,
+            &Forwarded::Hello,
+            STANDING_TTL,
+        )
+        .await
+        {
+            Ok(Reply::Hello(hello)) => hello.cluster.is_some(),
+            other => matches!(other, Err(CallError::Refused(_))),
         };
         if join_all(self.parts().peers.keys().map(is_member)).await.contains(&true) {
             let why = "this node has an empty disk, and its peers reject it or belong to a cluster; \

@@ -2,7 +2,6 @@
 //!
 //! Time is the clock's; leadership, quorum and other nodes are what the test says they are. Two of them can be joined so that one forwards to the other.
 
-use cryptorun_core::wire::NodeCondition;
 use crate::log::{
     CallError, Changes, ClusterClock, Committed, ForwardHandler, InFlight, Leadership,
     LocalSnapshot, Log, LogPositions, Member, MemberError, MemberView, Proposal, ProposeError,
@@ -19,6 +18,7 @@ use cryptorun_core::region::RegionName;
 use cryptorun_core::restore::NodeAddress;
 use cryptorun_core::time::{LogTime, Millis, Stamp};
 use cryptorun_core::wire::Consistency;
+use cryptorun_core::wire::NodeCondition;
 use cryptorun_platform::clock::Clock;
 use cryptorun_raft::state_machine::changes::Subscribers;
 use std::collections::BTreeMap;

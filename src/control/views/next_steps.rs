@@ -3,6 +3,7 @@
 use cryptorun_core::diagnose::{Class, Diagnosis, Severity, gone};
 use cryptorun_core::explain::explain;
 use cryptorun_core::feed_stand_in::{HandBack, hand_back};
+use cryptorun_core::incident::remedy;
 use cryptorun_core::machine::Machine;
 use cryptorun_core::people::OperatorId;
 use cryptorun_core::promotion::State;
@@ -24,68 +25,16 @@ pub fn next_steps(
         let is_shown = found.confirmed || matches!(found.class, Class::RegionLost { .. });
         is_shown && found.severity != Severity::Info
     };
-    lines.extend(diagnoses.iter().filter(needs_operator).filter_map(|it| remedy(&it.class)));
+    lines.extend(
+        diagnoses
+            .iter()
+            .filter(needs_operator)
+            .filter_map(|it| Some(format!("{}: {}", it.class, remedy(&it.class)?))),
+    );
     lines.extend(scopes().flat_map(|it| it.missing_copies()));
     lines.extend(scopes().filter_map(|it| it.failing_program()));
     lines.extend(scopes().filter_map(|it| it.hand_back()));
     lines
-}
-
-/// Returns `None` for a class that the scope's own line covers.
-fn remedy(class: &Class) -> Option<String> {
-    let action = match class {
-        Class::HolderLost { .. } | Class::Drained { .. } => return None,
-        Class::IsolatedSelf => "ask a node of another region: cryptorun cluster status".to_owned(),
-        Class::RegionLost { region } => {
-            format!(
-                "restart its node and worker, or move all its scopes: cryptorun region failover {region}"
-            )
-        }
-        Class::StalledWorker { scope, region } => format!(
-            "read the log of the worker in {region} and restart it; to move the scope: \
-             cryptorun replication explain --tier {scope} --target REGION"
-        ),
-        Class::HolderDegraded { scope, region } => format!(
-            "remove the cause in {region}, or move the scope now: \
-             cryptorun replication failover --tier {scope} --to REGION"
-        ),
-        Class::CheckFailed { region, .. } => format!(
-            "see the cause with: cryptorun data checks, cryptorun data coverage; if it persists, \
-             read the log of the worker in {region} and follow docs/runbooks/lost-copy.md"
-        ),
-        Class::SlowDisk { region } => {
-            format!(
-                "check the disks in {region}; to move its scopes: cryptorun region drain {region}"
-            )
-        }
-        Class::ClockBad { region } => {
-            format!("correct the clock in {region}; check with: cryptorun slo")
-        }
-        Class::ErrorsHigh { region } | Class::Overloaded { region } => {
-            format!(
-                "check the load and the logs in {region}: cryptorun replication status --region {region}"
-            )
-        }
-        Class::ProviderOutage { .. } | Class::ProviderDegradedLocal { .. } => {
-            "see each region's connection and its last error: cryptorun hot feeds".to_owned()
-        }
-        Class::Flapping { .. } | Class::LinkCut { .. } | Class::OneWayLink { .. } => {
-            "check the network between these regions; no scope moves because of it".to_owned()
-        }
-        Class::WorkerDown { region } => {
-            format!("start it in {region}: systemctl start cryptorun-worker")
-        }
-        Class::DuplicateWorker { .. } => {
-            "stop the second process, or give it its own certificate: cryptorun pki issue"
-                .to_owned()
-        }
-        Class::PromotionOverdue { promotion, .. } => {
-            format!(
-                "read the log of the target's worker, and: cryptorun replication history {promotion}"
-            )
-        }
-    };
-    Some(format!("{class}: {action}"))
 }
 
 struct Advice<'a> {

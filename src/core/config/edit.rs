@@ -226,7 +226,9 @@ impl Edit {
             Self::Services { id, was, becomes } => {
                 Self::Services { id, was: becomes, becomes: was }
             }
-            Self::Detection { id, was, becomes } => Self::Detection { id, was: becomes, becomes: was },
+            Self::Detection { id, was, becomes } => {
+                Self::Detection { id, was: becomes, becomes: was }
+            }
         }
     }
 
@@ -234,13 +236,13 @@ impl Edit {
     pub fn since(&self) -> u32 {
         match self {
             Self::Detection { .. } => LIVENESS_SINCE,
+            Self::Notify { was, becomes } => was.since().max(becomes.since()).max(2),
             Self::Services { .. } => APPLICATIONS_SINCE,
             Self::NewScope { id, .. } if id.is_application() => APPLICATIONS_SINCE,
             Self::Person { becomes: Some(it), .. } if it.names_applications() => APPLICATIONS_SINCE,
             Self::Person { .. }
             | Self::Scope { .. }
             | Self::Limits { .. }
-            | Self::Notify { .. }
             | Self::Traffic { .. }
             | Self::Aliases { .. } => 2,
             Self::NewScope { .. } => 3,
@@ -280,7 +282,9 @@ impl Edit {
             Self::Services { id, was, becomes } => {
                 swap_entry(&mut config.services, id, was, becomes)
             }
-            Self::Detection { id, was, becomes } => swap_entry(&mut config.detection, id, was, becomes),
+            Self::Detection { id, was, becomes } => {
+                swap_entry(&mut config.detection, id, was, becomes)
+            }
             Self::SymbolMaps { was, becomes } => swap(&mut config.market.maps, was, becomes),
             Self::Region { name, was, becomes } => {
                 let keeps_node =
@@ -540,8 +544,8 @@ fn notify(notify: &Notify) -> Values {
 fn drivers(drivers: &BTreeMap<Name, Driver>) -> Values {
     let shown = |driver: &Driver| {
         let place = match &driver.way {
-            Way::Webhook { url } | Way::Alertmanager { url } => url.clone(),
             Way::Command { argv } => argv.join(" "),
+            other => other.url().cloned().unwrap_or_default(),
         };
         let bearer = driver.bearer_file.as_ref().map(|file| format!(" with {file}"));
         let refuses = if driver.may_refuse { ", may refuse" } else { "" };

@@ -35,7 +35,9 @@ impl Serialize for ClusterConfig {
             detection,
         } = self;
         let flag = |is_empty: bool, flag: u64| if is_empty { 0 } else { flag };
-        let flags = flag(market.is_empty(), HAS_MARKET) | flag(services.is_empty(), HAS_SERVICES) | flag(detection.is_empty(), HAS_DETECTION);
+        let flags = flag(market.is_empty(), HAS_MARKET)
+            | flag(services.is_empty(), HAS_SERVICES)
+            | flag(detection.is_empty(), HAS_DETECTION);
         let mut fields = to.serialize_tuple(FIELDS)?;
         fields.serialize_element(&((version & !FLAGS) | flags))?;
         fields

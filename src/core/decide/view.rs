@@ -1,6 +1,5 @@
 //! The predicates, each with what is known of it and what would turn it.
 
-use crate::config::{LIVENESS_SINCE, Limits};
 use super::change::{Change, Ways};
 use super::loss::{Loss, age, behind, rows_of};
 use super::{
@@ -8,6 +7,7 @@ use super::{
 };
 use crate::application::NOT_TRACKED;
 use crate::checks::CHECKS_SINCE;
+use crate::config::{LIVENESS_SINCE, Limits};
 use crate::diagnose::{self, CLOCK_CRITICAL_MS, CLOCK_TARGET_MS, Class, Diagnosis};
 use crate::machine::Machine;
 use crate::people::Actor;
@@ -418,7 +418,12 @@ impl<'a> View<'a> {
         let (mut value, mut failing) = match self.target {
             Some((_, report)) if self.machine.has_cluster_version(CHECKS_SINCE) => {
                 let blocking = report.failures().filter(|(check, _)| check.blocks(self.ask.kind));
-                (report.summary(), blocking.map(|(check, _)| check.to_string()).collect())
+                let cures_lag = self.ask.kind != Kind::Switchover
+                    && self.machine.has_cluster_version(LIVENESS_SINCE);
+                (
+                    report.summary_without(|check| cures_lag && check.needs_writer()),
+                    blocking.map(|(check, _)| check.to_string()).collect(),
+                )
             }
             _ => self.released_checks(),
         };
@@ -603,7 +608,9 @@ impl<'a> View<'a> {
         let acts = own.clone().filter(|p| p.is_past_grant() && now.since(p.opened.log) < A_DAY);
         let rest_after = |counts: fn(&Promotion) -> bool| {
             let ends = own.clone().filter(|p| counts(p)).filter_map(|p| p.ended);
-            Millis(ends.map(|end| cooldown.0.saturating_sub(now.since(end.log).0)).max().unwrap_or(0))
+            Millis(
+                ends.map(|end| cooldown.0.saturating_sub(now.since(end.log).0)).max().unwrap_or(0),
+            )
         };
         Usage {
             acts: u32::try_from(acts.count()).unwrap_or(u32::MAX),

@@ -1,11 +1,11 @@
 //! Who is gone: the only classes that move anything.
 
 use super::{Class, Diagnosis, Severity, clocks, fresh, other_regions, silence};
+use crate::config::LIVENESS_SINCE;
 use crate::machine::Machine;
 use crate::region::RegionName;
 use crate::report::RegionRecord;
 use crate::scope::{Mode, Phase, Scope};
-use crate::config::LIVENESS_SINCE;
 use crate::time::Millis;
 
 /// Who stood still longer than this did not see what happened meanwhile.
@@ -88,7 +88,10 @@ pub fn gone(machine: &Machine, scope: &Scope) -> Option<Diagnosis> {
         .map(|it| Diagnosis { confirmed: it.lasting > machine.detection(&scope.id), ..it });
     match (region, holder_lost(machine, scope)) {
         (Some(region), Some(holder))
-            if holder.lasting > region.lasting || (holder.confirmed && !region.confirmed) => Some(holder),
+            if holder.lasting > region.lasting || (holder.confirmed && !region.confirmed) =>
+        {
+            Some(holder)
+        }
         (region, holder) => region.or(holder),
     }
 }

@@ -4,10 +4,10 @@
 //! fixes where the new epoch starts. One way leads to `Active`: a grant once the old lease is over. It
 //! has run out, or its holder gave it away after it stopped for good.
 
-use crate::config::LIVENESS_SINCE;
 use super::index::place;
 use super::{ApplyContext, Machine};
 use crate::command::{Answer, Grant, Handover, Outcome, Release, Reserve, Rollback};
+use crate::config::LIVENESS_SINCE;
 use crate::diagnose;
 use crate::plan::Step;
 use crate::position::Position;

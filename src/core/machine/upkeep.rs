@@ -362,6 +362,7 @@ impl Machine {
             context.touch(RecordKey::Request(key));
         }
         self.forget_receipts(context);
+        self.forget_incidents(context);
         while self.promotions.len() > PROMOTIONS_KEPT {
             let Some((&id, _)) = self.promotions.iter().find(|(_, p)| !p.is_open()) else { break };
             self.promotions.remove(&id);

@@ -177,6 +177,9 @@ pub struct NodeStatus {
     /// The reason why it does not count as a voter, if it does not.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub condition: Option<NodeCondition>,
+    /// The drivers that it could not use as the leader, each with the cause.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub unusable_drivers: Vec<String>,
     /// Its wall clock.
     pub wall: WallTime,
 }

@@ -21,6 +21,9 @@ use std::collections::BTreeMap;
 pub struct Status {
     /// Metadata of the read.
     pub at: ReadAt,
+    /// The causes of the current problems, the most urgent first. An older node sends none.
+    #[serde(default)]
+    pub incidents: Vec<crate::incident::ActiveIncident>,
     /// The current problems; empty if all is within target.
     pub diagnoses: Vec<Diagnosis>,
     /// The actions that the caller should take.

@@ -76,7 +76,9 @@ fn request_in_the_cooldown_can_be_approved() {
 #[test]
 fn denied_request_is_not_repeated_during_the_cooldown() {
     let mut world = lost_twice();
-    world.by("ana", Command::Deny(Deny { promotion: PromotionId(2), reason: "wait".into() })).unwrap();
+    world
+        .by("ana", Command::Deny(Deny { promotion: PromotionId(2), reason: "wait".into() }))
+        .unwrap();
     world.advance(Millis::mins(2));
     assert_eq!(last(&world).id, PromotionId(2));
 }
@@ -98,7 +100,8 @@ fn clean_release_lets_users_promote_at_once() {
     set_up(&mut world, EAST, false);
     let lease = world.scope().lease.clone().unwrap();
     let (end, keep_for) = (world.workers[EAST].end, Some(Millis::secs(60)));
-    let release = Release { session: lease.holder.clone(), scope: warm(), token: lease.token, end, keep_for };
+    let release =
+        Release { session: lease.holder.clone(), scope: warm(), token: lease.token, end, keep_for };
     let actor = Actor::Worker(lease.holder.worker.to_string());
     world.propose(actor.clone(), Command::Release(release)).answer.unwrap();
     let end = Command::EndSession(crate::command::EndSession { session: lease.holder });
@@ -106,7 +109,14 @@ fn clean_release_lets_users_promote_at_once() {
     world.advance(Millis::secs(1));
     assert!(world.machine.promotions().is_empty(), "the controller waits for the worker's return");
     let (reason, to) = (Some("stopped".to_owned()), WEST.into());
-    let request = RequestPromotion { kind: Kind::Failover, scope: warm(), from: None, to, reason, plan: None };
+    let request = RequestPromotion {
+        kind: Kind::Failover,
+        scope: warm(),
+        from: None,
+        to,
+        reason,
+        plan: None,
+    };
     world.by("ana", Command::RequestPromotion(request)).unwrap();
     world.approve("ben", PromotionId(1)).unwrap();
     world.advance(Millis::secs(5));
@@ -127,4 +137,13 @@ fn promotion_ends_when_its_grant_ends() {
     world.advance(Millis::secs(12));
     assert_eq!(last(&world).state, State::Ended(Outcome::Done));
     assert!(matches!(last(&world).step(Step::Activate).unwrap().state, StepState::Failed { .. }));
+}
+
+#[test]
+fn failover_records_the_length_of_the_outage() {
+    let mut world = World::current(Mode::Auto);
+    set_up(&mut world, EAST, false);
+    world.advance(Millis::secs(100));
+    let outage = last(&world).measured.write_pause_ms.unwrap();
+    assert!((60_000..80_000).contains(&outage), "{outage}");
 }
