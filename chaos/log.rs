@@ -16,7 +16,6 @@ use cryptorun_core::position::Hash;
 use cryptorun_core::record::RecordKey;
 use cryptorun_core::time::{LogTime, Millis};
 use cryptorun_core::wire::Consistency;
-use cryptorun_core::wire::NodeCondition;
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
@@ -160,10 +159,6 @@ impl Log for SimLog {
 
     fn state_hash(&self) -> (u64, Hash) {
         self.inner.state_hash()
-    }
-
-    fn conditions(&self) -> BTreeMap<u64, NodeCondition> {
-        self.inner.conditions()
     }
 
     fn no_space(&self) -> Option<String> {

@@ -24,7 +24,6 @@ pub mod probe;
 mod promise;
 pub mod propose;
 pub mod read;
-mod recovery;
 pub mod runtime;
 mod server;
 pub mod settings;

@@ -2,7 +2,6 @@
 //!
 //! It only writes files; scp or Ansible copies them. The CA key stays in the output folder.
 
-mod alertmanager;
 mod bundles;
 mod certificates;
 pub mod file;
@@ -135,7 +134,7 @@ fn init(file: &Path) -> Result<Exit, DeployError> {
     pki::write_new(Path::new(""), &[(file, TEMPLATE, 0o644)])?;
     let argument =
         if file == Path::new(FILE) { String::new() } else { format!(" {}", file.display()) };
-    say!(
+    println!(
         "wrote {}; edit it, then run: cryptorun deploy render{argument} --as USER",
         file.display()
     );
@@ -175,16 +174,16 @@ fn render(
     let unsigned = signer.issue(&mut bundles)?;
     bundles.write(&rendered)?;
     if let Some(name) = user {
-        say!("{}", contexts::make_current(&contexts::link(&bundles.user_folder(name), None)?)?);
+        println!("{}", contexts::make_current(&contexts::link(&bundles.user_folder(name), None)?)?);
     }
     if !unsigned.is_empty() {
-        say!(
+        println!(
             "have your CA sign these requests, save each result as cert.pem beside it, and run `deploy render`:"
         );
-        unsigned.iter().for_each(|request| say!("  {}", request.display()));
+        unsigned.iter().for_each(|request| println!("  {}", request.display()));
         return Ok(Exit::Pending);
     }
-    say!("{}", bundles.summary(earlier.is_none()).trim_end());
+    print!("{}", bundles.summary(earlier.is_none()));
     Ok(Exit::Done)
 }
 

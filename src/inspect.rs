@@ -4,7 +4,6 @@ mod certificates;
 mod consistency;
 mod machine;
 mod peers;
-mod tables;
 mod venues;
 
 use crate::deploy::{self, Location};
@@ -97,7 +96,6 @@ pub async fn host(given: &[PathBuf]) -> Vec<Finding> {
         }
     }
     for (_, worker) in &settings.workers {
-        findings.extend(tables::check(worker).await);
         findings.extend(venues::check(worker).await);
     }
     findings

@@ -190,6 +190,5 @@ fn config() -> ClusterConfig {
         traffic: Default::default(),
         market: Default::default(),
         services: Default::default(),
-        detection: Default::default(),
     }
 }

@@ -3,7 +3,6 @@
 pub mod audit;
 pub mod csv;
 pub mod decision;
-pub mod incident;
 pub mod notify;
 pub mod promotion;
 pub mod status;

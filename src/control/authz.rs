@@ -54,8 +54,6 @@ pub fn is_forwardable(command: &Command) -> bool {
         | Command::StepFailed(_)
         | Command::Rollback(_)
         | Command::SetLink(_)
-        | Command::OpenIncident(_)
-        | Command::CloseIncident(_)
         | Command::NotificationResult(_)
         | Command::Tick => false,
     }
@@ -162,8 +160,6 @@ pub fn authorize(machine: &Machine, actor: &Actor, command: &Command) -> Result<
         | Command::StepFailed(_)
         | Command::Rollback(_)
         | Command::SetLink(_)
-        | Command::OpenIncident(_)
-        | Command::CloseIncident(_)
         | Command::OpenReview(_)
         | Command::NotificationResult(_)
         | Command::Tick => match actor {

@@ -189,9 +189,8 @@ fn others<'a>(
 fn listeners(host: &HostEntry, port: u16) -> [String; 3] {
     let any = match host.address.parse::<IpAddr>() {
         Ok(ip) if ip.is_loopback() => return [0, 1, 2].map(|offset| host.at(port + offset)),
-        Ok(IpAddr::V4(_)) => "0.0.0.0",
-        // A name may have addresses of either family.
-        _ => "[::]",
+        Ok(IpAddr::V6(_)) => "[::]",
+        _ => "0.0.0.0",
     };
     [format!("{any}:{port}"), format!("{any}:{}", port + 1), format!("127.0.0.1:{}", port + 2)]
 }

@@ -22,7 +22,6 @@ pub mod segments;
 pub mod settings;
 pub mod shutdown;
 pub mod spawn;
-pub mod systemd;
 pub mod telemetry;
 pub mod tls;
 pub mod web;

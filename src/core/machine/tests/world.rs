@@ -153,7 +153,6 @@ pub(crate) fn config(mode: Mode) -> ClusterConfig {
         traffic: Default::default(),
         market: Default::default(),
         services: Default::default(),
-        detection: Default::default(),
         regions,
     }
 }
@@ -750,7 +749,6 @@ impl Machine {
             Key::Audit(seq) => drop(self.audit.remove(seq)),
             Key::Rule(id) => drop(self.rules.remove(id)),
             Key::Retired(id) => drop(self.retired.remove(id)),
-            Key::Incident(subject) => drop(self.incidents.remove(subject)),
             Key::Restored => self.restored = None,
             Key::Preference => self.preference.clear(),
             Key::Receipt(call) => drop(self.receipts.remove(call)),
