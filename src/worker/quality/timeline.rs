@@ -34,6 +34,8 @@ pub struct Timeline {
     doubts: Vec<(Range<u64>, Doubt)>,
     /// Before the live record: the times of imported files without trade ids.
     imported: Vec<Range<u64>>,
+    /// The minutes, since 1970, whose candles do not reflect an import or a revert yet.
+    stale: IdSet,
 }
 
 /// Returns the age at which the proof of one of a venue's `pairs` is overdue in the event log.
@@ -44,7 +46,7 @@ pub fn overdue_after(pairs: usize) -> Millis {
 impl Timeline {
     /// Returns the timeline of a source that was never recorded live.
     pub fn without_live_record() -> Self {
-        Self { proof: None, live_from_us: u64::MAX, doubts: Vec::new(), imported: Vec::new() }
+        Self { doubts: Vec::new(), ..Self::new(None, u64::MAX, 0, false) }
     }
 
     /// Returns a timeline whose only doubt is the time after the proof. Ids alone decide about the time before
@@ -62,7 +64,14 @@ impl Timeline {
             None => (WallTime(0), Doubt::NotRecorded),
         };
         let doubts = vec![(linked_to_us.max(proven_to.0.saturating_mul(1000))..u64::MAX, doubt)];
-        Self { proof, live_from_us, doubts, imported: Vec::new() }
+        Self { proof, live_from_us, doubts, imported: Vec::new(), stale: IdSet::new() }
+    }
+
+    /// Adds the minutes whose candles are still to be rebuilt from imported trades. Their trades are stored, so a
+    /// candle beside them may be complete although its neighbour is missing. Call it before [`Self::with_holes`].
+    #[must_use]
+    pub fn with_stale(self, minutes: Option<&IdSet>) -> Self {
+        Self { stale: minutes.cloned().unwrap_or_default(), ..self }
     }
 
     /// Adds the holes that the evidence does not explain. An import may have `replaced` lost trades.
@@ -79,7 +88,7 @@ impl Timeline {
             if !replaced.map_or(lost.is_empty(), |replaced| lost.without(replaced).is_empty()) {
                 self.doubts.push((times.clone(), Doubt::Lost));
             }
-            if missing != lost {
+            if missing != lost || !lost.is_empty() && self.is_stale(times) {
                 self.doubts.push((times.clone(), Doubt::Repairing));
             }
         }
@@ -132,8 +141,11 @@ impl Timeline {
         let is_imported =
             self.imported.iter().any(|it| it.start <= times.start && times.end <= it.end);
         let history = if is_imported { Doubt::Imported } else { Doubt::NotRecorded };
-        self.live_doubt(&times)
-            .max(Some(history).filter(|_| times.start < self.live_from_us && !is_linked))
+        let history = match self.is_stale(&(times.start..times.end.min(self.live_from_us))) {
+            true => Some(Doubt::Repairing),
+            false => Some(history).filter(|_| !is_linked),
+        };
+        self.live_doubt(&times).max(history.filter(|_| times.start < self.live_from_us))
     }
 
     /// Returns the doubt about a candle. `is_linked` is its stored flag, unless this timeline explains that flag.
@@ -172,6 +184,12 @@ impl Timeline {
     /// Returns the open times of the withheld minutes within a span.
     pub fn withheld(&self, times: &Range<u64>) -> impl Iterator<Item = u64> {
         self.overlapping(times).filter(|it| it.1 == Doubt::Withheld).map(|it| it.0.start)
+    }
+
+    fn is_stale(&self, times: &Range<u64>) -> bool {
+        let first = times.start / MINUTE_US;
+        let minutes = IdRange { first, last: first.max(times.end.saturating_sub(1) / MINUTE_US) };
+        !self.stale.is_empty() && self.stale.missing_in(minutes) != [minutes]
     }
 
     fn overlapping(&self, times: &Range<u64>) -> impl Iterator<Item = &(Range<u64>, Doubt)> {

@@ -2,7 +2,7 @@
 
 use super::ReadError;
 use crate::cold::copier::Copier;
-use crate::cold::versions::{IMPORTED_MINUTES, IdsBySource};
+use crate::cold::versions::{IMPORTED_MINUTES, IdsBySource, VersionStore};
 use crate::cold::{CANDLES, INTERVALS, TRADES};
 use crate::fenced_log::proofs::Proofs;
 use crate::lock;
@@ -42,6 +42,8 @@ pub struct History {
     /// The warm scope's records whose candles these versions have, by token.
     pub warm_records: Arc<IdsBySource>,
     pub imported_minutes: Arc<IdsBySource>,
+    /// The minutes whose candles these versions have not rebuilt since an import or a revert.
+    pub stale_minutes: Arc<IdsBySource>,
     /// The time of the oldest candle.
     pub first_us: Option<u64>,
 }
@@ -79,16 +81,14 @@ impl History {
                 }
                 versions.insert(table, (last.version.number, last.version.at));
             }
+            // Only the live edge needs exact ids, and a read as of an earlier time has none.
+            let unsettled = |store: &VersionStore, table| {
+                let next = versions.get(table).map_or(0, |(number, _)| number + 1);
+                store.versions(table, next, u64::MAX, if at.is_none() { usize::MAX } else { 0 })
+            };
             let ids_of = |table| {
-                let (mut ids, next) =
-                    (store.ids(table)?, versions.get(table).map_or(0, |(number, _)| number + 1));
-                // Only the live edge needs exact ids, and a read as of an earlier time has none.
-                for unsettled in store.versions(
-                    table,
-                    next,
-                    u64::MAX,
-                    if at.is_none() { usize::MAX } else { 0 },
-                )? {
+                let mut ids = store.ids(table)?;
+                for unsettled in unsettled(store, table)? {
                     unsettled.ids().for_each(|(source, new)| {
                         _ = ids.entry(source.clone()).and_modify(|it| *it = it.without(&new))
                     });
@@ -97,6 +97,7 @@ impl History {
             };
             let (ids, mut warm_records) = (ids_of(TRADES)?, ids_of(CANDLES)?);
             warm_records.retain(|name, _| name.parse::<Token>().is_ok());
+            let stale_minutes = Arc::new(store.stale_before(&unsettled(store, TRADES)?)?);
             let proofs =
                 if at.is_none() { Proofs::stored(&*store, settled)? } else { Proofs::default() };
             let (imported_minutes, first_us) =
@@ -109,6 +110,7 @@ impl History {
                 proofs: Arc::new(proofs),
                 warm_records: Arc::new(warm_records),
                 imported_minutes,
+                stale_minutes,
                 first_us,
             })
         })

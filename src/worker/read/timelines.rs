@@ -43,11 +43,13 @@ pub fn of_candles(
     let allowed =
         Millis(hot.overdue_after(source.venue).0 + Objective::WarmLag.thresholds().target);
     let is_overdue = proof.is_some_and(|it| now.since(it.proven_to) > allowed);
-    let in_tables = history.and_then(|it| it.ids.get(&source.to_string()));
+    let name = source.to_string();
+    let in_tables = history.and_then(|it| it.ids.get(&name));
     let timeline = match extent {
         Some(extent) => Timeline::new(proof, extent.live_from_us, extent.linked_to_us, is_overdue),
         None => Timeline::new(proof, u64::MAX, 0, is_overdue),
     };
+    let timeline = timeline.with_stale(history.and_then(|it| it.stale_minutes.get(&name)));
     let timeline = match extent.filter(|it| !it.holes.is_empty()) {
         Some(extent) => {
             timeline.with_holes(&extent.holes, &hot.ledger().evidence(source), in_tables)
@@ -96,7 +98,9 @@ pub fn of_trades(
 
 /// Returns the timeline of a source that only the tables have.
 pub fn of_history(history: &History, source: &str) -> Timeline {
-    Timeline::without_live_record().with_imported(files_without_ids(history.ids.get(source)))
+    Timeline::without_live_record()
+        .with_stale(history.stale_minutes.get(source))
+        .with_imported(files_without_ids(history.ids.get(source)))
 }
 
 /// Sums up the timelines of a response's live sources; `has_others` if it has sources that only the tables know.

@@ -62,9 +62,13 @@ async fn import(lab: &Lab, number: u64, trades: Option<&[Trade]>) {
 }
 
 async fn import_while_trading(lab: &Lab, number: u64, trades: Option<&[Trade]>, pairs: &[&str]) {
+    finish(lab, import_work(number, trades), 30, pairs).await;
+}
+
+fn import_work(number: u64, trades: Option<&[Trade]>) -> Work {
     let note =
         ImportNote { id: import_id(number << 24), by: "ana".to_owned(), ..ImportNote::default() };
-    let work = match trades {
+    match trades {
         Some(trades) => {
             let (venue, symbol) = ("kraken".parse().unwrap(), source(BTC).symbol);
             let group = Group {
@@ -80,10 +84,14 @@ async fn import_while_trading(lab: &Lab, number: u64, trades: Option<&[Trade]>, 
             })
         }
         None => Work::Revert(ImportNote { reverts: true, ..note }),
-    };
+    }
+}
+
+/// Gives the writer of the tables a job, and lets some seconds pass.
+async fn finish(lab: &Lab, work: Work, seconds: u64, pairs: &[&str]) {
     let (answer, answered) = tokio::sync::oneshot::channel();
     lab.site(EAST).tables().copier.imports.add(work, answer).unwrap();
-    lab.run(30, pairs).await;
+    lab.run(seconds, pairs).await;
     answered.await.unwrap().unwrap();
 }
 
@@ -314,6 +322,37 @@ async fn factors_are_null_across_a_gap_in_history_and_a_revert_reaches_distant_n
         |range: std::ops::Range<usize>| trades[range].iter().map(|it| it.at_us).collect::<Vec<_>>();
     assert_eq!(times("since=2020-01-01&limit=10").await, listed(0..10));
     assert_eq!(times("until=1d&limit=5").await, listed(75..80));
+}
+
+#[tokio::test(start_paused = true)]
+async fn no_factor_spans_imported_trades_whose_candles_are_not_built_yet() {
+    let lab = Lab::seldom_scrubbed([BTC; 3]);
+    lab.run(30, &[]).await;
+    lab.run(100, &[BTC]).await;
+    // Trades at every second midnight make the minutes of more days stale than one step rebuilds.
+    let midnight = START_MS * 1000 / (24 * HOUR_US) * 24 * HOUR_US;
+    let trades = history(&lab, (1..=100).map(|id| (id, midnight - (101 - id) * 48 * HOUR_US)));
+    let factors = async || get::<DataFactors>(&lab, WEST, "/v1/data/factors").await.rows.remove(0);
+    let imports = &lab.site(EAST).tables().copier.imports;
+    // The client of an import asks for one step, and is then too slow to ask for the next.
+    let (answer, _answered) = tokio::sync::oneshot::channel();
+    imports.add(import_work(1, Some(&trades)), answer).unwrap();
+    finish(&lab, Work::Rebuild, 3, &[BTC]).await;
+    let built = candles_since_2020(&lab).await;
+    assert!((2..100).contains(&built), "{built}");
+    let row = factors().await;
+    assert_eq!([row.return_1h, row.return_24h], [None; 2], "{row:?}");
+    assert!(!row.complete && row.reason.starts_with("being repaired"), "{row:?}");
+
+    lab.run(60, &[BTC]).await;
+    assert_eq!(candles_since_2020(&lab).await, 100);
+    let row = factors().await;
+    assert_eq!(row.return_1h, Some(row.price / 910.0 - 1.0), "{row:?}");
+}
+
+async fn candles_since_2020(lab: &Lab) -> usize {
+    let path = "/v1/data/candles?interval=1d&since=2020-01-01&until=1d";
+    get::<DataCandles>(lab, WEST, path).await.rows.len()
 }
 
 /// Returns a stream's events of some seconds as kind, data and id.

@@ -95,6 +95,16 @@ impl VersionStore {
         self.ids(OWNED).map(Ownership)
     }
 
+    /// Returns the stale minutes, with those that the `latest` versions have rebuilt.
+    pub fn stale_before(&self, latest: &[Entry]) -> Result<IdsBySource, StoreError> {
+        let mut stale = self.ids(STALE_MINUTES)?;
+        for (source, rebuilt) in latest.iter().flat_map(|it| &it.version.notes.rebuilt) {
+            let minutes = stale.entry(source.clone()).or_default();
+            ranges(rebuilt).for_each(|range| minutes.insert_range(range));
+        }
+        Ok(stale)
+    }
+
     /// Returns the versions that added or removed an import's rows.
     pub fn versions_of_import(&self, id: &str) -> Result<Vec<Entry>, StoreError> {
         self.numbered(&self.ids(VERSIONS)?.remove(id).unwrap_or_default())
