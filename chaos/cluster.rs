@@ -158,6 +158,7 @@ fn config(world: &World) -> ClusterConfig {
         notify: pager::notify(world),
         traffic: BTreeMap::new(),
         market: Default::default(),
+        detection: BTreeMap::new(),
         services: application
             .into_iter()
             .map(|id| (id, [application::SERVICE.to_owned()].into()))

@@ -27,6 +27,7 @@ mod promotions_end;
 mod reads_fresh;
 mod steps_in_time;
 mod tokens_grow;
+mod vacancies_reported;
 mod visible_once;
 
 use crate::tally::Tally;
@@ -148,7 +149,7 @@ pub enum Event<'a> {
         /// The owner of the disk.
         end: u64,
     },
-    /// A dead worker's disk was replaced with an empty one.
+    /// A dead worker's disk was replaced with an empty or an older one.
     Wiped {
         /// The worker's end.
         worker: u64,
@@ -222,6 +223,7 @@ pub fn all(theme: Theme, scopes: &[ScopeId]) -> Vec<Box<dyn Invariant>> {
     if in_time {
         all.push(Box::<deadlines_honest::DeadlinesHonest>::default());
         all.push(Box::<steps_in_time::StepsInTime>::default());
+        all.push(Box::<vacancies_reported::VacanciesReported>::default());
     }
     let application = (!theme.is_directed()).then(crate::application::scope);
     for scope in scopes.iter().chain(&application) {

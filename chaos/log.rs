@@ -16,6 +16,7 @@ use cryptorun_core::position::Hash;
 use cryptorun_core::record::RecordKey;
 use cryptorun_core::time::{LogTime, Millis};
 use cryptorun_core::wire::Consistency;
+use cryptorun_core::wire::NodeCondition;
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
@@ -159,6 +160,10 @@ impl Log for SimLog {
 
     fn state_hash(&self) -> (u64, Hash) {
         self.inner.state_hash()
+    }
+
+    fn conditions(&self) -> BTreeMap<u64, NodeCondition> {
+        self.inner.conditions()
     }
 
     fn no_space(&self) -> Option<String> {

@@ -4,6 +4,7 @@
 //! Crashes are aimed: one that loses nothing tests little. The theme of a seed narrows the choice.
 
 mod data;
+mod restore;
 
 use crate::clock::RATE_WITHIN_PPM;
 use crate::cluster::{Cluster, NODES};
@@ -55,11 +56,12 @@ pub(crate) struct Nemesis {
     world: Arc<World>,
     timeline: BTreeMap<(Duration, u64), Undo>,
     drawn: u64,
+    images: restore::Images,
 }
 
 impl Nemesis {
     pub fn new(world: Arc<World>) -> Self {
-        Self { world, timeline: BTreeMap::new(), drawn: 0 }
+        Self { world, timeline: BTreeMap::new(), drawn: 0, images: restore::Images::default() }
     }
 
     fn later(&mut self, after: Duration, undo: Undo) {
@@ -91,6 +93,9 @@ impl Nemesis {
                 _ if self.world.now() >= until => break,
                 _ => {}
             }
+        }
+        if matches!(self.world.theme, Theme::All | Theme::Wild) {
+            self.restore_disks(cluster);
         }
         self.disturb(cluster).await;
     }

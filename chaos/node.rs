@@ -19,11 +19,12 @@ use cryptorun_control::{access_denials, controller, detector, notifier, upkeep};
 use cryptorun_core::position::Hash;
 use cryptorun_core::time::Profile;
 use cryptorun_platform::Platform;
-use cryptorun_platform::disk::SimDisk;
+use cryptorun_platform::disk::{Keep, SimDisk};
 use cryptorun_platform::metrics::Metrics;
 use cryptorun_platform::random::SeededRandom;
+use cryptorun_platform::segments::Driver;
 use cryptorun_platform::spawn::Spawn;
-use cryptorun_raft::probe::{AppliedEntry, Probe};
+use cryptorun_raft::probe::{self, AppliedEntry, Probe};
 use cryptorun_raft::{Io, Member, MemoryStore, Node, NodeSettings};
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -75,6 +76,20 @@ pub(crate) fn member(id: u64) -> Member {
 pub(crate) fn settings(id: u64) -> NodeSettings {
     let known = NODES.iter().map(|id| (*id, member(*id))).collect();
     NodeSettings::new(id, NAME, PathBuf::from("n"), timing(), known)
+}
+
+/// Returns the number of batches that a node would remember of a peer's log after a power cut.
+pub(crate) fn remembered(id: u64, remains: &Remains, peer: u64) -> u64 {
+    let disk = remains.disk.copy();
+    disk.crash(Keep::Nothing);
+    let settings = settings(id);
+    let driver = Driver::Task {
+        spawn: Arc::new(SimSpawn(Arc::default())),
+        sync_delay: Arc::new(std::time::Duration::default),
+    };
+    let disk = Arc::new(disk.restarted());
+    probe::remembered_batches(peer, disk, &settings.dir, settings.owner(), driver)
+        .unwrap_or_default()
 }
 
 /// Shows a node's inside to the invariants.

@@ -44,6 +44,8 @@ fn invariants_hold_in_seeds_that_broke_one() {
     hold(871..872, Options::default());
     // A wiped region knew only later trades as live, and took a watermark for the proof of older candles.
     hold(3061..3062, Options::default());
+    // A heartbeat was moved to an entry that a restored follower no longer had.
+    hold(49..50, Options::default());
 }
 
 #[test]

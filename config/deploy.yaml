@@ -17,4 +17,7 @@ symbols: [BTC/USD, ETH/USD]
 venues: [kraken] # also: binance, coinbase, okx
 mode: approve # auto: fail over without approval
 
+# Where Prometheus sends its alerts.
+# alertmanager: alerts.internal:9093
+
 # Other keys: docs/configuration.md

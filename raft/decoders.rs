@@ -74,6 +74,7 @@ fn raft_log(bytes: &[u8]) {
         Kind::LogPurge,
         Kind::LogCommitted,
         Kind::LogDisk,
+        Kind::LogPeer,
     ];
     both(kinds[usize::from(*first) % kinds.len()], body, read);
 }
@@ -81,6 +82,7 @@ fn raft_log(bytes: &[u8]) {
 /// The first byte says which message the rest is.
 fn raft_messages(bytes: &[u8]) {
     let Some((first, body)) = bytes.split_first() else { return };
+    both(Kind::Progress, body, |b| done(rpc::read_progress(b)));
     match first % 12 {
         0 => both(Kind::Appended, body, |b| done(rpc::read_appended(b))),
         1 => both(Kind::AskVote, body, |b| done(rpc::read_ask_vote(b))),

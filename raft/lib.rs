@@ -24,6 +24,7 @@ pub mod probe;
 mod promise;
 pub mod propose;
 pub mod read;
+mod recovery;
 pub mod runtime;
 mod server;
 pub mod settings;

@@ -4,8 +4,8 @@
 //! What always holds:
 //!  1. a vote is on the medium before `save_vote` returns, and after everything queued before it;
 //!  2. an entry can be read as soon as `append` returns and is acknowledged only after its sync;
-//!  3. each new segment opens with the disk's id, vote, commit mark and purge mark, so older segments
-//!     hold nothing but entries and may go once those lie below the purge mark;
+//!  3. each new segment opens with the disk's id, vote, commit mark, purge mark and the peers' progress, so
+//!     older segments hold nothing but entries and may go once those lie below the purge mark;
 //!  4. nothing is purged that no durable snapshot holds, or whose audit bodies are not on the medium.
 //!
 //! Deliberately absent: reading entries back from the disk. Between two snapshots they are few, and
@@ -21,7 +21,7 @@ use cryptorun_platform::disk::{Disk, SyncMode};
 use cryptorun_platform::segments::{Batch, Driver, Log, Owner, Record, Settings};
 use openraft::storage::{IOFlushed, LogState, RaftLogStorage};
 use openraft::{OptionalSend, RaftLogReader};
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::fmt::Debug;
 use std::io;
 use std::ops::{Bound, RangeBounds};
@@ -68,6 +68,8 @@ struct Memory {
     vote: Option<Vote>,
     committed: Option<LogId>,
     purged: Option<LogId>,
+    /// See [`LogRecord::Peer`].
+    peer_batches: BTreeMap<u64, u64>,
     /// Entries after `purged`, consecutive.
     entries: VecDeque<Held>,
 }
@@ -125,6 +127,19 @@ impl LogStore {
         self.memory().vote
     }
 
+    /// Returns the number of batches that each node's log is known to have synced.
+    pub(crate) fn peer_batches(&self) -> BTreeMap<u64, u64> {
+        self.memory().peer_batches.clone()
+    }
+
+    /// Records that number. It becomes durable with the next sync.
+    pub(crate) fn set_peer_batches(&self, node: u64, batches: u64) {
+        let before = self.memory().peer_batches.insert(node, batches);
+        if before.unwrap_or_default() != batches {
+            self.lazy(&LogRecord::Peer { node, batches });
+        }
+    }
+
     /// The log underneath, for watching and closing.
     pub fn segments(&self) -> &Log {
         &self.log
@@ -167,8 +182,8 @@ impl LogStore {
 
 impl Memory {
     fn new(disk: DiskId) -> Self {
-        let entries = VecDeque::new();
-        Self { disk, vote: None, committed: None, purged: None, entries }
+        let (peer_batches, entries) = Default::default();
+        Self { disk, vote: None, committed: None, purged: None, peer_batches, entries }
     }
 
     fn last(&self) -> Option<LogId> {
@@ -195,7 +210,9 @@ impl Memory {
         let vote = self.vote.map(LogRecord::Vote);
         let purged = self.purged.map(LogRecord::Purge);
         let committed = self.committed.map(|id| LogRecord::Committed(Some(id)));
-        [disk, vote, purged, committed].into_iter().flatten().collect()
+        let peers =
+            self.peer_batches.iter().map(|(&node, &batches)| LogRecord::Peer { node, batches });
+        [disk, vote, purged, committed].into_iter().flatten().chain(peers).collect()
     }
 
     /// Whether the log says which disk it is on.
@@ -220,6 +237,7 @@ impl Memory {
                 })?;
             match decoded {
                 LogRecord::Disk(id) => (self.disk, known) = (id, true),
+                LogRecord::Peer { node, batches } => drop(self.peer_batches.insert(node, batches)),
                 LogRecord::Vote(vote) => self.vote = Some(vote),
                 LogRecord::Committed(id) => self.committed = id,
                 LogRecord::Purge(id) => self.purge(id),

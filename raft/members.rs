@@ -172,9 +172,11 @@ impl Inner {
             .filter(|(_, at)| at.as_ref().is_some_and(|at| at.elapsed() < patience))
             .map(|(id, _)| *id)
             .collect();
+        let conditions = self.recovery.conditions();
         let peers = now.replication.iter().flatten();
         peers
             .filter(|(id, _)| **id != self.id && voters.contains(id) && answered.contains(id))
+            .filter(|(id, _)| !conditions.contains_key(id))
             .max_by_key(|(id, matched)| {
                 (self.clock.is_peer_right(**id), matched.as_ref().map(|id| id.index))
             })

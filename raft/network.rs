@@ -13,6 +13,7 @@ use crate::codec::rpc::{
 };
 use crate::codec::{CodecError, MESSAGE_MAX};
 use crate::next_index::NextIndex;
+use crate::recovery::Recovery;
 use crate::types::{LogId, Member, SnapshotData, SnapshotOf, TypeConfig, Vote};
 use bytes::Bytes;
 use cryptorun_platform::net::{CallError, Duplex, Peers};
@@ -50,10 +51,12 @@ pub mod lane {
     pub const AUDIT: u8 = 7;
     /// For the leader's control part.
     pub const FORWARD: u8 = 8;
+    /// The progress of a node's disk.
+    pub const PROGRESS: u8 = 9;
 
     /// Whether a follower that was away catches up by it.
     pub(crate) fn is_raft_traffic(lane: u8) -> bool {
-        matches!(lane, APPEND | VOTE | PRE_VOTE | SNAPSHOT)
+        matches!(lane, APPEND | VOTE | PRE_VOTE | SNAPSHOT | PROGRESS)
     }
 }
 
@@ -74,14 +77,15 @@ const CHUNK_TRIES: usize = 3;
 pub(crate) struct Network {
     pub peers: Arc<dyn Peers>,
     pub next: NextIndex,
+    pub recovery: Arc<Recovery>,
 }
 
 impl RaftNetworkFactory<TypeConfig> for Network {
     type Network = Connection;
 
     async fn new_client(&mut self, target: u64, _: &Member) -> Connection {
-        let Self { peers, next } = self.clone();
-        Connection { peers, next, to: target }
+        let Self { peers, next, recovery } = self.clone();
+        Connection { peers, next, recovery, to: target }
     }
 }
 
@@ -90,6 +94,7 @@ impl RaftNetworkFactory<TypeConfig> for Network {
 pub(crate) struct Connection {
     peers: Arc<dyn Peers>,
     next: NextIndex,
+    recovery: Arc<Recovery>,
     to: u64,
 }
 
@@ -238,6 +243,9 @@ impl RaftNetworkV2<TypeConfig> for Connection {
 
 impl Connection {
     async fn ask_vote(&self, lane: u8, request: &AskVote, option: RPCOption) -> Rpc<VoteReply> {
+        if !(self.recovery.check_with(self.to).await && self.recovery.may_vote()) {
+            return Err(failed(CallError::Unreachable));
+        }
         let body = rpc::ask_vote(request).map_err(undecodable)?;
         rpc::read_voted(&self.call(lane, body, option.soft_ttl()).await?).map_err(undecodable)
     }

@@ -43,6 +43,8 @@ impl NextIndex {
         let leader = vote.leader_id;
         let known = self.ends().get(&to).copied();
         let (_, end) = known.filter(|(voted_for, _)| *voted_for == leader)?;
+        // A restored follower may lack `end`, and openraft panics on a conflict for an append without a previous entry.
+        prev_log_id?;
         if prev_log_id >= Some(end) || self.log.log_id(end.index) != Some(end) {
             return None;
         }

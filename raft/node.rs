@@ -17,6 +17,7 @@ use crate::network::{Network, lane};
 use crate::next_index::NextIndex;
 use crate::promise::VotePromise;
 use crate::propose::ProposalQueues;
+use crate::recovery::Recovery;
 use crate::server::PeerService;
 use crate::settings::NodeSettings;
 use crate::snapshot::Snapshots;
@@ -30,6 +31,7 @@ use cryptorun_core::config::CLUSTER_VERSION;
 use cryptorun_core::machine::Machine;
 use cryptorun_core::position::Hash;
 use cryptorun_core::time::{Millis, Timing};
+use cryptorun_core::wire::NodeCondition;
 use cryptorun_platform::Platform;
 use cryptorun_platform::boxed;
 use cryptorun_platform::clock::BootTime;
@@ -40,6 +42,7 @@ use openraft::errors::Fatal;
 use openraft_rt::{Instant, WatchReceiver};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 use tokio::sync::watch;
@@ -63,12 +66,15 @@ pub(crate) struct Inner {
     pub disks: Arc<MemberDisks>,
     pub known: BTreeMap<u64, Member>,
     pub promise: VotePromise,
+    pub recovery: Arc<Recovery>,
     pub lanes: ProposalQueues,
     pub anchor: watch::Receiver<Option<Anchor>>,
     pub leadership: watch::Sender<Leadership>,
     /// When each peer's last append came.
     heard: Mutex<BTreeMap<u64, BootTime>>,
     pub quorum_lost: Mutex<Option<BootTime>>,
+    /// Set while this node leads and no entry has been committed for as long as a lease lasts.
+    pub is_stalled: AtomicBool,
     pub members: watch::Sender<Members>,
     /// Why this program cannot go on in this cluster, once that is known.
     outdated: watch::Sender<Option<String>>,
@@ -104,7 +110,7 @@ pub struct NodeMetrics {
     pub purged: Option<u64>,
     /// On the leader: up to where each peer has the log.
     pub replicated: BTreeMap<u64, Option<u64>>,
-    /// On the leader: voters, this one too, that answered within an election timeout.
+    /// On the leader: voters, this one too, that answered within an election timeout and keep up.
     pub voters_up: BTreeSet<u64>,
     /// Bytes of log on the disk.
     pub log_bytes: u64,
@@ -202,7 +208,11 @@ impl Node {
         let peers: Arc<dyn Peers> = Arc::new(DiskPeers { peers, disks: disks.clone() });
         drop(gate.0.set(machine.gate()));
         let promise = VotePromise::of(settings.id, log.vote(), &settings.timing);
-        let network = Network { peers: peers.clone(), next: NextIndex::new(log.clone()) };
+        let applied = machine.inner().applied();
+        let recovery =
+            Recovery::new(settings.id, log.clone(), peers.clone(), applied, &settings.timing);
+        let (recovery, next) = (Arc::new(recovery), NextIndex::new(log.clone()));
+        let network = Network { peers: peers.clone(), next, recovery: recovery.clone() };
         let raft = Raft::new(settings.id, config, network, log.clone(), machine.clone())
             .await
             .map_err(|error| match machine.inner().outdated() {
@@ -223,10 +233,12 @@ impl Node {
             disks,
             known: settings.known,
             promise,
+            recovery,
             lanes: ProposalQueues::default(),
             leadership: watch::Sender::new(Leadership::default()),
             heard: Mutex::default(),
             quorum_lost: Mutex::default(),
+            is_stalled: AtomicBool::default(),
             members: watch::Sender::new(Members::default()),
             outdated: watch::Sender::new(None),
             forward: watch::Sender::default(),
@@ -308,6 +320,16 @@ impl Node {
         Some(Millis::from(self.0.platform.clock.boot() - since))
     }
 
+    /// Returns the number of batches that this node's log has synced.
+    pub fn synced_batches(&self) -> u64 {
+        self.0.log.segments().synced_batches()
+    }
+
+    /// Returns the nodes, including this one, that respond but do not count as voters.
+    pub fn conditions(&self) -> BTreeMap<u64, NodeCondition> {
+        self.0.recovery.conditions()
+    }
+
     /// Audit entries from number `from` on, at most `max`.
     ///
     /// # Errors
@@ -337,7 +359,8 @@ impl Node {
             voters_up.insert(self.0.id);
         }
         let voters: BTreeSet<u64> = now.membership_config.voter_ids().collect();
-        voters_up.retain(|id| voters.contains(id));
+        let conditions = self.conditions();
+        voters_up.retain(|id| voters.contains(id) && !conditions.contains_key(id));
         NodeMetrics {
             id: self.0.id,
             term: now.current_term,
@@ -480,7 +503,7 @@ impl Inner {
             }
             now.membership_config.nodes().any(|(id, _)| *id == self.id)
         };
-        let brings_up_to_date = || lane::is_raft_traffic(lane) && lock(&self.quorum_lost).is_some();
+        let brings_up_to_date = || lane::is_raft_traffic(lane) && self.has_lost_quorum();
         let known = self.known.iter().find(|(_, member)| is(member)).map(|(id, _)| *id);
         known.filter(|_| !joined || brings_up_to_date())
     }
@@ -509,6 +532,10 @@ impl Inner {
         let machine = self.machine.inner();
         let logs = [self.log.segments(), machine.audit().segments()];
         logs.into_iter().find_map(Log::no_space).or_else(|| machine.no_space())
+    }
+
+    pub fn has_lost_quorum(&self) -> bool {
+        lock(&self.quorum_lost).is_some()
     }
 
     pub fn heard_from(&self, peer: u64) {

@@ -75,12 +75,8 @@ pub async fn is_kept(
     owner: Owner,
     driver: Driver,
 ) -> Result<bool, StartError> {
-    let (snapshots, dir) =
-        (Snapshots::open(disk.clone(), &dir.join("snapshots"))?, dir.join("log"));
-    // A copy of a founded disk: it has an id already.
-    let drawn = DiskId::draw(&SeededRandom::new(0));
-    let gate = Arc::new(NoGate);
-    let mut log = LogStore::open(disk, &dir, owner, Some(256 << 10), driver, gate, drawn)?;
+    let snapshots = Snapshots::open(disk.clone(), &dir.join("snapshots"))?;
+    let mut log = open_log(disk, dir, owner, driver)?;
     Ok(match promise {
         DurabilityClaim::Entry(id) => {
             let (_, purged) = log.ends();
@@ -94,4 +90,29 @@ pub async fn is_kept(
             matches!(log.read_vote().await, Ok(Some(kept)) if kept >= vote)
         }
     })
+}
+
+/// Returns the number of batches that a node started from this disk would remember of a peer's log.
+///
+/// # Errors
+/// It would not start.
+pub fn remembered_batches(
+    peer: u64,
+    disk: Arc<dyn Disk>,
+    dir: &Path,
+    owner: Owner,
+    driver: Driver,
+) -> Result<u64, StartError> {
+    Ok(open_log(disk, dir, owner, driver)?.peer_batches().remove(&peer).unwrap_or_default())
+}
+
+fn open_log(
+    disk: Arc<dyn Disk>,
+    dir: &Path,
+    owner: Owner,
+    driver: Driver,
+) -> Result<LogStore, StartError> {
+    // A copy of an initialized disk has an id already.
+    let drawn = DiskId::draw(&SeededRandom::new(0));
+    LogStore::open(disk, &dir.join("log"), owner, Some(256 << 10), driver, Arc::new(NoGate), drawn)
 }

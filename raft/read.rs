@@ -17,6 +17,7 @@ use cryptorun_platform::net::CallError;
 use openraft::ReadPolicy;
 use openraft::errors::{LinearizableReadError, RaftError};
 use openraft::raft::linearizable_read::LinearizerOption;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 /// What a read may say of itself. The machine is at least as new.
@@ -105,6 +106,10 @@ impl Node {
 impl Inner {
     /// As leader: the index a reader must have applied, and the term it was confirmed in.
     pub async fn confirm(&self, lease: bool) -> Result<(u64, u64), ReadError> {
+        // Heartbeats alone would confirm a state whose leases have expired.
+        if self.is_stalled.load(Ordering::Relaxed) {
+            return Err(ReadError::NoQuorum);
+        }
         let option = if lease {
             let young = self.timing.election_max.to_duration() * 4 / 5;
             LinearizerOption::new(Some(young), true)

@@ -6,6 +6,7 @@
 
 use crate::codec::frame::Kind;
 use crate::codec::rpc::{self, Chunk, ChunkReply, ReadFrom};
+use crate::disk_id::WrongDisk;
 use crate::network::lane;
 use crate::node::Inner;
 use crate::types::{SnapshotOf, Vote};
@@ -23,6 +24,8 @@ const SNAPSHOT_MAX: u64 = 1 << 30;
 const AUDIT_MAX: usize = 1000;
 /// Appends handed to openraft and not answered yet, a stream.
 const APPENDS_MAX: usize = 64;
+
+const NOT_CURRENT: &str = "its disk is not known to be current";
 
 /// The node's side of every conversation with a peer.
 pub(crate) struct PeerService {
@@ -57,6 +60,9 @@ impl PeerService {
     /// What a member sent, if it comes from the disk that joined and was meant for this one.
     fn open(&self, from: u64, message: Bytes) -> Result<Bytes, ServiceError> {
         self.node.disks.open(from, message).map_err(|error| {
+            if matches!(error, WrongDisk::Sender { .. }) {
+                self.node.recovery.saw_other_disk(from);
+            }
             tracing::warn!(from, %error, "message rejected");
             to_service(error)
         })
@@ -68,6 +74,15 @@ impl PeerService {
             return Ok(());
         }
         Err(ServiceError(format!("node {from} sent a message as node {}", vote.leader_id.node_id)))
+    }
+
+    /// Refuses to take part in an election with a disk that may have been restored.
+    async fn ensure_may_vote(&self, from: u64) -> Result<(), ServiceError> {
+        let recovery = &self.node.recovery;
+        match recovery.check_with(from).await && recovery.may_vote() {
+            true => Ok(()),
+            false => Err(ServiceError(NOT_CURRENT.to_owned())),
+        }
     }
 
     async fn take_chunk(&self, from: u64, piece: Chunk) -> Result<ChunkReply, ServiceError> {
@@ -121,6 +136,7 @@ impl Service for PeerService {
             lane::VOTE | lane::PRE_VOTE => {
                 let request = rpc::read_ask_vote(&body).map_err(to_service)?;
                 Self::speaks_for_itself(from, &request.vote)?;
+                self.ensure_may_vote(from).await?;
                 if self.node.promise.forbids(&request) {
                     let why = "it has just started and may have promised its vote to the leader";
                     return Err(ServiceError(why.to_owned()));
@@ -135,6 +151,10 @@ impl Service for PeerService {
             lane::SNAPSHOT => {
                 let piece = rpc::read_chunk(&body).map_err(to_service)?;
                 Self::speaks_for_itself(from, &piece.vote)?;
+                let recovery = &self.node.recovery;
+                if !(recovery.check_with(from).await && recovery.may_follow(&piece.vote)) {
+                    return Err(ServiceError(NOT_CURRENT.to_owned()));
+                }
                 rpc::taken(&self.take_chunk(from, piece).await?)
             }
             lane::TRANSFER => {
@@ -143,6 +163,7 @@ impl Service for PeerService {
                     return Err(ServiceError(format!("it declined leadership: {short}")));
                 }
                 Self::speaks_for_itself(from, request.from_leader())?;
+                self.ensure_may_vote(from).await?;
                 let answer = raft.handle_transfer_leader(request).await.map_err(to_service)?;
                 rpc::transferred(&answer)
             }
@@ -150,6 +171,10 @@ impl Service for PeerService {
                 let lease = rpc::read_read_index(&body).map_err(to_service)?;
                 let (index, term) = self.node.confirm(lease).await.map_err(to_service)?;
                 rpc::read_from(ReadFrom { index, term })
+            }
+            lane::PROGRESS => {
+                let request = rpc::read_progress(&body).map_err(to_service)?;
+                rpc::progress(&self.node.recovery.respond(&self.node, from, &request).await)
             }
             lane::AUDIT => {
                 let (first, max) = rpc::read_audit_fetch(&body).map_err(to_service)?;
@@ -179,7 +204,7 @@ impl Service for PeerService {
         }
         let Duplex { tx, mut rx } = duplex;
         let Some(envelope) = rx.recv().await else { return };
-        if self.open(from, envelope).is_err() {
+        if self.open(from, envelope).is_err() || !self.node.recovery.check_with(from).await {
             return;
         }
         let node = self.node.clone();
@@ -193,7 +218,9 @@ impl Service for PeerService {
                     Ok(request) => request,
                     Err(error) => return node.heard_newer(from, &error),
                 };
-                if Self::speaks_for_itself(from, &request.vote).is_err() {
+                if Self::speaks_for_itself(from, &request.vote).is_err()
+                    || !node.recovery.may_follow(&request.vote)
+                {
                     return;
                 }
                 node.heard_from(from);

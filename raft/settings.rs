@@ -109,6 +109,8 @@ impl NodeSettings {
             enable_pre_vote: Some(true),
             // A restarted leader asks for votes like everybody: LogTime needs a new anchor.
             enable_leader_restore: Some(false),
+            // Safe only because `recovery` keeps a node with a restored disk from voting.
+            allow_log_reversion: Some(true),
             // Not at once: `tasks::stand_for_election` turns it on.
             enable_elect: false,
             // A one-way link must not keep voters loyal to a leader without a quorum.

@@ -14,6 +14,7 @@ use cryptorun_core::people::Actor;
 use cryptorun_core::position::Position;
 use cryptorun_platform::clock::RateMeter;
 use openraft_rt::{Instant, WatchReceiver};
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
@@ -31,6 +32,7 @@ pub(crate) fn start(node: &Arc<Inner>) {
     spawn("raft members", Box::pin(crate::members::follow_members(node.clone())));
     spawn("raft tick", Box::pin(tick(node.clone())));
     spawn("raft quorum", Box::pin(watch_quorum(node.clone())));
+    spawn("raft recovery", Box::pin(crate::recovery::run(node.clone())));
     spawn("raft audit", Box::pin(keep_audit(node.clone())));
     spawn("raft state", Box::pin(save_state(node.clone())));
     spawn("raft elections", Box::pin(stand_for_election(node.clone())));
@@ -145,10 +147,12 @@ async fn save_state(node: Arc<Inner>) {
     }
 }
 
-/// Notes since when there has been no quorum: the leader by acknowledgements, the others by its
+/// Notes since when there has been no quorum: the leader by acknowledgements and commits, the others by its
 /// appends.
 async fn watch_quorum(node: Arc<Inner>) {
     let patience = node.timing.election_max.to_duration();
+    // The last committed entry while later ones wait, and since when it has been.
+    let mut waiting = None;
     loop {
         tokio::time::sleep(node.timing.heartbeat.to_duration()).await;
         let now = node.platform.clock.boot();
@@ -158,7 +162,16 @@ async fn watch_quorum(node: Arc<Inner>) {
             Some(leader) => node.last_heard(leader).map(|at| now - at),
             None => None,
         };
-        let has = age.is_some_and(|age| age < patience * 2);
+        let committed = node.committed_below_last().filter(|_| leader == Some(node.id));
+        let unchanged = waiting.filter(|(index, _)| Some(*index) == committed);
+        waiting = unchanged.or(committed.map(|index| (index, now)));
+        let is_stalled =
+            waiting.is_some_and(|(_, since)| now - since > node.timing.ttl.to_duration());
+        if is_stalled && !node.is_stalled.load(Ordering::Relaxed) {
+            tracing::error!(committed, "nothing commits; check the nodes' disks");
+        }
+        node.is_stalled.store(is_stalled, Ordering::Relaxed);
+        let has = !is_stalled && age.is_some_and(|age| age < patience * 2);
         let mut lost = node.quorum_lost.lock().unwrap_or_else(PoisonError::into_inner);
         *lost = match (has, *lost) {
             (true, _) => None,
@@ -176,6 +189,14 @@ impl Inner {
             return Some(Duration::ZERO);
         }
         now.last_quorum_acked.as_ref().map(|at| at.elapsed())
+    }
+
+    /// Returns the index of the last committed entry, if the log has later ones.
+    fn committed_below_last(&self) -> Option<u64> {
+        let metrics = self.raft.metrics();
+        let now = metrics.borrow_watched();
+        let committed = now.local_committed.map_or(0, |id| id.index);
+        (now.last_log_index > Some(committed)).then_some(committed)
     }
 
     fn other_members(&self) -> Vec<u64> {

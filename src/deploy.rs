@@ -2,6 +2,7 @@
 //!
 //! It only writes files; scp or Ansible copies them. The CA key stays in the output folder.
 
+mod alertmanager;
 mod bundles;
 mod certificates;
 pub mod file;
@@ -134,7 +135,7 @@ fn init(file: &Path) -> Result<Exit, DeployError> {
     pki::write_new(Path::new(""), &[(file, TEMPLATE, 0o644)])?;
     let argument =
         if file == Path::new(FILE) { String::new() } else { format!(" {}", file.display()) };
-    println!(
+    say!(
         "wrote {}; edit it, then run: cryptorun deploy render{argument} --as USER",
         file.display()
     );
@@ -174,16 +175,16 @@ fn render(
     let unsigned = signer.issue(&mut bundles)?;
     bundles.write(&rendered)?;
     if let Some(name) = user {
-        println!("{}", contexts::make_current(&contexts::link(&bundles.user_folder(name), None)?)?);
+        say!("{}", contexts::make_current(&contexts::link(&bundles.user_folder(name), None)?)?);
     }
     if !unsigned.is_empty() {
-        println!(
+        say!(
             "have your CA sign these requests, save each result as cert.pem beside it, and run `deploy render`:"
         );
-        unsigned.iter().for_each(|request| println!("  {}", request.display()));
+        unsigned.iter().for_each(|request| say!("  {}", request.display()));
         return Ok(Exit::Pending);
     }
-    print!("{}", bundles.summary(earlier.is_none()));
+    say!("{}", bundles.summary(earlier.is_none()).trim_end());
     Ok(Exit::Done)
 }
 

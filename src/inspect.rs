@@ -4,6 +4,7 @@ mod certificates;
 mod consistency;
 mod machine;
 mod peers;
+mod tables;
 mod venues;
 
 use crate::deploy::{self, Location};
@@ -96,6 +97,7 @@ pub async fn host(given: &[PathBuf]) -> Vec<Finding> {
         }
     }
     for (_, worker) in &settings.workers {
+        findings.extend(tables::check(worker).await);
         findings.extend(venues::check(worker).await);
     }
     findings

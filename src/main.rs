@@ -2,6 +2,14 @@
 //!
 //! Exit codes are listed in `docs/cli.md`.
 
+/// Prints a line. Unlike `println!`, it does not panic when the reader has closed the pipe.
+macro_rules! say {
+    ($($argument:tt)*) => {{
+        use std::io::Write as _;
+        let _ = writeln!(std::io::stdout(), $($argument)*);
+    }};
+}
+
 mod deploy;
 mod files;
 mod inspect;
@@ -66,7 +74,13 @@ fn main() -> ExitCode {
         eprintln!("error: {error}");
         return ExitCode::from(8);
     }
-    match Program::parse().command {
+    let code = run(Program::parse().command);
+    cryptorun_platform::telemetry::flush();
+    code
+}
+
+fn run(command: Command) -> ExitCode {
+    match command {
         Command::Node(args) => roles::node(&args),
         Command::Worker(args) => roles::worker(&args),
         #[cfg(feature = "lab")]

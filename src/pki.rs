@@ -144,7 +144,7 @@ pub fn wall_time(unix_s: u64) -> WallTime {
 
 fn init(folder: &Path, trust_domain: &str, cluster: &str, days: u64) -> Result<(), PkiError> {
     Authority::lasting(trust_domain, cluster, in_days(days))?.write(folder)?;
-    println!("CA of {cluster} in {}, valid for {days} days", folder.display());
+    say!("CA of {cluster} in {}, valid for {days} days", folder.display());
     Ok(())
 }
 
@@ -152,10 +152,10 @@ fn renew_ca(folder: &Path, days: Option<u64>) -> Result<(), PkiError> {
     let mut authority = Authority::load(folder)?;
     if let Some(days) = days {
         authority.extend(folder, Validity::lasting(in_days(days)))?;
-        println!("extended {}; copy it to every host and user", folder.join("ca.pem").display());
+        say!("extended {}; copy it to every host and user", folder.join("ca.pem").display());
     }
     authority.update_crl(folder, &[], CRL_LIFETIME)?;
-    println!("renewed {}; copy it to every host", folder.join("crl.pem").display());
+    say!("renewed {}; copy it to every host", folder.join("crl.pem").display());
     Ok(())
 }
 
@@ -169,13 +169,13 @@ fn issue(
     let (authority, validity) =
         (Authority::load(authority)?, Validity::lasting(in_days(lifetime.days)));
     authority.issue_for(id, &hosts.list(), validity)?.write(&authority, folder)?;
-    println!("{id} in {}, valid until {}", folder.display(), wall_time(validity.to_unix_s));
+    say!("{id} in {}, valid until {}", folder.display(), wall_time(validity.to_unix_s));
     Ok(())
 }
 
 fn request(id: &SpiffeId, folder: &Path, hosts: &HostNames) -> Result<(), PkiError> {
     pki::request(id, &hosts.list())?.write(folder)?;
-    println!("request for {id} in {}", folder.join("request.pem").display());
+    say!("request for {id} in {}", folder.join("request.pem").display());
     Ok(())
 }
 
@@ -191,20 +191,20 @@ fn sign(
     let validity = Validity::lasting(in_days(lifetime.days));
     let signed = Authority::load(authority)?.sign(&asked, id, validity)?;
     pki::write_new(Path::new(""), &[(cert, &signed, 0o644)])?;
-    println!("{id} in {}, valid until {}", cert.display(), wall_time(validity.to_unix_s));
+    say!("{id} in {}, valid until {}", cert.display(), wall_time(validity.to_unix_s));
     Ok(())
 }
 
 fn revoke(folder: &Path, cert: &Path) -> Result<(), PkiError> {
     let revoked = Authority::load(folder)?.add_to_crl(folder, cert)?;
-    println!("{revoked} on the list in {}", folder.join("crl.pem").display());
+    say!("{revoked} on the list in {}", folder.join("crl.pem").display());
     Ok(())
 }
 
 fn check(folder: &Path) -> ExitCode {
     match TlsStore::load(TlsFiles::in_folder(folder)) {
         Ok(store) => {
-            println!("{} until {}", store.id(), wall_time(store.not_after()));
+            say!("{} until {}", store.id(), wall_time(store.not_after()));
             store.expiry_warnings().iter().for_each(|warning| eprintln!("warning: the {warning}"));
             ExitCode::SUCCESS
         }

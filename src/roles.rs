@@ -4,6 +4,7 @@ use clap::Args;
 use cryptorun_control::settings::read_node;
 use cryptorun_platform::Platform;
 use cryptorun_platform::shutdown::Shutdown;
+use cryptorun_platform::systemd;
 use cryptorun_platform::telemetry::{self, Format};
 use cryptorun_worker::Stopped;
 use cryptorun_worker::settings::read_worker;
@@ -26,12 +27,13 @@ pub struct RoleArgs {
 
 /// Says what went wrong, cause by cause.
 pub fn fail(error: &(dyn std::error::Error + 'static), code: u8) -> ExitCode {
-    eprintln!("error: {error}");
+    let mut text = format!("error: {error}\n");
     let mut cause = error.source();
     while let Some(inner) = cause {
-        eprintln!("  {inner}");
+        text += &format!("  {inner}\n");
         cause = inner.source();
     }
+    telemetry::write_error(&text);
     ExitCode::from(code)
 }
 
@@ -104,6 +106,8 @@ pub fn worker(args: &RoleArgs) -> ExitCode {
 
 /// Runs this program again in the same process. Returns only if that fails.
 fn reload() -> std::io::Error {
+    systemd::reloading();
+    telemetry::flush();
     // If an upgrade has replaced the file, the running version is kept.
     let program = std::env::current_exe().ok().filter(|path| path.exists());
     let mut arguments = std::env::args_os();

@@ -104,7 +104,7 @@ def switchover(world: Demo, browser: Browser, ana: Console, ben: Console) -> Non
 def reported_lost_at(world: Demo, region: str) -> float:
     """Polls `status` at the other regions' nodes, where it does not first wait for the frozen one."""
     nodes = [it["addresses"]["api"] for it in world.processes() if it["role"] == "node" and it["region"] != region]
-    wait_for("loss", lambda: f"LOST {region}" in world.attempt("status", "--endpoints", ",".join(nodes)).stdout, 120)
+    wait_for("loss", lambda: f"{region} is lost" in world.attempt("status", "--endpoints", ",".join(nodes)).stdout, 120)
     return time.monotonic()
 
 
@@ -115,7 +115,7 @@ def lose_holder(world: Demo, console: Console) -> tuple[str, str]:
     world.run("lab", "freeze", region)
     with ThreadPoolExecutor() as pool:
         reported = pool.submit(reported_lost_at, world, region)
-        wait_for("loss on the page", lambda: f"LOST {region}" in console.page.inner_text("main"), 120)
+        wait_for("loss on the page", lambda: f"{region} is lost" in console.page.inner_text("main"), 120)
         delay = time.monotonic() - reported.result()
     check(f"the overview shows the loss {delay:+.2f} s after `status`", delay <= DISPLAY_DELAY_MAX_S)
     request = console.page.locator("#attention .request", has_text=SCOPE)
@@ -131,18 +131,22 @@ def incident(world: Demo, ana: Console, ben: Console, uses_keyboard: bool) -> No
         ana.open("")
     for console in (ana, ben):
         console.uses_keyboard = uses_keyboard
-        console.press(f"Review {promotion}")
-        console.shows(f"#{promotion}", "Possible loss")
-        console.type(console.reason(promotion), f"{region} is down")
-        console.press(f"Approve {promotion}")
-        # While a scope has no writer, its validation results can change at any moment. That takes a second look.
-        if console.page.locator("#notice", has_text="the facts have changed").count():
+        if console is ana:
+            console.press(f"Review {promotion}")
+            console.shows(f"#{promotion}", "Possible loss")
+            console.type(console.reason(promotion), f"{region} is down")
             console.press(f"Approve {promotion}")
+        else:
+            words = console.page.locator(".incident").inner_text().split()
+            check("one incident says cause, effect and action in 60 words", len(words) <= 60, " ".join(words))
+            console.type(console.page.locator(".incident [name=reason]"), f"{region} is down")
+            console.press(console.page.locator("[value=approve_all]").inner_text())
         console.shows(".timeline", f"{region} is down")
     ana.shows("#state", f"{promotion} done")
     expect(ana.page.locator(".timeline li").last).to_contain_text("report")
     if not uses_keyboard:
         ana.inspect("promotion-done")
+    ben.open(f"promotion?id={promotion}")
     ben.press(f"Audit entries of {promotion}")
     names = ben.page.locator("#audit tr", has=ben.page.get_by_text("approve", exact=True)).locator("[data-label=Who]")
     expect(names).to_have_text(["ben", "ana"])

@@ -10,6 +10,7 @@ from typing import Any
 from world import FOR_LEASES, REGIONS, SCOPE, Demo, Started, check, demo, example, wait_for
 
 EAST, WEST, EUROPE = REGIONS
+JOB_WAIT_S = 3
 OPERATOR_COMMANDS = [
     "status --check",
     "slo",
@@ -107,6 +108,38 @@ def hand_over(world: Demo) -> None:
         wrapper.stop()
 
 
+def health(world: Demo) -> None:
+    script = "echo $$ >pid; echo up; kill -STOP $$"
+    probe = "! grep -q stopped /proc/$(cat pid)/status"
+    options = ["--health", probe, "--health-interval", "300ms", "--grace", "1s", "--max-restarts", "1"]
+    wrapper = shell(world, script, *options)
+    code = wrapper.wait(60)
+    check("a hung program is restarted, then given up", (code, wrapper.output().count("up\n")) == (1, 2), code)
+    daemon = "setsid sh -c 'trap \"touch told; exit\" TERM; echo up; while :; do sleep 0.1; done' & wait"
+    wrapper = shell(world, daemon, "--health", "true", "--health-interval", "100ms")
+    says(wrapper, "up\n")
+    time.sleep(1)  # Several checks pass.
+    wrapper.stop()
+    check("a healthy program keeps running, and its daemon gets SIGTERM", (world.folder / "told").exists())
+
+
+def job(world: Demo) -> None:
+    runs = [run_period(world, period) for period in range(2)]
+    check("a job runs once per period, and every region exits with 0", runs == [(1, [0, 0, 0])] * 2, runs)
+    incidents = json.loads(world.run("status", "-o", "json")).get("incidents", [])
+    check("an idle job is no incident", not [it for it in incidents if SCOPE in it["scopes"]], incidents)
+
+
+def run_period(world: Demo, period: int) -> tuple[int, list[int]]:
+    """Starts a job in every region, twice `--wait` after the last period. Returns its runs and the exit codes."""
+    time.sleep(2 * JOB_WAIT_S)
+    log = world.folder / f"period-{period}"
+    log.write_text("")
+    command = ["run", SCOPE, "--once", "--wait", f"{JOB_WAIT_S}s", "--", "sh", "-c", f"echo ran >>{log.name}"]
+    codes = [it.wait(60) for it in [world.lease(region, *command) for region in REGIONS]]
+    return log.read_text().count("ran"), codes
+
+
 def ask(path: Path) -> dict[str, Any]:
     with socket.socket(socket.AF_UNIX) as connection:
         connection.connect(str(path))
@@ -141,5 +174,5 @@ def agents(world: Demo) -> None:
 
 def run(program: Path) -> None:
     with demo(program, "--fast", *FOR_LEASES) as world:
-        for part in (hand_over, mistakes, exits_and_signals, crashes, agents):
+        for part in (hand_over, mistakes, exits_and_signals, crashes, health, job, agents):
             part(world)

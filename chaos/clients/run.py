@@ -2,7 +2,7 @@
 
 `fencing` needs Debian's postgresql, `lease-bench` its etcd-server and etcd-client, and `dashboard` its prometheus. The
 parts about data and the console need the packages that `.ci/full` installs. `oracle` needs deltalake and pyarrow, and
-for some faults libfaketime and root.
+for some faults libfaketime and root. `paging` needs the same, and Debian's prometheus-alertmanager.
 """
 
 import argparse
@@ -15,6 +15,8 @@ from world import Failure
 # Each part's module and function, and its default size if it has one.
 PARTS: dict[str, tuple[str, str, list[int]]] = {
     "leases": ("leases", "run", []),
+    "jobs": ("jobs", "run", []),
+    "paging": ("paging", "run", []),
     "fencing": ("fencing", "run", [100]),
     "lease-bench": ("lease_bench", "run", [20]),
     "reads": ("reads", "run", []),

@@ -190,5 +190,6 @@ fn config() -> ClusterConfig {
         traffic: Default::default(),
         market: Default::default(),
         services: Default::default(),
+        detection: Default::default(),
     }
 }

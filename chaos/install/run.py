@@ -75,7 +75,10 @@ class Scenario:
 
     def inspect_installation(self) -> None:
         on_host = self.machines.check
-        complaints = on_host(EAST, "systemd-analyze verify --man=no /etc/systemd/system/cryptorun-*.service")
+        complaints = on_host(
+            EAST,
+            "systemd-analyze verify --man=no cryptorun-node.service cryptorun-worker.service cryptorun-lease@a.service",
+        )
         check("systemd accepts the units", "cryptorun" not in complaints, complaints)
         users = on_host(EAST, "for pid in $(cat /run/cryptorun-*.pid); do stat -c %U /proc/$pid/fd/..; done")
         check("the services run as cryptorun", users.split() == ["cryptorun"] * 2, users)

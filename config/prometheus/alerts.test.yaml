@@ -903,3 +903,43 @@ tests:
           - { labels: '{alertname="CryptorunCertificateEnds"}', value: 1 }
           - { labels: '{alertname="CryptorunCertificateEndsSoon"}', value: 1 }
       - *cleared
+  - name: every process is down
+    interval: 1m
+    input_series:
+      - { series: 'up{job="cryptorun-node",instance="a"}', values: '1x19 0x59 1x69' }
+      - { series: 'up{job="cryptorun-node",instance="b"}', values: '1x19 0x59 1x69' }
+      - { series: 'up{job="cryptorun-worker",instance="c"}', values: '1x19 0x59 1x69' }
+    promql_expr_test:
+      - *silent
+      - { eval_time: 60m, expr: *firing, exp_samples: [{ labels: '{alertname="CryptorunClusterDown"}', value: 1 }] }
+      - *cleared
+  - name: one process is down
+    interval: 1m
+    input_series:
+      - { series: 'up{job="cryptorun-node",instance="a"}', values: '1x19 0x59 1x69' }
+      - { series: 'up{job="cryptorun-node",instance="b"}', values: '1x149' }
+      - { series: 'up{job="other",instance="c"}', values: '0x149' }
+    promql_expr_test:
+      - *silent
+      - { eval_time: 60m, expr: *firing, exp_samples: [{ labels: '{alertname="CryptorunTargetDown"}', value: 1 }] }
+      - *cleared
+  - name: a disk that will be full in a few days, and is then enlarged
+    interval: 1m
+    input_series:
+      - { series: 'cryptorun_disk_free_bytes', values: '30000-10x99 130000x49' }
+      - { series: 'cryptorun_disk_size_bytes', values: '100000x99 200000x49' }
+    promql_expr_test:
+      - *silent
+      - { eval_time: 60m, expr: *firing, exp_samples: [{ labels: '{alertname="CryptorunDiskFilling"}', value: 1 }] }
+      - *cleared
+  - name: a disk at 97 % pages once for the node and the worker on it
+    interval: 1m
+    input_series:
+      - { series: 'cryptorun_disk_free_bytes{instance="a"}', values: '50x19 3x59 50x69' }
+      - { series: 'cryptorun_disk_size_bytes{instance="a"}', values: '100x149' }
+      - { series: 'cryptorun_disk_free_bytes{instance="b"}', values: '50x19 3x59 50x69' }
+      - { series: 'cryptorun_disk_size_bytes{instance="b"}', values: '100x149' }
+    promql_expr_test:
+      - *silent
+      - { eval_time: 30m, expr: *firing, exp_samples: [{ labels: '{alertname="CryptorunDiskAlmostFull"}', value: 1 }] }
+      - *cleared

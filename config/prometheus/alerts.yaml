@@ -66,6 +66,54 @@ groups:
           do: "decide whether to fail the region over or recover the cluster"
           runbook: docs/runbooks/lost-quorum.md
 
+  - name: cryptorun-hosts
+    rules:
+      - alert: CryptorunClusterDown
+        # No node is left that could send a notice.
+        expr: max(up{job=~"cryptorun|cryptorun-node"}) == 0
+        for: 1m
+        labels: { severity: page }
+        annotations:
+          summary: "no cryptorun node answers Prometheus"
+          do: "run cryptorun doctor on each host; check for expired certificates and a failed upgrade"
+          runbook: docs/runbooks/lost-quorum.md
+
+      - alert: CryptorunTargetDown
+        # A lost region or holder pages through the nodes that remain.
+        expr: up{job=~"cryptorun|cryptorun-node|cryptorun-worker"} == 0 unless on () max(up{job=~"cryptorun|cryptorun-node"}) == 0
+        for: 5m
+        labels: { severity: ticket }
+        annotations:
+          summary: "{{ $labels.instance }} does not answer Prometheus"
+          do: "cryptorun status says whether the cluster misses it too"
+          runbook: docs/runbooks/lost-region.md
+
+      - alert: CryptorunDiskFilling
+        expr: >-
+          predict_linear(cryptorun_disk_free_bytes[6h], 7 * 86400) < 0
+          and cryptorun_disk_free_bytes / cryptorun_disk_size_bytes < 0.4
+          or cryptorun_disk_free_bytes / cryptorun_disk_size_bytes < 0.15
+        for: 30m
+        labels: { severity: ticket }
+        annotations:
+          summary: "the data volume of {{ $labels.instance }} is 85 % full, or will be full within a week"
+          do: "enlarge the volume in every region, because all of them store the same data"
+          runbook: docs/runbooks/full-disk.md
+
+      - alert: CryptorunDiskAlmostFull
+        expr: >-
+          count(
+            predict_linear(cryptorun_disk_free_bytes[1h], 4 * 3600) < 0
+            and cryptorun_disk_free_bytes / cryptorun_disk_size_bytes < 0.15
+            or cryptorun_disk_free_bytes / cryptorun_disk_size_bytes < 0.05
+          ) > 0
+        for: 5m
+        labels: { severity: page }
+        annotations:
+          summary: "the data volumes of {{ $value }} processes are 95 % full, or will be full within four hours"
+          do: "enlarge them now; cryptorun_disk_free_bytes shows which"
+          runbook: docs/runbooks/full-disk.md
+
   # Service levels: a warning is a ticket, and critical is a page. Cache misses never page.
   - name: cryptorun-levels
     rules:

@@ -28,6 +28,8 @@ pub enum Kind {
     LogCommitted = 20,
     /// Log: the id of the disk.
     LogDisk = 21,
+    /// Log: the number of batches that a node's log is known to have synced.
+    LogPeer = 22,
     /// Peers: append entries.
     Append = 32,
     /// Peers: the answer to one.
@@ -56,6 +58,8 @@ pub enum Kind {
     Forward = 44,
     /// Peers: the answer.
     Forwarded = 45,
+    /// Peers: a node's progress, as request and as response.
+    Progress = 46,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

@@ -22,6 +22,8 @@ pub enum LogRecord {
     Committed(Option<LogId>),
     /// The disk's id.
     Disk(DiskId),
+    /// The number of batches that a node's log is known to have synced.
+    Peer { node: u64, batches: u64 },
 }
 
 impl LogRecord {
@@ -33,6 +35,7 @@ impl LogRecord {
             Self::Purge(_) => Kind::LogPurge,
             Self::Committed(_) => Kind::LogCommitted,
             Self::Disk(_) => Kind::LogDisk,
+            Self::Peer { .. } => Kind::LogPeer,
         }
     }
 }
@@ -54,6 +57,11 @@ pub(crate) fn put_record(out: &mut Vec<u8>, record: &LogRecord) -> Result<(), Co
         }
         LogRecord::Disk(id) => {
             put_disk(out, Some(*id));
+            Ok(())
+        }
+        LogRecord::Peer { node, batches } => {
+            out.extend_from_slice(&node.to_le_bytes());
+            out.extend_from_slice(&batches.to_le_bytes());
             Ok(())
         }
     })
@@ -83,6 +91,9 @@ pub fn decode_record(bytes: &[u8]) -> Result<LogRecord, CodecError> {
         let mut fields = body(Kind::LogDisk)?;
         let missing = || CodecError::Body { why: "a disk without an id".to_owned() };
         (LogRecord::Disk(get_disk(&mut fields)?.ok_or_else(missing)?), fields)
+    } else if kind == Kind::LogPeer as u8 {
+        let mut fields = body(Kind::LogPeer)?;
+        (LogRecord::Peer { node: fields.u64()?, batches: fields.u64()? }, fields)
     } else {
         return Err(CodecError::Tag { what: "log record", tag: kind.into() });
     };

@@ -31,7 +31,7 @@ macro_rules! tags {
 tags! {
     1 Clock, 2 Cluster, 3 Region, 4 Session, 5 Scope, 6 Promotion, 7 Request, 8 Review,
     9 AuditHead, 10 Audit, 11 Rule, 12 Restored, 13 Preference, 14 Receipt, 15 Drain,
-    16 Glass, 17 Scheduled, 18 Reconciliation, 19 AuditMarks, 20 Retired,
+    16 Glass, 17 Scheduled, 18 Reconciliation, 19 AuditMarks, 20 Retired, 21 Incident,
 }
 
 /// # Errors
@@ -97,6 +97,7 @@ pub fn put_key(out: &mut Vec<u8>, key: &RecordKey) -> Result<(), CodecError> {
         RecordKey::Reconciliation(id) => named(out, 18, id)?,
         RecordKey::AuditMarks => out.push(19),
         RecordKey::Retired(id) => named(out, 20, id)?,
+        RecordKey::Incident(subject) => named(out, 21, subject)?,
     }
     Ok(())
 }

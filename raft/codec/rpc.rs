@@ -8,6 +8,7 @@ use super::log::{
 use super::{MESSAGE_MAX, get, put};
 use crate::types::{LogId, SnapshotMeta, StoredMembership, TypeConfig, Vote};
 use cryptorun_core::audit::AuditEntry;
+use cryptorun_core::wire::NodeCondition;
 use openraft::raft::{
     AppendEntriesRequest, StreamAppendError, StreamAppendResult, TransferLeaderError,
     TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
@@ -47,6 +48,26 @@ pub(crate) enum ChunkReply {
 pub(crate) struct ReadFrom {
     pub index: u64,
     pub term: u64,
+}
+
+/// The message with which nodes detect a restored disk ([`crate::recovery`]).
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(crate) struct Progress {
+    /// The sender's synced batches, once it knows that its disk is current.
+    pub own_batches: Option<u64>,
+    /// The receiver's synced batches, as the sender remembers them.
+    pub peer_batches: u64,
+    pub applied: u64,
+    pub condition: Option<NodeCondition>,
+    pub wants_floor: bool,
+    pub floor: Option<Floor>,
+}
+
+/// The vote and the last entry of a confirmed leader, which a restored node needs before it votes again.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(crate) struct Floor {
+    pub vote: Vote,
+    pub last: Option<LogId>,
 }
 
 pub(crate) fn append(request: &Append) -> Result<Vec<u8>, CodecError> {
@@ -262,6 +283,32 @@ pub(crate) fn read_from(answer: ReadFrom) -> Result<Vec<u8>, CodecError> {
 pub(crate) fn read_read_from(bytes: &[u8]) -> Result<ReadFrom, CodecError> {
     read(bytes, Kind::ReadIndexAnswer, |fields| {
         Ok(ReadFrom { index: fields.u64()?, term: fields.u64()? })
+    })
+}
+
+pub(crate) fn progress(message: &Progress) -> Result<Vec<u8>, CodecError> {
+    let Progress { own_batches, peer_batches, applied, condition, wants_floor, floor } = message;
+    frame::frame(Kind::Progress, VERSION, |out| {
+        let mut fixed = Vec::new();
+        put(&mut fixed, &(own_batches, peer_batches, applied, condition, wants_floor))?;
+        put_block(out, &fixed)?;
+        out.push(u8::from(floor.is_some()));
+        if let Some(Floor { vote, last }) = floor {
+            put_vote(out, vote);
+            put_log_id_opt(out, last.as_ref());
+        }
+        Ok(())
+    })
+}
+
+pub(crate) fn read_progress(bytes: &[u8]) -> Result<Progress, CodecError> {
+    read(bytes, Kind::Progress, |fields| {
+        let (own_batches, peer_batches, applied, condition, wants_floor) = get(fields.block()?)?;
+        let floor = match fields.flag("floor")? {
+            true => Some(Floor { vote: get_vote(fields)?, last: get_log_id_opt(fields)? }),
+            false => None,
+        };
+        Ok(Progress { own_batches, peer_batches, applied, condition, wants_floor, floor })
     })
 }
 

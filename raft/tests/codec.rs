@@ -137,7 +137,10 @@ fn commands_are_forwarded_under_their_released_json() {
 
 /// Only the leader proposes it, so it is never sent as JSON.
 fn is_internal(command: &Command) -> bool {
-    matches!(command, Command::NotificationResult(_))
+    matches!(
+        command,
+        Command::NotificationResult(_) | Command::OpenIncident(_) | Command::CloseIncident(_)
+    )
 }
 
 #[test]
@@ -255,6 +258,7 @@ fn log_records_keep_their_bytes() {
         ("committed", LogRecord::Committed(Some(id(3, 9)))),
         ("append_with_disks", LogRecord::Append(vec![joined_with_disks()])),
         ("disk", LogRecord::Disk(disk(0x0D15_C001))),
+        ("peer", LogRecord::Peer { node: 2, batches: 812 }),
     ];
     let encode = |record: &LogRecord| {
         let mut out = Vec::new();
@@ -305,6 +309,8 @@ fn any_message(bytes: &[u8]) -> Result<(String, Vec<u8>), CodecError> {
         both(rpc::read_audit_fetch(bytes)?, |(from, max)| rpc::audit_fetch(*from, *max))
     } else if is(Kind::AuditBodies) {
         both(rpc::read_audit_bodies(bytes)?, |bodies| rpc::audit_bodies(bodies))
+    } else if is(Kind::Progress) {
+        both(rpc::read_progress(bytes)?, rpc::progress)
     } else if is(Kind::StoreMeta) {
         both(snapshot::read_applied_state(bytes)?, snapshot::applied_state)
     } else if is(Kind::Snapshot) {
@@ -327,6 +333,14 @@ fn messages_and_snapshots_keep_their_bytes() {
     let mut ask = rpc::AskVote::new(Vote::new(5, 2), Some(id(3, 9)));
     ask.leadership_transfer = true;
     let voted = rpc::VoteReply { vote, vote_granted: true, last_log_id: Some(id(3, 9)) };
+    let progress = rpc::Progress {
+        own_batches: Some(7),
+        peer_batches: 812,
+        applied: 9,
+        condition: Some(cryptorun_core::wire::NodeCondition::Behind),
+        wants_floor: true,
+        floor: Some(rpc::Floor { vote, last: Some(id(3, 9)) }),
+    };
     let chunk = Chunk { vote, meta: meta(), total: 10, offset: 4, bytes: b"piece".to_vec() };
     let changed = TransferLeaderError::VoteChanged { expected: vote, actual: Vote::new(5, 1) };
     let unflushed = TransferLeaderError::LogNotFlushed { expected: Some(id(3, 9)), actual: None };
@@ -338,6 +352,7 @@ fn messages_and_snapshots_keep_their_bytes() {
         ("appended higher", rpc::appended(&Err(StreamAppendError::HigherVote(vote)))),
         ("ask vote", rpc::ask_vote(&ask)),
         ("voted", rpc::voted(&voted)),
+        ("progress", rpc::progress(&progress)),
         ("chunk", rpc::chunk(&chunk)),
         ("taken next", rpc::taken(&ChunkReply::Next(9))),
         ("taken done", rpc::taken(&ChunkReply::Done(vote))),

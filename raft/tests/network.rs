@@ -1,6 +1,7 @@
 use super::*;
 use crate::types::{LeaderId, LogEntry};
 use async_trait::async_trait;
+use cryptorun_core::time::{Profile, Timing};
 use openraft::EntryPayload;
 use std::sync::Mutex;
 use tokio::sync::mpsc;
@@ -41,9 +42,11 @@ struct Fed {
 
 async fn fed() -> Fed {
     let (ours, peer) = Duplex::pair(8);
-    let peers = OnePeer(Arc::new(Mutex::new(Some(ours))));
+    let peers = Arc::new(OnePeer(Arc::new(Mutex::new(Some(ours)))));
     let next = crate::next_index::tests::empty();
-    let connection = Box::leak(Box::new(Connection { peers: Arc::new(peers), next, to: 2 }));
+    let (applied, timing) = (tokio::sync::watch::channel(0).1, Timing::of(Profile::Local));
+    let recovery = Arc::new(Recovery::new(1, next.log(), peers.clone(), applied, &timing));
+    let connection = Box::leak(Box::new(Connection { peers, next, recovery, to: 2 }));
     let (input, requests) = mpsc::unbounded_channel();
     let requests = Box::pin(futures_util::stream::unfold(requests, |mut requests| async move {
         requests.recv().await.map(|request| (request, requests))

@@ -94,3 +94,9 @@ async fn what_is_not_certain_is_left_to_the_search() {
     next.conflicted(FOLLOWER, id(1, 97));
     assert_eq!(aimed(&next, 50), None, "it did not know the entry");
 }
+
+impl NextIndex {
+    pub(crate) fn log(&self) -> LogStore {
+        self.log.clone()
+    }
+}

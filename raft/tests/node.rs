@@ -189,6 +189,7 @@ impl Cluster {
             traffic: Default::default(),
             market: Default::default(),
             services: Default::default(),
+            detection: Default::default(),
         };
         let found = Command::Found(Found { id: ClusterId(7), config });
         self.propose(Actor::Node(1), found).await
@@ -589,6 +590,16 @@ async fn a_follower_that_is_started_again_elects_nobody_while_its_leader_reads_b
     lock(&cluster.services).clear();
     cluster.start(follower, disk, MemoryStore::default()).await;
     lock(&cluster.services).clear();
+    let progress = crate::codec::rpc::Progress {
+        own_batches: None,
+        peer_batches: 0,
+        applied: 0,
+        condition: None,
+        wants_floor: false,
+        floor: None,
+    };
+    let progress = crate::codec::rpc::progress(&progress).expect("encodes");
+    cluster.says(third, follower, lane::PROGRESS, &progress).await.expect("is answered");
     let last = cluster.node(third).0.log.ends().0;
     let ask = crate::codec::rpc::AskVote::new(crate::types::Vote::new(99, third), last);
     let ask = crate::codec::rpc::ask_vote(&ask).expect("encodes");
@@ -645,6 +656,7 @@ async fn real_disks_threads_and_sled_come_back_with_everything() {
         traffic: Default::default(),
         market: Default::default(),
         services: Default::default(),
+        detection: Default::default(),
     };
     let found = Command::Found(Found { id: ClusterId(7), config });
     let done = nodes[0].propose(Proposal::new(Actor::Node(1), found)).await.expect("commits");
@@ -681,4 +693,92 @@ async fn real_disks_threads_and_sled_come_back_with_everything() {
         assert_eq!(node.with_machine(known), before);
         assert!(!node.audit(1, 10).await.expect("reads").is_empty());
     }
+}
+
+/// Returns a cluster, its leader, a follower with an earlier image of its disk, and the other follower.
+async fn with_old_image() -> (Cluster, u64, (u64, SimDisk), u64) {
+    let cluster = Cluster::of_three().await;
+    cluster.found().await;
+    let version = Command::SetClusterVersion(SetClusterVersion { version: CLUSTER_VERSION });
+    cluster.propose(Actor::Person("root".into()), version).await.answer.expect("is raised");
+    cluster.level().await;
+    let leader = cluster.leader().await;
+    let (old, other) = (leader % 3 + 1, (leader + 1) % 3 + 1);
+    let image = cluster.nodes[&old].1.copy();
+    image.crash(Keep::Nothing);
+    for number in 0..4 {
+        cluster.propose(worker(), session(number)).await;
+        tokio::time::sleep(Duration::from_secs(1)).await;
+    }
+    (cluster, leader, (old, image.restarted()), other)
+}
+
+async fn nobody_leads_for_a_minute(cluster: &Cluster) {
+    for _ in 0..600 {
+        tokio::time::sleep(Duration::from_millis(100)).await;
+        assert!(cluster.nodes.values().all(|(node, _)| !node.leadership().borrow().leading));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn restored_node_catches_up_and_counts_again() {
+    let (mut cluster, _, (old, image), other) = with_old_image().await;
+    cluster.crash(old);
+    cluster.start(old, image, MemoryStore::default()).await;
+    tokio::time::sleep(Duration::from_secs(5)).await;
+    assert_eq!(cluster.node(other).conditions(), BTreeMap::new());
+    cluster.crash(other);
+    cluster.propose(worker(), session(9)).await;
+    cluster.level().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn restored_node_does_not_elect_a_leader_that_lacks_what_it_acknowledged() {
+    let (mut cluster, leader, (old, image), other) = with_old_image().await;
+    let lagging = cluster.crash(other);
+    let acknowledged = cluster.propose(worker(), session(9)).await;
+    let complete = cluster.crash(leader);
+    cluster.crash(old);
+    cluster.start(old, image, MemoryStore::default()).await;
+    cluster.start(other, lagging, MemoryStore::default()).await;
+    nobody_leads_for_a_minute(&cluster).await;
+    assert_eq!(cluster.node(other).conditions(), [(old, NodeCondition::Restored)].into());
+
+    cluster.start(leader, complete, MemoryStore::default()).await;
+    tokio::time::sleep(Duration::from_secs(10)).await;
+    for (node, _) in cluster.nodes.values() {
+        assert!(node.hash_at(acknowledged.index).is_some() && node.conditions().is_empty());
+        assert_eq!(
+            node.hash_at(acknowledged.index),
+            cluster.node(leader).hash_at(acknowledged.index)
+        );
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn two_restored_nodes_stop_the_cluster() {
+    let (mut cluster, leader, (old, image), other) = with_old_image().await;
+    let second = cluster.nodes[&other].1.copy();
+    second.crash(Keep::Nothing);
+    cluster.propose(worker(), session(9)).await;
+    tokio::time::sleep(Duration::from_secs(3)).await;
+    for (id, disk) in [(old, image), (other, second.restarted())] {
+        cluster.crash(id);
+        cluster.start(id, disk, MemoryStore::default()).await;
+    }
+    tokio::time::sleep(Duration::from_secs(30)).await;
+    let node = cluster.node(leader);
+    assert!(
+        node.read(Consistency::Linearizable).await.is_err() && node.quorum_lost_for().is_some()
+    );
+    assert_eq!(node.conditions().into_values().collect::<Vec<_>>(), [NodeCondition::Restored; 2]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn wiped_node_is_named_by_its_peers() {
+    let (mut cluster, leader, (old, _), _) = with_old_image().await;
+    cluster.crash(old);
+    cluster.start(old, SimDisk::new(), MemoryStore::default()).await;
+    tokio::time::sleep(Duration::from_secs(5)).await;
+    assert_eq!(cluster.node(leader).conditions(), [(old, NodeCondition::Wiped)].into());
 }

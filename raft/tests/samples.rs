@@ -6,6 +6,7 @@ use cryptorun_core::command::*;
 use cryptorun_core::config::{Cluster, ClusterConfig, ClusterId, Limits, RegionConfig};
 use cryptorun_core::decide::{Loss, Verdict};
 use cryptorun_core::drain::{Drain, Stage};
+use cryptorun_core::incident::record::{CloseIncident, IncidentRecord, OpenIncident};
 use cryptorun_core::machine::Machine;
 use cryptorun_core::notify::silence::OnSilence;
 use cryptorun_core::notify::{
@@ -98,6 +99,7 @@ pub fn config() -> ClusterConfig {
         traffic: notify().drivers,
         market: Default::default(),
         services: Default::default(),
+        detection: Default::default(),
     }
 }
 
@@ -259,6 +261,8 @@ pub fn commands() -> Vec<Command> {
                 named: vec!["7".to_owned()],
             },
         }),
+        Command::OpenIncident(incident()),
+        Command::CloseIncident(CloseIncident { subject: "us-east-1".into(), ago: Millis(9) }),
         Command::AuditDataAct(cryptorun_core::command::AuditDataAct {
             session: session(),
             act: cryptorun_core::wire::DataAct {
@@ -269,6 +273,19 @@ pub fn commands() -> Vec<Command> {
             },
         }),
     ]
+}
+
+fn incident() -> OpenIncident {
+    OpenIncident {
+        subject: "us-east-1".into(),
+        cause: "region_lost".to_owned(),
+        headline: "lost".to_owned(),
+        effect: "no candles".to_owned(),
+        action: "approve".to_owned(),
+        command: Some("cryptorun status".to_owned()),
+        scopes: vec![warm()],
+        lasting: Millis(7),
+    }
 }
 
 fn call() -> CallKey {
@@ -454,6 +471,12 @@ pub fn records() -> Vec<Record> {
         _ => None,
     });
     kept.extend(scope.map(Record::Retired));
+    kept.push(Record::Incident(IncidentRecord {
+        opening: incident(),
+        began: at,
+        opened: at,
+        ended: Some(at),
+    }));
     kept.push(Record::Drain(Drain {
         region: west(),
         rule: RuleId(2),

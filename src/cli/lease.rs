@@ -3,6 +3,7 @@
 mod agent;
 mod endpoint;
 mod guard;
+mod health;
 mod processes;
 mod wrapper;
 
@@ -44,7 +45,7 @@ pub fn run(LeaseArgs { client, verb }: LeaseArgs) -> ExitCode {
         Verb::Agent(args) => start_logging().and_then(|()| block_on(agent::run(args, &client))),
     };
     ExitCode::from(ended.unwrap_or_else(|failure| {
-        eprint!("{}", failure.text());
+        telemetry::write_error(&failure.text());
         failure.exit().code()
     }))
 }
@@ -57,7 +58,7 @@ fn block_on(command: impl Future<Output = Result<u8, Failure>>) -> Result<u8, Fa
     match tokio::runtime::Builder::new_current_thread().enable_all().build() {
         Ok(runtime) => runtime.block_on(command),
         Err(error) => {
-            eprintln!("error: cannot start: {error}");
+            telemetry::write_error(&format!("error: cannot start: {error}\n"));
             Ok(Exit::CannotStart.code())
         }
     }

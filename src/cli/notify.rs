@@ -12,7 +12,7 @@ use cryptorun_core::wire::{DriverTried, NotifyStatus, NotifyTestRequest};
 pub enum Verb {
     /// List the drivers, undelivered notifications and recent deliveries
     List,
-    /// Send a test notification through every driver
+    /// Send a test notification through every driver, from every node
     Test(Test),
 }
 

@@ -3,6 +3,7 @@
 pub mod audit;
 pub mod csv;
 pub mod decision;
+pub mod incident;
 pub mod notify;
 pub mod promotion;
 pub mod status;

@@ -5,9 +5,12 @@
 //!
 //! Invariant: a lease is handed over or released only while no [`Tenure`] exists.
 
+mod job;
 mod standing;
 #[cfg(test)]
 mod tests;
+
+pub use job::Turn;
 
 use crate::session::client::{Participant, SessionClient};
 use crate::session::clock_rate::watch_clocks;
@@ -169,7 +172,8 @@ impl Candidate {
         self.standing.idle().await;
         let goodbye = async {
             let scope = &self.standing.scope;
-            let held = self.standing.state.holds(scope);
+            // A job's released lease would be granted to it again before its session ends.
+            let held = self.standing.state.holds(scope).filter(|_| !self.standing.is_job());
             // A session that ended under a running renewal would be opened again.
             self.tasks.cancel();
             if let Some(held) = held {

@@ -9,7 +9,7 @@ use cryptorun_cli::failure::Failure;
 use cryptorun_client::api::transport::Method;
 use cryptorun_core::command::Outcome;
 use cryptorun_core::decide::Decision;
-use cryptorun_core::promotion::State;
+use cryptorun_core::promotion::{PromotionId, State};
 use cryptorun_core::wire::{
     Accepted, DryRun, Problem, PromotionRequest, PromotionStatus, ReasonRequest, Status,
 };
@@ -19,6 +19,8 @@ use serde::Deserialize;
 #[serde(rename_all = "snake_case")]
 pub enum Action {
     Approve,
+    /// Approves several promotions. Their ids are separated by spaces, and their facts are a JSON array.
+    ApproveAll,
     Deny,
     Cancel,
     /// Requests the move that the page's query describes.
@@ -44,6 +46,7 @@ impl Submission {
         let (accepted, id) = match self.action {
             Action::Request => (self.request(page, client).await?, None),
             Action::Approve => self.decide("approve", client).await?,
+            Action::ApproveAll => self.approve_all(client).await?,
             Action::Deny => self.decide("deny", client).await?,
             Action::Cancel => self.decide("cancel", client).await?,
         };
@@ -66,15 +69,40 @@ impl Submission {
             Proposal::Promotion(id) => format!("/v1/promotions/{id}"),
             Proposal::Rule(id) => format!("/v1/rules/{id}"),
         };
-        if self.action == Action::Approve && matches!(proposal, Proposal::Promotion(_)) {
-            let now: PromotionStatus = client.get(&path).await?;
-            // The cluster refuses in the other cases, and says why.
-            if let (State::Waiting, Some(decision)) = (&now.promotion.state, &now.decision) {
-                self.ensure_unchanged(decision, client).await?;
-            }
+        if let (Action::Approve, Proposal::Promotion(id)) = (self.action, &proposal) {
+            self.check_promotion(*id, client).await?;
         }
         let body = ReasonRequest { reason: self.reason() };
         Ok((client.change(Method::Post, &format!("{path}/{verb}"), &body).await?, Some(proposal)))
+    }
+
+    async fn check_promotion(&self, id: PromotionId, client: &Client) -> Result<(), Failure> {
+        let now: PromotionStatus = client.get(&format!("/v1/promotions/{id}")).await?;
+        // The cluster refuses in the other cases, and says why.
+        if let (State::Waiting, Some(decision)) = (&now.promotion.state, &now.decision) {
+            self.ensure_unchanged(decision, client).await?;
+        }
+        Ok(())
+    }
+
+    /// Checks the facts of every promotion before it approves the first.
+    async fn approve_all(&self, client: &Client) -> Result<(Accepted, Option<Proposal>), Failure> {
+        let incomplete =
+            || Failure::usage("the form does not say which facts were shown; reload the page");
+        let ids: Vec<&str> = self.id.split_whitespace().collect();
+        let facts = serde_json::from_str::<Vec<Facts>>(&self.facts).ok();
+        let facts = facts.filter(|all| all.len() == ids.len()).ok_or_else(incomplete)?;
+        let mut checked = Vec::new();
+        for (id, facts) in ids.into_iter().zip(facts) {
+            let one = Self { id: id.to_owned(), facts: facts.encode(), ..self.clone() };
+            one.check_promotion(id.parse().map_err(Failure::usage)?, client).await?;
+            checked.push(one);
+        }
+        let mut last = None;
+        for one in checked {
+            last = Some(one.decide("approve", client).await?);
+        }
+        last.ok_or_else(incomplete)
     }
 
     /// A request counts as its author's approval, so it is checked like one.

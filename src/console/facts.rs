@@ -3,10 +3,11 @@
 //! The cluster binds approvals to the facts of the request. This adds what only one user saw: the warnings, the target's
 //! validation results, and a loss that was smaller than the approved maximum.
 
-use cryptorun_core::checks::CheckStatus;
+use cryptorun_core::checks::{Check, CheckStatus};
 use cryptorun_core::decide::{Decision, Loss, PredicateName, Verdict};
 use cryptorun_core::position::Hash;
-use cryptorun_core::promotion::Difference;
+use cryptorun_core::promotion::{Difference, Kind};
+use cryptorun_core::scope::Phase;
 use cryptorun_core::wire::Status;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -23,7 +24,7 @@ impl Facts {
         let conditions = decision.predicates.iter().filter(|it| it.name != PredicateName::People);
         let conditions = conditions.map(|it| (it.name.to_string(), it.verdict));
         let checks = target_checks(decision, status)
-            .iter()
+            .into_iter()
             .map(|it| (format!("check {}", it.check), it.verdict));
         let verdicts = conditions.chain(checks).collect();
         Self { plan: decision.plan.hash(), loss: decision.loss.clone(), verdicts }
@@ -62,10 +63,30 @@ impl Facts {
     }
 }
 
-/// Returns the validation results of the copy that would become the primary.
-pub fn target_checks<'a>(decision: &Decision, status: &'a Status) -> &'a [CheckStatus] {
+/// Returns the validation results of the copy that would become the primary, without the lag that the move cures.
+pub fn target_checks<'a>(decision: &Decision, status: &'a Status) -> Vec<&'a CheckStatus> {
+    split_checks(decision, status).1
+}
+
+/// Returns whether the target lags only because the scope has no writer.
+pub fn waits_for_writer(decision: &Decision, status: &Status) -> bool {
+    !split_checks(decision, status).0.is_empty()
+}
+
+fn split_checks<'a>(
+    decision: &Decision,
+    status: &'a Status,
+) -> (Vec<&'a CheckStatus>, Vec<&'a CheckStatus>) {
     let scope = status.scopes.iter().find(|it| it.scope == decision.scope);
-    scope.and_then(|it| it.regions.get(&decision.to)).map_or(&[], |copy| &copy.checks)
+    let has_writer =
+        scope.is_some_and(|it| it.phase == Phase::Active) && decision.kind == Kind::Switchover;
+    let is_lag = |it: &&CheckStatus| {
+        let needs_writer =
+            Check::ALL.iter().any(|check| check.needs_writer() && check.as_str() == it.check);
+        needs_writer && !has_writer && it.verdict != Verdict::Yes
+    };
+    let copy = scope.and_then(|it| it.regions.get(&decision.to));
+    copy.into_iter().flat_map(|copy| &copy.checks).partition(is_lag)
 }
 
 pub fn word(verdict: Verdict) -> &'static str {

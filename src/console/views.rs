@@ -9,6 +9,7 @@ mod charts;
 mod data;
 mod evidence;
 mod heat_map;
+mod incidents;
 mod layout;
 mod move_scope;
 mod nodes;

@@ -54,6 +54,8 @@ pub fn is_forwardable(command: &Command) -> bool {
         | Command::StepFailed(_)
         | Command::Rollback(_)
         | Command::SetLink(_)
+        | Command::OpenIncident(_)
+        | Command::CloseIncident(_)
         | Command::NotificationResult(_)
         | Command::Tick => false,
     }
@@ -160,6 +162,8 @@ pub fn authorize(machine: &Machine, actor: &Actor, command: &Command) -> Result<
         | Command::StepFailed(_)
         | Command::Rollback(_)
         | Command::SetLink(_)
+        | Command::OpenIncident(_)
+        | Command::CloseIncident(_)
         | Command::OpenReview(_)
         | Command::NotificationResult(_)
         | Command::Tick => match actor {

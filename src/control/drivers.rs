@@ -7,8 +7,9 @@
 mod alertmanager;
 pub(crate) mod command;
 mod post;
+mod services;
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;
 
 use alertmanager::Alert;
 use async_trait::async_trait;
@@ -65,6 +66,14 @@ pub trait NotificationSender: Send + Sync + 'static {
         standing: &[NoticeSent],
         over: &[NoticeSent],
     ) -> Result<(), DeliveryError>;
+
+    /// Checks, without sending anything, that this node has the files and the program that a driver needs.
+    ///
+    /// # Errors
+    /// The cause.
+    fn check(&self, _driver: &Driver) -> Result<(), String> {
+        Ok(())
+    }
 }
 
 /// The real one.
@@ -96,7 +105,18 @@ impl Drivers {
         }
         let body = serde_json::to_string(alerts).map_err(|error| error.to_string())?;
         let url = format!("{}/api/v2/alerts", place(url)?);
-        post::post(&*self.web, &url, key, bearer, body).await
+        post::post(&*self.web, &url, key, bearer.map(as_bearer), body).await
+    }
+
+    async fn call_service(
+        &self,
+        request: Option<services::ServiceRequest>,
+        key: &str,
+    ) -> Result<(), DeliveryError> {
+        let Some(services::ServiceRequest { url, authorization, body }) = request else {
+            return Ok(());
+        };
+        post::post(&*self.web, &url, key, authorization, body.to_string()).await
     }
 
     fn may_run(&self, argv: &[String]) -> Result<(), String> {
@@ -122,7 +142,14 @@ impl NotificationSender for Drivers {
             match &driver.way {
                 Way::Webhook { url } => {
                     let body = body(serde_json::to_string(notice))?;
-                    post::post(&*self.web, &place(url)?, &key, bearer.as_deref(), body).await
+                    post::post(
+                        &*self.web,
+                        &place(url)?,
+                        &key,
+                        bearer.as_deref().map(as_bearer),
+                        body,
+                    )
+                    .await
                 }
                 Way::Alertmanager { url } => {
                     let alerts = alertmanager::news(notice, self.clock.wall());
@@ -133,9 +160,32 @@ impl NotificationSender for Drivers {
                     let body = body(serde_json::to_string(notice))?;
                     command::run(argv, &variables(notice), body).await
                 }
+                Way::Pagerduty { url } => {
+                    let request =
+                        services::pagerduty(&place(url)?, &bearer.unwrap_or_default(), notice);
+                    self.call_service(request, &key).await
+                }
+                Way::Opsgenie { url } => {
+                    let request =
+                        services::opsgenie(&place(url)?, &bearer.unwrap_or_default(), notice);
+                    self.call_service(request, &key).await
+                }
+                Way::Slack { url } => {
+                    self.call_service(Some(services::slack(&place(url)?, notice)), &key).await
+                }
             }
         };
         in_time(call).await
+    }
+
+    fn check(&self, driver: &Driver) -> Result<(), String> {
+        driver.bearer_file.as_deref().map(secret).transpose()?;
+        driver.way.url().map(|url| place(url)).transpose()?;
+        let Way::Command { argv } = &driver.way else { return Ok(()) };
+        self.may_run(argv)?;
+        let program = argv.first().map_or("", String::as_str);
+        rustix::fs::access(program, rustix::fs::Access::EXEC_OK)
+            .map_err(|error| format!("cannot run {program}: {error}"))
     }
 
     async fn remind(
@@ -154,6 +204,10 @@ impl NotificationSender for Drivers {
         };
         in_time(call).await
     }
+}
+
+fn as_bearer(token: &str) -> String {
+    format!("Bearer {token}")
 }
 
 async fn in_time(
@@ -186,16 +240,13 @@ fn place(url: &str) -> Result<String, String> {
 /// A driver's place as anybody may see it: a host, a file, a program. Paths of webhooks often are
 /// secrets.
 pub fn shown(way: &Way) -> String {
-    match way {
-        Way::Webhook { url } | Way::Alertmanager { url } if url.starts_with(FILE_SCHEME) => {
-            url.clone()
+    match (way, way.url()) {
+        (Way::Command { argv }, _) => argv.first().cloned().unwrap_or_default(),
+        (_, Some(url)) if url.starts_with(FILE_SCHEME) => url.clone(),
+        (_, url) => {
+            let uri: Option<axum::http::Uri> = url.and_then(|url| url.parse().ok());
+            uri.as_ref().and_then(axum::http::Uri::host).unwrap_or("?").to_owned()
         }
-        Way::Webhook { url } | Way::Alertmanager { url } => {
-            let uri: Option<axum::http::Uri> = url.parse().ok();
-            let host = uri.as_ref().and_then(axum::http::Uri::host);
-            host.unwrap_or("?").to_owned()
-        }
-        Way::Command { argv } => argv.first().cloned().unwrap_or_default(),
     }
 }
 

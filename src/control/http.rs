@@ -26,10 +26,16 @@ pub use routes::{ROUTES, Route};
 pub(crate) use routes::{reaches_all, route};
 
 use crate::api::Api;
+use crate::caller::{Caller, Permission};
 use crate::health::{self, Health};
 use axum::Router;
 use axum::extract::DefaultBodyLimit;
+use axum::extract::{Request, State};
 use axum::middleware;
+use axum::middleware::Next;
+use axum::response::{IntoResponse, Response};
+use cryptorun_core::people::{HEALTH_ROLE_SINCE, Role};
+use cryptorun_platform::net::Peer;
 use std::ops::Deref;
 use std::sync::Arc;
 use tokio_util::sync::CancellationToken;
@@ -83,7 +89,23 @@ fn routes(web: HttpState, health: Health) -> Router {
         .method_not_allowed_fallback(answer::no_method)
         .with_state(web.clone());
     health::routes(health)
+        .route_layer(middleware::from_fn_with_state(web.clone(), guard_health))
         .merge(v1)
         .layer(DefaultBodyLimit::max(BODY_BYTES_MAX))
         .layer(middleware::from_fn_with_state(web, answer::middleware))
+}
+
+/// Rejects a certificate without a role. It asks only this node's state, so that a node without a quorum is still scraped.
+async fn guard_health(State(web): State<HttpState>, request: Request, next: Next) -> Response {
+    let may_read = |peer: &Peer| {
+        let caller = Caller::new(Arc::clone(&peer.id), None)?;
+        web.api.read_machine(|machine, _| match machine.has_cluster_version(HEALTH_ROLE_SINCE) {
+            true => caller.check(machine, Permission::RoleOrWorker(Role::Reader), None, None),
+            false => Ok(()),
+        })
+    };
+    match extract::peer_of(request.extensions()).map_or(Ok(()), may_read) {
+        Ok(()) => next.run(request).await,
+        Err(denied) => denied.into_response(),
+    }
 }

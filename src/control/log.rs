@@ -17,7 +17,7 @@ use cryptorun_core::machine::Machine;
 use cryptorun_core::position::Hash;
 use cryptorun_core::record::RecordKey;
 use cryptorun_core::time::{LogTime, Millis};
-use cryptorun_core::wire::Consistency;
+use cryptorun_core::wire::{Consistency, NodeCondition};
 pub use cryptorun_platform::net::CallError;
 pub use cryptorun_raft::state_machine::changes::Changes;
 pub use cryptorun_raft::{
@@ -106,6 +106,8 @@ pub trait Log: Send + Sync + 'static {
     fn voters(&self) -> Voters;
     /// Members as far as known here.
     fn members(&self) -> Vec<MemberView>;
+    /// Returns the nodes, including this one, that respond but do not count as voters.
+    fn conditions(&self) -> BTreeMap<u64, NodeCondition>;
     /// Whether a change of members is half done.
     fn members_joint(&self) -> bool;
     /// The id of this node's disk.

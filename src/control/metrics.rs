@@ -97,6 +97,7 @@ fn scopes(machine: &Machine, wall: WallTime, metrics: &Metrics) {
             None if machine.quiet(&scope.assigned).is_some() => {}
             // An application scope is configured before its program is deployed.
             None if scope.id.is_application() && scope.history.is_empty() => {}
+            None if machine.is_job(scope) => {}
             left => {
                 let left = seconds(left.unwrap_or_default());
                 metrics.lease_remaining_seconds.set([tier, group], left);

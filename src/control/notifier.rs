@@ -9,6 +9,9 @@
 //!
 //! Next: `reminder.rs` for drivers that forget what they were told.
 
+pub(crate) mod every_node;
+mod incidents;
+mod no_quorum;
 mod reminder;
 
 use crate::api::Api;
@@ -31,9 +34,17 @@ const AT_ONCE: usize = 8;
 const RETRY: Duration = Duration::from_secs(5);
 const RETRY_MAX: Duration = Duration::from_secs(60);
 
-/// Notifies while this node leads, until the log stops.
+/// Notifies while this node leads or has no quorum, until the log stops.
 #[boxed]
 pub async fn run(api: Api) {
+    tokio::select! {
+        biased;
+        () = while_leading(&api) => {}
+        () = no_quorum::run(&api) => {}
+    }
+}
+
+async fn while_leading(api: &Api) {
     let mut leadership = api.parts().log.leadership();
     loop {
         if leadership.wait_for(|now| now.may_propose).await.is_err() {
@@ -41,7 +52,7 @@ pub async fn run(api: Api) {
         }
         // What is under way is dropped with the lead: the next leader knows what has no receipt.
         tokio::select! {
-            () = async { tokio::join!(lead(&api), reminder::remind(&api)); } => {}
+            () = async { tokio::join!(lead(api), reminder::remind(api)); } => {}
             changed = leadership.wait_for(|now| !now.may_propose) => {
                 if changed.is_err() {
                     return;
@@ -65,7 +76,10 @@ async fn lead(api: &Api) {
     let mut busy: BTreeSet<CallKey> = BTreeSet::new();
     let mut under_way = FuturesUnordered::new();
     let mut last_change = api.log().last_change();
+    let mut incidents = incidents::IncidentTracker::default();
     loop {
+        // First, so that a request that follows from an incident does not page by itself.
+        incidents.update(api).await;
         last_change.mark_unchanged();
         let now = api.parts().platform.clock.boot();
         let due = read_machine(api.log(), |machine, _| calls(machine));
@@ -97,12 +111,13 @@ async fn one(api: &Api, call: Call, before: Tried) -> (CallKey, Tried) {
         tracing::warn!(notice = %key.notice, driver = %key.driver, %why, "notification failed");
     }
     let refused = matches!(told, Err(DeliveryError::Refused(_)));
-    if told.is_ok() || refused || call.failed.is_none() {
-        let why = told.as_ref().err().map(ToString::to_string);
-        let result = NotificationResult {
-            refused,
-            ..NotificationResult::new(key.clone(), tries, why.as_deref())
-        };
+    let why = told.as_ref().err().map(ToString::to_string);
+    let result = NotificationResult {
+        refused,
+        ..NotificationResult::new(key.clone(), tries, why.as_deref())
+    };
+    // A failure is recorded again when its cause changes.
+    if told.is_ok() || refused || call.failed != result.failed {
         let command = Command::NotificationResult(result);
         let proposal = Proposal { actor: Actor::Controller, via: None, request: None, command };
         match api.parts().log.propose(proposal).await {
@@ -126,16 +141,9 @@ async fn one(api: &Api, call: Call, before: Tried) -> (CallKey, Tried) {
 
 /// Through its driver.
 async fn send(api: &Api, call: &Call) -> Result<(), DeliveryError> {
-    let found = read_machine(api.log(), |machine, _| {
-        let cluster = machine.cluster()?;
-        let driver = cluster.config.driver(&call.driver)?.clone();
-        Some((driver, NoticeSent::of(&call.notice, &cluster.config.name, cluster.id)))
+    let notice = read_machine(api.log(), |machine, _| {
+        Some(NoticeSent::of(&call.notice, machine.cluster()?))
     });
-    match found {
-        Some((driver, notice)) => {
-            let notice = NoticeSent { audit: api.checkpoint(), ..notice };
-            api.parts().notification_sender.send(&driver, &notice).await
-        }
-        None => Err("the driver is not configured any more".to_owned().into()),
-    }
+    let notice = notice.ok_or_else(|| "the cluster is not initialized".to_owned())?;
+    every_node::deliver(api, &call.driver, &NoticeSent { audit: api.checkpoint(), ..notice }).await
 }

@@ -9,6 +9,7 @@ mod client;
 mod messages;
 mod server;
 
+pub(crate) use client::call;
 pub use client::{PROPOSE_TTL, ask, propose};
 pub use messages::{ForwardError, Forwarded, Hello, MemberProgress, Propose, Reply};
 pub use server::PeerHandler;

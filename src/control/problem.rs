@@ -135,8 +135,7 @@ impl From<ReadError> for ApiError {
         match error {
             ReadError::Stopped => Self::Stopping,
             ReadError::NoLeader | ReadError::NoQuorum | ReadError::TooSlow { .. } => {
-                let why =
-                    "no quorum confirmed the read; ?consistency=stale reads this node's own state";
+                let why = "no quorum confirmed the read, or nothing commits; ?consistency=stale reads this node's own state";
                 Self::NotReady { why: why.to_owned() }
             }
         }

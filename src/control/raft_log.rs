@@ -11,9 +11,8 @@ use cryptorun_core::audit::AuditEntry;
 use cryptorun_core::machine::Machine;
 use cryptorun_core::position::Hash;
 use cryptorun_core::record::RecordKey;
-use cryptorun_core::region::RegionName;
 use cryptorun_core::time::{LogTime, Millis};
-use cryptorun_core::wire::Consistency;
+use cryptorun_core::wire::{Consistency, NodeCondition};
 use cryptorun_raft::Node;
 use std::collections::BTreeMap;
 use std::io;
@@ -46,7 +45,10 @@ impl Log for Node {
         let up = match figures.leader == Some(self.id()) {
             true => figures.voters_up.len(),
             // Only the leader hears everybody; the others go by who reports through the log.
-            false => self.with_machine(reporting).min(all),
+            false => {
+                let conditions = self.conditions();
+                self.with_machine(|machine| reporting(machine, &conditions)).min(all)
+            }
         };
         let count = |n: usize| u32::try_from(n).unwrap_or(u32::MAX);
         Voters { up: count(up), all: count(all) }
@@ -105,6 +107,10 @@ impl Log for Node {
                 at,
             })
             .collect()
+    }
+
+    fn conditions(&self) -> BTreeMap<u64, NodeCondition> {
+        self.conditions()
     }
 
     fn members_joint(&self) -> bool {
@@ -187,11 +193,11 @@ impl Log for Node {
     }
 }
 
-/// Regions whose node has reported lately.
-fn reporting(machine: &Machine) -> usize {
+/// Counts the regions whose node has reported recently and keeps up.
+fn reporting(machine: &Machine, conditions: &BTreeMap<u64, NodeCondition>) -> usize {
     let (now, fresh) = (machine.now().log, machine.limits().report_fresh);
-    let lately = |region: &&RegionName| {
-        machine.regions()[*region].reported_at.is_some_and(|at| now.since(at) < fresh)
-    };
-    machine.regions().keys().filter(lately).count()
+    let regions = machine.cluster().into_iter().flat_map(|cluster| &cluster.config.regions);
+    let counted = regions.filter(|(_, region)| !conditions.contains_key(&region.node));
+    let reported = counted.filter_map(|(name, _)| machine.regions().get(name)?.reported_at);
+    reported.filter(|at| now.since(*at) < fresh).count()
 }

@@ -25,6 +25,7 @@ use cryptorun_platform::identity::Class;
 use cryptorun_platform::listener::{Limits, ListenError, MtlsListener, PlainListener, serve_http};
 use cryptorun_platform::metrics::Metrics;
 use cryptorun_platform::shutdown::Shutdown;
+use cryptorun_platform::systemd;
 use cryptorun_platform::tls::{Expect, Protocol, TlsError, TlsFiles, TlsStore};
 use cryptorun_raft::{Member, Node, SledStore};
 use std::collections::BTreeMap;
@@ -120,6 +121,7 @@ pub async fn run(settings: NodeSettings, shutdown: Shutdown) -> Result<(), Start
 
     let metrics = Metrics::new();
     tls.export(&metrics);
+    metrics.export_disk(settings.data.clone());
     let known = known(&settings, &id.id);
     let peers = FramedPeers::new(
         &tls,
@@ -300,6 +302,7 @@ impl Service {
         let serving =
             spawn.spawn("api", Box::pin(serve_http(api_port, dispatcher, answers.clone())));
         tracing::info!(node = settings.node, region = %settings.region, "node runs");
+        systemd::ready();
 
         let failure = tokio::select! {
             () = shutdown.draining() => None,

@@ -18,11 +18,12 @@ use crate::caller::Caller;
 use crate::log::{ReadInfo, Voters};
 use cryptorun_core::command::Extended;
 use cryptorun_core::diagnose::{Class, Diagnosis, Severity, diagnose, health};
+use cryptorun_core::incident::{ActiveIncident, LocalView, incidents};
 use cryptorun_core::machine::Machine;
 use cryptorun_core::notify::Event;
 use cryptorun_core::notify::due::calls;
 use cryptorun_core::people::{Role, more_people};
-use cryptorun_core::promotion::{Promotion, State};
+use cryptorun_core::promotion::{Kind, Promotion, State};
 use cryptorun_core::region::RegionName;
 use cryptorun_core::time::{Millis, WallTime};
 use cryptorun_core::wire::{Consistency, ReadAt, RegionStatus, SessionStatus, Status};
@@ -72,12 +73,20 @@ pub fn status(
     seen: &ReadContext,
     caller: &Caller,
     decided: &CandidateCache,
+    local: &LocalView,
 ) -> Status {
     let open: Vec<&Promotion> = machine.open_promotions().collect();
     let diagnoses = diagnoses(machine, seen.quorum_lost);
+    let todo = todo(machine, &open, &diagnoses, caller);
+    let mut incidents = incidents(machine, &diagnoses, local);
+    for incident in &mut incidents {
+        incident.steps =
+            todo.iter().filter(|line| is_about(incident, line, &open)).cloned().collect();
+    }
     Status {
         at: read_at(machine, index, seen),
-        todo: todo(machine, &open, &diagnoses, caller),
+        incidents,
+        todo,
         diagnoses,
         scopes: machine
             .scopes()
@@ -89,6 +98,20 @@ pub fn status(
         expiring: Vec::new(),
         open: open.iter().map(|promotion| promotion.id).collect(),
     }
+}
+
+/// Returns whether a line of [`todo`] concerns an incident. Each line begins with its subject.
+fn is_about(incident: &ActiveIncident, line: &str, open: &[&Promotion]) -> bool {
+    let requests =
+        open.iter().filter(|it| it.kind != Kind::Switchover && incident.scopes.contains(&it.scope));
+    let symptoms = incident.symptoms.iter().map(|class| format!("{class}:"));
+    let scopes = incident.scopes.iter().map(|scope| format!("{scope} "));
+    let mut subjects = symptoms.chain(scopes).chain(requests.map(|it| format!("{} waits", it.id)));
+    let is_region_down =
+        matches!(incident.cause.as_str(), "region_lost" | "region_silent" | "drained");
+    let region = incident.region.as_ref().filter(|_| is_region_down);
+    subjects.any(|subject| line.starts_with(&subject))
+        || region.is_some_and(|region| line.contains(&format!(" has no standby in {region}:")))
 }
 
 /// The machine's diagnoses, and what this node alone can know: that it has no quorum.

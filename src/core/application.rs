@@ -6,13 +6,16 @@
 //! Invariant: an application's session has no effect on any other scope, or on the diagnosis of its region's workers.
 
 use crate::checks::{Check, CheckResult};
+use crate::config::LIVENESS_SINCE;
+use crate::decide::Verdict;
 use crate::machine::Machine;
 use crate::name::Name;
 use crate::refusal::Refusal;
 use crate::region::RegionName;
 use crate::report::{ScopeReport, WorkerReport};
-use crate::scope::{ScopeId, Tier};
+use crate::scope::{Phase, Scope, ScopeId, Tier};
 use crate::session::SessionKey;
+use crate::time::LogTime;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The first cluster version with application scopes.
@@ -22,11 +25,31 @@ pub const NOT_TRACKED: &str = "not tracked";
 /// The name of the check that reports a failing program.
 pub const PROGRAM_CHECK: &str = "program";
 
+/// The `kept_until` of a job's scope between two runs.
+pub(crate) const IDLE: LogTime = LogTime(u64::MAX);
+/// The key in a report's checks that marks a job. Its verdict is `inconclusive` while the job is due.
+const JOB: &str = "job";
 /// Starts an application's session key. No worker id contains a colon.
 const KEY_PREFIX: &str = "app:";
 
 /// The services that may hold each application scope.
 pub type ServiceGrants = BTreeMap<ScopeId, BTreeSet<String>>;
+
+/// The state of a process that runs a program once per period.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum JobState {
+    /// No region has been granted the scope in this period.
+    Due,
+    /// Some region has.
+    Served,
+}
+
+impl Scope {
+    /// Returns whether this is a job's scope between two runs.
+    pub fn is_idle(&self) -> bool {
+        self.phase == Phase::Vacant && self.kept_until == Some(IDLE)
+    }
+}
 
 impl SessionKey {
     /// Returns the key of a service's session for an application scope.
@@ -80,6 +103,23 @@ impl Machine {
         Ok(())
     }
 
+    /// Returns whether a job holds a scope or was the last to hold it.
+    pub fn is_job(&self, scope: &Scope) -> bool {
+        let holder = scope.lease.as_ref().and_then(|lease| self.sessions().get(&lease.holder));
+        let report = holder.and_then(|session| session.report.scopes.get(&scope.id));
+        self.has_cluster_version(LIVENESS_SINCE)
+            && scope.id.is_application()
+            && (scope.kept_until == Some(IDLE) || report.is_some_and(|it| it.job().is_some()))
+    }
+
+    /// Returns since when a process has waited for an idle scope, unless it is a job whose period has been served.
+    pub fn awaited_since(&self, scope: &Scope) -> Option<LogTime> {
+        let is_waiting = |report: &ScopeReport| report.job() != Some(JobState::Served);
+        let sessions = self.live_sessions();
+        let waiting = sessions.filter(|it| it.report.scopes.get(&scope.id).is_some_and(is_waiting));
+        waiting.map(|session| session.opened_at.max(scope.phase_since)).min()
+    }
+
     /// Returns whether a service is granted any application scope.
     pub fn is_granted_a_scope(&self, service: &str) -> bool {
         let mut grants = self.cluster().into_iter().flat_map(|it| it.config.services.values());
@@ -111,6 +151,18 @@ impl ScopeReport {
         if keeps_failing {
             self.set_check(Check::Writable, &result);
         }
+    }
+
+    /// Marks this as the report of a job.
+    pub fn set_job(&mut self, state: JobState) {
+        let verdict = if state == JobState::Due { Verdict::Inconclusive } else { Verdict::Yes };
+        self.checks.insert(JOB.to_owned(), verdict);
+    }
+
+    /// Returns the job's state, unless this is the report of a service or a worker.
+    pub fn job(&self) -> Option<JobState> {
+        let verdict = self.checks.get(JOB)?;
+        Some(if *verdict == Verdict::Yes { JobState::Served } else { JobState::Due })
     }
 
     /// Returns the recent failure of an application's program.

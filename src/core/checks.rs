@@ -27,6 +27,8 @@ const ROUND: &str = "validated ";
 const CACHE_TOKEN: &str = "cached under ";
 /// Key that is present while a check keeps failing after a rejoin or a merge.
 const ESCALATED: &str = "escalated";
+/// Key that is present from the loss of a session until the same process holds the scope.
+const RESUMED: &str = "resumed";
 
 /// A check of one region's copy of a scope.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -117,6 +119,11 @@ impl Check {
                 false
             }
         }
+    }
+
+    /// Returns whether the check fails in every region while a scope has no writer, and passes again with one.
+    pub fn needs_writer(self) -> bool {
+        matches!(self, Self::Staleness | Self::Coverage)
     }
 
     /// Returns whether a failure means that stored data is damaged or incomplete.
@@ -267,15 +274,21 @@ impl ScopeReport {
 
     /// Summarizes the results, such as `7 pass; digest inconclusive (no other region answers)`.
     pub fn summary(&self) -> String {
+        self.summary_without(|_| false)
+    }
+
+    /// Returns the summary without the checks that are expected not to pass.
+    pub fn summary_without(&self, is_expected: impl Fn(Check) -> bool) -> String {
         let (passed, others): (Vec<_>, Vec<_>) =
             self.results().partition(|(_, result)| *result == CheckResult::Pass);
-        let others = others.into_iter().map(|(check, result)| {
-            let word = if result.is_failure() { "fails" } else { "inconclusive" };
-            match result.cause() {
-                "" => format!("{check} {word}"),
-                cause => format!("{check} {word} ({cause})"),
-            }
-        });
+        let others =
+            others.into_iter().filter(|(check, _)| !is_expected(*check)).map(|(check, result)| {
+                let word = if result.is_failure() { "fails" } else { "inconclusive" };
+                match result.cause() {
+                    "" => format!("{check} {word}"),
+                    cause => format!("{check} {word} ({cause})"),
+                }
+            });
         let parts: Vec<String> =
             [format!("{} pass", passed.len())].into_iter().chain(others).collect();
         parts.join("; ")
@@ -304,6 +317,16 @@ impl ScopeReport {
     /// Returns whether a check keeps failing after a rejoin or a merge of forks.
     pub fn is_escalated(&self) -> bool {
         self.checks.contains_key(ESCALATED)
+    }
+
+    /// Records that this process has lost a session and kept running.
+    pub fn set_resumed(&mut self) {
+        self.checks.insert(RESUMED.to_owned(), Verdict::Yes);
+    }
+
+    /// Returns whether this process has lost a session and kept running, and has not held the scope since.
+    pub fn has_resumed(&self) -> bool {
+        self.checks.contains_key(RESUMED)
     }
 
     /// Records that the cache holds nothing from before `token`.

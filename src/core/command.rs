@@ -7,6 +7,7 @@ pub mod codec;
 
 use crate::config::edit::Edit;
 use crate::config::{ClusterConfig, ClusterId};
+use crate::incident::record::{CloseIncident, INCIDENTS_SINCE, OpenIncident};
 use crate::notify::{CallKey, Receipt};
 use crate::people::Actor;
 use crate::plan::Step;
@@ -131,6 +132,10 @@ pub enum Command {
     Initialize(Initialize),
     /// A worker is about to change stored history at a user's request.
     AuditDataAct(AuditDataAct),
+    /// Records an incident that pages, or more scopes that it affects.
+    OpenIncident(OpenIncident),
+    /// Records its end.
+    CloseIncident(CloseIncident),
 }
 
 impl Command {
@@ -147,6 +152,7 @@ impl Command {
             | Self::ClaimReview(_) => 2,
             Self::CompareTrades(_) => 3,
             Self::Initialize(_) | Self::AuditDataAct(_) => 4,
+            Self::OpenIncident(_) | Self::CloseIncident(_) => INCIDENTS_SINCE,
             Self::ProposeRules(ask) => match &ask.change {
                 rules::Change::ClusterVersion { .. } | rules::Change::Restore { .. } => 1,
                 rules::Change::Drain { .. } | rules::Change::Switchover { .. } => 2,
@@ -232,6 +238,8 @@ impl Command {
             Self::ClaimReview(_) => "claim_review",
             Self::CompareTrades(_) => "compare_trades",
             Self::AuditDataAct(_) => "audit_data_act",
+            Self::OpenIncident(_) => "open_incident",
+            Self::CloseIncident(_) => "close_incident",
         }
     }
 }

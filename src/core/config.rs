@@ -135,6 +135,10 @@ pub struct ClusterConfig {
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     #[cfg_attr(feature = "openapi", schema(value_type = BTreeMap<String, Vec<String>>))]
     pub services: ServiceGrants,
+    /// The scopes whose detection time differs from `limits.detection`.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    #[cfg_attr(feature = "openapi", schema(value_type = BTreeMap<String, u64>))]
+    pub detection: BTreeMap<ScopeId, Millis>,
 }
 
 impl ClusterConfig {
@@ -147,11 +151,12 @@ impl ClusterConfig {
     pub fn since(&self) -> u32 {
         let has_applications =
             !self.services.is_empty() || self.people.values().any(Person::names_applications);
-        if self.market.is_empty() && !has_applications {
-            CLUSTER_VERSION_MIN
-        } else {
-            market::MARKET_SINCE
-        }
+        let version = match self.market.is_empty() && !has_applications {
+            _ if !self.detection.is_empty() => LIVENESS_SINCE,
+            true => CLUSTER_VERSION_MIN,
+            false => market::MARKET_SINCE,
+        };
+        version.max(self.notify.since())
     }
 
     /// Names and aliases, for [`crate::region::resolve`].
@@ -183,3 +188,7 @@ pub const CLUSTER_VERSION: u32 = 5;
 
 /// The lowest one it still takes part in.
 pub const CLUSTER_VERSION_MIN: u32 = 1;
+
+/// The first cluster version that tells outages and clean releases from crashes, asks for approval where a limit
+/// stops the controller, and has jobs and detection times per scope.
+pub const LIVENESS_SINCE: u32 = 5;

@@ -20,8 +20,10 @@ pub use clocks::{
 };
 pub use data::degraded_holder;
 pub use health::health;
+pub use links::node_unreachable;
 pub use lost::{gone, region_lost};
 pub use troubles::{cause, stalled_holder, troubles};
+pub use workers::has_renewing_worker;
 
 use crate::machine::Machine;
 use crate::plan::Step;
@@ -169,7 +171,7 @@ impl Class {
     }
 
     /// Whether it is about something in a region, or about a way there.
-    fn concerns(&self, of: &RegionName) -> bool {
+    pub(crate) fn concerns(&self, of: &RegionName) -> bool {
         match self {
             Self::IsolatedSelf | Self::ProviderOutage { .. } | Self::PromotionOverdue { .. } => {
                 false
@@ -299,6 +301,11 @@ pub struct Diagnosis {
 }
 
 impl Diagnosis {
+    /// Returns whether users see it: once it is confirmed, and a loss from its first sign.
+    pub fn is_shown(&self) -> bool {
+        self.confirmed || matches!(self.class, Class::RegionLost { .. } | Class::HolderLost { .. })
+    }
+
     /// In one sentence: what, and by what.
     pub fn sentence(&self) -> String {
         format!("{}: {}", self.class, self.evidence.join("; "))

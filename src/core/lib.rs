@@ -25,6 +25,7 @@ pub mod dry_run;
 pub mod explain;
 pub mod feed_stand_in;
 pub mod held_leases;
+pub mod incident;
 pub mod lease;
 pub mod ledger;
 pub mod machine;

@@ -20,6 +20,7 @@ mod configure;
 mod data_audit;
 mod drains;
 mod duplicates;
+mod incidents;
 mod index;
 mod leases;
 mod node_addresses;
@@ -43,6 +44,8 @@ use crate::break_glass::BrokenGlass;
 use crate::command::{Answer, Command, Entry, Initialize, Outcome, codec};
 use crate::config::{CLUSTER_VERSION, CLUSTER_VERSION_MIN, Cluster};
 use crate::drain::Drain;
+use crate::incident::record::IncidentRecord;
+use crate::name::Name;
 use crate::notify::{CallKey, Receipt};
 use crate::people::{Actor, OperatorId, Role};
 use crate::position::Hash;
@@ -84,6 +87,7 @@ pub struct Machine {
     pub(crate) schedule: BTreeMap<ScopeId, Scheduled>,
     pub(crate) reconciliations: BTreeMap<ScopeId, Reconciliation>,
     pub(crate) retired: BTreeMap<ScopeId, Scope>,
+    pub(crate) incidents: BTreeMap<Name, IncidentRecord>,
     pub(crate) index: index::Index,
 }
 
@@ -111,9 +115,12 @@ impl fmt::Debug for Machine {
             .field("glass", &self.glass)
             .field("schedule", &self.schedule)
             .field("reconciliations", &self.reconciliations);
-        // Compared with the text of released programs, which have no such field.
+        // Compared with the text of released programs, which have neither field.
         if !self.retired.is_empty() {
             fields.field("retired", &self.retired);
+        }
+        if !self.incidents.is_empty() {
+            fields.field("incidents", &self.incidents);
         }
         fields.finish()
     }
@@ -367,6 +374,8 @@ impl Machine {
             Command::ClaimReview(claim) => self.claim_review(context, claim),
             Command::AuditDataAct(act) => self.audit_data_act(context, act),
             Command::CompareTrades(compared) => self.compare_trades(context, compared),
+            Command::OpenIncident(open) => self.record_incident(context, open),
+            Command::CloseIncident(close) => self.close_incident(context, close),
         }
     }
 
@@ -516,6 +525,7 @@ impl Machine {
                 self.reconciliations.get(id).map(RecordRef::Reconciliation)
             }
             RecordKey::Retired(id) => self.retired.get(id).map(RecordRef::Retired),
+            RecordKey::Incident(subject) => self.incidents.get(subject).map(RecordRef::Incident),
             RecordKey::AuditMarks => {
                 Some(&self.audit_marks[..]).filter(|m| !m.is_empty()).map(RecordRef::AuditMarks)
             }
@@ -548,6 +558,7 @@ impl Machine {
             keys.push(RecordKey::AuditMarks);
         }
         keys.extend(self.retired.keys().cloned().map(RecordKey::Retired));
+        keys.extend(self.incidents.keys().cloned().map(RecordKey::Incident));
         keys
     }
 
@@ -602,6 +613,7 @@ impl Machine {
             }
             Record::AuditMarks(marks) => self.audit_marks = marks,
             Record::Retired(scope) => drop(self.retired.insert(scope.id.clone(), scope)),
+            Record::Incident(it) => drop(self.incidents.insert(it.opening.subject.clone(), it)),
         }
     }
 }

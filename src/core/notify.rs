@@ -14,10 +14,13 @@
 
 pub mod due;
 pub mod firing;
+pub mod incidents;
 pub mod silence;
 #[cfg(test)]
 mod tests;
 
+use crate::config::CLUSTER_VERSION_MIN;
+use crate::incident::record::INCIDENTS_SINCE;
 use crate::name::Name;
 use crate::scope::ScopeId;
 use crate::time::{LogTime, Millis, Stamp, WallTime};
@@ -47,6 +50,12 @@ pub struct Notify {
 impl Notify {
     /// More serve nobody, and each has a receipt for each notice.
     pub const DRIVERS_MAX: usize = 8;
+
+    /// Returns the first cluster version that can store these settings.
+    pub fn since(&self) -> u32 {
+        let is_new = |it: &Driver| it.way.keeps_alerts() || matches!(it.way, Way::Slack { .. });
+        if self.drivers.values().any(is_new) { INCIDENTS_SINCE } else { CLUSTER_VERSION_MIN }
+    }
 }
 
 /// One escalation level.
@@ -73,7 +82,7 @@ impl fmt::Debug for EscalationLevel {
 pub struct Driver {
     /// The delivery method.
     pub way: Way,
-    /// A file on each node whose text is sent as a bearer token.
+    /// A file on each node with the bearer token, or with the key of PagerDuty or Opsgenie.
     pub bearer_file: Option<String>,
     /// For traffic drivers: whether the driver is asked before a move and may refuse it.
     #[serde(default)]
@@ -102,6 +111,21 @@ pub enum Way {
         /// Program and arguments, the program as an absolute path.
         argv: Vec<String>,
     },
+    /// Triggers and resolves alerts through PagerDuty's Events API v2.
+    Pagerduty {
+        /// The address of `/v2/enqueue`.
+        url: String,
+    },
+    /// Creates and closes alerts through Opsgenie's Alert API.
+    Opsgenie {
+        /// The address of `/v2/alerts`.
+        url: String,
+    },
+    /// Posts a message to a Slack incoming webhook.
+    Slack {
+        /// The webhook's address.
+        url: String,
+    },
 }
 
 impl Way {
@@ -111,7 +135,39 @@ impl Way {
             Self::Webhook { .. } => "webhook",
             Self::Alertmanager { .. } => "alertmanager",
             Self::Command { .. } => "command",
+            Self::Pagerduty { .. } => "pagerduty",
+            Self::Opsgenie { .. } => "opsgenie",
+            Self::Slack { .. } => "slack",
         }
+    }
+
+    /// Returns the address, unless it runs a program.
+    pub fn url(&self) -> Option<&String> {
+        match self {
+            Self::Webhook { url }
+            | Self::Alertmanager { url }
+            | Self::Pagerduty { url }
+            | Self::Opsgenie { url }
+            | Self::Slack { url } => Some(url),
+            Self::Command { .. } => None,
+        }
+    }
+
+    /// Returns the same for changing it.
+    pub(crate) fn url_mut(&mut self) -> Option<&mut String> {
+        match self {
+            Self::Webhook { url }
+            | Self::Alertmanager { url }
+            | Self::Pagerduty { url }
+            | Self::Opsgenie { url }
+            | Self::Slack { url } => Some(url),
+            Self::Command { .. } => None,
+        }
+    }
+
+    /// Returns whether the receiver keeps an alert open until it is resolved.
+    pub fn keeps_alerts(&self) -> bool {
+        matches!(self, Self::Pagerduty { .. } | Self::Opsgenie { .. })
     }
 
     /// Whether it has to be told again what stands.
@@ -150,6 +206,10 @@ pub enum Event {
     Moving,
     /// A step of a promotion has missed its deadline.
     Overdue,
+    /// An incident needs attention now. For a lost region the event is `isolated`.
+    Incident,
+    /// An incident or a rule change has ended.
+    Resolved,
 }
 
 impl Event {
@@ -168,6 +228,8 @@ impl Event {
             Self::Leads => "leads",
             Self::Moving => "moving",
             Self::Overdue => "overdue",
+            Self::Incident => "incident",
+            Self::Resolved => "resolved",
         }
     }
 }
@@ -244,6 +306,10 @@ enum Reach {
     Ladder,
     /// Everybody at once.
     Everybody,
+    /// The levels that the ladder reached within this time.
+    Within(Millis),
+    /// Only drivers that keep alerts open, if the notice resolves one.
+    Nobody,
 }
 
 /// What people are to be told.
@@ -267,6 +333,10 @@ pub struct Notice {
     pub until: Option<WallTime>,
     /// Who writes what it is about, where that is the news.
     pub leads: Option<Lead>,
+    /// The alert that it opens, updates or resolves. All notices of one incident have the same.
+    pub alert: Name,
+    /// Whether it resolves that alert.
+    pub resolves: bool,
     reach: Reach,
 }
 
@@ -275,11 +345,13 @@ impl Notice {
     pub fn test(at: Stamp, by: &str) -> Self {
         let key = NoticeKey { subject: Name::new("notify"), event: Event::Test, at: at.log };
         let summary = format!("test notification from {by}; no action is needed");
-        Self::new(key, at, summary)
+        Self { alert: Name::new(key.to_string()), ..Self::new(key, at, summary) }
     }
 
     pub(crate) fn new(key: NoticeKey, at: Stamp, summary: String) -> Self {
         Self {
+            alert: key.subject.clone(),
+            resolves: false,
             key,
             at,
             urgent: false,

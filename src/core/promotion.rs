@@ -287,7 +287,8 @@ pub struct StepRecord {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Measured {
-    /// From the old holder's last visible write to the new one's first, by their journals.
+    /// From the old holder's last visible write to the new one's first, by their journals. After a lost holder, it
+    /// starts at that holder's last renewal.
     pub write_pause_ms: Option<u64>,
     /// The time from the last approval until the scope was active.
     pub move_ms: Option<u64>,

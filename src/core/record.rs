@@ -4,6 +4,8 @@ use crate::audit::{AuditEntry, AuditHead, Mark};
 use crate::break_glass::BrokenGlass;
 use crate::config::Cluster;
 use crate::drain::Drain;
+use crate::incident::record::IncidentRecord;
+use crate::name::Name;
 use crate::notify::{CallKey, Receipt};
 use crate::promotion::{Promotion, PromotionId};
 use crate::reconcile::Reconciliation;
@@ -60,6 +62,8 @@ pub enum RecordKey {
     AuditMarks,
     /// A scope that was removed from the configuration.
     Retired(ScopeId),
+    /// A subject's latest incident.
+    Incident(Name),
 }
 
 /// One record's content. Short-lived on its way to or from a store, so its size matters little.
@@ -106,6 +110,8 @@ pub enum Record {
     AuditMarks(Vec<Mark>),
     /// See [`RecordKey::Retired`].
     Retired(Scope),
+    /// See [`RecordKey::Incident`].
+    Incident(IncidentRecord),
 }
 
 macro_rules! borrowed {
@@ -141,7 +147,7 @@ borrowed! {
     Promotion(Promotion), Request(Request), Review(Review), AuditHead(AuditHead), Audit(AuditEntry),
     Rule(RuleChange), Restored(Restored), Preference([RegionName]),
     Receipt(Receipt), Drain(Drain), Glass(BrokenGlass), Scheduled(Scheduled),
-    Reconciliation(Reconciliation), AuditMarks([Mark]), Retired(Scope),
+    Reconciliation(Reconciliation), AuditMarks([Mark]), Retired(Scope), Incident(IncidentRecord),
 }
 
 /// The machine's time and counters.

@@ -12,7 +12,7 @@ use crate::command::{
     Answer, Command, Done, Entry, Grant, RequestPromotion, Reserve, Rollback, StepDone, StepFailed,
     StepStarted,
 };
-use crate::decide::{self, Choice, MoveRequest, Predicate, Requester};
+use crate::decide::{self, Choice, MoveRequest, Predicate, PredicateName, Requester, Verdict};
 use crate::diagnose::{self, Diagnosis};
 use crate::drain;
 use crate::feed_stand_in;
@@ -173,14 +173,27 @@ fn ask(machine: &Machine, scope: &Scope) -> Option<Command> {
         return None;
     }
     let SuggestedMove { kind, to, cause } = wanted(machine, scope)?;
+    let limit = limit_reached(machine, scope, kind, &to).unwrap_or_default();
     Some(Command::RequestPromotion(RequestPromotion {
         kind,
         scope: scope.id.clone(),
         from: Some(scope.assigned.clone()),
         to,
-        reason: Some(cause.sentence()),
+        reason: Some(cause.sentence() + &limit),
         plan: None,
     }))
+}
+
+/// Says why a scope in mode `auto` needs approval, if it does.
+fn limit_reached(machine: &Machine, scope: &Scope, kind: Kind, to: &RegionName) -> Option<String> {
+    let (scope, to, by) = (scope.id.clone(), to.clone(), Requester::Controller);
+    let decision =
+        decide::decide(machine, &MoveRequest { kind, scope, to, by, promotion: None }).ok()?;
+    let is_limit =
+        |it: &&Predicate| it.name == PredicateName::Cooldown && it.verdict == Verdict::No;
+    let limit =
+        decision.predicates.iter().find(is_limit).filter(|_| decision.choice == Choice::Ask)?;
+    Some(format!("; the controller may not fail over by itself now ({})", limit.summary()))
 }
 
 /// A move that the controller would ask people for.
@@ -243,7 +256,7 @@ fn drive(machine: &Machine, scope: &Scope, promotion: &Promotion) -> Option<Comm
         }));
     }
     let run = Run { machine, scope, promotion, record };
-    match record.step {
+    let next = match record.step {
         Step::Preflight => run.preflight(),
         Step::Drain => run.drain(),
         Step::Reserve => run.reserve(),
@@ -255,7 +268,8 @@ fn drive(machine: &Machine, scope: &Scope, promotion: &Promotion) -> Option<Comm
         Step::Redirect => run.redirect(),
         Step::Validate => run.validate(),
         Step::Report => Some(run.done(run.summary())),
-    }
+    };
+    next.or_else(|| run.after_its_grant_ended())
 }
 
 /// One step of one promotion at the machine's time.
@@ -454,6 +468,20 @@ impl<'a> Run<'a> {
         let writes =
             report.role == Role::Primary && report.token >= token && report.first_visible.is_some();
         writes.then(|| self.done(format!("{} writes under {}", session.key.worker, report.token)))
+    }
+
+    /// Ends a step that waits for a holder that has left or was lost. The vacant scope has its own diagnosis.
+    fn after_its_grant_ended(&self) -> Option<Command> {
+        let has_ended = self.promotion.is_past_grant()
+            && self.scope.lease.is_none()
+            && self.scope.reservation.is_none();
+        has_ended.then(|| match (self.scope.kept_until, self.record.step) {
+            (None, Step::Activate) => {
+                self.failed("the lease expired before the holder reported its start")
+            }
+            (None, _) => self.skip("the lease has expired"),
+            (Some(_), _) => self.skip("the holder has released the lease"),
+        })
     }
 
     /// A driver that does not follow in time is tried on, and holds up nothing else: the scope has moved.

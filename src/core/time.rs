@@ -253,6 +253,13 @@ pub struct Stamp {
     pub wall: WallTime,
 }
 
+impl Stamp {
+    /// Returns the moment a span before this one, on both clocks.
+    pub fn earlier(self, span: Millis) -> Self {
+        Self { log: LogTime(self.log.0.saturating_sub(span.0)), wall: self.wall - span }
+    }
+}
+
 /// The named sets of timings.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]

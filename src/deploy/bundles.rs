@@ -1,5 +1,6 @@
 //! The layout of the output folder, and the files in each bundle.
 
+use super::alertmanager::Alertmanager;
 use super::file::{Deployment, PROMETHEUS, User};
 use super::settings::{
     self, DATA_FOLDER, NODE_PORT, ProcessSettings, Rendered, WORKER_PORT, ordered,
@@ -154,10 +155,12 @@ impl<'a> Bundles<'a> {
                 self.put(folder.join(format!("{role}.yaml")), text, 0o644)?;
                 let unit = match data == &Path::new(DATA_FOLDER).join(role) {
                     true => unit.to_owned(),
-                    false => unit.replace(
-                        "\nStateDirectory=",
-                        &format!("\nReadWritePaths={}\nStateDirectory=", data.display()),
-                    ),
+                    false => {
+                        let data = data.display();
+                        let mounted =
+                            format!("RequiresMountsFor={data}\n\n[Service]\nReadWritePaths={data}");
+                        unit.replace("\n[Service]", &mounted)
+                    }
                 };
                 self.put(folder.join(format!("cryptorun-{role}.service")), &unit, 0o644)?;
             }
@@ -192,6 +195,9 @@ impl<'a> Bundles<'a> {
         }
         for User { name, .. } in &self.deployment.users {
             let step = match name.as_str() {
+                PROMETHEUS if self.deployment.alertmanagers.is_empty() => {
+                    "copy to your Prometheus server; its alerts reach nobody until `alertmanager` is set".to_owned()
+                }
                 PROMETHEUS => "copy to your Prometheus server".to_owned(),
                 _ => format!("give to {name}, for `cryptorun context add`"),
             };
@@ -272,9 +278,12 @@ fn prometheus(deployment: &Deployment) -> String {
             "static_configs": [{ "targets": deployment.hosts.iter().map(|host| host.at(port)).collect::<Vec<_>>() }],
         })
     };
+    let receivers: Vec<_> = deployment.alertmanagers.iter().map(Alertmanager::config).collect();
+    let alerting = (!receivers.is_empty()).then(|| json!({ "alertmanagers": receivers }));
     settings::text(&ordered([
         ("global", json!({ "scrape_interval": "15s", "evaluation_interval": "15s" })),
         ("rule_files", json!(["alerts.yaml"])),
+        ("alerting", json!(alerting)),
         ("scrape_configs", json!([("node", NODE_PORT), ("worker", WORKER_PORT)].map(job))),
     ]))
 }

@@ -80,7 +80,7 @@ impl Signer {
             } else {
                 "; have your CA revoke its certificates"
             };
-            println!("deleted {}{revocation}", path.display());
+            say!("deleted {}{revocation}", path.display());
         }
         let (ca, crl) = match &settings.own_ca {
             Some(ca) => (ca.clone(), settings.own_crl.clone()),
@@ -116,7 +116,7 @@ impl Signer {
             }
         }
         if self.issuance.renew && self.authority.is_some() {
-            println!(
+            say!(
                 "renewed {} certificates until {}",
                 bundles.identities.len(),
                 wall_time(validity.to_unix_s)
@@ -147,10 +147,7 @@ impl Signer {
             && until < Validity::lasting(lifetime + CA_MARGIN).to_unix_s.min(extended.to_unix_s)
         {
             authority.extend(&self.folder, extended)?;
-            println!(
-                "extended the CA until {}; its key is unchanged",
-                wall_time(extended.to_unix_s)
-            );
+            say!("extended the CA until {}; its key is unchanged", wall_time(extended.to_unix_s));
         }
         if self.issuance.renew || !due.is_empty() {
             authority.update_crl(&self.folder, &due, lifetime)?;
@@ -213,7 +210,7 @@ fn open_authority(
         private::create_folder(folder).map_err(file_error(folder))?;
         authority.write(folder)?;
         authority.update_crl(folder, &[], settings.lifetime)?;
-        println!(
+        say!(
             "created the CA in {}; back up {} and keep it secret",
             folder.display(),
             bundles.out.display()

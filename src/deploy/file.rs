@@ -1,5 +1,6 @@
 //! Reads `deploy.yaml`.
 
+use super::alertmanager::Alertmanager;
 use cryptorun_control::settings::is_name;
 use cryptorun_core::config::market::Listing;
 use cryptorun_platform::pki::CA_LIFETIME;
@@ -35,6 +36,7 @@ pub struct Deployment {
     pub scopes: Vec<(String, Mapping)>,
     pub symbol_maps: Mapping,
     pub cluster_keys: Mapping,
+    pub alertmanagers: Vec<Alertmanager>,
     pub overrides: Overrides,
     pub certificates: CertificateSettings,
 }
@@ -85,6 +87,11 @@ impl Deployment {
             let scopes = scopes(r, listing.is_some());
             let defaults = [("mode", value(r, "mode")), ("people", value(r, "approvals"))];
             let cluster_keys = CLUSTER_KEYS.map(|key| (key, value(r, key)));
+            let parse = |text: &String| {
+                let refuse = |why| r.problem("alertmanager", why, "alerts.internal:9093");
+                Alertmanager::parse(text).map_err(refuse).ok()
+            };
+            let alertmanagers = r.strings("alertmanager").iter().filter_map(parse).collect();
             let (profile, symbol_maps) =
                 (r.string("profile").default("wan".to_owned()), mapping(r, "symbol_maps"));
             let (overrides, certificates) =
@@ -100,6 +107,7 @@ impl Deployment {
                 scopes,
                 symbol_maps,
                 cluster_keys: present(cluster_keys),
+                alertmanagers,
                 overrides,
                 certificates,
             })
@@ -173,7 +181,7 @@ fn hosts(r: &Reader) -> Vec<HostEntry> {
     hosts
 }
 
-fn host_name(text: &str) -> Result<String, String> {
+pub fn host_name(text: &str) -> Result<String, String> {
     let name = text.trim_end_matches('.').to_lowercase();
     let is_label = |label: &str| {
         !label.is_empty()

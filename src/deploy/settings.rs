@@ -189,8 +189,9 @@ fn others<'a>(
 fn listeners(host: &HostEntry, port: u16) -> [String; 3] {
     let any = match host.address.parse::<IpAddr>() {
         Ok(ip) if ip.is_loopback() => return [0, 1, 2].map(|offset| host.at(port + offset)),
-        Ok(IpAddr::V6(_)) => "[::]",
-        _ => "0.0.0.0",
+        Ok(IpAddr::V4(_)) => "0.0.0.0",
+        // A name may have addresses of either family.
+        _ => "[::]",
     };
     [format!("{any}:{port}"), format!("{any}:{}", port + 1), format!("127.0.0.1:{}", port + 2)]
 }

@@ -2,10 +2,11 @@
 
 use super::Process;
 use cryptorun_cli::doctor::{Finding, Probe};
+use cryptorun_platform::listener::listen;
 use cryptorun_platform::tls::{Expect, Protocol, TlsStore};
 use rustix::fs::{Access, access, statvfs};
 use std::io::ErrorKind;
-use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener};
+use std::net::{Ipv4Addr, SocketAddr};
 use std::os::unix::fs::MetadataExt;
 use std::sync::Arc;
 
@@ -66,7 +67,7 @@ pub(super) async fn check_ports(
         return vec![all.ok(format!("the {role} is running and listening"))];
     }
     let check = |(key, address): &(&str, SocketAddr)| {
-        let error = TcpListener::bind(address).err()?;
+        let error = listen(*address).err()?;
         let fix = match error.kind() {
             ErrorKind::AddrInUse => format!(
                 "find its user with `ss -ltnp 'sport = {}'`, or choose another port",
@@ -89,11 +90,7 @@ pub(super) async fn check_ports(
 /// Returns whether a process with this very identity listens at an address.
 async fn is_running(mut address: SocketAddr, tls: &Arc<TlsStore>) -> bool {
     if address.ip().is_unspecified() {
-        address.set_ip(if address.is_ipv4() {
-            Ipv4Addr::LOCALHOST.into()
-        } else {
-            Ipv6Addr::LOCALHOST.into()
-        });
+        address.set_ip(Ipv4Addr::LOCALHOST.into());
     }
     let id = tls.id();
     let expect = Expect::any_of(&id.cluster, &[id.class]).in_region(&id.region).with_id(&id.id);

@@ -22,6 +22,7 @@ pub mod segments;
 pub mod settings;
 pub mod shutdown;
 pub mod spawn;
+pub mod systemd;
 pub mod telemetry;
 pub mod tls;
 pub mod web;

@@ -15,11 +15,13 @@ use crate::boxed;
 use std::collections::BTreeMap;
 use std::io;
 use std::net::SocketAddr;
+use std::net::{Ipv4Addr, Ipv6Addr};
 use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use tokio::net::TcpSocket;
 
 use axum::extract::connect_info::Connected;
 use axum::serve::IncomingStream;
@@ -45,6 +47,8 @@ mod serve;
 #[cfg(test)]
 mod tests;
 
+/// The number of connections that may wait to be accepted.
+const BACKLOG: u32 = 1024;
 /// After `accept` fails (out of file descriptors, most likely): time for some to close.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(200);
 /// How often connections are checked for certificates that have ended.
@@ -83,6 +87,24 @@ pub enum ListenError {
     Failed { addr: SocketAddr, source: io::Error },
 }
 
+/// Listens at an address. `[::]` accepts IPv4 too, and only IPv4 on a host without IPv6.
+///
+/// # Errors
+/// The address is taken, or is not one of this host's.
+pub fn listen(addr: SocketAddr) -> io::Result<TcpListener> {
+    let is_dual = addr.ip() == Ipv6Addr::UNSPECIFIED;
+    let socket = match if addr.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() } {
+        Err(_) if is_dual => return listen((Ipv4Addr::UNSPECIFIED, addr.port()).into()),
+        socket => socket?,
+    };
+    if is_dual {
+        rustix::net::sockopt::set_ipv6_v6only(&socket, false)?;
+    }
+    socket.set_reuseaddr(true)?;
+    socket.bind(addr)?;
+    socket.listen(BACKLOG)
+}
+
 async fn bind(addr: SocketAddr) -> Result<(TcpListener, SocketAddr), ListenError> {
     let failed = |source: io::Error| match source.kind() {
         io::ErrorKind::AddrInUse => {
@@ -92,7 +114,7 @@ async fn bind(addr: SocketAddr) -> Result<(TcpListener, SocketAddr), ListenError
         io::ErrorKind::PermissionDenied => ListenError::Denied { addr, source },
         _ => ListenError::Failed { addr, source },
     };
-    let listener = TcpListener::bind(addr).await.map_err(failed)?;
+    let listener = listen(addr).map_err(failed)?;
     let bound = listener.local_addr().map_err(failed)?;
     Ok((listener, bound))
 }

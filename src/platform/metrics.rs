@@ -134,6 +134,10 @@ families! {
     Gauge partition_mode = "cryptorun_partition_mode" ["region"];
     /// Time since a scope's holder last reported progress.
     Gauge no_progress_seconds = "cryptorun_no_progress_seconds" ["tier", "group"];
+    /// Bytes that this process can still write to the volume of its data folder.
+    Gauge disk_free_bytes = "cryptorun_disk_free_bytes" [];
+    /// Size of the volume of this process's data folder.
+    Gauge disk_size_bytes = "cryptorun_disk_size_bytes" [];
     /// Unix time at which this process's certificate ends, by the class of its identity.
     Gauge certificate_expiry_seconds = "cryptorun_certificate_expiry_seconds" ["class"];
     /// Unix time at which this process's certificate, first CA or first revocation list expires.
@@ -170,6 +174,17 @@ impl Metrics {
     /// Has `collect` run before each rendering: for values that somebody else already counts.
     pub fn on_render(&self, collect: impl Fn(&Metrics) + Send + Sync + 'static) {
         lock(&self.collectors).push(Box::new(collect));
+    }
+
+    /// Exports the size and the free space of the volume that holds `folder`.
+    pub fn export_disk(&self, folder: std::path::PathBuf) {
+        self.on_render(move |metrics| {
+            if let Ok(volume) = rustix::fs::statvfs(&folder) {
+                let bytes = |blocks: u64| blocks as f64 * volume.f_frsize as f64;
+                metrics.disk_free_bytes.set([], bytes(volume.f_bavail));
+                metrics.disk_size_bytes.set([], bytes(volume.f_blocks));
+            }
+        });
     }
 
     /// Drops the collectors, and with them everything that they captured.

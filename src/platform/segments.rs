@@ -291,6 +291,11 @@ impl Log {
         self.shared().view().end
     }
 
+    /// Returns the number of batches that this log has ever synced. No crash lowers it.
+    pub fn synced_batches(&self) -> u64 {
+        self.shared().view().next_batch
+    }
+
     /// What the segments take on disk, without the one made ahead.
     pub fn disk_bytes(&self) -> u64 {
         self.shared().view().segments.values().map(|segment| segment.size).sum()

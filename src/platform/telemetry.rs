@@ -3,9 +3,13 @@
 //! The filter is a list of targets and levels (`info,cryptorun_raft=debug`), matched by prefix.
 //! Spans and regular expressions are deliberately absent: neither has been worth its cost.
 
-use std::io::{IsTerminal as _, Write as _};
+use std::io::{self, IsTerminal as _};
+use std::sync::OnceLock;
+use std::time::Duration;
 
-use tracing::Subscriber;
+use output::Output;
+use repeats::Repeats;
+use tracing::{Level, Metadata, Subscriber};
 use tracing_subscriber::filter::Targets;
 use tracing_subscriber::fmt::MakeWriter;
 use tracing_subscriber::layer::SubscriberExt as _;
@@ -14,6 +18,13 @@ use tracing_subscriber::util::SubscriberInitExt as _;
 use tracing_subscriber::{Layer, fmt};
 
 mod json;
+mod output;
+mod repeats;
+
+/// A process that exits waits this long for a reader of its last lines.
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
+
+static OUTPUT: OnceLock<Output> = OnceLock::new();
 
 /// The crates that log. A filter that misspells one would silently match nothing.
 const CRATES: [&str; 9] =
@@ -46,18 +57,40 @@ pub enum TelemetryError {
     Filter { filter: String, source: tracing_subscriber::filter::ParseError },
     #[error("{0}")]
     Level(String),
+    #[error("cannot start the thread that writes the log")]
+    Thread(#[source] io::Error),
     #[error("logs are set up already")]
     Twice(#[source] tracing_subscriber::util::TryInitError),
 }
 
-/// Sends the process's logs to stderr from now on.
+/// Sends the process's logs to stderr from now on. Call [`flush`] before the process exits.
 pub fn start(format: Format, filter: &str) -> Result<(), TelemetryError> {
     let targets = targets(filter)?;
-    let colour = std::io::stderr().is_terminal() && std::env::var_os("NO_COLOR").is_none();
+    let colour = io::stderr().is_terminal() && std::env::var_os("NO_COLOR").is_none();
+    let repeats = Repeats::default();
+    let limit = repeats.clone();
+    let output = Output::start(io::stderr(), output::stderr_is_journal(), move || repeats.report());
+    let output = output.map_err(TelemetryError::Thread)?;
+    let output = OUTPUT.get_or_init(|| output);
     tracing_subscriber::registry()
-        .with(layer(format, colour, std::io::stderr).with_filter(targets))
+        .with(layer(format, colour, |level, text| output.write(level, text)))
+        .with(limit)
+        .with(targets)
         .try_init()
         .map_err(TelemetryError::Twice)
+}
+
+/// Writes an error's text to stderr, after the log lines that are queued.
+pub fn write_error(text: &str) {
+    match OUTPUT.get() {
+        Some(output) => output.write(Level::ERROR, text),
+        None => drop(io::Write::write_all(&mut io::stderr(), text.as_bytes())),
+    }
+}
+
+/// Waits up to a second until the queued log lines are written.
+pub fn flush() {
+    OUTPUT.get().inspect(|output| output.flush(FLUSH_TIMEOUT));
 }
 
 /// What a filter asks for, with levels by the names that other tools have for them.
@@ -112,51 +145,67 @@ fn level(word: &str) -> Option<&'static str> {
     })
 }
 
-fn layer<S, W>(format: Format, colour: bool, writer: W) -> Box<dyn Layer<S> + Send + Sync>
+fn layer<S, W>(format: Format, colour: bool, write: W) -> Box<dyn Layer<S> + Send + Sync>
 where
     S: Subscriber + for<'span> LookupSpan<'span>,
-    W: for<'writer> MakeWriter<'writer> + Send + Sync + 'static,
+    W: Fn(Level, &str) + Send + Sync + 'static,
 {
     match format {
-        Format::Text => fmt::layer().with_ansi(colour).with_writer(writer).boxed(),
-        Format::Json => json::Lines::new(move |line: &str| {
-            // There is nowhere to say that logging failed.
-            let _ = writer.make_writer().write_all(line.as_bytes());
-        })
-        .boxed(),
+        Format::Text => fmt::layer().with_ansi(colour).with_writer(TextLines(write)).boxed(),
+        Format::Json => json::Lines::new(write).boxed(),
+    }
+}
+
+/// Passes each formatted event to a function, with its level.
+struct TextLines<W>(W);
+
+struct TextLine<'a, W>(&'a W, Level);
+
+impl<'a, W: Fn(Level, &str) + 'a> MakeWriter<'a> for TextLines<W> {
+    type Writer = TextLine<'a, W>;
+
+    fn make_writer(&'a self) -> Self::Writer {
+        TextLine(&self.0, Level::INFO)
+    }
+
+    fn make_writer_for(&'a self, meta: &Metadata<'_>) -> Self::Writer {
+        TextLine(&self.0, *meta.level())
+    }
+}
+
+impl<W: Fn(Level, &str)> io::Write for TextLine<'_, W> {
+    fn write(&mut self, event: &[u8]) -> io::Result<usize> {
+        (self.0)(self.1, &String::from_utf8_lossy(event));
+        Ok(event.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use std::io;
     use std::sync::{Arc, Mutex};
 
     use super::*;
 
-    #[derive(Clone, Default)]
-    struct Sink(Arc<Mutex<Vec<u8>>>);
-
-    impl io::Write for Sink {
-        fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-            self.0.lock().unwrap().extend_from_slice(bytes);
-            Ok(bytes.len())
-        }
-
-        fn flush(&mut self) -> io::Result<()> {
-            Ok(())
-        }
+    fn logged(format: Format, filter: &str, log: impl FnOnce()) -> String {
+        let text = Arc::new(Mutex::new(String::new()));
+        let sink = Arc::clone(&text);
+        let layer = layer(format, false, move |_, line| sink.lock().unwrap().push_str(line));
+        let filter = filter.parse::<Targets>().unwrap();
+        tracing::subscriber::with_default(
+            tracing_subscriber::registry().with(layer).with(Repeats::default()).with(filter),
+            log,
+        );
+        text.lock().unwrap().clone()
     }
 
-    fn logged(format: Format, filter: &str, log: impl FnOnce()) -> String {
-        let sink = Sink::default();
-        let writer = sink.clone();
-        let layer = layer(format, false, move || writer.clone());
-        let targets: Targets = filter.parse().unwrap();
-        let subscriber = tracing_subscriber::registry().with(layer.with_filter(targets));
-        tracing::subscriber::with_default(subscriber, log);
-        let bytes = sink.0.lock().unwrap().clone();
-        String::from_utf8(bytes).unwrap()
+    #[test]
+    fn repeated_lines_are_limited_except_at_level_debug() {
+        let text = logged(Format::Text, "debug", || (0..20).for_each(|_| talk()));
+        assert_eq!(["sealed", "detail"].map(|word| text.matches(word).count()), [5, 20]);
     }
 
     fn talk() {

@@ -24,6 +24,7 @@ use crate::warm::candles::Candles;
 use axum::extract::rejection::QueryRejection;
 use axum::extract::{Query, State};
 use axum::http::Uri;
+use axum::middleware;
 use axum::serve::Listener;
 use axum::{Json, Router};
 use cryptorun_client::session::lease_history::LeaseSpan;
@@ -92,7 +93,9 @@ where
 
 /// Routes under mutual TLS.
 pub fn api(api: Api) -> Router {
-    routes::router(&api).merge(health::routes()).fallback(no_route).with_state(api)
+    let health =
+        health::routes().route_layer(middleware::from_fn_with_state(api.clone(), health::guard));
+    routes::router(&api).merge(health).fallback(no_route).with_state(api)
 }
 
 /// Responds with 404 and points to the admin API, which such requests are usually meant for.

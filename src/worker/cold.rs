@@ -30,7 +30,7 @@ pub mod progress;
 pub mod quotes;
 pub mod replica;
 pub mod rollup;
-mod sharing;
+pub mod sharing;
 pub mod storage;
 #[cfg(test)]
 pub(crate) mod tests;

@@ -23,6 +23,7 @@ use cryptorun_platform::listener::{Limits, ListenError, MtlsListener, PlainListe
 use cryptorun_platform::metrics::Metrics;
 use cryptorun_platform::segments::{Driver, Owner};
 use cryptorun_platform::shutdown::Shutdown;
+use cryptorun_platform::systemd;
 use cryptorun_platform::tls::{Expect, Protocol, TlsError, TlsStore, error_chain};
 use std::collections::BTreeMap;
 use std::io;
@@ -126,6 +127,7 @@ pub async fn run(
     ];
     let (mut running, worker) = (worker.start(), worker.shared);
     tracing::info!(region = %settings.region, "worker is up");
+    systemd::ready();
 
     let can_start = || {
         let settings = read_worker(&file).map_err(|error| error_chain(&error))?;
@@ -170,6 +172,7 @@ fn environment(
     let id = tls.id();
     let metrics = Metrics::new();
     tls.export(&metrics);
+    metrics.export_disk(settings.data.clone());
     let framed = FramedPeers::new(
         tls,
         Expect::workers(&id.cluster),

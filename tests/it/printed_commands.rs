@@ -115,6 +115,7 @@ fn parse(grammar: &mut clap::Command, words: &[String]) -> Result<(), String> {
         }
         let Err(error) = grammar.try_get_matches_from_mut(&line) else { return Ok(()) };
         match error.kind() {
+            ErrorKind::DisplayHelp => return Ok(()),
             // The advice does not claim to be complete.
             ErrorKind::MissingRequiredArgument
             | ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand

@@ -11,7 +11,7 @@ use cryptorun_core::wire::{NodeSeen, NodeStatus};
 
 #[derive(Clone, Debug, Args)]
 pub struct Nodes {
-    /// Exit 1 if a node does not respond, has a full disk or has a different state
+    /// Exit 1 if a node does not respond, does not keep up, has a full disk or has a different state
     #[arg(long)]
     check: bool,
 }
@@ -19,17 +19,19 @@ pub struct Nodes {
 pub async fn run(args: Nodes, context: &mut Context) -> Ended {
     let nodes: Vec<NodeSeen> = context.client.get("/v1/cluster/nodes").await?;
     context.show(&nodes, |nodes, screen| table(nodes, &screen.facts))?;
-    let well = nodes.iter().all(|node| {
-        let works = node.standing.as_ref().is_some_and(|standing| standing.no_space.is_none());
-        works && node.agrees != Some(false)
-    });
+    let is_healthy = |node: &NodeSeen| {
+        node.standing.is_some() && cause(node).is_none() && node.agrees != Some(false)
+    };
+    let well = !nodes.is_empty() && nodes.iter().all(is_healthy);
     Ok(if args.check && !well { Exit::CheckFailed } else { Exit::Done })
 }
 
 /// What is wrong with it, as far as one line can say.
-fn cause(node: &NodeSeen) -> String {
-    let no_space = || node.standing.as_ref().and_then(|standing| standing.no_space.clone());
-    node.cause.clone().or_else(no_space).unwrap_or_default()
+fn cause(node: &NodeSeen) -> Option<String> {
+    let Some(status) = &node.standing else { return node.cause.clone() };
+    let condition = status.condition.map(|condition| format!("it {condition}"));
+    let no_quorum = status.quorum_lost.map(|span| format!("it has had no quorum for {span}"));
+    status.no_space.clone().or(condition).or(no_quorum)
 }
 
 /// Also shown by `upgrade`.
@@ -55,7 +57,7 @@ pub fn table(nodes: &[NodeSeen], facts: &TerminalInfo) -> String {
             said(|s| s.applied.to_string()).into(),
             state.into(),
             or_none(node.standing.as_ref().and_then(|s| s.disk.clone())).into(),
-            cause(node).into(),
+            cause(node).unwrap_or_default().into(),
         ]);
     }
     table.draw(facts)

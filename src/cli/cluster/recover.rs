@@ -166,6 +166,8 @@ mod tests {
             last_term,
             quorum_lost: None,
             no_space: None,
+            condition: None,
+            unusable_drivers: Vec::new(),
             wall: WallTime(0),
         });
         Asked { endpoint: format!("n{node}:1"), standing, cause: None }

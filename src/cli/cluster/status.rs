@@ -15,7 +15,7 @@ pub struct Status {
     /// Query only the first endpoint, which needs no quorum
     #[arg(long)]
     local: bool,
-    /// Exit 1 if a voter is missing or there is no leader
+    /// Exit 1 if a voter is missing or does not keep up, or there is no leader
     #[arg(long)]
     check: bool,
 }

@@ -69,7 +69,17 @@ async fn check_endpoint(node: Client) -> Vec<Finding> {
 
 async fn check_processes(context: &Context, findings: &mut Vec<Finding>) -> Result<(), Failure> {
     let client = &context.client;
-    findings.extend(client.get::<Vec<NodeSeen>>("/v1/cluster/nodes").await?.iter().map(check_node));
+    for node in client.get::<Vec<NodeSeen>>("/v1/cluster/nodes").await? {
+        findings.push(check_node(&node));
+        let probe = Probe::new("notify", format!("node {} in {}", node.node, node.region));
+        let fix = "give that node's user the file or program; then run: cryptorun notify test";
+        findings.extend(
+            node.standing
+                .iter()
+                .flat_map(|it| &it.unusable_drivers)
+                .map(|why| probe.fail(why, fix)),
+        );
+    }
     let sessions: Vec<SessionStatus> = client.get("/v1/sessions").await?;
     for RegionStatus { region, .. } in client.get::<Vec<RegionStatus>>("/v1/regions").await? {
         let own: Vec<_> = sessions.iter().filter(|it| it.region == region && !it.barred).collect();
@@ -110,6 +120,9 @@ async fn check_processes(context: &Context, findings: &mut Vec<Finding>) -> Resu
 
 fn check_node(node: &NodeSeen) -> Finding {
     let probe = Probe::new("node", format!("{} in {}", node.node, node.region));
+    if let Some(condition) = node.standing.as_ref().and_then(|it| it.condition) {
+        return probe.fail(format!("it {condition}"), "see the next step: cryptorun status");
+    }
     match (node.standing.as_ref().map(|it| it.no_space.as_ref()), node.agrees) {
         (None, _) => probe.fail(node.cause.as_deref().unwrap_or("does not respond"), CHECK_SERVICE),
         (Some(Some(why)), _) => {

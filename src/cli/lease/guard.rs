@@ -41,7 +41,7 @@ pub enum Order {
     KillAt(u64),
     /// Send a signal to the process group.
     Signal(i32),
-    /// Send a signal, and kill the program if it outlasts the grace period.
+    /// Send a signal to every descendant, and kill the program if it outlasts the grace period.
     Stop(i32),
 }
 
@@ -166,6 +166,9 @@ async fn supervise(args: &GuardArgs, channel: &mut Channel) -> io::Result<Ending
         // The group may be empty by now.
         let _ = Signal::from_named_raw(signal).map(|signal| kill_process_group(program, signal));
     };
+    let stop = |signal: i32| {
+        Signal::from_named_raw(signal).inspect(|signal| processes::signal_all(program, *signal));
+    };
     let (mut ending, mut grace_ends, mut has_wrapper) = (None, None, true);
     loop {
         let remains = processes::reap(|pid, status| {
@@ -176,7 +179,7 @@ async fn supervise(args: &GuardArgs, channel: &mut Channel) -> io::Result<Ending
             return Ok(ending.unwrap_or(Ending::Expired));
         }
         if ending.is_some() && grace_ends.is_none() {
-            send(Signal::TERM.as_raw());
+            stop(Signal::TERM.as_raw());
             grace_ends = Some(now + grace);
         }
         let kill_at = grace_ends.map_or(deadline, |end| deadline.min(end));
@@ -192,7 +195,7 @@ async fn supervise(args: &GuardArgs, channel: &mut Channel) -> io::Result<Ending
                 Some(Order::KillAt(at)) => deadline = BootTime(at),
                 Some(Order::Signal(signal)) => send(signal),
                 Some(Order::Stop(signal)) => {
-                    send(signal);
+                    stop(signal);
                     grace_ends.get_or_insert(SystemClock.boot() + grace);
                 }
                 None => (deadline, has_wrapper) = (BootTime(0), false),

@@ -90,19 +90,43 @@ pub fn reap(mut exited: impl FnMut(Pid, WaitStatus)) -> bool {
 
 /// Kills this process's children. Repeated after [`adopt_orphans`], it reaches every descendant, in any process group.
 pub fn kill_children() {
-    let own = process::getpid().as_raw_nonzero().get();
-    for entry in std::fs::read_dir("/proc").into_iter().flatten().flatten() {
-        let pid =
-            entry.file_name().to_str().and_then(|name| name.parse().ok()).and_then(Pid::from_raw);
-        if let Some(pid) = pid.filter(|_| parent_of(&entry.path()) == Some(own)) {
-            // It may have exited since.
-            let _ = process::kill_process(pid, Signal::KILL);
+    let own = process::getpid();
+    for child in all_processes().iter().filter(|it| it.parent == Some(own)) {
+        // It may have exited since.
+        let _ = process::kill_process(child.pid, Signal::KILL);
+    }
+}
+
+/// Sends a signal to a process group, and to the descendants of this process that have left that group.
+pub fn signal_all(group: Pid, signal: Signal) {
+    let (all, mut parents) = (all_processes(), vec![process::getpid()]);
+    // Any of these processes may have exited by now.
+    let _ = process::kill_process_group(group, signal);
+    while let Some(parent) = parents.pop() {
+        for child in all.iter().filter(|it| it.parent == Some(parent)) {
+            parents.push(child.pid);
+            if child.group != Some(group) {
+                let _ = process::kill_process(child.pid, signal);
+            }
         }
     }
 }
 
-fn parent_of(process: &Path) -> Option<i32> {
-    let stat = std::fs::read(process.join("stat")).ok()?;
-    // The name before the state may contain anything.
-    String::from_utf8_lossy(&stat).rsplit_once(") ")?.1.split(' ').nth(1)?.parse().ok()
+struct ProcessIds {
+    pid: Pid,
+    parent: Option<Pid>,
+    group: Option<Pid>,
+}
+
+fn all_processes() -> Vec<ProcessIds> {
+    let parse = |text: &str| text.parse().ok().filter(|id| *id > 0).and_then(Pid::from_raw);
+    let read = |entry: std::fs::DirEntry| {
+        let pid = parse(entry.file_name().to_str()?)?;
+        let stat = std::fs::read(entry.path().join("stat")).ok()?;
+        let stat = String::from_utf8_lossy(&stat);
+        // The name before the state may contain anything.
+        let mut ids = stat.rsplit_once(") ")?.1.split(' ').skip(1).map(parse);
+        Some(ProcessIds { pid, parent: ids.next()?, group: ids.next()? })
+    };
+    std::fs::read_dir("/proc").into_iter().flatten().flatten().filter_map(read).collect()
 }

@@ -1,12 +1,13 @@
 //! `lease run`: starts a program while this process holds a lease, and stops it before the lease ends.
 
 use super::guard::{Ending, Guard, Order};
-use super::{cannot, processes};
+use super::{cannot, health, processes};
 use crate::args::{ClientArgs, span};
 use crate::client::credentials;
+use crate::exit::Exit;
 use crate::failure::Failure;
 use clap::Args;
-use cryptorun_client::lease::{Candidate, Tenure};
+use cryptorun_client::lease::{Candidate, Tenure, Turn};
 use cryptorun_core::scope::ScopeId;
 use cryptorun_core::time::Millis;
 use cryptorun_platform::backoff::Backoff;
@@ -45,8 +46,20 @@ pub struct Run {
     #[arg(long, value_name = "SPAN", default_value = "10s", value_parser = grace)]
     grace: Duration,
     /// Restarts after consecutive failures, or `unlimited`; then exit with the program's code
-    #[arg(long, value_name = "N", default_value = "5", value_parser = restarts)]
+    #[arg(long, value_name = "N", default_value = "5", value_parser = restarts, conflicts_with = "once")]
     max_restarts: u32,
+    /// Shell command that checks the program; after three failures in a row the program is restarted
+    #[arg(long, value_name = "CMD")]
+    health: Option<OsString>,
+    /// Pause between health checks, and the time limit of each
+    #[arg(long, value_name = "SPAN", default_value = "10s", value_parser = positive, requires = "health")]
+    health_interval: Duration,
+    /// Run a scheduled job: at most one of the processes that start together runs the program, and all exit
+    #[arg(long)]
+    once: bool,
+    /// How long a job waits for the lease, and how far apart its regions may start; at most half its period
+    #[arg(long, value_name = "SPAN", default_value = "20s", value_parser = positive, requires = "once")]
+    wait: Duration,
     /// Program and its arguments
     #[arg(last = true, required = true)]
     program: Vec<OsString>,
@@ -56,6 +69,8 @@ pub struct Run {
 enum Next {
     /// It ended by itself.
     Ended(Ending),
+    /// The health check made it stop, with this last result.
+    Unhealthy(String),
     /// The lease made it stop.
     StandBy,
     /// The wrapper was told to stop.
@@ -78,7 +93,7 @@ pub async fn run(args: Run, client: &ClientArgs) -> Result<u8, Failure> {
     let signals = signals().map_err(cannot("listen for signals"))?;
     let candidate = Candidate::join(args.scope.clone(), endpoints, &tls)?;
     let mut wrapper = Wrapper { args, region: tls.id().region, candidate, signals };
-    let code = wrapper.run().await;
+    let code = if wrapper.args.once { wrapper.run_once().await } else { wrapper.run().await };
     wrapper.candidate.leave().await;
     code
 }
@@ -96,26 +111,20 @@ impl Wrapper {
             let (what, next) =
                 self.start(&tenure).await.map_err(cannot("start the program's guard"))?;
             drop(tenure);
-            let ending = match next {
+            let (cause, code) = match next {
                 Next::StandBy => continue,
-                Next::Exit(code) => return Ok(code),
-                Next::Ended(ending) => ending,
-            };
-            let cause = match ending {
-                Ending::Exited(0) => return Ok(0),
-                Ending::Signalled(signal) => format!("{what} was killed by signal {signal}"),
-                other => format!("{what} exited with code {}", other.code()),
+                Next::Exit(code) | Next::Ended(Ending::Exited(code @ 0)) => return Ok(code),
+                failure => failure.describe(what),
             };
             if !self.candidate.has_failure() {
                 failures = 0;
                 backoff.reset();
             }
             failures = failures.saturating_add(1);
-            let can_start =
-                ![processes::NOT_EXECUTABLE, processes::NOT_FOUND].contains(&ending.code());
+            let can_start = ![processes::NOT_EXECUTABLE, processes::NOT_FOUND].contains(&code);
             if failures > self.args.max_restarts || !can_start {
                 tracing::error!(cause, failures, "giving up the lease");
-                return Ok(ending.code());
+                return Ok(code);
             }
             let wait = backoff.next_wait();
             tracing::warn!(cause, failures, after = %Millis::from(wait), "restarting");
@@ -123,26 +132,68 @@ impl Wrapper {
             self.candidate.report_failure(cause, failures >= DEGRADED_AFTER_FAILURES);
             tokio::select! {
                 () = tokio::time::sleep(wait) => {}
-                () = stop_signal(&mut self.signals) => return Ok(ending.code()),
+                () = stop_signal(&mut self.signals) => return Ok(code),
             }
         }
+    }
+
+    /// Runs a job, unless another process runs it in this period. It is never restarted.
+    async fn run_once(&mut self) -> Result<u8, Failure> {
+        let (scope, wait) = (self.args.scope.clone(), self.args.wait);
+        let turn = tokio::select! {
+            turn = self.candidate.acquire_once(wait) => turn?,
+            () = stop_signal(&mut self.signals) => return Ok(0),
+        };
+        let tenure = match turn {
+            Turn::Run(tenure) => tenure,
+            Turn::Served(region) => {
+                tracing::info!(%scope, %region, "another process runs the job in this period");
+                return Ok(0);
+            }
+            Turn::Missed => {
+                let message = format!("no region started {scope} within {}", Millis::from(wait));
+                let hint = "its last run may not have ended, or a failover waits for approval: cryptorun status";
+                return Err(Failure::Check { message, hint: Some(hint.to_owned()) });
+            }
+            Turn::Unreachable(cause) => {
+                return Err(Failure::Unreachable { tried: Vec::new(), hint: Some(cause) });
+            }
+            Turn::Unsupported => {
+                let hint =
+                    "upgrade every node and worker; docs/runbooks/rolling-upgrade.md has the steps";
+                return Err(Failure::usage_hint("--once needs cluster version 5", hint));
+            }
+        };
+        let (what, next) =
+            self.start(&tenure).await.map_err(cannot("start the program's guard"))?;
+        let (cause, code) = next.describe(what);
+        if code != 0 {
+            tracing::error!(cause, "the job failed");
+        }
+        Ok(code)
     }
 
     /// Runs the fence command and then the program. Returns which of them ran last, and its result.
     async fn start(&mut self, tenure: &Tenure) -> io::Result<(&'static str, Next)> {
         if let Some(fence) = self.args.fence.clone() {
-            match self.supervise(&["/bin/sh".into(), "-c".into(), fence], tenure).await? {
+            match self.supervise(&["/bin/sh".into(), "-c".into(), fence], None, tenure).await? {
                 Next::Ended(Ending::Exited(0)) => {}
                 next => return Ok(("the fence command", next)),
             }
         }
         tracing::info!(token = tenure.fencing_token(), "starting the program");
         tenure.started();
-        Ok(("the program", self.supervise(&self.args.program.clone(), tenure).await?))
+        let (program, health) = (self.args.program.clone(), self.args.health.clone());
+        Ok(("the program", self.supervise(&program, health, tenure).await?))
     }
 
     /// Runs a command until all of its processes have ended.
-    async fn supervise(&mut self, command: &[OsString], tenure: &Tenure) -> io::Result<Next> {
+    async fn supervise(
+        &mut self,
+        command: &[OsString],
+        health: Option<OsString>,
+        tenure: &Tenure,
+    ) -> io::Result<Next> {
         if tenure.stop_reason().is_some() {
             return Ok(Next::StandBy);
         }
@@ -159,6 +210,8 @@ impl Wrapper {
         let mut guard = Guard::spawn(command, &environment, kill_at(deadline), self.args.grace)?;
         let mut stable = std::pin::pin!(tokio::time::sleep(STABLE_AFTER));
         let (mut is_stopping, mut forwarded) = (false, Vec::new());
+        let (mut is_healthy, mut failed_checks, mut unhealthy) = (health.is_none(), 0, None);
+        let mut checks = health::checks(health, self.args.health_interval, environment.to_vec());
         let report = loop {
             tokio::select! {
                 biased;
@@ -177,11 +230,23 @@ impl Wrapper {
                     let order = if STOP_SIGNALS.contains(&signal) { Order::Stop } else { Order::Signal };
                     guard.order(order(signal.as_raw())).await;
                 }
-                () = &mut stable, if self.candidate.has_failure() => self.candidate.clear_failure(),
+                Some(result) = checks.next(), if !is_stopping && unhealthy.is_none() => {
+                    is_healthy = result.is_ok();
+                    failed_checks = if is_healthy { 0 } else { failed_checks + 1 };
+                    if let Err(cause) = result {
+                        tracing::warn!(cause, failed_checks, "the health check failed");
+                        if failed_checks >= health::FAILURES_MAX {
+                            unhealthy = Some(cause);
+                            guard.order(Order::Stop(Signal::TERM.as_raw())).await;
+                        }
+                    }
+                }
+                () = &mut stable, if is_healthy && self.candidate.has_failure() => self.candidate.clear_failure(),
                 // The guard itself is frozen.
                 () = tokio::time::sleep(tenure.valid_for()) => if tenure.deadline().is_none() { break None },
             }
         };
+        drop(checks);
         guard.finish(report).await;
         let ending = report.unwrap_or(Ending::Signalled(Signal::KILL.as_raw()));
         let ends_wrapper = |signal: &Signal| {
@@ -192,8 +257,24 @@ impl Wrapper {
         } else if is_stopping || ending == Ending::Expired {
             Next::StandBy
         } else {
-            Next::Ended(ending)
+            unhealthy.map_or(Next::Ended(ending), Next::Unhealthy)
         })
+    }
+}
+
+impl Next {
+    /// Returns a sentence about the end of `what`, and the wrapper's exit code for it.
+    fn describe(&self, what: &str) -> (String, u8) {
+        let failed = Exit::CheckFailed.code();
+        match self {
+            Self::Ended(ending @ Ending::Signalled(signal)) => {
+                (format!("{what} was killed by signal {signal}"), ending.code())
+            }
+            Self::Ended(ending) => Self::Exit(ending.code()).describe(what),
+            Self::Exit(code) => (format!("{what} exited with code {code}"), *code),
+            Self::Unhealthy(cause) => (format!("the health check {cause}"), failed),
+            Self::StandBy => (format!("{what} was stopped because the lease ended"), failed),
+        }
     }
 }
 
@@ -216,6 +297,10 @@ fn grace(text: &str) -> Result<Duration, String> {
     let too_long =
         || "must be at most 25s, because a switchover waits 30s for the program".to_owned();
     Some(span(text)?).filter(|grace| *grace <= GRACE_MAX).ok_or_else(too_long)
+}
+
+fn positive(text: &str) -> Result<Duration, String> {
+    Some(span(text)?).filter(|it| !it.is_zero()).ok_or_else(|| "must be longer than 0s".to_owned())
 }
 
 fn restarts(text: &str) -> Result<u32, String> {

@@ -1,7 +1,7 @@
 //! Whom the cluster notifies, and how that went.
 
 use super::table::{Cell, Table, Tone};
-use super::text::moment;
+use super::text::{list, moment};
 use crate::screen::TerminalInfo;
 use cryptorun_core::notify::Receipt;
 use cryptorun_core::wire::{DriverTried, NotifyStatus};
@@ -79,7 +79,8 @@ pub fn tried(tried: &[DriverTried]) -> String {
     let mut text = String::new();
     for driver in tried {
         let (sign, how) = match &driver.failed {
-            None => ('✓', "delivered".to_owned()),
+            None if driver.delivered_by.is_empty() => ('✓', "delivered".to_owned()),
+            None => ('✓', format!("delivered from {}", list(&driver.delivered_by))),
             Some(why) => ('✗', format!("delivery failed: {why}")),
         };
         text.push_str(&format!(

@@ -1,20 +1,25 @@
-//! The table that tells the truth, after two lines that say whether it matters.
+//! Renders `status`: the incidents first, then the table of scopes, and the symptoms on request.
 
+use super::incident;
 use super::table::{Cell, Table, Tone, painted};
 use super::text::{NONE, list, moment, or_none};
 use crate::screen::TerminalInfo;
 use cryptorun_core::application::{NOT_TRACKED, PROGRAM_CHECK};
 use cryptorun_core::diagnose::{Class, Diagnosis, Severity};
+use cryptorun_core::incident::ActiveIncident;
 use cryptorun_core::region::RegionName;
 use cryptorun_core::scope::{Phase, Role};
 use cryptorun_core::time::WallTime;
 use cryptorun_core::wire::{Consistency, Level, ReadAt, ScopeStatus, SinkStatus, Status};
 use std::collections::BTreeSet;
 
-/// Everything, or the columns of one region.
+/// Renders all scopes, or the columns of one region.
 pub fn status(status: &Status, only: Option<&RegionName>, facts: &TerminalInfo) -> String {
     let mut text = read_at(&status.at);
-    text.push_str(&truth(status, facts));
+    text.push_str(&match status.incidents.is_empty() {
+        true => truth(status, facts),
+        false => incident::summary(status, facts),
+    });
     text.push('\n');
     if status.scopes.is_empty() {
         text.push_str("no scope matches\n");
@@ -27,6 +32,16 @@ pub fn status(status: &Status, only: Option<&RegionName>, facts: &TerminalInfo) 
     text.push_str(&table.draw(facts));
     text.push_str(&notes(status));
     text
+}
+
+/// Renders what the incidents explain. Several symptoms are only counted, unless `all` are wanted.
+pub fn symptoms(status: &Status, all: bool, facts: &TerminalInfo) -> String {
+    match shown(status).count() {
+        _ if status.incidents.is_empty() => String::new(),
+        count if count > 1 && !all => format!("\n{count} symptoms: cryptorun status --symptoms\n"),
+        0 if !all => String::new(),
+        _ => format!("\n{}", truth(status, facts)),
+    }
 }
 
 /// The first line: who says so, how sure, how old.
@@ -74,10 +89,7 @@ fn truth(status: &Status, facts: &TerminalInfo) -> String {
 
 /// What is worth a line: not a blink, but every sign that somebody is going.
 pub fn shown(status: &Status) -> impl Iterator<Item = &Diagnosis> {
-    status.diagnoses.iter().filter(|found| {
-        found.confirmed
-            || matches!(found.class, Class::RegionLost { .. } | Class::HolderLost { .. })
-    })
+    status.diagnoses.iter().filter(|found| found.is_shown())
 }
 
 /// A diagnosis in one line.
@@ -126,14 +138,28 @@ pub fn circumstances(found: &Diagnosis, now: WallTime) -> String {
 
 /// Returns a phrase for each scope, copy or credential that is outside its target.
 pub fn past_target(status: &Status) -> Vec<String> {
+    past_target_except(status, &[])
+}
+
+/// Returns the phrases of [`past_target`] that these incidents do not explain.
+pub fn past_target_except(status: &Status, incidents: &[ActiveIncident]) -> Vec<String> {
+    let is_faulty =
+        |region: &RegionName| incidents.iter().any(|it| it.region.as_ref() == Some(region));
     let mut past = Vec::new();
-    for scope in &status.scopes {
+    for scope in status
+        .scopes
+        .iter()
+        .filter(|it| incidents.iter().all(|known| !known.scopes.contains(&it.scope)))
+    {
         match &scope.phase {
+            Phase::Vacant if scope.job => {}
             Phase::Vacant => past.push(format!("{} is vacant", scope.scope)),
             Phase::Degraded { why } => past.push(format!("{} is degraded: {why}", scope.scope)),
             Phase::Active | Phase::Draining | Phase::Sealing => {}
         }
-        for (region, sink) in scope.regions.iter().filter(|(_, s)| s.level != Level::Ok) {
+        for (region, sink) in
+            scope.regions.iter().filter(|(region, s)| s.level != Level::Ok && !is_faulty(region))
+        {
             if scope.scope.is_application() {
                 past.push(format!("{} in {region}: {}", scope.scope, candidate(sink)));
                 continue;
@@ -152,7 +178,9 @@ pub fn past_target(status: &Status) -> Vec<String> {
             });
         }
     }
-    if status.at.voters_up < status.at.voters {
+    let is_of_nodes =
+        |it: &ActiveIncident| it.region.is_some() || it.symptoms.contains(&Class::IsolatedSelf);
+    if status.at.voters_up < status.at.voters && !incidents.iter().any(is_of_nodes) {
         past.push(format!("{} of {} voters respond", status.at.voters_up, status.at.voters));
     }
     if !status.expiring.is_empty() {
@@ -298,6 +326,7 @@ pub fn mode(scope: &ScopeStatus) -> String {
 
 pub fn phase(scope: &ScopeStatus) -> Cell {
     let tone = match scope.phase {
+        Phase::Vacant if scope.job => return "idle".into(),
         Phase::Vacant | Phase::Degraded { .. } => Tone::Bad,
         Phase::Active | Phase::Draining | Phase::Sealing => Tone::Plain,
     };

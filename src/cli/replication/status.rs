@@ -1,18 +1,21 @@
-//! `status`: the truth in two lines, then the table.
+//! `status`: the incidents, then the table.
 
 use crate::Ended;
 use crate::args::{Format, ScopeFilter};
 use crate::context::Context;
 use crate::exit::Exit;
 use crate::failure::Failure;
+use crate::render::incident;
 use crate::render::status as render;
 use clap::Args;
+use cryptorun_core::diagnose::Class;
 use cryptorun_core::region::{RegionName, resolve};
 use cryptorun_core::wire::{RegionStatus, Status as Answer};
 use std::time::Duration;
 
 /// How often `--watch` looks.
 const WATCH: Duration = Duration::from_secs(2);
+const LOCAL_VIEW_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(Clone, Debug, Args)]
 pub struct Status {
@@ -27,6 +30,9 @@ pub struct Status {
     /// Query only the first endpoint, which needs no quorum, and show the age of its view
     #[arg(long)]
     local: bool,
+    /// List the symptoms that the incidents explain
+    #[arg(long)]
+    symptoms: bool,
     /// Exit 1 if anything needs attention
     #[arg(long)]
     check: bool,
@@ -54,7 +60,13 @@ pub async fn run(args: Status, context: &mut Context) -> Ended {
 async fn look(args: &Status, context: &mut Context) -> Ended {
     let consistency = if args.local { "stale" } else { "linearizable" };
     let mut answer: Answer =
-        context.client.get(&format!("/v1/status?consistency={consistency}")).await?;
+        match context.client.get(&format!("/v1/status?consistency={consistency}")).await {
+            Err(failure @ Failure::Unreachable { .. }) if !args.local => {
+                show_lost_quorum(context).await;
+                return Err(failure);
+            }
+            other => other?,
+        };
     let region = match &args.region {
         Some(typed) => Some(named(typed, &answer, consistency, context).await?),
         None => None,
@@ -67,11 +79,24 @@ async fn look(args: &Status, context: &mut Context) -> Ended {
     if args.watch && context.format == Format::Table {
         context.screen.clear()?;
     }
-    context
-        .show(&answer, |answer, screen| render::status(answer, region.as_ref(), &screen.facts))?;
+    context.show(&answer, |answer, screen| {
+        render::status(answer, region.as_ref(), &screen.facts)
+            + &render::symptoms(answer, args.symptoms, &screen.facts)
+    })?;
     match args.check && !render::is_healthy(&answer) {
         true => Ok(Exit::CheckFailed),
         false => Ok(Exit::Done),
+    }
+}
+
+/// Says what a lost quorum means, if some node still responds. The scopes are not shown, because they are outdated.
+async fn show_lost_quorum(context: &mut Context) {
+    let client = context.client.clone().within(LOCAL_VIEW_TIMEOUT);
+    let Ok(mut view) = client.get::<Answer>("/v1/status?consistency=stale").await else { return };
+    view.incidents.retain(|it| it.symptoms.contains(&Class::IsolatedSelf));
+    if !view.incidents.is_empty() {
+        view.todo.clear();
+        context.screen.say(incident::summary(&view, &context.screen.facts.clone()).trim_end());
     }
 }
 

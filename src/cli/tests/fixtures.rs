@@ -50,6 +50,7 @@ pub fn config() -> ClusterConfig {
         traffic: Default::default(),
         market: Default::default(),
         services: Default::default(),
+        detection: Default::default(),
     }
 }
 
@@ -86,6 +87,7 @@ pub fn sink(role: Role, age: u64, level: Level) -> SinkStatus {
 pub fn scope(id: ScopeId, holder: &str, regions: &[&str]) -> ScopeStatus {
     let role = |name: &str| if name == holder { Role::Primary } else { Role::Replica };
     ScopeStatus {
+        job: false,
         scope: id,
         mode: Mode::Approve,
         phase: Phase::Active,
@@ -119,6 +121,7 @@ pub fn status() -> Status {
     let mut eu = scope(ScopeId::new(Tier::Warm, "eu"), "eu-west-1", &["eu-west-1"]);
     eu.residency = Some(region("eu-west-1"));
     Status {
+        incidents: Vec::new(),
         expiring: Vec::new(),
         at: read_at(),
         diagnoses: Vec::new(),

@@ -76,6 +76,7 @@ async fn drivers_what_is_due_and_what_was_notified_stand_on_one_page() {
 #[tokio::test]
 async fn a_try_says_how_each_did_and_fails_with_any() {
     let tried = |driver: &str, failed: Option<&str>| DriverTried {
+        delivered_by: Vec::new(),
         driver: driver.to_owned(),
         way: "webhook".to_owned(),
         took: Millis(210),

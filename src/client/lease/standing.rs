@@ -3,6 +3,7 @@
 use super::StopReason;
 use crate::session::client::Reporter;
 use crate::session::state::SessionState;
+use cryptorun_core::application::JobState;
 use cryptorun_core::directive::{Directive, HandOver, Want};
 use cryptorun_core::position::Position;
 use cryptorun_core::report::{ScopeReport, Sealed, WorkerReport};
@@ -34,6 +35,7 @@ struct Work {
     stopped: Option<WallTime>,
     /// The cause, and whether the work keeps failing.
     failure: Option<(String, bool)>,
+    job: Option<JobState>,
 }
 
 /// Wakes on every change of the directives, the lease or the work.
@@ -80,6 +82,14 @@ impl Standing {
 
     pub fn set_failure(&self, failure: Option<(String, bool)>) {
         self.work.send_modify(|work| work.failure = failure);
+    }
+
+    pub fn set_job(&self, state: JobState) {
+        self.work.send_modify(|work| work.job = Some(state));
+    }
+
+    pub fn is_job(&self) -> bool {
+        self.work.borrow().job.is_some()
     }
 
     pub fn has_failure(&self) -> bool {
@@ -146,6 +156,9 @@ impl Standing {
             report.barrier = (is_draining && !work.is_running).then_some(Position::START);
             report.first_visible = work.started.filter(|it| Some(it.0) == held).map(|it| it.1);
             report.last_visible = work.stopped;
+            if let Some(state) = work.job {
+                report.set_job(state);
+            }
             if let Some((cause, keeps_failing)) = &work.failure {
                 report.set_program_failure(cause, *keeps_failing && held.is_some());
             }

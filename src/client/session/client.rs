@@ -16,8 +16,8 @@
 use crate::session::control::{Answer, Call, Caller, delete, post};
 use crate::session::state::{KnownPeople, SessionState};
 use cryptorun_core::command::{Outcome, Renewed};
-use cryptorun_core::config::ClusterId;
 use cryptorun_core::config::market::Assignment;
+use cryptorun_core::config::{ClusterId, LIVENESS_SINCE};
 use cryptorun_core::directive::Directive;
 use cryptorun_core::people::PeopleTable;
 use cryptorun_core::position::Position;
@@ -39,6 +39,7 @@ use cryptorun_platform::clock::BootTime;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use serde_json::value::RawValue;
+use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -89,6 +90,8 @@ pub struct SessionClient {
     session: Mutex<Option<Session>>,
     /// The log index of the directives that this session has been told.
     directed: Mutex<Option<u64>>,
+    /// The scopes that this process has held since it last lost a session; `None` before the first loss.
+    held_since_loss: Mutex<Option<BTreeSet<ScopeId>>>,
     session_changed: tokio::sync::watch::Sender<Option<SessionKey>>,
 }
 
@@ -134,6 +137,7 @@ impl SessionClient {
             rejection: tokio::sync::watch::Sender::new(None),
             session: Mutex::default(),
             directed: Mutex::default(),
+            held_since_loss: Mutex::default(),
             session_changed: tokio::sync::watch::Sender::new(None),
         })
     }
@@ -186,6 +190,8 @@ impl SessionClient {
             self.state.closed();
             self.set_session(None);
             self.reporter.stopped().await;
+            *self.held_since_loss.lock().unwrap_or_else(PoisonError::into_inner) =
+                Some(BTreeSet::new());
             // Nothing acts under it any more: its leases are free as soon as this arrives.
             if matches!(lost, Lost::RunOut | Lost::Suspended(_)) {
                 let call = delete(format!("/v1/sessions/{}", session.key));
@@ -277,9 +283,24 @@ impl SessionClient {
         }
     }
 
+    /// Tells the cluster that this process survived the loss of its session, so that it does not count a crash.
+    fn mark_resumed(&self, report: &mut WorkerReport) {
+        let mut held = self.held_since_loss.lock().unwrap_or_else(PoisonError::into_inner);
+        let is_understood = self.state.has_cluster_version(LIVENESS_SINCE);
+        let Some(held) = held.as_mut().filter(|_| is_understood) else { return };
+        for (scope, report) in &mut report.scopes {
+            if self.state.holds(scope).is_some() {
+                held.insert(scope.clone());
+            } else if !held.contains(scope) {
+                report.set_resumed();
+            }
+        }
+    }
+
     /// One renewal with all its attempts; its number.
     async fn renew_once(&self, session: &Session) -> Result<u64, Lost> {
-        let report = self.reporter.report().await;
+        let mut report = self.reporter.report().await;
+        self.mark_resumed(&mut report);
         // The clock is read before the first attempt; retries keep its time, since the first may
         // have been committed.
         let seq = self.state.attempt();

@@ -90,3 +90,40 @@ async fn reader_has_no_buttons_and_sees_the_refusal() {
     assert_eq!(response.status, 403);
     assert!(response.text.contains("ben is not an approver"));
 }
+
+/// Returns a world in which the failover P-3 belongs to the loss of us-east-1.
+async fn region_lost() -> World {
+    World::start(|it| {
+        it.promotion.promotion.kind = Kind::Failover;
+        decision(it).kind = Kind::Failover;
+        decision(it).predicates.iter_mut().for_each(|it| it.verdict = Verdict::Yes);
+        let incident = json!({
+            "subject": "us-east-1", "cause": "region_lost", "severity": "page", "confirmed": true,
+            "headline": "us-east-1 is lost", "effect": "no new candles", "action": "approve the failover",
+            "since": it.status.at.wall, "lasting": 0, "scopes": ["warm/global"], "symptoms": [],
+        });
+        it.status.incidents = vec![serde_json::from_value(incident).unwrap()];
+    })
+    .await
+}
+
+fn fail_check(script: &mut Script, check: Check) {
+    let failed = CheckStatus::new(check, &CheckResult::Fail("3444 trades missing".into()));
+    script.status.scopes[1].regions.get_mut("us-west-2").unwrap().checks.push(failed);
+}
+
+#[tokio::test(start_paused = true)]
+async fn one_button_approves_a_region_and_lag_is_no_changed_fact() {
+    for (check, status, sent) in [(Check::Coverage, 303, 1), (Check::Anomaly, 409, 0)] {
+        let world = region_lost().await;
+        assert!(world.page("").await.contains("us-east-1 is lost</h2><p>No new candles.</p>"));
+        let facts = shown_facts(&world, "").await;
+        world.script(|it| fail_check(it, check));
+        let fields = [("action", "approve_all"), ("id", "P-3"), ("facts", &facts)];
+        assert_eq!(world.submit("approvals", &fields).await.status, status);
+        assert_eq!(world.script(|it| it.changes.len()), sent);
+        super::world::wait(2).await;
+        assert_eq!(world.page("approvals").await.contains("trades missing"), sent == 0);
+        assert_eq!(world.page("").await.contains("approve_all"), sent == 1);
+    }
+}

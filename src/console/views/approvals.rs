@@ -20,16 +20,19 @@ pub struct Forms<'a> {
 }
 
 impl Forms<'_> {
+    /// The inputs of a page that is shown only with a quorum.
+    pub const ENABLED: Self = Self { is_enabled: true, rejection: None };
+
     /// Shows the form for a request, or for a new one if `id` is empty.
-    pub fn form(&self, page: &Page, id: &str, facts: Option<Facts>, buttons: Markup) -> Markup {
+    pub fn form(&self, page: &Page, id: &str, facts: Option<String>, buttons: Markup) -> Markup {
         let typed =
             self.rejection.map(|it| &it.submission).filter(|it| it.id == id).map(|it| &it.reason);
         html! {
-            form.decide id={ "form-" (id) } method="post" action=(page.link()) {
+            form.decide id={ "form-" (id.replace(' ', "-")) } method="post" action=(page.link()) {
                 // A disabled default button keeps Enter in the text field from approving.
                 button disabled hidden { "Submit" }
                 input type="hidden" name="id" value=(id);
-                input type="hidden" name="facts" value=[facts.map(|it| it.encode())];
+                input type="hidden" name="facts" value=[facts];
                 label { span { "Reason, for the audit log" } input name="reason" value=[typed] autocomplete="off"; }
                 div.buttons { (buttons) }
             }
@@ -100,7 +103,8 @@ fn promotion(
         status.decision.as_ref().is_none_or(|decision| decision.blocking().next().is_some());
     let is_own = it.requester == Actor::Person(user.clone());
     let allowed = [is_mine && !is_blocked, is_approver && !is_own, is_own];
-    let facts = status.decision.as_ref().map(|decision| Facts::of(decision, &snapshot.status));
+    let facts =
+        status.decision.as_ref().map(|decision| Facts::of(decision, &snapshot.status).encode());
     let loss = it.bound.loss_ceiling.describe(it.scope.tier);
     let loss_now = status.decision.as_ref().map(|decision| decision.loss.describe(it.scope.tier));
     html! {

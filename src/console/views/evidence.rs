@@ -1,7 +1,7 @@
 //! The evidence of a decision: its conditions and the target's validation results.
 
 use super::widgets::{Mood, badge, table};
-use crate::facts::{target_checks, word};
+use crate::facts::{target_checks, waits_for_writer, word};
 use cryptorun_cli::render::decision::value;
 use cryptorun_core::decide::{Decision, Predicate, PredicateName, Verdict};
 use cryptorun_core::wire::Status;
@@ -26,6 +26,9 @@ pub fn render(id: &str, decision: &Decision, status: &Status) -> Markup {
                     @let mood = if it.verdict == Verdict::No { Mood::Bad } else { Mood::Warn };
                     li { (badge(mood, format_args!("{}: {}", it.check, word(it.verdict)))) span { (it.cause) } }
                 }
+            }
+            @if waits_for_writer(decision, status) {
+                p.muted { "Recent trades are waiting, and will be written after the move." }
             }
             h3 { "Conditions" }
             @if !unmet.is_empty() { (conditions_table(&format!("{id}-unmet"), &unmet)) }

@@ -66,7 +66,7 @@ fn plan(run: &DryRun, snapshot: &Snapshot, page: &Page, forms: &Forms<'_>) -> Ma
         }
         @if run.refusal.is_none() {
             @let button = forms.button("plan", "request", &format!("Request this {verb}"), &execute_line(verb, Some(run.kind), run));
-            (forms.form(page, "", Some(Facts::of(&run.decision, &snapshot.status)), button))
+            (forms.form(page, "", Some(Facts::of(&run.decision, &snapshot.status).encode()), button))
         }
     }
 }

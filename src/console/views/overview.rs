@@ -3,10 +3,11 @@
 use super::widgets::{
     Mood, badge, cell, command, panel, promotion_link, reading, route, seconds, table,
 };
-use super::{charts, topology};
+use super::{charts, incidents, topology};
 use crate::monitor::{Connection, Snapshot};
 use crate::page::{Page, View};
 use crate::trends::Trends;
+use cryptorun_cli::render::incident::other_steps;
 use cryptorun_cli::render::table::Tone;
 use cryptorun_cli::render::text::{NONE, or_none};
 use cryptorun_cli::render::{promotion, status};
@@ -34,7 +35,9 @@ fn attention(snapshot: &Snapshot, trends: &Trends) -> Markup {
     let is_mine = |it: &&PromotionStatus| snapshot.me.waiting.contains(&it.promotion.id);
     let (mine, others): (Vec<_>, Vec<_>) = snapshot.promotions.iter().partition(is_mine);
     let (problems, steps) = (problems(snapshot, trends), next_steps(snapshot));
-    let worst = problems.iter().map(|(mood, _)| *mood).max().unwrap_or(Mood::Good);
+    let open = &snapshot.status.incidents;
+    let worst = problems.iter().map(|(mood, _)| *mood).filter(|_| open.is_empty());
+    let worst = worst.chain(open.iter().map(incidents::mood)).max().unwrap_or(Mood::Good);
     let (mood, title) = match mine.len() + snapshot.rules.len() {
         0 if worst >= Mood::Warn => (worst, "Needs attention".to_owned()),
         0 if !steps.is_empty() || !others.is_empty() => {
@@ -44,11 +47,20 @@ fn attention(snapshot: &Snapshot, trends: &Trends) -> Markup {
         1 => (worst.max(Mood::Warn), "1 request needs your approval".to_owned()),
         count => (worst.max(Mood::Warn), format!("{count} requests need your approval")),
     };
-    let review =
-        |id: String| html! { a.button.primary href={ "./approvals#" (id) } { "Review " (id) } };
+    let findings = html! {
+        ul.findings #findings {
+            @for (_, problem) in &problems { li { (problem) } }
+            @for PromotionStatus { promotion: it, .. } in &others {
+                li { (badge(Mood::Busy, promotion::short_state(it))) span { (promotion_link(it.id)) " " (route(it)) } }
+            }
+            @if problems.is_empty() { li { (badge(Mood::Good, "ok")) span { "Every scope has a holder, and all copies are within target." } } }
+        }
+    };
+    let review = |id: String| html! { a.button.primary[open.is_empty()] href={ "./approvals#" (id) } { "Review " (id) } };
     html! {
         section #attention class={ "panel " (mood.class()) } {
-            h2 aria-live="polite" { (title) }
+            @for incident in open { (incidents::render(incident, snapshot)) }
+            @if open.is_empty() { h2 aria-live="polite" { (title) } }
             @for PromotionStatus { promotion: it, .. } in mine {
                 div.request id={ "review-" (it.id) } {
                     p { strong { (it.id) " " (route(it)) } br; "Possible loss: " (it.bound.loss_ceiling.describe(it.scope.tier)) }
@@ -58,13 +70,7 @@ fn attention(snapshot: &Snapshot, trends: &Trends) -> Markup {
             @for it in &snapshot.rules {
                 div.request id={ "review-" (it.rule.id) } { p { strong { (it.rule.id) " " (it.what) } } (review(it.rule.id.to_string())) }
             }
-            ul.findings #findings {
-                @for (_, problem) in &problems { li { (problem) } }
-                @for PromotionStatus { promotion: it, .. } in others {
-                    li { (badge(Mood::Busy, promotion::short_state(it))) span { (promotion_link(it.id)) " " (route(it)) } }
-                }
-                @if problems.is_empty() { li { (badge(Mood::Good, "ok")) span { "Every scope has a holder, and all copies are within target." } } }
-            }
+            @if open.is_empty() { (findings) } @else { details #symptoms { summary { "Symptoms" } (findings) } }
             @if !steps.is_empty() {
                 h3 { "Next steps" }
                 ul.steps { @for step in steps { li { (step) } } }
@@ -116,7 +122,7 @@ fn next_steps(snapshot: &Snapshot) -> Vec<Markup> {
         Some((advice, arguments)) => html! { (advice) ": " code { "cryptorun " (arguments) } },
         None => html! { (line) },
     };
-    snapshot.status.todo.iter().filter(|line| !has_button(line)).map(step).collect()
+    other_steps(&snapshot.status).filter(|line| !has_button(line)).map(step).collect()
 }
 
 fn levels(trends: &Trends) -> Markup {

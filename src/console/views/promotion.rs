@@ -53,7 +53,7 @@ fn row(it: &Promotion) -> Vec<Markup> {
     ]
 }
 
-/// The pause begins at the old holder's last write, which a lost holder cannot report.
+/// Before cluster version 5, the pause after a lost holder was not recorded.
 fn write_pause(promotion: &Promotion) -> String {
     match promotion.measured.write_pause_ms {
         None if promotion.measured.move_ms.is_some() => "not measured".to_owned(),

@@ -23,6 +23,7 @@ impl Api {
         let mut seen = match self.seen(query).await {
             // Before founding there is no quorum to ask, and nothing that could be stale.
             Err(_) if self.read_machine(|machine, _| machine.cluster().is_none()) => {
+                self.ensure_peers_are_uninitialized().await?;
                 self.seen(ReadQuery { consistency: Consistency::Stale, wait_index: None }).await?
             }
             other => other?,

@@ -50,6 +50,9 @@ impl Api {
         let found = Command::Found(cluster.clone());
         self.read_machine(|machine, _| authorize(machine, &caller.actor, &found))?;
         self.fits(&config, request.expect)?;
+        if self.log().is_empty() {
+            self.ensure_peers_are_uninitialized().await?;
+        }
         let gathered = self.gather(&node_addresses(&config)).await?;
         let version = gathered.version;
         if version < config.since() {

@@ -1,11 +1,12 @@
 //! What nodes say of themselves, and whether their states agree.
 
 use super::Api;
+use crate::log::CallError;
 use crate::peer_rpc::{self, Forwarded, Reply};
 use crate::problem::ApiError;
 use cryptorun_core::position::Hash;
 use cryptorun_core::region::RegionName;
-use cryptorun_core::wire::{NodeSeen, NodeStatus, Versions};
+use cryptorun_core::wire::{NodeCondition, NodeSeen, NodeStatus, Versions};
 use futures_util::future::join_all;
 use std::time::Duration;
 
@@ -37,13 +38,29 @@ impl Api {
             last_term: extent.last.0,
             quorum_lost: log.quorum_lost_for(),
             no_space: log.no_space(),
+            condition: log.conditions().remove(&log.node()),
+            unusable_drivers: self.unusable_drivers(),
             wall: parts.platform.clock.wall(),
         }
     }
 
+    fn unusable_drivers(&self) -> Vec<String> {
+        let drivers = self.read_machine(|machine, _| {
+            let config = machine.cluster().map(|cluster| &cluster.config);
+            let all = config.into_iter().flat_map(|it| it.notify.drivers.iter().chain(&it.traffic));
+            all.map(|(name, driver)| (name.clone(), driver.clone())).collect::<Vec<_>>()
+        });
+        let sender = &self.parts().notification_sender;
+        drivers
+            .iter()
+            .filter_map(|(name, driver)| Some(format!("{name}: {}", sender.check(driver).err()?)))
+            .collect()
+    }
+
     /// `GET /v1/cluster/nodes`: every member asked, and their states compared.
     pub async fn nodes(&self) -> Result<Vec<NodeSeen>, ApiError> {
-        let members = self.log().members();
+        self.ensure_current()?;
+        let (members, conditions) = (self.log().members(), self.log().conditions());
         let asked = members.iter().map(|member| self.standing_of(member.node, None));
         let answers = join_all(asked).await;
         let level = answers.iter().flatten().map(|(standing, _)| standing.applied).min();
@@ -52,6 +69,13 @@ impl Api {
         for (member, answer) in members.iter().zip(answers) {
             let (standing, cause) = match answer {
                 Ok((standing, _)) => (Some(standing), None),
+                Err(_) if conditions.get(&member.node) == Some(&NodeCondition::Wiped) => (
+                    None,
+                    Some(format!(
+                        "it {}; see: cryptorun cluster replace --help",
+                        NodeCondition::Wiped
+                    )),
+                ),
                 Err(why) => (None, Some(why)),
             };
             let agrees = match (&standing, compared) {
@@ -68,6 +92,36 @@ impl Api {
             });
         }
         Ok(seen)
+    }
+
+    /// Refuses to describe the cluster from a node that is empty or outdated, so that a client asks the next one.
+    pub(super) fn ensure_current(&self) -> Result<(), ApiError> {
+        match self.log().conditions().get(&self.log().node()) {
+            Some(condition) => Err(ApiError::NotReady { why: format!("this node {condition}") }),
+            None if self.log().is_empty() => Err(ApiError::no_local_state()),
+            None => Ok(()),
+        }
+    }
+
+    /// Refuses to call the cluster uninitialized if a peer belongs to one. Members reject a wiped node's calls.
+    pub(super) async fn ensure_peers_are_uninitialized(&self) -> Result<(), ApiError> {
+        let is_member = async |peer: &u64| match peer_rpc::call(
+            self.log(),
+            *peer,
+            &Forwarded::Hello,
+            STANDING_TTL,
+        )
+        .await
+        {
+            Ok(Reply::Hello(hello)) => hello.cluster.is_some(),
+            other => matches!(other, Err(CallError::Refused(_))),
+        };
+        if join_all(self.parts().peers.keys().map(is_member)).await.contains(&true) {
+            let why = "this node has an empty disk, and its peers reject it or belong to a cluster; \
+                       ask one of them, or see: cryptorun cluster replace --help";
+            return Err(ApiError::NotReady { why: why.to_owned() });
+        }
+        Ok(())
     }
 
     /// Whether a node's state at an index is this one; none where it does not remember.

@@ -4,6 +4,7 @@ use super::{Api, ReadQuery};
 use crate::caller::Caller;
 use crate::drivers::shown;
 use crate::http::reaches_all;
+use crate::notifier::every_node::{NodeResult, deliver_everywhere, failures};
 use crate::problem::ApiError;
 use crate::views;
 use cryptorun_core::command::{Command, NotificationResult};
@@ -51,7 +52,7 @@ impl Api {
         })
     }
 
-    /// `POST /v1/notify/test`: at the leader, which notifies in earnest too.
+    /// `POST /v1/notify/test`: at the leader, which has every node deliver it.
     pub async fn notify_test(
         &self,
         caller: &Caller,
@@ -70,7 +71,7 @@ impl Api {
             let cluster = machine.cluster().ok_or_else(ApiError::no_local_state)?;
             let drivers = chosen(machine, request.driver.as_deref())?;
             let notice = Notice::test(machine.now(), &who.to_string());
-            let sent = NoticeSent::of(&notice, &cluster.config.name, cluster.id);
+            let sent = NoticeSent::of(&notice, cluster);
             Ok::<_, ApiError>((drivers, notice, sent))
         })?;
         let clock = &self.parts().platform.clock;
@@ -78,14 +79,18 @@ impl Api {
             let (notice, sent) = (&notice, &sent);
             async move {
                 let begun = clock.boot();
-                let told = self.parts().notification_sender.send(&driver, sent).await;
+                let results = deliver_everywhere(self, &name, sent).await;
                 let took = Millis::from(clock.boot() - begun);
                 let call = CallKey { notice: notice.key.clone(), driver: name.clone() };
-                let failed = told.err().map(|why| why.to_string());
+                let failed =
+                    failures(&results, Some("the node does not respond, or runs an older program"));
+                let delivered =
+                    results.into_iter().filter(|(_, it)| matches!(it, NodeResult::Delivered));
+                let delivered_by = delivered.map(|(region, _)| region).collect();
                 let result = NotificationResult::new(call, 1, failed.as_deref());
                 self.submit(caller, None, Command::NotificationResult(result)).await?;
                 let (driver, way) = (name.to_string(), driver.way.as_str().to_owned());
-                Ok(DriverTried { driver, way, took, failed })
+                Ok(DriverTried { driver, way, took, failed, delivered_by })
             }
         });
         join_all(tries).await.into_iter().collect()

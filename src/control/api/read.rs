@@ -6,6 +6,7 @@ use crate::log::{ReadInfo, wait_applied};
 use crate::problem::ApiError;
 use crate::views::{self, ReadContext};
 use cryptorun_core::explain::explain;
+use cryptorun_core::incident::LocalView;
 use cryptorun_core::people::OperatorId;
 use cryptorun_core::record::{Request, RequestKey};
 use cryptorun_core::scope::{ScopeId, Tier};
@@ -46,8 +47,8 @@ impl Api {
     /// Makes the local machine good for this read.
     #[boxed]
     pub(crate) async fn ready(&self, query: ReadQuery) -> Result<ReadInfo, ApiError> {
-        if query.consistency != Consistency::Stale && self.log().is_empty() {
-            return Err(ApiError::no_local_state());
+        if query.consistency != Consistency::Stale {
+            self.ensure_current()?;
         }
         let info = self.log().read(query.consistency).await?;
         let Some(index) = query.wait_index.filter(|index| *index > info.index) else {
@@ -87,12 +88,18 @@ impl Api {
         })
     }
 
+    /// Returns what this node knows about incidents besides the replicated state.
+    pub(crate) fn local_view(&self) -> LocalView {
+        let (region, conditions) = (self.parts().region.clone(), self.log().conditions());
+        LocalView { region, wall: self.cluster_time(), conditions }
+    }
+
     /// `GET /v1/status`.
     pub async fn status(&self, caller: &Caller, query: ReadQuery) -> Result<Status, ApiError> {
         let seen = self.seen(query).await?;
-        let drift = self.drift();
+        let (drift, local) = (self.drift(), self.local_view());
         Ok(self.read_machine(|machine, index| {
-            let mut status = views::status(machine, index, &seen, caller, self.decided());
+            let mut status = views::status(machine, index, &seen, caller, self.decided(), &local);
             status.todo.extend(drift.into_iter().map(|line| format!("config drift: {line}")));
             status.expiring = self.expiries().warnings(seen.wall);
             let renew = |line| format!("{line}: run `cryptorun pki renew` and install the bundles");

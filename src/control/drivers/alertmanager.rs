@@ -8,6 +8,7 @@
 //! Its clock is not ours. An end at our own moment may lie ahead of its clock, and then the alert would go on
 //! until the latest end that it was ever given; so an end lies well in the past.
 
+use cryptorun_core::diagnose::Severity;
 use cryptorun_core::rules::RuleId;
 use cryptorun_core::time::{Millis, WallTime};
 use cryptorun_core::wire::NoticeSent;
@@ -35,6 +36,10 @@ pub(super) struct Alert {
 pub(super) fn news(notice: &NoticeSent, now: WallTime) -> Vec<Alert> {
     match notice.event.as_str() {
         "approved" => Vec::new(),
+        "resolved" => {
+            let page = NoticeSent { event: "incident".to_owned(), ..notice.clone() };
+            vec![over(&page, now)]
+        }
         "ended" => {
             let asked = NoticeSent { event: "asked".to_owned(), ..notice.clone() };
             let wrong = notice.urgent.then(|| firing(notice, now));
@@ -64,7 +69,8 @@ fn over(notice: &NoticeSent, now: WallTime) -> Alert {
 
 /// Its name and how serious it is. Together with the subject that is what tells alerts apart.
 fn kind(notice: &NoticeSent) -> (&'static str, &'static str) {
-    match notice.event.as_str() {
+    let (name, released) = match notice.event.as_str() {
+        "incident" => ("CryptorunIncident", "critical"),
         "asked" | "expiring" if notice.subject.parse::<RuleId>().is_ok() => {
             ("CryptorunRuleWaitsForPeople", "critical")
         }
@@ -76,6 +82,12 @@ fn kind(notice: &NoticeSent) -> (&'static str, &'static str) {
         "alone" => ("CryptorunMovedAlone", "critical"),
         "long_pause" => ("CryptorunPausedForLong", "warning"),
         _ => ("CryptorunNotifyTest", "info"),
+    };
+    // From cluster version 5, the driver uses the severities of the alerting rules.
+    match (notice.severity, released) {
+        (Some(_), "critical") => (name, Severity::Page.as_str()),
+        (Some(_), "warning") => (name, Severity::Ticket.as_str()),
+        _ => (name, released),
     }
 }
 
@@ -85,7 +97,7 @@ fn alert(notice: &NoticeSent, from: WallTime, until: WallTime) -> Alert {
         ("alertname", Some(name.to_owned())),
         ("cluster", Some(notice.cluster.clone())),
         ("subject", Some(notice.subject.clone())),
-        ("scope", notice.scope.clone()),
+        ("scope", notice.scope.clone().filter(|_| notice.event != "incident")),
         ("severity", Some(severity.to_owned())),
     ];
     let annotations = [

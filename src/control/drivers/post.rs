@@ -16,14 +16,14 @@ pub(super) async fn post(
     web: &dyn Web,
     url: &str,
     key: &str,
-    bearer: Option<&str>,
+    authorization: Option<String>,
     body: String,
 ) -> Result<(), DeliveryError> {
     let to = Endpoint::of(url).map_err(|_| "its URL is invalid".to_owned())?.authority();
     let mut request =
         Request::post(url).header(CONTENT_TYPE, "application/json").header("idempotency-key", key);
-    if let Some(token) = bearer {
-        request = request.header(AUTHORIZATION, format!("Bearer {token}"));
+    if let Some(authorization) = authorization {
+        request = request.header(AUTHORIZATION, authorization);
     }
     let request = request.body(body.into()).map_err(|error| error.to_string())?;
     let response = web.send(request, RESPONSE_BYTES_MAX).await;

@@ -18,7 +18,7 @@ fn drivers() -> Drivers {
     Drivers::new(clock, vec!["/bin".into()]).unwrap()
 }
 
-fn notice(event: &str) -> NoticeSent {
+pub(crate) fn notice(event: &str) -> NoticeSent {
     NoticeSent {
         id: format!("P-3/{event}/61200"),
         cluster: "prod".to_owned(),
@@ -32,6 +32,9 @@ fn notice(event: &str) -> NoticeSent {
         loss: Some("0".to_owned()),
         command: Some("cryptorun replication approve P-3".to_owned()),
         until: Some(WallTime(1_735_691_400_000)),
+        alert: "P-3".to_owned(),
+        resolves: false,
+        severity: None,
         leads: None,
         audit: None,
     }

@@ -11,7 +11,7 @@ use crate::log::read_machine;
 use cryptorun_core::machine::Machine;
 use cryptorun_core::name::Name;
 use cryptorun_core::notify::firing::firing;
-use cryptorun_core::notify::{Driver, NoticeKey};
+use cryptorun_core::notify::{Call, Driver, NoticeKey};
 use cryptorun_core::traffic;
 use cryptorun_core::wire::NoticeSent;
 use cryptorun_platform::clock::BootTime;
@@ -84,15 +84,12 @@ async fn who_leads(api: &Api) {
         tokio::time::sleep(REPEAT_EVERY).await;
         let due = read_machine(api.log(), |machine, _| {
             let Some(cluster) = machine.cluster() else { return Vec::new() };
-            let calls = traffic::followed(machine).into_iter().filter_map(|call| {
-                let driver = cluster.config.driver(&call.driver)?.clone();
-                let sent = NoticeSent::of(&call.notice, &cluster.config.name, cluster.id);
-                Some((call, driver, sent))
-            });
-            calls.collect::<Vec<_>>()
+            let with_body = |call: Call| (NoticeSent::of(&call.notice, cluster), call);
+            traffic::followed(machine).into_iter().map(with_body).collect::<Vec<_>>()
         });
-        let told = due.into_iter().map(async |(call, driver, sent)| {
-            (call, api.parts().notification_sender.send(&driver, &sent).await)
+        let told = due.into_iter().map(async |(sent, call)| {
+            let result = super::every_node::deliver(api, &call.driver, &sent).await;
+            (call, result)
         });
         for (call, taken) in join_all(told).await {
             failing.heard(&call.driver, &call.notice.key.subject, taken);
@@ -138,7 +135,7 @@ fn forgetful(machine: &Machine) -> BTreeMap<Name, (Driver, BTreeMap<NoticeKey, N
     }
     for call in firing(machine) {
         if let Some((_, firing)) = found.get_mut(&call.driver) {
-            let sent = NoticeSent::of(&call.notice, &cluster.config.name, cluster.id);
+            let sent = NoticeSent::of(&call.notice, cluster);
             firing.insert(call.notice.key, sent);
         }
     }
@@ -148,7 +145,6 @@ fn forgetful(machine: &Machine) -> BTreeMap<Name, (Driver, BTreeMap<NoticeKey, N
 #[cfg(test)]
 mod tests {
     use super::*;
-    use cryptorun_core::config::ClusterId;
     use cryptorun_core::notify::Notice;
     use cryptorun_core::time::{LogTime, Stamp, WallTime};
 
@@ -156,7 +152,7 @@ mod tests {
     fn an_end_is_told_for_a_quarter_of_an_hour_unless_it_began_again() {
         let at = |second| BootTime::default() + Duration::from_secs(second);
         let notice = Notice::test(Stamp { log: LogTime(7), wall: WallTime(7) }, "ana");
-        let sent = NoticeSent::of(&notice, "prod", ClusterId(7));
+        let sent = crate::drivers::tests::notice("test");
         let firing = BTreeMap::from([(notice.key, sent)]);
         let mut told = Told::default();
         assert!(told.renew(firing.clone(), at(0)), "it began");

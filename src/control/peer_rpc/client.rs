@@ -40,6 +40,17 @@ pub async fn ask(
     send(log, to, encode(message)?, ttl).await
 }
 
+/// Like [`ask`], for a caller that must tell a rejection from an unreachable node.
+pub(crate) async fn call(
+    log: &dyn Log,
+    to: u64,
+    message: &Forwarded,
+    ttl: Duration,
+) -> Result<Reply, CallError> {
+    let body = encode(message).map_err(|_| CallError::Unreachable)?;
+    decode(&log.forward(to, body, ttl).await?).map_err(|_| CallError::TimedOut)
+}
+
 async fn send(log: &dyn Log, to: u64, body: Bytes, ttl: Duration) -> Result<Reply, ApiError> {
     match log.forward(to, body, ttl).await {
         Ok(reply) => decode(&reply).map_err(|_| ApiError::OutcomeUnknown),

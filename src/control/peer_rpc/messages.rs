@@ -9,12 +9,13 @@ use crate::problem::ApiError;
 use bytes::Bytes;
 use cryptorun_core::command::{Answer, Command, codec};
 use cryptorun_core::config::ClusterId;
+use cryptorun_core::name::Name;
 use cryptorun_core::people::Actor;
 use cryptorun_core::position::Hash;
 use cryptorun_core::record::RequestKey;
 use cryptorun_core::region::RegionName;
 use cryptorun_core::time::{LogTime, Millis, Stamp, WallTime};
-use cryptorun_core::wire::{Credentials, NodeStatus, Versions};
+use cryptorun_core::wire::{Credentials, NodeStatus, NoticeSent, Versions};
 use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
 
@@ -46,6 +47,13 @@ pub enum Forwarded {
     Late(Vec<OwnReport>),
     /// Requests the current LogTime from the leader.
     LogTime,
+    /// Asks the node to deliver a test or a traffic notice for the leader.
+    Deliver {
+        /// The configured driver.
+        driver: Name,
+        /// The body.
+        notice: Box<NoticeSent>,
+    },
 }
 
 /// See [`Forwarded::Propose`].
@@ -98,6 +106,11 @@ pub enum Reply {
     Members(Vec<MemberProgress>),
     /// The current LogTime; `None` unless the node is the leader.
     LogTime(Option<LogTime>),
+    /// The result of a delivery.
+    Delivered {
+        /// The cause of a failure.
+        failed: Option<String>,
+    },
 }
 
 /// How far a member has come, as the leader sees it.
@@ -199,7 +212,8 @@ impl Reply {
                 ForwardError::Stopped => ApiError::NoLeader,
                 ForwardError::Refused { why } => ApiError::forbidden(why),
             }),
-            Self::Pong { .. }
+            Self::Delivered { .. }
+            | Self::Pong { .. }
             | Self::Kept
             | Self::LogTime(_)
             | Self::Hello(_)

@@ -5,6 +5,7 @@ use crate::api::Api;
 use crate::authz::{authorize, is_forwardable};
 use crate::history::{Line, LineBody, OwnReport};
 use crate::log::{Committed, ForwardHandler, Proposal};
+use crate::notifier::every_node::deliver_here;
 use async_trait::async_trait;
 use bytes::Bytes;
 use cryptorun_core::people::Actor;
@@ -82,6 +83,15 @@ impl PeerHandler {
                 hash: hash_at.and_then(|index| parts.log.state_hash_at(index)),
             },
             Forwarded::Credentials => Reply::Credentials(self.0.own_credentials().map(Box::new)),
+            Forwarded::Deliver { .. } if parts.log.leadership().borrow().leader != Some(from) => {
+                Reply::Failed(ForwardError::Refused {
+                    why: format!("node {from} is not the leader"),
+                })
+            }
+            Forwarded::Deliver { driver, notice } => {
+                let failed = deliver_here(&self.0, &driver, &notice).await.err();
+                Reply::Delivered { failed: failed.map(|why| why.to_string()) }
+            }
             Forwarded::Members => {
                 let members = parts.log.members().into_iter();
                 Reply::Members(members.map(|m| MemberProgress::of(&m)).collect())

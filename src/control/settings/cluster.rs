@@ -80,7 +80,8 @@ pub(super) fn cluster(r: &Reader, sources: Option<&DataSources>) -> Option<Clust
     let people = people(r, &regions);
     let mut market = Market { maps: read_symbol_maps(&r.map("venues")), ..Market::default() };
     let mut services = ServiceGrants::new();
-    let scopes = scopes(r, &regions, &mut market, &mut services);
+    let mut detection = BTreeMap::new();
+    let scopes = scopes(r, &regions, &mut market, &mut services, &mut detection);
     let limits = limits(r, sources);
     let notify = notify(r);
     let traffic = traffic(r, &notify);
@@ -98,6 +99,7 @@ pub(super) fn cluster(r: &Reader, sources: Option<&DataSources>) -> Option<Clust
         traffic,
         market,
         services,
+        detection,
     };
     for line in config.stuck() {
         r.problem("people", line, "ben: {roles: [approver]}");
@@ -239,6 +241,7 @@ fn scopes(
     regions: &BTreeMap<RegionName, RegionConfig>,
     market: &mut Market,
     grants: &mut ServiceGrants,
+    detection_times: &mut BTreeMap<ScopeId, Millis>,
 ) -> BTreeMap<ScopeId, ScopePolicy> {
     let mut scopes = BTreeMap::new();
     for (name, entry) in r.entries("scopes") {
@@ -295,6 +298,8 @@ fn scopes(
         let on_silence = on_silence(&entry, people);
         let listing = read_listing(&entry, tier);
         let services = services(&entry, tier);
+        let detection = entry.duration("detection").example("10s").optional().map(Millis::from);
+        detection.into_iter().for_each(|span| check_detection(&entry, span));
         if tier == Some(Tier::App) && partition_writes == PartitionWrites::Fork {
             entry.problem(
                 "partition_writes",
@@ -328,6 +333,7 @@ fn scopes(
             ScopePolicy { primary, members, mode, people, partition_writes, residency, on_silence };
         market.scopes.extend(listing.map(|listing| (id.clone(), listing)));
         grants.extend(services.map(|services| (id.clone(), services)));
+        detection_times.extend(detection.map(|span| (id.clone(), span)));
         scopes.insert(id, policy);
     }
     if scopes.is_empty() && !r.has("scopes") {
@@ -375,6 +381,16 @@ fn named(regions: &BTreeMap<RegionName, RegionConfig>, typed: RegionName) -> Reg
     }
 }
 
+fn check_detection(map: &Reader, detection: Millis) {
+    if detection < DETECTION_MIN {
+        let reason = format!(
+            "must be at least {}, so that an election is not taken for a loss",
+            exact(DETECTION_MIN)
+        );
+        map.problem("detection", reason, "60s");
+    }
+}
+
 fn limits(r: &Reader, sources: Option<&DataSources>) -> Limits {
     let known = Limits::default();
     let limits = r.map("limits");
@@ -402,13 +418,7 @@ fn limits(r: &Reader, sources: Option<&DataSources>) -> Limits {
             .map_or(errors_default, permille),
         audit_kept: span("audit_kept", known.audit_kept),
     };
-    if limits_read.detection < DETECTION_MIN {
-        let reason = format!(
-            "must be at least {}, so that an election is not taken for a loss",
-            exact(DETECTION_MIN)
-        );
-        limits.problem("detection", reason, "60s");
-    }
+    check_detection(&limits, limits_read.detection);
     if limits_read.report_fresh < REPORT_FRESH_MIN {
         let reason = format!(
             "must be at least {}, because reports arrive at most once a second",

@@ -16,7 +16,7 @@ use std::path::Path;
 /// More steps than drivers make no sense.
 const RUNGS_MAX: usize = Notify::DRIVERS_MAX;
 /// A driver has one.
-const WAYS: [&str; 3] = ["webhook", "alertmanager", "command"];
+const WAYS: [&str; 6] = ["pagerduty", "opsgenie", "slack", "webhook", "alertmanager", "command"];
 /// Shorter, and a page on its way counts as silence.
 const SILENCE_MIN: Millis = Millis::mins(1);
 
@@ -48,8 +48,13 @@ pub(super) fn traffic(r: &Reader, notify: &Notify) -> BTreeMap<Name, Driver> {
         if notify.drivers.contains_key(name) {
             r.problem("traffic", format!("{name} is also a driver under notify"), "balancer");
         }
-        if matches!(driver.way, Way::Alertmanager { .. }) {
-            r.problem("traffic", format!("{name}: an Alertmanager cannot route traffic"), "");
+        if !matches!(driver.way, Way::Webhook { .. } | Way::Command { .. }) {
+            let way = driver.way.as_str();
+            r.problem(
+                "traffic",
+                format!("{name}: {way} cannot route traffic; use a webhook or a command"),
+                "",
+            );
         }
     }
     drivers
@@ -87,18 +92,35 @@ fn driver(entry: &Reader) -> Option<Driver> {
         entry.problem("command", "must begin with an absolute path", "[/usr/local/bin/page]");
     }
     let command = (!argv.is_empty()).then_some(Way::Command { argv });
-    let bearer_file = entry.path("bearer_file").example("/etc/cryptorun/pager.token").optional();
-    if let (Some(_), Some(_)) = (&command, &bearer_file) {
-        entry.problem("bearer_file", "does not apply to a command", "");
-    }
-    if bearer_file.as_ref().is_some_and(|path| !path.is_absolute()) {
-        entry.problem("bearer_file", "must be an absolute path", "/etc/cryptorun/pager.token");
+    let pager = url("pagerduty").map(|url| Way::Pagerduty { url });
+    let pager = pager.or(url("opsgenie").map(|url| Way::Opsgenie { url }));
+    let slack = url("slack").map(|url| Way::Slack { url });
+    let file = |key: &str, applies: bool| {
+        let path = entry.path(key).example("/etc/cryptorun/pager.token").optional();
+        match &path {
+            Some(_) if !applies => entry.problem(key, "does not apply to this kind of driver", ""),
+            Some(path) if !path.is_absolute() => {
+                entry.problem(key, "must be an absolute path", "/etc/cryptorun/pager.token");
+            }
+            _ => {}
+        }
+        path
+    };
+    let needs_key = entry.has("pagerduty") || entry.has("opsgenie");
+    let takes_token = entry.has("webhook") || entry.has("alertmanager");
+    let bearer_file = file("key_file", needs_key).or(file("bearer_file", takes_token));
+    if needs_key && !entry.has("key_file") {
+        entry.problem(
+            "key_file",
+            "must name the file with the integration's key",
+            "/etc/cryptorun/pager.key",
+        );
     }
     if WAYS.into_iter().filter(|way| entry.has(way)).count() != 1 {
         let reason = format!("must have one of {}", WAYS.join(", "));
         entry.problem("", reason, "{webhook: \"https://pager.example/cryptorun\"}");
     }
-    let way = webhook.or(alertmanager).or(command)?;
+    let way = webhook.or(alertmanager).or(command).or(pager).or(slack)?;
     let bearer_file = bearer_file.map(|path| path.display().to_string());
     Some(Driver { way, bearer_file, may_refuse: false })
 }

@@ -165,9 +165,9 @@ fn calls_that_reach_nobody_and_silence_that_cannot_be_are_refused() {
     );
     for part in [
         "notify.drivers.a.webhook: 'ftp://x/'",
-        "notify.drivers.b: must have one of webhook, alertmanager, command",
+        "notify.drivers.b: must have one of pagerduty, opsgenie, slack, webhook, alertmanager",
         "notify.drivers.c.command: ",
-        "notify.drivers.c.bearer_file: 't': does not apply to a command",
+        "notify.drivers.c.bearer_file: 't': does not apply to this kind of driver",
         "no driver z in this file",
         "notify.ladder[0].after: '1s': must be 0s for the first step",
         "notify.ladder[1].after: '1s': must be later than",
@@ -210,7 +210,7 @@ fn what_follows_the_writer_is_read() {
     let wrong = TRAFFIC.replace("balancer: {", "pager: { alertmanager: 'http://x/',");
     let text = CLUSTER.to_owned() + NOTIFY + &wrong;
     let problems = read_cluster_text("cluster.yaml", &text, None).unwrap_err().to_string();
-    for part in ["pager is also a driver under notify", "must have one of webhook"] {
+    for part in ["pager is also a driver under notify", "alertmanager cannot route traffic"] {
         assert!(problems.contains(part), "{part} is not in\n{problems}");
     }
 }

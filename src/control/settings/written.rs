@@ -22,7 +22,10 @@ pub fn write_cluster(config: &ClusterConfig) -> String {
     section(&mut text, "people", config.people.iter().map(|(id, it)| (quoted(id), person(it))));
     let scopes = config.scopes.iter().map(|(id, it)| {
         let services = config.services.get(id).map(|it| format!("\n    services: {}", list(it)));
-        (id, scope(it, config.market.scopes.get(id)) + &services.unwrap_or_default())
+        let detection =
+            config.detection.get(id).map(|it| format!("\n    detection: {}", exact(*it)));
+        let text = scope(it, config.market.scopes.get(id));
+        (id, text + &services.unwrap_or_default() + &detection.unwrap_or_default())
     });
     section(&mut text, "scopes", scopes);
     if !config.market.maps.is_empty() {
@@ -142,10 +145,11 @@ fn limits(limits: &Limits) -> impl Iterator<Item = (&'static str, String)> {
 
 fn driver(driver: &Driver) -> String {
     let way = match &driver.way {
-        Way::Webhook { url } | Way::Alertmanager { url } => quoted(url),
         Way::Command { argv } => list(argv),
+        other => other.url().map(quoted).unwrap_or_default(),
     };
-    let bearer = driver.bearer_file.as_ref().map(|file| format!(", bearer_file: {}", quoted(file)));
+    let key = if driver.way.keeps_alerts() { "key_file" } else { "bearer_file" };
+    let bearer = driver.bearer_file.as_ref().map(|file| format!(", {key}: {}", quoted(file)));
     let refuses = if driver.may_refuse { ", may_refuse: true" } else { "" };
     format!("{{ {}: {way}{}{refuses} }}", driver.way.as_str(), bearer.unwrap_or_default())
 }

@@ -57,7 +57,10 @@ async fn whoever_must_answer_is_notified_once_and_the_next_when_nobody_does() {
     assert_eq!(asked(&story), std::slice::from_ref(&pager));
     let notice = story.world.notification_sender.told.lock().unwrap()[0].1.clone();
     assert_eq!(notice.command.as_deref(), Some("cryptorun replication approve P-1"));
-    assert!(notice.urgent && notice.text.contains("waits for 2 more people"), "{}", notice.text);
+    assert!(notice.text.contains("waits for 2 more people"), "{}", notice.text);
+    let told = story.world.notification_sender.told.lock().unwrap().clone();
+    let pages: Vec<_> = told.iter().filter(|(_, it)| it.urgent).map(|(_, it)| &it.alert).collect();
+    assert_eq!(pages, [&notice.alert], "the request belongs to the region's page");
     for _ in 0..300 {
         story.second().await;
     }
@@ -139,7 +142,7 @@ async fn that_nobody_can_be_notified_is_said_where_people_look() {
     lost(&mut story, 20).await;
     let ben = person("ben");
     let (_, status): (u16, Status) = story.world.json(&ben, "GET", "/v1/status", "").await;
-    let wanted = "pager could not be notified of P-1: connection refused";
+    let wanted = "pager could not be notified of us-east-1: connection refused";
     assert!(status.todo.iter().any(|line| line == wanted), "{:?}", status.todo);
     let (_, notify): (u16, NotifyStatus) = story.world.json(&ben, "GET", "/v1/notify", "").await;
     let asked_of = notify.due.iter().filter(|due| due.notice.subject == "P-1").count();

@@ -18,6 +18,7 @@ use cryptorun_core::region::RegionName;
 use cryptorun_core::restore::NodeAddress;
 use cryptorun_core::time::{LogTime, Millis, Stamp};
 use cryptorun_core::wire::Consistency;
+use cryptorun_core::wire::NodeCondition;
 use cryptorun_platform::clock::Clock;
 use cryptorun_raft::state_machine::changes::Subscribers;
 use std::collections::BTreeMap;
@@ -249,6 +250,10 @@ impl Log for SoloLog {
 
     fn disk(&self) -> Option<u64> {
         None
+    }
+
+    fn conditions(&self) -> BTreeMap<u64, NodeCondition> {
+        BTreeMap::new()
     }
 
     fn no_space(&self) -> Option<String> {

@@ -3,6 +3,7 @@
 use cryptorun_core::diagnose::{Class, Diagnosis, Severity, gone};
 use cryptorun_core::explain::explain;
 use cryptorun_core::feed_stand_in::{HandBack, hand_back};
+use cryptorun_core::incident::remedy;
 use cryptorun_core::machine::Machine;
 use cryptorun_core::people::OperatorId;
 use cryptorun_core::promotion::State;
@@ -24,68 +25,16 @@ pub fn next_steps(
         let is_shown = found.confirmed || matches!(found.class, Class::RegionLost { .. });
         is_shown && found.severity != Severity::Info
     };
-    lines.extend(diagnoses.iter().filter(needs_operator).filter_map(|it| remedy(&it.class)));
+    lines.extend(
+        diagnoses
+            .iter()
+            .filter(needs_operator)
+            .filter_map(|it| Some(format!("{}: {}", it.class, remedy(&it.class)?))),
+    );
     lines.extend(scopes().flat_map(|it| it.missing_copies()));
     lines.extend(scopes().filter_map(|it| it.failing_program()));
     lines.extend(scopes().filter_map(|it| it.hand_back()));
     lines
-}
-
-/// Returns `None` for a class that the scope's own line covers.
-fn remedy(class: &Class) -> Option<String> {
-    let action = match class {
-        Class::HolderLost { .. } | Class::Drained { .. } => return None,
-        Class::IsolatedSelf => "ask a node of another region: cryptorun cluster status".to_owned(),
-        Class::RegionLost { region } => {
-            format!(
-                "restart its node and worker, or move all its scopes: cryptorun region failover {region}"
-            )
-        }
-        Class::StalledWorker { scope, region } => format!(
-            "read the log of the worker in {region} and restart it; to move the scope: \
-             cryptorun replication explain --tier {scope} --target REGION"
-        ),
-        Class::HolderDegraded { scope, region } => format!(
-            "remove the cause in {region}, or move the scope now: \
-             cryptorun replication failover --tier {scope} --to REGION"
-        ),
-        Class::CheckFailed { region, .. } => format!(
-            "see the cause with: cryptorun data checks, cryptorun data coverage; if it persists, \
-             read the log of the worker in {region} and follow docs/runbooks/lost-copy.md"
-        ),
-        Class::SlowDisk { region } => {
-            format!(
-                "check the disks in {region}; to move its scopes: cryptorun region drain {region}"
-            )
-        }
-        Class::ClockBad { region } => {
-            format!("correct the clock in {region}; check with: cryptorun slo")
-        }
-        Class::ErrorsHigh { region } | Class::Overloaded { region } => {
-            format!(
-                "check the load and the logs in {region}: cryptorun replication status --region {region}"
-            )
-        }
-        Class::ProviderOutage { .. } | Class::ProviderDegradedLocal { .. } => {
-            "see each region's connection and its last error: cryptorun hot feeds".to_owned()
-        }
-        Class::Flapping { .. } | Class::LinkCut { .. } | Class::OneWayLink { .. } => {
-            "check the network between these regions; no scope moves because of it".to_owned()
-        }
-        Class::WorkerDown { region } => {
-            format!("start it in {region}: systemctl start cryptorun-worker")
-        }
-        Class::DuplicateWorker { .. } => {
-            "stop the second process, or give it its own certificate: cryptorun pki issue"
-                .to_owned()
-        }
-        Class::PromotionOverdue { promotion, .. } => {
-            format!(
-                "read the log of the target's worker, and: cryptorun replication history {promotion}"
-            )
-        }
-    };
-    Some(format!("{class}: {action}"))
 }
 
 struct Advice<'a> {
@@ -100,6 +49,9 @@ impl Advice<'_> {
         let mut open = machine.open_promotions().filter(|it| it.scope == scope.id);
         // A request that waits for approval has a line of its own.
         if machine.live_lease(&scope.id).is_some() || open.any(|it| it.state == State::Waiting) {
+            return None;
+        }
+        if machine.is_job(scope) && gone(machine, scope).is_none_or(|found| !found.confirmed) {
             return None;
         }
         let (cause, next) = self.cause_and_next();
@@ -145,7 +97,7 @@ impl Advice<'_> {
             return (format!("it is being granted in {region}"), watch);
         }
         let (regrants, limits) = (machine.recent_regrants(scope), machine.limits());
-        if regrants >= limits.regrant_max as usize {
+        if machine.is_regrant_refused(scope, session) {
             let cause = format!(
                 "its worker in {region} failed again after {regrants} regrants within {} \
                  (limits.regrant_max)",
@@ -174,7 +126,7 @@ impl Advice<'_> {
             true => self.how_to_start(),
             false => "start the worker: systemctl start cryptorun-worker".to_owned(),
         };
-        let detection = machine.limits().detection;
+        let detection = machine.detection(&scope.id);
         let next = match gone(machine, scope).filter(|_| scope.policy.members.len() > 1) {
             None => start,
             Some(found) if !found.confirmed => {
@@ -205,6 +157,7 @@ impl Advice<'_> {
         let others = members.filter(|it| **it != self.scope.assigned);
         if id.is_application() {
             let line = |region| format!("{id} has no standby in {region}: {}", self.how_to_start());
+            let others = others.filter(|_| !self.machine.is_job(self.scope));
             return others.filter(|it| self.machine.sink_of(it, id).is_none()).map(line).collect();
         }
         let line = |region| format!("{id} has no copy in {region}: {}", self.how_to_configure());

@@ -47,6 +47,7 @@ pub fn scope_status(
         unsealed: scope.reservation.as_ref().map(|r| r.unsealed.clone()).unwrap_or_default(),
         forks: forks(machine, scope),
         residency: scope.policy.residency.clone(),
+        job: machine.is_job(scope),
     }
 }
 
@@ -99,7 +100,11 @@ pub fn sinks(machine: &Machine, scope: &Scope, wall: WallTime) -> BTreeMap<Regio
                     end: cryptorun_core::position::Position::START,
                     age: None,
                     behind: None,
-                    level: if scope.id.is_application() { Level::Warn } else { Level::Crit },
+                    level: match scope.id.is_application() {
+                        true if machine.is_job(scope) => Level::Ok,
+                        true => Level::Warn,
+                        false => Level::Crit,
+                    },
                     reported: None,
                     fenced: 0,
                     uncovered: Vec::new(),

@@ -54,7 +54,8 @@ tags! {
     22 DecideReview, 23 SetClusterVersion, 25 ProposeRules, 26 ApproveRules, 27 DenyRules,
     28 CancelRules, 29 Restore, 30 SetNodeAddress, 31 PreferLeader,
     32 RemoveNode, 33 TurnedAway, 34 NotificationResult, 35 RestoreRegion, 36 BreakGlass,
-    37 ReviewGlass, 38 Reconcile, 39 ClaimReview, 40 CompareTrades, 41 Initialize, 42 AuditDataAct;
+    37 ReviewGlass, 38 Reconcile, 39 ClaimReview, 40 CompareTrades, 41 Initialize, 42 AuditDataAct,
+    43 OpenIncident, 44 CloseIncident;
     24 Tick,
 }
 

@@ -75,7 +75,10 @@ impl ClusterConfig {
         let listings = listings.map(|(id, was, becomes)| Edit::Listing { id, was, becomes });
         let services = differences(&self.services, &other.services);
         let services = services.map(|(id, was, becomes)| Edit::Services { id, was, becomes });
-        edits.into_iter().chain(added).chain(listings).chain(services).chain(retired).collect()
+        let detection = differences(&self.detection, &other.detection);
+        let detection = detection.map(|(id, was, becomes)| Edit::Detection { id, was, becomes });
+        let details = listings.chain(services).chain(detection);
+        edits.into_iter().chain(added).chain(details).chain(retired).collect()
     }
 
     fn fixed(&self, other: &Self) -> Vec<String> {

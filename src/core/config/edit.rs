@@ -6,7 +6,7 @@
 //! Next: `diff.rs` derives edits, `machine/configure.rs` applies them.
 
 use super::market::{Listing, MARKET_SINCE, SymbolMaps};
-use super::{ClusterConfig, Limits, RegionConfig};
+use super::{ClusterConfig, LIVENESS_SINCE, Limits, RegionConfig};
 use crate::application::APPLICATIONS_SINCE;
 use crate::name::Name;
 use crate::notify::silence::OnSilence;
@@ -190,6 +190,15 @@ pub enum Edit {
         /// The new value; absent for a scope that is retired.
         becomes: Option<BTreeSet<String>>,
     },
+    /// Changes a scope's own detection time.
+    Detection {
+        /// The scope.
+        id: ScopeId,
+        /// The old value; absent if `limits.detection` applied.
+        was: Option<Millis>,
+        /// The new value.
+        becomes: Option<Millis>,
+    },
 }
 
 impl Edit {
@@ -217,19 +226,23 @@ impl Edit {
             Self::Services { id, was, becomes } => {
                 Self::Services { id, was: becomes, becomes: was }
             }
+            Self::Detection { id, was, becomes } => {
+                Self::Detection { id, was: becomes, becomes: was }
+            }
         }
     }
 
     /// Returns the first cluster version that has this edit.
     pub fn since(&self) -> u32 {
         match self {
+            Self::Detection { .. } => LIVENESS_SINCE,
+            Self::Notify { was, becomes } => was.since().max(becomes.since()).max(2),
             Self::Services { .. } => APPLICATIONS_SINCE,
             Self::NewScope { id, .. } if id.is_application() => APPLICATIONS_SINCE,
             Self::Person { becomes: Some(it), .. } if it.names_applications() => APPLICATIONS_SINCE,
             Self::Person { .. }
             | Self::Scope { .. }
             | Self::Limits { .. }
-            | Self::Notify { .. }
             | Self::Traffic { .. }
             | Self::Aliases { .. } => 2,
             Self::NewScope { .. } => 3,
@@ -269,6 +282,9 @@ impl Edit {
             Self::Services { id, was, becomes } => {
                 swap_entry(&mut config.services, id, was, becomes)
             }
+            Self::Detection { id, was, becomes } => {
+                swap_entry(&mut config.detection, id, was, becomes)
+            }
             Self::SymbolMaps { was, becomes } => swap(&mut config.market.maps, was, becomes),
             Self::Region { name, was, becomes } => {
                 let keeps_node =
@@ -301,6 +317,7 @@ impl Edit {
             | Self::Listing { id, .. }
             | Self::Placement { id, .. } => format!("scopes.{id}"),
             Self::Services { id, .. } => format!("scopes.{id}.services"),
+            Self::Detection { id, .. } => format!("scopes.{id}.detection"),
             Self::SymbolMaps { .. } => "venues".to_owned(),
             Self::Region { name, .. } => format!("regions.{name}"),
             Self::Limits { .. } => "limits".to_owned(),
@@ -333,6 +350,10 @@ impl Edit {
                     all.iter().flatten().cloned().collect::<Vec<_>>()
                 };
                 (plain(names(was).join(", ")), plain(names(becomes).join(", ")))
+            }
+            Self::Detection { was, becomes, .. } => {
+                let span = |span: &Option<Millis>| plain(span.map(exact).unwrap_or_default());
+                (span(was), span(becomes))
             }
             Self::SymbolMaps { was, becomes } => (symbol_maps(was), symbol_maps(becomes)),
             Self::Region { was, becomes, .. } => (region(was.as_ref()), region(becomes.as_ref())),
@@ -523,8 +544,8 @@ fn notify(notify: &Notify) -> Values {
 fn drivers(drivers: &BTreeMap<Name, Driver>) -> Values {
     let shown = |driver: &Driver| {
         let place = match &driver.way {
-            Way::Webhook { url } | Way::Alertmanager { url } => url.clone(),
             Way::Command { argv } => argv.join(" "),
+            other => other.url().cloned().unwrap_or_default(),
         };
         let bearer = driver.bearer_file.as_ref().map(|file| format!(" with {file}"));
         let refuses = if driver.may_refuse { ", may refuse" } else { "" };

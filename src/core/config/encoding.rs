@@ -1,7 +1,7 @@
 //! The serialized forms of [`ClusterConfig`].
 //!
-//! Released programs store it in bincode, which cannot skip a field. A configuration without `market` and
-//! `services` keeps their bytes. Each of these fields that is present sets a flag in `version` and is appended.
+//! Released programs store it in bincode, which cannot skip a field. A configuration without `market`,
+//! `services` and `detection` keeps their bytes. Each of these fields that is present sets a flag in `version` and is appended.
 
 use super::ClusterConfig;
 use serde::de::{self, SeqAccess, Visitor};
@@ -11,8 +11,9 @@ use std::fmt;
 
 const HAS_MARKET: u64 = 1 << 63;
 const HAS_SERVICES: u64 = 1 << 62;
-const FLAGS: u64 = HAS_MARKET | HAS_SERVICES;
-const FIELDS: usize = 11;
+const HAS_DETECTION: u64 = 1 << 61;
+const FLAGS: u64 = HAS_MARKET | HAS_SERVICES | HAS_DETECTION;
+const FIELDS: usize = 12;
 
 impl Serialize for ClusterConfig {
     fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
@@ -31,9 +32,12 @@ impl Serialize for ClusterConfig {
             traffic,
             market,
             services,
+            detection,
         } = self;
         let flag = |is_empty: bool, flag: u64| if is_empty { 0 } else { flag };
-        let flags = flag(market.is_empty(), HAS_MARKET) | flag(services.is_empty(), HAS_SERVICES);
+        let flags = flag(market.is_empty(), HAS_MARKET)
+            | flag(services.is_empty(), HAS_SERVICES)
+            | flag(detection.is_empty(), HAS_DETECTION);
         let mut fields = to.serialize_tuple(FIELDS)?;
         fields.serialize_element(&((version & !FLAGS) | flags))?;
         fields
@@ -43,6 +47,9 @@ impl Serialize for ClusterConfig {
         }
         if !services.is_empty() {
             fields.serialize_element(services)?;
+        }
+        if !detection.is_empty() {
+            fields.serialize_element(detection)?;
         }
         fields.end()
     }
@@ -79,6 +86,10 @@ impl<'de> Visitor<'de> for Binary {
             0 => Default::default(),
             _ => fields.next_element()?.ok_or_else(short)?,
         };
+        let detection = match flagged & HAS_DETECTION {
+            0 => Default::default(),
+            _ => fields.next_element()?.ok_or_else(short)?,
+        };
         let version = flagged & !FLAGS;
         Ok(ClusterConfig {
             version,
@@ -92,6 +103,7 @@ impl<'de> Visitor<'de> for Binary {
             traffic,
             market,
             services,
+            detection,
         })
     }
 }
@@ -115,6 +127,9 @@ impl fmt::Debug for ClusterConfig {
         }
         if !self.services.is_empty() {
             fields.field("services", &self.services);
+        }
+        if !self.detection.is_empty() {
+            fields.field("detection", &self.detection);
         }
         fields.finish()
     }

@@ -10,7 +10,7 @@
 use super::ClusterConfig;
 use super::edit::Edit;
 use crate::name::Name;
-use crate::notify::{Driver, Way};
+use crate::notify::Driver;
 use crate::rules::{Change, RuleChange, RuleId};
 use std::collections::BTreeMap;
 
@@ -38,23 +38,9 @@ fn stars(url: &str) -> Option<&str> {
     rest.split_once('/')?.1.strip_prefix(STARS)
 }
 
-fn address(driver: &Driver) -> Option<&String> {
-    match &driver.way {
-        Way::Webhook { url } | Way::Alertmanager { url } => Some(url),
-        Way::Command { .. } => None,
-    }
-}
-
-fn address_mut(driver: &mut Driver) -> Option<&mut String> {
-    match &mut driver.way {
-        Way::Webhook { url } | Way::Alertmanager { url } => Some(url),
-        Way::Command { .. } => None,
-    }
-}
-
 fn mask(drivers: &mut Drivers, which: impl Fn(&Name, &str) -> String) {
     for (name, driver) in drivers {
-        if let Some(url) = address_mut(driver) {
+        if let Some(url) = driver.way.url_mut() {
             *url = masked(url, &which(name, url));
         }
     }
@@ -82,7 +68,7 @@ impl Edit {
     fn masked(&self, before: &str, after: &str) -> Self {
         let mut edit = self.clone();
         let stays = |drivers: &Drivers, name: &Name, url: &str| {
-            drivers.get(name).and_then(address).is_some_and(|other| other == url)
+            drivers.get(name).and_then(|it| it.way.url()).is_some_and(|other| other == url)
         };
         if let (Some((old, new)), Some((was, becomes))) = (self.drivers(), edit.drivers_mut()) {
             let kept = if before.is_empty() { before } else { after };
@@ -101,10 +87,10 @@ impl Edit {
     pub fn with_addresses_of(mut self, wanted: &ClusterConfig) -> Self {
         if let Some((_, becomes)) = self.drivers_mut() {
             for (name, driver) in becomes {
-                let Some(url) = address_mut(driver).filter(|url| stars(url) == Some(NEW)) else {
+                let Some(url) = driver.way.url_mut().filter(|url| stars(url) == Some(NEW)) else {
                     continue;
                 };
-                if let Some(meant) = wanted.driver(name).and_then(address) {
+                if let Some(meant) = wanted.driver(name).and_then(|it| it.way.url()) {
                     url.clone_from(meant);
                 }
             }
@@ -146,8 +132,8 @@ impl ClusterConfig {
             return self.shown();
         }
         for (name, driver) in self.notify.drivers.iter_mut().chain(&mut self.traffic) {
-            let Some(url) = address_mut(driver) else { continue };
-            let meant = known.driver(name).and_then(address);
+            let Some(url) = driver.way.url_mut() else { continue };
+            let meant = known.driver(name).and_then(|it| it.way.url());
             if let Some(meant) = meant.filter(|meant| masked(meant, "") == *url) {
                 url.clone_from(meant);
             }
@@ -158,7 +144,7 @@ impl ClusterConfig {
     /// A driver whose address was taken from what is shown, and leads nowhere.
     pub fn hidden(&self) -> Option<&Name> {
         let mut drivers = self.notify.drivers.iter().chain(&self.traffic);
-        let hidden = |driver: &Driver| address(driver).is_some_and(|url| stars(url).is_some());
+        let hidden = |driver: &Driver| driver.way.url().is_some_and(|url| stars(url).is_some());
         drivers.find(|(_, driver)| hidden(driver)).map(|(name, _)| name)
     }
 }
@@ -180,7 +166,7 @@ impl Secrets<'_> {
         for edit in &mut edits {
             let Some((was, becomes)) = edit.drivers_mut() else { continue };
             for (name, driver) in was.iter_mut().chain(becomes) {
-                let Some(url) = address_mut(driver) else { continue };
+                let Some(url) = driver.way.url_mut() else { continue };
                 let Some(which) = stars(url) else { continue };
                 let known = self.find(name, which).filter(|known| masked(known, which) == *url);
                 *url = known.cloned().ok_or_else(|| {
@@ -193,7 +179,7 @@ impl Secrets<'_> {
 
     fn find(&self, name: &Name, which: &str) -> Option<&String> {
         if which.is_empty() {
-            return self.config.driver(name).and_then(address);
+            return self.config.driver(name).and_then(|it| it.way.url());
         }
         let (rule, before) = match which.strip_suffix(BEFORE) {
             Some(rule) => (rule, true),
@@ -203,7 +189,7 @@ impl Secrets<'_> {
         let Change::Configuration { edits } = &rule.change else { return None };
         let sides = edits.iter().filter_map(Edit::drivers);
         let mut drivers = sides.map(|(was, becomes)| if before { was } else { becomes });
-        drivers.find_map(|drivers| drivers.get(name)).and_then(address)
+        drivers.find_map(|drivers| drivers.get(name)).and_then(|it| it.way.url())
     }
 }
 
@@ -211,6 +197,7 @@ impl Secrets<'_> {
 mod tests {
     use super::*;
     use crate::machine::tests::world::config;
+    use crate::notify::Way;
     use crate::notify::{EscalationLevel, Notify};
     use crate::people::{Actor, OperatorId};
     use crate::rules::State;

@@ -7,10 +7,11 @@ use super::{
 };
 use crate::application::NOT_TRACKED;
 use crate::checks::CHECKS_SINCE;
+use crate::config::{LIVENESS_SINCE, Limits};
 use crate::diagnose::{self, CLOCK_CRITICAL_MS, CLOCK_TARGET_MS, Class, Diagnosis};
 use crate::machine::Machine;
 use crate::people::Actor;
-use crate::promotion::Kind;
+use crate::promotion::{Kind, Promotion};
 use crate::refusal::Refusal;
 use crate::region::{Link, RegionName};
 use crate::report::{COVERS, ScopeReport};
@@ -35,6 +36,22 @@ pub(super) struct View<'a> {
     in_place: bool,
 }
 
+/// How much of its limits the controller has used for one scope.
+struct Usage {
+    /// Its promotions of the last day.
+    acts: u32,
+    /// The cooldown that is left.
+    rest: Millis,
+    /// The part of it that follows a denial or a cancellation.
+    rest_after_refusal: Millis,
+}
+
+impl Usage {
+    fn is_within(&self, limits: &Limits) -> bool {
+        self.rest == Millis::ZERO && self.acts < limits.daily_budget
+    }
+}
+
 impl<'a> View<'a> {
     pub(super) fn new(machine: &'a Machine, scope: &'a Scope, ask: &'a MoveRequest) -> Self {
         let gone = diagnose::gone(machine, scope);
@@ -52,6 +69,14 @@ impl<'a> View<'a> {
     /// Whether a person stands behind it.
     fn has_a_person(&self) -> bool {
         self.ask.by.person().is_some()
+    }
+
+    /// Returns whether the holder gave its lease back, so that a user need not wait for the detection time.
+    fn is_released(&self) -> bool {
+        self.machine.has_cluster_version(LIVENESS_SINCE)
+            && self.has_a_person()
+            && self.scope.kept_until.is_some()
+            && self.scope.lease.is_none()
     }
 
     fn predicate(&self, name: PredicateName, holds: bool) -> Predicate {
@@ -105,7 +130,7 @@ impl<'a> View<'a> {
     }
 
     pub(super) fn primary(&self) -> Predicate {
-        let limits = self.machine.limits();
+        let detection = self.machine.detection(&self.scope.id);
         if self.ask.kind == Kind::Switchover {
             let answers = holder_answers(self.machine, self.scope);
             let value = match diagnose::degraded_holder(self.machine, self.scope) {
@@ -130,6 +155,13 @@ impl<'a> View<'a> {
                 ..self.predicate(PredicateName::Primary, is_vacant)
             };
         }
+        if self.is_released() {
+            return Predicate {
+                value: "released its lease".to_owned(),
+                threshold: format!("released, or gone > {detection}"),
+                ..self.predicate(PredicateName::Primary, true)
+            };
+        }
         let word = match self.unwell.as_ref().map(|found| &found.class) {
             Some(Class::HolderDegraded { .. }) => "read-only",
             _ if self.gone.is_some() => "gone",
@@ -143,9 +175,9 @@ impl<'a> View<'a> {
             None => ("not lost".to_owned(), "the regions' reports".to_owned(), false),
         };
         let wait = match cause {
-            Some(found) => (limits.detection.0 + 1).saturating_sub(found.lasting.0),
+            Some(found) => (detection.0 + 1).saturating_sub(found.lasting.0),
             // Where its node goes on, it counts from the entry that finds the lease run out.
-            None => limits.detection.0 + 1 + self.lease_left().unwrap_or_default().0 + TICK.0,
+            None => detection.0 + 1 + self.lease_left().unwrap_or_default().0 + TICK.0,
         };
         let turned = match self.unwell {
             Some(_) => Change::Wait { span: Millis(wait) },
@@ -155,8 +187,8 @@ impl<'a> View<'a> {
             value,
             source,
             threshold: match self.ask.kind {
-                Kind::Emergency => format!("gone or idle > {}", limits.detection),
-                Kind::Failover | Kind::Switchover => format!("gone > {}", limits.detection),
+                Kind::Emergency => format!("gone or idle > {}", detection),
+                Kind::Failover | Kind::Switchover => format!("gone > {}", detection),
             },
             turned_by: either(!ok, [turned]),
             ..self.predicate(PredicateName::Primary, ok)
@@ -386,7 +418,12 @@ impl<'a> View<'a> {
         let (mut value, mut failing) = match self.target {
             Some((_, report)) if self.machine.has_cluster_version(CHECKS_SINCE) => {
                 let blocking = report.failures().filter(|(check, _)| check.blocks(self.ask.kind));
-                (report.summary(), blocking.map(|(check, _)| check.to_string()).collect())
+                let cures_lag = self.ask.kind != Kind::Switchover
+                    && self.machine.has_cluster_version(LIVENESS_SINCE);
+                (
+                    report.summary_without(|check| cures_lag && check.needs_writer()),
+                    blocking.map(|(check, _)| check.to_string()).collect(),
+                )
             }
             _ => self.released_checks(),
         };
@@ -513,42 +550,72 @@ impl<'a> View<'a> {
         }
     }
 
-    /// The controller's own acts: its rest after the last one, and its budget for the day.
+    /// The limits on the controller's own promotions: a rest after the last one, and a budget for the day.
     pub(super) fn cooldown(&self) -> Predicate {
-        let limits = self.machine.limits();
-        let now = self.machine.now().log;
+        let (limits, usage) = (self.machine.limits(), self.usage());
+        let (ok, hard) = match self.asks_when_limited() {
+            // Only a user's refusal keeps the controller from asking.
+            true => {
+                let is_refused = usage.rest_after_refusal > Millis::ZERO;
+                (!is_refused && !self.is_limited(), is_refused)
+            }
+            false => (usage.is_within(&limits), !self.has_a_person() && !self.is_free()),
+        };
+        Predicate {
+            value: format!("{} acts in 24 h, {} of rest left", usage.acts, usage.rest),
+            threshold: format!(
+                "fewer than {} acts, rested {}",
+                limits.daily_budget, limits.cooldown
+            ),
+            hard,
+            turned_by: either(!ok, [Change::PersonAsks]),
+            ..self.predicate(PredicateName::Cooldown, ok)
+        }
+    }
+
+    /// Moving a hot scope risks no data, and `feed_stand_in` has a backoff of its own.
+    fn is_free(&self) -> bool {
+        self.scope.id.tier == Tier::Hot
+            && self.scope.mode == Mode::Auto
+            && self.machine.has_cluster_version(4)
+    }
+
+    /// Returns whether the limits make the controller ask for approval, instead of stopping it.
+    fn asks_when_limited(&self) -> bool {
+        self.machine.has_cluster_version(LIVENESS_SINCE)
+            && !self.has_a_person()
+            && !self.is_free()
+            && self.ask.kind != Kind::Switchover
+    }
+
+    /// Returns whether a failover in mode `auto` needs approval because of the limits.
+    fn is_limited(&self) -> bool {
+        self.scope.mode == Mode::Auto
+            && self.asks_when_limited()
+            && !self.usage().is_within(&self.machine.limits())
+    }
+
+    fn usage(&self) -> Usage {
         const A_DAY: Millis = Millis::mins(24 * 60);
-        let recent = self.machine.own_promotions(A_DAY.max(limits.cooldown));
+        let (cooldown, now) = (self.machine.limits().cooldown, self.machine.now().log);
+        let recent = self.machine.own_promotions(A_DAY.max(cooldown));
         let own = recent.iter().filter(|p| {
             p.scope == self.scope.id
                 && p.requester == Actor::Controller
                 && !p.was_agreed_before()
                 && Some(p.id) != self.ask.promotion
         });
-        let acted = own
-            .clone()
-            .filter(|p| p.is_past_grant() && now.since(p.opened.log) < Millis::mins(24 * 60));
-        let acted = u32::try_from(acted.count()).unwrap_or(u32::MAX);
-        let rest = own
-            .filter(|p| p.is_past_grant() || p.ended_by_a_person())
-            .filter_map(|p| p.ended)
-            .map(|ended| limits.cooldown.0.saturating_sub(now.since(ended.log).0))
-            .max()
-            .unwrap_or(0);
-        let ok = rest == 0 && acted < limits.daily_budget;
-        // Moving a hot scope risks no data, and `feed_stand_in` has a backoff of its own.
-        let is_free = self.scope.id.tier == Tier::Hot
-            && self.scope.mode == Mode::Auto
-            && self.machine.has_cluster_version(4);
-        Predicate {
-            value: format!("{acted} acts in 24 h, {} of rest left", Millis(rest)),
-            threshold: format!(
-                "fewer than {} acts, rested {}",
-                limits.daily_budget, limits.cooldown
-            ),
-            hard: !self.has_a_person() && !is_free,
-            turned_by: either(!ok, [Change::PersonAsks]),
-            ..self.predicate(PredicateName::Cooldown, ok)
+        let acts = own.clone().filter(|p| p.is_past_grant() && now.since(p.opened.log) < A_DAY);
+        let rest_after = |counts: fn(&Promotion) -> bool| {
+            let ends = own.clone().filter(|p| counts(p)).filter_map(|p| p.ended);
+            Millis(
+                ends.map(|end| cooldown.0.saturating_sub(now.since(end.log).0)).max().unwrap_or(0),
+            )
+        };
+        Usage {
+            acts: u32::try_from(acts.count()).unwrap_or(u32::MAX),
+            rest: rest_after(|p| p.is_past_grant() || p.ended_by_a_person()),
+            rest_after_refusal: rest_after(Promotion::ended_by_a_person),
         }
     }
 
@@ -559,7 +626,7 @@ impl<'a> View<'a> {
         {
             return (promotion.people_needed, promotion.people_missing());
         }
-        let alone = !self.has_a_person() && self.scope.mode == Mode::Auto;
+        let alone = !self.has_a_person() && self.scope.mode == Mode::Auto && !self.is_limited();
         let needed = if alone { 0 } else { self.scope.policy.people };
         (needed, needed.saturating_sub(u32::from(self.has_a_person())))
     }

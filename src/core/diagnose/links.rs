@@ -1,6 +1,6 @@
 //! What is only cut: links between regions that are otherwise seen. They move nothing, ever.
 
-use super::{Class, Diagnosis, Severity, fresh};
+use super::{Class, Diagnosis, Severity, fresh, other_regions, silence};
 use crate::machine::Machine;
 use crate::path::{HEARD_WITHIN, Path, WINDOW};
 use crate::region::RegionName;
@@ -10,6 +10,22 @@ use std::borrow::Cow;
 
 /// A link that changed more often within [`WINDOW`] is flapping.
 const CHANGES_MAX: u32 = 3;
+/// When a region dies, its peers report that at different moments. Until then it looks like a cut link.
+const CONFIRMED_AFTER: Millis = Millis::secs(3);
+/// A report can commit this long after the first probe of its node was lost.
+const REPORT_IN_FLIGHT: Millis = Millis::secs(2);
+
+/// Returns for how long no other region has reached a region's node, if its reports have stopped as well.
+pub fn node_unreachable(machine: &Machine, region: &RegionName) -> Option<Millis> {
+    let unheard = silence(machine, machine.regions().get(region)?)?;
+    let down_for = |it: &RegionRecord| {
+        it.report.control.get(region).map_or(Millis::ZERO, |way| way.down_for())
+    };
+    let spans: Vec<Millis> = other_regions(machine, region).map(down_for).collect();
+    let lasting =
+        spans.iter().copied().min().filter(|span| spans.len() >= 2 && *span > Millis::ZERO)?;
+    (unheard.0 + REPORT_IN_FLIGHT.0 >= lasting.0).then_some(lasting)
+}
 
 /// Links that fail or flap between regions that are otherwise seen.
 ///
@@ -22,7 +38,9 @@ pub(super) fn links(
     lost: &[RegionName],
     without_worker: &[&RegionName],
 ) -> Vec<Diagnosis> {
-    let records = fresh(machine).filter(|record| !lost.contains(&record.name));
+    let is_gone =
+        |region: &RegionName| lost.contains(region) || node_unreachable(machine, region).is_some();
+    let records = fresh(machine).filter(|record| !is_gone(&record.name));
     let mut records: Vec<Cow<'_, RegionRecord>> = records.map(Cow::Borrowed).collect();
     for record in records.iter_mut().filter(|_| !without_worker.is_empty()) {
         let has_worker = !without_worker.contains(&&record.name);
@@ -35,9 +53,10 @@ pub(super) fn links(
             let steady = || link_between(&records, a, b);
             found.extend(flapping(a, &b.name, Some(b)).or_else(steady));
         }
-        let silent = machine.regions().values().filter(|b| {
-            !lost.contains(&b.name) && !records.iter().any(|heard| heard.name == b.name)
-        });
+        let silent = machine
+            .regions()
+            .values()
+            .filter(|b| !is_gone(&b.name) && !records.iter().any(|heard| heard.name == b.name));
         for b in silent {
             let steady = || link_to_silent(&records, a, b);
             found.extend(flapping(a, &b.name, None).or_else(steady));
@@ -149,7 +168,8 @@ fn cut(records: &[&RegionRecord], a: &RegionRecord, b: &RegionRecord) -> Class {
 }
 
 fn harmless(class: Class, lasting: Millis, evidence: Vec<String>) -> Diagnosis {
-    Diagnosis { class, severity: Severity::Ticket, lasting, confirmed: true, doubt: None, evidence }
+    let confirmed = lasting >= CONFIRMED_AFTER;
+    Diagnosis { class, severity: Severity::Ticket, lasting, confirmed, doubt: None, evidence }
 }
 
 fn reach_text(from: &RegionRecord, to: &RegionName) -> String {

@@ -1,14 +1,17 @@
 //! Who is gone: the only classes that move anything.
 
 use super::{Class, Diagnosis, Severity, clocks, fresh, other_regions, silence};
+use crate::config::LIVENESS_SINCE;
 use crate::machine::Machine;
 use crate::region::RegionName;
 use crate::report::RegionRecord;
-use crate::scope::{Phase, Scope};
+use crate::scope::{Mode, Phase, Scope};
 use crate::time::Millis;
 
 /// Who stood still longer than this did not see what happened meanwhile.
 const STOOD_STILL_MAX: Millis = Millis::secs(2);
+/// The longest that a due job waits for its own region to start it. Its processes wait only for a short time.
+const JOB_DETECTION_MAX: Millis = Millis::secs(10);
 
 /// How long ago a worker of the region last renewed, by whichever node it came.
 fn renewed_ago(machine: &Machine, region: &RegionName) -> Option<Millis> {
@@ -81,8 +84,14 @@ fn doubt(machine: &Machine, witness: &RegionRecord) -> Option<String> {
 /// longer. For how long a scope has been vacant stands in the log; a witness that was started anew has
 /// to watch a region for the whole detection again.
 pub fn gone(machine: &Machine, scope: &Scope) -> Option<Diagnosis> {
-    match (region_lost(machine, &scope.assigned), holder_lost(machine, scope)) {
-        (Some(region), Some(holder)) if holder.lasting > region.lasting => Some(holder),
+    let region = region_lost(machine, &scope.assigned)
+        .map(|it| Diagnosis { confirmed: it.lasting > machine.detection(&scope.id), ..it });
+    match (region, holder_lost(machine, scope)) {
+        (Some(region), Some(holder))
+            if holder.lasting > region.lasting || (holder.confirmed && !region.confirmed) =>
+        {
+            Some(holder)
+        }
         (region, holder) => region.or(holder),
     }
 }
@@ -92,22 +101,38 @@ pub fn gone(machine: &Machine, scope: &Scope) -> Option<Diagnosis> {
 pub(super) fn holder_lost(machine: &Machine, scope: &Scope) -> Option<Diagnosis> {
     let now = machine.now().log;
     let left = scope.phase == Phase::Vacant && !scope.history.is_empty();
-    let kept = scope.kept_until.is_some_and(|until| now < until);
-    if !left || kept {
-        return None;
-    }
+    let detection = machine.detection(&scope.id);
+    let (since, detection) = match scope.kept_until {
+        _ if !left => return None,
+        _ if scope.is_idle() => (machine.awaited_since(scope)?, detection.min(JOB_DETECTION_MAX)),
+        Some(until) if now < until => return None,
+        _ => (scope.phase_since, detection),
+    };
     let reports = fresh(machine).any(|record| record.name == scope.assigned);
     let node = if reports { "reports" } else { "does not report, and not all have lost it" };
-    let lasting = now.since(scope.phase_since);
+    let lasting = now.since(since);
+    let is_planned = lasting <= detection && moves_at_once(machine, scope);
     Some(Diagnosis {
         class: Class::HolderLost { scope: scope.id.clone(), region: scope.assigned.clone() },
-        severity: Severity::Page,
+        severity: if is_planned { Severity::Info } else { Severity::Page },
         lasting,
-        confirmed: lasting > machine.limits().detection,
+        confirmed: is_planned || lasting > detection,
         doubt: None,
         evidence: vec![
             format!("{} has had no holder for {lasting}", scope.id),
             format!("the node of {} {node}", scope.assigned),
         ],
     })
+}
+
+/// Returns whether a program in mode `auto` has released its lease, and only other regions have a standby.
+fn moves_at_once(machine: &Machine, scope: &Scope) -> bool {
+    let has_standby = |region: &RegionName| machine.sink_of(region, &scope.id).is_some();
+    machine.has_cluster_version(LIVENESS_SINCE)
+        && scope.id.is_application()
+        && scope.mode == Mode::Auto
+        && scope.kept_until.is_some()
+        && !scope.is_idle()
+        && !has_standby(&scope.assigned)
+        && scope.policy.members.iter().any(has_standby)
 }

@@ -18,16 +18,18 @@ pub(super) fn down(machine: &Machine) -> BTreeMap<&RegionName, Diagnosis> {
     records.filter_map(|record| Some((&record.name, worker_down(machine, record)?))).collect()
 }
 
+/// Returns whether a worker of a region has renewed recently. The session of a killed worker lives on for a while.
+pub fn has_renewing_worker(machine: &Machine, region: &RegionName) -> bool {
+    let every = machine.timing().map(|timing| timing.renew_every).unwrap_or_default();
+    let renews = |session: &Session| machine.now().log.since(session.renewed_at).0 < 2 * every.0;
+    machine.live_workers().any(|session| session.region == *region && renews(session))
+}
+
 fn worker_down(machine: &Machine, record: &RegionRecord) -> Option<Diagnosis> {
     let region = &record.name;
     let mut data = machine.scopes().values().filter(|it| !it.id.is_application());
     let keeps_a_scope = data.any(|it| it.policy.members.contains(region));
-    // The session of a killed worker lives on for a while.
-    let renews = |session: &Session| {
-        let every = machine.timing().map(|timing| timing.renew_every).unwrap_or_default();
-        session.region == *region && machine.now().log.since(session.renewed_at).0 < 2 * every.0
-    };
-    if !keeps_a_scope || machine.live_workers().any(renews) {
+    if !keeps_a_scope || has_renewing_worker(machine, region) {
         return None;
     }
     let paths = other_regions(machine, region).filter_map(|other| other.report.data.get(region));

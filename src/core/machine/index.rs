@@ -381,6 +381,7 @@ impl Machine {
             schedule: self.schedule.clone(),
             reconciliations: self.reconciliations.clone(),
             retired: BTreeMap::new(),
+            incidents: self.incidents.clone(),
             index: Index { asked: BTreeMap::new(), ..self.index.clone() },
         }
     }

@@ -7,6 +7,7 @@
 use super::index::place;
 use super::{ApplyContext, Machine};
 use crate::command::{Answer, Grant, Handover, Outcome, Release, Reserve, Rollback};
+use crate::config::LIVENESS_SINCE;
 use crate::diagnose;
 use crate::plan::Step;
 use crate::position::Position;
@@ -125,7 +126,7 @@ impl Machine {
         }
         self.furthest_after_restore(scope, session)?;
         let recent = self.recent_regrants(scope);
-        if recent >= self.limits().regrant_max as usize && !scope.history.is_empty() {
+        if self.is_regrant_refused(scope, session) && !scope.history.is_empty() {
             let count = u32::try_from(recent).unwrap_or(u32::MAX);
             return Err(Refusal::RegrantLimit { scope: scope.id.clone(), count });
         }
@@ -140,6 +141,25 @@ impl Machine {
         }
         let (now, window) = (self.clock.now.log, self.limits().regrant_window);
         scope.regrants.iter().filter(|at| now.since(**at) < window).count()
+    }
+
+    /// Returns whether the limit on regrants keeps a session from getting a scope back.
+    pub fn is_regrant_refused(&self, scope: &Scope, session: &Session) -> bool {
+        !self.has_not_crashed(session, &scope.id)
+            && self.recent_regrants(scope) >= self.limits().regrant_max as usize
+    }
+
+    /// Returns whether a session's process lost only its connection, or is a job, which is never restarted.
+    fn has_not_crashed(&self, session: &Session, id: &ScopeId) -> bool {
+        let report = session.report.scopes.get(id);
+        self.has_cluster_version(LIVENESS_SINCE)
+            && report.is_some_and(|report| report.has_resumed() || report.job().is_some())
+    }
+
+    /// Returns how long a scope's region or holder must be gone before it counts as lost.
+    pub fn detection(&self, id: &ScopeId) -> Millis {
+        let own = self.cluster.as_ref().and_then(|cluster| cluster.config.detection.get(id));
+        own.copied().unwrap_or_else(|| self.limits().detection)
     }
 
     fn was_released(&self, scope: &Scope) -> bool {
@@ -157,7 +177,7 @@ impl Machine {
         session.report.scopes.get(&scope.id).is_some_and(is_whole)
             && self.may_grant().is_ok()
             && self.furthest_after_restore(scope, session).is_ok()
-            && self.recent_regrants(scope) < self.limits().regrant_max as usize
+            && !self.is_regrant_refused(scope, session)
     }
 
     /// A worker that joined the holder's region later and keeps the scope as well: the lease goes to it, once it has
@@ -236,7 +256,7 @@ impl Machine {
             let now = context.now();
             self.change_scope(context, &promotion.scope, |scope| scope.kept_until = Some(now));
         }
-        let detail = format!("handed over: {}", self.vacate(context, &promotion.scope));
+        let detail = format!("handed over: {}", self.give_back(context, &promotion.scope));
         self.note(context, "vacant", &subject(&promotion.scope, Some(promotion.id)), &detail);
         Ok(Outcome::Done)
     }
@@ -289,12 +309,13 @@ impl Machine {
         let (at, token) = (context.at, from.token);
         let Reservation { candidate, region, promotion, .. } = from;
         let before = self.scopes.get(id).map(|scope| scope.assigned.clone());
-        let was_released = self.scopes.get(id).is_some_and(|scope| self.was_released(scope));
+        let follows_crash = self.scopes.get(id).is_some_and(|scope| !self.was_released(scope))
+            && self.sessions.get(&candidate).is_none_or(|it| !self.has_not_crashed(it, id));
         let starts_anew = promotion.is_some() && self.has_cluster_version(4);
         self.change_scope(context, id, |scope| {
             if starts_anew {
                 scope.regrants.clear();
-            } else if promotion.is_none() && !scope.history.is_empty() && !was_released {
+            } else if promotion.is_none() && !scope.history.is_empty() && follows_crash {
                 scope.regrants.push(at.log);
                 let surplus = scope.regrants.len().saturating_sub(16);
                 scope.regrants.drain(..surplus);
@@ -370,7 +391,7 @@ impl Machine {
                 known.end = release.end;
             }
         });
-        let detail = format!("released: {}", self.vacate(context, &release.scope));
+        let detail = format!("released: {}", self.give_back(context, &release.scope));
         self.note(context, "vacant", &release.scope.to_string(), &detail);
         Ok(Outcome::Done)
     }

@@ -7,6 +7,7 @@ use crate::checks::{self, CHECKS_SINCE};
 use crate::command::{
     Answer, Cancel, Deny, Done, Outcome, RequestPromotion, StepDone, StepFailed, StepStarted,
 };
+use crate::config::LIVENESS_SINCE;
 use crate::decide::{self, Decision, MoveRequest, Requester};
 use crate::people::{Actor, OperatorId, Role};
 use crate::plan::Step;
@@ -16,6 +17,7 @@ use crate::record::RecordKey;
 use crate::refusal::Refusal;
 use crate::region::RegionName;
 use crate::scope::{Mode, Phase, Scope};
+use crate::time::Millis;
 use std::collections::BTreeMap;
 
 impl Machine {
@@ -86,7 +88,9 @@ impl Machine {
         self.clock.next_promotion += 1;
         let limits = self.limits();
         let mode = self.scopes.get(&ask.scope).map(|scope| scope.mode);
-        let alone = *context.actor == Actor::Controller && mode == Some(Mode::Auto);
+        let alone = *context.actor == Actor::Controller
+            && mode == Some(Mode::Auto)
+            && (ask.kind == Kind::Switchover || decision.people.0 == 0);
         let evidence = sentence::evidence(&decision);
         let bundle = Hash::of(evidence.as_bytes());
         let promotion = Promotion {
@@ -353,11 +357,26 @@ impl Machine {
     ) -> Option<promotion::Measured> {
         let mut measured = promotion.measured.clone();
         match step {
+            // The scope forgets when it became vacant, so the outage up to here is kept.
+            Step::Preflight if self.has_cluster_version(LIVENESS_SINCE) => {
+                let scope = self
+                    .scopes
+                    .get(&promotion.scope)
+                    .filter(|it| it.lease.is_none() && !it.is_idle())?;
+                let unrenewed =
+                    if scope.kept_until.is_some() { Millis::ZERO } else { self.timing()?.ttl };
+                measured.write_pause_ms =
+                    Some(context.now().since(scope.phase_since).0 + unrenewed.0);
+            }
             Step::Activate => {
+                let preflight = promotion.steps.iter().find(|it| it.step == Step::Preflight);
+                let outage = measured.write_pause_ms.zip(preflight.and_then(|it| it.ended));
+                let outage = outage.map(|(before, at)| before + context.now().since(at.log).0);
                 let of = |region| self.sink_of(region, &promotion.scope).map(|(_, r)| r);
                 let first = of(&promotion.to).and_then(|report| report.first_visible);
                 let last = of(&promotion.from).and_then(|report| report.last_visible);
-                measured.write_pause_ms = first.zip(last).map(|(first, last)| first.since(last).0);
+                measured.write_pause_ms =
+                    first.zip(last).map(|(first, last)| first.since(last).0).or(outage);
                 measured.move_ms = promotion.agreed.map(|at| context.now().since(at.log).0);
             }
             _ => return None,

@@ -143,6 +143,7 @@ impl Machine {
             Record::Session(_)
             | Record::Request(_)
             | Record::Receipt(_)
+            | Record::Incident(_)
             | Record::Drain(_)
             | Record::Scheduled(_)
             | Record::Reconciliation(_)

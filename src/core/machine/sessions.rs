@@ -2,7 +2,7 @@
 
 use super::actual_loss::may_settle;
 use super::{ApplyContext, Machine};
-use crate::application::APPLICATIONS_SINCE;
+use crate::application::{APPLICATIONS_SINCE, IDLE};
 use crate::command::{Answer, EndSession, Extended, OpenSession, Outcome, Renew, Renewed};
 use crate::lease;
 use crate::people::{Actor, Role};
@@ -246,7 +246,7 @@ impl Machine {
             if self.is_newly_granted(&id, now) && self.has_cluster_version(4) {
                 self.change_scope(context, &id, |scope| scope.kept_until = Some(now));
             }
-            let detail = self.vacate(context, &id);
+            let detail = self.give_back(context, &id);
             let detail = format!("session ended by its worker: {detail}");
             self.note(context, "vacant", &id.to_string(), &detail);
         }
@@ -294,6 +294,14 @@ impl Machine {
             self.index.ended(&session);
             context.touch(RecordKey::Session(key.clone()));
         }
+    }
+
+    /// Ends a lease that its holder gives back, and returns the holder. A job's scope is then idle until the next run.
+    pub(super) fn give_back(&mut self, context: &mut ApplyContext, id: &ScopeId) -> String {
+        if self.scopes.get(id).is_some_and(|scope| self.is_job(scope)) {
+            self.change_scope(context, id, |scope| scope.kept_until = Some(IDLE));
+        }
+        self.vacate(context, id)
     }
 
     /// Ends a lease; who held it. A scope that is being sealed stays so: its next holder is coming.

@@ -8,6 +8,7 @@ mod day_two;
 mod diagnoses;
 mod drains;
 mod found_by_simulation;
+mod liveness;
 mod operator_actions;
 mod properties;
 mod rivals;

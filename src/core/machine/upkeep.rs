@@ -4,7 +4,7 @@ use super::{ApplyContext, Machine, REQUEST_KEPT};
 use crate::command::{
     Answer, ClaimReview, DecideReview, OpenReview, Outcome, PauseScope, Report, SetLink, Unpause,
 };
-use crate::config::CLUSTER_VERSION;
+use crate::config::{CLUSTER_VERSION, LIVENESS_SINCE};
 use crate::decide::{self, PredicateName, Verdict};
 use crate::diagnose;
 use crate::lease;
@@ -13,7 +13,7 @@ use crate::promotion::{self, Difference, Promotion, PromotionId, State};
 use crate::record::{RecordKey, Review};
 use crate::refusal::Refusal;
 use crate::region::{Link, RegionName};
-use crate::scope::{PAUSE_MAX, Pause, ScopeId};
+use crate::scope::{Mode, PAUSE_MAX, Pause, Scope, ScopeId};
 use crate::session::SessionKey;
 use crate::time::Millis;
 
@@ -288,7 +288,7 @@ impl Machine {
     }
 
     /// The controller asked because a holder was gone. It is back, or its scope was moved by another
-    /// promotion: nobody needs to answer any more.
+    /// promotion, or the controller may now act without approval: nobody needs to answer any more.
     fn void_what_has_no_cause(&mut self, context: &mut ApplyContext) {
         let own = self
             .open_promotions()
@@ -310,6 +310,9 @@ impl Machine {
                 now: scope.assignment_version.to_string(),
             });
         }
+        if let Some(difference) = self.without_need(scope, promotion) {
+            return Some(difference);
+        }
         self.live_lease(&promotion.scope)?;
         let decision = decide::decide(self, &decide::MoveRequest::of(promotion)).ok()?;
         let back =
@@ -320,6 +323,24 @@ impl Machine {
             bound: "gone".to_owned(),
             now: primary.value.clone(),
         })
+    }
+
+    /// Returns the change if a job has run since the request, or the limit that made it need approval has passed.
+    fn without_need(&self, scope: &Scope, promotion: &Promotion) -> Option<Difference> {
+        let difference = |name: PredicateName, bound: &str, now: &str| Difference {
+            field: name.to_string(),
+            bound: bound.to_owned(),
+            now: now.to_owned(),
+        };
+        if scope.is_idle() && scope.epoch().is_some_and(|it| it.at.log > promotion.opened.log) {
+            return Some(difference(PredicateName::Primary, "gone", "has run the job"));
+        }
+        if scope.mode != Mode::Auto || !self.has_cluster_version(LIVENESS_SINCE) {
+            return None;
+        }
+        let decision = decide::decide(self, &decide::MoveRequest::of(promotion)).ok()?;
+        let cooldown = decision.predicates.iter().find(|it| it.name == PredicateName::Cooldown)?;
+        (cooldown.verdict == Verdict::Yes).then(|| difference(cooldown.name, "in force", "over"))
     }
 
     /// Drops what nobody can use any more.
@@ -341,6 +362,7 @@ impl Machine {
             context.touch(RecordKey::Request(key));
         }
         self.forget_receipts(context);
+        self.forget_incidents(context);
         while self.promotions.len() > PROMOTIONS_KEPT {
             let Some((&id, _)) = self.promotions.iter().find(|(_, p)| !p.is_open()) else { break };
             self.promotions.remove(&id);

@@ -1,5 +1,6 @@
 //! What there is to tell people now, through whom, and what of it nobody has taken yet.
 
+use super::incidents::{as_follow_up, current_page, of_record};
 use super::{
     Call, CallKey, Event, LONG_ISOLATED, Notice, NoticeKey, Notify, RELEVANT, Reach, Receipt,
 };
@@ -12,7 +13,7 @@ use crate::region::{Link, RegionName};
 use crate::region_failover::shares_page;
 use crate::rules::RuleChange;
 use crate::schedule::Scheduled;
-use crate::time::{LogTime, Millis, Stamp};
+use crate::time::{Millis, Stamp};
 use crate::traffic;
 
 /// A request that has so much left notifies everybody; a third of its time, where that is less.
@@ -39,14 +40,15 @@ pub(super) fn all(machine: &Machine, promotions: Vec<&Promotion>) -> Vec<Notice>
         let last = promotion.ended.unwrap_or(now);
         if now.log.since(last.log) < RELEVANT {
             let shares_page = shares_page(machine, promotion);
-            let own = of_promotion(now, promotion).into_iter();
+            let own = of_promotion(machine, promotion).into_iter();
             found.extend(own.filter(|it| !(shares_page && it.key.event == Event::Asked)));
         }
     }
     if machine.has_cluster_version(4) {
         found.extend(machine.open_promotions().filter_map(|it| of_overdue(machine, it)));
     }
-    found.extend(machine.rules().values().filter(|rule| rule.is_open()).map(of_rule));
+    found.extend(machine.incidents().values().filter_map(|record| of_record(machine, record)));
+    found.extend(machine.rules().values().filter_map(|rule| of_rule(now, rule)));
     found.extend(machine.schedule().values().filter_map(of_scheduled));
     found.extend(machine.unreviewed_break_glass().values().map(of_glass));
     for (name, region) in machine.regions() {
@@ -55,13 +57,22 @@ pub(super) fn all(machine: &Machine, promotions: Vec<&Promotion>) -> Vec<Notice>
             continue; // Whoever drained it knows.
         }
         let key = |event| NoticeKey { subject: name.0.clone(), event, at: since };
-        let at = ago(now, now.log.since(since));
-        let text = format!("{name} is cut off from the others since {}", at.wall);
-        let told = with_requests(machine, name, Notice::new(key(Event::Isolated), at, text));
+        let at = now.earlier(now.log.since(since));
+        let last_heard = now.earlier(now.log.since(region.reported_at.unwrap_or(since).min(since)));
+        let text = format!("{name} is cut off from the others since {}", last_heard.wall);
+        let notice = Notice::new(key(Event::Isolated), at, text);
+        let told = match machine.open_incident(name.as_str()) {
+            Some(record) => {
+                let Notice { summary, command, .. } = current_page(machine, record);
+                Notice { summary, command, ..notice }
+            }
+            None => notice,
+        };
+        let told = with_requests(machine, name, told);
         found.push(told.urgent(Reach::Ladder));
         if now.log.since(since) >= LONG_ISOLATED {
             let text = format!("{name} has been cut off for {}", now.log.since(since));
-            let at = ago(now, Millis(now.log.since(since).0 - LONG_ISOLATED.0));
+            let at = now.earlier(Millis(now.log.since(since).0 - LONG_ISOLATED.0));
             let told = Notice::new(key(Event::StillIsolated), at, text);
             found.push(told.urgent(Reach::Everybody));
         }
@@ -79,7 +90,7 @@ pub(super) fn all(machine: &Machine, promotions: Vec<&Promotion>) -> Vec<Notice>
                 "{id} has been paused for {lasting} by {}, until {}: {}",
                 pause.owner, pause.until_wall, pause.reason
             );
-            let at = ago(now, Millis(lasting.0 - LONG_PAUSE.0));
+            let at = now.earlier(Millis(lasting.0 - LONG_PAUSE.0));
             found.push(Notice { scope: Some(id.clone()), ..Notice::new(key, at, text) });
         }
     }
@@ -98,7 +109,10 @@ fn with_requests(machine: &Machine, region: &RegionName, notice: Notice) -> Noti
     };
     let moves = list(|it| format!("{} {} → {}", it.id, it.scope, it.to));
     Notice {
-        summary: format!("{}; its failover needs approval: {moves}", notice.summary),
+        summary: match machine.open_incident(region.as_str()) {
+            Some(_) => format!("{}: {moves}", notice.summary),
+            None => format!("{}; its failover needs approval: {moves}", notice.summary),
+        },
         loss: Some(list(|it| format!("{}: {}", it.scope, it.loss.describe(it.scope.tier)))),
         command: Some(format!("cryptorun region failover {region}")),
         ..notice
@@ -110,7 +124,7 @@ fn of_overdue(machine: &Machine, promotion: &Promotion) -> Option<Notice> {
     let (step, due) = promotion.overdue(now.log, machine.session_expiry())?;
     let key = NoticeKey { subject: Name::new(id.to_string()), event: Event::Overdue, at: due };
     let text = format!("{id} of {scope} to {to}: step {step} has missed its deadline");
-    let told = Notice::new(key, ago(now, now.log.since(due)), text).urgent(Reach::Ladder);
+    let told = Notice::new(key, now.earlier(now.log.since(due)), text).urgent(Reach::Ladder);
     let command = Some(format!("cryptorun replication history {id}"));
     Some(Notice { scope: Some(scope.clone()), command, ..told })
 }
@@ -134,29 +148,37 @@ fn of_glass(glass: &BrokenGlass) -> Notice {
         NoticeKey { subject: Name::new(id.to_string()), event: Event::Alone, at: glass.at.log };
     let text = format!("{id} was a break-glass promotion by {}: {}", glass.by, glass.reason);
     let command = Some(format!("cryptorun replication review {id}"));
-    Notice { command, ..Notice::new(key, glass.at, text).urgent(Reach::Everybody) }
-}
-
-fn ago(now: Stamp, span: Millis) -> Stamp {
-    let log = LogTime(now.log.0.saturating_sub(span.0));
-    Stamp { log, wall: now.wall - span }
+    // The end of the promotion does not resolve it.
+    let alert = Name::new(format!("{id}/alone"));
+    Notice { command, alert, ..Notice::new(key, glass.at, text).urgent(Reach::Everybody) }
 }
 
 /// A rule change waits for people; how it ends is for those who agreed to it.
-fn of_rule(rule: &RuleChange) -> Notice {
+fn of_rule(now: Stamp, rule: &RuleChange) -> Option<Notice> {
+    if !rule.is_open() {
+        let ended = rule.ended.filter(|at| now.log.since(at.log) < RELEVANT)?;
+        let key = NoticeKey {
+            subject: Name::new(rule.id.to_string()),
+            event: Event::Resolved,
+            at: ended.log,
+        };
+        let notice = Notice::new(key, ended, format!("{} no longer waits for approval", rule.id));
+        return Some(Notice { resolves: true, reach: Reach::Nobody, ..notice });
+    }
     let (id, people) = (rule.id, more_people(rule.people_missing()));
     let reason = rule.reason.as_deref().unwrap_or("no reason given");
     let key =
         NoticeKey { subject: Name::new(id.to_string()), event: Event::Asked, at: rule.opened.log };
     let text = format!("{id} waits for {people}: {}: {reason}", rule.change);
-    Notice {
+    Some(Notice {
         command: Some(format!("cryptorun replication approve {id}")),
         until: rule.expires.map(|(_, wall)| wall),
         ..Notice::new(key, rule.opened, text).urgent(Reach::Ladder)
-    }
+    })
 }
 
-fn of_promotion(now: Stamp, p: &Promotion) -> Vec<Notice> {
+fn of_promotion(machine: &Machine, p: &Promotion) -> Vec<Notice> {
+    let now = machine.now();
     if p.was_agreed_before() && p.state != State::Waiting && !p.was_rolled_back() {
         return Vec::new(); // What people agreed to as a whole goes as they were told.
     }
@@ -192,7 +214,7 @@ fn of_promotion(now: Stamp, p: &Promotion) -> Vec<Notice> {
             if left <= soon {
                 let expiring =
                     format!("{what} expires at {}, and waits for {people}", p.expires_wall);
-                let at = ago(now, Millis(soon.0 - left.0));
+                let at = now.earlier(Millis(soon.0 - left.0));
                 let key = NoticeKey { event: Event::Expiring, ..waits.key.clone() };
                 let told = Notice { key, at, summary: expiring, ..waits };
                 found.push(told.urgent(Reach::Everybody));
@@ -211,11 +233,11 @@ fn of_promotion(now: Stamp, p: &Promotion) -> Vec<Notice> {
                 Outcome::Done
                 | Outcome::Superseded { .. }
                 | Outcome::Denied { .. }
-                | Outcome::Cancelled { .. } => told,
+                | Outcome::Cancelled { .. } => Notice { resolves: true, ..told },
             });
         }
     }
-    found
+    found.into_iter().map(|notice| as_follow_up(machine, p, notice)).collect()
 }
 
 /// Calls that are due and that nobody has taken yet, in the order of what happened.
@@ -251,7 +273,7 @@ pub(crate) fn calls_about(machine: &Machine, promotions: Vec<&Promotion>) -> Vec
 /// there is nothing more to tell.
 pub(crate) fn is_delivered(machine: &Machine, promotion: &Promotion) -> bool {
     let Some(cluster) = machine.cluster() else { return false };
-    of_promotion(machine.now(), promotion).iter().all(|notice| {
+    of_promotion(machine, promotion).iter().all(|notice| {
         let mut drivers = reached(machine, &cluster.config.notify, notice).into_iter();
         drivers.all(|driver| is_taken(machine, &CallKey { notice: notice.key.clone(), driver }))
     })
@@ -269,7 +291,9 @@ pub(super) fn reached(machine: &Machine, notify: &Notify, notice: &Notice) -> Ve
     for (place, level) in notify.ladder.iter().enumerate() {
         let due = match notice.reach {
             Reach::Everybody => true,
-            Reach::First | Reach::Ladder if place == 0 => true,
+            Reach::Nobody => false,
+            _ if place == 0 => true,
+            Reach::Within(span) => nobody || span >= level.after,
             Reach::First => nobody,
             Reach::Ladder => nobody || lasting >= level.after,
         };
@@ -286,6 +310,12 @@ pub(super) fn reached(machine: &Machine, notify: &Notify, notice: &Notice) -> Ve
             machine.receipts().get(&call).is_some_and(|receipt| receipt.failed.is_some())
         };
         nobody = found.iter().all(failed);
+    }
+    // Any of them may have got the page, and resolving an alert that is not open does no harm.
+    for (name, driver) in notify.drivers.iter().filter(|_| notice.resolves) {
+        if driver.way.keeps_alerts() && !found.contains(name) {
+            found.push(name.clone());
+        }
     }
     found
 }

@@ -20,10 +20,11 @@ pub fn firing(machine: &Machine) -> Vec<Call> {
         | Event::StillIsolated
         | Event::LongPause
         | Event::Overdue
+        | Event::Incident
         | Event::Alone => true,
         // Nobody ends what went wrong; it is news for so long.
         Event::Ended => notice.urgent && now.since(notice.at.log) < RELEVANT,
-        Event::Approved | Event::Test | Event::Leads | Event::Moving => false,
+        Event::Approved | Event::Resolved | Event::Test | Event::Leads | Event::Moving => false,
     };
     let mut found = Vec::new();
     for notice in all(machine, machine.recent_promotions(RELEVANT)).into_iter().filter(stands) {

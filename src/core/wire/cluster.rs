@@ -116,6 +116,29 @@ impl Default for Versions {
     }
 }
 
+/// The reason why a node responds but does not count as a voter.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub enum NodeCondition {
+    /// Its disk went back to an earlier state, and it has not caught up yet.
+    Restored,
+    /// It has not applied what another node applied ten seconds ago.
+    Behind,
+    /// It has lost the disk that it joined with, and must be replaced.
+    Wiped,
+}
+
+impl std::fmt::Display for NodeCondition {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.pad(match self {
+            Self::Restored => "was restored from an older disk and does not vote yet",
+            Self::Behind => "does not keep up with the log",
+            Self::Wiped => "has lost its disk",
+        })
+    }
+}
+
 /// `GET /v1/cluster/node`: one node's own status, with or without a quorum.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
@@ -151,6 +174,12 @@ pub struct NodeStatus {
     /// The cause, while its disk refuses writes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub no_space: Option<String>,
+    /// The reason why it does not count as a voter, if it does not.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub condition: Option<NodeCondition>,
+    /// The drivers that it could not use as the leader, each with the cause.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub unusable_drivers: Vec<String>,
     /// Its wall clock.
     pub wall: WallTime,
 }

@@ -2,8 +2,10 @@
 
 use super::ReadAt;
 use crate::audit::Signed;
-use crate::config::ClusterId;
-use crate::notify::{EscalationLevel, Notice, NoticeKey, Receipt};
+use crate::config::{Cluster, ClusterId};
+use crate::diagnose::Severity;
+use crate::incident::record::INCIDENTS_SINCE;
+use crate::notify::{EscalationLevel, Event, Notice, NoticeKey, Receipt};
 use crate::time::{Millis, WallTime};
 use crate::traffic::Lead;
 use serde::{Deserialize, Serialize};
@@ -19,7 +21,7 @@ pub struct NoticeSent {
     /// Its id.
     pub cluster_id: ClusterId,
     /// What happened: `asked`, `approved`, `expiring`, `ended`, `isolated`, `still_isolated`,
-    /// `long_pause`, `test`, `alone`, `leads`, `moving`.
+    /// `long_pause`, `test`, `alone`, `leads`, `moving`, `overdue`, `incident`, `resolved`.
     pub event: String,
     /// The subject: a promotion such as `P-3`, a region or a scope.
     pub subject: String,
@@ -27,7 +29,7 @@ pub struct NoticeSent {
     pub scope: Option<String>,
     /// The time.
     pub at: WallTime,
-    /// Whether it needs action.
+    /// Whether it pages. A request that follows from an incident does not page again.
     pub urgent: bool,
     /// A one-sentence summary, which chat tools display.
     pub text: String,
@@ -37,6 +39,15 @@ pub struct NoticeSent {
     pub command: Option<String>,
     /// The time at which the notice expires.
     pub until: Option<WallTime>,
+    /// The alert that it opens, updates or resolves. All notices of one incident have the same.
+    #[serde(default)]
+    pub alert: String,
+    /// Whether it resolves that alert.
+    #[serde(default)]
+    pub resolves: bool,
+    /// `page`, `ticket` or `info`, as in the alerting rules. Absent below cluster version 5.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub severity: Option<Severity>,
     /// Who writes the scope now: traffic drivers follow it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub leads: Option<Lead>,
@@ -47,11 +58,20 @@ pub struct NoticeSent {
 
 impl NoticeSent {
     /// A notice of that cluster.
-    pub fn of(notice: &Notice, cluster: &str, cluster_id: ClusterId) -> Self {
+    pub fn of(notice: &Notice, cluster: &Cluster) -> Self {
+        let severity = match notice.key.event {
+            _ if notice.urgent => Severity::Page,
+            Event::Asked => Severity::Page,
+            Event::LongPause => Severity::Ticket,
+            _ => Severity::Info,
+        };
         Self {
             id: notice.key.to_string(),
-            cluster: cluster.to_owned(),
-            cluster_id,
+            cluster: cluster.config.name.clone(),
+            cluster_id: cluster.id,
+            alert: notice.alert.to_string(),
+            resolves: notice.resolves,
+            severity: (cluster.version >= INCIDENTS_SINCE).then_some(severity),
             event: notice.key.event.to_string(),
             subject: notice.key.subject.to_string(),
             scope: notice.scope.as_ref().map(ToString::to_string),
@@ -133,6 +153,9 @@ pub struct DriverTried {
     pub way: String,
     /// How long it took.
     pub took: Millis,
-    /// The cause of the failure.
+    /// The cause of the failure, with the regions of the nodes that failed.
     pub failed: Option<String>,
+    /// The regions whose nodes delivered it.
+    #[serde(default)]
+    pub delivered_by: Vec<crate::region::RegionName>,
 }

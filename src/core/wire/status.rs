@@ -21,6 +21,9 @@ use std::collections::BTreeMap;
 pub struct Status {
     /// Metadata of the read.
     pub at: ReadAt,
+    /// The causes of the current problems, the most urgent first. An older node sends none.
+    #[serde(default)]
+    pub incidents: Vec<crate::incident::ActiveIncident>,
     /// The current problems; empty if all is within target.
     pub diagnoses: Vec<Diagnosis>,
     /// The actions that the caller should take.
@@ -66,6 +69,9 @@ pub struct ScopeStatus {
     pub forks: Vec<ForkStatus>,
     /// The region its data may not leave.
     pub residency: Option<RegionName>,
+    /// Whether the scope belongs to a scheduled job, so that it is vacant between runs.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub job: bool,
 }
 
 /// One sink of a scope, as last reported.

@@ -51,7 +51,7 @@ pub struct View {
     /// Where the last batch on it ends.
     pub end: LogOffset,
     /// The number of the batch that follows `end`.
-    next_batch: u64,
+    pub(super) next_batch: u64,
 }
 
 impl View {

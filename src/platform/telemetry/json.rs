@@ -4,7 +4,7 @@ use std::fmt;
 
 use serde_json::{Map, Value};
 use tracing::field::{Field, Visit};
-use tracing::{Event, Subscriber};
+use tracing::{Event, Level, Subscriber};
 use tracing_subscriber::Layer;
 use tracing_subscriber::layer::Context;
 
@@ -14,14 +14,14 @@ pub struct Lines<W> {
     write: W,
 }
 
-impl<W: Fn(&str)> Lines<W> {
-    /// `write` is given each line with its newline.
+impl<W: Fn(Level, &str)> Lines<W> {
+    /// `write` is given each line's level, and the line with its newline.
     pub fn new(write: W) -> Self {
         Self { write }
     }
 }
 
-impl<S: Subscriber, W: Fn(&str) + 'static> Layer<S> for Lines<W> {
+impl<S: Subscriber, W: Fn(Level, &str) + 'static> Layer<S> for Lines<W> {
     fn on_event(&self, event: &Event<'_>, _context: Context<'_, S>) {
         let meta = event.metadata();
         let mut fields = Fields(Map::new());
@@ -29,7 +29,7 @@ impl<S: Subscriber, W: Fn(&str) + 'static> Layer<S> for Lines<W> {
         fields.put("level", meta.level().as_str().to_ascii_lowercase());
         fields.put("target", meta.target());
         event.record(&mut fields);
-        (self.write)(&format!("{}\n", Value::Object(fields.0)));
+        (self.write)(*meta.level(), &format!("{}\n", Value::Object(fields.0)));
     }
 }
 

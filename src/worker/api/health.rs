@@ -1,17 +1,21 @@
 //! The routes for load balancers and Prometheus.
 
-use super::{Api, ScopeQuery, problem};
-use axum::extract::{Query, State};
+use super::{Api, Refusal, ScopeQuery, problem};
+use crate::access::Denied;
+use axum::extract::{ConnectInfo, Query, Request, State};
 use axum::http::{StatusCode, header};
+use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use axum::{Json, Router};
 use cryptorun_core::checks::CheckStatus;
+use cryptorun_core::people::{self, HEALTH_ROLE_SINCE};
 use cryptorun_core::region::RegionName;
 use cryptorun_core::scope::{Role, ScopeId, Tier};
 use cryptorun_core::time::Millis;
 use cryptorun_core::wire::PartitionState;
 use cryptorun_platform::metrics::CONTENT_TYPE;
+use cryptorun_platform::net::Peer;
 use cryptorun_platform::settings::parse_seconds;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -25,6 +29,21 @@ pub(super) fn routes() -> Router<Api> {
         .route("/partition", get(partition))
         .route("/health", get(health_page))
         .route("/metrics", get(metrics))
+}
+
+/// Rejects a certificate that is known to have no role. A worker that has not reached the cluster must still be scraped.
+pub(super) async fn guard(
+    State(api): State<Api>,
+    ConnectInfo(peer): ConnectInfo<Peer>,
+    request: Request,
+    next: Next,
+) -> Response {
+    match api.access.may(&peer.id, people::Role::Reader, None) {
+        Err(denied @ Denied::Role { .. }) if api.session.has_cluster_version(HEALTH_ROLE_SINCE) => {
+            Refusal::from(denied).into_response()
+        }
+        _ => next.run(request).await,
+    }
 }
 
 async fn ready(State(api): State<Api>) -> Response {

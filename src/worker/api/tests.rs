@@ -91,7 +91,11 @@ async fn every_route_about_data_turns_away_whom_the_people_table_does_not_name()
     };
     api.session.set_people(told);
     assert_eq!(ask(&api, id(Class::Person, "ana"), "/v1/journal").await.0, 403);
-    assert_eq!(ask(&api, id(Class::Person, "eve"), "/metrics").await.0, 200, "as at the nodes");
+    assert_eq!(ask(&api, id(Class::Person, "eve"), "/metrics").await.0, 200, "below version 5");
+    api.session.direct(vec![Directive { cluster_version: 5, rev: 99, ..directive(None) }]);
+    for (who, status) in [("eve", 403), ("ben", 200)] {
+        assert_eq!(ask(&api, id(Class::Person, who), "/metrics").await.0, status);
+    }
 }
 
 #[tokio::test]

@@ -53,6 +53,17 @@ impl BucketSettings {
         format!("s3://{}", parts.join("/"))
     }
 
+    /// Checks that the bucket answers and accepts the keys.
+    ///
+    /// # Errors
+    /// It does not, or this program was built without the feature `s3`.
+    pub async fn check(&self) -> io::Result<()> {
+        #[cfg(feature = "s3")]
+        return client::check(self).await;
+        #[cfg(not(feature = "s3"))]
+        Err(io::Error::other("this program was built without the feature `s3`"))
+    }
+
     /// A scope's folder in the bucket, for this worker alone. One that cannot be reached now is looked for again
     /// with every request.
     ///

@@ -14,14 +14,7 @@ pub struct Sharing {
 impl Sharing {
     /// Shares the tables that exist. `group` is a name in `/etc/group`, or a number.
     pub fn start(root: PathBuf, group: &str) -> io::Result<Self> {
-        let gid =
-            group.parse().ok().or_else(|| gid_in(&fs::read_to_string("/etc/group").ok()?, group));
-        let unknown = || {
-            io::Error::other(format!(
-                "cold.read_group: /etc/group has no group {group}; give its number"
-            ))
-        };
-        let sharing = Self { root, gid: gid.ok_or_else(unknown)? };
+        let sharing = Self { root, gid: group_id(group)? };
         let explain = |error: io::Error| {
             io::Error::other(format!(
                 "cold.read_group: cannot share the tables ({error}); is the worker's user in group {group}?"
@@ -68,6 +61,19 @@ impl Sharing {
         }
         Ok(())
     }
+}
+
+/// Returns the id of the group in `cold.read_group`.
+///
+/// # Errors
+/// This host has no such group.
+pub fn group_id(group: &str) -> io::Result<u32> {
+    let gid = group.parse().ok().or_else(|| gid_in(&fs::read_to_string("/etc/group").ok()?, group));
+    gid.ok_or_else(|| {
+        io::Error::other(format!(
+            "cold.read_group: /etc/group has no group {group}; give its number"
+        ))
+    })
 }
 
 fn gid_in(groups: &str, name: &str) -> Option<u32> {

@@ -44,7 +44,10 @@ fn why_not<T: std::fmt::Debug>(refused: Result<T, Refusal>) -> String {
 /// Severities of what is said to be wrong, and what anybody would be notified about.
 fn noise(world: &World) -> (Vec<Class>, usize) {
     let loud = diagnose(&world.machine).into_iter().filter(|d| d.severity != Severity::Info);
-    (loud.map(|d| d.class).collect(), notices(&world.machine).len())
+    (
+        loud.map(|d| d.class).collect(),
+        notices(&world.machine).iter().filter(|it| !it.resolves).count(),
+    )
 }
 
 #[test]

@@ -107,7 +107,7 @@ fn a_request_whose_time_passes_before_people_agree_is_over_and_holds_up_no_other
     world.advance(Millis::secs(62));
     assert_eq!(came_to(&world, 1), "expired");
     let told = notices(&world.machine);
-    assert!(!told.iter().any(|it| it.summary.contains("waits for")), "{told:?}");
+    assert!(told.iter().all(|it| it.resolves), "{told:?}");
     ask(&mut world, WEST, HOUR).unwrap();
 }
 

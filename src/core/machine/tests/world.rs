@@ -153,6 +153,7 @@ pub(crate) fn config(mode: Mode) -> ClusterConfig {
         traffic: Default::default(),
         market: Default::default(),
         services: Default::default(),
+        detection: Default::default(),
         regions,
     }
 }
@@ -749,6 +750,7 @@ impl Machine {
             Key::Audit(seq) => drop(self.audit.remove(seq)),
             Key::Rule(id) => drop(self.rules.remove(id)),
             Key::Retired(id) => drop(self.retired.remove(id)),
+            Key::Incident(subject) => drop(self.incidents.remove(subject)),
             Key::Restored => self.restored = None,
             Key::Preference => self.preference.clear(),
             Key::Receipt(call) => drop(self.receipts.remove(call)),

@@ -298,6 +298,13 @@ impl Storage for Bucket {
     }
 }
 
+/// Lists the top of the worker's prefix, which needs valid keys and writes nothing.
+pub async fn check(settings: &BucketSettings) -> io::Result<()> {
+    let (store, prefix) = (client(settings)?, Key::from(settings.prefix.as_str()));
+    tokio::time::timeout(START_WITHIN, store.list_with_delimiter(Some(&prefix))).await??;
+    Ok(())
+}
+
 fn upload_time(bytes: usize) -> Duration {
     Duration::from_secs(bytes as u64 / MIN_UPLOAD_BYTES_PER_SECOND)
 }

@@ -1,0 +1,84 @@
+//! Liveness: users are told about every scope that stays vacant, and no promotion outlives its grant.
+//!
+//! Time is counted on the log's clock, which stands still while no leader could act.
+
+use super::{Event, Invariant, Once};
+use crate::tally::Tally;
+use cryptorun_core::config::LIVENESS_SINCE;
+use cryptorun_core::machine::Machine;
+use cryptorun_core::region::Link;
+use cryptorun_core::scope::{Scope, ScopeId};
+use cryptorun_core::time::{LogTime, Millis};
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// The time that leaders get to act, including elections and repeated proposals.
+const REACTION: Millis = Millis::secs(10);
+
+#[derive(Default)]
+pub struct VacanciesReported {
+    once: Once,
+    /// The time since which each vacant scope has been overdue without a report.
+    unreported: BTreeMap<ScopeId, LogTime>,
+    reported: u64,
+}
+
+impl VacanciesReported {
+    fn judge(&mut self, machine: &Machine, scope: &Scope) -> Result<(), String> {
+        let now = machine.now().log;
+        let is_vacant =
+            scope.lease.is_none() && scope.reservation.is_none() && !scope.history.is_empty();
+        let vacant_for = if is_vacant { now.since(scope.phase_since) } else { Millis::ZERO };
+        let mut open = machine.open_promotions().filter(|it| it.scope == scope.id).peekable();
+        let has_request = open.peek().is_some();
+        if let Some(stuck) = open.find(|it| it.is_past_grant() && vacant_for > REACTION) {
+            return Err(format!("{} is open {vacant_for} after its grant ended", stuck.id));
+        }
+        let is_planned = scope.kept_until.is_some_and(|until| now < until)
+            || machine.quiet(&scope.assigned).is_some();
+        let is_overdue = vacant_for > machine.detection(&scope.id) && !is_planned;
+        let is_reported = has_request || has_notice(machine, scope);
+        if !is_overdue || is_reported {
+            self.reported += u64::from(is_overdue);
+            self.unreported.remove(&scope.id);
+            return Ok(());
+        }
+        match now.since(*self.unreported.entry(scope.id.clone()).or_insert(now)) > REACTION {
+            true => Err(format!(
+                "{} has been vacant for {vacant_for} without a request or a notice",
+                scope.id
+            )),
+            false => Ok(()),
+        }
+    }
+}
+
+fn has_notice(machine: &Machine, scope: &Scope) -> bool {
+    let region = machine.regions().get(&scope.assigned);
+    region.is_some_and(|it| matches!(it.link, Link::Isolated { .. }))
+        || machine
+            .incidents()
+            .values()
+            .any(|it| it.ended.is_none() && it.opening.scopes.contains(&scope.id))
+}
+
+impl Invariant for VacanciesReported {
+    fn name(&self) -> &'static str {
+        "vacancies_reported"
+    }
+
+    fn see(&mut self, _: Duration, event: &Event<'_>) -> Result<(), String> {
+        match event {
+            Event::Applied { seen, .. }
+                if self.once.is_new(seen) && seen.machine.has_cluster_version(LIVENESS_SINCE) =>
+            {
+                seen.machine.scopes().values().try_for_each(|scope| self.judge(seen.machine, scope))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    fn reached(&mut self, tally: &mut Tally) {
+        tally.add("vacancy_reported", std::mem::take(&mut self.reported));
+    }
+}

@@ -1,0 +1,278 @@
+//! Detects that this node's disk went back to an earlier state, and brings the node back safely.
+//!
+//! Such a node has forgotten votes and acknowledgements, and cannot tell by itself. Its peers can: every second, nodes
+//! exchange the number of batches that their logs have synced, and each keeps the others' numbers in its own log. A
+//! node that starts with fewer batches than a peer remembers has been restored.
+//!
+//! Invariants:
+//!  1. After a start, a node exchanges no vote or append with a peer before it has seen that peer's number for it.
+//!  2. A restored node neither votes nor campaigns until it has the log and the vote of a leader that a quorum
+//!     confirmed without it. That log has everything that the node once acknowledged and that was committed.
+
+use crate::codec::rpc::{self, Floor, Progress};
+use crate::log_store::LogStore;
+use crate::network::lane;
+use crate::node::Inner;
+use crate::types::Vote;
+use cryptorun_core::time::Timing;
+use cryptorun_core::wire::NodeCondition;
+use cryptorun_platform::net::{CallError, Peers};
+use futures_util::future::join_all;
+use openraft_rt::WatchReceiver;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// The first cluster version whose programs can read the peers' numbers from the log.
+const RECORDED_SINCE: u32 = 5;
+const EXCHANGE_INTERVAL: Duration = Duration::from_secs(1);
+/// A node is behind if it has not applied an entry that a peer had applied this long ago.
+const BEHIND_AFTER: Duration = Duration::from_secs(10);
+/// A peer's condition is forgotten if it has not been repeated for this long.
+const CONDITION_TTL: Duration = Duration::from_secs(10);
+/// Recorded as a node's own number while it recovers, so that a restart does not end the recovery.
+const RECOVERING: u64 = u64::MAX;
+
+pub(crate) struct Recovery {
+    id: u64,
+    log: LogStore,
+    peers: Arc<dyn Peers>,
+    applied: tokio::sync::watch::Receiver<u64>,
+    election_max: Duration,
+    started: Instant,
+    batches_at_start: u64,
+    state: Mutex<State>,
+}
+
+struct State {
+    phase: Phase,
+    /// The peers whose number for this node has been compared since the start.
+    checked: BTreeSet<u64>,
+    /// Each peer's number of synced batches.
+    batches: BTreeMap<u64, u64>,
+    conditions: BTreeMap<u64, (NodeCondition, Instant)>,
+    /// An index that a peer has applied and this node had not, and when that was seen.
+    target: Option<(u64, Instant)>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Phase {
+    Normal,
+    /// The disk was restored, and no confirmed leader is known yet.
+    Fenced,
+    CatchingUp(Floor),
+    /// Peers that were away may still have a number from before the restore.
+    Recovered,
+}
+
+impl Recovery {
+    pub fn new(
+        id: u64,
+        log: LogStore,
+        peers: Arc<dyn Peers>,
+        applied: tokio::sync::watch::Receiver<u64>,
+        timing: &Timing,
+    ) -> Self {
+        let mut batches = log.peer_batches();
+        let phase = match batches.remove(&id) {
+            Some(RECOVERING) => Phase::Fenced,
+            _ => Phase::Normal,
+        };
+        let (checked, conditions) = Default::default();
+        Self {
+            id,
+            batches_at_start: log.segments().synced_batches(),
+            log,
+            peers,
+            applied,
+            election_max: timing.election_max.to_duration(),
+            started: Instant::now(),
+            state: Mutex::new(State { phase, checked, batches, conditions, target: None }),
+        }
+    }
+
+    /// Compares this node's disk with what a peer remembers, unless that has been done. Returns whether it has.
+    pub async fn check_with(&self, peer: u64) -> bool {
+        if !self.is_checked(peer) {
+            self.exchange(peer, false).await;
+        }
+        self.is_checked(peer)
+    }
+
+    /// Returns whether this node may vote, campaign or take over the leadership.
+    pub fn may_vote(&self) -> bool {
+        matches!(self.state().phase, Phase::Normal | Phase::Recovered)
+    }
+
+    /// Returns whether this node may accept entries or a snapshot under a leader's vote.
+    pub fn may_follow(&self, vote: &Vote) -> bool {
+        match self.state().phase {
+            Phase::Normal | Phase::Recovered => true,
+            Phase::Fenced => false,
+            Phase::CatchingUp(floor) => vote.leader_id >= floor.vote.leader_id,
+        }
+    }
+
+    /// Returns the nodes, including this one, that respond but do not count.
+    pub fn conditions(&self) -> BTreeMap<u64, NodeCondition> {
+        let state = self.state();
+        let recent = state.conditions.iter().filter(|(_, (_, at))| at.elapsed() < CONDITION_TTL);
+        let own = self.own_condition(&state).map(|condition| (self.id, condition));
+        recent.map(|(node, (condition, _))| (*node, *condition)).chain(own).collect()
+    }
+
+    /// Records that a member called with another disk than the one it joined with.
+    pub fn saw_other_disk(&self, peer: u64) {
+        self.state().conditions.insert(peer, (NodeCondition::Wiped, Instant::now()));
+    }
+
+    /// Responds to a peer's message.
+    pub async fn respond(&self, node: &Inner, peer: u64, request: &Progress) -> Progress {
+        self.receive(peer, request);
+        let floor = if request.wants_floor { floor_of(node).await } else { None };
+        Progress { floor, ..self.message(peer) }
+    }
+
+    /// Sends this node's progress to a peer. Returns the peer's floor, if that is wanted and the peer leads.
+    async fn exchange(&self, peer: u64, wants_floor: bool) -> Option<Floor> {
+        let request = rpc::progress(&Progress { wants_floor, ..self.message(peer) }).ok()?;
+        match self.peers.call(peer, lane::PROGRESS, request.into(), self.election_max * 2).await {
+            Ok(response) => {
+                let response = rpc::read_progress(&response).ok()?;
+                self.receive(peer, &response);
+                response.floor
+            }
+            // An older program, or a node to which this one is unknown, remembers nothing about it.
+            Err(CallError::Refused(_)) => {
+                self.state().checked.insert(peer);
+                None
+            }
+            Err(CallError::Unreachable | CallError::TimedOut) => None,
+        }
+    }
+
+    fn message(&self, peer: u64) -> Progress {
+        let state = self.state();
+        let is_valid = state.checked.contains(&peer)
+            && matches!(state.phase, Phase::Normal | Phase::Recovered);
+        Progress {
+            own_batches: is_valid.then(|| self.log.segments().synced_batches()),
+            peer_batches: state.batches.get(&peer).copied().unwrap_or_default(),
+            applied: *self.applied.borrow(),
+            condition: self.own_condition(&state),
+            wants_floor: false,
+            floor: None,
+        }
+    }
+
+    fn receive(&self, peer: u64, message: &Progress) {
+        let (mut state, now) = (self.state(), Instant::now());
+        let is_first = state.checked.insert(peer);
+        if is_first && state.phase == Phase::Normal && message.peer_batches > self.batches_at_start
+        {
+            tracing::warn!(
+                peer,
+                batches = self.batches_at_start,
+                remembered = message.peer_batches,
+                "the disk was restored to an earlier state; not voting until this node has caught up"
+            );
+            state.phase = Phase::Fenced;
+        }
+        state.batches.extend(message.own_batches.map(|batches| (peer, batches)));
+        match message.condition {
+            Some(condition) => state.conditions.insert(peer, (condition, now)),
+            None => state.conditions.remove(&peer),
+        };
+        let applied = *self.applied.borrow();
+        let ahead = (message.applied > applied).then_some((message.applied, now));
+        state.target = state.target.filter(|(index, _)| *index > applied).or(ahead);
+    }
+
+    fn own_condition(&self, state: &State) -> Option<NodeCondition> {
+        if matches!(state.phase, Phase::Fenced | Phase::CatchingUp(_)) {
+            return Some(NodeCondition::Restored);
+        }
+        let (index, since) = state.target?;
+        (*self.applied.borrow() < index && since.elapsed() > BEHIND_AFTER)
+            .then_some(NodeCondition::Behind)
+    }
+
+    /// Ends the recovery once the floor is on the disk.
+    async fn finish(&self, floor: Floor) {
+        let has_vote = self.log.vote().is_some_and(|vote| vote.leader_id >= floor.vote.leader_id);
+        // Before the restore, the node may have promised a leader not to vote for this long.
+        let is_free = self.started.elapsed() >= self.election_max;
+        if has_vote
+            && is_free
+            && self.log.ends().0 >= floor.last
+            && self.log.segments().flush().await.is_ok()
+        {
+            tracing::info!("caught up after a restored disk; voting again");
+            self.state().phase = Phase::Recovered;
+        }
+    }
+
+    fn record(&self) {
+        let own = if self.may_vote() { 0 } else { RECOVERING };
+        let batches = self.state().batches.clone();
+        for (node, batches) in batches.into_iter().chain([(self.id, own)]) {
+            self.log.set_peer_batches(node, batches);
+        }
+    }
+
+    fn is_checked(&self, peer: u64) -> bool {
+        self.state().checked.contains(&peer)
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Exchanges progress with all peers, and drives a recovery.
+pub(crate) async fn run(node: Arc<Inner>) {
+    let recovery = &node.recovery;
+    while node.raft.metrics().borrow_watched().running_state.is_ok() {
+        let phase = recovery.state().phase;
+        if node.machine.inner().with_machine(|it| it.has_cluster_version(RECORDED_SINCE)) {
+            recovery.record();
+        }
+        let wants_floor = phase == Phase::Fenced;
+        let peers = peers_of(&node).into_iter();
+        let floors = join_all(peers.map(|peer| recovery.exchange(peer, wants_floor))).await;
+        match phase {
+            Phase::Fenced => {
+                // This node leads only if the peer that remembers it was away while it was elected.
+                let floor = match floors.into_iter().flatten().next() {
+                    None => floor_of(&node).await,
+                    found => found,
+                };
+                recovery.state().phase = floor.map_or(Phase::Fenced, Phase::CatchingUp);
+            }
+            Phase::CatchingUp(floor) => recovery.finish(floor).await,
+            Phase::Normal | Phase::Recovered => {}
+        }
+        let heartbeat = node.timing.heartbeat.to_duration();
+        tokio::time::sleep(if recovery.may_vote() { EXCHANGE_INTERVAL } else { heartbeat }).await;
+    }
+}
+
+/// Returns the other members. A node without a quorum also calls the peers in its settings: its list may be
+/// outdated, and the others learn in this way that it was wiped.
+fn peers_of(node: &Inner) -> BTreeSet<u64> {
+    let metrics = node.raft.metrics();
+    let members = metrics.borrow_watched().membership_config.clone();
+    let configured = node.known.keys().filter(|_| node.has_lost_quorum());
+    let all = members.nodes().map(|(id, _)| id).chain(configured);
+    all.copied().filter(|id| *id != node.id).collect()
+}
+
+/// Returns this node's vote and the end of its log, if a quorum confirms now that it leads.
+async fn floor_of(node: &Inner) -> Option<Floor> {
+    let vote =
+        node.log.vote().filter(|vote| vote.committed && vote.leader_id.node_id == node.id)?;
+    node.confirm(false).await.ok()?;
+    let last = node.log.ends().0;
+    (node.log.vote() == Some(vote)).then_some(Floor { vote, last })
+}

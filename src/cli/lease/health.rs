@@ -1,0 +1,44 @@
+//! The health check of `lease run`: a shell command that is repeated while the program runs.
+
+use super::guard::{Ending, Guard};
+use cryptorun_platform::clock::{Clock, SystemClock};
+use futures_util::stream::{self, BoxStream, StreamExt};
+use std::ffi::OsString;
+use std::time::Duration;
+
+/// The program is restarted after this many failed checks in a row.
+pub const FAILURES_MAX: u32 = 3;
+
+/// Returns the result of each check. Without a command, there is none.
+pub fn checks(
+    command: Option<OsString>,
+    interval: Duration,
+    environment: Vec<(&'static str, String)>,
+) -> BoxStream<'static, Result<(), String>> {
+    let Some(command) = command else { return stream::pending().boxed() };
+    let results =
+        stream::repeat((command, environment)).then(move |(command, environment)| async move {
+            tokio::time::sleep(interval).await;
+            check(command, interval, &environment).await
+        });
+    results.boxed()
+}
+
+/// Runs the command under a guard, which kills its processes at the timeout or when the future is dropped.
+async fn check(
+    command: OsString,
+    timeout: Duration,
+    environment: &[(&str, String)],
+) -> Result<(), String> {
+    let shell = ["/bin/sh".into(), "-c".into(), command];
+    let mut guard = Guard::spawn(&shell, environment, SystemClock.boot() + timeout, Duration::ZERO)
+        .map_err(|error| format!("could not start: {error}"))?;
+    // Without a report, `finish` would kill the program too.
+    let ending = guard.reported().await.unwrap_or(Ending::Expired);
+    guard.finish(Some(ending)).await;
+    match ending {
+        Ending::Exited(0) => Ok(()),
+        Ending::Expired => Err("timed out".to_owned()),
+        other => Err(format!("exited with code {}", other.code())),
+    }
+}

@@ -1,0 +1,85 @@
+//! Jobs: work that every region starts on one schedule, and that runs at most once per period.
+//!
+//! The cluster does not know the schedule. A period counts as served if the scope was granted after this process
+//! started, or at most `wait` before. Each run needs a grant, so two processes that start within `wait` of each other
+//! never both run.
+
+use super::standing::Changes;
+use super::{Candidate, LeaseError, Tenure};
+use cryptorun_core::application::JobState;
+use cryptorun_core::config::LIVENESS_SINCE;
+use cryptorun_core::directive::Want;
+use cryptorun_core::region::RegionName;
+use cryptorun_core::time::Millis;
+use cryptorun_platform::clock::BootTime;
+use std::time::Duration;
+
+/// The result of waiting for a job's turn.
+pub enum Turn {
+    /// This process runs the job. Drop the tenure and leave when it has ended.
+    Run(Tenure),
+    /// A process in this region was granted the period's run.
+    Served(RegionName),
+    /// No process was granted a run in time.
+    Missed,
+    /// No node answered in time, for this reason.
+    Unreachable(String),
+    /// The cluster's version has no jobs.
+    Unsupported,
+}
+
+impl Candidate {
+    /// Waits up to `wait` until this process or another is granted the current period's run.
+    ///
+    /// Call it right after [`Candidate::join`]. Periods must be longer than twice `wait`.
+    ///
+    /// # Errors
+    /// As for [`Candidate::acquire`].
+    pub async fn acquire_once(&self, wait: Duration) -> Result<Turn, LeaseError> {
+        let (standing, state) = (&self.standing, &self.standing.state);
+        standing.set_job(JobState::Due);
+        let (started, mut changes) = (standing.clock.boot(), Changes::of(standing));
+        let mut timeout = std::pin::pin!(tokio::time::sleep(wait));
+        let mut granted = None;
+        loop {
+            if state
+                .directive(&standing.scope)
+                .is_some_and(|it| it.cluster_version < LIVENESS_SINCE)
+            {
+                return Ok(Turn::Unsupported);
+            }
+            if let Some(region) = self.served_in(started, wait) {
+                standing.set_job(JobState::Served);
+                return Ok(Turn::Served(region));
+            }
+            if let Some(tenure) = granted {
+                return Ok(Turn::Run(tenure));
+            }
+            tokio::select! {
+                biased;
+                tenure = self.acquire() => granted = Some(tenure?),
+                () = changes.next() => {}
+                () = &mut timeout => return Ok(match state.answered_ago() {
+                    Some(_) if !state.is_cut_off() => Turn::Missed,
+                    _ => Turn::Unreachable(state.trouble().unwrap_or_else(|| "timed out".to_owned())),
+                }),
+            }
+        }
+    }
+
+    /// Returns the region of another process that was granted the scope in this period.
+    fn served_in(&self, started: BootTime, wait: Duration) -> Option<RegionName> {
+        let (standing, state) = (&self.standing, &self.standing.state);
+        let directive = state.directive(&standing.scope)?;
+        let period = Millis::from(standing.clock.boot() - started + wait);
+        let mut epochs = directive.epochs.iter().rev().peekable();
+        let own = epochs.next_if(
+            |it| matches!(directive.want, Want::Primary { token, .. } if token == it.token),
+        );
+        let last = epochs.next()?;
+        // The log's time does not depend on wall clocks, so it decides before a run even if they are wrong.
+        let is_recent = state.cluster_time().since(last.at.wall) <= period
+            || own.is_some_and(|own| own.at.log.since(last.at.log) <= period);
+        is_recent.then(|| last.region.clone())
+    }
+}

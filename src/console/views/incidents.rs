@@ -1,0 +1,81 @@
+//! An incident on the overview: its cause, its effect and one action.
+
+use super::approvals::Forms;
+use super::widgets::{Mood, command};
+use crate::facts::{Facts, target_checks};
+use crate::monitor::Snapshot;
+use crate::page::{Page, View};
+use cryptorun_cli::render::incident::tone;
+use cryptorun_cli::render::table::Tone;
+use cryptorun_cli::render::text::list;
+use cryptorun_core::decide::{Decision, PredicateName, Verdict};
+use cryptorun_core::incident::ActiveIncident;
+use cryptorun_core::promotion::{Kind, Promotion};
+use cryptorun_core::wire::PromotionStatus;
+use maud::{Markup, html};
+
+pub fn mood(incident: &ActiveIncident) -> Mood {
+    match tone(incident) {
+        Tone::Plain => Mood::Neutral,
+        tone => tone.into(),
+    }
+}
+
+pub fn render(incident: &ActiveIncident, snapshot: &Snapshot) -> Markup {
+    let ready = ready_failovers(incident, snapshot);
+    html! {
+        div.incident id={ "incident-" (incident.subject.replace(' ', "-")) } {
+            h2 aria-live="polite" { (incident.headline) }
+            p { (sentence(&incident.effect)) }
+            p { strong { (sentence(&incident.action)) } }
+            @if ready.is_empty() {
+                @if let Some(line) = &incident.command { (command(line)) }
+            } @else {
+                (approve_all(&ready, snapshot))
+            }
+        }
+    }
+}
+
+/// Returns the incident's failovers that this user can approve. One with a warning must be reviewed by itself.
+fn ready_failovers<'a>(
+    incident: &ActiveIncident,
+    snapshot: &'a Snapshot,
+) -> Vec<(&'a Promotion, &'a Decision)> {
+    let ready = |PromotionStatus { promotion, decision, .. }: &'a PromotionStatus| {
+        let decision = decision.as_ref()?;
+        let mut conditions =
+            decision.predicates.iter().filter(|it| it.name != PredicateName::People);
+        let is_ready = promotion.kind == Kind::Failover
+            && incident.scopes.contains(&promotion.scope)
+            && snapshot.me.waiting.contains(&promotion.id)
+            && conditions.all(|it| {
+                it.verdict == Verdict::Yes || (!it.hard && it.name == PredicateName::Cooldown)
+            })
+            && target_checks(decision, &snapshot.status).iter().all(|it| it.verdict != Verdict::No);
+        is_ready.then_some((promotion, decision))
+    };
+    snapshot.promotions.iter().filter_map(ready).collect()
+}
+
+fn approve_all(ready: &[(&Promotion, &Decision)], snapshot: &Snapshot) -> Markup {
+    let ids: Vec<String> = ready.iter().map(|(it, _)| it.id.to_string()).collect();
+    let scopes: Vec<_> = ready.iter().map(|(it, _)| &it.scope).collect();
+    let facts: Vec<Facts> =
+        ready.iter().map(|(_, decision)| Facts::of(decision, &snapshot.status)).collect();
+    let button =
+        html! { button.primary name="action" value="approve_all" { "Fail over " (list(&scopes)) } };
+    Forms::ENABLED.form(
+        &Page::new(View::Approvals),
+        &ids.join(" "),
+        serde_json::to_string(&facts).ok(),
+        button,
+    )
+}
+
+fn sentence(text: &str) -> String {
+    let (first, rest) = text.split_at(text.ceil_char_boundary(1));
+    // The name of a scope keeps its spelling.
+    let is_name = text.split(' ').next().is_some_and(|word| word.contains('/'));
+    format!("{}{rest}.", if is_name { first.to_owned() } else { first.to_uppercase() })
+}

@@ -1,0 +1,188 @@
+//! The requests for PagerDuty's Events API v2, Opsgenie's Alert API and Slack's incoming webhooks.
+//!
+//! PagerDuty and Opsgenie keep one alert per key: a page opens or updates it, and a resolve closes it. They get no
+//! other notices, because each would open an alert that nothing closes.
+
+use cryptorun_core::diagnose::Severity;
+use cryptorun_core::notify::Event;
+use cryptorun_core::wire::NoticeSent;
+use serde_json::{Value, json};
+
+// The services' limits, in characters.
+const PAGERDUTY_SUMMARY_MAX: usize = 1024;
+const PAGERDUTY_KEY_MAX: usize = 255;
+const OPSGENIE_MESSAGE_MAX: usize = 130;
+const OPSGENIE_DESCRIPTION_MAX: usize = 15_000;
+/// Slack splits a message of more than 4,000 characters.
+const SLACK_PART_MAX: usize = 1_200;
+
+pub(super) struct ServiceRequest {
+    pub url: String,
+    pub authorization: Option<String>,
+    pub body: Value,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Change {
+    Page,
+    Test,
+    Resolve,
+}
+
+pub(super) fn pagerduty(
+    url: &str,
+    routing_key: &str,
+    notice: &NoticeSent,
+) -> Option<ServiceRequest> {
+    let change = change(notice)?;
+    let body = json!({
+        "routing_key": routing_key,
+        "event_action": if change == Change::Resolve { "resolve" } else { "trigger" },
+        "dedup_key": alert_key(notice),
+        "payload": {
+            "summary": shortened(&notice.text, PAGERDUTY_SUMMARY_MAX),
+            "source": notice.cluster,
+            "severity": if change == Change::Page { "critical" } else { "info" },
+            "timestamp": notice.at.to_string(),
+            "component": notice.subject,
+            "class": notice.event,
+            "custom_details": details(notice),
+        },
+    });
+    Some(ServiceRequest { url: url.to_owned(), authorization: None, body })
+}
+
+pub(super) fn opsgenie(url: &str, api_key: &str, notice: &NoticeSent) -> Option<ServiceRequest> {
+    let (change, alias) = (change(notice)?, alert_key(notice));
+    let (url, body) = match change {
+        Change::Resolve => (
+            format!("{}/{alias}/close?identifierType=alias", url.trim_end_matches('/')),
+            json!({ "source": "cryptorun", "note": notice.text }),
+        ),
+        Change::Page | Change::Test => {
+            let lines = [Some(notice.text.clone()), notice.command.clone()];
+            let description = lines.into_iter().flatten().collect::<Vec<_>>().join("\n");
+            let body = json!({
+                "message": shortened(&format!("{}: {}", notice.cluster, notice.text), OPSGENIE_MESSAGE_MAX),
+                "alias": alias,
+                "description": shortened(&description, OPSGENIE_DESCRIPTION_MAX),
+                "priority": if change == Change::Page { "P1" } else { "P5" },
+                "source": "cryptorun",
+                "entity": notice.subject,
+                "details": details(notice),
+            });
+            (url.to_owned(), body)
+        }
+    };
+    Some(ServiceRequest { url, authorization: Some(format!("GenieKey {api_key}")), body })
+}
+
+pub(super) fn slack(url: &str, notice: &NoticeSent) -> ServiceRequest {
+    // Unescaped, a user's reason could mention a channel or disguise a link.
+    let escaped = |text: &str| {
+        shortened(text, SLACK_PART_MAX)
+            .replace('&', "&amp;")
+            .replace('<', "&lt;")
+            .replace('>', "&gt;")
+    };
+    let mut text = format!("{}: {}", notice.cluster, escaped(&notice.text));
+    text.extend(notice.loss.as_deref().map(|loss| format!("\nPossible loss: {}", escaped(loss))));
+    text.extend(notice.command.as_deref().map(|command| format!("\nRun: {}", escaped(command))));
+    ServiceRequest {
+        url: url.to_owned(),
+        authorization: None,
+        body: json!({ "text": text, "mrkdwn": false }),
+    }
+}
+
+fn change(notice: &NoticeSent) -> Option<Change> {
+    match notice.severity {
+        _ if notice.resolves => Some(Change::Resolve),
+        Some(Severity::Page) => Some(Change::Page),
+        _ => (notice.event == Event::Test.as_str()).then_some(Change::Test),
+    }
+}
+
+/// Returns a key that is safe in a URL's path.
+fn alert_key(notice: &NoticeSent) -> String {
+    let key = format!("cryptorun.{}.{}", notice.cluster, notice.alert);
+    let safe = |c: char| if c.is_ascii_alphanumeric() || "._-".contains(c) { c } else { '_' };
+    key.chars().map(safe).take(PAGERDUTY_KEY_MAX).collect()
+}
+
+fn details(notice: &NoticeSent) -> Value {
+    let all = [("scope", &notice.scope), ("loss", &notice.loss), ("command", &notice.command)];
+    all.into_iter().filter_map(|(key, value)| Some((key, value.clone()?))).collect()
+}
+
+fn shortened(text: &str, characters: usize) -> String {
+    match text.chars().count() > characters {
+        true => text.chars().take(characters - 1).chain(['…']).collect(),
+        false => text.to_owned(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::drivers::tests::notice;
+
+    fn page() -> NoticeSent {
+        NoticeSent {
+            severity: Some(Severity::Page),
+            alert: "app/a b".to_owned(),
+            ..notice("incident")
+        }
+    }
+
+    fn resolve() -> NoticeSent {
+        NoticeSent { resolves: true, urgent: false, severity: Some(Severity::Info), ..page() }
+    }
+
+    #[test]
+    fn pagerduty_resolves_the_key_that_it_triggered() {
+        let [opened, closed] =
+            [page(), resolve()].map(|it| pagerduty("u", "key", &it).unwrap().body);
+        assert_eq!(
+            (&opened["event_action"], &closed["event_action"]),
+            (&json!("trigger"), &json!("resolve"))
+        );
+        assert_eq!(
+            (&opened["routing_key"], &opened["dedup_key"]),
+            (&json!("key"), &closed["dedup_key"])
+        );
+        assert_eq!(
+            (&opened["payload"]["severity"], &opened["payload"]["source"]),
+            (&json!("critical"), &json!("prod"))
+        );
+    }
+
+    #[test]
+    fn opsgenie_closes_the_alias_that_it_created_and_keeps_its_limit() {
+        let long = NoticeSent { text: "é".repeat(500), ..page() };
+        let opened = opsgenie("https://o/v2/alerts", "key", &long).unwrap();
+        assert_eq!(opened.body["message"].as_str().unwrap().chars().count(), 130);
+        assert_eq!(opened.authorization.as_deref(), Some("GenieKey key"));
+        assert_eq!(opened.body["alias"], "cryptorun.prod.app_a_b");
+        let closed = opsgenie("https://o/v2/alerts/", "key", &resolve()).unwrap();
+        assert_eq!(
+            closed.url,
+            "https://o/v2/alerts/cryptorun.prod.app_a_b/close?identifierType=alias"
+        );
+    }
+
+    #[test]
+    fn pagers_get_no_notice_that_nothing_would_resolve() {
+        let approved = NoticeSent { severity: Some(Severity::Info), ..notice("approved") };
+        assert!(
+            pagerduty("u", "k", &approved).is_none() && opsgenie("u", "k", &approved).is_none()
+        );
+    }
+
+    #[test]
+    fn slack_shows_the_command_and_no_markup_of_users() {
+        let sent = slack("u", &NoticeSent { text: "<!channel> & co".to_owned(), ..page() });
+        let expected = "prod: &lt;!channel&gt; &amp; co\nPossible loss: 0\nRun: cryptorun replication approve P-3";
+        assert_eq!(sent.body["text"], expected);
+    }
+}

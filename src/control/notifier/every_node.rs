@@ -1,0 +1,103 @@
+//! Delivers a notice from every node: a test, because any node may lead next, and a traffic command, because each
+//! host may have its own load balancer.
+
+use crate::api::Api;
+use crate::drivers::{CALL_MAX, DeliveryError};
+use crate::log::MemberView;
+use crate::peer_rpc::{self, Forwarded, Reply};
+use cryptorun_core::name::Name;
+use cryptorun_core::notify::{Event, Way};
+use cryptorun_core::region::RegionName;
+use cryptorun_core::wire::NoticeSent;
+use futures_util::future::join_all;
+use std::time::Duration;
+
+const DELIVERY_TTL: Duration = CALL_MAX.saturating_add(Duration::from_secs(1));
+
+/// The result on one node.
+pub(crate) enum NodeResult {
+    Delivered,
+    Failed(String),
+    /// The node does not respond, or its program cannot deliver for the leader.
+    Unavailable,
+}
+
+/// Delivers a notice through a driver: a traffic command on every node that responds, anything else from this node.
+pub(super) async fn deliver(
+    api: &Api,
+    driver: &Name,
+    notice: &NoticeSent,
+) -> Result<(), DeliveryError> {
+    let is_command = api.read_machine(|machine, _| {
+        let driver = machine.cluster().and_then(|cluster| cluster.config.driver(driver));
+        driver.is_some_and(|it| matches!(it.way, Way::Command { .. }))
+    });
+    if !is_command || notice.event != Event::Leads.as_str() {
+        return deliver_here(api, driver, notice).await;
+    }
+    // A node that is away gets the notice with the next reminder.
+    let results = deliver_everywhere(api, driver, notice).await;
+    failures(&results, None).map_or(Ok(()), |why| Err(DeliveryError::Failed(why)))
+}
+
+pub(crate) async fn deliver_here(
+    api: &Api,
+    driver: &Name,
+    notice: &NoticeSent,
+) -> Result<(), DeliveryError> {
+    let driver = api.read_machine(|machine, _| machine.cluster()?.config.driver(driver).cloned());
+    let driver = driver.ok_or_else(|| "the driver is not configured any more".to_owned())?;
+    api.parts().notification_sender.send(&driver, notice).await
+}
+
+/// Delivers a notice from all members at once. Only the leader may ask the others.
+pub(crate) async fn deliver_everywhere(
+    api: &Api,
+    driver: &Name,
+    notice: &NoticeSent,
+) -> Vec<(RegionName, NodeResult)> {
+    let request = Forwarded::Deliver { driver: driver.clone(), notice: Box::new(notice.clone()) };
+    let ask = async |member: MemberView| {
+        let reply = match member.answered {
+            Some(_) => peer_rpc::ask(api.log(), member.node, &request, DELIVERY_TTL).await.ok(),
+            None => None,
+        };
+        let result = match reply {
+            Some(Reply::Delivered { failed }) => {
+                failed.map_or(NodeResult::Delivered, NodeResult::Failed)
+            }
+            _ => NodeResult::Unavailable,
+        };
+        (member.at.region, result)
+    };
+    let others = api.log().members().into_iter().filter(|it| it.node != api.log().node());
+    let (own, others) = tokio::join!(deliver_here(api, driver, notice), join_all(others.map(ask)));
+    let own =
+        own.map_or_else(|why| NodeResult::Failed(why.to_string()), |()| NodeResult::Delivered);
+    [(api.parts().region.clone(), own)].into_iter().chain(others).collect()
+}
+
+/// Describes the failures, naming the regions unless all have the same. `unavailable` is the cause for a node that
+/// could not be asked, if that counts as a failure.
+pub(crate) fn failures(
+    results: &[(RegionName, NodeResult)],
+    unavailable: Option<&str>,
+) -> Option<String> {
+    let failed = results.iter().filter_map(|(region, result)| match result {
+        NodeResult::Delivered => None,
+        NodeResult::Failed(why) => Some((region, why.as_str())),
+        NodeResult::Unavailable => Some((region, unavailable?)),
+    });
+    let failed: Vec<(&RegionName, &str)> = failed.collect();
+    let (_, first) = *failed.first()?;
+    if failed.len() == results.len() && failed.iter().all(|(_, why)| *why == first) {
+        return Some(first.to_owned());
+    }
+    Some(
+        failed
+            .iter()
+            .map(|(region, why)| format!("{region}: {why}"))
+            .collect::<Vec<_>>()
+            .join("; "),
+    )
+}

@@ -1,0 +1,58 @@
+//! Records the start and the end of incidents while this node leads.
+
+use crate::api::Api;
+use crate::log::Proposal;
+use cryptorun_core::command::Command;
+use cryptorun_core::diagnose::{Severity, diagnose};
+use cryptorun_core::incident::incidents;
+use cryptorun_core::incident::record::{CloseIncident, to_open};
+use cryptorun_core::name::Name;
+use cryptorun_core::people::Actor;
+use cryptorun_core::time::Millis;
+use cryptorun_platform::clock::BootTime;
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// An incident ends when it has been gone for this long, so that a gap in the reports does not resolve it.
+const ENDS_AFTER: Duration = Duration::from_secs(10);
+
+#[derive(Default)]
+pub(super) struct IncidentTracker {
+    /// The open records whose incident is not seen any more, and since when.
+    gone_since: BTreeMap<Name, BootTime>,
+}
+
+impl IncidentTracker {
+    /// Brings the records up to date. A failed proposal is repeated by the next call.
+    pub async fn update(&mut self, api: &Api) {
+        let (local, now) = (api.local_view(), api.parts().platform.clock.boot());
+        let (mut commands, gone) = api.read_machine(|machine, _| {
+            let found = incidents(machine, &diagnose(machine), &local);
+            let pages = |subject: &Name| {
+                found
+                    .iter()
+                    .any(|it| it.severity == Severity::Page && it.subject == subject.as_str())
+            };
+            let open = machine.incidents().iter().filter(|(_, record)| record.ended.is_none());
+            let gone: Vec<Name> =
+                open.map(|(subject, _)| subject.clone()).filter(|it| !pages(it)).collect();
+            (to_open(machine, &found), gone)
+        });
+        self.gone_since.retain(|subject, _| gone.contains(subject));
+        for subject in gone {
+            let ago = now - *self.gone_since.entry(subject.clone()).or_insert(now);
+            if ago >= ENDS_AFTER {
+                commands.push(Command::CloseIncident(CloseIncident {
+                    subject,
+                    ago: Millis::from(ago),
+                }));
+            }
+        }
+        for command in commands {
+            let proposal = Proposal { actor: Actor::Controller, via: None, request: None, command };
+            if let Err(error) = api.log().propose(proposal).await {
+                tracing::warn!(%error, "cannot record an incident");
+            }
+        }
+    }
+}

@@ -1,0 +1,102 @@
+//! Pages from a node that has no quorum. No leader may exist, so this page is not recorded in the log.
+//!
+//! A node cannot tell a lost quorum from its own region being cut off. Its alert therefore has the name of its region,
+//! like the alert that a leader would open for that region, and receivers merge the two.
+
+use crate::api::Api;
+use crate::views::diagnoses;
+use cryptorun_core::incident::incidents;
+use cryptorun_core::incident::record::{INCIDENTS_SINCE, IncidentRecord, OpenIncident};
+use cryptorun_core::name::Name;
+use cryptorun_core::notify::Notice;
+use cryptorun_core::notify::incidents::{page, resolve};
+use cryptorun_core::time::{Millis, Stamp};
+use cryptorun_core::wire::NoticeSent;
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+const POLL_INTERVAL: Duration = Duration::from_secs(5);
+/// The interval for retries, and for repeating the page to a receiver that forgets it.
+const REPEAT_INTERVAL: Duration = Duration::from_secs(30);
+/// A cluster restarts in less time, even if its detection time is shorter.
+const PAGE_AFTER_MIN: Millis = Millis::secs(30);
+const RESOLVE_ATTEMPTS: usize = 10;
+
+pub(super) async fn run(api: &Api) {
+    loop {
+        tokio::time::sleep(POLL_INTERVAL).await;
+        let Some(record) = confirmed_loss(api) else { continue };
+        let paged = page_until_back(api, &record).await;
+        let ended = now(api);
+        // The leader resolves the alert if it has opened it too. Its record arrives with the log.
+        tokio::time::sleep(POLL_INTERVAL).await;
+        let is_known = api.read_machine(|machine, _| {
+            let known = machine.incidents().get(&record.opening.subject);
+            known.is_some_and(|it| it.ended.is_none_or(|end| end.wall > record.began.wall))
+        });
+        for driver in paged.iter().filter(|_| !is_known) {
+            for _ in 0..RESOLVE_ATTEMPTS {
+                if send(api, driver, &resolve(&record, ended)).await {
+                    break;
+                }
+                tokio::time::sleep(REPEAT_INTERVAL).await;
+            }
+        }
+    }
+}
+
+fn confirmed_loss(api: &Api) -> Option<IncidentRecord> {
+    let lasting = api.log().quorum_lost_for()?;
+    let (local, opened) = (api.local_view(), now(api));
+    api.read_machine(|machine, _| {
+        let is_due = machine.has_cluster_version(INCIDENTS_SINCE)
+            && lasting > machine.limits().detection.max(PAGE_AFTER_MIN)
+            && machine.quiet(&local.region).is_none();
+        let found =
+            is_due.then(|| incidents(machine, &diagnoses(machine, Some(lasting)), &local))?;
+        let opening = OpenIncident::of(found.first()?);
+        Some(IncidentRecord { opening, began: opened.earlier(lasting), opened, ended: None })
+    })
+}
+
+/// Climbs the ladder until the quorum is back. Returns the drivers that delivered the page.
+async fn page_until_back(api: &Api, record: &IncidentRecord) -> BTreeSet<Name> {
+    let (notice, clock) = (page(&record.opening, record.opened), &api.parts().platform.clock);
+    let (begun, mut paged) = (clock.boot(), BTreeSet::new());
+    let mut next_round = begun;
+    while api.log().quorum_lost_for().is_some() {
+        if clock.boot() >= next_round {
+            next_round = clock.boot() + REPEAT_INTERVAL;
+            let notify =
+                api.read_machine(|machine, _| machine.cluster().map(|it| it.config.notify.clone()));
+            let notify = notify.unwrap_or_default();
+            for level in &notify.ladder {
+                if !paged.is_empty() && clock.boot() - begun < level.after.to_duration() {
+                    break;
+                }
+                for name in &level.ring {
+                    let forgets = notify.drivers.get(name).is_some_and(|it| it.way.forgets());
+                    if (forgets || !paged.contains(name)) && send(api, name, &notice).await {
+                        paged.insert(name.clone());
+                    }
+                }
+            }
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+    paged
+}
+
+async fn send(api: &Api, name: &Name, notice: &Notice) -> bool {
+    let found = api.read_machine(|machine, _| {
+        let cluster = machine.cluster()?;
+        Some((cluster.config.driver(name)?.clone(), NoticeSent::of(notice, cluster)))
+    });
+    let Some((driver, notice)) = found else { return false };
+    let sent = api.parts().notification_sender.send(&driver, &notice).await;
+    sent.inspect_err(|why| tracing::warn!(driver = %name, %why, "notification failed")).is_ok()
+}
+
+fn now(api: &Api) -> Stamp {
+    Stamp { wall: api.cluster_time(), ..api.read_machine(|machine, _| machine.now()) }
+}

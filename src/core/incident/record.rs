@@ -1,0 +1,98 @@
+//! The replicated record of an incident that pages. It gives the incident one start and one end under every leader.
+
+use super::ActiveIncident;
+use crate::command::{Command, cut};
+use crate::diagnose::Severity;
+use crate::machine::Machine;
+use crate::name::Name;
+use crate::people::Actor;
+use crate::promotion::{Kind, Promotion};
+use crate::scope::ScopeId;
+use crate::time::{Millis, Stamp};
+use serde::{Deserialize, Serialize};
+
+/// The first cluster version that records incidents.
+pub const INCIDENTS_SINCE: u32 = 5;
+const TEXT_BYTES_MAX: usize = 512;
+
+/// An incident that has paged.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct IncidentRecord {
+    /// The incident when it was opened, with the scopes that it has affected since.
+    pub opening: OpenIncident,
+    /// Its start.
+    pub began: Stamp,
+    /// The time at which it was confirmed.
+    pub opened: Stamp,
+    /// Its end.
+    pub ended: Option<Stamp>,
+}
+
+/// See [`Command::OpenIncident`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct OpenIncident {
+    /// See [`ActiveIncident::subject`].
+    pub subject: Name,
+    /// See [`ActiveIncident::cause`].
+    pub cause: String,
+    /// The cause in a few words.
+    pub headline: String,
+    /// The effect on users.
+    pub effect: String,
+    /// The next action.
+    pub action: String,
+    /// The command for that action.
+    pub command: Option<String>,
+    /// The scopes that it affects.
+    pub scopes: Vec<ScopeId>,
+    /// The time since its start.
+    pub lasting: Millis,
+}
+
+/// See [`Command::CloseIncident`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CloseIncident {
+    /// Its subject.
+    pub subject: Name,
+    /// The time since it was last seen.
+    pub ago: Millis,
+}
+
+impl IncidentRecord {
+    /// Returns whether the controller requested a failover because of this incident.
+    pub fn explains(&self, promotion: &Promotion) -> bool {
+        promotion.requester == Actor::Controller
+            && promotion.kind != Kind::Switchover
+            && self.opening.scopes.contains(&promotion.scope)
+            && self.ended.is_none_or(|end| promotion.opened.log <= end.log)
+            && promotion.ended.is_none_or(|end| end.log >= self.opened.log)
+    }
+}
+
+impl OpenIncident {
+    /// Copies an incident's description.
+    pub fn of(incident: &ActiveIncident) -> Self {
+        let text = |text: &str| cut(text, TEXT_BYTES_MAX);
+        Self {
+            subject: Name::new(&incident.subject),
+            cause: incident.cause.clone(),
+            headline: text(&incident.headline),
+            effect: text(&incident.effect),
+            action: text(&incident.action),
+            command: incident.command.clone(),
+            scopes: incident.scopes.clone(),
+            lasting: incident.lasting,
+        }
+    }
+}
+
+/// Returns the commands that record new pages, and scopes that open ones have come to affect.
+pub fn to_open(machine: &Machine, incidents: &[ActiveIncident]) -> Vec<Command> {
+    let is_due = |it: &&ActiveIncident| match machine.open_incident(&it.subject) {
+        Some(record) => it.scopes.iter().any(|scope| !record.opening.scopes.contains(scope)),
+        None => it.confirmed,
+    };
+    let pages = incidents.iter().filter(|it| it.severity == Severity::Page);
+    let due = pages.filter(|_| machine.has_cluster_version(INCIDENTS_SINCE)).filter(is_due);
+    due.map(|it| Command::OpenIncident(OpenIncident::of(it))).collect()
+}

@@ -1,0 +1,77 @@
+//! Records the start and the end of incidents.
+
+use super::{ApplyContext, Machine};
+use crate::command::{Answer, Outcome};
+use crate::incident::record::{CloseIncident, IncidentRecord, OpenIncident};
+use crate::name::Name;
+use crate::notify::RECEIPT_KEPT;
+use crate::record::RecordKey;
+use std::collections::BTreeMap;
+
+impl Machine {
+    /// Returns the latest incident of each subject, for two hours after its end.
+    pub fn incidents(&self) -> &BTreeMap<Name, IncidentRecord> {
+        &self.incidents
+    }
+
+    /// Returns a subject's incident, if it has not ended.
+    pub fn open_incident(&self, subject: &str) -> Option<&IncidentRecord> {
+        self.incidents.get(subject).filter(|record| record.ended.is_none())
+    }
+
+    /// Opens an incident, or adds scopes to the open one of its subject.
+    pub(super) fn record_incident(
+        &mut self,
+        context: &mut ApplyContext,
+        open: &OpenIncident,
+    ) -> Answer {
+        context.controller_only()?;
+        context.touch(RecordKey::Incident(open.subject.clone()));
+        if let Some(record) = self.incidents.get_mut(&open.subject).filter(|it| it.ended.is_none())
+        {
+            let scopes = &mut record.opening.scopes;
+            scopes.extend(open.scopes.iter().cloned());
+            scopes.sort();
+            scopes.dedup();
+            return Ok(Outcome::Done);
+        }
+        let (began, opened) = (context.at.earlier(open.lasting), context.at);
+        let record = IncidentRecord { opening: open.clone(), began, opened, ended: None };
+        self.incidents.insert(open.subject.clone(), record);
+        self.note(
+            context,
+            "incident",
+            &open.subject,
+            &format!("{}: {}", open.headline, open.effect),
+        );
+        Ok(Outcome::Done)
+    }
+
+    pub(super) fn close_incident(
+        &mut self,
+        context: &mut ApplyContext,
+        close: &CloseIncident,
+    ) -> Answer {
+        context.controller_only()?;
+        if let Some(record) = self.incidents.get_mut(&close.subject).filter(|it| it.ended.is_none())
+        {
+            let ended = context.at.earlier(close.ago.min(context.now().since(record.opened.log)));
+            record.ended = Some(ended);
+            let detail = format!("after {}", ended.log.since(record.began.log));
+            context.touch(RecordKey::Incident(close.subject.clone()));
+            self.note(context, "resolved", &close.subject, &detail);
+        }
+        Ok(Outcome::Done)
+    }
+
+    pub(super) fn forget_incidents(&mut self, context: &mut ApplyContext) {
+        let now = context.now();
+        self.incidents.retain(|subject, record| {
+            let is_kept = record.ended.is_none_or(|end| now.since(end.log) < RECEIPT_KEPT);
+            if !is_kept {
+                context.touch(RecordKey::Incident(subject.clone()));
+            }
+            is_kept
+        });
+    }
+}

@@ -1,0 +1,149 @@
+//! Every state of a scope has an exit: outages, limits on the controller, clean releases and ended grants.
+
+use super::world::{World, warm};
+use crate::command::{Command, Deny, Release, RequestPromotion};
+use crate::people::Actor;
+use crate::plan::Step;
+use crate::promotion::{Kind, Outcome, Promotion, PromotionId, State, StepState};
+use crate::report::WorkerReport;
+use crate::scope::Mode;
+use crate::time::Millis;
+
+const EAST: &str = "us-east-1";
+const WEST: &str = "us-west-2";
+
+fn set_up(world: &mut World, region: &str, is_up: bool) {
+    world.workers.get_mut(region).unwrap().up = is_up;
+}
+
+fn last(world: &World) -> &Promotion {
+    world.machine.promotions().values().next_back().unwrap()
+}
+
+/// Returns how many of six expiries the holder's region recovers from.
+fn regrants(report: fn(&mut WorkerReport)) -> usize {
+    let mut world = World::current(Mode::Approve);
+    world.worker_says.insert(EAST.into(), report);
+    let recovers = |_: &u32| {
+        set_up(&mut world, EAST, false);
+        world.advance(Millis::secs(12));
+        set_up(&mut world, EAST, true);
+        world.advance(Millis::secs(3));
+        world.holder().is_some()
+    };
+    (0..6).filter(recovers).count()
+}
+
+#[test]
+fn outages_do_not_count_as_crashes() {
+    assert_eq!(regrants(|_| ()), 3);
+    assert_eq!(regrants(|report| report.scopes.values_mut().for_each(|it| it.set_resumed())), 6);
+}
+
+/// Returns a world in which the controller has failed over, and the new holder is lost as well.
+fn lost_twice() -> World {
+    let mut world = World::current(Mode::Auto);
+    set_up(&mut world, EAST, false);
+    world.advance(Millis::secs(100));
+    let second = world.holder().unwrap();
+    set_up(&mut world, EAST, true);
+    world.advance(Millis::secs(30));
+    set_up(&mut world, second.as_str(), false);
+    world.advance(Millis::secs(80));
+    world
+}
+
+#[test]
+fn cooldown_asks_for_approval_and_ends_by_itself() {
+    let mut world = lost_twice();
+    let request = last(&world).clone();
+    assert_eq!((&request.state, request.people_needed), (&State::Waiting, 2));
+    assert!(request.reason.unwrap().contains("may not fail over by itself now (cooldown"));
+    world.advance(Millis::mins(9));
+    assert!(world.holder().is_some() && last(&world).people_needed == 0);
+}
+
+#[test]
+fn request_in_the_cooldown_can_be_approved() {
+    let mut world = lost_twice();
+    for who in ["ana", "ben"] {
+        world.approve(who, PromotionId(2)).unwrap();
+    }
+    world.advance(Millis::secs(5));
+    assert!(world.holder().is_some());
+}
+
+#[test]
+fn denied_request_is_not_repeated_during_the_cooldown() {
+    let mut world = lost_twice();
+    world
+        .by("ana", Command::Deny(Deny { promotion: PromotionId(2), reason: "wait".into() }))
+        .unwrap();
+    world.advance(Millis::mins(2));
+    assert_eq!(last(&world).id, PromotionId(2));
+}
+
+#[test]
+fn scope_has_its_own_detection_time() {
+    let mut world = World::current(Mode::Auto);
+    world.machine.cluster.as_mut().unwrap().config.detection.insert(warm(), Millis::secs(15));
+    world.lost.insert(EAST.into(), world.now);
+    world.advance(Millis::secs(14));
+    assert!(world.machine.promotions().is_empty());
+    world.advance(Millis::secs(6));
+    assert!(world.holder().is_some_and(|region| region.as_str() != EAST));
+}
+
+#[test]
+fn clean_release_lets_users_promote_at_once() {
+    let mut world = World::current(Mode::Approve);
+    set_up(&mut world, EAST, false);
+    let lease = world.scope().lease.clone().unwrap();
+    let (end, keep_for) = (world.workers[EAST].end, Some(Millis::secs(60)));
+    let release =
+        Release { session: lease.holder.clone(), scope: warm(), token: lease.token, end, keep_for };
+    let actor = Actor::Worker(lease.holder.worker.to_string());
+    world.propose(actor.clone(), Command::Release(release)).answer.unwrap();
+    let end = Command::EndSession(crate::command::EndSession { session: lease.holder });
+    world.propose(actor, end).answer.unwrap();
+    world.advance(Millis::secs(1));
+    assert!(world.machine.promotions().is_empty(), "the controller waits for the worker's return");
+    let (reason, to) = (Some("stopped".to_owned()), WEST.into());
+    let request = RequestPromotion {
+        kind: Kind::Failover,
+        scope: warm(),
+        from: None,
+        to,
+        reason,
+        plan: None,
+    };
+    world.by("ana", Command::RequestPromotion(request)).unwrap();
+    world.approve("ben", PromotionId(1)).unwrap();
+    world.advance(Millis::secs(5));
+    assert_eq!(world.holder(), Some(WEST.into()));
+}
+
+#[test]
+fn promotion_ends_when_its_grant_ends() {
+    let mut world = World::current(Mode::Approve);
+    world.worker_says.insert(WEST.into(), |report| {
+        report.scopes.values_mut().for_each(|it| it.first_visible = None);
+    });
+    let id = world.switchover(WEST);
+    world.approve("ben", id).unwrap();
+    world.advance(Millis::secs(10));
+    assert!(last(&world).is_at(Step::Activate));
+    set_up(&mut world, WEST, false);
+    world.advance(Millis::secs(12));
+    assert_eq!(last(&world).state, State::Ended(Outcome::Done));
+    assert!(matches!(last(&world).step(Step::Activate).unwrap().state, StepState::Failed { .. }));
+}
+
+#[test]
+fn failover_records_the_length_of_the_outage() {
+    let mut world = World::current(Mode::Auto);
+    set_up(&mut world, EAST, false);
+    world.advance(Millis::secs(100));
+    let outage = last(&world).measured.write_pause_ms.unwrap();
+    assert!((60_000..80_000).contains(&outage), "{outage}");
+}

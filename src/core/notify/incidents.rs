@@ -1,0 +1,65 @@
+//! The notices of incidents: one page when an incident is confirmed, and one resolve when it has ended.
+
+use super::{Event, Notice, NoticeKey, Reach};
+use crate::incident::approval;
+use crate::incident::record::{IncidentRecord, OpenIncident};
+use crate::machine::Machine;
+use crate::promotion::{Outcome, Promotion, State};
+use crate::time::Stamp;
+
+/// Returns the page for an incident, which escalates until the incident ends.
+pub fn page(incident: &OpenIncident, at: Stamp) -> Notice {
+    let key = NoticeKey { subject: incident.subject.clone(), event: Event::Incident, at: at.log };
+    let OpenIncident { headline, effect, action, command, scopes, .. } = incident;
+    let scope = scopes.first().filter(|_| scopes.len() == 1).cloned();
+    let notice = Notice::new(key, at, format!("{headline}: {effect}. Next: {action}"));
+    Notice { scope, command: command.clone(), ..notice }.urgent(Reach::Ladder)
+}
+
+/// Returns the notice that resolves an incident's page.
+pub fn resolve(record: &IncidentRecord, ended: Stamp) -> Notice {
+    let IncidentRecord { opening, began, opened, .. } = record;
+    let key =
+        NoticeKey { subject: opening.subject.clone(), event: Event::Resolved, at: opened.log };
+    let text = format!("resolved after {}: {}", ended.wall.since(began.wall), opening.headline);
+    let reach = Reach::Within(ended.log.since(opened.log));
+    Notice { resolves: true, reach, ..Notice::new(key, ended, text) }
+}
+
+/// Returns the current notice of a recorded incident. A lost region and an overdue step have their own page.
+pub(super) fn of_record(machine: &Machine, record: &IncidentRecord) -> Option<Notice> {
+    match record.ended {
+        Some(ended) => Some(resolve(record, ended)),
+        None if matches!(record.opening.cause.as_str(), "region_lost" | "promotion_overdue") => {
+            None
+        }
+        None => Some(current_page(machine, record)),
+    }
+}
+
+/// Returns an incident's page with the action that is due now.
+pub(super) fn current_page(machine: &Machine, record: &IncidentRecord) -> Notice {
+    let mut incident = record.opening.clone();
+    if let Some(action) = approval(machine, &incident.scopes) {
+        (incident.action, incident.command) = action;
+    }
+    page(&incident, record.opened)
+}
+
+/// Makes a notice about a failover part of the incident that caused it, so that it does not page again.
+pub(super) fn as_follow_up(machine: &Machine, promotion: &Promotion, notice: Notice) -> Notice {
+    let Some(record) = machine.incidents().values().find(|it| it.explains(promotion)) else {
+        return notice;
+    };
+    let is_void = matches!(promotion.state, State::Ended(Outcome::Void { .. }));
+    let is_open = record.ended.is_none();
+    match notice.key.event {
+        Event::Asked if is_open => {
+            Notice { alert: record.opening.subject.clone(), urgent: false, ..notice }
+        }
+        Event::Ended if is_void => Notice { urgent: false, resolves: true, ..notice },
+        // The incident's resolve must come after every trigger of its alert.
+        _ if is_open && notice.urgent => Notice { alert: record.opening.subject.clone(), ..notice },
+        _ => notice,
+    }
+}

@@ -1,0 +1,33 @@
+//! Checks what a worker needs to store its history tables.
+
+use cryptorun_cli::doctor::{Finding, Probe};
+use cryptorun_worker::cold::bucket::Credentials;
+use cryptorun_worker::cold::sharing::group_id;
+use cryptorun_worker::settings::WorkerSettings;
+use std::path::Path;
+
+pub(super) async fn check(worker: &WorkerSettings) -> Option<Finding> {
+    if let Some(group) = &worker.read_group {
+        let probe = Probe::new("tables", group);
+        return Some(match group_id(group) {
+            Ok(_) => probe.ok("the group in `cold.read_group` exists"),
+            Err(error) => {
+                probe.fail(error.to_string(), "create the group, and add the worker's user to it")
+            }
+        });
+    }
+    let bucket = worker.bucket.as_ref()?;
+    let probe = Probe::new("tables", bucket.address(Path::new("")));
+    let lacks_keys = bucket.credentials == Credentials::Environment
+        && std::env::var_os("AWS_ACCESS_KEY_ID").is_none();
+    Some(match bucket.check().await {
+        Ok(()) => probe.ok("the bucket answers and accepts the keys"),
+        Err(_) if lacks_keys => probe.warn(
+            "the bucket was not checked, because its keys are not in this shell's environment",
+            "export the variables of the worker's environment file, and run this again",
+        ),
+        Err(error) => {
+            probe.fail(format!("cannot list the bucket: {error}"), "correct `cold.s3`, or the keys")
+        }
+    })
+}

@@ -1,0 +1,101 @@
+//! Limits how often one statement logs. Debug and trace lines are not limited.
+
+use std::collections::BTreeMap;
+use std::fmt::{self, Write as _};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+use tracing::field::Field;
+use tracing::{Event, Level, Subscriber};
+use tracing_subscriber::layer::{Context, Layer};
+
+const WINDOW: Duration = Duration::from_secs(60);
+/// The limit per window for lines with the same values.
+const SAME_MAX: u32 = 5;
+/// The limit per window for all lines of a statement.
+const STATEMENT_MAX: u32 = 100;
+
+/// The filter. Clones share their counts.
+#[derive(Clone, Default)]
+pub struct Repeats(Arc<Mutex<BTreeMap<&'static str, Window>>>);
+
+/// The lines of one statement since `start`.
+struct Window {
+    start: Instant,
+    written: BTreeMap<String, u32>,
+    suppressed: u64,
+    last_suppressed: String,
+}
+
+impl Repeats {
+    /// Ends the windows that are over, and logs what each has suppressed.
+    pub fn report(&self) {
+        for (lines, last) in self.end_windows(Instant::now()) {
+            tracing::warn!(lines, last, "suppressed repeated log lines");
+        }
+    }
+
+    fn end_windows(&self, now: Instant) -> Vec<(u64, String)> {
+        let mut windows = self.windows();
+        let ended = windows.extract_if(.., |_, it| now.duration_since(it.start) >= WINDOW);
+        ended.map(|(_, it)| (it.suppressed, it.last_suppressed)).filter(|it| it.0 > 0).collect()
+    }
+
+    fn admits(&self, statement: &'static str, values: String) -> bool {
+        let mut windows = self.windows();
+        let window = windows.entry(statement).or_insert_with(|| Window {
+            start: Instant::now(),
+            written: BTreeMap::new(),
+            suppressed: 0,
+            last_suppressed: String::new(),
+        });
+        let is_admitted = window.written.get(&values).is_none_or(|count| *count < SAME_MAX)
+            && window.written.values().sum::<u32>() < STATEMENT_MAX;
+        if is_admitted {
+            *window.written.entry(values).or_default() += 1;
+        } else {
+            (window.suppressed, window.last_suppressed) = (window.suppressed + 1, values);
+        }
+        is_admitted
+    }
+
+    fn windows(&self) -> MutexGuard<'_, BTreeMap<&'static str, Window>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl<S: Subscriber> Layer<S> for Repeats {
+    fn event_enabled(&self, event: &Event<'_>, _: Context<'_, S>) -> bool {
+        if *event.metadata().level() > Level::INFO {
+            return true;
+        }
+        let mut values = String::new();
+        event.record(&mut |field: &Field, value: &dyn fmt::Debug| {
+            let _ = match field.name() {
+                "message" => write!(values, "{value:?}"),
+                name => write!(values, " {name}={value:?}"),
+            };
+        });
+        // An event's name has the file and line of its statement.
+        self.admits(event.metadata().name(), values)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn repeats_are_limited_counted_and_allowed_again_in_the_next_window() {
+        let repeats = Repeats::default();
+        let admitted = |statement, values: fn(u32) -> String| {
+            (0..300).filter(|n| repeats.admits(statement, values(*n))).count()
+        };
+        assert_eq!(admitted("same", |_| "refused".into()), 5);
+        assert_eq!(admitted("varied", |n| format!("pair={n}")), 100);
+        assert_eq!(
+            repeats.end_windows(Instant::now() + WINDOW),
+            [(295, "refused".to_owned()), (200, "pair=299".to_owned())]
+        );
+        assert_eq!(admitted("same", |_| "refused".into()), 5);
+    }
+}
