@@ -159,6 +159,7 @@ fn config(world: &World) -> ClusterConfig {
         traffic: BTreeMap::new(),
         market: Default::default(),
         detection: BTreeMap::new(),
+        retention: BTreeMap::new(),
         services: application
             .into_iter()
             .map(|id| (id, [application::SERVICE.to_owned()].into()))

@@ -10,6 +10,7 @@ regions:
   eu-west-1: { node: 3, raft: "node.eu-west-1.example:7401", api: "node.eu-west-1.example:7400", aliases: [eu-west, eu-central] }
 
 # Roles: reader, operator (requests moves), approver, admin. Each includes those before it.
+# The role backup reads and takes backups.
 # `grants` limits a role to a tier, or to promotions into a region.
 people:
   ana: { roles: [approver] }

@@ -8,6 +8,7 @@ hosts:
   eu-west-1: host3.example.com
 
 # Roles: reader, operator, approver, admin. Each includes those before it.
+# The role backup reads and takes backups.
 # A failover or a configuration change needs two users who are approvers or admins.
 users:
   ana: admin

@@ -10,6 +10,7 @@ macro_rules! say {
     }};
 }
 
+mod backup;
 mod deploy;
 mod files;
 mod inspect;
@@ -48,6 +49,8 @@ enum Command {
     Console(Box<cryptorun_console::ConsoleArgs>),
     /// Run your own program, or answer it, under a lease
     Lease(Box<cryptorun_cli::lease::LeaseArgs>),
+    /// Back up this host's market data with the cluster's state, and restore it
+    Backup(Box<backup::BackupArgs>),
     /// Describe a deployment in one file and render its settings and certificates
     Deploy(deploy::DeployArgs),
     /// Issue, renew, revoke and check certificates
@@ -89,6 +92,7 @@ fn run(command: Command) -> ExitCode {
         Command::Lab(args) => roles::on_runtime(args.run()),
         Command::Console(args) => cryptorun_console::run(&args).into(),
         Command::Lease(args) => cryptorun_cli::lease::run(*args),
+        Command::Backup(args) => backup::run(&args),
         Command::Deploy(args) => deploy::run(&args),
         Command::Manual(args) => manual::run(&args, Program::command()),
         Command::Pki(args) => pki::run(&args),

@@ -38,7 +38,7 @@ pub fn fail(error: &(dyn std::error::Error + 'static), code: u8) -> ExitCode {
 }
 
 /// One thread: three nodes and their load share few cores, and one wakes the next fastest.
-fn runtime() -> std::io::Result<tokio::runtime::Runtime> {
+pub fn runtime() -> std::io::Result<tokio::runtime::Runtime> {
     tokio::runtime::Builder::new_current_thread().enable_all().build()
 }
 

@@ -231,6 +231,7 @@ fn told(other: &str, data: String) -> Directive {
         members: Vec::new(),
         validate: None,
         merged_at: None,
+        retention: None,
         scope: scope(),
         rev: 1,
         want: Want::Idle,

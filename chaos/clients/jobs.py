@@ -3,6 +3,7 @@
 import random
 import threading
 import time
+from itertools import pairwise
 from pathlib import Path
 from typing import Any
 
@@ -12,6 +13,7 @@ PERIODS = 50
 WAIT_S = 4
 PERIOD_S = 2 * WAIT_S + 1
 SEED = 52
+REFUSED = 3
 
 
 def disturb(world: Demo, dice: random.Random) -> None:
@@ -20,7 +22,11 @@ def disturb(world: Demo, dice: random.Random) -> None:
     fault = dice.choice(["none", "switchover", "switchover", "cut", "isolation"])
     time.sleep(dice.uniform(0, 1.5))
     if fault == "switchover":
-        world.attempt("replication", "switchover", "--tier", SCOPE, "--to", region, "--execute", "--reason", "trial")
+        move = ["replication", "switchover", "--tier", SCOPE, "--to", region, "--execute", "--reason", "trial"]
+        # It is refused while the job runs, so it lands just before or after a run.
+        deadline = time.monotonic() + WAIT_S
+        while world.attempt(*move).returncode == REFUSED and time.monotonic() < deadline:
+            time.sleep(0.1)
     elif fault == "cut":
         world.run("lab", "cut", region, other)
         time.sleep(dice.uniform(1, 5))
@@ -58,5 +64,6 @@ def run(program: Path) -> None:
             runs.append(log.read_text().split())
         check("the job ran at most once in each period", all(len(it) <= 1 for it in runs), runs)
         served = [it[0] for it in runs if it]
-        summary = f"it ran in {len(served)} of {PERIODS} periods, in {len(set(served))} regions"
-        check(summary, len(served) > PERIODS / 2 and len(set(served)) > 1, runs)
+        moves = sum(one != other for one, other in pairwise(served))
+        summary = f"it ran in {len(served)} of {PERIODS} periods, and moved {moves} times"
+        check(summary, len(served) > PERIODS / 2 and moves >= 5, runs)

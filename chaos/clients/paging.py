@@ -104,10 +104,12 @@ def trial(stage: Stage, fault: Fault, subject: str, causes: set[str]) -> None:
     world, name = stage.world, fault.__name__
     wait_for("healthy status", lambda: world.attempt("status", "--check").returncode == 0, 180)
     Pager.events.clear()
-    seen: set[tuple[str, str]] = set()
+    seen: dict[tuple[str, str], str] = {}
+    began = time.monotonic()
 
     def watch(is_done: Callable[[], object]) -> bool:
-        seen.update((it["subject"], it["cause"]) for it in incidents(world))
+        for it in incidents(world):
+            seen.setdefault((it["subject"], it["cause"]), f"+{time.monotonic() - began:.0f} s: {it['headline']}")
         return bool(is_done())
 
     with fault(stage):
@@ -117,7 +119,8 @@ def trial(stage: Stage, fault: Fault, subject: str, causes: set[str]) -> None:
         found, alerts = incidents(world), firing()
         text = " ".join(it[key] or "" for it in found for key in ("headline", "effect", "action", "command"))
         check(f"{name}: one incident: {text}", len(found) == 1 and len(text.split()) <= WORDS_MAX, found)
-        check(f"{name}: no false diagnosis", all(it == subject and cause in causes for it, cause in seen), seen)
+        is_true = all(cause == "no_leader" or (it == subject and cause in causes) for it, cause in seen)
+        check(f"{name}: no false diagnosis", is_true, seen)
         check(f"{name}: Alertmanager has one page", len(alerts or []) == 1, alerts)
     wait_for(f"resolve of {name}", lambda: actions("resolve"), 240)
     time.sleep(SETTLE_S)

@@ -191,5 +191,6 @@ fn config() -> ClusterConfig {
         market: Default::default(),
         services: Default::default(),
         detection: Default::default(),
+        retention: Default::default(),
     }
 }

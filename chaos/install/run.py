@@ -77,7 +77,8 @@ class Scenario:
         on_host = self.machines.check
         complaints = on_host(
             EAST,
-            "systemd-analyze verify --man=no cryptorun-node.service cryptorun-worker.service cryptorun-lease@a.service",
+            "systemd-analyze verify --man=no cryptorun-node.service cryptorun-worker.service cryptorun-lease@a.service"
+            " cryptorun-backup.service cryptorun-backup.timer",
         )
         check("systemd accepts the units", "cryptorun" not in complaints, complaints)
         users = on_host(EAST, "for pid in $(cat /run/cryptorun-*.pid); do stat -c %U /proc/$pid/fd/..; done")

@@ -63,6 +63,7 @@ pub fn config(timing: Timing, limits: Limits, count: usize, mode: Mode) -> Clust
         market: Default::default(),
         services: Default::default(),
         detection: Default::default(),
+        retention: Default::default(),
     }
 }
 

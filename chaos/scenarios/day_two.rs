@@ -4,6 +4,7 @@ mod adopt;
 mod clock_drift;
 mod configuration;
 mod incidents;
+mod lost_hosts;
 mod lost_quorum;
 mod playbooks;
 mod replace_node;
@@ -34,6 +35,7 @@ pub async fn run(arguments: &Arguments, verdicts: &mut Verdicts) -> Result<(), T
     replace_node::run(arguments, verdicts).await?;
     rotate_certificates::run(arguments, verdicts).await?;
     restore_backup::run(arguments, verdicts).await?;
+    lost_hosts::run(arguments, verdicts).await?;
     lost_quorum::run(arguments, verdicts).await?;
     adopt::run(arguments, verdicts).await?;
     rolling_upgrade::run(arguments, verdicts).await

@@ -932,6 +932,14 @@ tests:
       - *silent
       - { eval_time: 60m, expr: *firing, exp_samples: [{ labels: '{alertname="CryptorunDiskFilling"}', value: 1 }] }
       - *cleared
+  - name: a backup that is overdue, and is then taken
+    interval: 1m
+    input_series:
+      - { series: 'cryptorun_backup_age_seconds{region="us-east-1"}', values: '171600+60x99 0+60x49' }
+    promql_expr_test:
+      - *silent
+      - { eval_time: 60m, expr: *firing, exp_samples: [{ labels: '{alertname="CryptorunBackupOld"}', value: 1 }] }
+      - *cleared
   - name: a disk at 97 % pages once for the node and the worker on it
     interval: 1m
     input_series:

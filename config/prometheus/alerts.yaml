@@ -97,8 +97,17 @@ groups:
         labels: { severity: ticket }
         annotations:
           summary: "the data volume of {{ $labels.instance }} is 85 % full, or will be full within a week"
-          do: "enlarge the volume in every region, because all of them store the same data"
+          do: "set a retention, or enlarge the volume in every region: all of them store the same data"
           runbook: docs/runbooks/full-disk.md
+
+      - alert: CryptorunBackupOld
+        expr: min(cryptorun_backup_age_seconds) > 2 * 86400
+        for: 30m
+        labels: { severity: ticket }
+        annotations:
+          summary: "no region has completed a backup in two days"
+          do: "journalctl -u cryptorun-backup shows why"
+          runbook: docs/runbooks/lost-hosts.md
 
       - alert: CryptorunDiskAlmostFull
         expr: >-

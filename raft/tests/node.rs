@@ -190,6 +190,7 @@ impl Cluster {
             market: Default::default(),
             services: Default::default(),
             detection: Default::default(),
+            retention: Default::default(),
         };
         let found = Command::Found(Found { id: ClusterId(7), config });
         self.propose(Actor::Node(1), found).await
@@ -657,6 +658,7 @@ async fn real_disks_threads_and_sled_come_back_with_everything() {
         market: Default::default(),
         services: Default::default(),
         detection: Default::default(),
+        retention: Default::default(),
     };
     let found = Command::Found(Found { id: ClusterId(7), config });
     let done = nodes[0].propose(Proposal::new(Actor::Node(1), found)).await.expect("commits");

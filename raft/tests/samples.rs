@@ -100,6 +100,7 @@ pub fn config() -> ClusterConfig {
         market: Default::default(),
         services: Default::default(),
         detection: Default::default(),
+        retention: Default::default(),
     }
 }
 

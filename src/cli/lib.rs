@@ -45,6 +45,7 @@ pub mod workers;
 #[cfg(test)]
 mod tests;
 
+pub use cluster::backup::save_cluster_state;
 pub use context::{Checker, Host};
 pub use exit::Exit;
 pub use verb::Verb;

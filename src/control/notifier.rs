@@ -18,6 +18,7 @@ use crate::api::Api;
 use crate::drivers::DeliveryError;
 use crate::log::{Proposal, read_machine};
 use cryptorun_core::command::{Command, NotificationResult};
+use cryptorun_core::notify::Event;
 use cryptorun_core::notify::due::calls;
 use cryptorun_core::notify::{Call, CallKey};
 use cryptorun_core::people::Actor;
@@ -82,9 +83,14 @@ async fn lead(api: &Api) {
         incidents.update(api).await;
         last_change.mark_unchanged();
         let now = api.parts().platform.clock.boot();
-        let due = read_machine(api.log(), |machine, _| calls(machine));
+        let local = api.local_view();
+        let (due, is_recorded) = read_machine(api.log(), |machine, _| {
+            (calls(machine), incidents::are_recorded(machine, &local))
+        });
         tried.retain(|key, _| due.iter().any(|call| call.key() == *key));
-        for call in due {
+        // If an incident has been confirmed since, its request waits one turn for the record.
+        for call in due.into_iter().filter(|it| is_recorded || it.notice.key.event != Event::Asked)
+        {
             let before = tried.get(&call.key()).copied().unwrap_or_default();
             if busy.len() < AT_ONCE && now >= before.not_before && busy.insert(call.key()) {
                 under_way.push(one(api, call, before));

@@ -13,6 +13,7 @@ pub mod timeline;
 use crate::application::ServiceGrants;
 use crate::name::Name;
 use crate::notify::{Driver, Notify};
+use crate::people::BACKUP_ROLE_SINCE;
 use crate::people::{OperatorId, Person};
 use crate::region::RegionName;
 use crate::scope::{ScopeId, ScopePolicy};
@@ -139,6 +140,10 @@ pub struct ClusterConfig {
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     #[cfg_attr(feature = "openapi", schema(value_type = BTreeMap<String, u64>))]
     pub detection: BTreeMap<ScopeId, Millis>,
+    /// The warm and cold scopes that remove their data at this age.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    #[cfg_attr(feature = "openapi", schema(value_type = BTreeMap<String, u64>))]
+    pub retention: BTreeMap<ScopeId, Millis>,
 }
 
 impl ClusterConfig {
@@ -153,6 +158,8 @@ impl ClusterConfig {
             !self.services.is_empty() || self.people.values().any(Person::names_applications);
         let version = match self.market.is_empty() && !has_applications {
             _ if !self.detection.is_empty() => LIVENESS_SINCE,
+            _ if !self.retention.is_empty() => RETENTION_SINCE,
+            _ if self.people.values().any(Person::has_backup_role) => BACKUP_ROLE_SINCE,
             true => CLUSTER_VERSION_MIN,
             false => market::MARKET_SINCE,
         };
@@ -192,3 +199,9 @@ pub const CLUSTER_VERSION_MIN: u32 = 1;
 /// The first cluster version that tells outages and clean releases from crashes, asks for approval where a limit
 /// stops the controller, and has jobs and detection times per scope.
 pub const LIVENESS_SINCE: u32 = 5;
+
+/// The first cluster version in which a scope may have a retention.
+pub const RETENTION_SINCE: u32 = 5;
+
+/// The shortest retention. The event log, from which a tier is refilled, keeps a day.
+pub const RETENTION_MIN: Millis = Millis::days(2);

@@ -318,6 +318,13 @@ fn judge(machine: &Machine, scope: &Scope, ask: &MoveRequest) -> Decision {
         view.cooldown(),
         view.people(),
     ]);
+    let only_assigns = ask.kind == Kind::Switchover && machine.is_job(scope);
+    if only_assigns {
+        use PredicateName::{Candidate, Checks, Clock, Lease, Primary, Sinks};
+        predicates
+            .retain(|it| !matches!(it.name, Primary | Lease | Candidate | Sinks | Checks | Clock));
+        predicates.insert(1, view.between_runs());
+    }
     predicates.extend(view.restore());
     predicates.extend(view.drain());
     let version = match machine.cluster() {
@@ -326,6 +333,7 @@ fn judge(machine: &Machine, scope: &Scope, ask: &MoveRequest) -> Decision {
         _ => scope.policy.fingerprint().into(),
     };
     let plan = Plan::new(&scope.id, ask.kind, (&scope.assigned, &ask.to), &scope.policy, version);
+    let plan = if only_assigns { plan.assignment_only() } else { plan };
     let (needed, missing) = view.people_counts();
     let blocked = predicates.iter().any(|p| p.blocks() && p.name != PredicateName::People);
     let choice = match (blocked, missing) {

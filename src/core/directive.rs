@@ -57,6 +57,9 @@ pub struct Directive {
     /// When forks were last merged into the scope. Its copies are then checked more often.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub merged_at: Option<WallTime>,
+    /// The age at which the holder removes the scope's data.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub retention: Option<Millis>,
 }
 
 impl Directive {
@@ -76,6 +79,7 @@ impl Directive {
             members: Vec::new(),
             validate: None,
             merged_at: None,
+            retention: None,
         }
     }
 
@@ -93,7 +97,7 @@ impl Directive {
         (scope, want, epochs, peers) == (&other.scope, &other.want, &other.epochs, &other.peers)
             && (reconcile, partition_writes) == (&other.reconcile, &other.partition_writes)
             && (quarantined, residency) == (&other.quarantined, &other.residency)
-            && *cluster_version == other.cluster_version
+            && (*cluster_version, self.retention) == (other.cluster_version, other.retention)
     }
 }
 
@@ -200,6 +204,10 @@ pub fn for_session(machine: &Machine, key: &SessionKey) -> Vec<Directive> {
                 members: scope.policy.members.clone(),
                 validate: validation_round(machine, scope, &session.region),
                 merged_at: machine.reconciliations().get(&scope.id).and_then(|it| it.merged_at()),
+                retention: machine
+                    .cluster()
+                    .and_then(|it| it.config.retention.get(&scope.id))
+                    .copied(),
             }
         })
         .collect()

@@ -25,6 +25,8 @@ use std::collections::BTreeMap;
 
 /// A node restarts in less time.
 const NODE_DOWN_AFTER: Millis = Millis::secs(10);
+/// The nodes elect a new leader in less time.
+const ELECTION_WITHIN: Millis = Millis::secs(10);
 
 /// One cause, with its effect and the next action.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -32,7 +34,7 @@ const NODE_DOWN_AFTER: Millis = Millis::secs(10);
 pub struct ActiveIncident {
     /// What it is about, such as a region, a venue or a scope. It stays the same while the cause becomes clearer.
     pub subject: String,
-    /// The class of the diagnosis that explains the others, or `region_silent`, `node_down`, `node_restored`,
+    /// The class of the diagnosis that explains the others, or `no_leader`, `region_silent`, `node_down`, `node_restored`,
     /// `node_behind` or `node_wiped`.
     pub cause: String,
     /// The urgency of its most urgent symptom.
@@ -118,7 +120,7 @@ fn groups<'a>(machine: &Machine, diagnoses: &'a [Diagnosis], local: &LocalView) 
     let mut groups = Vec::new();
     let mut add = |rest: &mut Vec<&'a Diagnosis>, subject, region, cause| {
         let mut group = Group { subject, region, cause, symptoms: Vec::new() };
-        group.symptoms = rest.extract_if(.., |it| group.explains(&it.class)).collect();
+        group.symptoms = rest.extract_if(.., |it| group.explains(machine, &it.class)).collect();
         groups.push(group);
     };
     for region in machine.regions().keys() {
@@ -188,7 +190,7 @@ fn subject_of(class: &Class) -> (String, Option<RegionName>) {
 }
 
 impl Group<'_> {
-    fn explains(&self, class: &Class) -> bool {
+    fn explains(&self, machine: &Machine, class: &Class) -> bool {
         let is_here = self.region.as_ref().is_some_and(|region| class.concerns(region));
         let is_link = matches!(
             class,
@@ -196,18 +198,24 @@ impl Group<'_> {
         );
         let is_of_writer = failed_writer(class).is_some_and(|scope| !scope.is_application())
             || matches!(class, Class::CheckFailed { .. });
+        // The other nodes respond with errors until they have a new leader.
+        let is_errors = matches!(class, Class::ErrorsHigh { .. });
+        // A copy lacks what a stopped holder has not written, until the next holder has caught up.
+        let is_of_moved_scope = matches!(class, Class::CheckFailed { scope, .. }
+            if machine.open_incident(&self.subject).is_some_and(|it| it.opening.scopes.contains(scope)));
         let root = match self.cause {
             Cause::Diagnosed(found) => &found.class,
-            Cause::RegionSilent(_) => return is_here,
+            Cause::RegionSilent(_) => return is_here || is_errors,
             Cause::NodeDown(_) | Cause::Node(..) => {
-                let is_of_node =
-                    matches!(class, Class::ErrorsHigh { .. } | Class::Overloaded { .. });
-                return is_here && (is_link || is_of_node);
+                return is_errors
+                    || is_here && (is_link || matches!(class, Class::Overloaded { .. }));
             }
         };
         class == root
+            || is_of_moved_scope && self.region.is_some()
             || match root {
-                Class::Drained { .. } | Class::RegionLost { .. } => is_here,
+                Class::Drained { .. } => is_here,
+                Class::RegionLost { .. } => is_here || is_errors,
                 Class::SlowDisk { .. } | Class::WorkerDown { .. } => {
                     let is_effect = matches!(
                         class,
@@ -219,6 +227,12 @@ impl Group<'_> {
                 }
                 _ => failed_writer(root).is_some() && is_here && is_of_writer,
             }
+    }
+
+    /// Returns whether this node has been without a quorum for no longer than an election takes.
+    fn is_election(&self) -> bool {
+        matches!(self.cause, Cause::Diagnosed(found)
+            if found.class == Class::IsolatedSelf && found.lasting < ELECTION_WITHIN)
     }
 
     fn is_shown(&self) -> bool {
@@ -249,6 +263,7 @@ impl Group<'_> {
 
     fn cause_name(&self) -> &'static str {
         match self.cause {
+            Cause::Diagnosed(_) if self.is_election() => "no_leader",
             Cause::Diagnosed(found) => found.class.as_str(),
             Cause::RegionSilent(_) => "region_silent",
             Cause::NodeDown(_) => "node_down",
@@ -271,7 +286,7 @@ impl Group<'_> {
             cause: self.cause_name().to_owned(),
             severity,
             confirmed,
-            headline: effect::headline(self, local),
+            headline: effect::headline(machine, self, local),
             effect: effect::effect(machine, self, &scopes, local.wall),
             action,
             command,

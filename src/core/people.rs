@@ -10,6 +10,9 @@ use std::str::FromStr;
 /// The first cluster version in which health routes and metrics on the API ports need a role.
 pub const HEALTH_ROLE_SINCE: u32 = 5;
 
+/// The first cluster version with [`Role::Backup`].
+pub const BACKUP_ROLE_SINCE: u32 = 5;
+
 /// A user name, such as `ana`. One person has one name, whatever certificates they hold.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(transparent)]
@@ -33,7 +36,7 @@ pub fn more_people(missing: u32) -> String {
     format!("{missing} more {}", if missing == 1 { "person" } else { "people" })
 }
 
-/// A role. Each role includes those before it.
+/// A role. Up to `admin`, each includes those before it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
@@ -46,6 +49,19 @@ pub enum Role {
     Approver,
     /// Changes membership and rules, subject to approval.
     Admin,
+    /// Reads, and takes backups. `admin` includes it.
+    Backup,
+}
+
+impl Role {
+    /// Returns whether a user with this role may do what needs `other`.
+    pub fn includes(self, other: Self) -> bool {
+        match (self, other) {
+            (Self::Admin, _) => true,
+            (Self::Backup, _) => matches!(other, Self::Reader | Self::Backup),
+            _ => self >= other,
+        }
+    }
 }
 
 impl fmt::Display for Role {
@@ -55,6 +71,7 @@ impl fmt::Display for Role {
             Self::Operator => "operator",
             Self::Approver => "approver",
             Self::Admin => "admin",
+            Self::Backup => "backup",
         })
     }
 }
@@ -83,7 +100,7 @@ impl Person {
     /// Whether this person has at least `role` for a scope moving to `region`.
     pub fn has(&self, role: Role, scope: Option<&ScopeId>, region: Option<&RegionName>) -> bool {
         self.grants.iter().any(|grant| {
-            grant.role >= role
+            grant.role.includes(role)
                 && grant.tier.is_none_or(|tier| scope.is_none_or(|s| s.tier == tier))
                 && grant.region.as_ref().is_none_or(|only| region.is_none_or(|r| r == only))
         })
@@ -94,11 +111,16 @@ impl Person {
         self.grants.iter().any(|grant| grant.tier == Some(Tier::App))
     }
 
+    /// Returns whether a grant has the role `backup`, which older programs cannot read.
+    pub fn has_backup_role(&self) -> bool {
+        self.grants.iter().any(|grant| grant.role == Role::Backup)
+    }
+
     /// Whether this person has at least `role` whatever it is about.
     pub fn has_everywhere(&self, role: Role) -> bool {
-        self.grants
-            .iter()
-            .any(|grant| grant.role >= role && grant.tier.is_none() && grant.region.is_none())
+        self.grants.iter().any(|grant| {
+            grant.role.includes(role) && grant.tier.is_none() && grant.region.is_none()
+        })
     }
 }
 
@@ -181,6 +203,13 @@ impl fmt::Display for Actor {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_backup_role_reads_and_changes_nothing() {
+        let all = [Role::Reader, Role::Operator, Role::Approver, Role::Admin, Role::Backup];
+        assert_eq!(all.map(|it| Role::Backup.includes(it)), [true, false, false, false, true]);
+        assert_eq!(all.map(|it| it.includes(Role::Backup)), [false, false, false, true, true]);
+    }
 
     #[test]
     fn an_actor_reads_as_the_audit_writes_it() {

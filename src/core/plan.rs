@@ -137,6 +137,18 @@ impl Plan {
         }
     }
 
+    /// Turns this into the plan for a job between two runs, which has no holder to stop or start. The scope is
+    /// assigned to the target with the last step, and the next run is granted there.
+    #[must_use]
+    pub fn assignment_only(self) -> Self {
+        Self { steps: vec![Step::Preflight, Step::Report], sinks_needed: 0, ..self }
+    }
+
+    /// Returns whether this plan makes no grant.
+    pub fn only_assigns(&self) -> bool {
+        !self.steps.contains(&Step::Grant)
+    }
+
     /// What `--plan` names and an approval binds.
     pub fn hash(&self) -> Hash {
         let mut text = format!(

@@ -28,10 +28,14 @@ pub enum Doubt {
     Unconfirmed,
     /// The span is of an import whose trade ids do not prove it.
     Imported,
+    /// The span has left the warm tier. Each candle of the tables has its own quality.
+    Archived,
     /// The venue's answer is overdue.
     Overdue,
     /// Nothing was recording the source.
     NotRecorded,
+    /// The span is older than its scope's retention.
+    Expired,
     /// Trades are known to be missing and may still be recovered.
     Repairing,
     /// A candle is damaged, or was written under a clock in quarantine.
@@ -45,10 +49,14 @@ impl Quality {
     pub fn of(doubt: Option<Doubt>) -> Self {
         match doubt {
             None => Self::Proven,
-            Some(Doubt::Unconfirmed | Doubt::Imported) => Self::Provisional,
-            Some(Doubt::Overdue | Doubt::NotRecorded | Doubt::Repairing | Doubt::Withheld) => {
-                Self::Unknown
-            }
+            Some(Doubt::Unconfirmed | Doubt::Imported | Doubt::Archived) => Self::Provisional,
+            Some(
+                Doubt::Overdue
+                | Doubt::NotRecorded
+                | Doubt::Expired
+                | Doubt::Repairing
+                | Doubt::Withheld,
+            ) => Self::Unknown,
             Some(Doubt::Lost) => Self::Lost,
         }
     }
@@ -71,8 +79,10 @@ impl Doubt {
             None => "",
             Some(Self::Unconfirmed) => "not confirmed yet",
             Some(Self::Imported) => "imported without proof",
+            Some(Self::Archived) => "proven per candle",
             Some(Self::Overdue) => "no recent confirmation",
             Some(Self::NotRecorded) => "not recorded",
+            Some(Self::Expired) => "older than the retention",
             Some(Self::Repairing) => "being repaired",
             Some(Self::Withheld) => "withheld",
             Some(Self::Lost) => "trades lost",

@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 use std::cmp::Reverse;
 
 /// Requests that the controller opens within this time of a region's isolation share its page.
-const SHARED_PAGE_WITHIN: Millis = Millis::secs(30);
+pub(crate) const SHARED_PAGE_WITHIN: Millis = Millis::secs(30);
 
 /// The failover of one scope.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -41,7 +41,9 @@ pub fn advance(machine: &Machine) -> Vec<Command> {
             machine.open_promotions().filter(|p| p.scope == scope.id && p.state == State::Running);
         let mut moving = false;
         for promotion in running {
-            moving |= !promotion.is_past_grant();
+            // A job's run that has begun comes before its switchover.
+            moving |=
+                !promotion.is_past_grant() && (scope.is_idle() || !promotion.plan.only_assigns());
             commands.extend(drive(machine, scope, promotion));
         }
         if !moving {
@@ -267,6 +269,10 @@ fn drive(machine: &Machine, scope: &Scope, promotion: &Promotion) -> Option<Comm
         Step::InvalidateCaches => run.invalidate_caches(),
         Step::Redirect => run.redirect(),
         Step::Validate => run.validate(),
+        Step::Report if promotion.plan.only_assigns() => match scope.is_idle() {
+            true => Some(run.done(format!("the next run is in {}", promotion.to))),
+            false => run.late("the job did not end"),
+        },
         Step::Report => Some(run.done(run.summary())),
     };
     next.or_else(|| run.after_its_grant_ended())

@@ -134,6 +134,8 @@ families! {
     Gauge partition_mode = "cryptorun_partition_mode" ["region"];
     /// Time since a scope's holder last reported progress.
     Gauge no_progress_seconds = "cryptorun_no_progress_seconds" ["tier", "group"];
+    /// Time since the start of the worker's last complete backup.
+    Gauge backup_age_seconds = "cryptorun_backup_age_seconds" ["region"];
     /// Bytes that this process can still write to the volume of its data folder.
     Gauge disk_free_bytes = "cryptorun_disk_free_bytes" [];
     /// Size of the volume of this process's data folder.

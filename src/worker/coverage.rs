@@ -274,10 +274,13 @@ impl Coverage {
         scope: &CoveredScope,
     ) -> Result<Vec<Standing>, StoreError> {
         let (stored, none) = (scope.store.stored_ids().await?, IdSet::new());
+        let expired_before = scope.sink.view().proofs.expired_before();
         let standing = |source: &Source| {
             let stored = stored.get(source).unwrap_or(&none);
             let expected = self.due_ids(id, source).and_then(|due| {
-                Some((self.ledger.first_in_tier(id, source, stored, due.first)?, due.last))
+                let first = self.ledger.first_in_tier(id, source, stored, due.first)?;
+                let expired = self.ledger.last_expired(source, stored, expired_before);
+                Some((expired.map_or(first, |last| first.max(last + 1)), due.last))
             });
             self.standing(source, expected, stored)
         };

@@ -19,6 +19,7 @@
 //! | [`quality`] | how far each source is proven |
 //! | [`read`] | candles, factors and trades for readers |
 //! | [`validation`] | checks of a scope's copy |
+//! | [`backup`] | copies the data folder elsewhere, and back |
 //! | [`api`] | the data API and health port |
 //! | [`fanout`] | publishes trades to a broker |
 //!
@@ -28,6 +29,7 @@ pub mod access;
 pub mod api;
 pub mod assembly;
 pub mod assignment;
+pub mod backup;
 pub mod cold;
 pub mod coverage;
 pub mod decoders;

@@ -5,6 +5,7 @@
 use crate::api::{self, Api};
 use crate::assembly::{Environment, Worker};
 use crate::assignment::{KnownAssignment, reload_due};
+use crate::backup;
 use crate::events::EventLogError;
 use crate::fenced_log::fence;
 use crate::scope::tier_store::StoreOptions;
@@ -173,6 +174,7 @@ fn environment(
     let metrics = Metrics::new();
     tls.export(&metrics);
     metrics.export_disk(settings.data.clone());
+    backup::export_age(&metrics, settings, Arc::clone(&platform.clock));
     let framed = FramedPeers::new(
         tls,
         Expect::workers(&id.cluster),
@@ -220,7 +222,7 @@ fn instance(data: &Path) -> u32 {
 }
 
 /// A disk of another cluster or worker is not ours.
-fn owner(cluster: &str, id: &str) -> Owner {
+pub(crate) fn owner(cluster: &str, id: &str) -> Owner {
     let Hash(hash) = Hash::of(format!("worker {cluster}/{id}").as_bytes());
     let mut tag = [0; 16];
     tag.copy_from_slice(&hash[..16]);

@@ -9,6 +9,7 @@ mod services;
 pub use replication::ReplicationSettings;
 pub use scopes::{DeclaredScope, ScopeSettings};
 
+use crate::backup::BackupSettings;
 use crate::cold::bucket::BucketSettings;
 use crate::events;
 use crate::fanout::Fanout;
@@ -24,7 +25,7 @@ use cryptorun_core::scope::{ScopeId, Tier};
 use cryptorun_platform::dial::Endpoint;
 use cryptorun_platform::settings::{Problems, Reader, SettingsError, read_symbol_maps};
 use cryptorun_platform::tls::TlsFiles;
-use services::{Reached, bucket, fanout};
+use services::{Reached, backup, bucket, fanout};
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -88,6 +89,7 @@ pub struct WorkerSettings {
     pub keep: Duration,
     /// Where tables lie, if not in the data folder.
     pub bucket: Option<BucketSettings>,
+    pub backup: BackupSettings,
     /// Between two looks at all files of the cold tier.
     pub sync_every: Duration,
     /// From the start of one scrub of stored candles and history files to the start of the next.
@@ -261,6 +263,7 @@ fn check(r: &Reader, base: &Path) -> Option<WorkerSettings> {
             );
         }
     }
+    let backup = backup(&r.map("backup"), base, region.as_ref());
     let compare_every = r.map("hot").duration("compare_every").example("4h").default(COMPARE_EVERY);
     let queue = r.map("queue");
     let queue_bytes = queue.size("bytes").example("8GiB").default(events::BYTES_MAX);
@@ -287,6 +290,7 @@ fn check(r: &Reader, base: &Path) -> Option<WorkerSettings> {
         commit_every,
         keep,
         bucket,
+        backup,
         sync_every,
         scrub_every,
         replication,

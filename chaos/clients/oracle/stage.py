@@ -115,7 +115,8 @@ class Stage:
         for region in self.mounts:
             folder, disk = self.folder(region), self.world.folder / f"disk-{region}"
             try:
-                self.kill(f"worker-{region}")
+                # An error here would hide the failure that left the worker down.
+                self.world.attempt("lab", "kill", f"worker-{region}", "--keep-down")
             finally:
                 subprocess.run(["umount", "--lazy", folder], check=True)
                 shutil.rmtree(folder)

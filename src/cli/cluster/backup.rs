@@ -3,6 +3,7 @@
 pub mod file;
 
 use crate::Ended;
+use crate::args::ClientArgs;
 use crate::client::Client;
 use crate::context::Context;
 use crate::exit::Exit;
@@ -60,6 +61,15 @@ pub async fn run(args: Snapshot, context: &mut Context) -> Ended {
         )
     })?;
     Ok(Exit::Done)
+}
+
+/// Saves the cluster's state to a new file, as `cluster snapshot --to` does.
+///
+/// # Errors
+/// The cluster does not answer or refuses, or the file cannot be written.
+pub async fn save_cluster_state(args: &ClientArgs, path: &Path) -> Result<(), Failure> {
+    let client = crate::client::connect(args)?;
+    write(path, client.get("/v1/cluster/backup").await?, &client, "linearizable").await.map(drop)
 }
 
 /// Writes a backup with all of the audit that is kept before it.

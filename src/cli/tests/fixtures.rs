@@ -51,6 +51,7 @@ pub fn config() -> ClusterConfig {
         market: Default::default(),
         services: Default::default(),
         detection: Default::default(),
+        retention: Default::default(),
     }
 }
 

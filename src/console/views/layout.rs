@@ -16,7 +16,9 @@ pub fn render(
     let snapshot = cluster.snapshot();
     let pending = snapshot.as_ref().map_or(0, |it| it.me.waiting.len() + it.me.rules.len());
     let name = snapshot.as_ref().map_or("cryptorun", |it| &it.status.at.cluster);
-    let role = snapshot.as_ref().and_then(|it| it.me.grants.iter().map(|grant| grant.role).max());
+    let role = snapshot.as_ref().and_then(|it| {
+        it.me.grants.iter().map(|grant| grant.role).reduce(|a, b| if b.includes(a) { b } else { a })
+    });
     let staleness = staleness(cluster);
     html! {
         (DOCTYPE)

@@ -41,7 +41,7 @@ pub(super) fn news(notice: &NoticeSent, now: WallTime) -> Vec<Alert> {
             vec![over(&page, now)]
         }
         "ended" => {
-            let asked = NoticeSent { event: "asked".to_owned(), ..notice.clone() };
+            let asked = NoticeSent { event: "asked".to_owned(), urgent: true, ..notice.clone() };
             let wrong = notice.urgent.then(|| firing(notice, now));
             std::iter::once(over(&asked, now)).chain(wrong).collect()
         }
@@ -74,6 +74,8 @@ fn kind(notice: &NoticeSent) -> (&'static str, &'static str) {
         "asked" | "expiring" if notice.subject.parse::<RuleId>().is_ok() => {
             ("CryptorunRuleWaitsForPeople", "critical")
         }
+        // Its incident pages for it.
+        "asked" if !notice.urgent => ("CryptorunWaitsForPeople", "info"),
         "asked" | "expiring" => ("CryptorunWaitsForPeople", "critical"),
         "ended" => ("CryptorunWentWrong", "critical"),
         "isolated" => ("CryptorunRegionCutOff", "critical"),

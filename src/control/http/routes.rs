@@ -48,6 +48,7 @@ const APPROVER: Permission = Permission::Role(Role::Approver);
 const WORKER: Permission = Permission::Worker;
 const SESSION_OWNER: Permission = Permission::SessionOwner;
 const ADMIN: Permission = Permission::Role(Role::Admin);
+const BACKUP: Permission = Permission::Role(Role::Backup);
 
 const fn given(words: &[&str]) -> bool {
     !words.is_empty()
@@ -177,7 +178,7 @@ routes! {
     "Set the regions that are preferred as leader"
     post "/v1/cluster/preference" ADMIN over everything => cluster::prefer;
     "Get a backup"
-    get "/v1/cluster/backup" ADMIN over everything => cluster::backup;
+    get "/v1/cluster/backup" BACKUP over everything => cluster::backup;
     "Start a restore from a backup"
     post "/v1/cluster/restore" ANY_IDENTITY => cluster::restore;
     "Upload the next part of a backup"

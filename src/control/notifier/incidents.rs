@@ -4,8 +4,9 @@ use crate::api::Api;
 use crate::log::Proposal;
 use cryptorun_core::command::Command;
 use cryptorun_core::diagnose::{Severity, diagnose};
-use cryptorun_core::incident::incidents;
 use cryptorun_core::incident::record::{CloseIncident, to_open};
+use cryptorun_core::incident::{LocalView, incidents};
+use cryptorun_core::machine::Machine;
 use cryptorun_core::name::Name;
 use cryptorun_core::people::Actor;
 use cryptorun_core::time::Millis;
@@ -15,6 +16,11 @@ use std::time::Duration;
 
 /// An incident ends when it has been gone for this long, so that a gap in the reports does not resolve it.
 const ENDS_AFTER: Duration = Duration::from_secs(10);
+
+/// Returns whether every incident that pages has its record.
+pub(super) fn are_recorded(machine: &Machine, local: &LocalView) -> bool {
+    to_open(machine, &incidents(machine, &diagnose(machine), local)).is_empty()
+}
 
 #[derive(Default)]
 pub(super) struct IncidentTracker {

@@ -5,6 +5,7 @@ use super::notify::{check_on_silence, notify, on_silence, traffic};
 use super::printed;
 use super::sources::{DataSources, is_rate, permille, read_sources};
 use cryptorun_core::application::ServiceGrants;
+use cryptorun_core::config::RETENTION_MIN;
 use cryptorun_core::config::edit::exact;
 use cryptorun_core::config::market::Market;
 use cryptorun_core::config::{ClusterConfig, Limits, RegionConfig};
@@ -80,8 +81,8 @@ pub(super) fn cluster(r: &Reader, sources: Option<&DataSources>) -> Option<Clust
     let people = people(r, &regions);
     let mut market = Market { maps: read_symbol_maps(&r.map("venues")), ..Market::default() };
     let mut services = ServiceGrants::new();
-    let mut detection = BTreeMap::new();
-    let scopes = scopes(r, &regions, &mut market, &mut services, &mut detection);
+    let (mut detection, mut retention) = Default::default();
+    let scopes = scopes(r, &regions, &mut market, &mut services, &mut detection, &mut retention);
     let limits = limits(r, sources);
     let notify = notify(r);
     let traffic = traffic(r, &notify);
@@ -100,6 +101,7 @@ pub(super) fn cluster(r: &Reader, sources: Option<&DataSources>) -> Option<Clust
         market,
         services,
         detection,
+        retention,
     };
     for line in config.stuck() {
         r.problem("people", line, "ben: {roles: [approver]}");
@@ -231,7 +233,8 @@ impl FromStr for RoleText {
             "operator" => Ok(Self(Role::Operator)),
             "approver" => Ok(Self(Role::Approver)),
             "admin" => Ok(Self(Role::Admin)),
-            _ => Err("must be one of reader, operator, approver, admin".to_owned()),
+            "backup" => Ok(Self(Role::Backup)),
+            _ => Err("must be one of reader, operator, approver, admin, backup".to_owned()),
         }
     }
 }
@@ -242,6 +245,7 @@ fn scopes(
     market: &mut Market,
     grants: &mut ServiceGrants,
     detection_times: &mut BTreeMap<ScopeId, Millis>,
+    retentions: &mut BTreeMap<ScopeId, Millis>,
 ) -> BTreeMap<ScopeId, ScopePolicy> {
     let mut scopes = BTreeMap::new();
     for (name, entry) in r.entries("scopes") {
@@ -300,6 +304,7 @@ fn scopes(
         let services = services(&entry, tier);
         let detection = entry.duration("detection").example("10s").optional().map(Millis::from);
         detection.into_iter().for_each(|span| check_detection(&entry, span));
+        let retention = retention(&entry, tier);
         if tier == Some(Tier::App) && partition_writes == PartitionWrites::Fork {
             entry.problem(
                 "partition_writes",
@@ -334,12 +339,27 @@ fn scopes(
         market.scopes.extend(listing.map(|listing| (id.clone(), listing)));
         grants.extend(services.map(|services| (id.clone(), services)));
         detection_times.extend(detection.map(|span| (id.clone(), span)));
+        retentions.extend(retention.map(|span| (id.clone(), span)));
         scopes.insert(id, policy);
     }
     if scopes.is_empty() && !r.has("scopes") {
         r.problem("scopes", "is missing", "scopes: {warm/global: {primary: us-east-1}}");
     }
     scopes
+}
+
+fn retention(entry: &Reader, tier: Option<Tier>) -> Option<Millis> {
+    let span = Millis::from(entry.duration("retention").example("365d").optional()?);
+    if matches!(tier, Some(Tier::Hot | Tier::App)) {
+        entry.problem("retention", "applies only to warm and cold scopes", "");
+    } else if span < RETENTION_MIN {
+        entry.problem(
+            "retention",
+            "must be at least 2d; without the key, nothing is removed",
+            "365d",
+        );
+    }
+    Some(span)
 }
 
 /// Reads the services that may hold an application scope.

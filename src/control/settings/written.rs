@@ -22,10 +22,10 @@ pub fn write_cluster(config: &ClusterConfig) -> String {
     section(&mut text, "people", config.people.iter().map(|(id, it)| (quoted(id), person(it))));
     let scopes = config.scopes.iter().map(|(id, it)| {
         let services = config.services.get(id).map(|it| format!("\n    services: {}", list(it)));
-        let detection =
-            config.detection.get(id).map(|it| format!("\n    detection: {}", exact(*it)));
+        let spans = [("detection", &config.detection), ("retention", &config.retention)]
+            .map(|(key, all)| all.get(id).map(|it| format!("\n    {key}: {}", exact(*it))));
         let text = scope(it, config.market.scopes.get(id));
-        (id, text + &services.unwrap_or_default() + &detection.unwrap_or_default())
+        (id, [Some(text), services].into_iter().chain(spans).flatten().collect::<String>())
     });
     section(&mut text, "scopes", scopes);
     if !config.market.maps.is_empty() {

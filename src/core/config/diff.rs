@@ -77,7 +77,9 @@ impl ClusterConfig {
         let services = services.map(|(id, was, becomes)| Edit::Services { id, was, becomes });
         let detection = differences(&self.detection, &other.detection);
         let detection = detection.map(|(id, was, becomes)| Edit::Detection { id, was, becomes });
-        let details = listings.chain(services).chain(detection);
+        let retention = differences(&self.retention, &other.retention);
+        let retention = retention.map(|(id, was, becomes)| Edit::Retention { id, was, becomes });
+        let details = listings.chain(services).chain(detection).chain(retention);
         edits.into_iter().chain(added).chain(details).chain(retired).collect()
     }
 

@@ -5,12 +5,14 @@
 //!
 //! Next: `diff.rs` derives edits, `machine/configure.rs` applies them.
 
+use super::RETENTION_SINCE;
 use super::market::{Listing, MARKET_SINCE, SymbolMaps};
 use super::{ClusterConfig, LIVENESS_SINCE, Limits, RegionConfig};
 use crate::application::APPLICATIONS_SINCE;
 use crate::name::Name;
 use crate::notify::silence::OnSilence;
 use crate::notify::{Driver, Notify, Way};
+use crate::people::BACKUP_ROLE_SINCE;
 use crate::people::{Grant, OperatorId, Person};
 use crate::region::RegionName;
 use crate::scope::{Mode, PartitionWrites, ScopeId, ScopePolicy};
@@ -199,6 +201,15 @@ pub enum Edit {
         /// The new value.
         becomes: Option<Millis>,
     },
+    /// Changes the age at which a scope removes its data.
+    Retention {
+        /// The scope.
+        id: ScopeId,
+        /// The old value; absent if nothing was removed.
+        was: Option<Millis>,
+        /// The new value.
+        becomes: Option<Millis>,
+    },
 }
 
 impl Edit {
@@ -229,6 +240,9 @@ impl Edit {
             Self::Detection { id, was, becomes } => {
                 Self::Detection { id, was: becomes, becomes: was }
             }
+            Self::Retention { id, was, becomes } => {
+                Self::Retention { id, was: becomes, becomes: was }
+            }
         }
     }
 
@@ -236,6 +250,8 @@ impl Edit {
     pub fn since(&self) -> u32 {
         match self {
             Self::Detection { .. } => LIVENESS_SINCE,
+            Self::Retention { .. } => RETENTION_SINCE,
+            Self::Person { becomes: Some(it), .. } if it.has_backup_role() => BACKUP_ROLE_SINCE,
             Self::Notify { was, becomes } => was.since().max(becomes.since()).max(2),
             Self::Services { .. } => APPLICATIONS_SINCE,
             Self::NewScope { id, .. } if id.is_application() => APPLICATIONS_SINCE,
@@ -285,6 +301,9 @@ impl Edit {
             Self::Detection { id, was, becomes } => {
                 swap_entry(&mut config.detection, id, was, becomes)
             }
+            Self::Retention { id, was, becomes } => {
+                swap_entry(&mut config.retention, id, was, becomes)
+            }
             Self::SymbolMaps { was, becomes } => swap(&mut config.market.maps, was, becomes),
             Self::Region { name, was, becomes } => {
                 let keeps_node =
@@ -318,6 +337,7 @@ impl Edit {
             | Self::Placement { id, .. } => format!("scopes.{id}"),
             Self::Services { id, .. } => format!("scopes.{id}.services"),
             Self::Detection { id, .. } => format!("scopes.{id}.detection"),
+            Self::Retention { id, .. } => format!("scopes.{id}.retention"),
             Self::SymbolMaps { .. } => "venues".to_owned(),
             Self::Region { name, .. } => format!("regions.{name}"),
             Self::Limits { .. } => "limits".to_owned(),
@@ -350,6 +370,18 @@ impl Edit {
                     all.iter().flatten().cloned().collect::<Vec<_>>()
                 };
                 (plain(names(was).join(", ")), plain(names(becomes).join(", ")))
+            }
+            Self::Retention { was, becomes, .. } => {
+                let span = |span: &Option<Millis>| span.map_or("unlimited".to_owned(), exact);
+                let is_shorter = becomes.is_some_and(|new| was.is_none_or(|old| new < old));
+                let effect =
+                    if is_shorter { "; older data is removed in every region" } else { "" };
+                return vec![format!(
+                    "{}: {} → {}{effect}",
+                    self.place(),
+                    span(was),
+                    span(becomes)
+                )];
             }
             Self::Detection { was, becomes, .. } => {
                 let span = |span: &Option<Millis>| plain(span.map(exact).unwrap_or_default());

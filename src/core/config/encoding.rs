@@ -1,7 +1,8 @@
 //! The serialized forms of [`ClusterConfig`].
 //!
 //! Released programs store it in bincode, which cannot skip a field. A configuration without `market`,
-//! `services` and `detection` keeps their bytes. Each of these fields that is present sets a flag in `version` and is appended.
+//! `services`, `detection` and `retention` keeps their bytes. Each of these fields that is present sets a flag in
+//! `version` and is appended.
 
 use super::ClusterConfig;
 use serde::de::{self, SeqAccess, Visitor};
@@ -12,8 +13,9 @@ use std::fmt;
 const HAS_MARKET: u64 = 1 << 63;
 const HAS_SERVICES: u64 = 1 << 62;
 const HAS_DETECTION: u64 = 1 << 61;
-const FLAGS: u64 = HAS_MARKET | HAS_SERVICES | HAS_DETECTION;
-const FIELDS: usize = 12;
+const HAS_RETENTION: u64 = 1 << 60;
+const FLAGS: u64 = HAS_MARKET | HAS_SERVICES | HAS_DETECTION | HAS_RETENTION;
+const FIELDS: usize = 13;
 
 impl Serialize for ClusterConfig {
     fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
@@ -33,11 +35,13 @@ impl Serialize for ClusterConfig {
             market,
             services,
             detection,
+            retention,
         } = self;
         let flag = |is_empty: bool, flag: u64| if is_empty { 0 } else { flag };
         let flags = flag(market.is_empty(), HAS_MARKET)
             | flag(services.is_empty(), HAS_SERVICES)
-            | flag(detection.is_empty(), HAS_DETECTION);
+            | flag(detection.is_empty(), HAS_DETECTION)
+            | flag(retention.is_empty(), HAS_RETENTION);
         let mut fields = to.serialize_tuple(FIELDS)?;
         fields.serialize_element(&((version & !FLAGS) | flags))?;
         fields
@@ -50,6 +54,9 @@ impl Serialize for ClusterConfig {
         }
         if !detection.is_empty() {
             fields.serialize_element(detection)?;
+        }
+        if !retention.is_empty() {
+            fields.serialize_element(retention)?;
         }
         fields.end()
     }
@@ -90,6 +97,10 @@ impl<'de> Visitor<'de> for Binary {
             0 => Default::default(),
             _ => fields.next_element()?.ok_or_else(short)?,
         };
+        let retention = match flagged & HAS_RETENTION {
+            0 => Default::default(),
+            _ => fields.next_element()?.ok_or_else(short)?,
+        };
         let version = flagged & !FLAGS;
         Ok(ClusterConfig {
             version,
@@ -104,6 +115,7 @@ impl<'de> Visitor<'de> for Binary {
             market,
             services,
             detection,
+            retention,
         })
     }
 }
@@ -130,6 +142,9 @@ impl fmt::Debug for ClusterConfig {
         }
         if !self.detection.is_empty() {
             fields.field("detection", &self.detection);
+        }
+        if !self.retention.is_empty() {
+            fields.field("retention", &self.retention);
         }
         fields.finish()
     }

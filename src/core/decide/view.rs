@@ -254,6 +254,15 @@ impl<'a> View<'a> {
         }
     }
 
+    /// Takes the place of the conditions about processes in the switchover of a job.
+    pub(super) fn between_runs(&self) -> Predicate {
+        Predicate {
+            value: if self.scope.is_idle() { "none" } else { "the job is running" }.to_owned(),
+            threshold: "none: a job moves between two runs".to_owned(),
+            ..self.predicate(PredicateName::Lease, self.scope.is_idle())
+        }
+    }
+
     pub(super) fn candidate(&self) -> Predicate {
         let fresh = self.machine.limits().report_fresh;
         let process = if self.scope.id.is_application() { "standby" } else { "worker" };

@@ -94,6 +94,7 @@ pub(super) fn next(
     if root.is_some_and(|it| it.class == Class::IsolatedSelf) {
         let restored = local.conditions.values().filter(|it| **it == NodeCondition::Restored);
         return match restored.count() {
+            0 if group.is_election() => with("wait a few seconds, then check", "status"),
             0 | 1 => with("start or reconnect the other nodes, then check", "cluster nodes"),
             _ => with(
                 "several nodes were restored at once; recover the cluster",
@@ -106,7 +107,7 @@ pub(super) fn next(
         return action;
     }
     if failovers(machine, &ids).any(|it| it.scope.tier != Tier::Hot && !it.is_past_grant()) {
-        return with("wait for the failover, which is running", "replication watch");
+        return with("a failover is running; see whether another one needs approval", "status");
     }
     match group.cause {
         Cause::RegionSilent(lasting) => while_lost(machine, scopes, lasting),

@@ -4,13 +4,14 @@ use super::{Cause, Group, LocalView, failed_writer};
 use crate::decide::behind;
 use crate::diagnose::{self, Class};
 use crate::machine::Machine;
+use crate::report::DiskState;
 use crate::scope::{Scope, Tier};
 use crate::time::WallTime;
 
 /// More scopes than this are counted instead of named.
 const NAMED_MAX: usize = 2;
 
-pub(super) fn headline(group: &Group<'_>, local: &LocalView) -> String {
+pub(super) fn headline(machine: &Machine, group: &Group<'_>, local: &LocalView) -> String {
     let subject = &group.subject;
     let found = match group.cause {
         Cause::Diagnosed(found) => found,
@@ -22,11 +23,21 @@ pub(super) fn headline(group: &Group<'_>, local: &LocalView) -> String {
     };
     let evidence = found.evidence.first().map_or("", String::as_str);
     match &found.class {
+        Class::IsolatedSelf if group.is_election() => {
+            format!("the node in {} has had no leader for {}", local.region, found.lasting)
+        }
         Class::IsolatedSelf => format!("the node in {} has no quorum", local.region),
         Class::RegionLost { region } if found.confirmed => format!("{region} is lost"),
         Class::RegionLost { region } => format!("{region} has not responded for {}", found.lasting),
         Class::Drained { region } => format!("{region} is drained"),
-        Class::SlowDisk { region } => format!("a disk in {region} has a fault: {evidence}"),
+        Class::SlowDisk { region } => {
+            let state = match machine.regions().get(region).map(|it| it.report.disk) {
+                Some(DiskState::Full) => "is full",
+                Some(DiskState::Failed) => "has failed",
+                _ => "is slow",
+            };
+            format!("a disk in {region} {state}")
+        }
         Class::WorkerDown { region } => format!("the worker in {region} is down"),
         Class::HolderLost { scope, region } => format!("{scope} has lost its holder in {region}"),
         Class::HolderDegraded { scope, region } => format!("{scope} in {region}: {evidence}"),

@@ -14,6 +14,8 @@ use serde::{Deserialize, Serialize};
 /// The first cluster version that records incidents.
 pub const INCIDENTS_SINCE: u32 = 5;
 const TEXT_BYTES_MAX: usize = 512;
+/// The controller may request a failover this long before its incident is recorded. No notice is sent in between.
+const RECORDED_WITHIN: Millis = Millis::secs(2);
 
 /// An incident that has paged.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -61,12 +63,22 @@ pub struct CloseIncident {
 impl IncidentRecord {
     /// Returns whether the controller requested a failover because of this incident.
     pub fn explains(&self, promotion: &Promotion) -> bool {
-        promotion.requester == Actor::Controller
-            && promotion.kind != Kind::Switchover
+        is_automatic_failover(promotion)
             && self.opening.scopes.contains(&promotion.scope)
             && self.ended.is_none_or(|end| promotion.opened.log <= end.log)
             && promotion.ended.is_none_or(|end| end.log >= self.opened.log)
     }
+
+    /// Returns whether the incident was open for as long as a promotion, which then has no alert of its own.
+    pub fn covers(&self, promotion: &Promotion) -> bool {
+        self.opened.log.since(promotion.opened.log) <= RECORDED_WITHIN
+            && self.ended.is_none_or(|end| promotion.ended.is_some_and(|it| it.log <= end.log))
+    }
+}
+
+/// Returns whether the controller requested a promotion because of a fault.
+pub fn is_automatic_failover(promotion: &Promotion) -> bool {
+    promotion.requester == Actor::Controller && promotion.kind != Kind::Switchover
 }
 
 impl OpenIncident {

@@ -362,7 +362,7 @@ impl Machine {
 
     /// Requests that wait for people were bound to where the scope was: nobody could agree to them any
     /// more, so nobody is asked, and nothing new is held up by them.
-    fn end_rivals(&mut self, context: &mut ApplyContext, id: &ScopeId, by: PromotionId) {
+    pub(super) fn end_rivals(&mut self, context: &mut ApplyContext, id: &ScopeId, by: PromotionId) {
         let waits = |p: &&Promotion| p.state == State::Waiting && p.scope == *id && p.id != by;
         let rivals: Vec<PromotionId> = self.open_promotions().filter(waits).map(|p| p.id).collect();
         for rival in rivals {

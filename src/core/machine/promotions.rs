@@ -275,6 +275,10 @@ impl Machine {
             }
             // These two end where the log does them.
             (_, Step::Drain | Step::Seal | Step::Reserve | Step::Grant) => return Err(wrong()),
+            (Done::Note(note), Step::Report) if promotion.plan.only_assigns() => {
+                self.assign_idle(context, &promotion)?;
+                note.clone()
+            }
             (Done::Note(note), _) => note.clone(),
             (Done::Skipped(why), _) => {
                 let why = why.clone();
@@ -306,6 +310,27 @@ impl Machine {
             self.end_promotion(context, promotion.id, promotion::Outcome::Done);
         }
         Ok(Outcome::Done)
+    }
+
+    /// Moves a job's scope between two runs. No lease exists, so no writer is affected.
+    fn assign_idle(
+        &mut self,
+        context: &mut ApplyContext,
+        promotion: &Promotion,
+    ) -> Result<(), Refusal> {
+        let Promotion { id, scope, from, to, .. } = promotion;
+        let found = self.scope(scope)?;
+        if !found.is_idle() {
+            let (phase, needs) = (found.phase.to_string(), "a job between two runs".to_owned());
+            return Err(Refusal::WrongPhase { scope: scope.clone(), phase, needs });
+        }
+        self.change_scope(context, scope, |scope| {
+            scope.assigned = to.clone();
+            scope.assignment_version += 1;
+        });
+        self.scope_moved(context, scope, from, *id);
+        self.end_rivals(context, scope, *id);
+        Ok(())
     }
 
     pub(super) fn step_failed(

@@ -2,9 +2,12 @@
 
 use super::{Event, Notice, NoticeKey, Reach};
 use crate::incident::approval;
-use crate::incident::record::{IncidentRecord, OpenIncident};
+use crate::incident::record::{
+    INCIDENTS_SINCE, IncidentRecord, OpenIncident, is_automatic_failover,
+};
 use crate::machine::Machine;
 use crate::promotion::{Outcome, Promotion, State};
+use crate::region_failover::SHARED_PAGE_WITHIN;
 use crate::time::Stamp;
 
 /// Returns the page for an incident, which escalates until the incident ends.
@@ -48,18 +51,23 @@ pub(super) fn current_page(machine: &Machine, record: &IncidentRecord) -> Notice
 
 /// Makes a notice about a failover part of the incident that caused it, so that it does not page again.
 pub(super) fn as_follow_up(machine: &Machine, promotion: &Promotion, notice: Notice) -> Notice {
+    // Its cause has gone, or the controller asks again.
+    let is_void = notice.key.event == Event::Ended
+        && matches!(promotion.state, State::Ended(Outcome::Void { .. }))
+        && is_automatic_failover(promotion)
+        && machine.has_cluster_version(INCIDENTS_SINCE);
+    let notice = if is_void { Notice { urgent: false, resolves: true, ..notice } } else { notice };
     let Some(record) = machine.incidents().values().find(|it| it.explains(promotion)) else {
         return notice;
     };
-    let is_void = matches!(promotion.state, State::Ended(Outcome::Void { .. }));
-    let is_open = record.ended.is_none();
-    match notice.key.event {
-        Event::Asked if is_open => {
-            Notice { alert: record.opening.subject.clone(), urgent: false, ..notice }
-        }
-        Event::Ended if is_void => Notice { urgent: false, resolves: true, ..notice },
-        // The incident's resolve must come after every trigger of its alert.
-        _ if is_open && notice.urgent => Notice { alert: record.opening.subject.clone(), ..notice },
-        _ => notice,
+    if notice.resolves {
+        return Notice { resolves: !record.covers(promotion), ..notice };
     }
+    if record.ended.is_some() || !notice.urgent {
+        return notice;
+    }
+    // A later request is news to those who have read the page. It updates the same alert.
+    let is_in_page = notice.key.event == Event::Asked
+        && promotion.opened.log.since(record.opened.log) < SHARED_PAGE_WITHIN;
+    Notice { alert: record.opening.subject.clone(), urgent: !is_in_page, ..notice }
 }

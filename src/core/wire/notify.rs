@@ -61,7 +61,6 @@ impl NoticeSent {
     pub fn of(notice: &Notice, cluster: &Cluster) -> Self {
         let severity = match notice.key.event {
             _ if notice.urgent => Severity::Page,
-            Event::Asked => Severity::Page,
             Event::LongPause => Severity::Ticket,
             _ => Severity::Info,
         };

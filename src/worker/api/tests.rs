@@ -1,5 +1,6 @@
 mod openapi;
 mod quality;
+mod retention;
 
 use super::warm::unknown_symbol;
 use super::*;

@@ -107,6 +107,7 @@ pub struct State {
     pub scrub_every: Option<&'static str>,
     pub reconcile: Option<(ScopeId, Order)>,
     pub merged_at: Option<WallTime>,
+    pub retention: BTreeMap<ScopeId, cryptorun_core::time::Millis>,
     /// By scope, its epochs; the last one's region holds it.
     epochs: BTreeMap<ScopeId, Vec<Epoch>>,
     services: BTreeMap<&'static str, Arc<DataService>>,
@@ -394,6 +395,7 @@ impl Lab {
                         .filter(|it| holds && it.0 == *scope)
                         .map(|it| it.1),
                     merged_at: state.merged_at,
+                    retention: state.retention.get(scope).copied(),
                     cluster_version: state.cluster_version.unwrap_or(CLUSTER_VERSION),
                     ..Directive::new(scope.clone(), state.rev, want)
                 });

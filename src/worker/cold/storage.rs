@@ -209,7 +209,7 @@ impl LocalStorage {
 }
 
 /// Returns the host's file system, with paths taken as they are.
-pub(super) fn host_disk() -> Arc<dyn Disk> {
+pub(crate) fn host_disk() -> Arc<dyn Disk> {
     Arc::new(RealDisk::new(""))
 }
 

@@ -8,6 +8,7 @@
 
 mod csv_copies;
 mod datasets;
+mod expiry;
 mod forks;
 mod imported;
 mod neighbours;
@@ -493,6 +494,7 @@ impl Tier for TableWriter {
         }
         let (watermark, upto) = (before.max(self.watermark()), self.consumer.position());
         let mut ready = PendingWrite { watermark, upto, ..PendingWrite::default() };
+        self.advance_expiry();
         let Some(writing) = &mut self.writing else { return Ok(ready) };
         if !writing.displacing.is_empty() {
             ready.upto = LogOffset::default(); // The event log keeps these trades until they are written.
@@ -580,7 +582,10 @@ impl EventReader for TableWriter {
     }
 
     async fn followed(&mut self) -> Result<(), TierError> {
-        let stored = self.versions().stored_ids().await.map_err(WriterError::from)?;
+        let mut stored = self.versions().stored_ids().await.map_err(WriterError::from)?;
+        if let Some(prover) = &self.prover {
+            stored = prover.with_expired(stored, &self.sources);
+        }
         self.consumer.confirm(&stored);
         Ok(())
     }
@@ -598,6 +603,9 @@ impl Upkeep for TableWriter {
         let mut made = self.without_lost(token).await?;
         if made.is_none() {
             made = self.corrected(token).await?;
+        }
+        if made.is_none() {
+            made = self.without_expired(token).await?;
         }
         if made.is_none() {
             made = self.merged(token).await?;

@@ -322,6 +322,17 @@ impl Ledger {
         Some(first)
     }
 
+    /// Returns the highest live id that a tier no longer has because it has removed what is older than `before`.
+    pub fn last_expired(&self, source: &Source, stored: &IdSet, before: WallTime) -> Option<u64> {
+        let (state, before_us) = (lock(&self.0), before.0.saturating_mul(1000));
+        let times_us = &state.sources.get(source)?.times_us;
+        let (first, _) = times_us.first_key_value().filter(|(_, at_us)| **at_us < before_us)?;
+        match stored.within(&IdSet::span(*first, i64::MAX.cast_unsigned())).first() {
+            Some(kept) => kept.checked_sub(1),
+            None => times_us.iter().rfind(|(_, at_us)| **at_us < before_us).map(|(id, _)| *id),
+        }
+    }
+
     /// Returns, by source, the first id that is due in the log and the highest that any region has received.
     /// Earlier ids become due only through this call.
     pub fn advance(&self, now: BootTime) -> BTreeMap<Source, IdRange> {

@@ -29,6 +29,8 @@ pub struct Proofs {
     sources: Option<BTreeMap<Source, Proof>>,
     /// The latest time of any proof; without proofs, the record's watermark.
     newest: WallTime,
+    /// The scope's retention has been applied to the time before this. Zero if it never was.
+    expired_before: WallTime,
 }
 
 /// A base time, and each source's times as milliseconds before it, which keeps them short.
@@ -37,16 +39,27 @@ type Encoded = (u64, Vec<(Source, Option<u64>, u64, u64, bool)>);
 impl Proofs {
     pub fn new(sources: BTreeMap<Source, Proof>) -> Self {
         let newest = sources.values().map(|it| it.proven_to).max().unwrap_or_default();
-        Self { sources: Some(sources), newest }
+        Self { sources: Some(sources), newest, expired_before: WallTime(0) }
+    }
+
+    #[must_use]
+    pub fn with_expired_before(self, expired_before: WallTime) -> Self {
+        Self { expired_before, ..self }
+    }
+
+    pub fn expired_before(&self) -> WallTime {
+        self.expired_before
     }
 
     pub fn of_record(record: &[u8]) -> Result<Self, RecordError> {
         let (header, bytes) = split_proofs(record)?;
         if bytes.is_empty() {
-            return Ok(Self { sources: None, newest: header.watermark });
+            return Ok(Self { newest: header.watermark, ..Self::default() });
         }
-        let (base, sources): Encoded =
-            decode(bytes).map_err(|_| RecordError::Malformed { field: "proofs" })?;
+        let ((base, sources), expired_before): (Encoded, u64) = decode(bytes)
+            .map(|encoded| (encoded, 0))
+            .or_else(|_| decode(bytes))
+            .map_err(|_| RecordError::Malformed { field: "proofs" })?;
         let at = |before: u64| WallTime(base.saturating_sub(before));
         let proof = |(source, last_id, proven_to, watermark, is_halted)| {
             (
@@ -54,7 +67,8 @@ impl Proofs {
                 Proof { last_id, proven_to: at(proven_to), watermark: at(watermark), is_halted },
             )
         };
-        Ok(Self::new(sources.into_iter().map(proof).collect()))
+        Ok(Self::new(sources.into_iter().map(proof).collect())
+            .with_expired_before(WallTime(expired_before)))
     }
 
     /// Returns the proofs of a stored record; none if the store lacks it or cannot decode it. Blocks.
@@ -70,7 +84,10 @@ impl Proofs {
             (source.clone(), it.last_id, base - it.proven_to.0, base - it.watermark.0, it.is_halted)
         };
         let encoded: Encoded = (base, sources.iter().map(entry).collect());
-        encode(&encoded).into()
+        match self.expired_before.0 {
+            0 => encode(&encoded).into(),
+            expired_before => encode(&(encoded, expired_before)).into(),
+        }
     }
 
     /// Returns a source's proof, or `None` if the writer did not follow it. An older record has only its watermark.

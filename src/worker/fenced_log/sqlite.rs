@@ -83,6 +83,11 @@ pub trait Table: Send + 'static {
 
     fn put_staged(tx: &Transaction<'_>, row: &Self::Row) -> rusqlite::Result<()>;
 
+    /// Removes the rows that record `seq` declares expired, as undoably as [`Table::put`]. Returns whether there were any.
+    fn expire(_: &Transaction<'_>, _seq: u64, _record: &[u8]) -> rusqlite::Result<bool> {
+        Ok(false)
+    }
+
     /// Takes back what records behind `to` did.
     fn undo(tx: &Transaction<'_>, to: u64) -> rusqlite::Result<()>;
 
@@ -237,11 +242,12 @@ impl<T: Table> Store for SqliteStore<T> {
         }
         let rows = T::rows(bytes).map_err(|source| self.damaged(source))?;
         let end = Position { seq: header.seq(), hash };
-        let commit = |db: &mut Connection| -> rusqlite::Result<()> {
+        let commit = |db: &mut Connection| -> rusqlite::Result<bool> {
             let tx = db.transaction()?;
             for row in &rows {
                 T::put(&tx, end.seq, row)?;
             }
+            let has_expired = T::expire(&tx, end.seq, bytes)?;
             tx.prepare_cached("INSERT INTO batch (seq, hash, bytes) VALUES (?1, ?2, ?3)")?
                 .execute(params![end.seq.cast_signed(), end.hash.0, bytes])?;
             T::settle(&tx, end.seq.saturating_sub(UNDO_KEPT))?;
@@ -249,9 +255,11 @@ impl<T: Table> Store for SqliteStore<T> {
                 prune(&tx, header.sealed_at)?;
             }
             set_position::<T>(&tx, end)?;
-            tx.commit()
+            tx.commit().map(|()| has_expired)
         };
-        commit(&mut self.db).map_err(|source| self.failed(source))?;
+        if commit(&mut self.db).map_err(|source| self.failed(source))? {
+            self.watch.replaced();
+        }
         self.position = end;
         self.watch.applied(&rows, end, header.token);
         Ok(Applied::New)

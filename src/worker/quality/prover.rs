@@ -1,7 +1,7 @@
 //! Computes the proofs that a scope's holder writes into each record.
 
 use super::Evidence;
-use crate::coverage::Ledger;
+use crate::coverage::{Ledger, SourceIds};
 use crate::events::LoggedEvent;
 use crate::fenced_log::fence::Sink;
 use crate::fenced_log::proofs::{Proof, Proofs};
@@ -76,8 +76,38 @@ impl Prover {
             let proof = evidence.extend(before, &held, observed.newest, now);
             (source.clone(), Proof { watermark: proof.watermark.max(observed.watermark), ..proof })
         };
-        self.proofs = Arc::new(Proofs::new(sources.iter().map(prove).collect()));
+        let proofs = Proofs::new(sources.iter().map(prove).collect());
+        self.proofs = Arc::new(proofs.with_expired_before(self.proofs.expired_before()));
         self.proofs()
+    }
+
+    /// Returns the time before which the scope's retention removes data now, if it has one.
+    ///
+    /// The age is measured by the earlier of the cluster's time and the venues', so no wrong clock removes data early.
+    pub fn retained_from(&self) -> Option<WallTime> {
+        let retention = self.session.directive(self.sink.scope())?.retention?;
+        let traded = self.proofs.sources().filter(|(_, it)| it.last_id.is_some());
+        let proven = traded.map(|(_, it)| it.proven_to).max()?;
+        Some(proven.min(self.session.cluster_time()) - retention)
+    }
+
+    /// States in the following records that data before this time is removed. The time never goes back.
+    pub fn expire_before(&mut self, at: WallTime) {
+        if at > self.proofs.expired_before() {
+            self.proofs = Arc::new(Proofs::clone(&self.proofs).with_expired_before(at));
+        }
+    }
+
+    /// Adds the ids that the retention has removed to those that this region's copy holds.
+    pub fn with_expired(&self, mut stored: SourceIds, sources: &BTreeSet<Source>) -> SourceIds {
+        let before = self.sink.view().proofs.expired_before();
+        for source in sources.iter().filter(|_| before.0 > 0) {
+            let ids = stored.entry(source.clone()).or_default();
+            if let Some(last) = self.ledger.last_expired(source, ids, before) {
+                ids.insert_all(&IdSet::span(0, last));
+            }
+        }
+        stored
     }
 
     pub fn proofs(&self) -> Arc<Proofs> {

@@ -36,6 +36,8 @@ pub struct Timeline {
     imported: Vec<Range<u64>>,
     /// The minutes, since 1970, whose candles do not reflect an import or a revert yet.
     stale: IdSet,
+    /// The retention has removed data before this time.
+    expired_before_us: u64,
 }
 
 /// Returns the age at which the proof of one of a venue's `pairs` is overdue in the event log.
@@ -64,7 +66,24 @@ impl Timeline {
             None => (WallTime(0), Doubt::NotRecorded),
         };
         let doubts = vec![(linked_to_us.max(proven_to.0.saturating_mul(1000))..u64::MAX, doubt)];
-        Self { proof, live_from_us, doubts, imported: Vec::new(), stale: IdSet::new() }
+        Self {
+            proof,
+            live_from_us,
+            doubts,
+            imported: Vec::new(),
+            stale: IdSet::new(),
+            expired_before_us: 0,
+        }
+    }
+
+    /// Adds the limit of the retention. Unless another tier `continues` the data beyond it, nothing spans that limit.
+    #[must_use]
+    pub fn with_expired(mut self, before: WallTime, continues: bool) -> Self {
+        self.expired_before_us = before.0.saturating_mul(1000);
+        if !continues && before.0 > 0 {
+            self.doubts.push((self.expired_before_us - 1..self.expired_before_us, Doubt::Expired));
+        }
+        self
     }
 
     /// Adds the minutes whose candles are still to be rebuilt from imported trades. Their trades are stored, so a
@@ -140,7 +159,11 @@ impl Timeline {
     pub fn doubt(&self, times: Range<u64>, is_linked: bool) -> Option<Doubt> {
         let is_imported =
             self.imported.iter().any(|it| it.start <= times.start && times.end <= it.end);
-        let history = if is_imported { Doubt::Imported } else { Doubt::NotRecorded };
+        let history = match () {
+            () if is_imported => Doubt::Imported,
+            () if times.start < self.expired_before_us => Doubt::Expired,
+            () => Doubt::NotRecorded,
+        };
         let history = match self.is_stale(&(times.start..times.end.min(self.live_from_us))) {
             true => Some(Doubt::Repairing),
             false => Some(history).filter(|_| !is_linked),

@@ -48,6 +48,8 @@ pub struct LiveSource {
     pub closed_to_us: u64,
     pub timeline: Timeline,
     not_issued: IdSet,
+    /// The warm tier may lack minutes before this time.
+    expired_before_us: u64,
 }
 
 impl CandleReader {
@@ -75,12 +77,13 @@ impl CandleReader {
                     timeline: timelines::of_candles(
                         hot,
                         source,
-                        (extent, proof),
+                        (extent, &extents.proofs),
                         damaged,
                         history.as_ref(),
                         now,
                     ),
                     not_issued: hot.ledger().not_issued(source),
+                    expired_before_us: extents.proofs.expired_before().0 * 1000,
                 });
             }
         }
@@ -199,7 +202,8 @@ impl CandleReader {
             .unwrap_or_default();
         let (mut summed, mut mixed) =
             (Vec::new(), BTreeMap::<u64, (Vec<TableCandle>, Selection)>::new());
-        let mut damaged = BTreeSet::new();
+        // The intervals that lack a minute because it is withheld or has expired.
+        let mut partial = BTreeSet::new();
         let revised = if stored.is_empty() { None } else { self.revised()? };
         let is_revised = |source: &Source, open_us: u64| {
             let minutes = IdRange {
@@ -231,7 +235,7 @@ impl CandleReader {
                 let to =
                     complete.peek().map_or(end, |next| *next).min(from + Interval::Day.micros());
                 let (minutes, withheld) = self.warm_minutes(live, from..to)?;
-                damaged.extend(
+                partial.extend(
                     withheld.into_iter().map(|at_us| (name.clone(), interval.floor(at_us))),
                 );
                 for minutes in
@@ -240,6 +244,9 @@ impl CandleReader {
                     let start = interval.floor(minutes[0].open_us);
                     let span =
                         IdSet::span(start / MINUTE_US, start / MINUTE_US + interval.minutes() - 1);
+                    if start < live.expired_before_us {
+                        partial.insert((name.clone(), start));
+                    }
                     if imported.is_none_or(|it| it.within(&span).is_empty()) {
                         summed.extend(series::roll_up(interval, minutes));
                         continue;
@@ -265,10 +272,10 @@ impl CandleReader {
             );
             summed.extend(sums.into_iter().filter(|it| sources.contains(&it.source())));
         }
-        if !damaged.is_empty() {
+        if !partial.is_empty() {
             summed
                 .iter_mut()
-                .for_each(|it| it.complete &= !damaged.contains(&(it.source(), it.open_us)));
+                .for_each(|it| it.complete &= !partial.contains(&(it.source(), it.open_us)));
         }
         // A table may have minutes that the warm tier has lost.
         let has_fewer_trades = |sum: &TableCandle| {

@@ -116,6 +116,11 @@ impl History {
         })
     }
 
+    /// Returns the time from which the tables' retention has kept everything.
+    pub fn kept_from_us(&self) -> u64 {
+        self.proofs.expired_before().0.saturating_mul(1000)
+    }
+
     /// Returns the latest revision of the selected candles, by source and time.
     pub fn candles(
         &self,

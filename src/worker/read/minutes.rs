@@ -53,7 +53,7 @@ pub async fn latest(
         rows.first().filter(|_| rows.len() >= limit).map_or(times.start, |row| row.open_us);
     let (rows, withheld_us) =
         candles.for_reader(rows, source, &ledger.not_issued(source), from_us..times.end);
-    let known = (extents.sources.get(source), proofs.get(source));
+    let known = (extents.sources.get(source), proofs);
     let timeline =
         timelines::of_candles(&worker.hot, source, known, withheld_us.clone(), None, now);
     let assess = |row: Candle| {

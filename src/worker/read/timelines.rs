@@ -1,7 +1,7 @@
 //! Builds the timelines of the sources that a reader selects, and sums them up for a response.
 
 use super::history::History;
-use crate::fenced_log::proofs::Proof;
+use crate::fenced_log::proofs::Proofs;
 use crate::hot::Hot;
 use crate::ingest::ids::IdSet;
 use crate::ingest::model::{IdRange, Source};
@@ -30,13 +30,13 @@ pub struct Summary {
 pub fn of_candles(
     hot: &Hot,
     source: &Source,
-    (extent, proof): (Option<&Extent>, Option<Proof>),
+    (extent, proofs): (Option<&Extent>, &Proofs),
     damaged_us: Vec<u64>,
     history: Option<&History>,
     now: WallTime,
 ) -> Timeline {
     // A record below cluster version 5 has only a watermark, so this region's own evidence must prove its candles.
-    let proof = proof.map(|proof| match extent.filter(|_| proof.last_id.is_none()) {
+    let proof = proofs.get(source).map(|proof| match extent.filter(|_| proof.last_id.is_none()) {
         Some(it) => hot.ledger().evidence(source).extend(proof, &it.ids, it.newest, now),
         None => proof,
     });
@@ -57,6 +57,17 @@ pub fn of_candles(
         None => timeline,
     };
     let quarantined = extent.into_iter().flat_map(|it| it.quarantined_us.iter().copied());
+    let expired_before = proofs.expired_before();
+    let last_expired =
+        extent.and_then(|it| hot.ledger().last_expired(source, &it.ids, expired_before));
+    let continues = last_expired.is_none_or(|id| {
+        in_tables.is_some_and(|ids| ids.contains(id))
+            || hot.ledger().not_issued(source).contains(id)
+    });
+    let timeline = match history.filter(|_| expired_before.0 == 0) {
+        Some(history) => timeline.with_expired(history.proofs.expired_before(), true),
+        None => timeline.with_expired(expired_before, continues),
+    };
     timeline
         .with_withheld(quarantined.chain(damaged_us))
         .with_imported(files_without_ids(in_tables))
@@ -91,7 +102,14 @@ pub fn of_trades(
         all.without(&held).without(&evidence.not_issued).ranges().map(hole).collect();
     let first = held.first().and_then(|first| evidence.times_us.range(first..).next());
     let live_from_us = first.map_or(u64::MAX, |(_, at_us)| at_us.saturating_add(1));
+    let expired_before = history.proofs.expired_before();
+    let last_expired = hot.ledger().last_expired(source, &held, expired_before);
+    let live_from_us = match last_expired.filter(|id| !evidence.lost.contains(*id)) {
+        Some(_) => history.kept_from_us(),
+        None => live_from_us,
+    };
     Timeline::new(Some(proof), live_from_us, 0, now.since(proof.proven_to) > allowed)
+        .with_expired(expired_before, true)
         .with_holes(&holes, &evidence, None)
         .with_imported(files_without_ids(in_tables))
 }
@@ -99,6 +117,7 @@ pub fn of_trades(
 /// Returns the timeline of a source that only the tables have.
 pub fn of_history(history: &History, source: &str) -> Timeline {
     Timeline::without_live_record()
+        .with_expired(history.proofs.expired_before(), true)
         .with_stale(history.stale_minutes.get(source))
         .with_imported(files_without_ids(history.ids.get(source)))
 }
@@ -124,9 +143,15 @@ pub fn summarize<'a>(
         let imported = history.and_then(|it| it.imported_minutes.get(&source.to_string()));
         // Only the candles of an import can prove its spans, and they are not read yet.
         let is_imported = imported.is_some_and(|minutes| minutes.contains_all(before_live));
+        let is_in_tables = history.is_some_and(|it| {
+            it.first_us.is_some_and(|first_us| first_us.max(it.kept_from_us()) <= times.start)
+        });
         let doubt = match timeline.doubt(times.clone(), false) {
             Some(Doubt::NotRecorded) if is_imported => {
                 timeline.live_doubt(times).max(Some(Doubt::Imported))
+            }
+            Some(Doubt::Expired) if is_in_tables => {
+                timeline.live_doubt(times).max(Some(Doubt::Archived))
             }
             doubt => doubt,
         };

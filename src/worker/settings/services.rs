@@ -1,5 +1,6 @@
 //! The settings of outside services: an S3 bucket for history, and message brokers.
 
+use crate::backup::{BackupSettings, Destination};
 use crate::cold::bucket::{BucketSettings, Credentials, HAS_S3};
 use crate::fanout::Fanout;
 use cryptorun_core::region::RegionName;
@@ -62,6 +63,22 @@ pub(super) fn bucket(
         kms_key,
         worker_region: own?.clone(),
     })
+}
+
+pub(super) fn backup(r: &Reader, base: &Path, own: Option<&RegionName>) -> BackupSettings {
+    let folder = r.path("folder").example("/mnt/backup").optional().map(|it| base.join(it));
+    let bucket = r.optional_map("s3").and_then(|s3| bucket(r, &s3, base, own));
+    if folder.is_some() && bucket.is_some() {
+        r.problem("folder", "cannot be combined with `s3`", "");
+    }
+    let keep = r
+        .count("keep")
+        .example("7")
+        .check(|it| (*it == 0).then(|| "must be at least 1".to_owned()));
+    BackupSettings {
+        destination: folder.map(Destination::Folder).or(bucket.map(Destination::Bucket)),
+        keep: usize::try_from(keep.default(7)).unwrap_or(usize::MAX),
+    }
 }
 
 pub(super) fn fanout(r: &Reader, base: &Path, own: Option<&RegionName>) -> Vec<Fanout> {

@@ -43,6 +43,8 @@ use tokio_util::sync::CancellationToken;
 
 /// Read from the queue at once.
 const READ_BYTES: usize = 256 << 10;
+/// One record removes the candles of at most this time, which bounds the work of applying it.
+const EXPIRY_STEP_MS: u64 = 15 * 60_000;
 
 /// [`Aggregator::apply`] or [`Aggregator::restore`].
 type AddTrade = fn(&mut Aggregator, &Trade) -> Result<Outcome, ApplyError>;
@@ -207,6 +209,20 @@ impl Feeder {
         Ok(proofs)
     }
 
+    /// Has the next record remove one more step of the candles that are older than the retention.
+    async fn advance_expiry(&mut self) -> Result<(), FeederError> {
+        let Some(due) = self.prover.retained_from() else { return Ok(()) };
+        let done = match self.prover.proofs().expired_before().0 {
+            0 => self.stored.ask(|store| store.time_span()).await?.map_or(due.0, |it| it.0 / 1000),
+            done => done,
+        };
+        let next = (done / EXPIRY_STEP_MS + 1) * EXPIRY_STEP_MS;
+        if next <= due.0 {
+            self.prover.expire_before(WallTime(next));
+        }
+        Ok(())
+    }
+
     /// What changed since the last time, with the watermark behind it.
     pub fn drain_candles(&mut self, before: WallTime) -> Drained {
         let upto = self.consumer.position();
@@ -260,6 +276,7 @@ impl Tier for Feeder {
     async fn drain(&mut self, before: WallTime, _: Token) -> Result<PendingWrite, TierError> {
         self.continue_repaired().await?;
         self.release_quarantined().await?;
+        self.advance_expiry().await?;
         let proofs = Some(self.prove().await?);
         Ok(PendingWrite { proofs, ..self.in_flight(before).unwrap_or_default() })
     }
@@ -326,7 +343,7 @@ impl EventReader for Feeder {
 
     async fn followed(&mut self) -> Result<(), TierError> {
         let stored = self.stored.stored_ids().await.map_err(FeederError::from)?;
-        self.consumer.confirm(&stored);
+        self.consumer.confirm(&self.prover.with_expired(stored, &self.sources));
         Ok(())
     }
 }

@@ -8,11 +8,13 @@
 //! Next: `store/ids.rs` for the trade ids that it holds, `store/scan.rs` for validation and repair,
 //! `fenced_log/sqlite.rs` for the store beneath, `candles.rs` for those who ask from the runtime.
 
+mod expiry;
 mod ids;
 mod recovery;
 pub mod scan;
 
 use crate::coverage::Conflict;
+use crate::fenced_log::proofs::Proofs;
 use crate::fenced_log::record::RecordError;
 use crate::fenced_log::sqlite::{self, Checksummed, RowObserver, Snapshot, SqliteStore, Table};
 use crate::fenced_log::store::{Page, StoreError};
@@ -359,6 +361,10 @@ impl Table for CandleTable {
         insert(tx, PUT_STAGED, 0, row)
     }
 
+    fn expire(tx: &Transaction<'_>, seq: u64, record: &[u8]) -> rusqlite::Result<bool> {
+        expiry::expire(tx, seq, &Proofs::of_record(record).unwrap_or_default())
+    }
+
     /// Newest first, so that each candle ends at what the oldest undone batch found.
     fn undo(tx: &Transaction<'_>, to: u64) -> rusqlite::Result<()> {
         let mut query = tx.prepare(
@@ -510,6 +516,25 @@ mod tests {
             apply(&mut store, &records[to..]);
             assert_eq!(store.position(), records[4].1);
         }
+    }
+
+    #[test]
+    fn expiry_keeps_the_newest_candle_and_is_taken_back_with_its_record() {
+        let records = chain(&[(1, 5), (2, 6), (3, 7)]);
+        let mut store = CandleStore::in_memory().unwrap();
+        apply(&mut store, &records);
+        let (before, ids) = (store.digest().unwrap(), store.ids().unwrap());
+        let proofs =
+            Proofs::new([].into()).with_expired_before(cryptorun_core::time::WallTime(600_000));
+        let expiring = Batch {
+            proofs: proofs.encode(),
+            ..batch(token(), records[2].1, Kind::Heartbeat, vec![])
+        };
+        let bytes = expiring.encode();
+        apply(&mut store, &[(bytes.clone(), position_after(records[2].1, &bytes))]);
+        assert_eq!(store.newest(10).unwrap().iter().map(|it| it.close).collect::<Vec<_>>(), [7]);
+        store.roll_back(3).unwrap();
+        assert_eq!((store.digest().unwrap(), store.ids().unwrap()), (before, ids));
     }
 
     #[test]

@@ -154,6 +154,7 @@ pub(crate) fn config(mode: Mode) -> ClusterConfig {
         market: Default::default(),
         services: Default::default(),
         detection: Default::default(),
+        retention: Default::default(),
         regions,
     }
 }

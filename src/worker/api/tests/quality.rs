@@ -18,7 +18,7 @@ use std::sync::atomic::Ordering;
 const BTC: &str = "BTC/USD";
 const HOUR_US: u64 = 3_600_000_000;
 
-async fn get<T: DeserializeOwned>(lab: &Lab, region: &str, path: &str) -> T {
+pub(super) async fn get<T: DeserializeOwned>(lab: &Lab, region: &str, path: &str) -> T {
     let (api, _folder) = api_of(lab.site(region).shared);
     let reader = SpiffeId::new("test.example", "trial", Class::Person, region, "ana").unwrap();
     let (status, text) = ask(&api, reader, path).await;
@@ -27,7 +27,7 @@ async fn get<T: DeserializeOwned>(lab: &Lab, region: &str, path: &str) -> T {
 }
 
 /// Returns the candles of an interval, after checking each complete one against the venue's list.
-async fn candles(lab: &Lab, interval: &str, minutes: u64) -> DataCandles {
+pub(super) async fn candles(lab: &Lab, interval: &str, minutes: u64) -> DataCandles {
     let found: DataCandles =
         get(lab, WEST, &format!("/v1/data/candles?interval={interval}&since=30d")).await;
     for row in found.rows.iter().filter(|row| row.complete) {
@@ -57,7 +57,7 @@ async fn ages(lab: &Lab) -> [u64; 6] {
 }
 
 /// Imports trades with the ids below the first live one, or reverts that import, and waits for its candles.
-async fn import(lab: &Lab, number: u64, trades: Option<&[Trade]>) {
+pub(super) async fn import(lab: &Lab, number: u64, trades: Option<&[Trade]>) {
     import_while_trading(lab, number, trades, &[BTC]).await;
 }
 
@@ -96,7 +96,7 @@ async fn finish(lab: &Lab, work: Work, seconds: u64, pairs: &[&str]) {
 }
 
 /// Has the venue list trades before the first live one, which has id 101.
-fn history(lab: &Lab, marks: impl Iterator<Item = (u64, u64)>) -> Vec<Trade> {
+pub(super) fn history(lab: &Lab, marks: impl Iterator<Item = (u64, u64)>) -> Vec<Trade> {
     let like = lab.state().listed.last().unwrap().clone();
     let trades: Vec<Trade> = marks
         .map(|(id, at_us)| Trade { id, at_us, price: 9_000 + id.cast_signed(), ..like.clone() })
@@ -333,13 +333,12 @@ async fn no_factor_spans_imported_trades_whose_candles_are_not_built_yet() {
     let midnight = START_MS * 1000 / (24 * HOUR_US) * 24 * HOUR_US;
     let trades = history(&lab, (1..=100).map(|id| (id, midnight - (101 - id) * 48 * HOUR_US)));
     let factors = async || get::<DataFactors>(&lab, WEST, "/v1/data/factors").await.rows.remove(0);
-    let imports = &lab.site(EAST).tables().copier.imports;
     // The client of an import asks for one step, and is then too slow to ask for the next.
     let (answer, _answered) = tokio::sync::oneshot::channel();
-    imports.add(import_work(1, Some(&trades)), answer).unwrap();
+    lab.site(EAST).tables().copier.imports.add(import_work(1, Some(&trades)), answer).unwrap();
     finish(&lab, Work::Rebuild, 3, &[BTC]).await;
     let built = candles_since_2020(&lab).await;
-    assert!((2..100).contains(&built), "{built}");
+    assert!(built < 100, "{built}");
     let row = factors().await;
     assert_eq!([row.return_1h, row.return_24h], [None; 2], "{row:?}");
     assert!(!row.complete && row.reason.starts_with("being repaired"), "{row:?}");

@@ -47,7 +47,7 @@ impl TableWriter {
     }
 
     /// Returns the ids that the versions of these files' days added and that no remaining file holds.
-    async fn ids_only_in(&self, lost: &[DataFile]) -> Result<Ids, WriterError> {
+    pub(super) async fn ids_only_in(&self, lost: &[DataFile]) -> Result<Ids, WriterError> {
         let lost: BTreeSet<DataFile> = lost.iter().cloned().collect();
         let read = self.versions().ask(move |store| {
             let (mut writers, mut remaining) = (Vec::new(), Vec::new());

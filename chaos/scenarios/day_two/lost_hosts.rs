@@ -1,0 +1,72 @@
+//! Every host loses its disks, and the cluster and its data come back from one region's backup.
+
+use super::{Book, case};
+use crate::Arguments;
+use crate::verdict::Verdicts;
+use crate::world::{LEVEL_WITHIN, Trouble, World, page};
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+const NAME: &str = "lost-hosts";
+const TEXT: &str = include_str!("../../../docs/runbooks/lost-hosts.md");
+/// No venue has these trades, so only the backup can bring them back.
+const IMPORTED: u64 = 500;
+/// Trades that only the lost disks and the venue have.
+const AFTER_BACKUP: Duration = Duration::from_secs(25);
+
+pub async fn run(arguments: &Arguments, verdicts: &mut Verdicts) -> Result<(), Trouble> {
+    case(&format!("day-two {NAME}"), arguments, verdicts, async |world, verdicts| {
+        let (folder, site) = (&world.lab.folder, world.site("us-east-1")?);
+        let book = Book::new(NAME, TEXT)
+            .with_path("WORKER_CONFIG", &folder.join(format!("{}.yaml", site.worker_process())))
+            .with_path("STATE", &folder.join(site.worker_process()).join("cluster.backup"))
+            .with_path("FOLDER", &folder.join("vault"));
+        std::fs::create_dir(folder.join("vault"))?;
+        let file = world.recorded_trades(IMPORTED)?.display().to_string();
+        world
+            .types(world.ana(), &["cold", "import", &file, "--source", "kraken:SOL/USD"], &[0])
+            .await?;
+        book.follow("Back up a region", world, verdicts).await?;
+        let metrics = page(site.worker_health, "/metrics").await.map_err(Trouble::new)?;
+        verdicts.check(
+            "the backup's age is exported",
+            metrics.contains("cryptorun_backup_age_seconds{"),
+            "",
+        );
+        tokio::time::sleep(AFTER_BACKUP).await;
+        let before = trades(world).await?;
+
+        let processes =
+            world.lab.sites.iter().flat_map(|it| [it.worker_process(), it.node_process()]);
+        for process in processes.clone() {
+            world.lose_disk(&process).await?;
+        }
+        for process in processes {
+            world.lab.supervisor.start(&process)?;
+        }
+        book.follow("Procedure", world, verdicts).await?;
+        book.follow("Verification", world, verdicts).await?;
+        let compare = async |world: &World| {
+            let after = trades(world).await.map_err(|it| it.to_string())?;
+            match before.difference(&after).count() {
+                0 => Ok(Some(())),
+                wrong => Err(format!("{wrong} of {} trades are missing or differ", before.len())),
+            }
+        };
+        world.until("every trade from before the loss", LEVEL_WITHIN, compare).await?;
+        let text = format!("{} trades, {IMPORTED} of them imported", before.len());
+        verdicts.check(
+            "every trade from before the loss is back",
+            before.len() as u64 > IMPORTED,
+            text,
+        );
+        Ok(())
+    })
+    .await
+}
+
+/// Returns every stored trade as a line of CSV.
+async fn trades(world: &World) -> Result<BTreeSet<String>, Trouble> {
+    let said = world.types(world.ana(), &["cold", "export"], &[0]).await?;
+    Ok(said.out.lines().skip(1).map(str::to_owned).collect())
+}

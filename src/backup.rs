@@ -1,0 +1,227 @@
+//! `cryptorun backup`: takes, lists and restores the backups of this host's worker.
+
+use crate::roles::runtime;
+use clap::{Args, Subcommand};
+use cryptorun_cli::args::{ClientArgs, quoted};
+use cryptorun_cli::context::show;
+use cryptorun_cli::failure::Failure;
+use cryptorun_cli::screen::Screen;
+use cryptorun_core::time::WallTime;
+use cryptorun_platform::Platform;
+use cryptorun_platform::tls::{TlsStore, error_chain};
+use cryptorun_worker::backup::{Backups, CLUSTER_STATE, Destination, Manifest};
+use cryptorun_worker::settings::{WorkerSettings, read_worker};
+use serde::Serialize;
+use std::io;
+use std::os::unix::fs::MetadataExt;
+use std::path::PathBuf;
+use std::process::ExitCode;
+use std::time::{Duration, Instant};
+
+const PROGRESS_EVERY: Duration = Duration::from_secs(10);
+
+/// The options of `backup`.
+#[derive(Clone, Debug, Args)]
+pub struct BackupArgs {
+    /// The worker's settings file
+    #[arg(
+        long,
+        short,
+        global = true,
+        value_name = "FILE",
+        default_value = "/etc/cryptorun/worker.yaml"
+    )]
+    config: PathBuf,
+    /// Folder that holds the backups, instead of `backup` in the settings
+    #[arg(long, global = true, value_name = "FOLDER", visible_aliases = ["to", "from"])]
+    folder: Option<PathBuf>,
+    #[command(flatten)]
+    client: ClientArgs,
+    #[command(subcommand)]
+    verb: Verb,
+}
+
+#[derive(Clone, Debug, Subcommand)]
+enum Verb {
+    /// Take a backup while the worker runs, and delete the oldest ones
+    Create {
+        /// Leave out the cluster's state, which needs the role `backup`
+        #[arg(long)]
+        data_only: bool,
+    },
+    /// List the backups, oldest first
+    List,
+    /// Restore a backup into the data folder of the stopped worker
+    Restore {
+        /// The backup's name; the newest by default
+        name: Option<String>,
+        /// Move the folder's present contents aside
+        #[arg(long)]
+        replace: bool,
+    },
+}
+
+/// A backup, as the commands print it.
+#[derive(Serialize)]
+struct Summary {
+    name: String,
+    at: WallTime,
+    files: usize,
+    bytes: u64,
+    has_cluster_state: bool,
+}
+
+struct Job<'a> {
+    args: &'a BackupArgs,
+    settings: WorkerSettings,
+    backups: Backups,
+    now: WallTime,
+    screen: Screen,
+}
+
+/// Runs a `backup` command.
+pub fn run(args: &BackupArgs) -> ExitCode {
+    let ended = Job::open(args).and_then(|mut job| match &args.verb {
+        Verb::Create { data_only } => job.create(*data_only),
+        Verb::List => job.list(),
+        Verb::Restore { name, replace } => job.restore(name.as_deref(), *replace),
+    });
+    let Err(failure) = ended else { return ExitCode::SUCCESS };
+    cryptorun_platform::telemetry::write_error(&failure.text());
+    failure.exit().into()
+}
+
+impl<'a> Job<'a> {
+    fn open(args: &'a BackupArgs) -> Result<Self, Failure> {
+        let settings = read_worker(&args.config).map_err(|it| Failure::usage(error_chain(&it)))?;
+        let destination =
+            args.folder.clone().map(Destination::Folder).or(settings.backup.destination.clone());
+        let destination = destination.ok_or_else(|| {
+            let hint = format!(
+                "add --folder FOLDER, or set backup.folder or backup.s3 in {}",
+                args.config.display()
+            );
+            Failure::usage_hint("no place for backups is set", hint)
+        })?;
+        // The worker could not use files that another user has created.
+        if std::fs::metadata(&settings.data)
+            .is_ok_and(|it| it.uid() != rustix::process::geteuid().as_raw())
+        {
+            let problem = format!("{} belongs to another user", settings.data.display());
+            return Err(Failure::usage_hint(
+                problem,
+                "run this as the worker's user, for example with sudo -u",
+            ));
+        }
+        let tls =
+            TlsStore::load(settings.tls.clone()).map_err(|it| Failure::usage(error_chain(&it)))?;
+        let backups = Backups::open(&settings.data, &destination, &tls.id()).map_err(failed)?;
+        let now = Platform::real(settings.data.clone()).clock.wall();
+        Ok(Self { args, settings, backups, now, screen: Screen::of_process() })
+    }
+
+    /// The cluster's state is taken first: a restored cluster grants nothing to a copy that is older than it expects.
+    /// If it cannot be taken, the data is saved all the same, and the backup does not count as complete.
+    fn create(&mut self, data_only: bool) -> Result<(), Failure> {
+        let file = self.backups.cluster_state_file().map_err(failed)?;
+        let state = match data_only {
+            true => Ok(()),
+            false => runtime()
+                .map_err(failed)?
+                .block_on(cryptorun_cli::save_cluster_state(&self.args.client, &file)),
+        };
+        let (manifest, new_bytes) =
+            self.backups.create(self.now, &mut progress(&mut self.screen)).map_err(failed)?;
+        let address = self.backups.address();
+        show(self.args.client.output, &mut self.screen, &Summary::of(&manifest), |it, _| {
+            format!("{}, {} new\nin {address}\n", it.line(), megabytes(new_bytes))
+        })?;
+        state?;
+        self.backups.complete(&manifest, self.settings.backup.keep).map_err(failed)
+    }
+
+    fn list(&mut self) -> Result<(), Failure> {
+        let read = |name: &String| self.backups.manifest(name).map(|it| Summary::of(&it));
+        let all: Vec<Summary> =
+            self.names()?.iter().map(read).collect::<Result<_, _>>().map_err(failed)?;
+        show(self.args.client.output, &mut self.screen, &all, |all, _| {
+            all.iter().map(|it| it.line() + "\n").collect()
+        })
+    }
+
+    fn restore(&mut self, name: Option<&str>, replace: bool) -> Result<(), Failure> {
+        let names = self.names()?;
+        let Some(name) = names.iter().rfind(|it| name.is_none_or(|name| name == *it)) else {
+            return Err(Failure::usage_hint(
+                "there is no such backup",
+                format!("choose from {}", names.join(", ")),
+            ));
+        };
+        let manifest = self.backups.manifest(name).map_err(failed)?;
+        let aside =
+            self.backups.restore(&manifest, replace, self.now, &mut progress(&mut self.screen));
+        let (aside, state) = (aside.map_err(failed)?, self.settings.data.join(CLUSTER_STATE));
+        show(self.args.client.output, &mut self.screen, &Summary::of(&manifest), |it, _| {
+            let mut text = format!("restored {}\n", it.line());
+            text.extend(
+                aside.map(|folder| format!("the earlier contents are in {}\n", folder.display())),
+            );
+            if it.has_cluster_state {
+                text +=
+                    &format!("the cluster's state is in {}\n", quoted(&state.to_string_lossy()));
+            }
+            text
+        })
+    }
+
+    fn names(&self) -> Result<Vec<String>, Failure> {
+        let names = self.backups.names().map_err(failed)?;
+        match names.is_empty() {
+            true => {
+                Err(failed(io::Error::other(format!("{} has no backup", self.backups.address()))))
+            }
+            false => Ok(names),
+        }
+    }
+}
+
+impl Summary {
+    fn of(manifest: &Manifest) -> Self {
+        Self {
+            name: manifest.name(),
+            at: manifest.at,
+            files: manifest.files.len(),
+            bytes: manifest.bytes(),
+            has_cluster_state: manifest.has_cluster_state(),
+        }
+    }
+
+    fn line(&self) -> String {
+        let with = if self.has_cluster_state { "with" } else { "without" };
+        format!(
+            "backup {}: {} files {with} the cluster's state, {}",
+            self.name,
+            self.files,
+            megabytes(self.bytes)
+        )
+    }
+}
+
+fn progress(screen: &mut Screen) -> impl FnMut(&str) {
+    let (mut shown, mut files) = (Instant::now(), 0_u64);
+    move |path| {
+        files += 1;
+        if shown.elapsed() >= PROGRESS_EVERY {
+            shown = Instant::now();
+            screen.say(format_args!("file {files}: {path}"));
+        }
+    }
+}
+
+fn megabytes(bytes: u64) -> String {
+    format!("{} MB", bytes.div_ceil(1_000_000))
+}
+
+fn failed(error: io::Error) -> Failure {
+    Failure::Check { message: error.to_string(), hint: None }
+}

@@ -1,0 +1,84 @@
+//! Expired data leaves every region, and is no hole.
+
+use super::quality::{candles, get, history, import};
+use super::*;
+use crate::assembly::testkit::{REGIONS, START_MS, WEST, source, warm};
+use cryptorun_archive::responses::{DataCandles, DataTrades};
+use cryptorun_core::checks::Check;
+use cryptorun_core::quality::Quality;
+use cryptorun_core::wire::{Candles as WarmCandles, CoverageState, SourceCoverage};
+
+const BTC: &str = "BTC/USD";
+const MINUTE_MS: u64 = 60_000;
+
+async fn assert_no_hole(lab: &Lab) {
+    for region in REGIONS {
+        let coverage: Vec<SourceCoverage> = get(lab, region, "/v1/data/coverage").await;
+        assert!(coverage.iter().all(|it| it.state == CoverageState::Complete), "{coverage:?}");
+        for scope in [warm(), cold()] {
+            for check in [Check::Coverage, Check::Digest, Check::Structure] {
+                let result = lab.check(region, &scope, check);
+                assert!(!result.is_failure(), "{region} {scope} {check}: {result:?}");
+            }
+        }
+    }
+}
+
+async fn trades(lab: &Lab) -> DataTrades {
+    get(lab, WEST, "/v1/data/trades?since=30d&limit=10000").await
+}
+
+#[tokio::test(start_paused = true)]
+async fn candles_that_have_left_the_warm_tier_are_read_from_the_tables() {
+    let lab = Lab::seldom_scrubbed([BTC; 3]);
+    lab.state().retention.insert(warm(), Millis::mins(5));
+    lab.run(21 * 60, &[BTC]).await;
+    for region in REGIONS {
+        let kept: WarmCandles = get(&lab, region, "/v1/warm/candles?symbol=BTC/USD").await;
+        assert_eq!(kept.candles.len(), 6, "{region}");
+    }
+    assert_no_hole(&lab).await;
+    let minutes = candles(&lab, "1m", 1).await.rows;
+    assert!(minutes[1..20].iter().all(|it| it.complete), "{minutes:?}");
+    assert_eq!(candles(&lab, "1h", 60).await.rows[0].time.0, START_MS);
+    let old: DataCandles = get(&lab, WEST, "/v1/data/candles?since=18m&until=10m").await;
+    assert_eq!(old.origin.quality, Some(Quality::Provisional), "{:?}", old.origin);
+
+    lab.kill(EAST);
+    lab.grant(&warm(), WEST);
+    lab.run(70, &[BTC]).await;
+    let stored =
+        lab.site(WEST).candles().with(|it| it.candles(&source(BTC), 0, u64::MAX, 1)).unwrap();
+    assert_eq!(stored[0].open_us / 1000, START_MS + 15 * MINUTE_MS, "a new holder refills nothing");
+}
+
+#[tokio::test(start_paused = true)]
+async fn expired_days_leave_the_tables_and_can_be_imported_again() {
+    let lab = Lab::seldom_scrubbed([BTC; 3]);
+    lab.run(30, &[]).await;
+    lab.run(60, &[BTC]).await;
+    let old =
+        history(&lab, (1..=50).map(|id| (id, (START_MS - (100 - id) * 60 * MINUTE_MS) * 1000)));
+    import(&lab, 1, Some(&old)).await;
+    assert_eq!(trades(&lab).await.rows[0].id, Some(1));
+
+    // The first live day ends four hours after the start.
+    tokio::time::advance(Duration::from_secs(5 * 3600)).await;
+    lab.run(120, &[BTC]).await;
+    lab.state().retention.insert(cold(), Millis::mins(30));
+    lab.run(120, &[BTC]).await;
+    let (found, midnight) = (trades(&lab).await, START_MS + 4 * 60 * MINUTE_MS);
+    assert!(
+        found.rows.len() >= 230 && found.rows.iter().all(|it| it.time.0 >= midnight),
+        "{found:?}"
+    );
+    assert_eq!(found.origin.reason, "older than the retention");
+    assert_eq!(candles(&lab, "1d", 1440).await.rows.len(), 2, "the warm tier's two days");
+    assert_no_hole(&lab).await;
+
+    lab.state().retention.clear();
+    lab.run(5, &[BTC]).await;
+    import(&lab, 2, Some(&old)).await;
+    lab.run(30, &[BTC]).await;
+    assert_eq!(trades(&lab).await.rows[0].id, Some(1));
+}
