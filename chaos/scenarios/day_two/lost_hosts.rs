@@ -4,6 +4,7 @@ use super::{Book, case};
 use crate::Arguments;
 use crate::verdict::Verdicts;
 use crate::world::{LEVEL_WITHIN, Trouble, World, page};
+use cryptorun_lab::protocol::ProcessState;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -42,7 +43,8 @@ pub async fn run(arguments: &Arguments, verdicts: &mut Verdicts) -> Result<(), T
             world.lose_disk(&process).await?;
         }
         for process in processes {
-            world.lab.supervisor.start(&process)?;
+            world.lab.supervisor.start_again(&process)?;
+            world.lab.supervisor.until(&process, |it| it.state == ProcessState::Running).await?;
         }
         book.follow("Procedure", world, verdicts).await?;
         book.follow("Verification", world, verdicts).await?;

@@ -35,7 +35,7 @@ async fn candles_that_have_left_the_warm_tier_are_read_from_the_tables() {
     lab.run(21 * 60, &[BTC]).await;
     for region in REGIONS {
         let kept: WarmCandles = get(&lab, region, "/v1/warm/candles?symbol=BTC/USD").await;
-        assert_eq!(kept.candles.len(), 6, "{region}");
+        assert_eq!(kept.rows.len(), 6, "{region}");
     }
     assert_no_hole(&lab).await;
     let minutes = candles(&lab, "1m", 1).await.rows;
