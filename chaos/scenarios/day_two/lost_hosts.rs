@@ -1,9 +1,10 @@
 //! Every host loses its disks, and the cluster and its data come back from one region's backup.
 
-use super::{Book, case};
+use super::Book;
 use crate::Arguments;
+use crate::judge::case;
 use crate::verdict::Verdicts;
-use crate::world::{LEVEL_WITHIN, Trouble, World, page};
+use crate::world::{LEVEL_WITHIN, Trouble, Wish, World, page};
 use cryptorun_lab::protocol::ProcessState;
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -16,7 +17,8 @@ const IMPORTED: u64 = 500;
 const AFTER_BACKUP: Duration = Duration::from_secs(25);
 
 pub async fn run(arguments: &Arguments, verdicts: &mut Verdicts) -> Result<(), Trouble> {
-    case(&format!("day-two {NAME}"), arguments, verdicts, async |world, verdicts| {
+    let wish = Wish { tables: true, ..Wish::default() };
+    case(&wish, &format!("day-two {NAME}"), arguments, verdicts, async |world, verdicts| {
         let (folder, site) = (&world.lab.folder, world.site("us-east-1")?);
         let book = Book::new(NAME, TEXT)
             .with_path("WORKER_CONFIG", &folder.join(format!("{}.yaml", site.worker_process())))
@@ -47,12 +49,18 @@ pub async fn run(arguments: &Arguments, verdicts: &mut Verdicts) -> Result<(), T
             world.lab.supervisor.until(&process, |it| it.state == ProcessState::Running).await?;
         }
         book.follow("Procedure", world, verdicts).await?;
+        let book =
+            book.with("SCOPE", "warm/eu").with("HOME_REGION", "eu-west-1").with("PROMOTION", "P-1");
+        book.follow("A scope without a restored copy", world, verdicts).await?;
         book.follow("Verification", world, verdicts).await?;
         let compare = async |world: &World| {
             let after = trades(world).await.map_err(|it| it.to_string())?;
-            match before.difference(&after).count() {
-                0 => Ok(Some(())),
-                wrong => Err(format!("{wrong} of {} trades are missing or differ", before.len())),
+            let missing: Vec<&String> = before.difference(&after).collect();
+            match missing.first() {
+                None => Ok(Some(())),
+                Some(first) => {
+                    Err(format!("{} trades are missing or differ: {first}", missing.len()))
+                }
             }
         };
         world.until("every trade from before the loss", LEVEL_WITHIN, compare).await?;

@@ -55,8 +55,8 @@ fn may(who: &Caller, role: Option<Role>, need: Permission) -> bool {
         Permission::Any => true,
         // These requests are about a worker's session.
         Permission::Worker | Permission::SessionOwner => worker,
-        Permission::RoleOrWorker(least) => worker || role.is_some_and(|role| role >= least),
-        Permission::Role(least) => role.is_some_and(|role| role >= least),
+        Permission::RoleOrWorker(least) => worker || role.is_some_and(|role| role.includes(least)),
+        Permission::Role(least) => role.is_some_and(|role| role.includes(least)),
     }
 }
 

@@ -1,4 +1,5 @@
 use super::*;
+use cryptorun_core::quality::Doubt;
 
 const NOW: WallTime = WallTime(1_000);
 
@@ -87,4 +88,15 @@ fn a_candle_needs_both_neighbours_or_the_proof_of_its_end() {
         !complete(&[(10, 21)], &[(6, 9)], 0),
         "the trade before the skipped ids may be of this minute"
     );
+}
+
+#[test]
+fn a_complete_candle_does_not_prove_a_span_whose_candles_are_still_to_be_built() {
+    let minutes = |first: u64, end: u64| first * 60_000_000..end * 60_000_000;
+    let timeline = Timeline::new(None, minutes(90, 90).start, u64::MAX, false);
+    assert_eq!(timeline.doubt(minutes(10, 80), true), None);
+    let timeline = timeline.with_stale(Some(&ids(&[(20, 100)])));
+    assert_eq!(timeline.doubt(minutes(10, 80), true), Some(Doubt::Repairing));
+    // Neither the time before them nor the live record is in doubt.
+    assert_eq!([minutes(10, 20), minutes(90, 91)].map(|it| timeline.doubt(it, true)), [None; 2]);
 }

@@ -45,10 +45,18 @@ pub fn of_candles(
     let is_overdue = proof.is_some_and(|it| now.since(it.proven_to) > allowed);
     let name = source.to_string();
     let in_tables = history.and_then(|it| it.ids.get(&name));
-    let timeline = match extent {
-        Some(extent) => Timeline::new(proof, extent.live_from_us, extent.linked_to_us, is_overdue),
-        None => Timeline::new(proof, u64::MAX, 0, is_overdue),
+    let expired_before = proofs.expired_before();
+    let last_expired =
+        extent.and_then(|it| hot.ledger().last_expired(source, &it.ids, expired_before));
+    let live_from_us = match extent {
+        // The first candle that is left is complete, so there was no trade between the limit and it.
+        Some(it) if last_expired.is_some() && it.live_from_us == it.first_us => {
+            it.first_us.min(expired_before.0 * 1000)
+        }
+        _ => extent.map_or(u64::MAX, |it| it.live_from_us),
     };
+    let linked_to_us = extent.map_or(0, |it| it.linked_to_us);
+    let timeline = Timeline::new(proof, live_from_us, linked_to_us, is_overdue);
     let timeline = timeline.with_stale(history.and_then(|it| it.stale_minutes.get(&name)));
     let timeline = match extent.filter(|it| !it.holes.is_empty()) {
         Some(extent) => {
@@ -57,9 +65,6 @@ pub fn of_candles(
         None => timeline,
     };
     let quarantined = extent.into_iter().flat_map(|it| it.quarantined_us.iter().copied());
-    let expired_before = proofs.expired_before();
-    let last_expired =
-        extent.and_then(|it| hot.ledger().last_expired(source, &it.ids, expired_before));
     let continues = last_expired.is_none_or(|id| {
         in_tables.is_some_and(|ids| ids.contains(id))
             || hot.ledger().not_issued(source).contains(id)

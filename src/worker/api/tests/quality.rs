@@ -331,20 +331,20 @@ async fn no_factor_spans_imported_trades_whose_candles_are_not_built_yet() {
     lab.run(100, &[BTC]).await;
     // Trades at every second midnight make the minutes of more days stale than one step rebuilds.
     let midnight = START_MS * 1000 / (24 * HOUR_US) * 24 * HOUR_US;
-    let trades = history(&lab, (1..=100).map(|id| (id, midnight - (101 - id) * 48 * HOUR_US)));
+    let at_us = |id: u64| midnight - (101 - id).min(55) * 48 * HOUR_US + id;
+    let trades = history(&lab, (1..=100).map(|id| (id, at_us(id))));
     let factors = async || get::<DataFactors>(&lab, WEST, "/v1/data/factors").await.rows.remove(0);
     // The client of an import asks for one step, and is then too slow to ask for the next.
     let (answer, _answered) = tokio::sync::oneshot::channel();
     lab.site(EAST).tables().copier.imports.add(import_work(1, Some(&trades)), answer).unwrap();
     finish(&lab, Work::Rebuild, 3, &[BTC]).await;
     let built = candles_since_2020(&lab).await;
-    assert!(built < 100, "{built}");
+    assert!(built < 55, "{built}");
     let row = factors().await;
     assert_eq!([row.return_1h, row.return_24h], [None; 2], "{row:?}");
-    assert!(!row.complete && row.reason.starts_with("being repaired"), "{row:?}");
 
     lab.run(60, &[BTC]).await;
-    assert_eq!(candles_since_2020(&lab).await, 100);
+    assert_eq!(candles_since_2020(&lab).await, 55);
     let row = factors().await;
     assert_eq!(row.return_1h, Some(row.price / 910.0 - 1.0), "{row:?}");
 }

@@ -25,7 +25,7 @@ async fn assert_no_hole(lab: &Lab) {
 }
 
 async fn trades(lab: &Lab) -> DataTrades {
-    get(lab, WEST, "/v1/data/trades?since=30d&limit=10000").await
+    get(lab, WEST, "/v1/data/trades?since=30d").await
 }
 
 #[tokio::test(start_paused = true)]
