@@ -29,6 +29,7 @@ pub async fn run(arguments: &Arguments, verdicts: &mut Verdicts) -> Result<(), T
         world
             .types(world.ana(), &["cold", "import", &file, "--source", "kraken:SOL/USD"], &[0])
             .await?;
+        let saved = trades(world).await?;
         book.follow("Back up a region", world, verdicts).await?;
         let metrics = page(site.worker_health, "/metrics").await.map_err(Trouble::new)?;
         verdicts.check(
@@ -37,7 +38,7 @@ pub async fn run(arguments: &Arguments, verdicts: &mut Verdicts) -> Result<(), T
             "",
         );
         tokio::time::sleep(AFTER_BACKUP).await;
-        let before = trades(world).await?;
+        let before = without_times(&trades(world).await?);
 
         let processes =
             world.lab.sites.iter().flat_map(|it| [it.worker_process(), it.node_process()]);
@@ -55,7 +56,9 @@ pub async fn run(arguments: &Arguments, verdicts: &mut Verdicts) -> Result<(), T
         book.follow("Verification", world, verdicts).await?;
         let compare = async |world: &World| {
             let after = trades(world).await.map_err(|it| it.to_string())?;
-            let missing: Vec<&String> = before.difference(&after).collect();
+            let refetched = without_times(&after);
+            let missing: Vec<&String> =
+                saved.difference(&after).chain(before.difference(&refetched)).collect();
             match missing.first() {
                 None => Ok(Some(())),
                 Some(first) => {
@@ -79,4 +82,12 @@ pub async fn run(arguments: &Arguments, verdicts: &mut Verdicts) -> Result<(), T
 async fn trades(world: &World) -> Result<BTreeSet<String>, Trouble> {
     let said = world.types(world.ana(), &["cold", "export"], &[0]).await?;
     Ok(said.out.lines().skip(1).map(str::to_owned).collect())
+}
+
+/// Kraken's history rounds times, so a trade that was fetched again may differ in them.
+fn without_times(trades: &BTreeSet<String>) -> BTreeSet<String> {
+    let others = |line: &String| {
+        line.split(',').filter(|it| !it.ends_with('Z')).collect::<Vec<_>>().join(",")
+    };
+    trades.iter().map(others).collect()
 }

@@ -127,6 +127,14 @@ impl Api {
     /// Lets a node take in what the others have.
     async fn follow(&self, address: &NodeAddress, joined: Option<u64>) -> Result<(), ApiError> {
         let hello = self.meet(address).await?;
+        if hello.node != address.node {
+            let (found, wanted) = (hello.node, address.node);
+            let why = format!(
+                "the process in {} runs as node {found}; set `node: {wanted}` in its node.yaml and restart it",
+                hello.region
+            );
+            return Err(ApiError::Conflict { why });
+        }
         // One that has begun to follow is not empty any more, and is the one that began.
         let begun = joined.is_some() && hello.disk == joined;
         if hello.region != address.region || !(hello.empty || begun) {

@@ -12,8 +12,9 @@ use std::borrow::Cow;
 const CHANGES_MAX: u32 = 3;
 /// When a region dies, its peers report that at different moments. Until then it looks like a cut link.
 const CONFIRMED_AFTER: Millis = Millis::secs(3);
-/// A report can commit this long after the first probe of its node was lost.
-const REPORT_IN_FLIGHT: Millis = Millis::secs(2);
+/// A region's silence can be this much shorter than the loss of its probes: its last report may commit after the
+/// first lost probe, and if its node led, the log's time stands still until the election has ended.
+const SILENCE_LAGS_BY: Millis = Millis::secs(6);
 
 /// Returns for how long no other region has reached a region's node, if its reports have stopped as well.
 pub fn node_unreachable(machine: &Machine, region: &RegionName) -> Option<Millis> {
@@ -24,7 +25,7 @@ pub fn node_unreachable(machine: &Machine, region: &RegionName) -> Option<Millis
     let spans: Vec<Millis> = other_regions(machine, region).map(down_for).collect();
     let lasting =
         spans.iter().copied().min().filter(|span| spans.len() >= 2 && *span > Millis::ZERO)?;
-    (unheard.0 + REPORT_IN_FLIGHT.0 >= lasting.0).then_some(lasting)
+    (unheard.0 + SILENCE_LAGS_BY.0 >= lasting.0).then_some(lasting)
 }
 
 /// Links that fail or flap between regions that are otherwise seen.

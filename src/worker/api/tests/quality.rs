@@ -346,7 +346,8 @@ async fn no_factor_spans_imported_trades_whose_candles_are_not_built_yet() {
     lab.run(60, &[BTC]).await;
     assert_eq!(candles_since_2020(&lab).await, 55);
     let row = factors().await;
-    assert_eq!(row.return_1h, Some(row.price / 910.0 - 1.0), "{row:?}");
+    let error = row.return_1h.unwrap() - (row.price / 910.0 - 1.0);
+    assert!(row.complete && error.abs() < 1e-12, "{row:?}");
 }
 
 async fn candles_since_2020(lab: &Lab) -> usize {
