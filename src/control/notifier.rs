@@ -85,7 +85,9 @@ async fn lead(api: &Api) {
         let now = api.parts().platform.clock.boot();
         let local = api.local_view();
         let (due, is_recorded) = read_machine(api.log(), |machine, _| {
-            (calls(machine), incidents::are_recorded(machine, &local))
+            let due = calls(machine);
+            let is_recorded = due.is_empty() || incidents::are_recorded(machine, &local);
+            (due, is_recorded)
         });
         tried.retain(|key, _| due.iter().any(|call| call.key() == *key));
         // If an incident has been confirmed since, its request waits one turn for the record.
