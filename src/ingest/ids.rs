@@ -33,6 +33,10 @@ impl IdSet {
         self.spans.range(..=range.first).next_back().is_some_and(|(_, last)| *last >= range.last)
     }
 
+    pub fn contains_any(&self, range: IdRange) -> bool {
+        self.overlapping(range).next().is_some()
+    }
+
     /// Returns the unbroken run of ids that has this one.
     pub fn run_of(&self, id: u64) -> Option<IdRange> {
         self.overlapping(IdRange { first: id, last: id }).next()

@@ -196,6 +196,32 @@ async fn a_live_trade_replaces_an_imported_row_and_outlasts_the_revert() {
 }
 
 #[tokio::test]
+async fn a_day_that_is_rebuilt_in_parts_never_has_a_partial_candle_marked_complete() {
+    let (east, _west, writer, _follower) = pair().await;
+    let mut holder = Holder { site: &east, writer, token: token(1) };
+    let five_minutes = || {
+        let candles = history(&east).candles(Interval::FiveMinutes, &Selection::everything());
+        candles.unwrap().iter().map(|it| (it.trades, it.complete)).collect::<Vec<_>>()
+    };
+    east.clock.advance(Duration::from_secs(24 * 60 * 60));
+    // Id 10 opens a day. The second import fills a hole, so its last part changes no minute.
+    let first = vec![numbered((5..200).chain(210..250)), numbered(250..500), numbered(500..750)];
+    for (import, groups) in [(1, first), (2, vec![numbered(200..210)])] {
+        for group in groups {
+            holder.work(Work::Batch(batch(import, group))).await.unwrap();
+        }
+        let mut parts = 1;
+        while holder.work(Work::Rebuild).await.unwrap().has_more {
+            parts += 1;
+            let candles = five_minutes();
+            assert!(candles.iter().all(|it| !it.1 || it.0 == 300), "{candles:?}");
+        }
+        assert!(parts > 2, "{parts} parts");
+    }
+    assert_eq!(five_minutes(), [(5, false), (300, true), (300, true), (140, false)]);
+}
+
+#[tokio::test]
 async fn a_revert_finds_its_rows_after_compaction() {
     let (east, _, writer, _) = pair().await;
     let mut holder = Holder { site: &east, writer, token: token(1) };

@@ -28,13 +28,18 @@ use std::sync::Arc;
 use std::time::Instant;
 
 /// A day with more trades is rebuilt in parts.
-const ROWS_PER_STEP: u64 = 2_000_000;
+const ROWS_PER_STEP: u64 = if cfg!(test) { 200 } else { 2_000_000 };
 const DAYS_PER_STEP: usize = 100;
 const MINUTE_US: u64 = 60_000_000;
+
+/// An interval, a source and an open time.
+type IntervalKey = (Interval, String, u64);
 
 /// The stale minutes of one day, or of a part of it.
 struct Day {
     stale: IdsBySource,
+    /// The stale minutes of the day's later parts.
+    postponed: IdsBySource,
     times: Range<u64>,
     trades: Vec<DataFile>,
     minutes: Vec<DataFile>,
@@ -161,12 +166,16 @@ impl Step {
                 rows += file.rows;
             }
             trades.retain(|file| file.first_us < times.end);
-            let span = IdSet::span(first, times.end / MINUTE_US - 1);
-            let within =
-                stale.iter().map(|(source, minutes)| (source.clone(), minutes.within(&span)));
-            next = first_from(times.end / MINUTE_US);
+            let stale_in = |minutes: Range<u64>| {
+                let span = IdSet::span(minutes.start, minutes.end - 1);
+                let within = stale.iter().map(|(source, it)| (source.clone(), it.within(&span)));
+                within.filter(|(_, minutes)| !minutes.is_empty()).collect()
+            };
+            let end = times.end / MINUTE_US;
+            next = first_from(end);
             days.push(Day {
-                stale: within.filter(|(_, minutes)| !minutes.is_empty()).collect(),
+                stale: stale_in(first..end),
+                postponed: stale_in(end..day.end / MINUTE_US),
                 times,
                 trades,
                 minutes: store.files_during(CANDLES, latest, &day)?,
@@ -248,49 +257,66 @@ impl Step {
         let affected =
             files.iter().filter(|(_, rows)| rows.iter().any(is_rebuilt)).map(|(file, _)| *file);
         let (old, mut kept): (Vec<_>, Vec<_>) = stored.into_iter().partition(is_rebuilt);
-        if old == new {
-            return Ok(waiting);
-        }
-        let mut changed = BTreeSet::new();
-        for candle in old.iter().chain(&new) {
-            changed
-                .extend(Interval::LONGER.map(|it| (it, candle.source(), it.floor(candle.open_us))));
-        }
         kept.extend(new.iter().cloned());
         series::keep_latest(&mut kept);
-        for file in affected {
-            new.extend(
-                read_all(folder, file, Interval::Minute)?.into_iter().filter(|it| !is_rebuilt(it)),
-            );
-            minutes.replaced.push(file.clone());
-        }
-        new.sort_by(|a, b| (a.key(), a.revision).cmp(&(b.key(), b.revision)));
-        minutes.files.extend(days(folder, CANDLES, new, |it| it.open_us, candles::write)?);
-
-        let is_changed = |(interval, candle): &(Interval, TableCandle)| {
-            changed.contains(&(*interval, candle.source(), candle.open_us))
-        };
-        let sums = Interval::LONGER
-            .into_iter()
-            .flat_map(|it| series::roll_up(it, &kept).into_iter().map(move |sum| (it, sum)));
-        let mut rows: Vec<(Interval, TableCandle)> = sums.filter(is_changed).collect();
-        for (interval, sum) in &mut rows {
-            let live_to = self
-                .live
-                .get(&sum.source())
-                .and_then(IdSet::last)
-                .map(|minute| (minute + 1) * MINUTE_US);
-            if sum.open_us + interval.micros() > live_to.unwrap_or(self.now_us) {
-                // The finished candle must have a higher revision, even if no minute is added.
-                (sum.complete, sum.revision) = (false, sum.revision - 1);
+        let mut changed = BTreeSet::new();
+        if old != new {
+            for candle in old.iter().chain(&new) {
+                changed.extend(Interval::LONGER.map(|it| key(it, candle)));
             }
+            for file in affected {
+                let rows = read_all(folder, file, Interval::Minute)?;
+                new.extend(rows.into_iter().filter(|it| !is_rebuilt(it)));
+                minutes.replaced.push(file.clone());
+            }
+            new.sort_by(|a, b| (a.key(), a.revision).cmp(&(b.key(), b.revision)));
+            minutes.files.extend(days(folder, CANDLES, new, |it| it.open_us, candles::write)?);
         }
+        self.rebuild_longer(folder, day, &kept, changed, longer)?;
+        Ok(waiting)
+    }
+
+    /// Rewrites the longer candles whose minutes have `changed`, and those that an earlier part left unfinished.
+    fn rebuild_longer(
+        &self,
+        folder: &Folder,
+        day: &Day,
+        minutes: &[TableCandle],
+        mut changed: BTreeSet<IntervalKey>,
+        longer: &mut Change,
+    ) -> Result<(), WriterError> {
+        let mut files = Vec::new();
         for file in &day.longer {
             let mut stored = Vec::new();
             for interval in Interval::LONGER {
                 stored
                     .extend(read_all(folder, file, interval)?.into_iter().map(|it| (interval, it)));
             }
+            files.push((file, stored));
+        }
+        let mut latest = BTreeMap::<IntervalKey, &TableCandle>::new();
+        for (interval, candle) in files.iter().flat_map(|(_, rows)| rows) {
+            let known = latest.entry(key(*interval, candle)).or_insert(candle);
+            *known = std::cmp::max_by_key(*known, candle, |it| it.revision);
+        }
+        let mut rows = Vec::new();
+        for interval in Interval::LONGER {
+            for sum in series::roll_up(interval, minutes) {
+                // The finished candle must have a higher revision, even if no minute is added.
+                let unfinished =
+                    TableCandle { complete: false, revision: sum.revision - 1, ..sum.clone() };
+                let (key, is_finished) =
+                    (key(interval, &sum), self.is_finished(day, interval, &sum));
+                if changed.contains(&key) || is_finished && latest.get(&key) == Some(&&unfinished) {
+                    changed.insert(key);
+                    rows.push((interval, if is_finished { sum } else { unfinished }));
+                }
+            }
+        }
+        let is_changed = |(interval, candle): &(Interval, TableCandle)| {
+            changed.contains(&key(*interval, candle))
+        };
+        for (file, stored) in files {
             if stored.iter().any(is_changed) {
                 rows.extend(stored.into_iter().filter(|it| !is_changed(it)));
                 longer.replaced.push(file.clone());
@@ -300,7 +326,16 @@ impl Step {
             (a.as_str(), one.key(), one.revision).cmp(&(b.as_str(), other.key(), other.revision))
         });
         longer.files.extend(days(folder, INTERVALS, rows, |(_, it)| it.open_us, intervals::write)?);
-        Ok(waiting)
+        Ok(())
+    }
+
+    /// Returns whether a longer candle's time is over and none of its minutes is left to a later part.
+    fn is_finished(&self, day: &Day, interval: Interval, sum: &TableCandle) -> bool {
+        let (source, first) = (sum.source(), sum.open_us / MINUTE_US);
+        let minutes = IdRange { first, last: first + interval.minutes() - 1 };
+        let last = self.live.get(&source).and_then(IdSet::last);
+        last.map_or(self.now_us / MINUTE_US, |it| it + 1) > minutes.last
+            && !day.postponed.get(&source).is_some_and(|it| it.contains_any(minutes))
     }
 
     /// Decides about a minute with live trades; `None` if imports neither touch it nor have touched it.
@@ -374,6 +409,11 @@ impl Step {
         }
         Ok(sums)
     }
+}
+
+/// Returns the key of the longer candle that holds a candle's open time.
+fn key(interval: Interval, candle: &TableCandle) -> IntervalKey {
+    (interval, candle.source(), interval.floor(candle.open_us))
 }
 
 fn has(sets: &IdsBySource, source: &str, number: u64) -> bool {
