@@ -116,7 +116,7 @@ impl Backups {
         now: WallTime,
         progress: &mut dyn FnMut(&str),
     ) -> io::Result<(Manifest, u64)> {
-        let previous = self.repository.begin()?;
+        let previous = self.repository.begin(now)?;
         let files = capture::all(&self.data, previous.as_ref(), &mut self.repository, progress)?;
         let manifest = Manifest::new(now, files);
         let new_bytes = self.repository.commit(&manifest)?;

@@ -13,6 +13,9 @@ use std::path::PathBuf;
 const FORMAT: u32 = 1;
 const MANIFESTS: &str = "backups";
 const CHUNKS: &str = "chunks";
+/// Daily backups read every chunk that they share once in this many days.
+const VERIFY_DAYS: u64 = 7;
+const DAY_MS: u64 = 86_400_000;
 
 /// The contents of one backup.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -69,10 +72,22 @@ impl Repository {
     }
 
     /// Starts a backup, and returns the previous one if it is readable.
-    pub fn begin(&mut self) -> io::Result<Option<Manifest>> {
+    ///
+    /// Verifies the day's share of that backup's chunks. A bad one is written again, which repairs older backups too.
+    pub fn begin(&mut self, now: WallTime) -> io::Result<Option<Manifest>> {
         self.chunks = self.storage.list(CHUNKS)?.into_iter().map(|it| it.name).collect();
         self.new_bytes = 0;
-        Ok(self.names()?.last().and_then(|name| self.manifest(name).ok()))
+        let previous = self.names()?.last().and_then(|name| self.manifest(name).ok());
+        let is_due = |it: &&Hash| u64::from(it.0[0]) % VERIFY_DAYS == now.0 / DAY_MS % VERIFY_DAYS;
+        for hash in
+            previous.iter().flat_map(|it| &it.files).flat_map(|it| &it.chunks).filter(is_due)
+        {
+            if let Err(error) = self.chunk(hash) {
+                tracing::warn!(%error, "a chunk of the previous backup is unreadable and is not reused");
+                self.chunks.remove(&chunk_name(hash));
+            }
+        }
+        Ok(previous)
     }
 
     pub fn has(&self, file: &StoredFile) -> bool {

@@ -127,3 +127,17 @@ fn damage_is_neither_backed_up_nor_restored() {
     assert!(host.restore(&manifest, "data", true).unwrap_err().to_string().ends_with("is damaged"));
     assert_eq!(fs::read(host.path(&name)).unwrap(), b"trades");
 }
+
+#[test]
+fn a_week_of_backups_repairs_the_damaged_chunks_that_they_share() {
+    let host = Host::new();
+    let name = host.add_table_file(b"trades");
+    let (first, _) = host.back_up(0, 8).unwrap();
+    host.chunks().iter().for_each(|chunk| fs::write(chunk, b"other").unwrap());
+    assert!(host.restore(&first, "data", true).is_err());
+    for day in 1..=7 {
+        host.back_up(day * 86_400, 8).unwrap();
+    }
+    host.restore(&first, "data", true).unwrap();
+    assert_eq!(fs::read(host.path(&name)).unwrap(), b"trades");
+}
