@@ -1,12 +1,13 @@
 //! Every state of a scope has an exit: outages, limits on the controller, clean releases and ended grants.
 
 use super::world::{World, warm};
+use crate::application::IDLE;
 use crate::command::{Command, Deny, Release, RequestPromotion};
 use crate::people::Actor;
 use crate::plan::Step;
 use crate::promotion::{Kind, Outcome, Promotion, PromotionId, State, StepState};
 use crate::report::WorkerReport;
-use crate::scope::Mode;
+use crate::scope::{Mode, ScopeId, Tier};
 use crate::time::Millis;
 
 const EAST: &str = "us-east-1";
@@ -146,4 +147,25 @@ fn failover_records_the_length_of_the_outage() {
     world.advance(Millis::secs(100));
     let outage = last(&world).measured.write_pause_ms.unwrap();
     assert!((60_000..80_000).contains(&outage), "{outage}");
+}
+
+#[test]
+fn an_idle_job_is_switched_over_without_a_lease_once_it_is_approved() {
+    let job = ScopeId::new(Tier::App, "report");
+    let mut world = World::of(job.clone(), EAST, Mode::Approve);
+    world.upgrade();
+    world.advance(Millis::secs(2));
+    world.machine.scopes.get_mut(&job).unwrap().kept_until = Some(IDLE);
+    let id = world.switchover(WEST);
+    world.advance(Millis::secs(5));
+    assert_eq!(world.scope().assigned.as_str(), EAST);
+    for user in ["ben", "eve"] {
+        if last(&world).state == State::Waiting {
+            world.approve(user, id).unwrap();
+        }
+    }
+    world.advance(Millis::secs(5));
+    assert_eq!(last(&world).state, State::Ended(Outcome::Done));
+    assert_eq!(world.scope().assigned.as_str(), WEST);
+    assert!(world.scope().is_idle() && world.holder().is_none());
 }
