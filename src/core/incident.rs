@@ -32,7 +32,7 @@ const ELECTION_WITHIN: Millis = Millis::secs(10);
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct ActiveIncident {
-    /// What it is about, such as a region, a venue or a scope. It stays the same while the cause becomes clearer.
+    /// The affected region, venue or scope. It stays the same when the diagnosis changes.
     pub subject: String,
     /// The class of the diagnosis that explains the others, or `no_leader`, `region_silent`, `node_down`, `node_restored`,
     /// `node_behind` or `node_wiped`.

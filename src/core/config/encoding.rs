@@ -81,26 +81,13 @@ impl<'de> Visitor<'de> for Binary {
     }
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut fields: A) -> Result<ClusterConfig, A::Error> {
-        let short = || de::Error::custom("the configuration is truncated");
-        let flagged: u64 = fields.next_element()?.ok_or_else(short)?;
+        let flagged: u64 = required(&mut fields)?;
         let (name, timing, regions, people, scopes, limits, notify, traffic) =
-            fields.next_element()?.ok_or_else(short)?;
-        let market = match flagged & HAS_MARKET {
-            0 => Default::default(),
-            _ => fields.next_element()?.ok_or_else(short)?,
-        };
-        let services = match flagged & HAS_SERVICES {
-            0 => Default::default(),
-            _ => fields.next_element()?.ok_or_else(short)?,
-        };
-        let detection = match flagged & HAS_DETECTION {
-            0 => Default::default(),
-            _ => fields.next_element()?.ok_or_else(short)?,
-        };
-        let retention = match flagged & HAS_RETENTION {
-            0 => Default::default(),
-            _ => fields.next_element()?.ok_or_else(short)?,
-        };
+            required(&mut fields)?;
+        let market = optional(&mut fields, flagged & HAS_MARKET)?;
+        let services = optional(&mut fields, flagged & HAS_SERVICES)?;
+        let detection = optional(&mut fields, flagged & HAS_DETECTION)?;
+        let retention = optional(&mut fields, flagged & HAS_RETENTION)?;
         let version = flagged & !FLAGS;
         Ok(ClusterConfig {
             version,
@@ -118,6 +105,19 @@ impl<'de> Visitor<'de> for Binary {
             retention,
         })
     }
+}
+
+fn required<'de, A: SeqAccess<'de>, T: Deserialize<'de>>(fields: &mut A) -> Result<T, A::Error> {
+    fields.next_element()?.ok_or_else(|| de::Error::custom("the configuration is truncated"))
+}
+
+/// Reads the next field if its flag is set.
+fn optional<'de, A, T>(fields: &mut A, flag: u64) -> Result<T, A::Error>
+where
+    A: SeqAccess<'de>,
+    T: Deserialize<'de> + Default,
+{
+    if flag == 0 { Ok(T::default()) } else { required(fields) }
 }
 
 /// Before cluster version 3 a hash of this text is part of the state, so empty new fields are left out.

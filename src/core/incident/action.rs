@@ -9,7 +9,7 @@ use crate::scope::{Mode, Scope, ScopeId, Tier};
 use crate::time::Millis;
 use crate::wire::NodeCondition;
 
-/// What to do, and the command that does it.
+/// An incident's next action, with its command.
 type Action = (String, Option<String>);
 
 /// Returns the advice for a diagnosis, or `None` if the state of its scope decides that.

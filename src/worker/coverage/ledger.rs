@@ -324,7 +324,8 @@ impl Ledger {
 
     /// Returns the highest live id that a tier no longer has because it has removed what is older than `before`.
     pub fn last_expired(&self, source: &Source, stored: &IdSet, before: WallTime) -> Option<u64> {
-        let (state, before_us) = (lock(&self.0), before.0.saturating_mul(1000));
+        let before_us = Some(before.0.saturating_mul(1000)).filter(|it| *it > 0)?;
+        let state = lock(&self.0);
         let times_us = &state.sources.get(source)?.times_us;
         let (first, _) = times_us.first_key_value().filter(|(_, at_us)| **at_us < before_us)?;
         match stored.within(&IdSet::span(*first, i64::MAX.cast_unsigned())).first() {

@@ -212,7 +212,7 @@ impl Timeline {
     fn is_stale(&self, times: &Range<u64>) -> bool {
         let first = times.start / MINUTE_US;
         let minutes = IdRange { first, last: first.max(times.end.saturating_sub(1) / MINUTE_US) };
-        !self.stale.is_empty() && self.stale.missing_in(minutes) != [minutes]
+        self.stale.contains_any(minutes)
     }
 
     fn overlapping(&self, times: &Range<u64>) -> impl Iterator<Item = &(Range<u64>, Doubt)> {

@@ -39,6 +39,8 @@ pub struct CandleReader {
     revised: OnceLock<Option<BTreeMap<Source, IdSet>>>,
     /// Intervals of other sources are over if they end by then.
     now_us: u64,
+    /// The warm tier may lack minutes before this time.
+    expired_before_us: u64,
 }
 
 pub struct LiveSource {
@@ -48,8 +50,6 @@ pub struct LiveSource {
     pub closed_to_us: u64,
     pub timeline: Timeline,
     not_issued: IdSet,
-    /// The warm tier may lack minutes before this time.
-    expired_before_us: u64,
 }
 
 impl CandleReader {
@@ -62,9 +62,11 @@ impl CandleReader {
         now: WallTime,
     ) -> Result<Self, ReadError> {
         let (mut live, mut position, mut has_proofs) = (Vec::new(), Position::START, false);
+        let mut expired_before_us = 0;
         if let Some((candles, followed)) = &warm {
             let extents = candles.extents(hot.ledger())?;
             (position, has_proofs) = (extents.position, extents.proofs.newest().is_some());
+            expired_before_us = extents.proofs.expired_before().0 * 1000;
             let sources: BTreeSet<&Source> = extents.sources.keys().chain(followed).collect();
             for source in sources.into_iter().filter(|it| selects(selection, it)) {
                 let (extent, proof) = (extents.sources.get(source), extents.proofs.get(source));
@@ -83,13 +85,21 @@ impl CandleReader {
                         now,
                     ),
                     not_issued: hot.ledger().not_issued(source),
-                    expired_before_us: extents.proofs.expired_before().0 * 1000,
                 });
             }
         }
         live.sort_by(|a, b| a.key().cmp(&b.key()));
         let (warm, now_us) = (warm.map(|(candles, _)| candles), now.0 * 1000);
-        Ok(Self { warm, history, live, position, has_proofs, revised: OnceLock::new(), now_us })
+        Ok(Self {
+            warm,
+            history,
+            live,
+            position,
+            has_proofs,
+            revised: OnceLock::new(),
+            now_us,
+            expired_before_us,
+        })
     }
 
     pub fn now_us(&self) -> u64 {
@@ -210,9 +220,7 @@ impl CandleReader {
                 first: open_us / MINUTE_US,
                 last: open_us / MINUTE_US + interval.minutes() - 1,
             };
-            revised.is_none_or(|all| {
-                all.get(source).is_some_and(|it| it.missing_in(minutes) != [minutes])
-            })
+            revised.is_none_or(|all| all.get(source).is_some_and(|it| it.contains_any(minutes)))
         };
         for live in self.selected(selection) {
             let name = live.source.to_string();
@@ -244,7 +252,7 @@ impl CandleReader {
                     let start = interval.floor(minutes[0].open_us);
                     let span =
                         IdSet::span(start / MINUTE_US, start / MINUTE_US + interval.minutes() - 1);
-                    if start < live.expired_before_us {
+                    if start < self.expired_before_us {
                         partial.insert((name.clone(), start));
                     }
                     if imported.is_none_or(|it| it.within(&span).is_empty()) {

@@ -2,7 +2,7 @@
 
 use super::ReadError;
 use crate::cold::copier::Copier;
-use crate::cold::versions::{IMPORTED_MINUTES, IdsBySource, VersionStore};
+use crate::cold::versions::{Entry, IMPORTED_MINUTES, IdsBySource, VersionStore};
 use crate::cold::{CANDLES, INTERVALS, TRADES};
 use crate::fenced_log::proofs::Proofs;
 use crate::lock;
@@ -86,18 +86,20 @@ impl History {
                 let next = versions.get(table).map_or(0, |(number, _)| number + 1);
                 store.versions(table, next, u64::MAX, if at.is_none() { usize::MAX } else { 0 })
             };
-            let ids_of = |table| {
+            let ids_of = |table, unsettled: &[Entry]| {
                 let mut ids = store.ids(table)?;
-                for unsettled in unsettled(store, table)? {
+                for unsettled in unsettled {
                     unsettled.ids().for_each(|(source, new)| {
                         _ = ids.entry(source.clone()).and_modify(|it| *it = it.without(&new))
                     });
                 }
                 Ok::<_, ReadError>(ids)
             };
-            let (ids, mut warm_records) = (ids_of(TRADES)?, ids_of(CANDLES)?);
+            let unsettled_trades = unsettled(store, TRADES)?;
+            let ids = ids_of(TRADES, &unsettled_trades)?;
+            let mut warm_records = ids_of(CANDLES, &unsettled(store, CANDLES)?)?;
             warm_records.retain(|name, _| name.parse::<Token>().is_ok());
-            let stale_minutes = Arc::new(store.stale_before(&unsettled(store, TRADES)?)?);
+            let stale_minutes = Arc::new(store.stale_before(&unsettled_trades)?);
             let proofs =
                 if at.is_none() { Proofs::stored(&*store, settled)? } else { Proofs::default() };
             let (imported_minutes, first_us) =
