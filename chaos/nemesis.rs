@@ -671,10 +671,13 @@ impl Nemesis {
         }
         let place = *world.pick(&up);
         let Some(worker) = world.state().workers.get(&(WORKER + place)).cloned() else { return };
+        // No process survives a restore of its disk, so no former holder continues a restored log.
+        let is_restored = cluster.workers.get(&place).is_some_and(|it| it.disks_lost > 0);
+        let may_write = world.theme == Theme::Wild && !is_restored;
         spawn(&world.clone(), async move {
             show_token_below(&world, &worker).await;
             for _ in 0..60 {
-                if world.theme != Theme::Wild || !world.is_alive(worker.end, worker.life) {
+                if !may_write || !world.is_alive(worker.end, worker.life) {
                     return;
                 }
                 write_on(&worker).await;
