@@ -1,9 +1,9 @@
-//! Who leads, and LogTime.
+//! Leadership and LogTime.
 //!
 //! A leader first applies its own first entry: by then everything its predecessors committed is
-//! applied, so the machine's time is the highest ever stamped. From that base it counts on with its
-//! own `CLOCK_BOOTTIME`, read after the base was taken. So LogTime never runs ahead of true time by
-//! more than the clock's rate error, and stands still while there is no leader.
+//! applied, so the machine's time is the highest ever stamped. It adds [part of the election](counted_election_time)
+//! to that base, and counts on with its own `CLOCK_BOOTTIME`, read after the base was taken. So LogTime never runs
+//! ahead of true time by more than the clock's rate error, and a long time without a leader does not count.
 //!
 //! A restored cluster takes its backup's time over in one step; its leader counts from there.
 //!
@@ -11,8 +11,9 @@
 //! the anchor it was stamped by: openraft turns it away when that has passed.
 
 use crate::types::LeaderId;
-use cryptorun_core::time::{LogTime, Millis, Stamp};
+use cryptorun_core::time::{LogTime, Millis, Stamp, Timing};
 use cryptorun_platform::clock::{BootTime, Clock};
+use std::time::Duration;
 
 /// Where a leadership's LogTime starts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -27,6 +28,18 @@ impl Anchor {
         let since = (clock.boot() - self.at).as_millis();
         let since = Millis(u64::try_from(since).unwrap_or(u64::MAX));
         Stamp { log: self.base + since, wall: clock.wall() }
+    }
+}
+
+/// Returns the time that a new leader adds to LogTime, if its predecessors' last entry arrived `elapsed` ago.
+///
+/// Every earlier stamp was given before that entry arrived, so any part of `elapsed` is safe to count. Counting it
+/// lets the leases of a lost leader's region expire sooner. Only the shortest possible election counts, which leaves
+/// healthy holders time to find the new leader. After a longer outage nothing counts, and they keep their leases.
+pub(crate) fn counted_election_time(timing: &Timing, elapsed: Duration) -> Millis {
+    match Millis::from(elapsed) {
+        elapsed if elapsed > timing.holder_span() => Millis::ZERO,
+        elapsed => elapsed.min(Millis(timing.election_max.0 + timing.election_min.0)),
     }
 }
 
@@ -48,7 +61,6 @@ mod tests {
     use super::*;
     use cryptorun_core::time::WallTime;
     use cryptorun_platform::clock::ManualClock;
-    use std::time::Duration;
 
     #[test]
     fn time_counts_from_the_base_and_ignores_the_wall() {

@@ -17,6 +17,7 @@ use crate::disk_id::DiskId;
 use crate::error::StartError;
 use crate::types::{LogEntry, LogId, TypeConfig, Vote};
 use async_trait::async_trait;
+use cryptorun_platform::clock::{BootTime, Clock};
 use cryptorun_platform::disk::{Disk, SyncMode};
 use cryptorun_platform::segments::{Batch, Driver, Log, Owner, Record, Settings};
 use openraft::storage::{IOFlushed, LogState, RaftLogStorage};
@@ -61,6 +62,17 @@ pub struct LogStore {
     log: Log,
     memory: Arc<Mutex<Memory>>,
     gate: Arc<dyn PurgeGate>,
+    clock: Option<Arc<dyn Clock>>,
+}
+
+/// Tells when entries were appended. Unlike a [`LogStore`], it does not keep the log open.
+pub(crate) struct AppendTimes(Arc<Mutex<Memory>>);
+
+impl AppendTimes {
+    /// Returns `None` for an entry that this process did not append, or that is purged.
+    pub fn of(&self, index: u64) -> Option<BootTime> {
+        lock(&self.0).entry(index)?.appended_at
+    }
 }
 
 struct Memory {
@@ -78,6 +90,7 @@ struct Held {
     entry: LogEntry,
     /// No segment below this one holds it.
     segment: u64,
+    appended_at: Option<BootTime>,
 }
 
 impl LogStore {
@@ -110,7 +123,7 @@ impl LogStore {
         let shown = disk.show(dir);
         let (log, records) = Log::open(disk, dir, settings, driver)?;
         let known = lock(&memory).replay(&records, &shown)?;
-        let store = Self { log, memory, gate };
+        let store = Self { log, memory, gate, clock: None };
         if !known {
             store.lazy(&LogRecord::Disk(drawn)); // Before anything that is promised under it.
         }
@@ -138,6 +151,15 @@ impl LogStore {
         if before.unwrap_or_default() != batches {
             self.lazy(&LogRecord::Peer { node, batches });
         }
+    }
+
+    /// Makes this handle and its clones record when they append an entry.
+    pub(crate) fn with_clock(self, clock: Arc<dyn Clock>) -> Self {
+        Self { clock: Some(clock), ..self }
+    }
+
+    pub(crate) fn append_times(&self) -> AppendTimes {
+        AppendTimes(self.memory.clone())
     }
 
     /// The log underneath, for watching and closing.
@@ -259,7 +281,7 @@ impl Memory {
         if self.purged.is_some_and(|purged| index <= purged.index) {
             return;
         }
-        self.entries.push_back(Held { entry, segment });
+        self.entries.push_back(Held { entry, segment, appended_at: None });
     }
 
     fn check(&mut self, path: &Path) -> Result<(), StartError> {
@@ -364,7 +386,8 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         put_record(&mut body, &record).map_err(unencodable)?;
         if let LogRecord::Append(entries) = record {
             let segment = self.log.current_segment();
-            let held = entries.into_iter().map(|entry| Held { entry, segment });
+            let appended_at = self.clock.as_ref().map(|it| it.boot());
+            let held = entries.into_iter().map(|entry| Held { entry, segment, appended_at });
             self.memory().entries.extend(held);
         }
         let done = Box::new(move |result| done.io_completed(result));

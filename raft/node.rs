@@ -172,7 +172,8 @@ impl Node {
                 settings.driver(&platform),
                 gate.clone(),
                 DiskId::draw(platform.random.as_ref()),
-            )?;
+            )?
+            .with_clock(platform.clock.clone());
             let audit = AuditLog::open(
                 disk.clone(),
                 &dir.join("audit"),

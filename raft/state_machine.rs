@@ -18,8 +18,8 @@ use crate::codec::snapshot::{AppliedState, decode, encode, read_where};
 use crate::codec::{CodecError, record};
 use crate::disk_id::MemberDisks;
 use crate::error::{Outdated, StartError};
-use crate::leadership::Anchor;
-use crate::log_store::{LogStore, PurgeGate};
+use crate::leadership::{Anchor, counted_election_time};
+use crate::log_store::{AppendTimes, LogStore, PurgeGate};
 use crate::probe::{AppliedEntry, Probe};
 use crate::snapshot::{LoadedSnapshot, Snapshots};
 use crate::state_store::{self, StateStore, StoreError};
@@ -84,6 +84,7 @@ pub(crate) struct Inner {
     /// State hashes by index, the newest last.
     hashes: Mutex<VecDeque<(u64, Hash)>>,
     anchor: watch::Sender<Option<Anchor>>,
+    append_times: AppendTimes,
     /// Audit bodies may be missing: somebody should fetch them.
     pub(crate) audit_gap: Notify,
     /// Why this program stopped applying.
@@ -202,6 +203,7 @@ impl StateMachine {
             followers: Subscribers::default(),
             hashes: Mutex::default(),
             anchor: watch::Sender::new(None),
+            append_times: log.append_times(),
             audit_gap: Notify::new(),
             outdated: OnceLock::new(),
             disks,
@@ -378,9 +380,15 @@ impl Inner {
             });
         }
         if log_id.leader_id.node_id == self.id && (!self.leads(entry) || jumped(machine, entry)) {
-            let base = machine.now().log;
+            let mut base = machine.now().log;
             // Read after the base was taken: LogTime may only fall behind true time.
             let at = self.clock.boot();
+            if matches!(entry.payload, EntryPayload::Blank)
+                && let Some(timing) = machine.timing()
+                && let Some(arrived) = self.append_times.of(log_id.index.saturating_sub(1))
+            {
+                base = base + counted_election_time(timing, at - arrived);
+            }
             self.anchor.send_replace(Some(Anchor { leader: log_id.leader_id, base, at }));
         }
         let changed = held.machine.last_change() == log_id.index;

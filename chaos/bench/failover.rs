@@ -127,7 +127,7 @@ async fn regions(options: &Options) -> Result<bool, BenchError> {
     for _ in 0..options.regions {
         took.push(ours::region_lost(options.place.lab("region")).await?);
     }
-    Ok(shown("region lost to new authority, profile near, auto, detection 5 s", &took) <= 8_000.0)
+    Ok(shown("region lost to new authority, profile near, auto, detection 5 s", &took) <= 7_000.0)
 }
 
 /// The two programs take turns, so that both meet the same load.

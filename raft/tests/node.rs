@@ -292,19 +292,27 @@ async fn followers_say_who_leads_and_append_nothing() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn log_time_grows_across_leaders_and_stands_without_one() {
+async fn log_time_counts_the_shortest_election_and_no_longer_outage() {
     let mut cluster = Cluster::of_three().await;
     cluster.found().await;
     tokio::time::sleep(Duration::from_secs(5)).await;
+    let begun = tokio::time::Instant::now();
     let before = cluster.propose(worker(), session(1)).await.stamp.log;
     assert!(before >= LogTime(5_000), "{before}");
     let dead = cluster.leader().await;
     let disk = cluster.crash(dead);
     let after = cluster.propose(worker(), session(2)).await.stamp.log;
-    assert!(after >= before);
-    // What passed without a leader is not counted: at least the followers' lease for the old one.
-    assert!(after.since(before).0 < 300, "{before} {after}");
+    let (counted, passed) = (after.since(before), Millis::from(begun.elapsed()));
+    assert!((450..=passed.0).contains(&counted.0), "{counted} of {passed}");
+
+    let second = cluster.leader().await;
+    let second_disk = cluster.crash(second);
+    tokio::time::sleep(Duration::from_secs(5)).await;
+    // Its log is older, so the node that stayed up is elected.
     cluster.start(dead, disk, MemoryStore::default()).await;
+    let later = cluster.propose(worker(), session(3)).await.stamp.log;
+    assert!(later.since(after).0 < 300, "{after} {later}");
+    cluster.start(second, second_disk, MemoryStore::default()).await;
     cluster.level().await;
 }
 

@@ -13,7 +13,7 @@ const CHANGES_MAX: u32 = 3;
 /// When a region dies, its peers report that at different moments. Until then it looks like a cut link.
 const CONFIRMED_AFTER: Millis = Millis::secs(3);
 /// A region's silence can be this much shorter than the loss of its probes: its last report may commit after the
-/// first lost probe, and if its node led, the log's time stands still until the election has ended.
+/// first lost probe, and if its node led, the log's time may omit the election.
 const SILENCE_LAGS_BY: Millis = Millis::secs(6);
 
 /// Returns for how long no other region has reached a region's node, if its reports have stopped as well.
