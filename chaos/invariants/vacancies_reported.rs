@@ -1,6 +1,7 @@
 //! Liveness: users are told about every scope that stays vacant, and no promotion outlives its grant.
 //!
-//! Time is counted on the log's clock, which stands still while no leader could act.
+//! Only time in which a leader could act counts. Between two entries, that is the smaller of the log's time and the
+//! true time: a leader without a quorum stamps entries that are committed later, all at once.
 
 use super::{Event, Invariant, Once};
 use crate::tally::Tally;
@@ -18,13 +19,15 @@ const REACTION: Millis = Millis::secs(10);
 #[derive(Default)]
 pub struct VacanciesReported {
     once: Once,
-    /// The time since which each vacant scope has been overdue without a report.
-    unreported: BTreeMap<ScopeId, LogTime>,
+    /// The log's time and the true time at which the latest entry was first applied.
+    latest: Option<(LogTime, Duration)>,
+    /// The time for which each vacant scope has been overdue without a report.
+    unreported: BTreeMap<ScopeId, Millis>,
     reported: u64,
 }
 
 impl VacanciesReported {
-    fn judge(&mut self, machine: &Machine, scope: &Scope) -> Result<(), String> {
+    fn judge(&mut self, machine: &Machine, scope: &Scope, passed: Millis) -> Result<(), String> {
         let now = machine.now().log;
         let is_vacant =
             scope.lease.is_none() && scope.reservation.is_none() && !scope.history.is_empty();
@@ -43,7 +46,8 @@ impl VacanciesReported {
             self.unreported.remove(&scope.id);
             return Ok(());
         }
-        match now.since(*self.unreported.entry(scope.id.clone()).or_insert(now)) > REACTION {
+        let unreported = self.unreported.entry(scope.id.clone());
+        match *unreported.and_modify(|it| it.0 += passed.0).or_insert(Millis::ZERO) > REACTION {
             true => Err(format!(
                 "{} has been vacant for {vacant_for} without a request or a notice",
                 scope.id
@@ -67,12 +71,15 @@ impl Invariant for VacanciesReported {
         "vacancies_reported"
     }
 
-    fn see(&mut self, _: Duration, event: &Event<'_>) -> Result<(), String> {
+    fn see(&mut self, at: Duration, event: &Event<'_>) -> Result<(), String> {
         match event {
             Event::Applied { seen, .. }
                 if self.once.is_new(seen) && seen.machine.has_cluster_version(LIVENESS_SINCE) =>
             {
-                seen.machine.scopes().values().try_for_each(|scope| self.judge(seen.machine, scope))
+                let (machine, now) = (seen.machine, seen.machine.now().log);
+                let (log_before, at_before) = self.latest.replace((now, at)).unwrap_or((now, at));
+                let passed = now.since(log_before).min(Millis::from(at - at_before));
+                machine.scopes().values().try_for_each(|scope| self.judge(machine, scope, passed))
             }
             _ => Ok(()),
         }
