@@ -22,7 +22,7 @@ pub use data::degraded_holder;
 pub use health::health;
 pub use links::node_unreachable;
 pub use lost::{gone, region_lost};
-pub use troubles::{cause, stalled_holder, troubles};
+pub use troubles::{cause, stalled_holder, troubles, worst_disk};
 pub use workers::has_renewing_worker;
 
 use crate::machine::Machine;

@@ -50,14 +50,7 @@ pub(super) fn best_feeds(workers: &[(&Session, Millis)]) -> BTreeMap<String, Fee
 }
 
 pub(super) fn worst_disk(workers: &[(&Session, Millis)]) -> DiskState {
-    let rank = |disk: DiskState| match disk {
-        DiskState::Ok => 0,
-        DiskState::Slow => 1,
-        DiskState::Full => 2,
-        DiskState::Failed => 3,
-    };
-    let disks = workers.iter().map(|(session, _)| session.report.disk);
-    disks.max_by_key(|disk| rank(*disk)).unwrap_or_default()
+    workers.iter().map(|(session, _)| session.report.disk).max().unwrap_or_default()
 }
 
 #[cfg(test)]

@@ -91,7 +91,10 @@ fn answers_late(machine: &Machine, region: &RegionName) -> Option<Vec<String>> {
 pub(super) fn inside(machine: &Machine) -> Vec<Diagnosis> {
     let mut found = Vec::new();
     for record in fresh(machine) {
-        for (trouble, since) in &record.troubles {
+        // A worker reports its disk together with the checks that it fails, before its node repeats it.
+        let mut troubles = record.troubles.clone();
+        troubles.entry(Trouble::Disk).or_insert(machine.now().log);
+        for (trouble, since) in &troubles {
             let Some((class, severity, evidence)) = class_of(machine, record, trouble) else {
                 continue;
             };
@@ -103,6 +106,13 @@ pub(super) fn inside(machine: &Machine) -> Vec<Diagnosis> {
     found
 }
 
+/// Returns the worst state of a disk that a region's node or one of its workers reports.
+pub fn worst_disk(machine: &Machine, region: &RegionName) -> DiskState {
+    let workers = machine.live_workers().filter(|session| session.region == *region);
+    let of_node = machine.regions().get(region).map(|record| record.report.disk);
+    workers.map(|session| session.report.disk).chain(of_node).max().unwrap_or_default()
+}
+
 fn class_of(
     machine: &Machine,
     record: &RegionRecord,
@@ -111,7 +121,7 @@ fn class_of(
     let (report, region) = (&record.report, record.name.clone());
     Some(match trouble {
         Trouble::Disk => {
-            let (severity, what) = match report.disk {
+            let (severity, what) = match worst_disk(machine, &region) {
                 DiskState::Ok => return None,
                 DiskState::Slow => (Severity::Ticket, "its syncs take longer than a second"),
                 DiskState::Full => (Severity::Page, "it is full: it keeps what it has"),

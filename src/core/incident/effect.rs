@@ -31,9 +31,9 @@ pub(super) fn headline(machine: &Machine, group: &Group<'_>, local: &LocalView) 
         Class::RegionLost { region } => format!("{region} has not responded for {}", found.lasting),
         Class::Drained { region } => format!("{region} is drained"),
         Class::SlowDisk { region } => {
-            let state = match machine.regions().get(region).map(|it| it.report.disk) {
-                Some(DiskState::Full) => "is full",
-                Some(DiskState::Failed) => "has failed",
+            let state = match diagnose::worst_disk(machine, region) {
+                DiskState::Full => "is full",
+                DiskState::Failed => "has failed",
                 _ => "is slow",
             };
             format!("a disk in {region} {state}")

@@ -116,6 +116,19 @@ fn full_disk_explains_its_degraded_holder() {
 }
 
 #[test]
+fn full_disk_explains_failed_checks_before_the_node_reports_it() {
+    let mut world = world();
+    world.worker_says.insert(EAST.into(), |report| {
+        report.disk = DiskState::Full;
+        let full = CheckResult::Fail("no space".to_owned());
+        report.scopes.values_mut().for_each(|it| it.set_check(Check::Chain, &full));
+    });
+    world.advance(Millis::secs(2));
+    let headlines: Vec<String> = seen(&world).into_iter().map(|it| it.headline).collect();
+    assert_eq!(headlines, ["a disk in us-east-1 is full"]);
+}
+
+#[test]
 fn unrelated_faults_stay_separate_incidents() {
     let mut world = world();
     world.cut.insert(("us-west-2".into(), "eu-west-1".into()), world.now);
