@@ -10,8 +10,10 @@ use std::borrow::Cow;
 
 /// A link that changed more often within [`WINDOW`] is flapping.
 const CHANGES_MAX: u32 = 3;
-/// When a region dies, its peers report that at different moments. Until then it looks like a cut link.
 const CONFIRMED_AFTER: Millis = Millis::secs(3);
+/// When a node or a worker dies, its peers report that at different moments, and the first report looks like a bad
+/// link. A failure that only one end sees therefore counts once the other end has reported this long after its start.
+const OUTLIVED_BY: Millis = Millis::secs(5);
 /// A region's silence can be this much shorter than the loss of its probes: its last report may commit after the
 /// first lost probe, and if its node led, the log's time may omit the election.
 const SILENCE_LAGS_BY: Millis = Millis::secs(6);
@@ -106,6 +108,8 @@ fn link_between(
 ) -> Option<Diagnosis> {
     let (class, lasting) = match (down(a, &b.name), down(b, &a.name)) {
         (None, None) => return None,
+        (Some(ab), None) if !has_outlived(b, a, ab) => return None,
+        (None, Some(ba)) if !has_outlived(a, b, ba) => return None,
         // Both wait for answers in vain; but whose probes come in, and whose do not?
         (Some(ab), Some(ba)) => match (hears(a, &b.name), hears(b, &a.name)) {
             (true, false) => (one_way(a, b), ab),
@@ -121,6 +125,12 @@ fn link_between(
         format!("both {} and {} report through the log", a.name, b.name),
     ];
     Some(harmless(class, lasting, evidence))
+}
+
+/// Returns whether a region has reported well after the start of a failure that a witness has seen for `lasting`.
+fn has_outlived(region: &RegionRecord, witness: &RegionRecord, lasting: Millis) -> bool {
+    let times = region.reported_at.zip(witness.reported_at);
+    times.is_some_and(|(reported, witnessed)| reported + lasting >= witnessed + OUTLIVED_BY)
 }
 
 /// A link to a region whose reports do not come through, while a third region reaches it.

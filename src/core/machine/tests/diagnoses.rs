@@ -318,6 +318,24 @@ fn a_link_that_goes_and_comes_is_flapping_whatever_it_is_now() {
 }
 
 #[test]
+fn a_failure_that_one_end_sees_is_a_bad_link_only_if_the_other_end_reports_afterwards() {
+    let seen_after = |is_east_silent: bool| {
+        let mut world = World::running(Mode::Approve);
+        if is_east_silent {
+            world.mute.insert(EAST.into());
+        }
+        world.advance(Millis::secs(3));
+        say(&mut world, WEST, |report| {
+            report.control.insert(EAST.into(), Path::down(Millis::secs(6)));
+        });
+        world.advance(Millis::secs(1));
+        classes(&world)
+    };
+    assert_eq!(seen_after(false), ["one_way_link us-west-2 ↛ us-east-1"]);
+    assert_eq!(seen_after(true), [""; 0]);
+}
+
+#[test]
 fn whose_probes_still_come_in_says_which_way_a_link_fails() {
     let mut world = World::running(Mode::Approve);
     let now = world.now;
