@@ -11,7 +11,9 @@ use cryptorun_control::log::{
     ReadError, ReadInfo, Voters,
 };
 use cryptorun_core::audit::AuditEntry;
+use cryptorun_core::command::Command;
 use cryptorun_core::machine::Machine;
+use cryptorun_core::people::Actor;
 use cryptorun_core::position::Hash;
 use cryptorun_core::record::RecordKey;
 use cryptorun_core::time::{LogTime, Millis};
@@ -53,6 +55,12 @@ impl Log for SimLog {
     async fn propose(&self, proposal: Proposal) -> Result<Committed, ProposeError> {
         let command = proposal.command.clone();
         let keyed = proposal.request.is_some();
+        if mutants::is("vacancy_not_reported")
+            && proposal.actor == Actor::Controller
+            && matches!(command, Command::RequestPromotion(_) | Command::OpenIncident(_))
+        {
+            return Err(ProposeError::NoLeader);
+        }
         if proposal.via.is_some() {
             self.world.tally("forwarded");
         }

@@ -57,6 +57,7 @@ pub const ALL: &[Mutant] = &[
     wrapped("unknown_called_failed", "an unknown outcome is said to have done nothing"),
     wrapped("proposed_again_when_unknown", "an unknown outcome is proposed again, without its key"),
     wrapped("answer_of_another_index", "an answer names the index after its own"),
+    wrapped("vacancy_not_reported", "the controller's requests and incidents never reach the log"),
     wrapped("warm_log_lies", "a worker's batch log is never synced"),
     wrapped("queue_before_sync", "a worker's queue acknowledges before its sync"),
     // Leases.
