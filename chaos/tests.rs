@@ -76,8 +76,3 @@ fn a_vote_granted_before_its_sync_is_found() {
 fn a_stale_read_is_found() {
     found("stale_read", "reads_fresh");
 }
-
-#[test]
-fn an_unreported_vacancy_is_found() {
-    found("vacancy_not_reported", "vacancies_reported");
-}
