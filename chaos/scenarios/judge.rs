@@ -3,8 +3,9 @@
 use crate::Arguments;
 use crate::verdict::Verdicts;
 use crate::world::{Before, Trouble, Wish, World, cold, warm_eu};
-use cryptorun_core::scope::ScopeId;
-use cryptorun_core::wire::{Fate, Journal};
+use cryptorun_core::report::Fork;
+use cryptorun_core::scope::{ScopeId, Tier};
+use cryptorun_core::wire::{Fate, Journal, JournalRange};
 use cryptorun_lab::demo::proof;
 use cryptorun_lab::demo::stages::warm;
 use cryptorun_lab::demo::tiers;
@@ -86,15 +87,30 @@ pub fn one_writer(scope: &ScopeId, journals: &BTreeMap<String, Journal>, verdict
     }
 }
 
-/// What was cut off or came too late is in a named fork, row by row.
+/// Returns whether the forks hold every write that the journal records as forked.
+///
+/// A cold fork counts trades while the journal counts table versions, so their record numbers are compared instead.
+pub fn forks_hold(scope: &ScopeId, forked: &[&JournalRange], forks: &[&Fork]) -> bool {
+    if scope.tier != Tier::Cold {
+        return forked.iter().map(|it| it.rows).sum::<u64>()
+            == forks.iter().map(|it| it.rows).sum::<u64>();
+    }
+    let holds = |fork: &Fork, range: &JournalRange| {
+        fork.token == range.token && fork.from_seq <= range.from_seq && range.to_seq <= fork.to_seq
+    };
+    forked.iter().all(|range| range.rows == 0 || forks.iter().any(|fork| holds(fork, range)))
+        && forks.iter().all(|fork| forked.iter().any(|range| holds(fork, range)))
+}
+
+/// Checks that every forked or late write is in a named fork.
 pub fn forks_are_named(
     scope: &ScopeId,
     journals: &BTreeMap<String, Journal>,
     verdicts: &mut Verdicts,
 ) {
     for (region, journal) in journals {
-        let ranges = journal.ranges.iter().filter(|range| range.fate == Fate::Forked);
-        let noted: u64 = ranges.map(|range| range.rows).sum();
+        let forked: Vec<_> = journal.ranges.iter().filter(|it| it.fate == Fate::Forked).collect();
+        let noted: u64 = forked.iter().map(|range| range.rows).sum();
         let kept: u64 = journal.forks.iter().map(|fork| fork.rows).sum();
         if noted == 0 && kept == 0 {
             continue;
@@ -102,7 +118,8 @@ pub fn forks_are_named(
         let names: Vec<String> =
             journal.forks.iter().map(|fork| format!("{} {} rows", fork.name, fork.rows)).collect();
         let text = format!("{region}: {noted} rows noted as forked; kept: {}", names.join(", "));
-        verdicts.check(&format!("{scope} forks are named and counted"), noted == kept, text);
+        let holds = forks_hold(scope, &forked, &journal.forks.iter().collect::<Vec<_>>());
+        verdicts.check(&format!("{scope} forks are named and counted"), holds, text);
     }
 }
 

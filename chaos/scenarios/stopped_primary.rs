@@ -190,7 +190,6 @@ fn judge_journals(
     let fenced: u64 = of(own, Fate::Fenced).iter().map(|range| range.rows).sum();
     let rows: u64 = forked.iter().map(|range| range.rows).sum();
     let kept: Vec<_> = own.forks.iter().filter(|fork| fork.token == token).collect();
-    let kept_rows: u64 = kept.iter().map(|fork| fork.rows).sum();
     let names: Vec<String> = kept
         .iter()
         .map(|fork| format!("{} {} rows {} bytes", fork.name, fork.rows, fork.bytes))
@@ -200,7 +199,11 @@ fn judge_journals(
         false => format!("{rows} rows forked, {fenced} fenced; {}", names.join(", ")),
     };
     let name = format!("{scope}: its own bytes are in a named fork with their count");
-    verdicts.check(&name, rows == kept_rows, text);
+    verdicts.check(
+        &name,
+        judge::forks_hold(scope, &forked.iter().collect::<Vec<_>>(), &kept),
+        text,
+    );
 }
 
 #[derive(Default)]
