@@ -13,6 +13,8 @@ use std::path::Path;
 
 const NAME: &str = "rolling-upgrade";
 const TEXT: &str = include_str!("../../../docs/runbooks/rolling-upgrade.md");
+/// A released program stops at the cluster version or at a log record of that version, whichever it reads first.
+const REFUSALS: [&str; 2] = ["cluster version", "start the program that wrote it, or a newer one"];
 const REFUSED_WITHIN: Millis = Millis::secs(15);
 
 pub async fn run(arguments: &Arguments, verdicts: &mut Verdicts) -> Result<(), Trouble> {
@@ -80,7 +82,8 @@ async fn older_is_refused(
         .until("the older program's refusal", REFUSED_WITHIN, async |world| {
             let log = world.log_of(&node);
             let new = log.get(before..).unwrap_or(&log);
-            Ok(new.lines().find(|line| line.contains("cluster version")).map(str::to_owned))
+            let is_refusal = |line: &&str| REFUSALS.iter().any(|text| line.contains(text));
+            Ok(new.lines().find(is_refusal).map(str::to_owned))
         })
         .await;
     install(new, &world.lab.program)?;
