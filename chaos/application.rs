@@ -13,7 +13,7 @@ use crate::spawn::{Life, SimSpawn};
 use crate::world::{Theme, World};
 use cryptorun_client::lease::{Candidate, Tenure};
 use cryptorun_client::session::control::Caller;
-use cryptorun_core::scope::{ScopeId, Tier};
+use cryptorun_core::model::scope::{ScopeId, Tier};
 use cryptorun_platform::Platform;
 use cryptorun_platform::disk::SimDisk;
 use cryptorun_platform::random::SeededRandom;

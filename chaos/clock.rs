@@ -4,7 +4,7 @@
 //! promised without clocks is held against the product.
 
 use crate::world::World;
-use cryptorun_core::time::WallTime;
+use cryptorun_core::types::time::WallTime;
 use cryptorun_platform::clock::{BootTime, Clock};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;

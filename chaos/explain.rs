@@ -2,7 +2,7 @@
 
 use crate::invariants::entry_of;
 use crate::world::Outcome;
-use cryptorun_core::command::Command;
+use cryptorun_core::model::command::Command;
 use cryptorun_raft::probe::AppliedEntry;
 use std::fmt::Write as _;
 

@@ -20,9 +20,9 @@ use crate::directed::rest;
 use crate::world::{Outcome, World};
 use cryptorun_control::history::{History, LineBody};
 use cryptorun_control::views;
-use cryptorun_core::diagnose::{Class, Diagnosis, diagnose};
-use cryptorun_core::people::Actor;
-use cryptorun_core::time::WallTime;
+use cryptorun_core::machine::diagnose::{Class, Diagnosis, diagnose};
+use cryptorun_core::model::users::Actor;
+use cryptorun_core::types::time::WallTime;
 use cryptorun_platform::disk::SimDisk;
 use fault::Fault;
 use std::collections::{BTreeMap, BTreeSet};
@@ -351,6 +351,6 @@ fn secs(span: Option<&Duration>) -> String {
 }
 
 /// A region's name as diagnoses have it.
-fn named(place: u64) -> cryptorun_core::region::RegionName {
+fn named(place: u64) -> cryptorun_core::types::region::RegionName {
     region(place).into()
 }

@@ -11,7 +11,7 @@ use cryptorun_client::session::control::{Call, CallFailed, Control};
 use cryptorun_control::api::{Api, KnownVersions};
 use cryptorun_control::caller::Caller;
 use cryptorun_control::problem::ApiError;
-use cryptorun_core::session::SessionKey;
+use cryptorun_core::model::session::SessionKey;
 use cryptorun_core::wire::RenewRequest;
 use cryptorun_platform::https::Events;
 use serde::Serialize;

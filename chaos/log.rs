@@ -10,15 +10,15 @@ use cryptorun_control::log::{
     LocalSnapshot, Log, LogPositions, Member, MemberError, MemberView, Proposal, ProposeError,
     ReadError, ReadInfo, Voters,
 };
-use cryptorun_core::audit::AuditEntry;
-use cryptorun_core::command::Command;
 use cryptorun_core::machine::Machine;
-use cryptorun_core::people::Actor;
-use cryptorun_core::position::Hash;
-use cryptorun_core::record::RecordKey;
-use cryptorun_core::time::{LogTime, Millis};
+use cryptorun_core::model::audit::AuditEntry;
+use cryptorun_core::model::command::Command;
+use cryptorun_core::model::node_condition::NodeCondition;
+use cryptorun_core::model::record::RecordKey;
+use cryptorun_core::model::users::Actor;
+use cryptorun_core::types::position::Hash;
+use cryptorun_core::types::time::{LogTime, Millis};
 use cryptorun_core::wire::Consistency;
-use cryptorun_core::wire::NodeCondition;
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;

@@ -5,7 +5,7 @@
 //! the product: `mutants/*.patch`, which `mutants/build` applies to a copy of the tree.
 
 use crate::stories::Story;
-use cryptorun_core::time::WallTime;
+use cryptorun_core::types::time::WallTime;
 use cryptorun_platform::disk::{Disk, DiskFile, DiskLock, FileInfo, Open, SimDisk, SyncMode};
 use cryptorun_raft::state_store::{StoreError, WriteBatch};
 use cryptorun_raft::{MemoryStore, StateStore};

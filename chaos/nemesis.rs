@@ -14,12 +14,12 @@ use crate::net::spawn;
 use crate::network::{PERSON, WORKER, ends_of};
 use crate::world::{Theme, World};
 use cryptorun_control::log::Proposal;
-use cryptorun_core::command::{Command, Grant};
-use cryptorun_core::people::Actor;
-use cryptorun_core::position::Position;
-use cryptorun_core::scope::ScopeId;
-use cryptorun_core::time::WallTime;
-use cryptorun_core::token::Token;
+use cryptorun_core::model::command::{Command, Grant};
+use cryptorun_core::model::scope::ScopeId;
+use cryptorun_core::model::users::Actor;
+use cryptorun_core::types::position::Position;
+use cryptorun_core::types::time::WallTime;
+use cryptorun_core::types::token::Token;
 use cryptorun_core::wire::{Fate, TransferRequest};
 use cryptorun_platform::disk::{Fault, Keep, SimDisk};
 use cryptorun_worker::fenced_log::fence::SinkError;
@@ -815,5 +815,5 @@ fn snapshot(cluster: &mut Cluster) {
 
 /// The registers' scopes.
 pub(crate) fn register(group: &str) -> ScopeId {
-    ScopeId::new(cryptorun_core::scope::Tier::Warm, group)
+    ScopeId::new(cryptorun_core::model::scope::Tier::Warm, group)
 }

@@ -12,10 +12,10 @@ use crate::world::{Theme, World};
 use cryptorun_control::api::{Api, ReadQuery};
 use cryptorun_control::caller::Caller;
 use cryptorun_control::problem::ApiError;
-use cryptorun_core::command::Outcome;
-use cryptorun_core::promotion::{Kind, Promotion, PromotionId, State};
-use cryptorun_core::reconcile::digest;
-use cryptorun_core::scope::Tier;
+use cryptorun_core::model::command::Outcome;
+use cryptorun_core::model::promotion::{Kind, Promotion, PromotionId, State};
+use cryptorun_core::model::reconcile::digest;
+use cryptorun_core::model::scope::Tier;
 use cryptorun_core::wire::{
     Accepted, PauseRequest, PromotionRequest, ReasonRequest, ReconcileRequest,
 };

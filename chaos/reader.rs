@@ -12,7 +12,7 @@ use crate::world::World;
 use bytes::Bytes;
 use cryptorun_archive::version::{DataFile, Version};
 use cryptorun_archive::{candles, trades};
-use cryptorun_core::position::Hash;
+use cryptorun_core::types::position::Hash;
 use cryptorun_platform::disk::Disk;
 use cryptorun_platform::segments::LogOffset;
 use cryptorun_worker::ingest::feed::FeedEvent;

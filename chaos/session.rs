@@ -7,7 +7,7 @@ use crate::worker::name;
 use crate::world::World;
 use cryptorun_client::session::client::SessionClient;
 use cryptorun_client::session::state::SessionState;
-use cryptorun_core::scope::ScopeId;
+use cryptorun_core::model::scope::ScopeId;
 use std::sync::Arc;
 use std::time::Duration;
 

@@ -16,8 +16,8 @@ use crate::world::World;
 use cryptorun_client::session::client::SessionClient;
 use cryptorun_client::session::control::Caller;
 use cryptorun_client::session::state::SessionState;
-use cryptorun_core::position::Hash;
-use cryptorun_core::scope::{ScopeId, Tier};
+use cryptorun_core::model::scope::{ScopeId, Tier};
+use cryptorun_core::types::position::Hash;
 use cryptorun_core::wire::Fate;
 use cryptorun_platform::Platform;
 use cryptorun_platform::disk::SimDisk;
@@ -304,7 +304,7 @@ async fn watch_sink(world: Arc<World>, worker: WorkerHandle, sink: Sink) {
 }
 
 /// The newest own write that became visible.
-fn visible(sink: &Sink) -> Option<(cryptorun_core::token::Token, u64)> {
+fn visible(sink: &Sink) -> Option<(cryptorun_core::types::token::Token, u64)> {
     let journal = sink.journal();
     let newest = journal.iter().rev().find(|range| range.fate == Fate::Visible)?;
     Some((newest.token, newest.to_seq))

@@ -13,7 +13,7 @@ use crate::pager::Taken;
 use crate::stories::{Story, Told};
 use crate::tally::Tally;
 use crate::worker::WorkerHandle;
-use cryptorun_core::scope::ScopeId;
+use cryptorun_core::model::scope::ScopeId;
 use cryptorun_platform::net::Service;
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};

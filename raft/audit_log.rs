@@ -5,13 +5,13 @@
 //! install the numbers in between are missing; [`AuditLog::missing`] says which, and the node asks
 //! its peers. Bodies after a gap are held back in memory until it is filled.
 //!
-//! Where the audit begins is agreed upon ([`cryptorun_core::audit::marks`]): what lies before is not
+//! Where the audit begins is agreed upon ([`cryptorun_core::model::audit::marks`]): what lies before is not
 //! waited for, and goes a segment at a time.
 
 use crate::codec::frame::{self, Fields, Kind};
 use crate::codec::{self, CodecError};
 use crate::error::StartError;
-use cryptorun_core::audit::AuditEntry;
+use cryptorun_core::model::audit::AuditEntry;
 use cryptorun_platform::disk::Disk;
 use cryptorun_platform::segments::{Driver, Log, LogOffset, Owner, Record, Replay, Settings};
 use std::collections::BTreeMap;

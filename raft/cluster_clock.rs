@@ -3,9 +3,9 @@
 //! A node and the worker beside it share their host's clock, so neither can judge the other. The peers' clocks are
 //! therefore carried forward on this host's boot clock, and a step of any one wall clock does not move the result.
 
-use cryptorun_core::diagnose::{CLOCK_CRITICAL_MS, CLOCK_TARGET_MS, CLOCK_WARN_MS};
-use cryptorun_core::offset::Offset;
-use cryptorun_core::time::{Millis, WallTime};
+use cryptorun_core::machine::diagnose::{CLOCK_CRITICAL_MS, CLOCK_TARGET_MS, CLOCK_WARN_MS};
+use cryptorun_core::types::clock_offset::Offset;
+use cryptorun_core::types::time::{Millis, WallTime};
 use cryptorun_platform::clock::{BootTime, Clock};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

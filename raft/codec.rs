@@ -18,7 +18,7 @@ pub mod snapshot;
 
 pub use frame::{CodecError, Kind};
 
-use cryptorun_core::codec;
+use cryptorun_core::types::codec;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 

@@ -6,7 +6,7 @@ use crate::codec::frame::{self, CodecError, Kind};
 use crate::codec::{self, command, log, record, rpc, snapshot};
 use crate::disk_id::{DiskId, MemberDisks};
 use bytes::Bytes;
-use cryptorun_core::audit::AuditEntry;
+use cryptorun_core::model::audit::AuditEntry;
 use cryptorun_platform::decoders::Decoder;
 use cryptorun_platform::random::SeededRandom;
 

@@ -1,9 +1,9 @@
 //! What goes wrong, by what the caller will do next.
 
-use cryptorun_core::command::{ApproveRules, Command, ProposeRules};
-use cryptorun_core::config::CLUSTER_VERSION;
 use cryptorun_core::machine::Machine;
-use cryptorun_core::rules::Change;
+use cryptorun_core::model::command::{ApproveRules, Command, ProposeRules};
+use cryptorun_core::model::config::CLUSTER_VERSION;
+use cryptorun_core::model::rules::Change;
 use cryptorun_platform::segments::{self, NoSpace};
 use std::path::PathBuf;
 

@@ -11,7 +11,7 @@
 //! the anchor it was stamped by: openraft turns it away when that has passed.
 
 use crate::types::LeaderId;
-use cryptorun_core::time::{LogTime, Millis, Stamp, Timing};
+use cryptorun_core::types::time::{LogTime, Millis, Stamp, Timing};
 use cryptorun_platform::clock::{BootTime, Clock};
 use std::time::Duration;
 
@@ -59,7 +59,7 @@ pub struct Leadership {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use cryptorun_core::time::WallTime;
+    use cryptorun_core::types::time::WallTime;
     use cryptorun_platform::clock::ManualClock;
 
     #[test]

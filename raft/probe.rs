@@ -8,7 +8,7 @@ use crate::log_store::{LogStore, NoGate};
 use crate::snapshot::Snapshots;
 use crate::types::{LogEntry, LogId, Vote};
 use cryptorun_core::machine::Machine;
-use cryptorun_core::position::Hash;
+use cryptorun_core::types::position::Hash;
 use cryptorun_platform::boxed;
 use cryptorun_platform::disk::Disk;
 use cryptorun_platform::random::SeededRandom;

@@ -11,7 +11,7 @@
 
 use crate::codec::rpc::AskVote;
 use crate::types::Vote;
-use cryptorun_core::time::Timing;
+use cryptorun_core::types::time::Timing;
 use tokio::time::Instant;
 
 /// See the module.
@@ -36,7 +36,7 @@ impl VotePromise {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use cryptorun_core::time::Profile;
+    use cryptorun_core::types::time::Profile;
 
     #[tokio::test(start_paused = true)]
     async fn only_whoever_followed_another_before_a_restart_holds_its_vote_back_and_not_for_long() {

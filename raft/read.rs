@@ -10,7 +10,7 @@ use crate::error::ReadError;
 use crate::network::lane;
 use crate::node::{Inner, Node};
 use crate::types::TypeConfig;
-use cryptorun_core::time::Millis;
+use cryptorun_core::types::time::Millis;
 use cryptorun_core::wire::Consistency;
 use cryptorun_platform::boxed;
 use cryptorun_platform::net::CallError;

@@ -5,8 +5,8 @@ use crate::log_store::PAYLOAD_MAX;
 use crate::probe::Probe;
 use crate::state_machine::Blocking;
 use crate::types::Member;
-use cryptorun_core::position::Hash;
-use cryptorun_core::time::Timing;
+use cryptorun_core::types::position::Hash;
+use cryptorun_core::types::time::Timing;
 use cryptorun_platform::Platform;
 use cryptorun_platform::segments::{Driver, Owner};
 use openraft::{Config, SnapshotPolicy};
@@ -140,7 +140,7 @@ fn backoff(heartbeat_ms: u64) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use cryptorun_core::time::Profile;
+    use cryptorun_core::types::time::Profile;
 
     #[test]
     fn every_profile_gives_a_configuration_that_openraft_takes() {

@@ -30,10 +30,10 @@ use crate::types::{
 use async_trait::async_trait;
 use bytes::Bytes;
 use changes::Subscribers;
-use cryptorun_core::command::Answer;
 use cryptorun_core::machine::Machine;
-use cryptorun_core::position::Hash;
-use cryptorun_core::record::{RecordKey, RecordRef};
+use cryptorun_core::model::command::Answer;
+use cryptorun_core::model::record::{RecordKey, RecordRef};
+use cryptorun_core::types::position::Hash;
 use cryptorun_platform::clock::Clock;
 use cryptorun_platform::disk::is_full;
 use cryptorun_platform::segments::NoSpace;

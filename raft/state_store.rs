@@ -10,7 +10,7 @@ use crate::codec::CodecError;
 use crate::codec::record;
 use crate::codec::snapshot::{AppliedState, applied_state, read_applied_state};
 use cryptorun_core::machine::Machine;
-use cryptorun_core::record::RecordKey;
+use cryptorun_core::model::record::RecordKey;
 use cryptorun_platform::disk::private;
 use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -261,7 +261,7 @@ impl StateStore for SledStore {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use cryptorun_core::position::Hash;
+    use cryptorun_core::types::position::Hash;
     use std::fs::Permissions;
     use std::os::unix::fs::PermissionsExt;
 

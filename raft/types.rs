@@ -7,9 +7,9 @@ use crate::codec::CodecError;
 use crate::disk_id::DiskId;
 use crate::runtime::Runtime;
 use bytes::Bytes;
-use cryptorun_core::command::{Answer, Entry};
-use cryptorun_core::region::RegionName;
-use cryptorun_core::restore::NodeAddress;
+use cryptorun_core::model::command::{Answer, Entry};
+use cryptorun_core::model::restore::NodeAddress;
+use cryptorun_core::types::region::RegionName;
 use std::fmt;
 use std::sync::Arc;
 

@@ -6,7 +6,7 @@ use cryptorun_cli::args::{ClientArgs, quoted};
 use cryptorun_cli::context::show;
 use cryptorun_cli::failure::Failure;
 use cryptorun_cli::screen::Screen;
-use cryptorun_core::time::WallTime;
+use cryptorun_core::types::time::WallTime;
 use cryptorun_platform::Platform;
 use cryptorun_platform::tls::{TlsStore, error_chain};
 use cryptorun_worker::backup::{Backups, CLUSTER_STATE, Destination, Manifest};

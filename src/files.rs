@@ -8,8 +8,8 @@ use cryptorun_control::settings::{
     DataSources, cluster_of, node_of, read_cluster, read_sources, sources_beside, sources_of,
     write_cluster,
 };
-use cryptorun_core::config::ClusterConfig;
-use cryptorun_core::config::sources::SourceKey;
+use cryptorun_core::model::config::ClusterConfig;
+use cryptorun_core::model::config::sources::SourceKey;
 use cryptorun_core::wire::{Simulation, SimulationRequest};
 use cryptorun_platform::settings::{Reader, SettingsError};
 use cryptorun_worker::settings::worker_of;

@@ -4,7 +4,7 @@ use crate::deploy::{self, Location};
 use crate::roles::{CANNOT_START, fail};
 use clap::{Args, Subcommand};
 use cryptorun_cli::Exit;
-use cryptorun_core::time::WallTime;
+use cryptorun_core::types::time::WallTime;
 use cryptorun_platform::identity::SpiffeId;
 use cryptorun_platform::pki::{self, Authority, CA_LIFETIME, CRL_LIFETIME, PkiError, Validity};
 use cryptorun_platform::tls::{TlsFiles, TlsStore};

@@ -7,7 +7,7 @@ use crate::machine::{cpu_us, load};
 use crate::ours::Place;
 use crate::report::{Floor, median};
 use clap::Args;
-use cryptorun_core::time::WallTime;
+use cryptorun_core::types::time::WallTime;
 use cryptorun_lab::demo::DemoOptions;
 use cryptorun_platform::clock::BootTime;
 use cryptorun_platform::random::{Random, SeededRandom};

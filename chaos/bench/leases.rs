@@ -5,18 +5,18 @@
 use crate::BenchError;
 use clap::Args;
 use cryptorun_control::settings::read_cluster;
-use cryptorun_core::command::{Answer, Command, Entry, Found, Outcome, Renew};
-use cryptorun_core::config::{ClusterConfig, ClusterId};
-use cryptorun_core::directive::for_session;
+use cryptorun_core::controller::directive::for_session;
 use cryptorun_core::machine::Machine;
-use cryptorun_core::people::{Actor, OperatorId};
-use cryptorun_core::position::{Hash, Position};
-use cryptorun_core::record::{Record, RecordKey};
-use cryptorun_core::report::{ScopeReport, WorkerReport};
-use cryptorun_core::scope::{Epoch, Lease, Phase, Scope, ScopeId, Tier};
-use cryptorun_core::session::{Session, SessionKey};
-use cryptorun_core::time::{LogTime, Stamp, WallTime};
-use cryptorun_core::token::Token;
+use cryptorun_core::model::command::{Answer, Command, Entry, Found, Outcome, Renew};
+use cryptorun_core::model::config::{ClusterConfig, ClusterId};
+use cryptorun_core::model::record::{Record, RecordKey};
+use cryptorun_core::model::report::{ScopeReport, WorkerReport};
+use cryptorun_core::model::scope::{Epoch, Lease, Phase, Scope, ScopeId, Tier};
+use cryptorun_core::model::session::{Session, SessionKey};
+use cryptorun_core::model::users::{Actor, OperatorId};
+use cryptorun_core::types::position::{Hash, Position};
+use cryptorun_core::types::time::{LogTime, Stamp, WallTime};
+use cryptorun_core::types::token::Token;
 use cryptorun_core::wire::{RenewAnswer, RenewRequest};
 use cryptorun_lab::demo::{DemoOptions, Lab, REGIONS};
 use cryptorun_platform::clock::{Clock, SystemClock};
@@ -237,7 +237,7 @@ fn session(key: &SessionKey, n: usize) -> Session {
 
 fn leased(
     id: &ScopeId,
-    policy: cryptorun_core::scope::ScopePolicy,
+    policy: cryptorun_core::model::scope::ScopePolicy,
     holder: &SessionKey,
     n: usize,
 ) -> Scope {

@@ -10,12 +10,12 @@ use crate::streams::{Dialect, Shared};
 use bytes::Bytes;
 use clap::Args;
 use cryptorun_control::settings::read_cluster;
-use cryptorun_core::config::ClusterId;
-use cryptorun_core::report::WorkerReport;
-use cryptorun_core::session::{SessionKey, WorkerAddresses};
+use cryptorun_core::model::config::ClusterId;
+use cryptorun_core::model::report::WorkerReport;
+use cryptorun_core::model::session::{SessionKey, WorkerAddresses};
+use cryptorun_core::model::slo::Level;
 use cryptorun_core::wire::{
-    ClusterStatus, InitRequest, Level, OpenSessionRequest, RenewRequest, ScopeStatus,
-    TransferRequest,
+    ClusterStatus, InitRequest, OpenSessionRequest, RenewRequest, ScopeStatus, TransferRequest,
 };
 use cryptorun_lab::demo::{CLUSTER, DemoOptions, Lab, REGIONS, RegionLinks, Site};
 use cryptorun_lab::protocol::KillSignal;

@@ -9,7 +9,7 @@ use crate::machine::{cpu_us, load};
 use crate::ours::{self, Place};
 use crate::report::{Floor, median};
 use clap::Args;
-use cryptorun_core::promotion::{Outcome, State};
+use cryptorun_core::model::promotion::{Outcome, State};
 use cryptorun_core::wire::PromotionStatus;
 use cryptorun_lab::demo::operator::Operator;
 use cryptorun_lab::demo::{DemoOptions, Lab, REGIONS};

@@ -4,10 +4,10 @@ use crate::cluster::{Cluster, region, warm};
 use crate::network::WORKER;
 use crate::world::World;
 use cryptorun_core::machine::Machine;
-use cryptorun_core::promotion::{Kind, Outcome, State};
-use cryptorun_core::region::RegionName;
-use cryptorun_core::scope::{Phase, Role, Scope};
-use cryptorun_core::token::Token;
+use cryptorun_core::model::promotion::{Kind, Outcome, State};
+use cryptorun_core::model::scope::{Phase, Role, Scope};
+use cryptorun_core::types::region::RegionName;
+use cryptorun_core::types::token::Token;
 use std::time::Duration;
 
 /// Workers have heard of the last grant so long after the nodes agree.

@@ -1,12 +1,12 @@
 //! Which boundaries there are: for each kind, where each step of its plan starts and ends in the log.
 
 use crate::cluster::{REGIONS, warm};
-use cryptorun_core::command::Command;
 use cryptorun_core::machine::Machine;
-use cryptorun_core::plan::{Plan, Step};
-use cryptorun_core::promotion::{Kind, PromotionId};
-use cryptorun_core::region::RegionName;
-use cryptorun_core::scope::{Mode, PartitionWrites, ScopePolicy};
+use cryptorun_core::model::command::Command;
+use cryptorun_core::model::plan::{Plan, Step};
+use cryptorun_core::model::promotion::{Kind, PromotionId};
+use cryptorun_core::model::scope::{Mode, PartitionWrites, ScopePolicy};
+use cryptorun_core::types::region::RegionName;
 use std::fmt;
 use std::str::FromStr;
 

@@ -2,7 +2,7 @@
 
 use super::{Boundary, Ended, How, Point, Reached, all};
 use crate::world::Outcome;
-use cryptorun_core::promotion::Kind;
+use cryptorun_core::model::promotion::Kind;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::time::Duration;

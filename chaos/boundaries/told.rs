@@ -1,8 +1,8 @@
 //! The audit tells what became of each promotion and why, and agrees with its record.
 
-use cryptorun_core::audit::AuditEntry;
 use cryptorun_core::machine::Machine;
-use cryptorun_core::promotion::{Outcome, Promotion, State, StepState};
+use cryptorun_core::model::audit::AuditEntry;
+use cryptorun_core::model::promotion::{Outcome, Promotion, State, StepState};
 
 /// # Errors
 /// What the audit does not tell, or tells otherwise.
@@ -66,14 +66,14 @@ impl<'a> Told<'a> {
     fn names_everybody(&self, promotion: &Promotion) -> Result<(), String> {
         let approved = self.all("approve");
         for (person, approval) in &promotion.approvals {
-            let person = cryptorun_core::people::Actor::Person(person.clone());
+            let person = cryptorun_core::model::users::Actor::Person(person.clone());
             let told = approved.iter().any(|e| e.actor == person && e.at == approval.at);
             if !told && person != promotion.requester {
                 return Err(format!("{person}'s approval is not told"));
             }
         }
         let own = promotion.approvals.keys().filter(|person| {
-            promotion.requester == cryptorun_core::people::Actor::Person((*person).clone())
+            promotion.requester == cryptorun_core::model::users::Actor::Person((*person).clone())
         });
         match approved.len() + own.count() == promotion.approvals.len() {
             true => Ok(()),

@@ -10,9 +10,9 @@
 use super::Point;
 use crate::world::World;
 use cryptorun_control::log::{Committed, Log, Proposal, ProposeError};
-use cryptorun_core::command::Command;
-use cryptorun_core::people::Actor;
-use cryptorun_core::promotion::Kind;
+use cryptorun_core::model::command::Command;
+use cryptorun_core::model::promotion::Kind;
+use cryptorun_core::model::users::Actor;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::sync::Notify;

@@ -1,14 +1,14 @@
 //! A node of the control plane, alone in its cluster: log, audit bodies, snapshots, their purging.
 
 use super::part::{Part, Wrong, block, chain};
-use cryptorun_core::audit;
-use cryptorun_core::command::{Command, Found, OpenSession};
-use cryptorun_core::config::{ClusterConfig, ClusterId, Limits};
-use cryptorun_core::notify::Notify;
-use cryptorun_core::people::Actor;
-use cryptorun_core::position::Position;
-use cryptorun_core::session::{SessionKey, WorkerAddresses};
-use cryptorun_core::time::{Profile, Timing, WallTime};
+use cryptorun_core::model::audit;
+use cryptorun_core::model::command::{Command, Found, OpenSession};
+use cryptorun_core::model::config::{ClusterConfig, ClusterId, Limits};
+use cryptorun_core::model::notify::Notify;
+use cryptorun_core::model::session::{SessionKey, WorkerAddresses};
+use cryptorun_core::model::users::Actor;
+use cryptorun_core::types::position::Position;
+use cryptorun_core::types::time::{Profile, Timing, WallTime};
 use cryptorun_platform::Platform;
 use cryptorun_platform::clock::TokioClock;
 use cryptorun_platform::disk::{Keep, SimDisk};

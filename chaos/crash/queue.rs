@@ -1,7 +1,7 @@
 //! The worker's queue: what was appended is read until it is acknowledged, and where feeds go on.
 
 use super::part::{Part, Wrong, block, chain};
-use cryptorun_core::time::WallTime;
+use cryptorun_core::types::time::WallTime;
 use cryptorun_platform::clock::ManualClock;
 use cryptorun_platform::disk::{Keep, SimDisk};
 use cryptorun_platform::segments::{Driver, Owner};

@@ -2,11 +2,11 @@
 
 use super::part::{Part, Wrong, block, chain};
 use cryptorun_client::session::state::ClockState;
-use cryptorun_core::position::Position;
-use cryptorun_core::region::RegionName;
-use cryptorun_core::scope::{Epoch, ScopeId, Tier};
-use cryptorun_core::time::{Stamp, WallTime};
-use cryptorun_core::token::Token;
+use cryptorun_core::model::scope::{Epoch, ScopeId, Tier};
+use cryptorun_core::types::position::Position;
+use cryptorun_core::types::region::RegionName;
+use cryptorun_core::types::time::{Stamp, WallTime};
+use cryptorun_core::types::token::Token;
 use cryptorun_platform::Platform;
 use cryptorun_platform::clock::ManualClock;
 use cryptorun_platform::disk::{Keep, SimDisk};

@@ -2,8 +2,8 @@
 //! an older token from behind where that epoch starts, wherever the record came from.
 
 use super::{Event, Invariant, Once};
-use cryptorun_core::scope::{Epoch, ScopeId};
-use cryptorun_core::token::Token;
+use cryptorun_core::model::scope::{Epoch, ScopeId};
+use cryptorun_core::types::token::Token;
 use cryptorun_worker::fenced_log::fence::SinkView;
 use std::collections::BTreeMap;
 use std::time::Duration;

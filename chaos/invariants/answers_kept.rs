@@ -2,7 +2,7 @@
 //! node ends up with.
 
 use super::{Event, Invariant, entry_of};
-use cryptorun_core::command::Entry;
+use cryptorun_core::model::command::Entry;
 use std::collections::BTreeMap;
 use std::time::Duration;
 

@@ -2,11 +2,11 @@
 //! the audit, whose chain holds at every step.
 
 use super::{Event, Invariant, Once};
-use cryptorun_core::audit::verify;
 use cryptorun_core::machine::Machine;
-use cryptorun_core::people::Actor;
-use cryptorun_core::position::Position;
-use cryptorun_core::promotion::State;
+use cryptorun_core::model::audit::verify;
+use cryptorun_core::model::promotion::State;
+use cryptorun_core::model::users::Actor;
+use cryptorun_core::types::position::Position;
 use std::collections::BTreeMap;
 use std::time::Duration;
 

@@ -2,7 +2,7 @@
 //! nothing that anybody could find in the audit.
 
 use super::{Event, Invariant, Once, entry_of};
-use cryptorun_core::record::RequestKey;
+use cryptorun_core::model::record::RequestKey;
 use std::collections::BTreeSet;
 use std::time::Duration;
 

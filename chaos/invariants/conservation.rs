@@ -2,11 +2,11 @@
 //! a second time finds nothing that is missing.
 
 use super::{Event, Invariant, Once, entry_of};
-use cryptorun_core::command::Command;
-use cryptorun_core::position::Hash;
-use cryptorun_core::reconcile::{End, Reconciliation};
-use cryptorun_core::scope::ScopeId;
-use cryptorun_core::token::Token;
+use cryptorun_core::model::command::Command;
+use cryptorun_core::model::reconcile::{End, Reconciliation};
+use cryptorun_core::model::scope::ScopeId;
+use cryptorun_core::types::position::Hash;
+use cryptorun_core::types::token::Token;
 use std::collections::BTreeMap;
 use std::time::Duration;
 

@@ -11,7 +11,7 @@ use crate::reader::served::Served;
 use crate::reader::{Reader, SourceIds, Tables, minute};
 use crate::worker::WorkerHandle;
 use crate::world::World;
-use cryptorun_core::scope::{ScopeId, Tier};
+use cryptorun_core::model::scope::{ScopeId, Tier};
 use cryptorun_core::wire::{CoverageState, IdSpan, SourceCoverage};
 use cryptorun_worker::ingest::ids::IdSet;
 use cryptorun_worker::ingest::model::IdRange;

@@ -3,8 +3,8 @@
 
 use super::{Event, Invariant, Once, entry_of};
 use crate::cluster::warm;
-use cryptorun_core::command::Command;
-use cryptorun_core::session::SessionKey;
+use cryptorun_core::model::command::Command;
+use cryptorun_core::model::session::SessionKey;
 use std::collections::BTreeMap;
 use std::time::Duration;
 

@@ -3,10 +3,10 @@
 
 use super::{Event, Invariant, Once};
 use crate::network::place;
-use cryptorun_core::position::Position;
-use cryptorun_core::region::RegionName;
-use cryptorun_core::scope::ScopeId;
-use cryptorun_core::token::Token;
+use cryptorun_core::model::scope::ScopeId;
+use cryptorun_core::types::position::Position;
+use cryptorun_core::types::region::RegionName;
+use cryptorun_core::types::token::Token;
 use std::collections::BTreeMap;
 use std::time::Duration;
 

@@ -4,9 +4,9 @@
 use super::{Event, Invariant, Once, entry_of};
 use crate::cluster::region;
 use crate::network::place;
-use cryptorun_core::position::Position;
-use cryptorun_core::scope::ScopeId;
-use cryptorun_core::token::Token;
+use cryptorun_core::model::scope::ScopeId;
+use cryptorun_core::types::position::Position;
+use cryptorun_core::types::token::Token;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 

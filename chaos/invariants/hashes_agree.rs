@@ -1,7 +1,7 @@
 //! All nodes' state hashes agree at each index, whether they applied their way there or installed.
 
 use super::{Event, Invariant};
-use cryptorun_core::position::Hash;
+use cryptorun_core::types::position::Hash;
 use std::collections::BTreeMap;
 use std::time::Duration;
 

@@ -2,8 +2,8 @@
 //! healthy holder loses its lease. Only in seeds that are about nothing else.
 
 use super::{Event, Invariant, Once};
-use cryptorun_core::scope::ScopeId;
-use cryptorun_core::token::Token;
+use cryptorun_core::model::scope::ScopeId;
+use cryptorun_core::types::token::Token;
 use std::time::Duration;
 
 /// See the module.

@@ -8,7 +8,7 @@
 use super::{Event, Invariant, Once, entry_of};
 use crate::cluster::REGISTERS;
 use crate::tally::Tally;
-use cryptorun_core::command::Command;
+use cryptorun_core::model::command::Command;
 use cryptorun_histories::history::{Operation, What};
 use cryptorun_histories::wgl::{self, Verdict};
 use std::collections::{BTreeMap, BTreeSet};

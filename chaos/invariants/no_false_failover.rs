@@ -3,12 +3,12 @@
 //! region lost whose holder has renewed since the loss is said to have begun.
 
 use super::{Event, Invariant, Once, entry_of};
-use cryptorun_core::command::{Command, SetLink};
-use cryptorun_core::people::Actor;
-use cryptorun_core::position::Position;
-use cryptorun_core::promotion::Kind;
-use cryptorun_core::region::Link;
-use cryptorun_core::scope::ScopeId;
+use cryptorun_core::model::command::{Command, SetLink};
+use cryptorun_core::model::promotion::Kind;
+use cryptorun_core::model::scope::ScopeId;
+use cryptorun_core::model::users::Actor;
+use cryptorun_core::types::position::Position;
+use cryptorun_core::types::region::Link;
 use cryptorun_raft::probe::AppliedEntry;
 use std::collections::BTreeMap;
 use std::time::Duration;

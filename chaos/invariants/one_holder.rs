@@ -7,11 +7,11 @@
 use super::{Event, Invariant, Once, entry_of};
 use crate::cluster::timing;
 use crate::tally::Tally;
-use cryptorun_core::command::Command;
-use cryptorun_core::scope::{Lease, ScopeId};
-use cryptorun_core::session::SessionKey;
-use cryptorun_core::time::LogTime;
-use cryptorun_core::token::Token;
+use cryptorun_core::model::command::Command;
+use cryptorun_core::model::scope::{Lease, ScopeId};
+use cryptorun_core::model::session::SessionKey;
+use cryptorun_core::types::time::LogTime;
+use cryptorun_core::types::token::Token;
 use std::collections::BTreeMap;
 use std::time::Duration;
 

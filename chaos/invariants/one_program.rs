@@ -3,8 +3,8 @@
 
 use super::{Event, Invariant, Once};
 use crate::tally::Tally;
-use cryptorun_core::scope::ScopeId;
-use cryptorun_core::token::Token;
+use cryptorun_core::model::scope::ScopeId;
+use cryptorun_core::types::token::Token;
 use std::collections::BTreeMap;
 use std::time::Duration;
 

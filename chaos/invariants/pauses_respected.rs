@@ -2,10 +2,10 @@
 //! on behalf of people alone, who agreed to them before: these a pause holds up, and a mode does not.
 
 use super::{Event, Invariant, Once, entry_of};
-use cryptorun_core::command::Command;
-use cryptorun_core::people::Actor;
-use cryptorun_core::promotion::Kind;
-use cryptorun_core::scope::{Mode, Pause, ScopeId};
+use cryptorun_core::model::command::Command;
+use cryptorun_core::model::promotion::Kind;
+use cryptorun_core::model::scope::{Mode, Pause, ScopeId};
+use cryptorun_core::model::users::Actor;
 use std::collections::BTreeMap;
 use std::time::Duration;
 

@@ -5,16 +5,16 @@
 //! of a region put it to each switchover that follows from it, and who agreed to one at a time, to that one.
 
 use super::{Event, Invariant, Once, entry_of};
-use cryptorun_core::command::Command;
-use cryptorun_core::drain::Drain;
 use cryptorun_core::machine::Machine;
-use cryptorun_core::notify::Event as News;
-use cryptorun_core::people::{Actor, OperatorId};
-use cryptorun_core::promotion::{Promotion, PromotionId};
-use cryptorun_core::rules::{Change, RuleChange, RuleId};
-use cryptorun_core::scope::{Mode, Scope, ScopeId};
-use cryptorun_core::time::LogTime;
-use cryptorun_core::token::Token;
+use cryptorun_core::model::command::Command;
+use cryptorun_core::model::drain::Drain;
+use cryptorun_core::model::notify::Event as News;
+use cryptorun_core::model::promotion::{Promotion, PromotionId};
+use cryptorun_core::model::rules::{Change, RuleChange, RuleId};
+use cryptorun_core::model::scope::{Mode, Scope, ScopeId};
+use cryptorun_core::model::users::{Actor, OperatorId};
+use cryptorun_core::types::time::LogTime;
+use cryptorun_core::types::token::Token;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 

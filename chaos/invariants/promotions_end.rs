@@ -2,9 +2,9 @@
 //! back before it; steps go in the plan's order and none goes back.
 
 use super::{Event, Invariant, Once};
-use cryptorun_core::command::{Cancel, Command, Deny};
-use cryptorun_core::promotion::{Outcome, Promotion, PromotionId, State, StepState};
-use cryptorun_core::token::Token;
+use cryptorun_core::model::command::{Cancel, Command, Deny};
+use cryptorun_core::model::promotion::{Outcome, Promotion, PromotionId, State, StepState};
+use cryptorun_core::types::token::Token;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 

@@ -5,9 +5,9 @@
 
 use super::{Event, Invariant, Once};
 use cryptorun_core::machine::Machine;
-use cryptorun_core::plan::Step;
-use cryptorun_core::promotion::{PromotionId, State};
-use cryptorun_core::time::{LogTime, Millis};
+use cryptorun_core::model::plan::Step;
+use cryptorun_core::model::promotion::{PromotionId, State};
+use cryptorun_core::types::time::{LogTime, Millis};
 use std::collections::BTreeMap;
 use std::time::Duration;
 

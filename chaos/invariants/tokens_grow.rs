@@ -1,9 +1,9 @@
 //! Tokens only grow, and LogTime never goes back: in the order of the log, whoever led.
 
 use super::{Event, Invariant};
-use cryptorun_core::scope::ScopeId;
-use cryptorun_core::time::LogTime;
-use cryptorun_core::token::Token;
+use cryptorun_core::model::scope::ScopeId;
+use cryptorun_core::types::time::LogTime;
+use cryptorun_core::types::token::Token;
 use std::collections::BTreeMap;
 use std::time::Duration;
 

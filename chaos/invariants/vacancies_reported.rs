@@ -5,11 +5,11 @@
 
 use super::{Event, Invariant, Once};
 use crate::tally::Tally;
-use cryptorun_core::config::LIVENESS_SINCE;
 use cryptorun_core::machine::Machine;
-use cryptorun_core::region::Link;
-use cryptorun_core::scope::{Scope, ScopeId};
-use cryptorun_core::time::{LogTime, Millis};
+use cryptorun_core::model::config::LIVENESS_SINCE;
+use cryptorun_core::model::scope::{Scope, ScopeId};
+use cryptorun_core::types::region::Link;
+use cryptorun_core::types::time::{LogTime, Millis};
 use std::collections::BTreeMap;
 use std::time::Duration;
 

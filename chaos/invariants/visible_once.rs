@@ -3,8 +3,8 @@
 //! holder's own deadline. Beyond tolerated clock rates: at no sink that knows of a later one.
 
 use super::{Event, Invariant, Once};
-use cryptorun_core::scope::ScopeId;
-use cryptorun_core::token::Token;
+use cryptorun_core::model::scope::ScopeId;
+use cryptorun_core::types::token::Token;
 use std::collections::BTreeMap;
 use std::time::Duration;
 

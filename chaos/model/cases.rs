@@ -7,7 +7,7 @@ use crate::people::{self, People};
 use crate::report::Order::{BreadthFirst, DepthFirst};
 use crate::report::{Run, explore};
 use crate::sinks::{self, Sinks};
-use cryptorun_core::scope::Mode;
+use cryptorun_core::model::scope::Mode;
 use std::time::Duration;
 
 /// Ends a search whose bounds have become too wide; a busy machine must not reach it.

@@ -6,8 +6,8 @@
 //! model's, chosen so that both spans are whole ticks of the worst clock.
 
 use crate::mutants::Mutant;
-use cryptorun_core::held_leases::{BootNs, HeldLease};
-use cryptorun_core::time::{Millis, Profile, Timing};
+use cryptorun_core::model::held_leases::{BootNs, HeldLease};
+use cryptorun_core::types::time::{Millis, Profile, Timing};
 
 /// True milliseconds in a tick.
 pub const TICK_MS: u64 = 4000;

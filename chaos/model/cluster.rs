@@ -17,17 +17,17 @@
 
 use crate::digest::{Digested, digest_of};
 use crate::mutants::Mutant;
-use cryptorun_core::command::{Command, Entry, Outcome};
+use cryptorun_core::controller::steps;
 use cryptorun_core::machine::Machine;
-use cryptorun_core::people::Actor;
-use cryptorun_core::position::Hash as Digest;
-use cryptorun_core::promotion::{Outcome as Ended, Promotion, State, StepState};
-use cryptorun_core::record::{Clock, Record};
-use cryptorun_core::region::Link;
-use cryptorun_core::scope::Scope;
-use cryptorun_core::session::Session;
-use cryptorun_core::steps;
-use cryptorun_core::time::{LogTime, Stamp, WallTime};
+use cryptorun_core::model::command::{Command, Entry, Outcome};
+use cryptorun_core::model::promotion::{Outcome as Ended, Promotion, State, StepState};
+use cryptorun_core::model::record::{Clock, Record};
+use cryptorun_core::model::scope::Scope;
+use cryptorun_core::model::session::Session;
+use cryptorun_core::model::users::Actor;
+use cryptorun_core::types::position::Hash as Digest;
+use cryptorun_core::types::region::Link;
+use cryptorun_core::types::time::{LogTime, Stamp, WallTime};
 use std::collections::HashMap;
 use std::collections::hash_map::DefaultHasher;
 use std::hash::{Hash, Hasher};
@@ -337,18 +337,18 @@ fn promotion_form(mut promotion: Promotion, shift: &Shift) -> Promotion {
 mod tests {
     use super::*;
     use crate::setup;
-    use cryptorun_core::command::{
+    use cryptorun_core::controller::directive::{self, Want};
+    use cryptorun_core::model::command::{
         Answer, Approve, Cancel, Deny, OpenSession, Release, Renew, Report, RequestPromotion,
     };
-    use cryptorun_core::config::Limits;
-    use cryptorun_core::directive::{self, Want};
-    use cryptorun_core::path::Path;
-    use cryptorun_core::position::Position;
-    use cryptorun_core::promotion::Kind;
-    use cryptorun_core::report::{RegionReport, ScopeReport, Sealed, WorkerReport};
-    use cryptorun_core::scope::Mode;
-    use cryptorun_core::session::{SessionKey, WorkerAddresses};
-    use cryptorun_core::time::{Millis, Profile, Timing};
+    use cryptorun_core::model::config::Limits;
+    use cryptorun_core::model::promotion::Kind;
+    use cryptorun_core::model::report::{RegionReport, ScopeReport, Sealed, WorkerReport};
+    use cryptorun_core::model::scope::Mode;
+    use cryptorun_core::model::session::{SessionKey, WorkerAddresses};
+    use cryptorun_core::types::link_stats::Path;
+    use cryptorun_core::types::position::Position;
+    use cryptorun_core::types::time::{Millis, Profile, Timing};
 
     /// SplitMix64.
     struct Dice(u64);

@@ -18,15 +18,17 @@ use crate::digest::Digested;
 use crate::facts::{Fact, Facts};
 use crate::mutants::Mutant;
 use crate::setup;
-use cryptorun_core::command::{Command, EndSession, OpenSession, Outcome, Release, Renew, Renewed};
-use cryptorun_core::directive::{self, Want};
-use cryptorun_core::held_leases::HeldLeases;
-use cryptorun_core::people::Actor;
-use cryptorun_core::position::Position;
-use cryptorun_core::report::{ScopeReport, Sealed, WorkerReport};
-use cryptorun_core::scope::ScopeId;
-use cryptorun_core::session::{SessionKey, WorkerAddresses};
-use cryptorun_core::token::Token;
+use cryptorun_core::controller::directive::{self, Want};
+use cryptorun_core::model::command::{
+    Command, EndSession, OpenSession, Outcome, Release, Renew, Renewed,
+};
+use cryptorun_core::model::held_leases::HeldLeases;
+use cryptorun_core::model::report::{ScopeReport, Sealed, WorkerReport};
+use cryptorun_core::model::scope::ScopeId;
+use cryptorun_core::model::session::{SessionKey, WorkerAddresses};
+use cryptorun_core::model::users::Actor;
+use cryptorun_core::types::position::Position;
+use cryptorun_core::types::token::Token;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 

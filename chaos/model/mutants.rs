@@ -5,13 +5,13 @@
 //! the machine's records after an entry was applied ([`Mutant::edit`]).
 
 use crate::facts::Fact;
-use cryptorun_core::command::{Answer, Command, StepDone, StepFailed};
-use cryptorun_core::decide::{MoveRequest, decide};
 use cryptorun_core::machine::Machine;
-use cryptorun_core::plan::Step;
-use cryptorun_core::promotion::{Outcome as Ended, Promotion, State, StepState};
-use cryptorun_core::record::Record;
-use cryptorun_core::scope::{Phase, Scope};
+use cryptorun_core::machine::decide::{MoveRequest, decide};
+use cryptorun_core::model::command::{Answer, Command, StepDone, StepFailed};
+use cryptorun_core::model::plan::Step;
+use cryptorun_core::model::promotion::{Outcome as Ended, Promotion, State, StepState};
+use cryptorun_core::model::record::Record;
+use cryptorun_core::model::scope::{Phase, Scope};
 
 macro_rules! mutants {
     ($($name:ident = $id:literal, $text:literal;)*) => {

@@ -13,24 +13,24 @@ use crate::digest::Digested;
 use crate::facts::{Fact, Facts};
 use crate::mutants::Mutant;
 use crate::setup;
-use cryptorun_core::command::{
+use cryptorun_core::controller::directive::{self, HandOver, Want};
+use cryptorun_core::model::command::{
     Command, EndSession, Handover, OpenSession, Outcome, Release, Renew,
 };
-use cryptorun_core::config::Limits;
-use cryptorun_core::directive::{self, HandOver, Want};
-use cryptorun_core::held_leases::HeldLeases;
-use cryptorun_core::people::{Actor, OperatorId};
-use cryptorun_core::plan::Step as PlanStep;
-use cryptorun_core::position::{Hash as Digest, Position};
-use cryptorun_core::promotion::{
+use cryptorun_core::model::config::Limits;
+use cryptorun_core::model::held_leases::HeldLeases;
+use cryptorun_core::model::plan::Step as PlanStep;
+use cryptorun_core::model::promotion::{
     Outcome as PromotionOutcome, Promotion, PromotionId, State as Stage,
 };
-use cryptorun_core::region::RegionName;
-use cryptorun_core::report::{ScopeReport, Sealed, WorkerReport};
-use cryptorun_core::scope::{Role, Scope, ScopeId};
-use cryptorun_core::session::{SessionKey, WorkerAddresses};
-use cryptorun_core::time::{Millis, Profile, Timing, WallTime};
-use cryptorun_core::token::Token;
+use cryptorun_core::model::report::{ScopeReport, Sealed, WorkerReport};
+use cryptorun_core::model::scope::{Role, Scope, ScopeId};
+use cryptorun_core::model::session::{SessionKey, WorkerAddresses};
+use cryptorun_core::model::users::{Actor, OperatorId};
+use cryptorun_core::types::position::{Hash as Digest, Position};
+use cryptorun_core::types::region::RegionName;
+use cryptorun_core::types::time::{Millis, Profile, Timing, WallTime};
+use cryptorun_core::types::token::Token;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 

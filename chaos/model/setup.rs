@@ -1,15 +1,15 @@
 //! The clusters that models start from, and what is read off a machine in several of them.
 
 use crate::cluster::{Cluster, NOW, entry};
-use cryptorun_core::command::{Command, Found};
-use cryptorun_core::config::{ClusterConfig, ClusterId, Limits, RegionConfig};
 use cryptorun_core::machine::Machine;
-use cryptorun_core::notify::Notify;
-use cryptorun_core::people::{Actor, Grant, OperatorId, Person, Role};
-use cryptorun_core::record::Record;
-use cryptorun_core::region::RegionName;
-use cryptorun_core::scope::{Mode, PartitionWrites, ScopeId, ScopePolicy, Tier};
-use cryptorun_core::time::{Millis, Timing};
+use cryptorun_core::model::command::{Command, Found};
+use cryptorun_core::model::config::{ClusterConfig, ClusterId, Limits, RegionConfig};
+use cryptorun_core::model::notify::Notify;
+use cryptorun_core::model::record::Record;
+use cryptorun_core::model::scope::{Mode, PartitionWrites, ScopeId, ScopePolicy, Tier};
+use cryptorun_core::model::users::{Actor, Grant, OperatorId, Person, Role};
+use cryptorun_core::types::region::RegionName;
+use cryptorun_core::types::time::{Millis, Timing};
 
 pub fn warm() -> ScopeId {
     ScopeId::new(Tier::Warm, "global")

@@ -16,20 +16,20 @@ use crate::digest::Digested;
 use crate::facts::{Fact, Facts};
 use crate::mutants::Mutant;
 use crate::setup;
-use cryptorun_core::command::{
+use cryptorun_core::model::command::{
     Command, Handover, OpenSession, Outcome, Release, Renew, Renewed, Report,
 };
-use cryptorun_core::config::Limits;
-use cryptorun_core::held_leases::HeldLeases;
-use cryptorun_core::path::Path;
-use cryptorun_core::people::Actor;
-use cryptorun_core::position::{Hash as RecordHash, Position};
-use cryptorun_core::promotion::{Kind, PromotionId};
-use cryptorun_core::report::{RegionReport, ScopeReport, Sealed, WorkerReport};
-use cryptorun_core::scope::{Epoch, Mode, Role, Scope, ScopeId};
-use cryptorun_core::session::{SessionKey, WorkerAddresses};
-use cryptorun_core::time::{Millis, Profile, Timing, WallTime};
-use cryptorun_core::token::Token;
+use cryptorun_core::model::config::Limits;
+use cryptorun_core::model::held_leases::HeldLeases;
+use cryptorun_core::model::promotion::{Kind, PromotionId};
+use cryptorun_core::model::report::{RegionReport, ScopeReport, Sealed, WorkerReport};
+use cryptorun_core::model::scope::{Epoch, Mode, Role, Scope, ScopeId};
+use cryptorun_core::model::session::{SessionKey, WorkerAddresses};
+use cryptorun_core::model::users::Actor;
+use cryptorun_core::types::link_stats::Path;
+use cryptorun_core::types::position::{Hash as RecordHash, Position};
+use cryptorun_core::types::time::{Millis, Profile, Timing, WallTime};
+use cryptorun_core::types::token::Token;
 use std::collections::hash_map::DefaultHasher;
 use std::hash::{Hash, Hasher};
 use std::sync::Arc;

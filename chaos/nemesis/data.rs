@@ -8,8 +8,8 @@ use crate::reader::live_files;
 use crate::worker::WorkerHandle;
 use crate::world::Theme;
 use cryptorun_archive::{candles, trades};
-use cryptorun_core::position::Hash;
-use cryptorun_core::scope::ScopeId;
+use cryptorun_core::model::scope::ScopeId;
+use cryptorun_core::types::position::Hash;
 use cryptorun_platform::disk::{Disk, Keep};
 
 const CLOCK_JUMP_MS: i64 = 2 * 24 * 60 * 60 * 1000;

@@ -5,7 +5,7 @@ use crate::cluster::warm;
 use crate::market::{self, MINUTE_US, PRICE_SCALE};
 use cryptorun_archive::intervals::Interval;
 use cryptorun_archive::scan::Selection;
-use cryptorun_core::time::WallTime;
+use cryptorun_core::types::time::WallTime;
 use cryptorun_worker::ingest::ids::IdSet;
 use cryptorun_worker::ingest::model::Source;
 use cryptorun_worker::read::candles::CandleReader;

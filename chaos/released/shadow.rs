@@ -29,7 +29,7 @@ impl Machine {
         assert_same(entry, &old.changed, &new.changed);
         for (old, new) in old.changed.iter().zip(&new.changed) {
             let old = self.record(old).map(RecordRef::to_record);
-            assert_same(entry, &old, &shadow.record(new).map(today::record::RecordRef::to_record));
+            assert_same(entry, &old, &shadow.record(new).map(today::model::record::RecordRef::to_record));
         }
         self.shadow.0 = shadow;
         old
@@ -60,11 +60,11 @@ fn assert_same(entry: &Entry, old: &(impl Serialize + Debug), new: &(impl Serial
 }
 
 fn transcode<T: DeserializeOwned>(released: &impl Serialize) -> T {
-    today::codec::get(&bytes(released)).expect("today's program reads what the released one wrote")
+    today::types::codec::get(&bytes(released)).expect("today's program reads what the released one wrote")
 }
 
 fn bytes(value: &impl Serialize) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(1024);
-    today::codec::put(&mut bytes, value).expect("encodes");
+    today::types::codec::put(&mut bytes, value).expect("encodes");
     bytes
 }

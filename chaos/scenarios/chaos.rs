@@ -24,7 +24,7 @@ use crate::world::{Before, Equip, LEVEL_WITHIN, Trouble, Wish, World, now, since
 use act::{Actor, Done};
 use bend::Bends;
 use clients::Told;
-use cryptorun_core::time::Millis;
+use cryptorun_core::types::time::Millis;
 use cryptorun_lab::demo::layout::{Lab, REGIONS};
 use cryptorun_lab::netns::{self, Namespaces};
 use cryptorun_platform::random::{Random, SeededRandom};

@@ -6,8 +6,8 @@ use crate::judge;
 use crate::runbook::Runbook;
 use crate::verdict::Verdicts;
 use crate::world::{Trouble, Wish, World};
-use cryptorun_core::promotion::{Outcome, State};
-use cryptorun_core::time::Millis;
+use cryptorun_core::model::promotion::{Outcome, State};
+use cryptorun_core::types::time::Millis;
 use cryptorun_core::wire::NoticeSent;
 use std::collections::BTreeMap;
 

@@ -3,8 +3,8 @@
 use crate::Arguments;
 use crate::verdict::Verdicts;
 use crate::world::{Before, Trouble, Wish, World, cold, warm_eu};
-use cryptorun_core::report::Fork;
-use cryptorun_core::scope::{ScopeId, Tier};
+use cryptorun_core::model::report::Fork;
+use cryptorun_core::model::scope::{ScopeId, Tier};
 use cryptorun_core::wire::{Fate, Journal, JournalRange};
 use cryptorun_lab::demo::proof;
 use cryptorun_lab::demo::stages::warm;

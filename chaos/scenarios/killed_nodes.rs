@@ -9,7 +9,7 @@ use crate::judge;
 use crate::verdict::Verdicts;
 use crate::world::{LEVEL_WITHIN, Trouble, Wish, World, now, until_after};
 use crate::writes::{Pace, all_there, write};
-use cryptorun_core::time::Millis;
+use cryptorun_core::types::time::Millis;
 use cryptorun_lab::demo::layout::REGIONS;
 use cryptorun_lab::protocol::KillSignal;
 use cryptorun_platform::random::{OsRandom, Random};

@@ -39,7 +39,7 @@ mod world;
 mod writes;
 
 use clap::{Parser, ValueEnum};
-use cryptorun_core::time::Millis;
+use cryptorun_core::types::time::Millis;
 use cryptorun_platform::shutdown::Shutdown;
 use std::path::PathBuf;
 use std::process::ExitCode;

@@ -3,7 +3,7 @@
 use crate::venue::{Venue, units};
 use crate::verdict::Verdicts;
 use crate::world::{Trouble, World};
-use cryptorun_core::time::{Millis, WallTime};
+use cryptorun_core::types::time::{Millis, WallTime};
 use cryptorun_core::wire::CandleRow;
 use cryptorun_lab::demo::layout::REGIONS;
 use std::collections::BTreeMap;

@@ -4,9 +4,9 @@
 use crate::Arguments;
 use crate::verdict::Verdicts;
 use crate::world::{Trouble, Wish, World};
-use cryptorun_core::config::CLUSTER_VERSION;
-use cryptorun_core::time::Millis;
-use cryptorun_core::token::Token;
+use cryptorun_core::model::config::CLUSTER_VERSION;
+use cryptorun_core::types::time::Millis;
+use cryptorun_core::types::token::Token;
 use cryptorun_core::wire::{ClusterStatus, Status};
 use cryptorun_lab::demo::stages::{scope_of, warm};
 use cryptorun_lab::protocol::KillSignal;

@@ -8,7 +8,7 @@ use crate::Arguments;
 use crate::judge;
 use crate::verdict::Verdicts;
 use crate::world::{Trouble, Wish, World, now, since, until_after, warm_eu};
-use cryptorun_core::time::Millis;
+use cryptorun_core::types::time::Millis;
 use cryptorun_lab::demo::layout::CLUSTER;
 use cryptorun_lab::demo::stages::warm;
 use cryptorun_platform::clock::BootTime;

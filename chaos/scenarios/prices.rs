@@ -6,7 +6,7 @@ use crate::judge;
 use crate::venue::Venue;
 use crate::verdict::Verdicts;
 use crate::world::{Trouble, Wish, World, now, since};
-use cryptorun_core::time::Millis;
+use cryptorun_core::types::time::Millis;
 use cryptorun_core::wire::HotQuote;
 use cryptorun_lab::demo::layout::REGIONS;
 use cryptorun_lab::protocol::VenueFault;

@@ -11,7 +11,7 @@ use crate::soak::as_shipped;
 use crate::soak::watch::Watch;
 use crate::verdict::Verdicts;
 use crate::world::{Trouble, Wish, World};
-use cryptorun_core::time::Millis;
+use cryptorun_core::types::time::Millis;
 use cryptorun_core::wire::{HotFeed, HotStream};
 use cryptorun_lab::demo::Lab;
 use cryptorun_lab::protocol::Exchange::{Binance, Coinbase, Kraken, Okx};

@@ -5,7 +5,7 @@ use crate::Arguments;
 use crate::judge;
 use crate::verdict::Verdicts;
 use crate::world::{Trouble, Wish, World};
-use cryptorun_core::time::Millis;
+use cryptorun_core::types::time::Millis;
 use cryptorun_core::wire::ColdTable;
 use cryptorun_lab::demo::layout::{Lab, REGIONS};
 use std::fs;

@@ -11,10 +11,10 @@ use crate::verdict::Verdicts;
 use crate::world::{
     Before, LEVEL_WITHIN, LOOK, Trouble, Wish, World, cold, now, since, until_after,
 };
-use cryptorun_core::promotion::{Outcome, State};
-use cryptorun_core::scope::ScopeId;
-use cryptorun_core::time::{Millis, Timing};
-use cryptorun_core::token::Token;
+use cryptorun_core::model::promotion::{Outcome, State};
+use cryptorun_core::model::scope::ScopeId;
+use cryptorun_core::types::time::{Millis, Timing};
+use cryptorun_core::types::token::Token;
 use cryptorun_core::wire::{Candles, Fate, Journal};
 use cryptorun_lab::demo::stages::warm;
 use cryptorun_platform::clock::{BootTime, Clock, SystemClock};

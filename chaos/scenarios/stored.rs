@@ -4,7 +4,7 @@ use crate::venue::{Venue, units};
 use crate::verdict::Verdicts;
 use crate::world::{Trouble, World, now, since};
 use cryptorun_archive::trades;
-use cryptorun_core::time::{Millis, WallTime};
+use cryptorun_core::types::time::{Millis, WallTime};
 use cryptorun_core::wire::HotStream;
 use cryptorun_lab::demo::{Site, tiers};
 use cryptorun_lab::protocol::Exchange;

@@ -1,7 +1,7 @@
 //! The lab's venue: its own list of trades, which judges ours, and its faults.
 
 use crate::world::{Trouble, World};
-use cryptorun_core::time::WallTime;
+use cryptorun_core::types::time::WallTime;
 use cryptorun_lab::http;
 use cryptorun_lab::protocol::{ListedTrade, VenueFault, VenueFaultAnswer, VenueStatus};
 use serde_json::Value;

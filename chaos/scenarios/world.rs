@@ -2,11 +2,11 @@
 
 use crate::Arguments;
 use crate::verdict::Verdicts;
-use cryptorun_core::position::Position;
-use cryptorun_core::promotion::{PromotionId, State};
-use cryptorun_core::scope::{ScopeId, Tier};
-use cryptorun_core::time::{Millis, WallTime};
-use cryptorun_core::token::Token;
+use cryptorun_core::model::promotion::{PromotionId, State};
+use cryptorun_core::model::scope::{ScopeId, Tier};
+use cryptorun_core::types::position::Position;
+use cryptorun_core::types::time::{Millis, WallTime};
+use cryptorun_core::types::token::Token;
 use cryptorun_core::wire::{Consistency, Journal, PartitionState, PromotionStatus, Status};
 use cryptorun_lab::demo::layout::{Lab, RELEASED_PAIRS, Site};
 use cryptorun_lab::demo::operator::{CommandOutput, Operator};
@@ -308,7 +308,7 @@ impl World {
     pub async fn audited(
         &self,
         after: u64,
-    ) -> Result<Vec<cryptorun_core::audit::AuditEntry>, Trouble> {
+    ) -> Result<Vec<cryptorun_core::model::audit::AuditEntry>, Trouble> {
         let page = self
             .until("the audit", Millis::secs(20), async |world| world.ana().audit().await.map(Some))
             .await?;

@@ -3,7 +3,7 @@
 
 use crate::verdict::Verdicts;
 use crate::world::{Trouble, World, now, since, warm_eu};
-use cryptorun_core::record::Request as Remembered;
+use cryptorun_core::model::record::Request as Remembered;
 use cryptorun_core::wire::{Accepted, PauseRequest};
 use cryptorun_lab::demo::layout::REGIONS;
 use cryptorun_lab::demo::operator::Operator;

@@ -15,9 +15,9 @@ use crate::network::WORKER;
 use crate::worker::WorkerHandle;
 use bytes::Bytes;
 use cryptorun_core::machine::Machine;
-use cryptorun_core::promotion::{Kind, Outcome, Promotion, PromotionId, State};
-use cryptorun_core::scope::Epoch;
-use cryptorun_core::token::Token;
+use cryptorun_core::model::promotion::{Kind, Outcome, Promotion, PromotionId, State};
+use cryptorun_core::model::scope::Epoch;
+use cryptorun_core::types::token::Token;
 use cryptorun_platform::disk::Keep;
 use std::time::Duration;
 

@@ -10,12 +10,12 @@ use super::{Run, SETTLED_MAX, waiting};
 use crate::cluster::{NODES, region, warm};
 use crate::directed::others;
 use crate::network::{WORKER, ends_of};
-use cryptorun_core::decide::fitting_kind;
 use cryptorun_core::machine::Machine;
-use cryptorun_core::position::Position;
-use cryptorun_core::promotion::{Kind, Outcome, Promotion, State};
-use cryptorun_core::region::RegionName;
-use cryptorun_core::time::Millis;
+use cryptorun_core::machine::decide::fitting_kind;
+use cryptorun_core::model::promotion::{Kind, Outcome, Promotion, State};
+use cryptorun_core::types::position::Position;
+use cryptorun_core::types::region::RegionName;
+use cryptorun_core::types::time::Millis;
 use std::time::Duration;
 
 const LASTS: Duration = Duration::from_secs(43);

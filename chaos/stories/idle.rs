@@ -11,7 +11,7 @@ use crate::cluster::{NODES, warm};
 use crate::directed::others;
 use crate::network::WORKER;
 use cryptorun_core::machine::Machine;
-use cryptorun_core::promotion::{Outcome, State};
+use cryptorun_core::model::promotion::{Outcome, State};
 use std::time::Duration;
 
 const WHY: &str = "story_idle";

@@ -7,11 +7,11 @@
 use super::Run;
 use crate::cluster::warm;
 use crate::directed::others;
-use cryptorun_core::config::ClusterConfig;
 use cryptorun_core::machine::Machine;
-use cryptorun_core::people::OperatorId;
-use cryptorun_core::promotion::{Outcome, PromotionId, State};
-use cryptorun_core::scope::Mode;
+use cryptorun_core::model::config::ClusterConfig;
+use cryptorun_core::model::promotion::{Outcome, PromotionId, State};
+use cryptorun_core::model::scope::Mode;
+use cryptorun_core::model::users::OperatorId;
 use cryptorun_core::wire::{RuleAsked, RuleRequest};
 use cryptorun_platform::disk::Keep;
 use std::time::Duration;

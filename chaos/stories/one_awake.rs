@@ -11,10 +11,11 @@ use crate::line;
 use crate::network::PERSON;
 use crate::pager::{PAGER, PHONE};
 use cryptorun_control::api::ReadQuery;
-use cryptorun_core::decide::{Change, Choice};
-use cryptorun_core::notify::Event;
-use cryptorun_core::promotion::{Outcome, Promotion, State};
-use cryptorun_core::scope::Tier;
+use cryptorun_core::model::change::Change;
+use cryptorun_core::model::decision::Choice;
+use cryptorun_core::model::notify::Event;
+use cryptorun_core::model::promotion::{Outcome, Promotion, State};
+use cryptorun_core::model::scope::Tier;
 use cryptorun_platform::disk::Keep;
 use std::time::Duration;
 

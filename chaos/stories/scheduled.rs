@@ -7,11 +7,11 @@ use super::Run;
 use crate::cluster::{region, warm};
 use crate::directed::others;
 use cryptorun_core::machine::Machine;
-use cryptorun_core::people::OperatorId;
-use cryptorun_core::promotion::{Outcome, State};
-use cryptorun_core::rules::RuleId;
-use cryptorun_core::schedule::WINDOW;
-use cryptorun_core::scope::Tier;
+use cryptorun_core::model::promotion::{Outcome, State};
+use cryptorun_core::model::rules::RuleId;
+use cryptorun_core::model::schedule::WINDOW;
+use cryptorun_core::model::scope::Tier;
+use cryptorun_core::model::users::OperatorId;
 use cryptorun_core::wire::{PauseRequest, PromotionRequest};
 use cryptorun_platform::disk::Keep;
 use std::time::Duration;
@@ -86,7 +86,8 @@ pub(super) async fn run(run: &mut Run<'_>) {
 /// Ana asks for it, ben agrees.
 async fn agreed(run: &Run<'_>, desk: u64, to: u64, ahead: Duration) -> Option<RuleId> {
     let now = run.ask(|machine| machine.now().wall)?;
-    let at = now + u64::try_from(ahead.as_millis()).map(cryptorun_core::time::Millis).ok()?;
+    let at =
+        now + u64::try_from(ahead.as_millis()).map(cryptorun_core::types::time::Millis).ok()?;
     let request = PromotionRequest { at: Some(at), ..crate::people::request_for(None, region(to)) };
     run.ruled(desk, "ana", move |api, ana, key| {
         let request = request.clone();

@@ -9,8 +9,8 @@ use super::Run;
 use crate::directed::{hand_lead, others};
 use crate::network::WORKER;
 use crate::pager::{MAX_LOSS_ROWS, PAGER, PHONE};
-use cryptorun_core::notify::Event;
-use cryptorun_core::promotion::{Outcome, Promotion, State};
+use cryptorun_core::model::notify::Event;
+use cryptorun_core::model::promotion::{Outcome, Promotion, State};
 use cryptorun_platform::disk::Keep;
 use std::time::Duration;
 

@@ -16,9 +16,9 @@ use crate::network::ends_of;
 use cryptorun_control::api::Api;
 use cryptorun_control::caller::Caller;
 use cryptorun_core::machine::Machine;
-use cryptorun_core::promotion::{Outcome, State};
-use cryptorun_core::reconcile::{End, Fates, digest};
-use cryptorun_core::scope::{PartitionWrites, Tier};
+use cryptorun_core::model::promotion::{Outcome, State};
+use cryptorun_core::model::reconcile::{End, Fates, digest};
+use cryptorun_core::model::scope::{PartitionWrites, Tier};
 use cryptorun_core::wire::ReconcileRequest;
 use std::time::Duration;
 

@@ -5,12 +5,12 @@
 
 use super::frame::{self, CodecError, Fields, Kind, put_block};
 use super::{ENTRY_MAX, get, put};
-use cryptorun_core::command::Entry;
-pub use cryptorun_core::command::codec::{TAGS, tag};
-use cryptorun_core::command::codec::{get_payload, put_payload};
-use cryptorun_core::people::Actor;
-use cryptorun_core::record::RequestKey;
-use cryptorun_core::time::Stamp;
+use cryptorun_core::model::command::Entry;
+pub use cryptorun_core::model::command::codec::{TAGS, tag};
+use cryptorun_core::model::command::codec::{get_payload, put_payload};
+use cryptorun_core::model::record::RequestKey;
+use cryptorun_core::model::users::Actor;
+use cryptorun_core::types::time::Stamp;
 use serde::{Deserialize, Serialize};
 
 const VERSION: u16 = 1;

@@ -1,6 +1,6 @@
 //! The frame around everything, and a reader for fixed-width fields.
 
-use cryptorun_core::codec;
+use cryptorun_core::types::codec;
 
 /// What a frame holds. Numbers are promises: never reused, never reordered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -2,7 +2,7 @@
 
 use super::frame::{self, CodecError, Fields, Kind};
 use super::{get, put};
-use cryptorun_core::record::{Record, RecordKey, RecordRef};
+use cryptorun_core::model::record::{Record, RecordKey, RecordRef};
 
 const VERSION: u16 = 1;
 

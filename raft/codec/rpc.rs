@@ -7,8 +7,8 @@ use super::log::{
 };
 use super::{MESSAGE_MAX, get, put};
 use crate::types::{LogId, SnapshotMeta, StoredMembership, TypeConfig, Vote};
-use cryptorun_core::audit::AuditEntry;
-use cryptorun_core::wire::NodeCondition;
+use cryptorun_core::model::audit::AuditEntry;
+use cryptorun_core::model::node_condition::NodeCondition;
 use openraft::raft::{
     AppendEntriesRequest, StreamAppendError, StreamAppendResult, TransferLeaderError,
     TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,

@@ -6,7 +6,7 @@ use super::record;
 use super::rpc::{get_meta, put_meta};
 use crate::types::SnapshotMeta;
 use cryptorun_core::machine::Machine;
-use cryptorun_core::position::Hash;
+use cryptorun_core::types::position::Hash;
 
 const VERSION: u16 = 1;
 

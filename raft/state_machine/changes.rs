@@ -2,7 +2,7 @@
 //! did would cost what the cluster has gathered in years, each time.
 
 use crate::node::Node;
-use cryptorun_core::record::RecordKey;
+use cryptorun_core::model::record::RecordKey;
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 

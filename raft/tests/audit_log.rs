@@ -1,10 +1,10 @@
 //! The audit's bodies on disk: in order, without a hole, and gone once the cluster gave them up.
 
 use super::AuditLog;
-use cryptorun_core::audit::{AuditEntry, AuditHead};
-use cryptorun_core::people::Actor;
-use cryptorun_core::position::Hash;
-use cryptorun_core::time::Stamp;
+use cryptorun_core::model::audit::{AuditEntry, AuditHead};
+use cryptorun_core::model::users::Actor;
+use cryptorun_core::types::position::Hash;
+use cryptorun_core::types::time::Stamp;
 use cryptorun_platform::disk::SimDisk;
 use cryptorun_platform::segments::{Driver, Owner};
 use cryptorun_platform::spawn::TokioSpawn;

@@ -19,13 +19,13 @@ use crate::types::{
     EntryPayload, LeaderId, LogEntry, LogId, Member, Membership, Payload, SnapshotMeta,
     StoredMembership, Vote,
 };
-use cryptorun_core::command::{ApproveRules, Command, ProposeRules};
-use cryptorun_core::config::{CLUSTER_VERSION, Cluster};
 use cryptorun_core::machine::Machine;
-use cryptorun_core::position::Hash;
-use cryptorun_core::record::Record;
-use cryptorun_core::refusal::Refusal;
-use cryptorun_core::rules::{self, Change, RuleChange, State};
+use cryptorun_core::model::command::{ApproveRules, Command, ProposeRules};
+use cryptorun_core::model::config::{CLUSTER_VERSION, Cluster};
+use cryptorun_core::model::record::Record;
+use cryptorun_core::model::refusal::Refusal;
+use cryptorun_core::model::rules::{self, Change, RuleChange, State};
+use cryptorun_core::types::position::Hash;
 use openraft::raft::{StreamAppendError, TransferLeaderError};
 use proptest::prelude::*;
 use std::collections::{BTreeMap, BTreeSet};
@@ -160,14 +160,15 @@ fn refusals_keep_their_json_bytes_and_text() {
     for line in include_str!("golden/refusals.txt").lines() {
         let refusal: Refusal = serde_json::from_str(line.split('\t').next().unwrap()).expect(line);
         let (json, mut bytes) = (serde_json::to_string(&refusal).expect("is JSON"), Vec::new());
-        cryptorun_core::codec::put(&mut bytes, &refusal).expect("encodes");
+        cryptorun_core::types::codec::put(&mut bytes, &refusal).expect("encodes");
         assert_eq!(format!("{json}\t{}\t{}\t{refusal}", hex(&bytes), refusal.kind()), line);
         kinds.insert(bytes[0]);
     }
     // The first byte is the variant's number; the one after the last must not decode.
     let count = u8::try_from(kinds.len()).expect("few");
     assert!(kinds.into_iter().eq(0..count));
-    let next = cryptorun_core::codec::get::<Refusal>(&[count, 0, 0, 0]).expect_err("is no variant");
+    let next =
+        cryptorun_core::types::codec::get::<Refusal>(&[count, 0, 0, 0]).expect_err("is no variant");
     assert!(next.to_string().contains("variant"), "a refusal has no line: {next}");
 }
 
@@ -337,7 +338,7 @@ fn messages_and_snapshots_keep_their_bytes() {
         own_batches: Some(7),
         peer_batches: 812,
         applied: 9,
-        condition: Some(cryptorun_core::wire::NodeCondition::Behind),
+        condition: Some(cryptorun_core::model::node_condition::NodeCondition::Behind),
         wants_floor: true,
         floor: Some(rpc::Floor { vote, last: Some(id(3, 9)) }),
     };
@@ -441,16 +442,16 @@ proptest! {
 
 #[test]
 fn a_command_too_large_for_the_log_is_refused() {
-    use cryptorun_core::command::{Command, Deny};
+    use cryptorun_core::model::command::{Command, Deny};
     let reason = "x".repeat(ENTRY_MAX);
-    let deny = Deny { promotion: cryptorun_core::promotion::PromotionId(1), reason };
+    let deny = Deny { promotion: cryptorun_core::model::promotion::PromotionId(1), reason };
     let said = Payload::new(samples::entry(Command::Deny(deny)));
     assert!(matches!(said, Err(CodecError::TooLarge { .. })));
 }
 
 #[test]
 fn record_keys_are_unique_and_numbers_sort_as_numbers() {
-    use cryptorun_core::record::RecordKey;
+    use cryptorun_core::model::record::RecordKey;
     let key = |number| record::key(&RecordKey::Audit(number)).expect("encodes");
     assert!(key(9) < key(10) && key(255) < key(256));
     assert_ne!(key(9), record::key(&RecordKey::Review(9)).expect("encodes"));

@@ -7,7 +7,7 @@ use crate::snapshot::Snapshots;
 use crate::state_machine::{Blocking, StateMachine, StateMachineParts};
 use crate::state_store::MemoryStore;
 use crate::types::{EntryPayload, LeaderId};
-use cryptorun_core::time::WallTime;
+use cryptorun_core::types::time::WallTime;
 use cryptorun_platform::clock::ManualClock;
 use cryptorun_platform::disk::{Keep, SimDisk};
 use cryptorun_platform::random::SeededRandom;

@@ -1,7 +1,7 @@
 use super::*;
 use crate::types::{LeaderId, LogEntry};
 use async_trait::async_trait;
-use cryptorun_core::time::{Profile, Timing};
+use cryptorun_core::types::time::{Profile, Timing};
 use openraft::EntryPayload;
 use std::sync::Mutex;
 use tokio::sync::mpsc;

@@ -4,17 +4,17 @@ use super::*;
 use crate::Proposal;
 use crate::settings::Io;
 use crate::state_store::MemoryStore;
-use cryptorun_core::command::{
+use cryptorun_core::machine::Machine;
+use cryptorun_core::model::command::{
     Command, Found, OpenSession, Outcome, PauseScope, SetClusterVersion,
 };
-use cryptorun_core::config::{ClusterConfig, ClusterId, Limits};
-use cryptorun_core::machine::Machine;
-use cryptorun_core::notify::Notify;
-use cryptorun_core::people::{Actor, Grant, Person, Role};
-use cryptorun_core::record::RequestKey;
-use cryptorun_core::scope::{ScopeId, Tier};
-use cryptorun_core::session::{SessionKey, WorkerAddresses};
-use cryptorun_core::time::{LogTime, Millis, Profile, WallTime};
+use cryptorun_core::model::config::{ClusterConfig, ClusterId, Limits};
+use cryptorun_core::model::notify::Notify;
+use cryptorun_core::model::record::RequestKey;
+use cryptorun_core::model::scope::{ScopeId, Tier};
+use cryptorun_core::model::session::{SessionKey, WorkerAddresses};
+use cryptorun_core::model::users::{Actor, Grant, Person, Role};
+use cryptorun_core::types::time::{LogTime, Millis, Profile, WallTime};
 use cryptorun_core::wire::Consistency;
 use cryptorun_platform::clock::Clock;
 use cryptorun_platform::disk::{Disk, Keep, SimDisk};

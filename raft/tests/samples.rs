@@ -1,37 +1,40 @@
 //! One value of each kind, as rich as it gets: what the golden files are first written from.
 
-use cryptorun_core::audit::{AuditHead, Mark};
-use cryptorun_core::break_glass::BrokenGlass;
-use cryptorun_core::command::*;
-use cryptorun_core::config::{Cluster, ClusterConfig, ClusterId, Limits, RegionConfig};
-use cryptorun_core::decide::{Loss, Verdict};
-use cryptorun_core::drain::{Drain, Stage};
-use cryptorun_core::incident::record::{CloseIncident, IncidentRecord, OpenIncident};
 use cryptorun_core::machine::Machine;
-use cryptorun_core::notify::silence::OnSilence;
-use cryptorun_core::notify::{
+use cryptorun_core::model::audit::{AuditHead, Mark};
+use cryptorun_core::model::break_glass::BrokenGlass;
+use cryptorun_core::model::command::*;
+use cryptorun_core::model::config::{Cluster, ClusterConfig, ClusterId, Limits, RegionConfig};
+use cryptorun_core::model::decision::Verdict;
+use cryptorun_core::model::drain::{Drain, Stage};
+use cryptorun_core::model::incident::{CloseIncident, IncidentRecord, OpenIncident};
+use cryptorun_core::model::loss::Loss;
+use cryptorun_core::model::notify::OnSilence;
+use cryptorun_core::model::notify::{
     CallKey, Driver, EscalationLevel, Event, NoticeKey, Notify, Receipt, Way,
 };
-use cryptorun_core::offset::Offset;
-use cryptorun_core::path::Path;
-use cryptorun_core::people::{Actor, Grant as RoleGrant, OperatorId, Person, Role};
-use cryptorun_core::plan::{Plan, Step};
-use cryptorun_core::position::{Hash, Position};
-use cryptorun_core::promotion::{
+use cryptorun_core::model::plan::{Plan, Step};
+use cryptorun_core::model::promotion::{
     Approval, BoundFacts, Kind, Measured, Promotion, PromotionId, State, StepRecord, StepState,
 };
-use cryptorun_core::reconcile::{End, Fates, Order, Reconciliation};
-use cryptorun_core::record::{Clock, Record, RecordRef, RequestKey, Review};
-use cryptorun_core::region::{Link, RegionName};
-use cryptorun_core::report::{Answers, RegionReport, ScopeReport, Sealed, WorkerReport};
-use cryptorun_core::restore::{Act, Begin, Finish, NodeAddress, Progress, Restore, Restored};
-use cryptorun_core::rules::{self, Change, RuleChange, RuleId};
-use cryptorun_core::schedule::Scheduled;
-use cryptorun_core::scope::{self, Mode, PartitionWrites, ScopeId, ScopePolicy, Tier};
-use cryptorun_core::session::{SessionKey, WorkerAddresses};
-use cryptorun_core::time::{LogTime, Millis, Profile, Stamp, Timing, WallTime};
-use cryptorun_core::token::Token;
-use cryptorun_core::trade_comparison::ComparedTrades;
+use cryptorun_core::model::reconcile::{End, Fates, Order, Reconciliation};
+use cryptorun_core::model::record::{Clock, Record, RecordRef, RequestKey, Review};
+use cryptorun_core::model::report::{Answers, RegionReport, ScopeReport, Sealed, WorkerReport};
+use cryptorun_core::model::restore::{
+    Act, Begin, Finish, NodeAddress, Progress, Restore, Restored,
+};
+use cryptorun_core::model::rules::{self, Change, RuleChange, RuleId};
+use cryptorun_core::model::schedule::Scheduled;
+use cryptorun_core::model::scope::{self, Mode, PartitionWrites, ScopeId, ScopePolicy, Tier};
+use cryptorun_core::model::session::{SessionKey, WorkerAddresses};
+use cryptorun_core::model::trade_comparison::ComparedTrades;
+use cryptorun_core::model::users::{Actor, Grant as RoleGrant, OperatorId, Person, Role};
+use cryptorun_core::types::clock_offset::Offset;
+use cryptorun_core::types::link_stats::Path;
+use cryptorun_core::types::position::{Hash, Position};
+use cryptorun_core::types::region::{Link, RegionName};
+use cryptorun_core::types::time::{LogTime, Millis, Profile, Stamp, Timing, WallTime};
+use cryptorun_core::types::token::Token;
 use std::collections::BTreeMap;
 
 fn east() -> RegionName {
@@ -264,9 +267,9 @@ pub fn commands() -> Vec<Command> {
         }),
         Command::OpenIncident(incident()),
         Command::CloseIncident(CloseIncident { subject: "us-east-1".into(), ago: Millis(9) }),
-        Command::AuditDataAct(cryptorun_core::command::AuditDataAct {
+        Command::AuditDataAct(cryptorun_core::model::command::AuditDataAct {
             session: session(),
-            act: cryptorun_core::wire::DataAct {
+            act: cryptorun_core::model::data_act::DataAct {
                 scope: warm(),
                 action: "import".to_owned(),
                 by: "ana".to_owned(),

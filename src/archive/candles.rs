@@ -4,7 +4,7 @@
 
 use crate::file::{self, Columns, FileError, Group, Kind, Layout, decimal, put, text};
 use crate::merge::{self, Column};
-use cryptorun_core::symbol::Symbol;
+use cryptorun_core::types::symbol::Symbol;
 use parquet::data_type::{BoolType, ByteArrayType, FixedLenByteArrayType, Int32Type, Int64Type};
 use parquet::file::reader::ChunkReader;
 use std::borrow::Cow;

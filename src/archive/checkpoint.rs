@@ -9,8 +9,8 @@ use crate::version::{
     DataFile, PARTITIONED_BY, READER_VERSION, TableSettings, WRITER_FEATURES, WRITER_VERSION,
 };
 use bytes::Bytes;
-use cryptorun_core::position::Hash;
-use cryptorun_core::time::WallTime;
+use cryptorun_core::types::position::Hash;
+use cryptorun_core::types::time::WallTime;
 use parquet::basic::{Compression, ZstdLevel};
 use parquet::column::reader::ColumnReader;
 use parquet::data_type::{BoolType, ByteArray, ByteArrayType, DataType, Int32Type, Int64Type};

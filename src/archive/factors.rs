@@ -6,8 +6,8 @@
 use crate::export::IntervalCandle;
 use crate::intervals::Interval;
 use crate::responses::FactorRow;
-use cryptorun_core::quality::{Doubt, Quality};
-use cryptorun_core::time::WallTime;
+use cryptorun_core::types::quality::{Doubt, Quality};
+use cryptorun_core::types::time::WallTime;
 use std::collections::BTreeMap;
 use std::ops::Range;
 

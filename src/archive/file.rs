@@ -4,7 +4,7 @@
 //! encoded plain, because polars and DuckDB read no other encoding of a decimal of that width.
 
 use bytes::Bytes;
-use cryptorun_core::position::Hash;
+use cryptorun_core::types::position::Hash;
 use parquet::basic::{Compression, Encoding, Type, ZstdLevel};
 use parquet::data_type::{
     ByteArray, ByteArrayType, DataType, FixedLenByteArray, FixedLenByteArrayType,

@@ -27,7 +27,7 @@ mod text;
 pub mod times;
 
 use columns::{ColumnOverrides, SideOf};
-use cryptorun_core::symbol::Symbol;
+use cryptorun_core::types::symbol::Symbol;
 use numbers::DecimalSign;
 use source::Venue;
 use times::{DayOrder, Unit, Zone};

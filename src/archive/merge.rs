@@ -403,7 +403,7 @@ mod tests {
     use crate::trades::tests::trade;
     use crate::trades::{self, TABLE, Trade};
     use bytes::Bytes;
-    use cryptorun_core::position::Hash;
+    use cryptorun_core::types::position::Hash;
     use parquet::record::RowAccessor as _;
     use parquet::schema::parser::parse_message_type;
     use std::collections::BTreeMap;

@@ -1,7 +1,7 @@
 //! The table `quotes`: the best bid and ask of each pair, once a second.
 
 use crate::file::{self, FileError, Kind, Layout, decimal, put, text};
-use cryptorun_core::symbol::Symbol;
+use cryptorun_core::types::symbol::Symbol;
 use parquet::data_type::{ByteArrayType, FixedLenByteArrayType, Int64Type};
 use std::borrow::Cow;
 

@@ -1,10 +1,10 @@
 //! Responses of the workers' read API and about imports.
 
-use cryptorun_core::position::Position;
-use cryptorun_core::quality::Quality;
-use cryptorun_core::region::RegionName;
-use cryptorun_core::time::{Millis, WallTime};
-use cryptorun_core::token::Token;
+use cryptorun_core::types::position::Position;
+use cryptorun_core::types::quality::Quality;
+use cryptorun_core::types::region::RegionName;
+use cryptorun_core::types::time::{Millis, WallTime};
+use cryptorun_core::types::token::Token;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
@@ -231,7 +231,7 @@ pub struct ImportProgress {
 
 /// The time of a row is text in JSON, as it is in CSV.
 mod rfc3339 {
-    use cryptorun_core::time::WallTime;
+    use cryptorun_core::types::time::WallTime;
     use serde::{Deserialize, Deserializer, Serializer, de::Error};
 
     pub fn serialize<S: Serializer>(at: &WallTime, to: S) -> Result<S::Ok, S::Error> {

@@ -7,7 +7,7 @@ use crate::file::FileError;
 use crate::intervals::Interval;
 use crate::trades::{Taker, Trade, venue_name};
 use crate::version::DataFile;
-use cryptorun_core::symbol::Symbol;
+use cryptorun_core::types::symbol::Symbol;
 use parquet::column::reader::get_typed_column_reader;
 use parquet::data_type::{
     BoolType, ByteArrayType, DataType, FixedLenByteArrayType, Int32Type, Int64Type,

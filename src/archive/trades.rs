@@ -3,8 +3,8 @@
 use crate::file::{self, FileError, Kind, Layout, put, put_decimals, put_texts};
 use crate::scan::{Scanner, Selection};
 use bytes::Bytes;
-use cryptorun_core::position::Hash;
-use cryptorun_core::symbol::Symbol;
+use cryptorun_core::types::position::Hash;
+use cryptorun_core::types::symbol::Symbol;
 use parquet::data_type::Int64Type;
 use parquet::file::reader::ChunkReader;
 use std::borrow::Cow;

@@ -9,10 +9,10 @@
 //!  2. each entry names the head before it, so equal heads mean equal histories.
 
 use crate::schema::{description, schema};
-use cryptorun_core::chain::Chain;
-use cryptorun_core::position::{Hash, Position};
-use cryptorun_core::time::WallTime;
-use cryptorun_core::token::Token;
+use cryptorun_core::types::chain::Chain;
+use cryptorun_core::types::position::{Hash, Position};
+use cryptorun_core::types::time::WallTime;
+use cryptorun_core::types::token::Token;
 use cryptorun_core::wire::IdSpan;
 use serde::{Deserialize, Serialize};
 use serde_json::json;

@@ -2,11 +2,11 @@
 
 use crate::failure::Failure;
 use clap::{ArgMatches, Args, FromArgMatches, ValueEnum};
-use cryptorun_core::promotion::PromotionId;
-use cryptorun_core::region::RegionName;
-use cryptorun_core::rules::RuleId;
-use cryptorun_core::scope::{ScopeId, Tier};
-use cryptorun_core::time::WallTime;
+use cryptorun_core::model::promotion::PromotionId;
+use cryptorun_core::model::rules::RuleId;
+use cryptorun_core::model::scope::{ScopeId, Tier};
+use cryptorun_core::types::region::RegionName;
+use cryptorun_core::types::time::WallTime;
 use std::path::PathBuf;
 use std::str::FromStr;
 use std::time::Duration;

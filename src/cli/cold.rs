@@ -15,9 +15,9 @@ use crate::render::table::{Cell, Table, Tone};
 use crate::render::text::{list, moment, or_none};
 use crate::workers::Answers;
 use clap::{Args, Subcommand};
-use cryptorun_core::region::RegionName;
-use cryptorun_core::scope::{ScopeId, Tier};
-use cryptorun_core::time::WallTime;
+use cryptorun_core::model::scope::{ScopeId, Tier};
+use cryptorun_core::types::region::RegionName;
+use cryptorun_core::types::time::WallTime;
 use cryptorun_core::wire::{ColdTable, LostFile};
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -270,7 +270,7 @@ fn draw(tables: &[ColdTable], differ: &[String]) -> Table {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use cryptorun_core::position::Hash;
+    use cryptorun_core::types::position::Hash;
 
     fn table(region: &str, versions: u64, head: &[u8]) -> ColdTable {
         ColdTable {

@@ -6,8 +6,8 @@ use crate::exit::Exit;
 use crate::render::table::{Cell, Table, Tone};
 use crate::render::text::or_none;
 use clap::Subcommand;
-use cryptorun_core::region::RegionName;
-use cryptorun_core::scope::ScopeId;
+use cryptorun_core::model::scope::ScopeId;
+use cryptorun_core::types::region::RegionName;
 use cryptorun_core::wire::{ScopeStatus, SessionStatus, Status};
 use serde::Serialize;
 

@@ -7,7 +7,7 @@ mod coverage;
 use crate::Ended;
 use crate::context::Context;
 use clap::{Args, Subcommand};
-use cryptorun_core::region::RegionName;
+use cryptorun_core::types::region::RegionName;
 
 /// The subcommands.
 #[derive(Clone, Debug, Subcommand)]

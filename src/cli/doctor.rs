@@ -9,7 +9,7 @@ use crate::render::table::{Tone, painted};
 use crate::screen::{Screen, TerminalInfo};
 use crate::{Connect, Ended, contexts};
 use clap::Args;
-use cryptorun_core::time::WallTime;
+use cryptorun_core::types::time::WallTime;
 use serde::Serialize;
 use std::fmt::Display;
 use std::path::PathBuf;

@@ -1,6 +1,6 @@
 //! What a script may branch on. The numbers are a promise, listed in `docs/cli.md`.
 
-use cryptorun_core::promotion::{Outcome, State};
+use cryptorun_core::model::promotion::{Outcome, State};
 
 /// How a command ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -5,7 +5,7 @@
 //! the end.
 
 use crate::failure::Failure;
-use cryptorun_core::position::Hash;
+use cryptorun_core::types::position::Hash;
 use cryptorun_platform::disk::private;
 use serde::{Deserialize, Serialize};
 use std::fs::File;

@@ -10,7 +10,7 @@ use crate::render::text::{list, moment};
 use crate::screen::TerminalInfo;
 use clap::{Args, Subcommand};
 use cryptorun_client::api::transport::Method;
-use cryptorun_core::reconcile::{End, Reconciliation};
+use cryptorun_core::model::reconcile::{End, Reconciliation};
 use cryptorun_core::wire::{
     Accepted, CandleRow, ReconcileRequest, ReconciledRow, ReconciliationPlan,
 };

@@ -8,8 +8,8 @@ use crate::Ended;
 use crate::context::Context;
 use crate::failure::Failure;
 use clap::Subcommand;
-use cryptorun_core::drain::{Move, Stage};
-use cryptorun_core::region::RegionName;
+use cryptorun_core::model::drain::{Move, Stage};
+use cryptorun_core::types::region::RegionName;
 use cryptorun_core::wire::DrainStatus;
 use std::time::Duration;
 

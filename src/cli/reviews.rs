@@ -7,7 +7,7 @@ use crate::failure::Failure;
 use crate::render::text::moment;
 use clap::{Args, Subcommand};
 use cryptorun_client::api::transport::Method;
-use cryptorun_core::record::Review;
+use cryptorun_core::model::record::Review;
 use cryptorun_core::wire::{Accepted, ReasonRequest};
 
 /// The subcommands.

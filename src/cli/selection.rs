@@ -6,10 +6,10 @@ use crate::failure::Failure;
 use crate::render::text::moment;
 use clap::Args;
 use cryptorun_archive::responses::DataOrigin;
-use cryptorun_core::region::RegionName;
-use cryptorun_core::scope::{ScopeId, Tier};
-use cryptorun_core::symbol::Symbol;
-use cryptorun_core::time::WallTime;
+use cryptorun_core::model::scope::{ScopeId, Tier};
+use cryptorun_core::types::region::RegionName;
+use cryptorun_core::types::symbol::Symbol;
+use cryptorun_core::types::time::WallTime;
 use std::str::FromStr;
 use std::time::Duration;
 

@@ -11,13 +11,14 @@ use crate::render::table::{Cell, Table, Tone};
 use crate::render::text::{NONE, list};
 use crate::workers::{Answers, ask_members};
 use clap::Args;
-use cryptorun_core::path::Reach;
-use cryptorun_core::region::RegionName;
-use cryptorun_core::scope::Tier;
-use cryptorun_core::slo::{Objective, Unit, share};
-use cryptorun_core::time::Millis;
+use cryptorun_core::model::scope::Tier;
+use cryptorun_core::model::slo::Level;
+use cryptorun_core::model::slo::{Objective, Unit, share};
+use cryptorun_core::types::link_stats::Reach;
+use cryptorun_core::types::region::RegionName;
+use cryptorun_core::types::time::Millis;
 use cryptorun_core::wire::{
-    ColdTable, HotStream, IdSpan, Level, RegionStatus, SloSample, Status, WarmCache,
+    ColdTable, HotStream, IdSpan, RegionStatus, SloSample, Status, WarmCache,
 };
 use serde::Serialize;
 use std::collections::BTreeSet;
@@ -314,7 +315,7 @@ fn widest_clock(seen: &Observations) -> Found {
 mod tests {
     use super::*;
     use crate::tests::fixtures;
-    use cryptorun_core::scope::ScopeId;
+    use cryptorun_core::model::scope::ScopeId;
 
     #[test]
     fn lag_is_not_ok_while_a_copy_is_unreported() {

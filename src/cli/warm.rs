@@ -9,8 +9,8 @@ use crate::context::Context;
 use crate::failure::Failure;
 use crate::workers::{named, scope_named};
 use clap::Subcommand;
-use cryptorun_core::region::RegionName;
-use cryptorun_core::scope::ScopeId;
+use cryptorun_core::model::scope::ScopeId;
+use cryptorun_core::types::region::RegionName;
 use cryptorun_core::wire::SessionStatus;
 
 /// The subcommands.

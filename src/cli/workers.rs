@@ -2,8 +2,8 @@
 
 use crate::client::Client;
 use crate::failure::Failure;
-use cryptorun_core::region::{RegionName, resolve};
-use cryptorun_core::scope::{ScopeId, Tier};
+use cryptorun_core::model::scope::{ScopeId, Tier};
+use cryptorun_core::types::region::{RegionName, resolve};
 use cryptorun_core::wire::{RegionStatus, SessionStatus, Status};
 use futures_util::future::join_all;
 use serde::de::DeserializeOwned;
@@ -207,7 +207,7 @@ fn needed(sessions: &[SessionStatus]) -> BTreeMap<&RegionName, Vec<&SessionStatu
 mod tests {
     use super::*;
     use crate::tests::rendering::sessions;
-    use cryptorun_core::time::Millis;
+    use cryptorun_core::types::time::Millis;
 
     #[test]
     fn each_scope_of_a_region_is_asked_of_one_worker() {

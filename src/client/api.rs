@@ -14,7 +14,7 @@ mod unknown_outcome;
 pub use error::{ApiError, FailedEndpoint};
 
 use bytes::Bytes;
-use cryptorun_core::command::Outcome;
+use cryptorun_core::model::command::Outcome;
 use cryptorun_core::wire::{Accepted, Problem};
 use cryptorun_platform::random::Random;
 use futures_util::stream::{FuturesUnordered, StreamExt};

@@ -10,5 +10,5 @@ pub mod lease;
 pub mod session;
 pub mod watch;
 
-pub use cryptorun_core::scope::ScopeId;
+pub use cryptorun_core::model::scope::ScopeId;
 pub use cryptorun_platform::tls::{TlsFiles, TlsStore};

@@ -4,8 +4,8 @@
 //! fencing token to make writes safe.
 
 use crate::api::{ApiError, Client};
-use cryptorun_core::region::RegionName;
-use cryptorun_core::scope::ScopeId;
+use cryptorun_core::model::scope::ScopeId;
+use cryptorun_core::types::region::RegionName;
 use cryptorun_core::wire::LeaseEvent;
 use cryptorun_platform::clock::{BootTime, Clock};
 use futures_util::StreamExt;

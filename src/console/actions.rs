@@ -7,9 +7,9 @@ use cryptorun_cli::args::Proposal;
 use cryptorun_cli::client::Client;
 use cryptorun_cli::failure::Failure;
 use cryptorun_client::api::transport::Method;
-use cryptorun_core::command::Outcome;
-use cryptorun_core::decide::Decision;
-use cryptorun_core::promotion::{PromotionId, State};
+use cryptorun_core::model::command::Outcome;
+use cryptorun_core::model::decision::Decision;
+use cryptorun_core::model::promotion::{PromotionId, State};
 use cryptorun_core::wire::{
     Accepted, DryRun, Problem, PromotionRequest, PromotionStatus, ReasonRequest, Status,
 };

@@ -3,11 +3,12 @@
 //! The cluster binds approvals to the facts of the request. This adds what only one user saw: the warnings, the target's
 //! validation results, and a loss that was smaller than the approved maximum.
 
-use cryptorun_core::checks::{Check, CheckStatus};
-use cryptorun_core::decide::{Decision, Loss, PredicateName, Verdict};
-use cryptorun_core::position::Hash;
-use cryptorun_core::promotion::{Difference, Kind};
-use cryptorun_core::scope::Phase;
+use cryptorun_core::model::checks::{Check, CheckStatus};
+use cryptorun_core::model::decision::{Decision, PredicateName, Verdict};
+use cryptorun_core::model::loss::Loss;
+use cryptorun_core::model::promotion::{Difference, Kind};
+use cryptorun_core::model::scope::Phase;
+use cryptorun_core::types::position::Hash;
 use cryptorun_core::wire::Status;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;

@@ -3,8 +3,8 @@
 use crate::cache::Reading;
 use cryptorun_cli::client::Client;
 use cryptorun_cli::failure::Failure;
-use cryptorun_core::people::{Person, Role};
-use cryptorun_core::promotion::Promotion;
+use cryptorun_core::model::promotion::Promotion;
+use cryptorun_core::model::users::{Person, Role};
 use cryptorun_core::wire::{
     Consistency, PromotionStatus, RegionStatus, RuleStatus, SessionStatus, Status, WhoAmI,
 };

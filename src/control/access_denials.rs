@@ -10,8 +10,8 @@
 //! The machine itself audits what it refuses (`core/machine/audit_entries.rs`).
 
 use crate::api::Api;
-use cryptorun_core::command::{Command, TurnedAway};
-use cryptorun_core::people::Actor;
+use cryptorun_core::model::command::{Command, TurnedAway};
+use cryptorun_core::model::users::Actor;
 use cryptorun_platform::boxed;
 use cryptorun_platform::clock::BootTime;
 use cryptorun_platform::tls::DeniedLogin;
@@ -130,7 +130,7 @@ pub async fn watch_logins(api: Api, mut logins: mpsc::Receiver<DeniedLogin>) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use cryptorun_core::time::WallTime;
+    use cryptorun_core::types::time::WallTime;
     use cryptorun_platform::clock::{Clock, ManualClock};
 
     fn eve() -> Actor {

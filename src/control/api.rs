@@ -44,10 +44,10 @@ use crate::problem::ApiError;
 use crate::views::CandidateCache;
 use crate::watch::LeaseWatch;
 use cryptorun_core::machine::Machine;
-use cryptorun_core::path::HEARD_WITHIN;
-use cryptorun_core::region::{RegionName, resolve};
-use cryptorun_core::scope::{ScopeId, Tier};
-use cryptorun_core::time::{Profile, WallTime};
+use cryptorun_core::model::scope::{ScopeId, Tier};
+use cryptorun_core::types::link_stats::HEARD_WITHIN;
+use cryptorun_core::types::region::{RegionName, resolve};
+use cryptorun_core::types::time::{Profile, WallTime};
 use cryptorun_platform::Platform;
 use cryptorun_platform::clock::{BootTime, Clock};
 use cryptorun_platform::metrics::Metrics;
@@ -211,7 +211,8 @@ pub(crate) fn scope_named(machine: &Machine, tier: Tier, group: &str) -> Result<
     }
     machine.cluster().ok_or_else(ApiError::no_local_state)?;
     let known: Vec<String> = machine.scopes().keys().map(ToString::to_string).collect();
-    Err(cryptorun_core::refusal::Refusal::NoScope { scope: id, known: known.join(", ") }.into())
+    Err(cryptorun_core::model::refusal::Refusal::NoScope { scope: id, known: known.join(", ") }
+        .into())
 }
 
 /// Checks a caller against the local machine.

@@ -3,13 +3,13 @@
 use crate::caller::{Permission, check};
 use crate::http::{Route, route};
 use crate::problem::ApiError;
-use cryptorun_core::command::{Command, Initialize};
 use cryptorun_core::machine::Machine;
-use cryptorun_core::people::{Actor, Role};
-use cryptorun_core::promotion::PromotionId;
-use cryptorun_core::region::RegionName;
-use cryptorun_core::scope::ScopeId;
-use cryptorun_core::session::{SessionKey, worker_name, worker_named};
+use cryptorun_core::model::command::{Command, Initialize};
+use cryptorun_core::model::promotion::PromotionId;
+use cryptorun_core::model::scope::ScopeId;
+use cryptorun_core::model::session::{SessionKey, worker_name, worker_named};
+use cryptorun_core::model::users::{Actor, Role};
+use cryptorun_core::types::region::RegionName;
 
 /// Returns whether a command may reach the leader through another node.
 pub fn is_forwardable(command: &Command) -> bool {

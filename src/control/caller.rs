@@ -6,9 +6,9 @@
 
 use crate::problem::ApiError;
 use cryptorun_core::machine::Machine;
-use cryptorun_core::people::{Actor, OperatorId, Person, Role, line_of};
-use cryptorun_core::region::RegionName;
-use cryptorun_core::scope::ScopeId;
+use cryptorun_core::model::scope::ScopeId;
+use cryptorun_core::model::users::{Actor, OperatorId, Person, Role, line_of};
+use cryptorun_core::types::region::RegionName;
 use cryptorun_platform::identity::{Class, SpiffeId};
 use std::sync::Arc;
 

@@ -5,9 +5,10 @@
 
 use crate::api::Api;
 use crate::drivers::command;
-use cryptorun_core::diagnose::{CLOCK_CRITICAL_MS, Class, Diagnosis, Severity, diagnose, offset};
 use cryptorun_core::machine::Machine;
-use cryptorun_core::region::RegionName;
+use cryptorun_core::machine::diagnose::{CLOCK_CRITICAL_MS, Class, Diagnosis, diagnose, offset};
+use cryptorun_core::model::severity::Severity;
+use cryptorun_core::types::region::RegionName;
 use cryptorun_platform::clock::BootTime;
 use std::time::Duration;
 
@@ -60,7 +61,7 @@ fn off(found: &[Diagnosis], own: &RegionName) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use cryptorun_core::time::Millis;
+    use cryptorun_core::types::time::Millis;
 
     #[test]
     fn only_an_own_clock_that_is_far_off_is_set() {

@@ -8,14 +8,14 @@
 //! is proposed as soon as it is appended ([`ahead`]).
 
 use crate::log::{Committed, Log, Proposal, ProposeError, read_machine};
-use cryptorun_core::checks::is_verified;
-use cryptorun_core::command::{Command, SetLink};
-use cryptorun_core::diagnose::region_lost;
+use cryptorun_core::controller::steps::{advance, ahead, is_under_way};
 use cryptorun_core::machine::Machine;
-use cryptorun_core::people::Actor;
-use cryptorun_core::region::{Link, RegionName};
-use cryptorun_core::steps::{advance, ahead, is_under_way};
-use cryptorun_core::time::Millis;
+use cryptorun_core::machine::diagnose::is_verified;
+use cryptorun_core::machine::diagnose::region_lost;
+use cryptorun_core::model::command::{Command, SetLink};
+use cryptorun_core::model::users::Actor;
+use cryptorun_core::types::region::{Link, RegionName};
+use cryptorun_core::types::time::Millis;
 use cryptorun_platform::Platform;
 use cryptorun_platform::boxed;
 use cryptorun_platform::clock::BootTime;

@@ -13,8 +13,8 @@ pub(crate) mod tests;
 
 use alertmanager::Alert;
 use async_trait::async_trait;
-use cryptorun_core::notify::{Driver, Way};
-use cryptorun_core::traffic::Lead;
+use cryptorun_core::model::notify::Lead;
+use cryptorun_core::model::notify::{Driver, Way};
 use cryptorun_core::wire::NoticeSent;
 use cryptorun_platform::clock::Clock;
 use cryptorun_platform::dial::Endpoint;

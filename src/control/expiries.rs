@@ -1,7 +1,7 @@
 //! Collects the expiry of every process's certificate, CAs and revocation lists, for `status`.
 
 use crate::api::Api;
-use cryptorun_core::time::WallTime;
+use cryptorun_core::types::time::WallTime;
 use cryptorun_core::wire::{Credentials, Expiry};
 use cryptorun_platform::boxed;
 use cryptorun_platform::https::{HttpsClient, Request};

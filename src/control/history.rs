@@ -15,15 +15,15 @@ mod delta;
 mod difference;
 mod packed;
 
-use cryptorun_core::config::Cluster;
 use cryptorun_core::machine::Machine;
-use cryptorun_core::promotion::Promotion;
-use cryptorun_core::record::Clock as MachineClock;
-use cryptorun_core::region::RegionName;
-use cryptorun_core::report::{RegionRecord, RegionReport};
-use cryptorun_core::scope::Scope;
-use cryptorun_core::session::{Session, SessionKey};
-use cryptorun_core::time::WallTime;
+use cryptorun_core::model::config::Cluster;
+use cryptorun_core::model::promotion::Promotion;
+use cryptorun_core::model::record::Clock as MachineClock;
+use cryptorun_core::model::report::{RegionRecord, RegionReport};
+use cryptorun_core::model::scope::Scope;
+use cryptorun_core::model::session::{Session, SessionKey};
+use cryptorun_core::types::region::RegionName;
+use cryptorun_core::types::time::WallTime;
 use cryptorun_platform::disk::{Disk, DiskFile, Open};
 use delta::DeltaBase;
 use serde::{Deserialize, Serialize};
@@ -430,8 +430,8 @@ pub(crate) fn day_of(at: WallTime) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use cryptorun_core::report::Trouble;
-    use cryptorun_core::time::LogTime;
+    use cryptorun_core::model::report::Trouble;
+    use cryptorun_core::types::time::LogTime;
     use cryptorun_platform::disk::RealDisk;
 
     fn report(at: u64) -> Line {

@@ -34,7 +34,7 @@ use axum::extract::{Request, State};
 use axum::middleware;
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
-use cryptorun_core::people::{HEALTH_ROLE_SINCE, Role};
+use cryptorun_core::model::users::{HEALTH_ROLE_SINCE, Role};
 use cryptorun_platform::net::Peer;
 use std::ops::Deref;
 use std::sync::Arc;

@@ -12,12 +12,13 @@
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use cryptorun_core::audit::AuditEntry;
 use cryptorun_core::machine::Machine;
-use cryptorun_core::position::Hash;
-use cryptorun_core::record::RecordKey;
-use cryptorun_core::time::{LogTime, Millis};
-use cryptorun_core::wire::{Consistency, NodeCondition};
+use cryptorun_core::model::audit::AuditEntry;
+use cryptorun_core::model::node_condition::NodeCondition;
+use cryptorun_core::model::record::RecordKey;
+use cryptorun_core::types::position::Hash;
+use cryptorun_core::types::time::{LogTime, Millis};
+use cryptorun_core::wire::Consistency;
 pub use cryptorun_platform::net::CallError;
 pub use cryptorun_raft::state_machine::changes::Changes;
 pub use cryptorun_raft::{

@@ -9,15 +9,15 @@
 use crate::api::Api;
 use crate::peer_rpc::RejectReason;
 use crate::views;
-use cryptorun_core::diagnose::{Diagnosis, health, worst_clock};
 use cryptorun_core::machine::Machine;
-use cryptorun_core::notify;
-use cryptorun_core::path::Reach;
-use cryptorun_core::plan::Step;
-use cryptorun_core::promotion::{PromotionId, State, StepState};
-use cryptorun_core::scope::{Scope, ScopeId, Tier};
-use cryptorun_core::session::SessionKey;
-use cryptorun_core::time::{LogTime, Millis, WallTime};
+use cryptorun_core::machine::diagnose::{Diagnosis, health, worst_clock};
+use cryptorun_core::machine::notify::due;
+use cryptorun_core::model::plan::Step;
+use cryptorun_core::model::promotion::{PromotionId, State, StepState};
+use cryptorun_core::model::scope::{Scope, ScopeId, Tier};
+use cryptorun_core::model::session::SessionKey;
+use cryptorun_core::types::link_stats::Reach;
+use cryptorun_core::types::time::{LogTime, Millis, WallTime};
 use cryptorun_platform::metrics::Metrics;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, PoisonError};
@@ -69,7 +69,7 @@ fn reviews(machine: &Machine, metrics: &Metrics) {
 fn calls(machine: &Machine, metrics: &Metrics) {
     let drivers = machine.cluster().into_iter().flat_map(|c| c.config.notify.drivers.keys());
     let mut failing: BTreeMap<&str, u32> = drivers.map(|name| (name.as_str(), 0)).collect();
-    let due = notify::due::calls(machine);
+    let due = due::calls(machine);
     for call in due.iter().filter(|call| call.failed.is_some()) {
         if let Some(count) = failing.get_mut(call.driver.as_str()) {
             *count += 1;

@@ -1,5 +1,5 @@
 //! Notifies people while this node leads, and has traffic follow: what is due by the machine
-//! ([`cryptorun_core::notify`], [`cryptorun_core::traffic`]), each through its driver, until it is taken.
+//! ([`cryptorun_core::model::notify`], [`cryptorun_core::machine::traffic`]), each through its driver, until it is taken.
 //!
 //! What always holds:
 //!  1. a call that was taken is told to the log before anything else is tried, and not sent again by this
@@ -17,11 +17,11 @@ mod reminder;
 use crate::api::Api;
 use crate::drivers::DeliveryError;
 use crate::log::{Proposal, read_machine};
-use cryptorun_core::command::{Command, NotificationResult};
-use cryptorun_core::notify::Event;
-use cryptorun_core::notify::due::calls;
-use cryptorun_core::notify::{Call, CallKey};
-use cryptorun_core::people::Actor;
+use cryptorun_core::machine::notify::due::calls;
+use cryptorun_core::model::command::{Command, NotificationResult};
+use cryptorun_core::model::notify::Event;
+use cryptorun_core::model::notify::{Call, CallKey};
+use cryptorun_core::model::users::Actor;
 use cryptorun_core::wire::NoticeSent;
 use cryptorun_platform::boxed;
 use cryptorun_platform::clock::BootTime;

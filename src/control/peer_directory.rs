@@ -5,7 +5,7 @@
 //! way past a relay; its certificate says whether it is the one. Whoever is in neither is forgotten.
 
 use crate::log::{Log, read_machine};
-use cryptorun_core::region::RegionName;
+use cryptorun_core::types::region::RegionName;
 use cryptorun_platform::framed::{FramedPeers, Target};
 use cryptorun_raft::{Member, Members, Node};
 use std::collections::{BTreeMap, BTreeSet};

@@ -4,9 +4,9 @@
 //! 4xx is answered and stays so, 503 did nothing and may be tried again, 504 may have happened.
 
 use crate::log::{ProposeError, ReadError};
-use cryptorun_core::people::{Actor, Role};
-use cryptorun_core::refusal::Refusal;
-use cryptorun_core::scope::ScopeId;
+use cryptorun_core::model::refusal::Refusal;
+use cryptorun_core::model::scope::ScopeId;
+use cryptorun_core::model::users::{Actor, Role};
 use cryptorun_core::wire::Problem;
 
 /// Stands before each problem's word.
@@ -337,7 +337,7 @@ fn refusal_status(refusal: &Refusal) -> u16 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use cryptorun_core::promotion::{Difference, PromotionId};
+    use cryptorun_core::model::promotion::{Difference, PromotionId};
 
     #[test]
     fn a_void_approval_shows_the_difference_field_by_field() {

@@ -7,12 +7,13 @@ use crate::log::{
 };
 use async_trait::async_trait;
 use bytes::Bytes;
-use cryptorun_core::audit::AuditEntry;
 use cryptorun_core::machine::Machine;
-use cryptorun_core::position::Hash;
-use cryptorun_core::record::RecordKey;
-use cryptorun_core::time::{LogTime, Millis};
-use cryptorun_core::wire::{Consistency, NodeCondition};
+use cryptorun_core::model::audit::AuditEntry;
+use cryptorun_core::model::node_condition::NodeCondition;
+use cryptorun_core::model::record::RecordKey;
+use cryptorun_core::types::position::Hash;
+use cryptorun_core::types::time::{LogTime, Millis};
+use cryptorun_core::wire::Consistency;
 use cryptorun_raft::Node;
 use std::collections::BTreeMap;
 use std::io;

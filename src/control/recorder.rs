@@ -8,11 +8,11 @@
 use crate::history::{History, Line, LineBody, Records};
 use crate::log::{Changes, Log, read_machine};
 use cryptorun_core::machine::Machine;
-use cryptorun_core::promotion::PromotionId;
-use cryptorun_core::record::RecordKey;
-use cryptorun_core::region::{Link, RegionName};
-use cryptorun_core::scope::{Lease, Pause, Phase, Scope, ScopeId};
-use cryptorun_core::time::WallTime;
+use cryptorun_core::model::promotion::PromotionId;
+use cryptorun_core::model::record::RecordKey;
+use cryptorun_core::model::scope::{Lease, Pause, Phase, Scope, ScopeId};
+use cryptorun_core::types::region::{Link, RegionName};
+use cryptorun_core::types::time::WallTime;
 use cryptorun_platform::Platform;
 use cryptorun_platform::clock::Clock;
 use std::collections::{BTreeMap, BTreeSet};
@@ -185,10 +185,10 @@ fn records(machine: &Machine, index: u64, keys: BTreeSet<RecordKey>) -> Records 
 mod tests {
     use super::*;
     use crate::settings::read_cluster_text;
-    use cryptorun_core::config::{Cluster, ClusterId};
-    use cryptorun_core::record::Record;
-    use cryptorun_core::report::RegionRecord;
-    use cryptorun_core::time::LogTime;
+    use cryptorun_core::model::config::{Cluster, ClusterId};
+    use cryptorun_core::model::record::Record;
+    use cryptorun_core::model::report::RegionRecord;
+    use cryptorun_core::types::time::LogTime;
     use cryptorun_raft::state_machine::changes::Subscribers;
 
     const EAST: &str = "us-east-1";

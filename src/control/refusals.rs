@@ -2,9 +2,9 @@
 
 use crate::history::History;
 use crate::replay::{ReplayEvent, replay};
-use cryptorun_core::ledger::RefusalLedger;
-use cryptorun_core::scope::ScopeId;
-use cryptorun_core::time::WallTime;
+use cryptorun_core::controller::refusal_ledger::RefusalLedger;
+use cryptorun_core::model::scope::ScopeId;
+use cryptorun_core::types::time::WallTime;
 use cryptorun_core::wire::Refusals;
 use std::io;
 

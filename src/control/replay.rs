@@ -5,8 +5,8 @@
 
 use crate::history::{History, Line, LineBody, LineHeader, LineKind, OwnReport, Records};
 use cryptorun_core::machine::Machine;
-use cryptorun_core::record::Record;
-use cryptorun_core::time::{Millis, WallTime};
+use cryptorun_core::model::record::Record;
+use cryptorun_core::types::time::{Millis, WallTime};
 use std::io;
 
 /// Whole records are written each day.

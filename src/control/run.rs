@@ -14,8 +14,8 @@ use crate::watch::LeaseWatch;
 use crate::{
     access_denials, clock_sync, controller, detector, expiries, metrics, notifier, recorder, upkeep,
 };
-use cryptorun_core::region::RegionName;
-use cryptorun_core::time::Timing;
+use cryptorun_core::types::region::RegionName;
+use cryptorun_core::types::time::Timing;
 use cryptorun_platform::Platform;
 use cryptorun_platform::boxed;
 use cryptorun_platform::disk::DiskLock;

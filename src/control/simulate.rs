@@ -9,16 +9,15 @@ mod requests;
 
 use crate::history::{History, OwnReport};
 use crate::replay::{self, ReplayEvent};
-use cryptorun_core::config::ClusterConfig;
-use cryptorun_core::decide::{
-    Choice, Decision, MoveRequest, PredicateName, Requester, Verdict, decide, fitting_kind,
-};
 use cryptorun_core::machine::Machine;
-use cryptorun_core::position::Hash;
-use cryptorun_core::promotion::{Kind, PromotionId};
-use cryptorun_core::region::RegionName;
-use cryptorun_core::scope::ScopeId;
-use cryptorun_core::time::{Millis, WallTime};
+use cryptorun_core::machine::decide::{MoveRequest, Requester, decide, fitting_kind};
+use cryptorun_core::model::config::ClusterConfig;
+use cryptorun_core::model::decision::{Choice, Decision, PredicateName, Verdict};
+use cryptorun_core::model::promotion::{Kind, PromotionId};
+use cryptorun_core::model::scope::ScopeId;
+use cryptorun_core::types::position::Hash;
+use cryptorun_core::types::region::RegionName;
+use cryptorun_core::types::time::{Millis, WallTime};
 use cryptorun_core::wire::{LateReports, SimulatedMoment, Simulation};
 use requests::RequestTracker;
 use std::collections::BTreeMap;

@@ -2,10 +2,10 @@
 //! should lead, and whether all nodes are in the same state.
 
 use crate::api::Api;
+use cryptorun_core::controller::leader_preference::PreferenceTracker;
 use cryptorun_core::machine::Machine;
-use cryptorun_core::preference::PreferenceTracker;
-use cryptorun_core::region::RegionName;
-use cryptorun_core::time::Millis;
+use cryptorun_core::types::region::RegionName;
+use cryptorun_core::types::time::Millis;
 use std::time::Duration;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);

@@ -8,8 +8,8 @@
 use crate::log::{Log, read_machine};
 use crate::peer_rpc::{Forwarded, Reply, ask};
 use crate::views::holder_session;
-use cryptorun_core::scope::Scope;
-use cryptorun_core::time::{LogTime, Millis};
+use cryptorun_core::model::scope::Scope;
+use cryptorun_core::types::time::{LogTime, Millis};
 use cryptorun_core::wire::ValidLease;
 use cryptorun_platform::clock::{BootTime, Clock};
 use std::sync::{Mutex, PoisonError};

@@ -1,6 +1,6 @@
 //! What the API shows, computed from the machine alone: the same machine gives the same view.
 //!
-//! Nothing here decides: [`cryptorun_core::decide`] and its neighbours do. A view only adds what a
+//! Nothing here decides: [`cryptorun_core::machine::decide`] and its neighbours do. A view only adds what a
 //! reader needs to judge an answer: how old it is, who says so, what *you* must do.
 
 mod next_steps;
@@ -16,16 +16,17 @@ pub use scopes::{
 use crate::api::can_approve_rule;
 use crate::caller::Caller;
 use crate::log::{ReadInfo, Voters};
-use cryptorun_core::command::Extended;
-use cryptorun_core::diagnose::{Class, Diagnosis, Severity, diagnose, health};
-use cryptorun_core::incident::{ActiveIncident, LocalView, incidents};
+use cryptorun_core::controller::incident::{ActiveIncident, LocalView, incidents};
 use cryptorun_core::machine::Machine;
-use cryptorun_core::notify::Event;
-use cryptorun_core::notify::due::calls;
-use cryptorun_core::people::{Role, more_people};
-use cryptorun_core::promotion::{Kind, Promotion, State};
-use cryptorun_core::region::RegionName;
-use cryptorun_core::time::{Millis, WallTime};
+use cryptorun_core::machine::diagnose::{Class, Diagnosis, diagnose, health};
+use cryptorun_core::machine::notify::due::calls;
+use cryptorun_core::model::command::Extended;
+use cryptorun_core::model::notify::Event;
+use cryptorun_core::model::promotion::{Kind, Promotion, State};
+use cryptorun_core::model::severity::Severity;
+use cryptorun_core::model::users::{Role, more_people};
+use cryptorun_core::types::region::RegionName;
+use cryptorun_core::types::time::{Millis, WallTime};
 use cryptorun_core::wire::{Consistency, ReadAt, RegionStatus, SessionStatus, Status};
 
 /// How an answer came about, for [`read_at`]. Plain data.

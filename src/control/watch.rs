@@ -13,7 +13,7 @@ use crate::log::{Log, read_machine};
 use crate::validity::LogClock;
 use crate::views::live_holder;
 use cryptorun_core::machine::Machine;
-use cryptorun_core::scope::ScopeId;
+use cryptorun_core::model::scope::ScopeId;
 use cryptorun_core::wire::LeaseState;
 use cryptorun_platform::spawn::Spawn;
 use std::collections::{BTreeMap, VecDeque};
@@ -165,8 +165,8 @@ pub fn states(machine: &Machine) -> BTreeMap<ScopeId, LeaseState> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use cryptorun_core::scope::{Phase, Tier};
-    use cryptorun_core::token::Token;
+    use cryptorun_core::model::scope::{Phase, Tier};
+    use cryptorun_core::types::token::Token;
 
     fn at(epoch: u64) -> BTreeMap<ScopeId, LeaseState> {
         let scope = ScopeId::new(Tier::Warm, "global");

@@ -1,7 +1,7 @@
 //! The replicated state machine: applies a log entry, and returns a response and the changed records.
 //!
 //! [`Machine::apply`] checks tokens, holders, expiry, approvals, pauses, residency and the age of reports from
-//! replicated state alone. [`crate::decide`] may refuse more before a command is proposed, never allow more.
+//! replicated state alone. [`crate::machine::decide`] may refuse more before a command is proposed, never allow more.
 //!
 //! Invariants:
 //!  1. The same state and entry give the same state, response and changed records.
@@ -13,54 +13,65 @@
 
 mod actual_loss;
 mod adopt;
+mod applications;
 mod approvals;
+mod assignment;
 mod audit_entries;
 mod break_glass;
 mod configure;
 mod data_audit;
+pub mod decide;
+pub mod diagnose;
+pub mod drain_plan;
 mod drains;
 mod duplicates;
 mod incidents;
 mod index;
+pub mod lease_expiry;
 mod leases;
 mod node_addresses;
 mod notifications;
+pub mod notify;
 mod promotions;
 mod reconcile;
 mod restore;
 mod rules;
 mod schedule;
 mod sessions;
+pub mod silence;
 #[cfg(test)]
 pub(crate) mod tests;
 mod topology;
 mod trade_comparison;
+pub mod traffic;
 mod upkeep;
 
+pub(crate) use notifications::{SHARED_PAGE_WITHIN, shares_page};
+pub use restore::backup;
 pub use sessions::STALLED_MAX;
 
-use crate::audit::{AuditEntry, AuditHead, Mark};
-use crate::break_glass::BrokenGlass;
-use crate::command::{Answer, Command, Entry, Initialize, Outcome, codec};
-use crate::config::{CLUSTER_VERSION, CLUSTER_VERSION_MIN, Cluster};
-use crate::drain::Drain;
-use crate::incident::record::IncidentRecord;
-use crate::name::Name;
-use crate::notify::{CallKey, Receipt};
-use crate::people::{Actor, OperatorId, Role};
-use crate::position::Hash;
-use crate::promotion::{Promotion, PromotionId};
-use crate::reconcile::Reconciliation;
-use crate::record::{Clock, Record, RecordKey, RecordRef, Request, RequestKey, Review};
-use crate::refusal::Refusal;
-use crate::region::RegionName;
-use crate::report::RegionRecord;
-use crate::restore::Restored;
-use crate::rules::{RuleChange, RuleId};
-use crate::schedule::Scheduled;
-use crate::scope::{Scope, ScopeId};
-use crate::session::{Session, SessionKey};
-use crate::time::{LogTime, Millis, Stamp};
+use crate::model::audit::{AuditEntry, AuditHead, Mark};
+use crate::model::break_glass::BrokenGlass;
+use crate::model::command::{Answer, Command, Entry, Initialize, Outcome, codec};
+use crate::model::config::{CLUSTER_VERSION, CLUSTER_VERSION_MIN, Cluster};
+use crate::model::drain::Drain;
+use crate::model::incident::IncidentRecord;
+use crate::model::notify::{CallKey, Receipt};
+use crate::model::promotion::{Promotion, PromotionId};
+use crate::model::reconcile::Reconciliation;
+use crate::model::record::{Clock, Record, RecordKey, RecordRef, Request, RequestKey, Review};
+use crate::model::refusal::Refusal;
+use crate::model::report::RegionRecord;
+use crate::model::restore::Restored;
+use crate::model::rules::{RuleChange, RuleId};
+use crate::model::schedule::Scheduled;
+use crate::model::scope::{Scope, ScopeId};
+use crate::model::session::{Session, SessionKey};
+use crate::model::users::{Actor, OperatorId, Role};
+use crate::types::name::Name;
+use crate::types::position::Hash;
+use crate::types::region::RegionName;
+use crate::types::time::{LogTime, Millis, Stamp};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
@@ -250,7 +261,7 @@ impl Machine {
         self.audit_marks.first().map(|mark| mark.head.clone()).unwrap_or_default()
     }
 
-    /// The last [`crate::audit::KEPT`] audit entries by number.
+    /// The last [`crate::model::audit::KEPT`] audit entries by number.
     pub fn audit(&self) -> &BTreeMap<u64, AuditEntry> {
         &self.audit
     }
@@ -388,7 +399,11 @@ impl Machine {
         Ok(Outcome::Done)
     }
 
-    fn found(&mut self, context: &mut ApplyContext, found: &crate::command::Found) -> Answer {
+    fn found(
+        &mut self,
+        context: &mut ApplyContext,
+        found: &crate::model::command::Found,
+    ) -> Answer {
         if let Some(cluster) = &self.cluster {
             return Err(Refusal::AlreadyFounded { id: cluster.id });
         }

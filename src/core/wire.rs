@@ -19,15 +19,15 @@ mod simulation;
 mod status;
 mod worker;
 
-use crate::audit::AuditEntry;
-use crate::command::Outcome;
-use crate::decide::Predicate;
-use crate::people::Grant;
-use crate::position::Position;
-use crate::promotion::{Difference, PromotionId};
-use crate::region::RegionName;
-use crate::rules::RuleId;
-use crate::time::{LogTime, Millis, WallTime};
+use crate::model::audit::AuditEntry;
+use crate::model::command::Outcome;
+use crate::model::decision::Predicate;
+use crate::model::promotion::{Difference, PromotionId};
+use crate::model::rules::RuleId;
+use crate::model::users::Grant;
+use crate::types::position::Position;
+use crate::types::region::RegionName;
+use crate::types::time::{LogTime, Millis, WallTime};
 use serde::{Deserialize, Serialize};
 
 pub use backup::*;
@@ -54,29 +54,6 @@ pub struct Accepted {
     pub index: u64,
     /// The result.
     pub outcome: Outcome,
-}
-
-/// The state of a metric against its target.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-pub enum Level {
-    /// Within target.
-    Ok,
-    /// Past the warning threshold.
-    Warn,
-    /// Past the critical threshold.
-    Crit,
-}
-
-impl std::fmt::Display for Level {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.pad(match self {
-            Self::Ok => "ok",
-            Self::Warn => "WARN",
-            Self::Crit => "CRIT",
-        })
-    }
 }
 
 /// The consistency of a read.
@@ -167,7 +144,7 @@ pub struct WhoAmI {
     pub rules: Vec<RuleId>,
     /// The node's clock. An older program sends none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub wall: Option<crate::time::WallTime>,
+    pub wall: Option<crate::types::time::WallTime>,
 }
 
 /// An error in RFC 9457 format.

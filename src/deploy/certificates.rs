@@ -173,7 +173,7 @@ impl Signer {
                 .map(|it| (it.cert_pem, Some(it.key_pem)))?,
         };
         // Recorded first, so that no certificate exists that a later run could not revoke.
-        let name = cryptorun_core::position::Hash::of(cert.as_bytes()).to_string();
+        let name = cryptorun_core::types::position::Hash::of(cert.as_bytes()).to_string();
         bundles.put(
             self.folder.join("issued").join(format!("{}-{}.pem", identity.id.id, &name[..16])),
             &cert,

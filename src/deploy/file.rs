@@ -2,7 +2,7 @@
 
 use super::alertmanager::Alertmanager;
 use cryptorun_control::settings::is_name;
-use cryptorun_core::config::market::Listing;
+use cryptorun_core::model::config::market::Listing;
 use cryptorun_platform::pki::CA_LIFETIME;
 use cryptorun_platform::settings::{Problems, Reader, read_listing};
 use serde_yaml_ng::{Mapping, Value};

@@ -8,7 +8,7 @@
 //!  2. a number that does not fit its scale is an error, never rounded: the venue's declared
 //!     precision is then out of date, and the caller decides what that means.
 
-pub use cryptorun_core::decimal::render;
+pub use cryptorun_core::types::decimal::render;
 
 /// Scales above this cannot occur: 10^18 is the largest power of ten an `i64` holds.
 pub const SCALE_MAX: u8 = 18;

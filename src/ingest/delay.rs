@@ -40,7 +40,7 @@ impl Delay {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use cryptorun_core::time::WallTime;
+    use cryptorun_core::types::time::WallTime;
 
     #[test]
     fn one_that_hung_does_not_count_and_a_minute_later_nothing_of_before_does() {

@@ -5,9 +5,9 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cryptorun_core::region::RegionName;
-use cryptorun_core::report::FeedState;
-use cryptorun_core::time::Millis;
+use cryptorun_core::model::report::FeedState;
+use cryptorun_core::types::region::RegionName;
+use cryptorun_core::types::time::Millis;
 use cryptorun_platform::clock::BootTime;
 use serde::{Deserialize, Serialize};
 

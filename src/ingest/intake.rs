@@ -16,7 +16,7 @@ mod requests;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use cryptorun_core::time::WallTime;
+use cryptorun_core::types::time::WallTime;
 use cryptorun_platform::clock::BootTime;
 use cryptorun_platform::random::Random;
 

@@ -9,7 +9,7 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
-pub use cryptorun_core::symbol::Symbol;
+pub use cryptorun_core::types::symbol::Symbol;
 
 /// Where data comes from. Closed, because metric labels and stored rows are made of it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -72,7 +72,7 @@ impl FromStr for VenueId {
 
     fn from_str(text: &str) -> Result<Self, String> {
         let name = text.trim().to_ascii_lowercase();
-        let name = cryptorun_core::symbol::venue_alias(&name);
+        let name = cryptorun_core::types::symbol::venue_alias(&name);
         let named = |venue: &Self| venue.as_str() == name;
         Self::ALL.into_iter().find(named).ok_or_else(|| {
             let known = Self::ALL.map(Self::as_str).join(", ");

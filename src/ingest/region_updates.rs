@@ -3,7 +3,7 @@
 
 use super::feed::Fact;
 use super::model::{Source, Symbol, Trade};
-use cryptorun_core::region::RegionName;
+use cryptorun_core::types::region::RegionName;
 use std::collections::BTreeSet;
 use tokio::sync::mpsc;
 

@@ -20,7 +20,7 @@ use crate::sequence::{Placement, ResumePoint, TradeSequence, Verdict};
 use crate::venue::Channel;
 use book_repair::VerifiedBook;
 use confirmation::Confirmation;
-use cryptorun_core::region::RegionName;
+use cryptorun_core::types::region::RegionName;
 use cryptorun_platform::clock::BootTime;
 use gap_repair::{OpenGap, PageRequest};
 use renumbering::Renumbering;

@@ -3,8 +3,8 @@
 use super::{Process, Settings};
 use cryptorun_cli::doctor::{Finding, Probe};
 use cryptorun_control::settings::NodeSettings;
-use cryptorun_core::config::ClusterConfig;
-use cryptorun_core::scope::{ScopeId, Tier};
+use cryptorun_core::model::config::ClusterConfig;
+use cryptorun_core::model::scope::{ScopeId, Tier};
 use cryptorun_worker::settings::WorkerSettings;
 use std::net::{IpAddr, SocketAddr};
 use std::path::Path;

@@ -8,7 +8,7 @@ use crate::protocol::{
 };
 use crate::venue::{MarketShape, PAIRS_MAX, VenueSettings, run_venue};
 use clap::{Args, Subcommand, ValueEnum};
-use cryptorun_core::scope::Tier;
+use cryptorun_core::model::scope::Tier;
 use cryptorun_platform::boxed;
 use cryptorun_platform::clock::SystemClock;
 use cryptorun_platform::shutdown::Shutdown;

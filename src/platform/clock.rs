@@ -8,7 +8,7 @@ use std::ops::{Add, Sub};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use cryptorun_core::time::{Millis, WallTime};
+use cryptorun_core::types::time::{Millis, WallTime};
 use rustix::time::{ClockId, clock_gettime};
 
 /// Nanoseconds since this machine booted, sleep included. Means nothing on another machine or

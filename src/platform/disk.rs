@@ -20,7 +20,7 @@ mod stream;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use cryptorun_core::time::WallTime;
+use cryptorun_core::types::time::WallTime;
 
 pub use real::RealDisk;
 pub use sim::{Fault, Keep, SimDisk};

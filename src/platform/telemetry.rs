@@ -259,6 +259,6 @@ mod tests {
         assert_eq!(lines[1]["why"], "Some(\"x\")");
         assert_eq!(lines[1]["message"], "broken\nline");
         let time = lines[0]["time"].as_str().unwrap();
-        assert!(cryptorun_core::time::WallTime::parse(time).is_ok(), "{time}");
+        assert!(cryptorun_core::types::time::WallTime::parse(time).is_ok(), "{time}");
     }
 }

@@ -7,7 +7,7 @@ use crate::dial::{Endpoint, USER_AGENT, public_tls};
 use crate::tls::error_chain;
 use async_trait::async_trait;
 use bytes::Bytes;
-use cryptorun_core::time::WallTime;
+use cryptorun_core::types::time::WallTime;
 use hyper::header::{DATE, HeaderMap, HeaderName, RETRY_AFTER};
 use hyper::{Request, Response};
 use std::io;

@@ -13,9 +13,9 @@
 //! Next: `api.rs` and `replication/server.rs` for the ports that ask.
 
 use cryptorun_client::session::state::{KnownPeople, SessionState};
-use cryptorun_core::people::{Actor, OperatorId, Role, line_of};
-use cryptorun_core::region::RegionName;
-use cryptorun_core::scope::ScopeId;
+use cryptorun_core::model::scope::ScopeId;
+use cryptorun_core::model::users::{Actor, OperatorId, Role, line_of};
+use cryptorun_core::types::region::RegionName;
 use cryptorun_platform::Platform;
 use cryptorun_platform::boxed;
 use cryptorun_platform::disk::{self, Disk};

@@ -28,9 +28,9 @@ use axum::middleware;
 use axum::serve::Listener;
 use axum::{Json, Router};
 use cryptorun_client::session::lease_history::LeaseSpan;
-use cryptorun_core::region::RegionName;
-use cryptorun_core::scope::{Role, ScopeId, Tier};
-use cryptorun_core::time::{Millis, WallTime};
+use cryptorun_core::model::scope::{Role, ScopeId, Tier};
+use cryptorun_core::types::region::RegionName;
+use cryptorun_core::types::time::{Millis, WallTime};
 use cryptorun_core::wire::{Credentials, PartitionState};
 use cryptorun_platform::listener::{HttpVersion, serve_draining};
 use cryptorun_platform::net::Peer;
@@ -135,7 +135,7 @@ async fn certs(State(api): State<Api>) -> Json<Credentials> {
 /// The origin and age of the data in a response.
 pub struct Provenance {
     pub authority: &'static str,
-    pub token: cryptorun_core::token::Token,
+    pub token: cryptorun_core::types::token::Token,
     pub staleness: Millis,
     pub watermark: WallTime,
 }

@@ -5,8 +5,8 @@
 
 use crate::settings::WorkerSettings;
 use cryptorun_client::session::state::SessionState;
-use cryptorun_core::config::market::{Assignment, Listing};
-use cryptorun_core::scope::ScopeId;
+use cryptorun_core::model::config::market::{Assignment, Listing};
+use cryptorun_core::model::scope::ScopeId;
 use cryptorun_platform::Platform;
 use cryptorun_platform::disk::{self, Disk};
 use serde::{Deserialize, Serialize};

@@ -17,7 +17,7 @@ use crate::cold::bucket::BucketSettings;
 use crate::cold::storage::{DiskStorage, found, host_disk};
 use crate::run::owner;
 use crate::settings::WorkerSettings;
-use cryptorun_core::time::WallTime;
+use cryptorun_core::types::time::WallTime;
 use cryptorun_platform::clock::Clock;
 use cryptorun_platform::disk::{self, DiskLock, private};
 use cryptorun_platform::identity::SpiffeId;

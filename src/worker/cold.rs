@@ -50,7 +50,7 @@ pub use cryptorun_archive::{
     trades::CSV_TABLE as TRADES_CSV, trades::TABLE as TRADES,
 };
 use cryptorun_client::session::state::SessionState;
-use cryptorun_core::time::WallTime;
+use cryptorun_core::types::time::WallTime;
 
 /// All tables that a holder may write.
 const TABLES: [&str; 5] = [TRADES, CANDLES, INTERVALS, QUOTES, TRADES_CSV];

@@ -41,7 +41,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use cryptorun_core::report::DiskState;
+use cryptorun_core::model::report::DiskState;
 use cryptorun_platform::clock::Clock;
 use cryptorun_platform::disk::{Disk, SyncMode, is_full};
 use cryptorun_platform::segments::{

@@ -3,7 +3,7 @@
 use crate::replication::peers::Regions;
 use crate::replication::protocol::PING;
 use bytes::Bytes;
-use cryptorun_core::region::RegionName;
+use cryptorun_core::types::region::RegionName;
 use cryptorun_platform::Platform;
 use cryptorun_platform::boxed;
 use cryptorun_platform::metrics::Metrics;

@@ -17,7 +17,7 @@ use crate::ingest::feed::Latest;
 use crate::ingest::ids::IdSet;
 use crate::ingest::model::IdRange;
 use crate::ingest::sequence::TradeMark;
-use cryptorun_core::time::{Millis, WallTime};
+use cryptorun_core::types::time::{Millis, WallTime};
 use std::collections::BTreeMap;
 
 /// A time that is further ahead of the cluster's proves nothing: a proof never goes back, so one wrong date would

@@ -22,7 +22,7 @@ pub enum ReadError {
     )]
     File(#[from] FileError),
     #[error("the tables can be read as of {0} at the earliest")]
-    Expired(cryptorun_core::time::WallTime),
+    Expired(cryptorun_core::types::time::WallTime),
     #[error("the worker is stopping")]
     Stopped,
 }

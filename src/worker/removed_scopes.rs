@@ -5,8 +5,8 @@
 
 use crate::events::EventLog;
 use crate::fenced_log::fork::Forks;
-use cryptorun_core::region::RegionName;
-use cryptorun_core::scope::ScopeId;
+use cryptorun_core::model::scope::ScopeId;
+use cryptorun_core::types::region::RegionName;
 use cryptorun_platform::disk::Disk;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -57,9 +57,9 @@ mod tests {
     use crate::fenced_log::record::Kind;
     use crate::warm::batch::tests::batch;
     use bytes::Bytes;
-    use cryptorun_core::position::Position;
-    use cryptorun_core::time::WallTime;
-    use cryptorun_core::token::Token;
+    use cryptorun_core::types::position::Position;
+    use cryptorun_core::types::time::WallTime;
+    use cryptorun_core::types::token::Token;
     use cryptorun_platform::clock::ManualClock;
     use cryptorun_platform::disk::SimDisk;
     use cryptorun_platform::segments::{Driver, Owner};

@@ -22,13 +22,13 @@ use crate::scope::primary_writer::{EpochEnd, PrimaryWriter};
 use crate::scope::tier::{Tier, next_input, take_input};
 use cryptorun_client::session::client::{ReleaseOutcome, SessionClient};
 use cryptorun_client::session::state::SessionState;
-use cryptorun_core::directive::{Directive, HandOver, Want};
-use cryptorun_core::position::Position;
-use cryptorun_core::reconcile::ReconcileResult;
-use cryptorun_core::region::RegionName;
-use cryptorun_core::scope::{PartitionWrites, Role};
-use cryptorun_core::time::Millis;
-use cryptorun_core::token::Token;
+use cryptorun_core::controller::directive::{Directive, HandOver, Want};
+use cryptorun_core::model::reconcile::ReconcileResult;
+use cryptorun_core::model::scope::{PartitionWrites, Role};
+use cryptorun_core::types::position::Position;
+use cryptorun_core::types::region::RegionName;
+use cryptorun_core::types::time::Millis;
+use cryptorun_core::types::token::Token;
 use cryptorun_platform::Platform;
 use cryptorun_platform::boxed;
 use cryptorun_platform::clock::BootTime;
@@ -489,8 +489,8 @@ async fn wait(news: impl Future<Output = ()>) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use cryptorun_core::scope::{ScopeId, Tier};
-    use cryptorun_core::time::WallTime;
+    use cryptorun_core::model::scope::{ScopeId, Tier};
+    use cryptorun_core::types::time::WallTime;
     use cryptorun_platform::clock::ManualClock;
     use futures_util::FutureExt;
 

@@ -19,9 +19,9 @@ use crate::ingest::kraken::DEPTHS;
 use crate::ingest::model::VenueId;
 use crate::ingest::settings::VenueSettings;
 use crate::symbol_map::SymbolMap;
-use cryptorun_core::config::market::SymbolMaps;
-use cryptorun_core::region::RegionName;
-use cryptorun_core::scope::{ScopeId, Tier};
+use cryptorun_core::model::config::market::SymbolMaps;
+use cryptorun_core::model::scope::{ScopeId, Tier};
+use cryptorun_core::types::region::RegionName;
 use cryptorun_platform::dial::Endpoint;
 use cryptorun_platform::settings::{Problems, Reader, SettingsError, read_symbol_maps};
 use cryptorun_platform::tls::TlsFiles;
@@ -354,8 +354,8 @@ fn depth(venue: &Reader, name: &'static str, offered: &'static [u16], default: u
 
 impl WorkerSettings {
     /// What the cluster is told of where we are.
-    pub fn addresses(&self) -> cryptorun_core::session::WorkerAddresses {
-        cryptorun_core::session::WorkerAddresses {
+    pub fn addresses(&self) -> cryptorun_core::model::session::WorkerAddresses {
+        cryptorun_core::model::session::WorkerAddresses {
             api: self.advertise.api.clone(),
             data: self.advertise.data.clone(),
         }

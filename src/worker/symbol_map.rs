@@ -6,7 +6,7 @@
 //! ask by the configured name.
 
 use crate::ingest::model::{Source, Symbol, VenueId};
-use cryptorun_core::config::market::SymbolMaps;
+use cryptorun_core::model::config::market::SymbolMaps;
 use std::collections::BTreeMap;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

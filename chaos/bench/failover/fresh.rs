@@ -5,8 +5,8 @@
 
 use crate::BenchError;
 use crate::ours;
-use cryptorun_core::scope::Tier;
-use cryptorun_core::time::WallTime;
+use cryptorun_core::model::scope::Tier;
+use cryptorun_core::types::time::WallTime;
 use cryptorun_core::wire::Candles;
 use cryptorun_lab::demo::DemoOptions;
 use cryptorun_lab::demo::layout::{Lab, PEOPLE, REGIONS};

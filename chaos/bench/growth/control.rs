@@ -10,9 +10,9 @@ use crate::ours;
 use crate::report::median;
 use cryptorun_control::api::simulate_elsewhere;
 use cryptorun_control::history::{History, Line, LineBody, Records};
-use cryptorun_core::command::Outcome;
-use cryptorun_core::scope::Tier;
-use cryptorun_core::time::{LogTime, Millis, WallTime};
+use cryptorun_core::model::command::Outcome;
+use cryptorun_core::model::scope::Tier;
+use cryptorun_core::types::time::{LogTime, Millis, WallTime};
 use cryptorun_core::wire::{
     Accepted, AuditPage, Incident, PauseRequest, PromotionRequest, PromotionStatus, ReasonRequest,
     ScopeStatus, SimulationRequest, Status,

@@ -9,11 +9,11 @@ use crate::BenchError;
 use crate::machine::resident_mib;
 use crate::report::median;
 use cryptorun_archive::version::{DataFile, TableSettings, Version};
-use cryptorun_core::position::{Hash, Position};
-use cryptorun_core::region::RegionName;
-use cryptorun_core::scope::{ScopeId, Tier};
-use cryptorun_core::time::WallTime;
-use cryptorun_core::token::Token;
+use cryptorun_core::model::scope::{ScopeId, Tier};
+use cryptorun_core::types::position::{Hash, Position};
+use cryptorun_core::types::region::RegionName;
+use cryptorun_core::types::time::WallTime;
+use cryptorun_core::types::token::Token;
 use cryptorun_core::wire::IdSpan;
 use cryptorun_platform::Platform;
 use cryptorun_platform::clock::{Clock, SystemClock};
@@ -230,8 +230,9 @@ async fn write(
 }
 
 fn source() -> Result<Source, BenchError> {
-    let symbol =
-        "BTC/USD".parse().map_err(|error: cryptorun_core::symbol::SymbolError| cannot(&error))?;
+    let symbol = "BTC/USD"
+        .parse()
+        .map_err(|error: cryptorun_core::types::symbol::SymbolError| cannot(&error))?;
     Ok(Source { venue: VenueId::Kraken, symbol })
 }
 

@@ -4,7 +4,7 @@ use super::{Action, Lease, PROCESSES, Request, State};
 use crate::clock::boot_ns;
 use crate::facts::{Fact, Facts};
 use crate::report::Checked;
-use cryptorun_core::command::{Command, Renewed};
+use cryptorun_core::model::command::{Command, Renewed};
 
 impl Checked for Lease {
     fn bounds(&self) -> String {

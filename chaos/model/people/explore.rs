@@ -1,10 +1,10 @@
 //! What may happen in the people model, and what must hold in each state.
 
 use super::*;
-use cryptorun_core::command::{Approve, Cancel, Deny, RequestPromotion};
-use cryptorun_core::people::{Grant, Person, Role as PersonRole};
-use cryptorun_core::promotion::Kind;
-use cryptorun_core::scope::Mode;
+use cryptorun_core::model::command::{Approve, Cancel, Deny, RequestPromotion};
+use cryptorun_core::model::promotion::Kind;
+use cryptorun_core::model::scope::Mode;
+use cryptorun_core::model::users::{Grant, Person, Role as PersonRole};
 use stateright::{Model, Property};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -190,7 +190,7 @@ impl People {
         }
         self.apply(state, ahead, &Actor::Node(1), &Command::Tick);
         let expired = |p: &&Promotion| {
-            matches!(p.state, Stage::Ended(cryptorun_core::promotion::Outcome::Expired))
+            matches!(p.state, Stage::Ended(cryptorun_core::model::promotion::Outcome::Expired))
         };
         if state.cluster.machine().promotions().values().any(|p| expired(&p)) {
             self.facts.reached(Fact::ApprovalExpired);

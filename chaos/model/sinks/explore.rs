@@ -2,8 +2,8 @@
 
 use super::obey;
 use super::*;
-use cryptorun_core::command::{Approve, RequestPromotion};
-use cryptorun_core::directive::{HandOver, Want};
+use cryptorun_core::controller::directive::{HandOver, Want};
+use cryptorun_core::model::command::{Approve, RequestPromotion};
 use stateright::{Model, Property};
 
 #[derive(Clone, Debug, PartialEq, Eq)]

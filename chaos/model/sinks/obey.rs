@@ -1,7 +1,7 @@
 //! What workers and sinks do: the model's side of the fence.
 
 use super::*;
-use cryptorun_core::directive::{self, HandOver, Want};
+use cryptorun_core::controller::directive::{self, HandOver, Want};
 
 impl Sinks {
     /// What the machine's present directive wants of a site's worker.

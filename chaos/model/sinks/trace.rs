@@ -105,8 +105,8 @@ impl Sinks {
     }
 }
 
-fn word(want: &cryptorun_core::directive::Want) -> String {
-    use cryptorun_core::directive::Want;
+fn word(want: &cryptorun_core::controller::directive::Want) -> String {
+    use cryptorun_core::controller::directive::Want;
     match want {
         Want::Idle => "idle".to_owned(),
         Want::Primary { token, .. } => format!("primary {token}"),

@@ -4,8 +4,8 @@
 //! acknowledged is looked up afterwards on every node; what was asked and answered when is kept.
 
 use crate::world::{Trouble, World, now, since, warm_eu};
-use cryptorun_core::record::Request as Remembered;
-use cryptorun_core::time::Millis;
+use cryptorun_core::model::record::Request as Remembered;
+use cryptorun_core::types::time::Millis;
 use cryptorun_core::wire::{Accepted, PauseRequest, Status};
 use cryptorun_histories::history::{Operation, What};
 use cryptorun_lab::demo::layout::REGIONS;

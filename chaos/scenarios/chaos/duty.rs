@@ -3,8 +3,8 @@
 
 use super::truth::Truth;
 use crate::world::World;
-use cryptorun_core::people::Actor;
-use cryptorun_core::promotion::{PromotionId, State};
+use cryptorun_core::model::promotion::{PromotionId, State};
+use cryptorun_core::model::users::Actor;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::time::Duration;

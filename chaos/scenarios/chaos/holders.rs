@@ -8,9 +8,9 @@
 use super::bend::Bends;
 use crate::verdict::Verdicts;
 use crate::world::{Trouble, World, now, warm_eu};
-use cryptorun_core::scope::ScopeId;
-use cryptorun_core::time::{Millis, Timing};
-use cryptorun_core::token::Token;
+use cryptorun_core::model::scope::ScopeId;
+use cryptorun_core::types::time::{Millis, Timing};
+use cryptorun_core::types::token::Token;
 use cryptorun_lab::demo::layout::Site;
 use cryptorun_lab::demo::stages::warm;
 use futures_util::future::join_all;

@@ -1,7 +1,7 @@
 //! What the run knows because it did it: whose worker was dead, stopped or out of reach, and when.
 
 use crate::world::{now, since};
-use cryptorun_core::time::Millis;
+use cryptorun_core::types::time::Millis;
 use cryptorun_platform::clock::BootTime;
 use std::cell::RefCell;
 

@@ -5,8 +5,8 @@ use super::{Book, case};
 use crate::Arguments;
 use crate::verdict::Verdicts;
 use crate::world::{Trouble, World};
-use cryptorun_core::promotion::{Kind, PromotionId, State};
-use cryptorun_core::time::Millis;
+use cryptorun_core::model::promotion::{Kind, PromotionId, State};
+use cryptorun_core::types::time::Millis;
 use cryptorun_lab::demo::layout::REGIONS;
 
 const WORKER_RESTART: &str = include_str!("../../../docs/runbooks/worker-restart.md");

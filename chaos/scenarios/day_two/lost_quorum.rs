@@ -6,7 +6,7 @@ use crate::Arguments;
 use crate::verdict::Verdicts;
 use crate::world::{Trouble, now, until_after};
 use crate::writes::write;
-use cryptorun_core::time::Millis;
+use cryptorun_core::types::time::Millis;
 use cryptorun_core::wire::{ClusterStatus, Consistency};
 use cryptorun_lab::demo::layout::REGIONS;
 use std::cell::Cell;

@@ -4,7 +4,7 @@ use super::{Book, case, no_lease_moved, nothing_is_lost, under_load};
 use crate::Arguments;
 use crate::verdict::Verdicts;
 use crate::world::{Trouble, World};
-use cryptorun_core::time::Millis;
+use cryptorun_core::types::time::Millis;
 use cryptorun_lab::demo::layout::{CLUSTER, REGIONS, TRUST_DOMAIN};
 
 const NAME: &str = "replace-node";

@@ -6,7 +6,7 @@ use crate::judge;
 use crate::venue::Venue;
 use crate::verdict::Verdicts;
 use crate::world::{Trouble, Wish, World};
-use cryptorun_core::time::{Millis, WallTime};
+use cryptorun_core::types::time::{Millis, WallTime};
 use cryptorun_lab::demo::layout::REGIONS;
 use cryptorun_lab::protocol::{Exchange, PairFault, VenueFault};
 use cryptorun_platform::clock::{Clock, SystemClock};

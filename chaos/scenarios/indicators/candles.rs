@@ -4,7 +4,7 @@ use super::trial::{PATIENCE, Trial};
 use crate::minutes::{MINUTE_MS, minute};
 use crate::reader::Reader;
 use crate::world::Trouble;
-use cryptorun_core::position::Hash;
+use cryptorun_core::types::position::Hash;
 use cryptorun_core::wire::CandleRow;
 use cryptorun_lab::demo::layout::Site;
 use cryptorun_platform::clock::{Clock, SystemClock};

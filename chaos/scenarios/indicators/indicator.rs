@@ -2,9 +2,9 @@
 
 use super::trial::Trial;
 use crate::world::page;
-use cryptorun_core::checks::Check;
-use cryptorun_core::decide::Verdict;
-use cryptorun_core::slo::Objective;
+use cryptorun_core::model::checks::Check;
+use cryptorun_core::model::decision::Verdict;
+use cryptorun_core::model::slo::Objective;
 use cryptorun_core::wire::ScopeChecks;
 use serde_json::Value;
 use std::collections::BTreeMap;

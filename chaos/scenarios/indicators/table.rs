@@ -4,10 +4,10 @@ use super::indicator::Indicator::{self, Breach, Command, Errors, Fails, Slo};
 use super::trial::Trial;
 use super::{candles, network, tables};
 use crate::world::Trouble;
-use cryptorun_core::checks::Check;
-use cryptorun_core::scope::Tier;
-use cryptorun_core::slo::Objective;
-use cryptorun_core::time::Millis;
+use cryptorun_core::model::checks::Check;
+use cryptorun_core::model::scope::Tier;
+use cryptorun_core::model::slo::Objective;
+use cryptorun_core::types::time::Millis;
 use futures_util::future::LocalBoxFuture;
 
 pub type Step = for<'a, 'b> fn(&'a mut Trial<'b>) -> LocalBoxFuture<'a, Result<(), Trouble>>;

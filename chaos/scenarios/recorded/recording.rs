@@ -4,7 +4,7 @@
 //! get the envelopes of Kraken's v2 and of Advanced Trade. Every time becomes a placeholder for the replay.
 
 use crate::world::Trouble;
-use cryptorun_core::symbol::Symbol;
+use cryptorun_core::types::symbol::Symbol;
 use cryptorun_lab::protocol::Exchange::{self, Binance, Coinbase, Kraken, Okx};
 use cryptorun_lab::protocol::VenueChannel::{self, Book, Trade};
 use serde_json::value::RawValue;

@@ -7,7 +7,7 @@ use super::recording::{Frame, MILLIS, RFC3339, Recording, items, text};
 use crate::world::Trouble;
 use axum::extract::{Query, State};
 use axum::http::Uri;
-use cryptorun_core::time::{Millis, WallTime};
+use cryptorun_core::types::time::{Millis, WallTime};
 use cryptorun_lab::protocol::Exchange::{self, Binance, Coinbase, Kraken, Okx};
 use cryptorun_lab::protocol::VenueChannel::{self, Book, Trade};
 use cryptorun_lab::venue::rfc3339;

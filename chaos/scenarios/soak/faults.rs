@@ -7,7 +7,7 @@ use crate::Arguments;
 use crate::stored;
 use crate::verdict::Verdicts;
 use crate::world::Trouble;
-use cryptorun_core::time::Millis;
+use cryptorun_core::types::time::Millis;
 use cryptorun_core::wire::HotQuote;
 use cryptorun_lab::protocol::Exchange::{self, Binance, Coinbase, Kraken, Okx};
 use cryptorun_lab::protocol::{PairFault, VenueChannel, VenueFault};

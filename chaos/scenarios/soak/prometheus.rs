@@ -1,7 +1,7 @@
 //! A real Prometheus that scrapes a lab and evaluates the shipped rules.
 
 use crate::world::{Trouble, World};
-use cryptorun_core::time::Millis;
+use cryptorun_core::types::time::Millis;
 use cryptorun_lab::http;
 use cryptorun_lab::protocol::Addresses;
 use cryptorun_lab::supervisor::ChildSettings;

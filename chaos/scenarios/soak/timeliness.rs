@@ -4,7 +4,7 @@ use super::Soak;
 use crate::verdict::Verdicts;
 use crate::world::Trouble;
 use cryptorun_archive::responses::{DataCandle, DataCandles};
-use cryptorun_core::time::{Millis, WallTime};
+use cryptorun_core::types::time::{Millis, WallTime};
 use cryptorun_lab::protocol::Exchange;
 use cryptorun_platform::clock::{Clock, SystemClock};
 use futures_util::future::try_join_all;

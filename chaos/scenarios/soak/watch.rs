@@ -3,9 +3,9 @@
 use super::prometheus::Prometheus;
 use crate::verdict::Verdicts;
 use crate::world::{Trouble, World, now, since};
-use cryptorun_core::scope::ScopeId;
-use cryptorun_core::time::Millis;
-use cryptorun_core::token::Token;
+use cryptorun_core::model::scope::ScopeId;
+use cryptorun_core::types::time::Millis;
+use cryptorun_core::types::token::Token;
 use cryptorun_core::wire::Status;
 use cryptorun_platform::clock::BootTime;
 use serde_json::Value;

@@ -1,6 +1,6 @@
 //! Checks that the shipped alerts and their `promtool` tests are complete. `promtool` itself runs in `.ci/full`.
 
-use cryptorun_core::slo::Objective;
+use cryptorun_core::model::slo::Objective;
 use serde_yaml_ng::Value;
 
 const RULES: &str = include_str!("../../../config/prometheus/alerts.yaml");

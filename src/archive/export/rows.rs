@@ -8,8 +8,8 @@ use crate::intervals::Interval;
 use crate::responses::FactorRow;
 use crate::series::MinuteSum;
 use crate::trades::{Taker, Trade};
-use cryptorun_core::quality::{Doubt, Quality};
-use cryptorun_core::symbol::Symbol;
+use cryptorun_core::types::quality::{Doubt, Quality};
+use cryptorun_core::types::symbol::Symbol;
 
 /// A candle with its interval.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -1,7 +1,7 @@
 //! Writes values as JSON and CSV text.
 
 use super::{Cell, Row};
-use cryptorun_core::time::WallTime;
+use cryptorun_core::types::time::WallTime;
 
 const ONE: u128 = 1_000_000_000_000_000_000;
 const DAY_US: u64 = 86_400_000_000;

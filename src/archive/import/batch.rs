@@ -10,7 +10,7 @@
 
 use super::source::Venue;
 use crate::trades::{Taker, Trade, venue_name};
-use cryptorun_core::symbol::Symbol;
+use cryptorun_core::types::symbol::Symbol;
 use cryptorun_core::wire::IdSpan;
 use std::borrow::Cow;
 use std::collections::BTreeSet;

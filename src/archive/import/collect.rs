@@ -5,8 +5,8 @@
 use super::batch::{Group, ROWS_MAX, by_time};
 use super::source::Venue;
 use crate::trades::Trade;
-use cryptorun_core::symbol::Symbol;
-use cryptorun_core::time::WallTime;
+use cryptorun_core::types::symbol::Symbol;
+use cryptorun_core::types::time::WallTime;
 use cryptorun_core::wire::IdSpan;
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};

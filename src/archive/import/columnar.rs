@@ -1,8 +1,8 @@
 //! Parquet of any make, row by row, its cells as the texts that a CSV would have.
 
 use super::ImportError;
-use cryptorun_core::decimal::render;
-use cryptorun_core::time::WallTime;
+use cryptorun_core::types::decimal::render;
+use cryptorun_core::types::time::WallTime;
 use parquet::basic::{ConvertedType, LogicalType, TimeUnit};
 use parquet::column::reader::{ColumnReader, ColumnReaderImpl};
 use parquet::data_type::DataType;

@@ -5,7 +5,7 @@
 
 use super::batch::{by_time, is_timed};
 use crate::trades::{Taker, Trade};
-use cryptorun_core::time::WallTime;
+use cryptorun_core::types::time::WallTime;
 use cryptorun_core::wire::{IdSpan, ImportedRows};
 use std::collections::{BTreeMap, BTreeSet};
 

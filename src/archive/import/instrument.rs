@@ -2,7 +2,7 @@
 
 use super::source::Venue;
 use super::{ImportError, quoted};
-use cryptorun_core::symbol::Symbol;
+use cryptorun_core::types::symbol::Symbol;
 
 /// Quote currencies that are recognised in any letter case.
 const COMMON_QUOTES: [&str; 16] = [

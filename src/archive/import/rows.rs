@@ -10,7 +10,7 @@ use super::source::Venue;
 use super::times::{TimeError, TimeParser};
 use super::{ImportError, ImportOptions, batch, instrument, quoted, text};
 use crate::trades::{Taker, Trade, venue_name};
-use cryptorun_core::symbol::Symbol;
+use cryptorun_core::types::symbol::Symbol;
 use serde::Serialize;
 use std::borrow::Cow;
 use std::collections::BTreeMap;

@@ -1,6 +1,6 @@
 //! Whose trades rows are: a venue and a pair.
 
-use cryptorun_core::symbol::{Symbol, venue_alias};
+use cryptorun_core::types::symbol::{Symbol, venue_alias};
 use std::fmt;
 use std::str::FromStr;
 

@@ -5,7 +5,7 @@
 
 use super::ImportOptions;
 use super::numbers::{DecimalSign, Exact, NumberError};
-use cryptorun_core::time::WallTime;
+use cryptorun_core::types::time::WallTime;
 use jiff::Timestamp;
 use jiff::tz::{Offset, TimeZone};
 use std::str::FromStr;

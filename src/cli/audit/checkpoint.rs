@@ -5,7 +5,7 @@ use super::prove;
 use crate::Ended;
 use crate::context::Context;
 use crate::exit::Exit;
-use cryptorun_core::audit::Signed;
+use cryptorun_core::model::audit::Signed;
 
 pub async fn run(context: &mut Context) -> Ended {
     let signed: Signed = context.client.get("/v1/audit/checkpoint").await?;

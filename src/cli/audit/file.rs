@@ -10,12 +10,12 @@
 
 use crate::failure::Failure;
 use crate::lines::{Chain, file_error};
-use cryptorun_core::audit::AuditEntry;
-use cryptorun_core::chain;
-use cryptorun_core::config::ClusterId;
-use cryptorun_core::people::Actor;
-use cryptorun_core::position::{Hash, Position};
-use cryptorun_core::time::WallTime;
+use cryptorun_core::model::audit::AuditEntry;
+use cryptorun_core::model::config::ClusterId;
+use cryptorun_core::model::users::Actor;
+use cryptorun_core::types::chain;
+use cryptorun_core::types::position::{Hash, Position};
+use cryptorun_core::types::time::WallTime;
 use serde::{Deserialize, Serialize};
 use std::fs::File;
 use std::io::{BufRead, BufReader, Read};

@@ -8,8 +8,8 @@ use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::render::audit as render;
 use clap::Args;
-use cryptorun_core::audit::Filter;
-use cryptorun_core::time::WallTime;
+use cryptorun_core::model::audit::Filter;
+use cryptorun_core::types::time::WallTime;
 use cryptorun_core::wire::AuditPage;
 
 #[derive(Clone, Debug, Args)]

@@ -6,8 +6,8 @@ use crate::exit::Exit;
 use crate::failure::Failure;
 use clap::Args;
 use cryptorun_client::api::transport::Method;
-use cryptorun_core::config::ClusterConfig;
-use cryptorun_core::region::{RegionName, resolve};
+use cryptorun_core::model::config::ClusterConfig;
+use cryptorun_core::types::region::{RegionName, resolve};
 use cryptorun_core::wire::AddMemberRequest;
 use std::time::Duration;
 

@@ -11,7 +11,7 @@ use crate::failure::Failure;
 use crate::lines::Writer;
 use clap::Args;
 use cryptorun_client::api::transport::Method;
-use cryptorun_core::position::Hash;
+use cryptorun_core::types::position::Hash;
 use cryptorun_core::wire::{AuditPage, Backup};
 use file::Line;
 use serde::Serialize;

@@ -9,7 +9,7 @@ use crate::render::table::Table;
 use crate::render::text::{NONE, moment};
 use crate::screen::TerminalInfo;
 use clap::Args;
-use cryptorun_core::time::{Millis, WallTime};
+use cryptorun_core::types::time::{Millis, WallTime};
 use cryptorun_core::wire::{CertificateSeen, Credentials, NodeCredentials, SessionStatus};
 use serde::Serialize;
 use std::collections::BTreeMap;

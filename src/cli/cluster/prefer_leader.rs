@@ -5,7 +5,7 @@ use crate::context::Context;
 use crate::exit::Exit;
 use clap::Args;
 use cryptorun_client::api::transport::Method;
-use cryptorun_core::region::RegionName;
+use cryptorun_core::types::region::RegionName;
 use cryptorun_core::wire::PreferenceRequest;
 
 #[derive(Clone, Debug, Args)]

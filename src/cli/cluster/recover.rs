@@ -145,8 +145,8 @@ fn table(asked: &[Asked], facts: &TerminalInfo) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use cryptorun_core::config::ClusterId;
-    use cryptorun_core::time::WallTime;
+    use cryptorun_core::model::config::ClusterId;
+    use cryptorun_core::types::time::WallTime;
     use cryptorun_core::wire::Versions;
 
     fn asked(node: u64, last: Option<(u64, u64)>) -> Asked {

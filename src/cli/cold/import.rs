@@ -25,7 +25,7 @@ use cryptorun_archive::import::columns::{ColumnOverrides, SideOf};
 use cryptorun_archive::import::numbers::DecimalSign;
 use cryptorun_archive::import::source::{self, Venue};
 use cryptorun_archive::import::times::{DayOrder, Unit, Zone};
-use cryptorun_core::symbol::Symbol;
+use cryptorun_core::types::symbol::Symbol;
 use cryptorun_core::wire::ImportedRows;
 use cryptorun_platform::clock::{Clock, SystemClock};
 use cryptorun_platform::random::{OsRandom, Random};

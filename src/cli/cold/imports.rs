@@ -12,7 +12,7 @@ use crate::screen::Screen;
 use clap::Args;
 use cryptorun_archive::import::batch::parse_import_id;
 use cryptorun_archive::responses::ImportStatus;
-use cryptorun_core::region::RegionName;
+use cryptorun_core::types::region::RegionName;
 
 #[derive(Clone, Debug, Args)]
 pub struct Revert {

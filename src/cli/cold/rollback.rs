@@ -6,7 +6,7 @@ use crate::context::Context;
 use crate::exit::Exit;
 use crate::failure::Failure;
 use clap::Args;
-use cryptorun_core::region::RegionName;
+use cryptorun_core::types::region::RegionName;
 use std::collections::BTreeMap;
 
 #[derive(Clone, Debug, Args)]

@@ -5,7 +5,7 @@ use crate::Ended;
 use crate::context::{Context, Host};
 use crate::exit::Exit;
 use clap::Args;
-use cryptorun_core::config::edit::Edit;
+use cryptorun_core::model::config::edit::Edit;
 use std::path::PathBuf;
 
 #[derive(Clone, Debug, Args)]

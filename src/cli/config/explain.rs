@@ -7,7 +7,7 @@ use crate::context::{Context, Host};
 use crate::exit::Exit;
 use crate::failure::Failure;
 use clap::Args;
-use cryptorun_core::config::sources::SourceKey;
+use cryptorun_core::model::config::sources::SourceKey;
 use std::path::PathBuf;
 
 #[derive(Clone, Debug, Args)]
@@ -36,7 +36,7 @@ pub async fn run(args: Explain, host: &Host, context: &mut Context) -> Ended {
     };
     context.show(&moments, |moments, _| {
         let head = format!("{scope}, counted from its holder's last renewal:\n");
-        let line = |m: &cryptorun_core::config::timeline::TimelineEvent| {
+        let line = |m: &cryptorun_core::model::config::timeline::TimelineEvent| {
             format!("  {:>8}  {}  ({})\n", m.after.to_string(), m.what, m.by)
         };
         head + &moments.iter().map(line).collect::<String>()

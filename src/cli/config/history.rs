@@ -5,7 +5,7 @@ use crate::Ended;
 use crate::context::Context;
 use crate::exit::Exit;
 use crate::render::text::moment;
-use cryptorun_core::rules::{Change, State};
+use cryptorun_core::model::rules::{Change, State};
 use cryptorun_core::wire::RuleStatus;
 
 pub async fn run(context: &mut Context) -> Ended {

@@ -6,8 +6,8 @@ use crate::context::Context;
 use crate::failure::Failure;
 use crate::replication::rules;
 use clap::Args;
-use cryptorun_core::config::edit::Edit;
-use cryptorun_core::rules::{Change, Outcome, RuleId, State};
+use cryptorun_core::model::config::edit::Edit;
+use cryptorun_core::model::rules::{Change, Outcome, RuleId, State};
 
 #[derive(Clone, Debug, Args)]
 pub struct Revert {

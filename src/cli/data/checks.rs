@@ -6,7 +6,7 @@ use crate::context::Context;
 use crate::exit::Exit;
 use crate::render::table::{Cell, Table, Tone};
 use crate::workers::ask_members;
-use cryptorun_core::decide::Verdict;
+use cryptorun_core::model::decision::Verdict;
 use cryptorun_core::wire::ScopeChecks;
 
 pub async fn run(args: RegionArgs, context: &mut Context) -> Ended {

@@ -7,8 +7,8 @@ use crate::exit::Exit;
 use crate::render::table::{Cell, Table, Tone};
 use crate::render::text::{NONE, list};
 use clap::Args;
-use cryptorun_core::region::RegionName;
-use cryptorun_core::time::Millis;
+use cryptorun_core::types::region::RegionName;
+use cryptorun_core::types::time::Millis;
 use cryptorun_core::wire::{HotFeed, HotFeedState};
 use std::collections::BTreeMap;
 

@@ -8,8 +8,8 @@ use crate::render::table::{Cell, Table, Tone};
 use crate::render::text::{list, moment, or_none};
 use crate::workers::Answers;
 use clap::Args;
-use cryptorun_core::region::RegionName;
-use cryptorun_core::slo::Objective;
+use cryptorun_core::model::slo::Objective;
+use cryptorun_core::types::region::RegionName;
 use cryptorun_core::wire::{HotStream, IdSpan};
 
 /// Further ones are counted.

@@ -8,7 +8,7 @@ use crate::exit::Exit;
 use crate::render::table::{Cell, Table, Tone};
 use crate::render::text::NONE;
 use clap::Args;
-use cryptorun_core::region::RegionName;
+use cryptorun_core::types::region::RegionName;
 use cryptorun_core::wire::HotPairs;
 use std::collections::BTreeSet;
 

@@ -8,9 +8,9 @@ use crate::exit::Exit;
 use crate::render::table::Table;
 use crate::render::text::{NONE, moment};
 use clap::Args;
-use cryptorun_core::region::RegionName;
-use cryptorun_core::symbol::Symbol;
-use cryptorun_core::time::Millis;
+use cryptorun_core::types::region::RegionName;
+use cryptorun_core::types::symbol::Symbol;
+use cryptorun_core::types::time::Millis;
 use cryptorun_core::wire::HotQuote;
 use std::str::FromStr;
 

@@ -8,8 +8,8 @@ use crate::failure::Failure;
 use crate::render::table::{Cell, Table, Tone};
 use crate::replication::follow::spinner;
 use clap::Args;
-use cryptorun_core::region::RegionName;
-use cryptorun_core::time::WallTime;
+use cryptorun_core::types::region::RegionName;
+use cryptorun_core::types::time::WallTime;
 use cryptorun_core::wire::{HotComparison, HotReconciliation};
 use std::time::Duration;
 

@@ -8,8 +8,8 @@ use axum::extract::State;
 use axum::http::{StatusCode, header};
 use axum::response::IntoResponse;
 use axum::routing::get;
-use cryptorun_core::scope::ScopeId;
-use cryptorun_core::time::Millis;
+use cryptorun_core::model::scope::ScopeId;
+use cryptorun_core::types::time::Millis;
 use cryptorun_platform::clock::{BootTime, Clock};
 use serde::Serialize;
 use std::convert::Infallible;
@@ -185,7 +185,7 @@ async fn watch(State(answers): State<Arc<Answers>>) -> impl IntoResponse {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use cryptorun_core::time::WallTime;
+    use cryptorun_core::types::time::WallTime;
     use cryptorun_platform::clock::TokioClock;
 
     #[tokio::test(start_paused = true)]

@@ -9,11 +9,11 @@ use crate::failure::Failure;
 use crate::replication::{follow, reason_needed};
 use clap::Args;
 use cryptorun_client::api::transport::Method;
-use cryptorun_core::people::more_people;
-use cryptorun_core::position::Hash;
-use cryptorun_core::promotion::PromotionId;
-use cryptorun_core::region::RegionName;
-use cryptorun_core::region_failover::{FailoverTarget, ScopeFailover};
+use cryptorun_core::controller::region_failover::{FailoverTarget, ScopeFailover};
+use cryptorun_core::model::promotion::PromotionId;
+use cryptorun_core::model::users::more_people;
+use cryptorun_core::types::position::Hash;
+use cryptorun_core::types::region::RegionName;
 use cryptorun_core::wire::{PromotionStatus, RegionFailover, RegionFailoverRequest};
 use std::time::Instant;
 
@@ -101,7 +101,8 @@ fn movable(plan: &RegionFailover) -> impl Iterator<Item = (&ScopeFailover, &Fail
 
 /// Hot scopes move by themselves, so the hash leaves them out.
 fn plan_hash(plan: &RegionFailover) -> String {
-    let stored = movable(plan).filter(|(it, _)| it.scope.tier != cryptorun_core::scope::Tier::Hot);
+    let stored =
+        movable(plan).filter(|(it, _)| it.scope.tier != cryptorun_core::model::scope::Tier::Hot);
     Hash::of(stored.map(|(_, target)| target.plan.to_string()).collect::<String>().as_bytes())
         .short()
 }

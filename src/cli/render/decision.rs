@@ -1,8 +1,8 @@
 //! What would be decided, predicate by predicate, and what would change it.
 
-use cryptorun_core::decide::{Choice, Decision, Predicate, Verdict};
-use cryptorun_core::people::more_people;
-use cryptorun_core::promotion::Kind;
+use cryptorun_core::model::decision::{Choice, Decision, Predicate, Verdict};
+use cryptorun_core::model::promotion::Kind;
+use cryptorun_core::model::users::more_people;
 use cryptorun_core::wire::{Afterwards, DryRun, Explanation, Refusals, SimulatedAsk, Simulation};
 
 /// One line a predicate, its sign first.

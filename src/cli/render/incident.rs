@@ -4,9 +4,9 @@ use super::status::past_target_except;
 use super::table::{Tone, painted};
 use super::text::moment;
 use crate::screen::TerminalInfo;
-use cryptorun_core::diagnose::Severity;
-use cryptorun_core::incident::ActiveIncident;
-use cryptorun_core::time::Millis;
+use cryptorun_core::controller::incident::ActiveIncident;
+use cryptorun_core::model::severity::Severity;
+use cryptorun_core::types::time::Millis;
 use cryptorun_core::wire::Status;
 
 /// Renders each incident, and then the figures and steps that none of them explains.

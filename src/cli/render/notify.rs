@@ -3,7 +3,7 @@
 use super::table::{Cell, Table, Tone};
 use super::text::{list, moment};
 use crate::screen::TerminalInfo;
-use cryptorun_core::notify::Receipt;
+use cryptorun_core::model::notify::Receipt;
 use cryptorun_core::wire::{DriverTried, NotifyStatus};
 
 /// `notify list`.

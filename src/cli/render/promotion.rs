@@ -3,11 +3,11 @@
 use super::table::Table;
 use super::text::{list, measured, moment, one_line, or_none};
 use crate::screen::TerminalInfo;
-use cryptorun_core::decide::rows_of;
-use cryptorun_core::notify::Receipt;
-use cryptorun_core::people::more_people;
-use cryptorun_core::promotion::{Kind, Outcome, Promotion, State, StepRecord, StepState};
-use cryptorun_core::time::WallTime;
+use cryptorun_core::model::loss::rows_of;
+use cryptorun_core::model::notify::Receipt;
+use cryptorun_core::model::promotion::{Kind, Outcome, Promotion, State, StepRecord, StepState};
+use cryptorun_core::model::users::more_people;
+use cryptorun_core::types::time::WallTime;
 use cryptorun_core::wire::PromotionStatus;
 
 /// `history` without an id.

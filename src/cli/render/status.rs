@@ -4,13 +4,15 @@ use super::incident;
 use super::table::{Cell, Table, Tone, painted};
 use super::text::{NONE, list, moment, or_none};
 use crate::screen::TerminalInfo;
-use cryptorun_core::application::{NOT_TRACKED, PROGRAM_CHECK};
-use cryptorun_core::diagnose::{Class, Diagnosis, Severity};
-use cryptorun_core::incident::ActiveIncident;
-use cryptorun_core::region::RegionName;
-use cryptorun_core::scope::{Phase, Role};
-use cryptorun_core::time::WallTime;
-use cryptorun_core::wire::{Consistency, Level, ReadAt, ScopeStatus, SinkStatus, Status};
+use cryptorun_core::controller::incident::ActiveIncident;
+use cryptorun_core::machine::diagnose::{Class, Diagnosis};
+use cryptorun_core::model::application::{NOT_TRACKED, PROGRAM_CHECK};
+use cryptorun_core::model::scope::{Phase, Role};
+use cryptorun_core::model::severity::Severity;
+use cryptorun_core::model::slo::Level;
+use cryptorun_core::types::region::RegionName;
+use cryptorun_core::types::time::WallTime;
+use cryptorun_core::wire::{Consistency, ReadAt, ScopeStatus, SinkStatus, Status};
 use std::collections::BTreeSet;
 
 /// Renders all scopes, or the columns of one region.

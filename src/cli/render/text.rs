@@ -1,6 +1,6 @@
 //! Words, moments and spans as an operator would say them.
 
-use cryptorun_core::time::{Millis, WallTime};
+use cryptorun_core::types::time::{Millis, WallTime};
 use std::borrow::Cow;
 
 /// Nothing to show.

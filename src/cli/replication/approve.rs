@@ -9,7 +9,7 @@ use crate::failure::Failure;
 use crate::render::promotion as render;
 use clap::Args;
 use cryptorun_client::api::transport::Method;
-use cryptorun_core::promotion::{PromotionId, State};
+use cryptorun_core::model::promotion::{PromotionId, State};
 use cryptorun_core::wire::{PromotionStatus, ReasonRequest, RuleStatus, WhoAmI};
 use serde::Serialize;
 use std::str::FromStr;

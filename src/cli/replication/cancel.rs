@@ -8,7 +8,7 @@ use crate::exit::Exit;
 use crate::render::promotion as render;
 use clap::Args;
 use cryptorun_client::api::transport::Method;
-use cryptorun_core::promotion::PromotionId;
+use cryptorun_core::model::promotion::PromotionId;
 use cryptorun_core::wire::ReasonRequest;
 use std::str::FromStr;
 

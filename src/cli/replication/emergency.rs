@@ -4,7 +4,7 @@ use super::request::{self, Request};
 use crate::Ended;
 use crate::context::Context;
 use clap::Args;
-use cryptorun_core::promotion::Kind;
+use cryptorun_core::model::promotion::Kind;
 
 #[derive(Clone, Debug, Args)]
 pub struct Emergency {

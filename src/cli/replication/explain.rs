@@ -7,7 +7,7 @@ use crate::context::Context;
 use crate::exit::Exit;
 use crate::render::decision;
 use clap::Args;
-use cryptorun_core::region::RegionName;
+use cryptorun_core::types::region::RegionName;
 use cryptorun_core::wire::Explanation;
 
 #[derive(Clone, Debug, Args)]

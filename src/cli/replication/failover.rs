@@ -4,7 +4,7 @@ use super::request::{self, Request};
 use crate::Ended;
 use crate::context::Context;
 use clap::Args;
-use cryptorun_core::promotion::Kind;
+use cryptorun_core::model::promotion::Kind;
 use std::str::FromStr;
 
 #[derive(Clone, Debug, Args)]

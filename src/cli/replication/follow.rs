@@ -8,7 +8,7 @@ use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::render::promotion as render;
 use crate::screen::visible;
-use cryptorun_core::promotion::{Promotion, PromotionId, State, StepState};
+use cryptorun_core::model::promotion::{Promotion, PromotionId, State, StepState};
 use cryptorun_core::wire::PromotionStatus;
 use indicatif::ProgressBar;
 use std::time::Duration;

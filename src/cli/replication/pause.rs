@@ -6,7 +6,7 @@ use crate::context::Context;
 use crate::exit::Exit;
 use clap::Args;
 use cryptorun_client::api::transport::Method;
-use cryptorun_core::time::Millis;
+use cryptorun_core::types::time::Millis;
 use cryptorun_core::wire::PauseRequest;
 use std::time::Duration;
 

@@ -11,11 +11,11 @@ use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::render::{decision, promotion as render};
 use clap::{ArgAction, Args};
-use cryptorun_core::command::Outcome;
-use cryptorun_core::promotion::{Kind, PromotionId};
-use cryptorun_core::refusal::Refusal;
-use cryptorun_core::region::RegionName;
-use cryptorun_core::time::WallTime;
+use cryptorun_core::model::command::Outcome;
+use cryptorun_core::model::promotion::{Kind, PromotionId};
+use cryptorun_core::model::refusal::Refusal;
+use cryptorun_core::types::region::RegionName;
+use cryptorun_core::types::time::WallTime;
 use cryptorun_core::wire::{DryRun, Problem, PromotionRequest, ScopeStatus};
 
 #[derive(Clone, Debug, Args)]

@@ -7,7 +7,7 @@ use crate::exit::Exit;
 use crate::failure::Failure;
 use clap::Args;
 use cryptorun_client::api::transport::Method;
-use cryptorun_core::command::Outcome;
+use cryptorun_core::model::command::Outcome;
 use cryptorun_core::wire::{Accepted, Status};
 
 #[derive(Clone, Debug, Args)]

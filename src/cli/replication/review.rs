@@ -5,7 +5,7 @@ use crate::context::Context;
 use crate::exit::Exit;
 use clap::Args;
 use cryptorun_client::api::transport::Method;
-use cryptorun_core::promotion::PromotionId;
+use cryptorun_core::model::promotion::PromotionId;
 use cryptorun_core::wire::ReasonRequest;
 
 #[derive(Clone, Debug, Args)]

@@ -9,8 +9,8 @@ use crate::render::table::Table;
 use crate::render::text::{NONE, moment, one_line};
 use crate::screen::TerminalInfo;
 use cryptorun_client::api::transport::Method;
-use cryptorun_core::people::more_people;
-use cryptorun_core::rules::{Outcome, RuleId, State};
+use cryptorun_core::model::rules::{Outcome, RuleId, State};
+use cryptorun_core::model::users::more_people;
 use cryptorun_core::wire::{Accepted, ReasonRequest, RuleStatus};
 
 /// Reads one, at a log index or later.
@@ -26,7 +26,9 @@ pub async fn fetch(
 /// What a request for a rule change was given: its number, and how many people it still takes.
 pub fn asked(accepted: &Accepted) -> Result<(RuleId, u32), Failure> {
     match accepted.outcome {
-        cryptorun_core::command::Outcome::Rule { id, people_missing } => Ok((id, people_missing)),
+        cryptorun_core::model::command::Outcome::Rule { id, people_missing } => {
+            Ok((id, people_missing))
+        }
         ref other => Err(Failure::Check {
             message: format!("the request was accepted as {other:?}, which is not a rule change"),
             hint: Some("check with: cryptorun replication approve".to_owned()),
@@ -121,7 +123,7 @@ pub fn waiting(rules: &[RuleStatus], facts: &TerminalInfo) -> String {
     text
 }
 
-fn expires(wall: Option<cryptorun_core::time::WallTime>) -> String {
+fn expires(wall: Option<cryptorun_core::types::time::WallTime>) -> String {
     wall.map_or(NONE.to_owned(), moment)
 }
 

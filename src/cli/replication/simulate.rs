@@ -10,7 +10,7 @@ use crate::render::decision;
 use crate::replication::follow::spinner;
 use crate::screen::Screen;
 use clap::Args;
-use cryptorun_core::region::RegionName;
+use cryptorun_core::types::region::RegionName;
 use cryptorun_core::wire::{Simulation, SimulationRequest};
 use indicatif::ProgressStyle;
 use std::path::{Path, PathBuf};

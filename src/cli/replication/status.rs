@@ -8,8 +8,8 @@ use crate::failure::Failure;
 use crate::render::incident;
 use crate::render::status as render;
 use clap::Args;
-use cryptorun_core::diagnose::Class;
-use cryptorun_core::region::{RegionName, resolve};
+use cryptorun_core::machine::diagnose::Class;
+use cryptorun_core::types::region::{RegionName, resolve};
 use cryptorun_core::wire::{RegionStatus, Status as Answer};
 use std::time::Duration;
 

@@ -4,8 +4,8 @@ use super::request::{self, Request};
 use crate::Ended;
 use crate::context::Context;
 use clap::Args;
-use cryptorun_core::promotion::Kind;
-use cryptorun_core::time::WallTime;
+use cryptorun_core::model::promotion::Kind;
+use cryptorun_core::types::time::WallTime;
 
 #[derive(Clone, Debug, Args)]
 pub struct Switchover {

@@ -11,12 +11,12 @@ use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use axum::{Json, Router};
-use cryptorun_core::audit::sentence::{RequestSummary, approval};
-use cryptorun_core::audit::{AuditEntry, AuditHead, Filter};
-use cryptorun_core::config::ClusterId;
-use cryptorun_core::position::{Hash, Position};
-use cryptorun_core::promotion::Promotion;
-use cryptorun_core::time::{Timing, WallTime};
+use cryptorun_core::model::audit::sentence::{RequestSummary, approval};
+use cryptorun_core::model::audit::{AuditEntry, AuditHead, Filter};
+use cryptorun_core::model::config::ClusterId;
+use cryptorun_core::model::promotion::Promotion;
+use cryptorun_core::types::position::{Hash, Position};
+use cryptorun_core::types::time::{Timing, WallTime};
 use cryptorun_core::wire::{AuditPage, ClusterStatus};
 use insta::assert_snapshot;
 use std::collections::BTreeMap;
@@ -108,7 +108,7 @@ fn node(entries: Vec<AuditEntry>, head: AuditHead, kept: Option<Promotion>) -> C
         version: 2,
         incarnation: 0,
         members: Vec::new(),
-        timing: Some(Timing::of(cryptorun_core::time::Profile::Local)),
+        timing: Some(Timing::of(cryptorun_core::types::time::Profile::Local)),
         config_version: 1,
         state_hash: Hash::ZERO,
     };

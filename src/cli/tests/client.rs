@@ -8,8 +8,8 @@ use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
 use axum::{Json, Router};
-use cryptorun_core::command::{Answer, Outcome};
-use cryptorun_core::promotion::PromotionId;
+use cryptorun_core::model::command::{Answer, Outcome};
+use cryptorun_core::model::promotion::PromotionId;
 use cryptorun_core::wire::Accepted;
 use std::sync::{Arc, Mutex};
 
@@ -140,7 +140,8 @@ async fn a_lost_answer_is_learnt_by_its_key() {
 
 #[tokio::test(start_paused = true)]
 async fn a_lost_refusal_is_still_a_refusal() {
-    let refusal = cryptorun_core::refusal::Refusal::AlreadyAsked { promotion: PromotionId(2) };
+    let refusal =
+        cryptorun_core::model::refusal::Refusal::AlreadyAsked { promotion: PromotionId(2) };
     let log = Log::default();
     let cluster = Cluster::default().node("a:1", Node::Mute(opens(log, Err(refusal))));
     let ran = run(&cluster, ASK).await;

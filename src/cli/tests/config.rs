@@ -5,10 +5,10 @@ use super::world::{Cluster, run};
 use crate::exit::Exit;
 use axum::routing::{get, post};
 use axum::{Json, Router};
-use cryptorun_core::command::Outcome;
-use cryptorun_core::config::ClusterConfig;
-use cryptorun_core::rules::RuleId;
-use cryptorun_core::time::Millis;
+use cryptorun_core::model::command::Outcome;
+use cryptorun_core::model::config::ClusterConfig;
+use cryptorun_core::model::rules::RuleId;
+use cryptorun_core::types::time::Millis;
 use cryptorun_core::wire::{Accepted, RuleAsked, RuleRequest};
 
 /// A cluster whose configuration is the fixture, changed; and a file that says what the fixture does.

@@ -1,24 +1,30 @@
 //! Fixed answers: 2026-01-02T14:02:31Z in a cluster called demo.
 
-use cryptorun_core::config::{ClusterConfig, Limits};
-use cryptorun_core::decide::{Change, Choice, Decision, Loss, Predicate, PredicateName, Verdict};
-use cryptorun_core::diagnose::{Class, Diagnosis, Severity};
-use cryptorun_core::notify::Notify;
-use cryptorun_core::people::Actor;
-use cryptorun_core::plan::{Plan, Step};
-use cryptorun_core::position::{Hash, Position};
-use cryptorun_core::promotion::{
+use cryptorun_core::machine::diagnose::{Class, Diagnosis};
+use cryptorun_core::model::change::Change;
+use cryptorun_core::model::config::{ClusterConfig, Limits};
+use cryptorun_core::model::decision::{Choice, Decision, Predicate, PredicateName, Verdict};
+use cryptorun_core::model::loss::Loss;
+use cryptorun_core::model::notify::Notify;
+use cryptorun_core::model::plan::{Plan, Step};
+use cryptorun_core::model::promotion::{
     Approval, BoundFacts, Kind, Measured, Promotion, PromotionId, State, StepRecord, StepState,
 };
-use cryptorun_core::region::RegionName;
-use cryptorun_core::report::Fork;
-use cryptorun_core::scope::{Mode, PartitionWrites, Phase, Role, ScopeId, ScopePolicy, Tier};
-use cryptorun_core::session::SessionKey;
-use cryptorun_core::time::{LogTime, Millis, Profile, Stamp, Timing, WallTime};
-use cryptorun_core::token::Token;
+use cryptorun_core::model::report::Fork;
+use cryptorun_core::model::scope::{
+    Mode, PartitionWrites, Phase, Role, ScopeId, ScopePolicy, Tier,
+};
+use cryptorun_core::model::session::SessionKey;
+use cryptorun_core::model::severity::Severity;
+use cryptorun_core::model::slo::Level;
+use cryptorun_core::model::users::Actor;
+use cryptorun_core::types::position::{Hash, Position};
+use cryptorun_core::types::region::RegionName;
+use cryptorun_core::types::time::{LogTime, Millis, Profile, Stamp, Timing, WallTime};
+use cryptorun_core::types::token::Token;
 use cryptorun_core::wire::{
-    Candidate, Consistency, DryRun, Explanation, ForkStatus, Level, Problem, PromotionStatus,
-    ReadAt, ScopeStatus, SinkStatus, Status,
+    Candidate, Consistency, DryRun, Explanation, ForkStatus, Problem, PromotionStatus, ReadAt,
+    ScopeStatus, SinkStatus, Status,
 };
 use std::collections::BTreeMap;
 
@@ -344,7 +350,7 @@ pub fn running() -> Promotion {
 /// The same when it was over.
 pub fn done() -> Promotion {
     let mut p = running();
-    p.state = State::Ended(cryptorun_core::promotion::Outcome::Done);
+    p.state = State::Ended(cryptorun_core::model::promotion::Outcome::Done);
     for (n, record) in (0u64..).zip(&mut p.steps) {
         record.attempt = 1;
         record.started = Some(at(9_000 + n * 70));

@@ -5,10 +5,10 @@ use super::world::{Cluster, run};
 use crate::exit::Exit;
 use axum::routing::{get, post};
 use axum::{Json, Router};
-use cryptorun_core::name::Name;
-use cryptorun_core::notify::silence::Silence;
-use cryptorun_core::notify::{CallKey, EscalationLevel, Event, NoticeKey, Receipt};
-use cryptorun_core::time::Millis;
+use cryptorun_core::machine::silence::Silence;
+use cryptorun_core::model::notify::{CallKey, EscalationLevel, Event, NoticeKey, Receipt};
+use cryptorun_core::types::name::Name;
+use cryptorun_core::types::time::Millis;
 use cryptorun_core::wire::{CallDue, DriverStatus, DriverTried, NotifyStatus};
 use insta::assert_snapshot;
 

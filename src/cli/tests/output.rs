@@ -7,8 +7,8 @@ use crate::exit::Exit;
 use crate::screen::TerminalInfo;
 use axum::routing::{get, post};
 use axum::{Json, Router};
-use cryptorun_core::command::Outcome;
-use cryptorun_core::promotion::{Kind, Promotion};
+use cryptorun_core::model::command::Outcome;
+use cryptorun_core::model::promotion::{Kind, Promotion};
 use cryptorun_core::wire::{Accepted, Explanation};
 use std::io::{Error, ErrorKind, Write};
 

@@ -9,9 +9,9 @@ use axum::extract::Query;
 use axum::http::StatusCode;
 use axum::routing::{delete, get, post};
 use axum::{Json, Router};
-use cryptorun_core::command::Outcome;
-use cryptorun_core::promotion::{Kind, Outcome as End, Promotion, State};
-use cryptorun_core::scope::Pause;
+use cryptorun_core::model::command::Outcome;
+use cryptorun_core::model::promotion::{Kind, Outcome as End, Promotion, State};
+use cryptorun_core::model::scope::Pause;
 use cryptorun_core::wire::{
     Accepted, PauseRequest, PromotionRequest, PromotionStatus, ReasonRequest, WhoAmI,
 };
@@ -165,7 +165,7 @@ async fn patience_ends_without_ending_the_promotion() {
 
 #[tokio::test(start_paused = true)]
 async fn each_end_has_its_code() {
-    let by = cryptorun_core::people::OperatorId("eve".to_owned());
+    let by = cryptorun_core::model::users::OperatorId("eve".to_owned());
     for (end, exit) in [
         (End::Done, Exit::Done),
         (End::RolledBack { why: "seal".to_owned() }, Exit::RolledBack),

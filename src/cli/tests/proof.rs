@@ -8,13 +8,13 @@ use crate::screen::TerminalInfo;
 use axum::extract::Query;
 use axum::routing::get;
 use axum::{Json, Router};
-use cryptorun_core::audit::{
+use cryptorun_core::model::audit::{
     AuditEntry, AuditHead, Checkpoint, MerkleTree, Proof, ProofBuilder, Signed,
 };
-use cryptorun_core::config::ClusterId;
-use cryptorun_core::people::Actor;
-use cryptorun_core::position::{Hash, Position};
-use cryptorun_core::time::WallTime;
+use cryptorun_core::model::config::ClusterId;
+use cryptorun_core::model::users::Actor;
+use cryptorun_core::types::position::{Hash, Position};
+use cryptorun_core::types::time::WallTime;
 use cryptorun_core::wire::{AuditPage, AuditVerdict};
 use cryptorun_platform::identity::{Class, SpiffeId};
 use cryptorun_platform::pki::{Authority, Validity};

@@ -6,10 +6,10 @@ use super::world::{Cluster, Node, run};
 use crate::exit::Exit;
 use axum::routing::get;
 use axum::{Json, Router};
-use cryptorun_core::command::Outcome;
-use cryptorun_core::position::{Hash, Position};
-use cryptorun_core::reconcile::{End, Fates, Order, Reconciliation};
-use cryptorun_core::time::WallTime;
+use cryptorun_core::model::command::Outcome;
+use cryptorun_core::model::reconcile::{End, Fates, Order, Reconciliation};
+use cryptorun_core::types::position::{Hash, Position};
+use cryptorun_core::types::time::WallTime;
 use cryptorun_core::wire::{
     Accepted, CandleRow, ForkStatus, ReconcileRequest, ReconciledRow, ReconciliationPlan,
 };

@@ -8,23 +8,26 @@ use axum::extract::Query;
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
 use axum::{Json, Router};
-use cryptorun_core::command::Extended;
-use cryptorun_core::decide::{Change, Choice, Decision, Loss, Verdict};
-use cryptorun_core::position::{Hash, Position};
-use cryptorun_core::promotion::{Kind, PromotionId};
-use cryptorun_core::scope::Phase;
-use cryptorun_core::session::{SessionKey, WorkerAddresses};
-use cryptorun_core::time::{Millis, WallTime};
-use cryptorun_core::token::Token;
+use cryptorun_core::controller::refusal_ledger::RefusedSpan;
+use cryptorun_core::model::change::Change;
+use cryptorun_core::model::command::Extended;
+use cryptorun_core::model::decision::{Choice, Decision, Verdict};
+use cryptorun_core::model::loss::Loss;
+use cryptorun_core::model::promotion::{Kind, PromotionId};
+use cryptorun_core::model::scope::Phase;
+use cryptorun_core::model::session::{SessionKey, WorkerAddresses};
+use cryptorun_core::types::position::{Hash, Position};
+use cryptorun_core::types::time::{Millis, WallTime};
+use cryptorun_core::types::token::Token;
 use cryptorun_core::wire::{
-    Afterwards, CandleRow, Candles, LeaseEvent, LeaseState, Refusals, RefusedSpan, RegionStatus,
-    SessionStatus, SimulatedAsk, SimulatedMoment, Simulation, Status,
+    Afterwards, CandleRow, Candles, LeaseEvent, LeaseState, Refusals, RegionStatus, SessionStatus,
+    SimulatedAsk, SimulatedMoment, Simulation, Status,
 };
 use insta::assert_snapshot;
 use std::collections::BTreeMap;
 
 pub fn regions() -> Vec<RegionStatus> {
-    let shipped = cryptorun_core::region::SHIPPED_ALIASES.iter();
+    let shipped = cryptorun_core::types::region::SHIPPED_ALIASES.iter();
     shipped
         .map(|(name, aliases)| RegionStatus {
             region: (*name).into(),
@@ -69,7 +72,7 @@ async fn a_copy_without_a_report_is_not_said_to_catch_up() {
     let mut status = status();
     let copy = status.scopes[1].regions.values_mut().next().unwrap();
     (copy.role, copy.reported, copy.age) = (Default::default(), None, None);
-    copy.level = cryptorun_core::wire::Level::Crit;
+    copy.level = cryptorun_core::model::slo::Level::Crit;
     let text = out(&says(status), "cryptorun replication status").await;
     assert_eq!(text.matches("no report CRIT").count(), 2, "{text}");
     assert!(!text.contains("catching_up"), "{text}");

@@ -5,9 +5,9 @@ use super::world::{Cluster, run};
 use crate::exit::Exit;
 use axum::routing::get;
 use axum::{Json, Router};
-use cryptorun_core::path::Path;
-use cryptorun_core::region::Link;
-use cryptorun_core::report::RegionReport;
+use cryptorun_core::model::report::RegionReport;
+use cryptorun_core::types::link_stats::Path;
+use cryptorun_core::types::region::Link;
 use cryptorun_core::wire::RegionStatus;
 use std::collections::BTreeMap;
 

@@ -13,7 +13,7 @@ use clap::{CommandFactory, Parser};
 use cryptorun_client::api::transport::{
     Event, Events, Method, Reply, Request, SendError, Transport,
 };
-use cryptorun_core::config::ClusterConfig;
+use cryptorun_core::model::config::ClusterConfig;
 use cryptorun_core::wire::{Simulation, SimulationRequest};
 use cryptorun_platform::random::SeededRandom;
 use cryptorun_platform::settings::{Reader, SettingsError};

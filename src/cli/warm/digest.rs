@@ -7,7 +7,7 @@ use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::render::table::Table;
 use clap::Args;
-use cryptorun_core::scope::{ScopeId, Tier};
+use cryptorun_core::model::scope::{ScopeId, Tier};
 use cryptorun_core::wire::{SessionStatus, WarmDigest};
 use std::time::{Duration, Instant};
 

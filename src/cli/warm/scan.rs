@@ -10,7 +10,7 @@ use crate::screen::TerminalInfo;
 use crate::selection::{CopyArgs, SourceArgs, origin_line};
 use clap::Args;
 use cryptorun_archive::responses::{DataFactors, FactorRow};
-use cryptorun_core::scope::Tier;
+use cryptorun_core::model::scope::Tier;
 
 #[derive(Clone, Debug, Args)]
 pub struct Scan {

@@ -2,7 +2,7 @@
 
 use super::transport::{Method, Reply, Request};
 use super::{ApiError, Client, FailedEndpoint, Heard, accepted};
-use cryptorun_core::command::Answer;
+use cryptorun_core::model::command::Answer;
 use cryptorun_core::wire::{Accepted, Problem};
 use serde::Deserialize;
 use std::time::Duration;

@@ -6,11 +6,11 @@
 
 use super::standing::Changes;
 use super::{Candidate, LeaseError, Tenure};
-use cryptorun_core::application::JobState;
-use cryptorun_core::config::LIVENESS_SINCE;
-use cryptorun_core::directive::Want;
-use cryptorun_core::region::RegionName;
-use cryptorun_core::time::Millis;
+use cryptorun_core::controller::directive::Want;
+use cryptorun_core::model::application::JobState;
+use cryptorun_core::model::config::LIVENESS_SINCE;
+use cryptorun_core::types::region::RegionName;
+use cryptorun_core::types::time::Millis;
 use cryptorun_platform::clock::BootTime;
 use std::time::Duration;
 

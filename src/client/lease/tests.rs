@@ -1,11 +1,11 @@
 use super::*;
 use crate::session::client::Reporter;
-use cryptorun_core::command::{Extended, Renewed};
-use cryptorun_core::config::{ClusterId, Limits};
-use cryptorun_core::directive::{Directive, HandOver};
-use cryptorun_core::promotion::PromotionId;
-use cryptorun_core::session::SessionKey;
-use cryptorun_core::time::{LogTime, Millis, Profile, WallTime};
+use cryptorun_core::controller::directive::{Directive, HandOver};
+use cryptorun_core::model::command::{Extended, Renewed};
+use cryptorun_core::model::config::{ClusterId, Limits};
+use cryptorun_core::model::promotion::PromotionId;
+use cryptorun_core::model::session::SessionKey;
+use cryptorun_core::types::time::{LogTime, Millis, Profile, WallTime};
 use cryptorun_platform::clock::ManualClock;
 use futures_util::FutureExt;
 

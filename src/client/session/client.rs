@@ -15,22 +15,23 @@
 
 use crate::session::control::{Answer, Call, Caller, delete, post};
 use crate::session::state::{KnownPeople, SessionState};
-use cryptorun_core::command::{Outcome, Renewed};
-use cryptorun_core::config::market::Assignment;
-use cryptorun_core::config::{ClusterId, LIVENESS_SINCE};
-use cryptorun_core::directive::Directive;
-use cryptorun_core::people::PeopleTable;
-use cryptorun_core::position::Position;
-use cryptorun_core::promotion::PromotionId;
-use cryptorun_core::refusal::{DUPLICATE_WORKER, NOT_GRANTED};
-use cryptorun_core::report::WorkerReport;
-use cryptorun_core::scope::ScopeId;
-use cryptorun_core::session::{SessionKey, WorkerAddresses};
-use cryptorun_core::time::{Millis, Profile, Timing};
-use cryptorun_core::token::Token;
-use cryptorun_core::trade_comparison::ComparedTrades;
+use cryptorun_core::controller::directive::Directive;
+use cryptorun_core::model::command::{Outcome, Renewed};
+use cryptorun_core::model::config::market::Assignment;
+use cryptorun_core::model::config::{ClusterId, LIVENESS_SINCE};
+use cryptorun_core::model::data_act::DataAct;
+use cryptorun_core::model::promotion::PromotionId;
+use cryptorun_core::model::refusal::{DUPLICATE_WORKER, NOT_GRANTED};
+use cryptorun_core::model::report::WorkerReport;
+use cryptorun_core::model::scope::ScopeId;
+use cryptorun_core::model::session::{SessionKey, WorkerAddresses};
+use cryptorun_core::model::trade_comparison::ComparedTrades;
+use cryptorun_core::model::users::PeopleTable;
+use cryptorun_core::types::position::Position;
+use cryptorun_core::types::time::{Millis, Profile, Timing};
+use cryptorun_core::types::token::Token;
 use cryptorun_core::wire::{
-    Accepted, DataAct, HandoverRequest, OpenSessionRequest, Problem, ReleaseRequest, RenewAnswer,
+    Accepted, HandoverRequest, OpenSessionRequest, Problem, ReleaseRequest, RenewAnswer,
     RenewRequest, SessionOpened,
 };
 use cryptorun_platform::Platform;

@@ -5,7 +5,7 @@
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use cryptorun_core::refusal::NOT_GRANTED;
+use cryptorun_core::model::refusal::NOT_GRANTED;
 use cryptorun_core::wire::Problem;
 use cryptorun_platform::https::{Events, HttpError, HttpsClient, Request};
 use hyper::Method;

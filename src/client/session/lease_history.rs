@@ -4,9 +4,9 @@
 //! measures how far apart two holders were needs the belief itself. Kept in memory: a process that
 //! ended believes nothing any more.
 
-use cryptorun_core::held_leases::{BootNs, HeldLease};
-use cryptorun_core::scope::ScopeId;
-use cryptorun_core::token::Token;
+use cryptorun_core::model::held_leases::{BootNs, HeldLease};
+use cryptorun_core::model::scope::ScopeId;
+use cryptorun_core::types::token::Token;
 use serde::{Deserialize, Serialize};
 
 /// Oldest ones go beyond this. An epoch is one.
@@ -70,8 +70,8 @@ impl LeaseHistory {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use cryptorun_core::position::Position;
-    use cryptorun_core::scope::Tier;
+    use cryptorun_core::model::scope::Tier;
+    use cryptorun_core::types::position::Position;
 
     fn warm() -> ScopeId {
         ScopeId::new(Tier::Warm, "global")

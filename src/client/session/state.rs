@@ -12,18 +12,18 @@
 //!  3. an older directive never replaces a newer one.
 
 use crate::session::lease_history::{LeaseHistory, LeaseSpan};
-use cryptorun_core::command::Renewed;
-use cryptorun_core::config::market::Assignment;
-use cryptorun_core::config::{ClusterId, Limits};
-use cryptorun_core::diagnose::{CLOCK_QUARANTINE_MS, CLOCK_WARN_MS};
-use cryptorun_core::directive::{Directive, Want};
-use cryptorun_core::held_leases::{HeldLease, HeldLeases};
-use cryptorun_core::offset::{Offset, OffsetFilter};
-use cryptorun_core::people::PeopleTable;
-use cryptorun_core::region::RegionName;
-use cryptorun_core::scope::ScopeId;
-use cryptorun_core::time::{Millis, Timing, WallTime};
-use cryptorun_core::token::Token;
+use cryptorun_core::controller::directive::{Directive, Want};
+use cryptorun_core::machine::diagnose::{CLOCK_QUARANTINE_MS, CLOCK_WARN_MS};
+use cryptorun_core::model::command::Renewed;
+use cryptorun_core::model::config::market::Assignment;
+use cryptorun_core::model::config::{ClusterId, Limits};
+use cryptorun_core::model::held_leases::{HeldLease, HeldLeases};
+use cryptorun_core::model::scope::ScopeId;
+use cryptorun_core::model::users::PeopleTable;
+use cryptorun_core::types::clock_offset::{Offset, OffsetFilter};
+use cryptorun_core::types::region::RegionName;
+use cryptorun_core::types::time::{Millis, Timing, WallTime};
+use cryptorun_core::types::token::Token;
 use cryptorun_platform::clock::{BootTime, Clock};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};

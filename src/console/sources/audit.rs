@@ -7,7 +7,7 @@ use cryptorun_cli::args::past_time;
 use cryptorun_cli::audit::{Gap, find, follow_chain, period};
 use cryptorun_cli::client::Client;
 use cryptorun_cli::failure::Failure;
-use cryptorun_core::audit::{AuditEntry, Filter};
+use cryptorun_core::model::audit::{AuditEntry, Filter};
 use cryptorun_core::wire::{AuditPage, AuditVerdict};
 use std::sync::Arc;
 use std::time::Duration;

@@ -4,8 +4,8 @@ use crate::cache::{Cache, Reading};
 use crate::monitor::Snapshot;
 use crate::page::Page;
 use cryptorun_cli::failure::Failure;
-use cryptorun_core::promotion::{Kind, PromotionId};
-use cryptorun_core::scope::ScopeId;
+use cryptorun_core::model::promotion::{Kind, PromotionId};
+use cryptorun_core::model::scope::ScopeId;
 use cryptorun_core::wire::{DryRun, PromotionRequest, PromotionStatus};
 use std::time::Duration;
 

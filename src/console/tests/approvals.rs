@@ -1,9 +1,10 @@
 use super::fixtures;
 use super::world::{Script, World, between};
-use cryptorun_core::checks::{Check, CheckResult, CheckStatus};
-use cryptorun_core::decide::{Decision, Loss, Verdict};
-use cryptorun_core::people::Role;
-use cryptorun_core::promotion::Kind;
+use cryptorun_core::model::checks::{Check, CheckResult, CheckStatus};
+use cryptorun_core::model::decision::{Decision, Verdict};
+use cryptorun_core::model::loss::Loss;
+use cryptorun_core::model::promotion::Kind;
+use cryptorun_core::model::users::Role;
 use serde_json::json;
 
 const DRY_RUN: &str = "approvals?scope=warm/global&to=us-west-2";

@@ -1,8 +1,8 @@
 use super::fixtures::{self, NOW};
 use super::world::{NODES, Script, World, between};
-use cryptorun_core::position::Position;
-use cryptorun_core::time::WallTime;
-use cryptorun_core::token::Token;
+use cryptorun_core::types::position::Position;
+use cryptorun_core::types::time::WallTime;
+use cryptorun_core::types::token::Token;
 use cryptorun_core::wire::{CoverageState, IdSpan, MissingTrades, SourceCoverage};
 use serde_json::{Value, json};
 

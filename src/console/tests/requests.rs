@@ -1,7 +1,7 @@
 use super::world::World;
 use crate::page::View;
 use axum::http::Request;
-use cryptorun_core::people::Actor;
+use cryptorun_core::model::users::Actor;
 
 #[tokio::test(start_paused = true)]
 async fn only_the_token_on_loopback_from_the_same_origin_is_admitted() {

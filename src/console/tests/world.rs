@@ -11,10 +11,10 @@ use axum::extract::Query;
 use axum::http::{self, HeaderMap};
 use cryptorun_cli::client::{Client, query};
 use cryptorun_client::api::transport::{Events, Method, Reply, Request, SendError, Transport};
-use cryptorun_core::audit::{AuditEntry, AuditHead};
-use cryptorun_core::people::{Grant, Role};
-use cryptorun_core::position::Hash;
-use cryptorun_core::promotion::Kind;
+use cryptorun_core::model::audit::{AuditEntry, AuditHead};
+use cryptorun_core::model::promotion::Kind;
+use cryptorun_core::model::users::{Grant, Role};
+use cryptorun_core::types::position::Hash;
 use cryptorun_core::wire::{Consistency, PromotionStatus, Status};
 use cryptorun_platform::random::SeededRandom;
 use http_body_util::BodyExt;
@@ -91,11 +91,11 @@ impl Script {
             }
             path if request.method == Method::Post => {
                 self.changes.push((path.to_owned(), body));
-                json!({ "index": 1, "outcome": cryptorun_core::command::Outcome::Promotion { id, people_missing: 0 } })
+                json!({ "index": 1, "outcome": cryptorun_core::model::command::Outcome::Promotion { id, people_missing: 0 } })
             }
             "/v1/regions" => json!([]),
             "/v1/sessions" => json!([{
-                "session": cryptorun_core::session::SessionKey { worker: "w1".into(), boot: 1 },
+                "session": cryptorun_core::model::session::SessionKey { worker: "w1".into(), boot: 1 },
                 "region": NODES[0], "addresses": { "api": "worker", "data": "" },
                 "renew_seq": 1, "renewed": 0, "barred": false, "holds": [],
             }]),

@@ -7,8 +7,8 @@ use crate::monitor::{Connection, Snapshot};
 use crate::page::{Page, View};
 use crate::server::Console;
 use cryptorun_cli::render::promotion::{people, reason, short_state};
-use cryptorun_core::people::{Actor, OperatorId, Role};
-use cryptorun_core::promotion::State;
+use cryptorun_core::model::promotion::State;
+use cryptorun_core::model::users::{Actor, OperatorId, Role};
 use cryptorun_core::wire::{PromotionStatus, RuleStatus};
 use maud::{Markup, html};
 

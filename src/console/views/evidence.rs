@@ -3,7 +3,7 @@
 use super::widgets::{Mood, badge, table};
 use crate::facts::{target_checks, waits_for_writer, word};
 use cryptorun_cli::render::decision::value;
-use cryptorun_core::decide::{Decision, Predicate, PredicateName, Verdict};
+use cryptorun_core::model::decision::{Decision, Predicate, PredicateName, Verdict};
 use cryptorun_core::wire::Status;
 use maud::{Markup, html};
 

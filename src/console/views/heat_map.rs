@@ -7,7 +7,7 @@ use super::charts::TimeAxis;
 use super::widgets::{Mood, badge};
 use crate::page::Page;
 use cryptorun_archive::responses::DataCandle;
-use cryptorun_core::scope::Tier;
+use cryptorun_core::model::scope::Tier;
 use cryptorun_core::wire::{CoverageState, MissingTrades, SourceCoverage};
 use maud::{Markup, html};
 use std::cmp::Reverse;

@@ -8,9 +8,9 @@ use crate::page::{Page, View};
 use cryptorun_cli::render::incident::tone;
 use cryptorun_cli::render::table::Tone;
 use cryptorun_cli::render::text::list;
-use cryptorun_core::decide::{Decision, PredicateName, Verdict};
-use cryptorun_core::incident::ActiveIncident;
-use cryptorun_core::promotion::{Kind, Promotion};
+use cryptorun_core::controller::incident::ActiveIncident;
+use cryptorun_core::model::decision::{Decision, PredicateName, Verdict};
+use cryptorun_core::model::promotion::{Kind, Promotion};
 use cryptorun_core::wire::PromotionStatus;
 use maud::{Markup, html};
 

@@ -8,9 +8,9 @@ use crate::facts::Facts;
 use crate::monitor::Snapshot;
 use crate::page::Page;
 use cryptorun_cli::render::decision::{execute_line, people};
-use cryptorun_core::decide::Decision;
-use cryptorun_core::promotion::Kind;
-use cryptorun_core::scope::Tier;
+use cryptorun_core::model::decision::Decision;
+use cryptorun_core::model::promotion::Kind;
+use cryptorun_core::model::scope::Tier;
 use cryptorun_core::wire::DryRun;
 use maud::{Markup, html};
 

@@ -9,8 +9,10 @@ use crate::page::{Page, View};
 use crate::sources::promotions::PromotionSource;
 use cryptorun_cli::render::promotion::{lost, people, reason, short_state, state};
 use cryptorun_cli::render::text::{measured, or_none};
-use cryptorun_core::promotion::{Outcome, Promotion, PromotionId, State, StepRecord, StepState};
-use cryptorun_core::time::{LogTime, WallTime};
+use cryptorun_core::model::promotion::{
+    Outcome, Promotion, PromotionId, State, StepRecord, StepState,
+};
+use cryptorun_core::types::time::{LogTime, WallTime};
 use cryptorun_core::wire::PromotionStatus;
 use maud::{Markup, html};
 

@@ -2,10 +2,10 @@
 
 use super::widgets::Mood;
 use crate::monitor::Snapshot;
-use cryptorun_core::diagnose::Class;
-use cryptorun_core::path::Reach;
-use cryptorun_core::region::Link;
-use cryptorun_core::time::Millis;
+use cryptorun_core::machine::diagnose::Class;
+use cryptorun_core::types::link_stats::Reach;
+use cryptorun_core::types::region::Link;
+use cryptorun_core::types::time::Millis;
 use cryptorun_core::wire::RegionStatus;
 use maud::{Markup, html};
 use std::f64::consts::{FRAC_PI_2, TAU};

@@ -2,8 +2,10 @@
 
 use super::{Api, ReadQuery};
 use crate::problem::ApiError;
-use cryptorun_core::audit::{AuditEntry, Checkpoint, Filter, Proof, ProofBuilder, Signed, verify};
-use cryptorun_core::position::Position;
+use cryptorun_core::model::audit::{
+    AuditEntry, Checkpoint, Filter, Proof, ProofBuilder, Signed, verify,
+};
+use cryptorun_core::types::position::Position;
 use cryptorun_core::wire::{AuditPage, AuditVerdict};
 use cryptorun_platform::boxed;
 use futures_util::stream::{self, StreamExt};

@@ -4,7 +4,7 @@
 //! restore is asked of any node with an empty disk, as founding is: it waits for the others, starts
 //! Raft, and puts the backup into the log part by part.
 //!
-//! Next: `cryptorun_core::restore` for what comes of it.
+//! Next: `cryptorun_core::model::restore` for what comes of it.
 
 use super::init::InitialVoters;
 use super::{Api, ReadQuery};
@@ -12,12 +12,12 @@ use crate::caller::Caller;
 use crate::problem::ApiError;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use cryptorun_core::command::{Command, Outcome};
 use cryptorun_core::machine::Machine;
-use cryptorun_core::people::Role;
-use cryptorun_core::record::Record;
-use cryptorun_core::refusal::Refusal;
-use cryptorun_core::restore::{self, Act, Begin, Finish, NodeAddress, Progress, Restore};
+use cryptorun_core::model::command::{Command, Outcome};
+use cryptorun_core::model::record::Record;
+use cryptorun_core::model::refusal::Refusal;
+use cryptorun_core::model::restore::{Act, Begin, Finish, NodeAddress, Progress, Restore};
+use cryptorun_core::model::users::Role;
 use cryptorun_core::wire::{
     Accepted, Backup, Consistency, RestoreFinishRequest, RestorePartRequest, RestoreRequest,
 };
@@ -182,7 +182,7 @@ impl Api {
 }
 
 fn written(machine: &Machine, index: u64, committed: u64) -> Result<Backup, ApiError> {
-    let (begin, records) = restore::backup(machine).ok_or(Refusal::NotFounded)?;
+    let (begin, records) = cryptorun_core::machine::backup(machine).ok_or(Refusal::NotFounded)?;
     let Begin { cluster, clock, audit, marks } = begin;
     let (name, id) = (cluster.config.name.clone(), cluster.id);
     let (version, incarnation) = (cluster.version, cluster.incarnation);

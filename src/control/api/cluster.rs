@@ -10,10 +10,10 @@ use crate::log::MemberView;
 use crate::peer_rpc::{self, Forwarded, Reply};
 use crate::problem::ApiError;
 use crate::views::{self, ReadContext};
-use cryptorun_core::command::Outcome;
-use cryptorun_core::config::ClusterConfig;
-use cryptorun_core::refusal::Refusal;
-use cryptorun_core::region::RegionName;
+use cryptorun_core::model::command::Outcome;
+use cryptorun_core::model::config::ClusterConfig;
+use cryptorun_core::model::refusal::Refusal;
+use cryptorun_core::types::region::RegionName;
 use cryptorun_core::wire::{Accepted, ClusterStatus, Consistency, Member, TransferRequest};
 use cryptorun_platform::boxed;
 

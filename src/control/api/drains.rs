@@ -4,11 +4,11 @@ use super::promotions::reason_fits;
 use super::{Api, ReadQuery, region_named};
 use crate::caller::Caller;
 use crate::problem::ApiError;
-use cryptorun_core::command::{Command, ProposeRules, RestoreRegion};
-use cryptorun_core::drain;
-use cryptorun_core::people::OperatorId;
-use cryptorun_core::rules::Change;
-use cryptorun_core::time::Millis;
+use cryptorun_core::machine::drain_plan;
+use cryptorun_core::model::command::{Command, ProposeRules, RestoreRegion};
+use cryptorun_core::model::rules::Change;
+use cryptorun_core::model::users::OperatorId;
+use cryptorun_core::types::time::Millis;
 use cryptorun_core::wire::{Accepted, DrainRequest, DrainStatus};
 
 impl Api {
@@ -26,7 +26,7 @@ impl Api {
             // Who only looks learns what an operator would.
             let nobody = OperatorId::from("");
             let by = drain.as_ref().map(|drain| &drain.by).or(caller.operator());
-            let moves = drain::moves::planned(machine, &region, by.unwrap_or(&nobody));
+            let moves = drain_plan::planned(machine, &region, by.unwrap_or(&nobody));
             Ok(DrainStatus { region, drain, moves })
         })
     }

@@ -4,9 +4,10 @@ use super::Api;
 use crate::log::CallError;
 use crate::peer_rpc::{self, Forwarded, Reply};
 use crate::problem::ApiError;
-use cryptorun_core::position::Hash;
-use cryptorun_core::region::RegionName;
-use cryptorun_core::wire::{NodeCondition, NodeSeen, NodeStatus, Versions};
+use cryptorun_core::model::node_condition::NodeCondition;
+use cryptorun_core::types::position::Hash;
+use cryptorun_core::types::region::RegionName;
+use cryptorun_core::wire::{NodeSeen, NodeStatus, Versions};
 use futures_util::future::join_all;
 use std::time::Duration;
 

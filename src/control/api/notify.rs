@@ -7,13 +7,13 @@ use crate::http::reaches_all;
 use crate::notifier::every_node::{NodeResult, deliver_everywhere, failures};
 use crate::problem::ApiError;
 use crate::views;
-use cryptorun_core::command::{Command, NotificationResult};
 use cryptorun_core::machine::Machine;
-use cryptorun_core::name::Name;
-use cryptorun_core::notify::due::calls;
-use cryptorun_core::notify::{CallKey, Driver, Notice, Receipt};
-use cryptorun_core::people::Role;
-use cryptorun_core::time::Millis;
+use cryptorun_core::machine::notify::due::calls;
+use cryptorun_core::model::command::{Command, NotificationResult};
+use cryptorun_core::model::notify::{CallKey, Driver, Notice, Receipt};
+use cryptorun_core::model::users::Role;
+use cryptorun_core::types::name::Name;
+use cryptorun_core::types::time::Millis;
 use cryptorun_core::wire::{
     CallDue, DriverStatus, DriverTried, NoticeSent, NotifyStatus, NotifyTestRequest,
 };

@@ -4,20 +4,20 @@ use super::{Api, ReadQuery, region_named, scope_named};
 use crate::caller::Caller;
 use crate::problem::ApiError;
 use crate::views;
-use cryptorun_core::command::{
+use cryptorun_core::controller::dry_run;
+use cryptorun_core::machine::Machine;
+use cryptorun_core::machine::decide::{MoveRequest, decide, fitting_kind};
+use cryptorun_core::model::command::{
     Approve, BreakGlass, Cancel, Command, Deny, PauseScope, ProposeRules, RequestPromotion,
     ReviewGlass, Unpause,
 };
-use cryptorun_core::decide::{MoveRequest, decide, fitting_kind};
-use cryptorun_core::dry_run;
-use cryptorun_core::machine::Machine;
-use cryptorun_core::position::Hash;
-use cryptorun_core::promotion::{Kind, PromotionId};
-use cryptorun_core::refusal::Refusal;
-use cryptorun_core::region::RegionName;
-use cryptorun_core::rules::Change;
-use cryptorun_core::scope::{PAUSE_MAX, ScopeId, Tier};
-use cryptorun_core::time::{Millis, WallTime};
+use cryptorun_core::model::promotion::{Kind, PromotionId};
+use cryptorun_core::model::refusal::Refusal;
+use cryptorun_core::model::rules::Change;
+use cryptorun_core::model::scope::{PAUSE_MAX, ScopeId, Tier};
+use cryptorun_core::types::position::Hash;
+use cryptorun_core::types::region::RegionName;
+use cryptorun_core::types::time::{Millis, WallTime};
 use cryptorun_core::wire::{
     Accepted, DryRun, PauseRequest, PromotionRequest, PromotionStatus, ReasonRequest,
 };

@@ -5,12 +5,12 @@ use crate::caller::Caller;
 use crate::log::{ReadInfo, wait_applied};
 use crate::problem::ApiError;
 use crate::views::{self, ReadContext};
-use cryptorun_core::explain::explain;
-use cryptorun_core::incident::LocalView;
-use cryptorun_core::people::OperatorId;
-use cryptorun_core::record::{Request, RequestKey};
-use cryptorun_core::scope::{ScopeId, Tier};
-use cryptorun_core::time::WallTime;
+use cryptorun_core::controller::explain::explain;
+use cryptorun_core::controller::incident::LocalView;
+use cryptorun_core::model::record::{Request, RequestKey};
+use cryptorun_core::model::scope::{ScopeId, Tier};
+use cryptorun_core::model::users::OperatorId;
+use cryptorun_core::types::time::WallTime;
 use cryptorun_core::wire::{
     Consistency, Explanation, RegionStatus, ScopeStatus, SessionStatus, Status, WhoAmI,
 };

@@ -4,13 +4,13 @@ use super::promotions::reason_fits;
 use super::{Api, ReadQuery, region_named};
 use crate::caller::Caller;
 use crate::problem::ApiError;
-use cryptorun_core::command::{Approve, Command, Outcome, RequestPromotion};
-use cryptorun_core::dry_run;
+use cryptorun_core::controller::dry_run;
+use cryptorun_core::controller::region_failover::plan;
 use cryptorun_core::machine::Machine;
-use cryptorun_core::people::OperatorId;
-use cryptorun_core::refusal::Refusal;
-use cryptorun_core::region::RegionName;
-use cryptorun_core::region_failover::plan;
+use cryptorun_core::model::command::{Approve, Command, Outcome, RequestPromotion};
+use cryptorun_core::model::refusal::Refusal;
+use cryptorun_core::model::users::OperatorId;
+use cryptorun_core::types::region::RegionName;
 use cryptorun_core::wire::{Accepted, RegionFailover, RegionFailoverRequest};
 
 impl Api {

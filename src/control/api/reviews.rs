@@ -4,9 +4,9 @@ use super::promotions::reason_fits;
 use super::{Api, ReadQuery};
 use crate::caller::Caller;
 use crate::problem::ApiError;
-use cryptorun_core::command::{ClaimReview, Command, DecideReview, Reconcile};
-use cryptorun_core::reconcile::Reconciliation;
-use cryptorun_core::record::Review;
+use cryptorun_core::model::command::{ClaimReview, Command, DecideReview, Reconcile};
+use cryptorun_core::model::reconcile::Reconciliation;
+use cryptorun_core::model::record::Review;
 use cryptorun_core::wire::{Accepted, ReasonRequest, ReconcileRequest};
 
 impl Api {

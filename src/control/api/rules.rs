@@ -5,16 +5,16 @@ use super::{Api, ReadQuery, region_named};
 use crate::caller::Caller;
 use crate::problem::ApiError;
 use crate::settings::check_cluster;
-use cryptorun_core::command::{
+use cryptorun_core::machine::Machine;
+use cryptorun_core::model::command::{
     ApproveRules, CancelRules, Command, DenyRules, PreferLeader, ProposeRules,
 };
-use cryptorun_core::config::ClusterConfig;
-use cryptorun_core::config::edit::Edit;
-use cryptorun_core::config::redacted::Secrets;
-use cryptorun_core::machine::Machine;
-use cryptorun_core::people::Role;
-use cryptorun_core::refusal::Refusal;
-use cryptorun_core::rules::{Change, RuleChange, RuleId};
+use cryptorun_core::model::config::ClusterConfig;
+use cryptorun_core::model::config::edit::Edit;
+use cryptorun_core::model::config::redacted::Secrets;
+use cryptorun_core::model::refusal::Refusal;
+use cryptorun_core::model::rules::{Change, RuleChange, RuleId};
+use cryptorun_core::model::users::Role;
 use cryptorun_core::wire::{
     Accepted, PreferenceRequest, ReasonRequest, RuleAsked, RuleRequest, RuleStatus,
 };

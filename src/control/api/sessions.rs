@@ -5,23 +5,24 @@ use super::{Api, ReadQuery};
 use crate::caller::Caller;
 use crate::log::{read_machine, wait_applied};
 use crate::problem::ApiError;
-use cryptorun_core::command::{
+use cryptorun_core::controller::directive::{Directive, for_session};
+use cryptorun_core::machine::Machine;
+use cryptorun_core::model::command::{
     AuditDataAct, Command, CompareTrades, EndSession, Handover, OpenSession, Outcome, Release,
     Renew, Renewed,
 };
-use cryptorun_core::config::ClusterConfig;
-use cryptorun_core::config::market::Assignment;
-use cryptorun_core::directive::{Directive, for_session};
-use cryptorun_core::machine::Machine;
-use cryptorun_core::people::{Actor, PeopleTable};
-use cryptorun_core::refusal::Refusal;
-use cryptorun_core::region::RegionName;
-use cryptorun_core::session::SessionKey;
-use cryptorun_core::time::Millis;
-use cryptorun_core::trade_comparison::ComparedTrades;
+use cryptorun_core::model::config::ClusterConfig;
+use cryptorun_core::model::config::market::Assignment;
+use cryptorun_core::model::data_act::DataAct;
+use cryptorun_core::model::refusal::Refusal;
+use cryptorun_core::model::session::SessionKey;
+use cryptorun_core::model::trade_comparison::ComparedTrades;
+use cryptorun_core::model::users::{Actor, PeopleTable};
+use cryptorun_core::types::region::RegionName;
+use cryptorun_core::types::time::Millis;
 use cryptorun_core::wire::{
-    Accepted, DataAct, HandoverRequest, OpenSessionRequest, ReleaseRequest, RenewAnswer,
-    RenewRequest, SessionOpened,
+    Accepted, HandoverRequest, OpenSessionRequest, ReleaseRequest, RenewAnswer, RenewRequest,
+    SessionOpened,
 };
 use std::sync::Arc;
 use std::time::Duration;

@@ -3,9 +3,9 @@
 use crate::api::Api;
 use crate::clock_sync::is_clock_wrong;
 use crate::peer_rpc::{self, Forwarded, Reply};
-use cryptorun_core::offset::{Offset, OffsetFilter};
-use cryptorun_core::path::{Path, PathMonitor};
-use cryptorun_core::region::RegionName;
+use cryptorun_core::types::clock_offset::{Offset, OffsetFilter};
+use cryptorun_core::types::link_stats::{Path, PathMonitor};
+use cryptorun_core::types::region::RegionName;
 use cryptorun_platform::clock::BootTime;
 use futures_util::future::join_all;
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,10 +1,10 @@
 //! What this region's workers say of the others, of venues and of themselves, taken together.
 
-use cryptorun_core::path::{Path, Reach};
-use cryptorun_core::region::RegionName;
-use cryptorun_core::report::{DiskState, FeedState};
-use cryptorun_core::session::Session;
-use cryptorun_core::time::Millis;
+use cryptorun_core::model::report::{DiskState, FeedState};
+use cryptorun_core::model::session::Session;
+use cryptorun_core::types::link_stats::{Path, Reach};
+use cryptorun_core::types::region::RegionName;
+use cryptorun_core::types::time::Millis;
 use std::collections::BTreeMap;
 
 /// A region is reached when any worker reaches it; who did not reach it has not since.
@@ -56,9 +56,9 @@ pub(super) fn worst_disk(workers: &[(&Session, Millis)]) -> DiskState {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use cryptorun_core::report::WorkerReport;
-    use cryptorun_core::session::{SessionKey, WorkerAddresses};
-    use cryptorun_core::time::LogTime;
+    use cryptorun_core::model::report::WorkerReport;
+    use cryptorun_core::model::session::{SessionKey, WorkerAddresses};
+    use cryptorun_core::types::time::LogTime;
 
     fn session(way: Path) -> Session {
         let mut session = Session {

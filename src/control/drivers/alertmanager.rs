@@ -8,9 +8,9 @@
 //! Its clock is not ours. An end at our own moment may lie ahead of its clock, and then the alert would go on
 //! until the latest end that it was ever given; so an end lies well in the past.
 
-use cryptorun_core::diagnose::Severity;
-use cryptorun_core::rules::RuleId;
-use cryptorun_core::time::{Millis, WallTime};
+use cryptorun_core::model::rules::RuleId;
+use cryptorun_core::model::severity::Severity;
+use cryptorun_core::types::time::{Millis, WallTime};
 use cryptorun_core::wire::NoticeSent;
 use serde::Serialize;
 use std::collections::BTreeMap;

@@ -3,8 +3,8 @@
 //! PagerDuty and Opsgenie keep one alert per key: a page opens or updates it, and a resolve closes it. They get no
 //! other notices, because each would open an alert that nothing closes.
 
-use cryptorun_core::diagnose::Severity;
-use cryptorun_core::notify::Event;
+use cryptorun_core::model::notify::Event;
+use cryptorun_core::model::severity::Severity;
 use cryptorun_core::wire::NoticeSent;
 use serde_json::{Value, json};
 

@@ -1,8 +1,8 @@
 //! Against real sockets on loopback and real programs.
 
 use super::*;
-use cryptorun_core::config::ClusterId;
-use cryptorun_core::time::WallTime;
+use cryptorun_core::model::config::ClusterId;
+use cryptorun_core::types::time::WallTime;
 use cryptorun_platform::clock::ManualClock;
 use std::io::Write as _;
 use std::net::SocketAddr;

@@ -6,12 +6,12 @@
 //!  3. lines without differences, as older programs wrote them, are read as they are.
 
 use super::{Line, LineBody, OwnReport, Records, difference};
-use cryptorun_core::promotion::{Promotion, PromotionId};
-use cryptorun_core::region::RegionName;
-use cryptorun_core::report::RegionRecord;
-use cryptorun_core::scope::{Scope, ScopeId};
-use cryptorun_core::session::{Session, SessionKey};
-use cryptorun_core::time::WallTime;
+use cryptorun_core::model::promotion::{Promotion, PromotionId};
+use cryptorun_core::model::report::RegionRecord;
+use cryptorun_core::model::scope::{Scope, ScopeId};
+use cryptorun_core::model::session::{Session, SessionKey};
+use cryptorun_core::types::region::RegionName;
+use cryptorun_core::types::time::WallTime;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -231,8 +231,8 @@ fn is_shorter(line: &[u8]) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use cryptorun_core::report::RegionReport;
-    use cryptorun_core::time::LogTime;
+    use cryptorun_core::model::report::RegionReport;
+    use cryptorun_core::types::time::LogTime;
 
     fn report(at: u64) -> Line {
         let report = RegionReport { wall: WallTime(at), ..RegionReport::default() };

@@ -6,7 +6,7 @@ use super::json::Json;
 use crate::api::AuditQuery;
 use crate::problem::ApiError;
 use axum::extract::State;
-use cryptorun_core::audit::{Filter, Proof, Signed};
+use cryptorun_core::model::audit::{Filter, Proof, Signed};
 use cryptorun_core::wire::{AuditPage, AuditVerdict};
 use serde::Deserialize;
 

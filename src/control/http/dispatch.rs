@@ -16,7 +16,7 @@ use axum::Router;
 use axum::http::request::Parts;
 use axum::http::{Method, Request, Uri, header};
 use axum::response::{IntoResponse, Response};
-use cryptorun_core::session::SessionKey;
+use cryptorun_core::model::session::SessionKey;
 use cryptorun_platform::listener::{Handler, RequestBody};
 use cryptorun_platform::net::Peer;
 use std::pin::pin;

@@ -9,7 +9,7 @@ use axum::body::{Bytes, HttpBody};
 use axum::extract::{ConnectInfo, FromRequest, FromRequestParts, Path, Query, Request};
 use axum::http::request::Parts;
 use axum::http::{Extensions, Uri};
-use cryptorun_core::time::WallTime;
+use cryptorun_core::types::time::WallTime;
 use cryptorun_core::wire::Consistency;
 use cryptorun_platform::net::Peer;
 use http_body_util::{BodyExt, LengthLimitError, Limited};

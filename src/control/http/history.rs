@@ -6,8 +6,8 @@ use super::json::Json;
 use super::reads::global;
 use crate::problem::ApiError;
 use axum::extract::State;
-use cryptorun_core::scope::Tier;
-use cryptorun_core::time::WallTime;
+use cryptorun_core::model::scope::Tier;
+use cryptorun_core::types::time::WallTime;
 use cryptorun_core::wire::{Incident, Refusals, Simulation, SimulationRequest};
 use serde::Deserialize;
 

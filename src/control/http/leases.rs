@@ -15,7 +15,7 @@ use crate::watch::{LeaseWatch, Start};
 use axum::http::{StatusCode, header};
 use axum::response::sse::{Event, KeepAlive, Sse};
 use axum::response::{IntoResponse, Response};
-use cryptorun_core::time::Millis;
+use cryptorun_core::types::time::Millis;
 use cryptorun_core::wire::{LeaseEvent, LeaseState};
 use cryptorun_platform::clock::BootTime;
 use futures_util::StreamExt;

@@ -8,9 +8,9 @@ use crate::problem::ApiError;
 use axum::extract::State;
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
-use cryptorun_core::command::Outcome;
-use cryptorun_core::promotion::PromotionId;
-use cryptorun_core::scope::Tier;
+use cryptorun_core::model::command::Outcome;
+use cryptorun_core::model::promotion::PromotionId;
+use cryptorun_core::model::scope::Tier;
 use cryptorun_core::wire::{
     Accepted, PauseRequest, PromotionRequest, PromotionStatus, ReasonRequest,
 };

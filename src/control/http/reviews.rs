@@ -5,8 +5,8 @@ use super::extract::{Authorized, Body, IdempotencyKey, Number, PathParam, Read};
 use super::json::Json;
 use crate::problem::ApiError;
 use axum::extract::State;
-use cryptorun_core::reconcile::Reconciliation;
-use cryptorun_core::record::Review;
+use cryptorun_core::model::reconcile::Reconciliation;
+use cryptorun_core::model::record::Review;
 use cryptorun_core::wire::{Accepted, ReasonRequest, ReconcileRequest};
 
 pub(super) async fn list(

@@ -19,7 +19,7 @@ use axum::middleware::{self, Next};
 use axum::response::Response;
 use axum::routing::{MethodRouter, delete, get, post};
 use cryptorun_core::machine::Machine;
-use cryptorun_core::people::Role;
+use cryptorun_core::model::users::Role;
 use cryptorun_platform::net::Peer;
 
 /// One route as the documents, the tests and the router know it.

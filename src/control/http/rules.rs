@@ -5,9 +5,9 @@ use super::extract::{Authorized, Body, IdempotencyKey, PathParam, Read};
 use super::json::Json;
 use crate::problem::ApiError;
 use axum::extract::State;
-use cryptorun_core::config::ClusterConfig;
-use cryptorun_core::config::edit::Edit;
-use cryptorun_core::rules::RuleId;
+use cryptorun_core::model::config::ClusterConfig;
+use cryptorun_core::model::config::edit::Edit;
+use cryptorun_core::model::rules::RuleId;
 use cryptorun_core::wire::{Accepted, ReasonRequest, RuleRequest, RuleStatus};
 
 type Answer<T> = Result<Json<T>, ApiError>;

@@ -7,11 +7,12 @@ use crate::api::KnownVersions;
 use crate::problem::ApiError;
 use axum::extract::State;
 use axum::response::sse::{Event, KeepAlive, Sse};
-use cryptorun_core::session::SessionKey;
-use cryptorun_core::trade_comparison::ComparedTrades;
+use cryptorun_core::model::data_act::DataAct;
+use cryptorun_core::model::session::SessionKey;
+use cryptorun_core::model::trade_comparison::ComparedTrades;
 use cryptorun_core::wire::{
-    Accepted, DataAct, HandoverRequest, OpenSessionRequest, ReleaseRequest, RenewAnswer,
-    RenewRequest, SessionOpened, SessionStatus,
+    Accepted, HandoverRequest, OpenSessionRequest, ReleaseRequest, RenewAnswer, RenewRequest,
+    SessionOpened, SessionStatus,
 };
 use futures_util::{Stream, StreamExt};
 use serde::Deserialize;

@@ -2,14 +2,16 @@
 
 use crate::api::Api;
 use crate::log::Proposal;
-use cryptorun_core::command::Command;
-use cryptorun_core::diagnose::{Severity, diagnose};
-use cryptorun_core::incident::record::{CloseIncident, to_open};
-use cryptorun_core::incident::{LocalView, incidents};
+use cryptorun_core::controller::incident::to_open;
+use cryptorun_core::controller::incident::{LocalView, incidents};
 use cryptorun_core::machine::Machine;
-use cryptorun_core::name::Name;
-use cryptorun_core::people::Actor;
-use cryptorun_core::time::Millis;
+use cryptorun_core::machine::diagnose::diagnose;
+use cryptorun_core::model::command::Command;
+use cryptorun_core::model::incident::CloseIncident;
+use cryptorun_core::model::severity::Severity;
+use cryptorun_core::model::users::Actor;
+use cryptorun_core::types::name::Name;
+use cryptorun_core::types::time::Millis;
 use cryptorun_platform::clock::BootTime;
 use std::collections::BTreeMap;
 use std::time::Duration;

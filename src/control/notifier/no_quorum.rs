@@ -5,12 +5,12 @@
 
 use crate::api::Api;
 use crate::views::diagnoses;
-use cryptorun_core::incident::incidents;
-use cryptorun_core::incident::record::{INCIDENTS_SINCE, IncidentRecord, OpenIncident};
-use cryptorun_core::name::Name;
-use cryptorun_core::notify::Notice;
-use cryptorun_core::notify::incidents::{page, resolve};
-use cryptorun_core::time::{Millis, Stamp};
+use cryptorun_core::controller::incident::incidents;
+use cryptorun_core::machine::notify::incidents::{page, resolve};
+use cryptorun_core::model::incident::{INCIDENTS_SINCE, IncidentRecord, OpenIncident};
+use cryptorun_core::model::notify::Notice;
+use cryptorun_core::types::name::Name;
+use cryptorun_core::types::time::{Millis, Stamp};
 use cryptorun_core::wire::NoticeSent;
 use std::collections::BTreeSet;
 use std::time::Duration;

@@ -1,7 +1,7 @@
 //! Tells drivers that forget what still stands, again and again, and for a while what is over; and drivers
 //! that lead clients where to.
 //!
-//! What stands follows from the machine ([`cryptorun_core::notify::firing`]), so the next leader goes on
+//! What stands follows from the machine ([`cryptorun_core::machine::notify::firing`]), so the next leader goes on
 //! with it. What was over just before it led it does not know: an alert that nobody repeats ends by itself.
 //! A repetition leaves no receipt: neither the log nor the audit grows by it.
 
@@ -9,10 +9,10 @@ use crate::api::Api;
 use crate::drivers::DeliveryError;
 use crate::log::read_machine;
 use cryptorun_core::machine::Machine;
-use cryptorun_core::name::Name;
-use cryptorun_core::notify::firing::firing;
-use cryptorun_core::notify::{Call, Driver, NoticeKey};
-use cryptorun_core::traffic;
+use cryptorun_core::machine::notify::firing::firing;
+use cryptorun_core::machine::traffic;
+use cryptorun_core::model::notify::{Call, Driver, NoticeKey};
+use cryptorun_core::types::name::Name;
 use cryptorun_core::wire::NoticeSent;
 use cryptorun_platform::clock::BootTime;
 use futures_util::future::join_all;
@@ -145,8 +145,8 @@ fn forgetful(machine: &Machine) -> BTreeMap<Name, (Driver, BTreeMap<NoticeKey, N
 #[cfg(test)]
 mod tests {
     use super::*;
-    use cryptorun_core::notify::Notice;
-    use cryptorun_core::time::{LogTime, Stamp, WallTime};
+    use cryptorun_core::model::notify::Notice;
+    use cryptorun_core::types::time::{LogTime, Stamp, WallTime};
 
     #[test]
     fn an_end_is_told_for_a_quarter_of_an_hour_unless_it_began_again() {

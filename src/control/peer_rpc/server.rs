@@ -8,7 +8,7 @@ use crate::log::{Committed, ForwardHandler, Proposal};
 use crate::notifier::every_node::deliver_here;
 use async_trait::async_trait;
 use bytes::Bytes;
-use cryptorun_core::people::Actor;
+use cryptorun_core::model::users::Actor;
 
 /// Why a node's forwarded command was rejected; the label of its counter.
 #[derive(Clone, Copy, Debug)]

@@ -4,15 +4,15 @@ use super::node::{host_port, is_name, region_field};
 use super::notify::{check_on_silence, notify, on_silence, traffic};
 use super::printed;
 use super::sources::{DataSources, is_rate, permille, read_sources};
-use cryptorun_core::application::ServiceGrants;
-use cryptorun_core::config::RETENTION_MIN;
-use cryptorun_core::config::edit::exact;
-use cryptorun_core::config::market::Market;
-use cryptorun_core::config::{ClusterConfig, Limits, RegionConfig};
-use cryptorun_core::people::{Actor, Grant, OperatorId, Person, Role};
-use cryptorun_core::region::{RegionName, SHIPPED_ALIASES};
-use cryptorun_core::scope::{Mode, PartitionWrites, ScopeId, ScopePolicy, Tier};
-use cryptorun_core::time::{Millis, Profile, Timing};
+use cryptorun_core::model::application::ServiceGrants;
+use cryptorun_core::model::config::RETENTION_MIN;
+use cryptorun_core::model::config::edit::exact;
+use cryptorun_core::model::config::market::Market;
+use cryptorun_core::model::config::{ClusterConfig, Limits, RegionConfig};
+use cryptorun_core::model::scope::{Mode, PartitionWrites, ScopeId, ScopePolicy, Tier};
+use cryptorun_core::model::users::{Actor, Grant, OperatorId, Person, Role};
+use cryptorun_core::types::region::{RegionName, SHIPPED_ALIASES};
+use cryptorun_core::types::time::{Millis, Profile, Timing};
 use cryptorun_platform::settings::{
     Problems, Reader, SettingsError, read_listing, read_symbol_maps,
 };

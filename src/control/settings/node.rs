@@ -1,7 +1,7 @@
 //! `node.yaml`: one host's identity, paths, listeners and the way to its peers.
 
-use cryptorun_core::region::RegionName;
-use cryptorun_core::time::Profile;
+use cryptorun_core::types::region::RegionName;
+use cryptorun_core::types::time::Profile;
 use cryptorun_platform::settings::{Problems, Reader, SettingsError};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};

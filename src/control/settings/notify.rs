@@ -2,13 +2,13 @@
 //! answers, and what follows whoever writes.
 
 use crate::drivers::check_place;
-use cryptorun_core::config::edit::exact;
-use cryptorun_core::name::Name;
-use cryptorun_core::notify::silence::OnSilence;
-use cryptorun_core::notify::{Driver, EscalationLevel, Notify, Way};
-use cryptorun_core::promotion::Kind;
-use cryptorun_core::scope::{ScopeId, ScopePolicy};
-use cryptorun_core::time::Millis;
+use cryptorun_core::model::config::edit::exact;
+use cryptorun_core::model::notify::OnSilence;
+use cryptorun_core::model::notify::{Driver, EscalationLevel, Notify, Way};
+use cryptorun_core::model::promotion::Kind;
+use cryptorun_core::model::scope::{ScopeId, ScopePolicy};
+use cryptorun_core::types::name::Name;
+use cryptorun_core::types::time::Millis;
 use cryptorun_platform::settings::Reader;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;

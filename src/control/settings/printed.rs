@@ -4,7 +4,7 @@
 
 use super::cluster::cluster;
 use super::written::write_cluster;
-use cryptorun_core::config::ClusterConfig;
+use cryptorun_core::model::config::ClusterConfig;
 use cryptorun_platform::settings::{Problems, Reader};
 use serde_json::{Map, Value as Json};
 use serde_yaml_ng::Value;

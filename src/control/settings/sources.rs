@@ -5,10 +5,10 @@
 //! to be believed, and which datasets may not leave a region.
 
 use super::node::{is_name, region_field};
-use cryptorun_core::config::ClusterConfig;
-use cryptorun_core::region::RegionName;
-use cryptorun_core::scope::Tier;
-use cryptorun_core::time::Millis;
+use cryptorun_core::model::config::ClusterConfig;
+use cryptorun_core::model::scope::Tier;
+use cryptorun_core::types::region::RegionName;
+use cryptorun_core::types::time::Millis;
 use cryptorun_platform::settings::{Problems, Reader, SettingsError};
 use std::path::Path;
 

@@ -1,11 +1,11 @@
 //! What each key of `data_sources.yaml` does in a cluster, or what holds in its place.
 
 use super::DataSources;
-use cryptorun_core::config::ClusterConfig;
-use cryptorun_core::config::edit::exact;
-use cryptorun_core::config::sources::SourceKey;
-use cryptorun_core::region::RegionName;
-use cryptorun_core::scope::{ScopeId, ScopePolicy, Tier};
+use cryptorun_core::model::config::ClusterConfig;
+use cryptorun_core::model::config::edit::exact;
+use cryptorun_core::model::config::sources::SourceKey;
+use cryptorun_core::model::scope::{ScopeId, ScopePolicy, Tier};
+use cryptorun_core::types::region::RegionName;
 
 const REPLICATION: &str = "cold.streaming.replication";
 

@@ -1,7 +1,7 @@
 use super::*;
-use cryptorun_core::name::Name;
-use cryptorun_core::scope::{Mode, ScopeId, Tier};
-use cryptorun_core::time::{Millis, Profile};
+use cryptorun_core::model::scope::{Mode, ScopeId, Tier};
+use cryptorun_core::types::name::Name;
+use cryptorun_core::types::time::{Millis, Profile};
 
 const NODE: &str = include_str!("../../../config/node.yaml");
 const CLUSTER: &str = include_str!("../../../config/cluster.yaml");
@@ -16,7 +16,7 @@ fn shipped_files_are_right() {
     assert_eq!(sources.error_permille, Some(50));
     let cluster = read_cluster_text("cluster.yaml", CLUSTER, Some(&sources)).unwrap();
     assert_eq!(cluster.timing.profile, Profile::Wan);
-    assert_eq!(cluster.limits, cryptorun_core::config::Limits::default());
+    assert_eq!(cluster.limits, cryptorun_core::model::config::Limits::default());
     let warm = &cluster.scopes[&ScopeId::new(Tier::Warm, "global")];
     assert_eq!((warm.people, warm.mode, warm.members.len()), (2, Mode::Approve, 3));
 }

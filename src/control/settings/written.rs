@@ -1,12 +1,12 @@
 //! The cluster's configuration written as `cluster.yaml` has it: to look at, to edit, to hand back.
 
 use super::read_cluster_text;
-use cryptorun_core::config::edit::exact;
-use cryptorun_core::config::market::Listing;
-use cryptorun_core::config::{ClusterConfig, Limits, RegionConfig};
-use cryptorun_core::notify::{Driver, Notify, Way};
-use cryptorun_core::people::{Grant, Person};
-use cryptorun_core::scope::ScopePolicy;
+use cryptorun_core::model::config::edit::exact;
+use cryptorun_core::model::config::market::Listing;
+use cryptorun_core::model::config::{ClusterConfig, Limits, RegionConfig};
+use cryptorun_core::model::notify::{Driver, Notify, Way};
+use cryptorun_core::model::scope::ScopePolicy;
+use cryptorun_core::model::users::{Grant, Person};
 use std::fmt::Display;
 use std::fmt::Write;
 

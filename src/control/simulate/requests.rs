@@ -1,13 +1,14 @@
 //! What the controller would have asked for in a window, by the rules that held or by others.
 
-use cryptorun_core::config::ClusterConfig;
-use cryptorun_core::decide::{Loss, MoveRequest, Requester, decide};
-use cryptorun_core::diagnose::cause;
+use cryptorun_core::controller::steps::{SuggestedMove, wanted};
 use cryptorun_core::machine::Machine;
-use cryptorun_core::record::Record;
-use cryptorun_core::scope::{Mode, Scope, ScopeId};
-use cryptorun_core::steps::{SuggestedMove, wanted};
-use cryptorun_core::time::WallTime;
+use cryptorun_core::machine::decide::{MoveRequest, Requester, decide};
+use cryptorun_core::machine::diagnose::cause;
+use cryptorun_core::model::config::ClusterConfig;
+use cryptorun_core::model::loss::Loss;
+use cryptorun_core::model::record::Record;
+use cryptorun_core::model::scope::{Mode, Scope, ScopeId};
+use cryptorun_core::types::time::WallTime;
 use cryptorun_core::wire::{Afterwards, SimulatedAsk};
 
 /// Shown one state after another.

@@ -5,15 +5,15 @@ use crate::api::{KnownVersions, ReadQuery};
 use crate::caller::Caller;
 use crate::log::Log;
 use crate::problem::ApiError;
-use cryptorun_core::command::{Command, Found, Initialize};
-use cryptorun_core::config::{CLUSTER_VERSION, ClusterId};
-use cryptorun_core::people::Actor;
-use cryptorun_core::position::Position;
-use cryptorun_core::report::{ScopeReport, Sealed, WorkerReport};
-use cryptorun_core::scope::{ScopeId, ScopePolicy};
-use cryptorun_core::session::SessionKey;
-use cryptorun_core::steps::advance;
-use cryptorun_core::time::Millis;
+use cryptorun_core::controller::steps::advance;
+use cryptorun_core::model::command::{Command, Found, Initialize};
+use cryptorun_core::model::config::{CLUSTER_VERSION, ClusterId};
+use cryptorun_core::model::report::{ScopeReport, Sealed, WorkerReport};
+use cryptorun_core::model::scope::{ScopeId, ScopePolicy};
+use cryptorun_core::model::session::SessionKey;
+use cryptorun_core::model::users::Actor;
+use cryptorun_core::types::position::Position;
+use cryptorun_core::types::time::Millis;
 use cryptorun_core::wire::{
     LeaseEvent, OpenSessionRequest, RenewAnswer, RenewRequest, SessionOpened,
 };

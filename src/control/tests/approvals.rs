@@ -3,10 +3,10 @@
 use super::story::Story;
 use super::world::{EAST, WEST, person};
 use crate::access_denials;
-use cryptorun_core::audit::AuditEntry;
-use cryptorun_core::command::Outcome;
-use cryptorun_core::people::Actor;
-use cryptorun_core::promotion::PromotionId;
+use cryptorun_core::model::audit::AuditEntry;
+use cryptorun_core::model::command::Outcome;
+use cryptorun_core::model::promotion::PromotionId;
+use cryptorun_core::model::users::Actor;
 use cryptorun_core::wire::{Accepted, Problem};
 use cryptorun_platform::tls::{DeniedLogin, Reason};
 use std::time::Duration;

@@ -3,8 +3,9 @@
 use super::story::{Story, warm};
 use super::world::{EAST, person};
 use crate::log::Log;
-use cryptorun_core::time::{Millis, WallTime};
-use cryptorun_core::wire::{Level, Problem};
+use cryptorun_core::model::slo::Level;
+use cryptorun_core::types::time::{Millis, WallTime};
+use cryptorun_core::wire::Problem;
 use cryptorun_platform::clock::Clock;
 use std::time::Duration;
 

@@ -1,11 +1,11 @@
 //! The configuration, read and changed through the API: what no file could say is refused at once.
 
 use super::world::{World, person};
-use cryptorun_core::command::Outcome;
-use cryptorun_core::config::ClusterConfig;
-use cryptorun_core::config::edit::Edit;
-use cryptorun_core::notify::{Driver, Way};
-use cryptorun_core::time::Millis;
+use cryptorun_core::model::command::Outcome;
+use cryptorun_core::model::config::ClusterConfig;
+use cryptorun_core::model::config::edit::Edit;
+use cryptorun_core::model::notify::{Driver, Way};
+use cryptorun_core::types::time::Millis;
 use cryptorun_core::wire::{Accepted, Problem, RuleAsked, RuleRequest};
 
 async fn config(world: &World) -> ClusterConfig {

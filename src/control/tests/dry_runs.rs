@@ -2,7 +2,7 @@
 
 use super::story::Story;
 use super::world::{EAST, WEST, person};
-use cryptorun_core::promotion::PromotionId;
+use cryptorun_core::model::promotion::PromotionId;
 
 /// All that can be asked, the impossible too.
 async fn look_at_everything(story: &Story) -> usize {

@@ -7,13 +7,13 @@ use crate::api::KnownVersions;
 use crate::history::{Line, LineBody, OwnReport};
 use crate::log::Log;
 use crate::peer_rpc::{ForwardError, Forwarded, Propose, Reply, ask};
-use cryptorun_core::command::{Approve, Command, PauseScope, Report};
-use cryptorun_core::path::Path;
-use cryptorun_core::people::Actor;
-use cryptorun_core::promotion::PromotionId;
-use cryptorun_core::report::{RegionReport, WorkerReport};
-use cryptorun_core::scope::Tier;
-use cryptorun_core::time::Millis;
+use cryptorun_core::model::command::{Approve, Command, PauseScope, Report};
+use cryptorun_core::model::promotion::PromotionId;
+use cryptorun_core::model::report::{RegionReport, WorkerReport};
+use cryptorun_core::model::scope::Tier;
+use cryptorun_core::model::users::Actor;
+use cryptorun_core::types::link_stats::Path;
+use cryptorun_core::types::time::Millis;
 use cryptorun_core::wire::{
     Accepted, ClusterStatus, LateReports, Problem, ReasonRequest, RenewRequest, SimulationRequest,
 };

@@ -3,7 +3,7 @@
 use super::story::Story;
 use super::world::{EAST, World};
 use crate::metrics;
-use cryptorun_core::promotion::{PromotionId, StepState};
+use cryptorun_core::model::promotion::{PromotionId, StepState};
 use cryptorun_platform::metrics::Metrics;
 
 const ALERTS: &str = include_str!("../../../config/prometheus/alerts.yaml");

@@ -3,9 +3,9 @@
 use super::story::Story;
 use super::world::{EAST, World, person};
 use crate::notifier;
-use cryptorun_core::notify::{Driver, Way};
-use cryptorun_core::promotion::PromotionId;
-use cryptorun_core::scope::Mode;
+use cryptorun_core::model::notify::{Driver, Way};
+use cryptorun_core::model::promotion::PromotionId;
+use cryptorun_core::model::scope::Mode;
 use cryptorun_core::wire::{DriverTried, NotifyStatus, Problem, PromotionStatus, Status};
 
 /// The holder's region is lost and nobody has answered yet, for so many seconds after it was noticed.

@@ -8,12 +8,12 @@ pub mod examples;
 
 use crate::caller::Permission;
 use crate::http::{ROUTES, Route};
-use cryptorun_core::audit::{Proof, Signed};
-use cryptorun_core::config::ClusterConfig;
-use cryptorun_core::config::edit::Edit;
-use cryptorun_core::reconcile::Reconciliation;
-use cryptorun_core::record::{Request, Review};
-use cryptorun_core::trade_comparison::ComparedTrades;
+use cryptorun_core::model::audit::{Proof, Signed};
+use cryptorun_core::model::config::ClusterConfig;
+use cryptorun_core::model::config::edit::Edit;
+use cryptorun_core::model::reconcile::Reconciliation;
+use cryptorun_core::model::record::{Request, Review};
+use cryptorun_core::model::trade_comparison::ComparedTrades;
 use cryptorun_core::wire;
 use serde_json::{Map, Value, json};
 use std::collections::BTreeSet;
@@ -136,7 +136,9 @@ fn shape(method: &str, path: &str) -> Option<Shape> {
             Shape { query: RENEW, answer: of::<wire::RenewAnswer>, ..change }
         }
         ("post", "/v1/sessions/{id}/comparisons") => change(Some(of::<ComparedTrades>)),
-        ("post", "/v1/sessions/{id}/acts") => change(Some(of::<wire::DataAct>)),
+        ("post", "/v1/sessions/{id}/acts") => {
+            change(Some(of::<cryptorun_core::model::data_act::DataAct>))
+        }
         ("post", "/v1/sessions/{id}/release") => change(Some(of::<wire::ReleaseRequest>)),
         ("post", "/v1/sessions/{id}/handover") => change(Some(of::<wire::HandoverRequest>)),
         ("delete", "/v1/sessions/{id}") => change(None),

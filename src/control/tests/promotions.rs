@@ -1,10 +1,10 @@
 //! Requests: dry runs, keys, refusals.
 
 use super::world::{World, person};
-use cryptorun_core::command::Outcome;
-use cryptorun_core::record::Request;
-use cryptorun_core::scope::Tier;
-use cryptorun_core::time::Millis;
+use cryptorun_core::model::command::Outcome;
+use cryptorun_core::model::record::Request;
+use cryptorun_core::model::scope::Tier;
+use cryptorun_core::types::time::Millis;
 use cryptorun_core::wire::{
     Accepted, AuditPage, AuditVerdict, DryRun, Explanation, PauseRequest, Problem, Status,
 };

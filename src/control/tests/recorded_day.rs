@@ -3,10 +3,10 @@
 use super::story::{EU, Story, warm};
 use super::world::{EAST, WEST, World, person};
 use crate::history::{Line, LineBody, OwnReport};
-use cryptorun_core::path::Path;
-use cryptorun_core::promotion::PromotionId;
-use cryptorun_core::report::RegionReport;
-use cryptorun_core::time::Millis;
+use cryptorun_core::model::promotion::PromotionId;
+use cryptorun_core::model::report::RegionReport;
+use cryptorun_core::types::link_stats::Path;
+use cryptorun_core::types::time::Millis;
 use cryptorun_core::wire::{PromotionStatus, SimulationRequest};
 use cryptorun_platform::clock::Clock;
 use cryptorun_platform::disk::RealDisk;

@@ -2,8 +2,8 @@
 
 use super::story::{Story, warm};
 use super::world::{EAST, person};
-use cryptorun_core::position::Hash;
-use cryptorun_core::region_failover::FailoverTarget;
+use cryptorun_core::controller::region_failover::FailoverTarget;
+use cryptorun_core::types::position::Hash;
 use cryptorun_core::wire::{RegionFailover, RegionFailoverRequest};
 use serde_json::Value;
 

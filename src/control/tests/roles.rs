@@ -6,10 +6,10 @@ use crate::caller::{Caller, Permission};
 use crate::http::{ROUTES, route};
 use crate::log::{Log, Proposal};
 use crate::problem::ApiError;
-use cryptorun_core::command::{Command, Found};
-use cryptorun_core::config::ClusterId;
-use cryptorun_core::people::{Grant, Person, Role};
-use cryptorun_core::scope::Tier;
+use cryptorun_core::model::command::{Command, Found};
+use cryptorun_core::model::config::ClusterId;
+use cryptorun_core::model::scope::Tier;
+use cryptorun_core::model::users::{Grant, Person, Role};
 use cryptorun_core::wire::{Accepted, AddMemberRequest, Problem};
 use std::collections::BTreeMap;
 
@@ -19,7 +19,8 @@ fn body(path: &str) -> String {
     let hash = "0".repeat(64);
     match path {
         "/v1/sessions/{id}/renew" => {
-            let report = serde_json::to_string(&cryptorun_core::report::WorkerReport::default());
+            let report =
+                serde_json::to_string(&cryptorun_core::model::report::WorkerReport::default());
             format!(r#"{{"cluster":"{:032x}","seq":1,"report":{}}}"#, 7, report.unwrap())
         }
         "/v1/cluster/init" => serde_json::to_string(&World::init_request()).unwrap(),
@@ -50,7 +51,7 @@ fn concrete(path: &str) -> String {
 }
 
 fn may(who: &Caller, role: Option<Role>, need: Permission) -> bool {
-    let worker = matches!(who.actor, cryptorun_core::people::Actor::Worker(_));
+    let worker = matches!(who.actor, cryptorun_core::model::users::Actor::Worker(_));
     match need {
         Permission::Any => true,
         // These requests are about a worker's session.
@@ -109,7 +110,7 @@ fn founds(who: &Caller, path: &str) -> Option<bool> {
     match path {
         "/v1/cluster/init" | "/v1/cluster/restore" => Some(true),
         path if path.starts_with("/v1/cluster/restore/") => {
-            Some(matches!(who.actor, cryptorun_core::people::Actor::Person(_)))
+            Some(matches!(who.actor, cryptorun_core::model::users::Actor::Person(_)))
         }
         _ => None,
     }

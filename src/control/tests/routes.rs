@@ -3,7 +3,7 @@
 use super::world::{EAST, World, person, worker};
 use axum::body::Body;
 use axum::http::Request;
-use cryptorun_core::time::Millis;
+use cryptorun_core::types::time::Millis;
 use cryptorun_core::wire::{Problem, Status};
 use futures_util::StreamExt;
 use std::sync::Arc;

@@ -3,10 +3,10 @@
 use super::world::{EAST, WEST, World, caller, worker};
 use crate::api::KnownVersions;
 use crate::log::Log;
-use cryptorun_core::directive::Want;
-use cryptorun_core::people::PeopleTable;
-use cryptorun_core::report::WorkerReport;
-use cryptorun_core::session::{SessionKey, WorkerAddresses};
+use cryptorun_core::controller::directive::Want;
+use cryptorun_core::model::report::WorkerReport;
+use cryptorun_core::model::session::{SessionKey, WorkerAddresses};
+use cryptorun_core::model::users::PeopleTable;
 use cryptorun_core::wire::{OpenSessionRequest, Problem, RenewAnswer, RenewRequest};
 
 pub(super) fn open() -> OpenSessionRequest {
@@ -95,7 +95,7 @@ async fn a_session_of_another_cluster_is_told_so() {
     let world = World::founded().await;
     world.api.open_session(&worker(EAST), open()).await.unwrap();
     let renew = RenewRequest {
-        cluster: cryptorun_core::config::ClusterId(8),
+        cluster: cryptorun_core::model::config::ClusterId(8),
         seq: 1,
         report: WorkerReport::default(),
     };
@@ -119,7 +119,7 @@ async fn directives_are_pushed_when_they_change_and_only_then() {
     // The worker's sink is reported by its renewal; the controller then reserves a first token.
     let mut report = WorkerReport::default();
     report.scopes.insert("warm/global".parse().unwrap(), Default::default());
-    let cluster = cryptorun_core::config::ClusterId(7);
+    let cluster = cryptorun_core::model::config::ClusterId(7);
     let renew = RenewRequest { cluster, seq: 1, report };
     world.api.renew(&worker(EAST), key(EAST), renew, KnownVersions::default()).await.unwrap();
     let set = sets.recv().await.unwrap();

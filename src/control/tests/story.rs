@@ -5,20 +5,20 @@ use super::world::{EAST, WEST, World, caller, config, person, worker};
 use crate::api::{KnownVersions, simulate_elsewhere};
 use crate::log::{Log, Proposal, read_machine};
 use crate::{controller, recorder};
-use cryptorun_core::command::{Command, Report};
-use cryptorun_core::config::ClusterId;
-use cryptorun_core::directive::{Directive, Want};
-use cryptorun_core::offset::Offset;
-use cryptorun_core::path::Path;
-use cryptorun_core::people::Actor;
-use cryptorun_core::plan::Step;
-use cryptorun_core::position::{Hash, Position};
-use cryptorun_core::promotion::{Kind, PromotionId, State, StepRecord, StepState};
-use cryptorun_core::region::RegionName;
-use cryptorun_core::report::{RegionReport, Sealed, WorkerReport};
-use cryptorun_core::scope::{Role, ScopeId};
-use cryptorun_core::session::{SessionKey, WorkerAddresses};
-use cryptorun_core::time::{Millis, WallTime};
+use cryptorun_core::controller::directive::{Directive, Want};
+use cryptorun_core::model::command::{Command, Report};
+use cryptorun_core::model::config::ClusterId;
+use cryptorun_core::model::plan::Step;
+use cryptorun_core::model::promotion::{Kind, PromotionId, State, StepRecord, StepState};
+use cryptorun_core::model::report::{RegionReport, Sealed, WorkerReport};
+use cryptorun_core::model::scope::{Role, ScopeId};
+use cryptorun_core::model::session::{SessionKey, WorkerAddresses};
+use cryptorun_core::model::users::Actor;
+use cryptorun_core::types::clock_offset::Offset;
+use cryptorun_core::types::link_stats::Path;
+use cryptorun_core::types::position::{Hash, Position};
+use cryptorun_core::types::region::RegionName;
+use cryptorun_core::types::time::{Millis, WallTime};
 use cryptorun_core::wire::{
     Afterwards, Incident, OpenSessionRequest, PromotionStatus, Refusals, RenewRequest, Simulation,
     SimulationRequest, Status,

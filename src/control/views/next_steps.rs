@@ -1,16 +1,17 @@
 //! The cause and the next command for each vacant scope and each diagnosis that needs an operator.
 
-use cryptorun_core::diagnose::{Class, Diagnosis, Severity, gone};
-use cryptorun_core::explain::explain;
-use cryptorun_core::feed_stand_in::{HandBack, hand_back};
-use cryptorun_core::incident::remedy;
+use cryptorun_core::controller::explain::explain;
+use cryptorun_core::controller::feed_stand_in::{HandBack, hand_back};
+use cryptorun_core::controller::incident::remedy;
+use cryptorun_core::controller::steps::wanted;
 use cryptorun_core::machine::Machine;
-use cryptorun_core::people::OperatorId;
-use cryptorun_core::promotion::State;
-use cryptorun_core::region::RegionName;
-use cryptorun_core::scope::{Mode, Scope, Tier};
-use cryptorun_core::steps::wanted;
-use cryptorun_core::time::Millis;
+use cryptorun_core::machine::diagnose::{Class, Diagnosis, gone};
+use cryptorun_core::model::promotion::State;
+use cryptorun_core::model::scope::{Mode, Scope, Tier};
+use cryptorun_core::model::severity::Severity;
+use cryptorun_core::model::users::OperatorId;
+use cryptorun_core::types::region::RegionName;
+use cryptorun_core::types::time::Millis;
 
 /// Returns lines for `status`, the most urgent first.
 pub fn next_steps(

@@ -2,14 +2,15 @@
 
 use super::can_approve;
 use crate::caller::Caller;
-use cryptorun_core::decide::{Decision, MoveRequest, decide};
 use cryptorun_core::machine::Machine;
-use cryptorun_core::notify::Receipt;
-use cryptorun_core::notify::silence::Silence;
-use cryptorun_core::path::Reach;
-use cryptorun_core::promotion::{BoundFacts, Kind, Promotion, State};
-use cryptorun_core::refusal::Refusal;
-use cryptorun_core::time::Millis;
+use cryptorun_core::machine::decide::{MoveRequest, decide};
+use cryptorun_core::machine::silence::Silence;
+use cryptorun_core::model::decision::Decision;
+use cryptorun_core::model::notify::Receipt;
+use cryptorun_core::model::promotion::{BoundFacts, Kind, Promotion, State};
+use cryptorun_core::model::refusal::Refusal;
+use cryptorun_core::types::link_stats::Reach;
+use cryptorun_core::types::time::Millis;
 use cryptorun_core::wire::{DryRun, PromotionStatus};
 
 /// A promotion with what is true of it now.

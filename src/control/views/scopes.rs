@@ -1,19 +1,20 @@
 //! One line of the table that tells the truth: a scope, its holder, its sinks, where it could go.
 
-use cryptorun_core::application::PROGRAM_CHECK;
-use cryptorun_core::checks::CheckStatus;
-use cryptorun_core::decide::{
-    Loss, MoveRequest, Predicate, Verdict, age, behind, decide, fitting_kind,
-};
 use cryptorun_core::machine::Machine;
-use cryptorun_core::people::OperatorId;
-use cryptorun_core::quality::PROOFS_SINCE;
-use cryptorun_core::region::RegionName;
-use cryptorun_core::report::ScopeReport;
-use cryptorun_core::scope::{Phase, Scope, ScopeId, Tier};
-use cryptorun_core::session::{Session, SessionKey};
-use cryptorun_core::time::{Millis, WallTime};
-use cryptorun_core::wire::{Candidate, ForkStatus, Level, ScopeStatus, SinkStatus};
+use cryptorun_core::machine::decide::{MoveRequest, age, behind, decide, fitting_kind};
+use cryptorun_core::model::application::PROGRAM_CHECK;
+use cryptorun_core::model::checks::CheckStatus;
+use cryptorun_core::model::decision::{Predicate, Verdict};
+use cryptorun_core::model::loss::Loss;
+use cryptorun_core::model::report::ScopeReport;
+use cryptorun_core::model::scope::{Phase, Scope, ScopeId, Tier};
+use cryptorun_core::model::session::{Session, SessionKey};
+use cryptorun_core::model::slo::Level;
+use cryptorun_core::model::users::OperatorId;
+use cryptorun_core::types::quality::PROOFS_SINCE;
+use cryptorun_core::types::region::RegionName;
+use cryptorun_core::types::time::{Millis, WallTime};
+use cryptorun_core::wire::{Candidate, ForkStatus, ScopeStatus, SinkStatus};
 use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
 
@@ -96,8 +97,8 @@ pub fn sinks(machine: &Machine, scope: &Scope, wall: WallTime) -> BTreeMap<Regio
             let status = match reported.get(region) {
                 Some((session, report)) => sink(machine, scope, (session, report), holder, wall),
                 None => SinkStatus {
-                    role: cryptorun_core::scope::Role::default(),
-                    end: cryptorun_core::position::Position::START,
+                    role: cryptorun_core::model::scope::Role::default(),
+                    end: cryptorun_core::types::position::Position::START,
                     age: None,
                     behind: None,
                     level: match scope.id.is_application() {

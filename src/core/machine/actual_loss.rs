@@ -3,12 +3,12 @@
 //! follows the new epoch, what it had to cut off stands in its forks, and is counted.
 
 use super::{ApplyContext, Machine};
-use crate::promotion::{Promotion, PromotionId};
-use crate::record::Review;
-use crate::report::{Fork, ScopeReport};
-use crate::scope::ScopeId;
-use crate::session::SessionKey;
-use crate::token::Token;
+use crate::model::promotion::{Promotion, PromotionId};
+use crate::model::record::Review;
+use crate::model::report::{Fork, ScopeReport};
+use crate::model::scope::ScopeId;
+use crate::model::session::SessionKey;
+use crate::types::token::Token;
 
 /// Whether what a sink tells may settle something: it follows another epoch, or has another fork.
 pub(super) fn may_settle(before: Option<&ScopeReport>, after: &ScopeReport) -> bool {
@@ -117,14 +117,14 @@ impl Machine {
 
 #[cfg(test)]
 mod tests {
-    use crate::audit::AuditEntry;
-    use crate::command::{Approve, Command, DecideReview};
     use crate::machine::tests::world::{World, warm};
-    use crate::promotion::{Kind, Outcome, PromotionId, State};
-    use crate::report::{Fork, WorkerReport};
-    use crate::scope::Mode;
-    use crate::time::Millis;
-    use crate::token::Token;
+    use crate::model::audit::AuditEntry;
+    use crate::model::command::{Approve, Command, DecideReview};
+    use crate::model::promotion::{Kind, Outcome, PromotionId, State};
+    use crate::model::report::{Fork, WorkerReport};
+    use crate::model::scope::Mode;
+    use crate::types::time::Millis;
+    use crate::types::token::Token;
 
     const EAST: &str = "us-east-1";
     const WEST: &str = "us-west-2";

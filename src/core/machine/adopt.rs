@@ -4,16 +4,16 @@
 //! the earlier cluster must have expired, and each scope goes to the region with the longest copy.
 
 use super::{ApplyContext, Machine};
-use crate::config::ClusterId;
-use crate::people::Actor;
-use crate::position::Hash;
-use crate::record::RecordKey;
-use crate::refusal::Refusal;
-use crate::region::RegionName;
-use crate::restore::{Progress, Restored};
-use crate::rules::RuleChange;
-use crate::scope::{Scope, ScopeId};
-use crate::token::Token;
+use crate::model::config::ClusterId;
+use crate::model::record::RecordKey;
+use crate::model::refusal::Refusal;
+use crate::model::restore::{Progress, Restored};
+use crate::model::rules::RuleChange;
+use crate::model::scope::{Scope, ScopeId};
+use crate::model::users::Actor;
+use crate::types::position::Hash;
+use crate::types::region::RegionName;
+use crate::types::token::Token;
 
 impl Machine {
     /// Returns the highest token in a scope's copies, if this cluster never granted it.

@@ -2,14 +2,15 @@
 
 use super::promotions::is_blank;
 use super::{ApplyContext, Machine};
-use crate::audit::sentence;
-use crate::command::{Answer, Approve, Outcome};
-use crate::decide::{self, Decision, MoveRequest, PredicateName};
-use crate::people::{OperatorId, Role};
-use crate::promotion::{self, BoundFacts, Promotion, PromotionId, State};
-use crate::refusal::Refusal;
-use crate::region::RegionName;
-use crate::scope::ScopeId;
+use crate::machine::decide::{self, MoveRequest};
+use crate::model::audit::sentence;
+use crate::model::command::{Answer, Approve, Outcome};
+use crate::model::decision::{Decision, PredicateName};
+use crate::model::promotion::{self, BoundFacts, Promotion, PromotionId, State};
+use crate::model::refusal::Refusal;
+use crate::model::scope::ScopeId;
+use crate::model::users::{OperatorId, Role};
+use crate::types::region::RegionName;
 
 impl Machine {
     pub(super) fn approve(&mut self, context: &mut ApplyContext, approve: &Approve) -> Answer {

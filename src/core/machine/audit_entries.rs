@@ -1,14 +1,14 @@
 //! What the machine writes into its audit, and whom it tells of there.
 
 use super::{ApplyContext, Machine};
-use crate::audit::{AuditEntry, marks};
-use crate::command::{Answer, Command, Outcome, TurnedAway};
-use crate::config::edit::exact;
-use crate::people::{Actor, Role};
-use crate::position::Hash;
-use crate::record::RecordKey;
-use crate::refusal::Refusal;
-use crate::time::Millis;
+use crate::model::audit::{AuditEntry, marks};
+use crate::model::command::{Answer, Command, Outcome, TurnedAway};
+use crate::model::config::edit::exact;
+use crate::model::record::RecordKey;
+use crate::model::refusal::Refusal;
+use crate::model::users::{Actor, Role};
+use crate::types::position::Hash;
+use crate::types::time::Millis;
 
 /// The same refusal of the same actor within this span is audited once.
 const REFUSAL_QUIET: Millis = Millis::secs(60);
@@ -74,7 +74,7 @@ impl Machine {
     pub(super) fn keep_audit(&mut self, context: &mut ApplyContext, entry: AuditEntry) {
         context.touch(RecordKey::Audit(entry.seq));
         let given_up = self.audit_marks.first().map_or(0, |mark| mark.head.end.seq);
-        let oldest_kept = entry.seq.saturating_sub(crate::audit::KEPT).max(given_up) + 1;
+        let oldest_kept = entry.seq.saturating_sub(crate::model::audit::KEPT).max(given_up) + 1;
         self.audit.insert(entry.seq, entry);
         while let Some((&oldest, _)) = self.audit.first_key_value() {
             if oldest >= oldest_kept {

@@ -1,12 +1,12 @@
 //! One person alone, and whoever looks at it afterwards.
 
 use super::{ApplyContext, Machine};
-use crate::break_glass::BrokenGlass;
-use crate::command::{Answer, Approve, BreakGlass, Outcome, ReviewGlass};
-use crate::people::{OperatorId, Role};
-use crate::promotion::{Kind, PromotionId, State};
-use crate::record::RecordKey;
-use crate::refusal::Refusal;
+use crate::model::break_glass::BrokenGlass;
+use crate::model::command::{Answer, Approve, BreakGlass, Outcome, ReviewGlass};
+use crate::model::promotion::{Kind, PromotionId, State};
+use crate::model::record::RecordKey;
+use crate::model::refusal::Refusal;
+use crate::model::users::{OperatorId, Role};
 use std::collections::BTreeMap;
 
 impl Machine {

@@ -1,13 +1,13 @@
 //! What people agreed to change of the configuration takes effect.
 
 use super::{ApplyContext, Machine};
-use crate::config::ClusterConfig;
-use crate::config::edit::Edit;
-use crate::people::{Actor, OperatorId, Role};
-use crate::promotion::{Difference, Promotion, State};
-use crate::record::RecordKey;
-use crate::refusal::Refusal;
-use crate::rules::{RuleChange, RuleId};
+use crate::model::config::ClusterConfig;
+use crate::model::config::edit::Edit;
+use crate::model::promotion::{Difference, Promotion, State};
+use crate::model::record::RecordKey;
+use crate::model::refusal::Refusal;
+use crate::model::rules::{RuleChange, RuleId};
+use crate::model::users::{Actor, OperatorId, Role};
 
 impl Machine {
     /// The configuration as it would be.

@@ -1,13 +1,13 @@
 //! Audit entries about the data plane: validation results, and destructive requests to workers.
 
 use super::{ApplyContext, Machine};
-use crate::checks::{CHECKS_SINCE, Check};
-use crate::command::{Answer, AuditDataAct, Outcome};
-use crate::refusal::Refusal;
-use crate::region::RegionName;
-use crate::report::ScopeReport;
-use crate::scope::ScopeId;
-use crate::wire::DataAct;
+use crate::model::checks::{CHECKS_SINCE, Check};
+use crate::model::command::{Answer, AuditDataAct, Outcome};
+use crate::model::data_act::DataAct;
+use crate::model::refusal::Refusal;
+use crate::model::report::ScopeReport;
+use crate::model::scope::ScopeId;
+use crate::types::region::RegionName;
 
 const ACTIONS: [&str; 4] = ["import", "revert_import", "mark_lost", "roll_back"];
 const TEXT_BYTES_MAX: usize = 2_000;

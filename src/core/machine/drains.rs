@@ -1,18 +1,19 @@
 //! Drains of regions: begun when people agree, ended when the last scope is back.
 
 use super::{ApplyContext, Machine};
-use crate::command::{Answer, Outcome, RestoreRegion};
-use crate::diagnose;
-use crate::drain::{self, Drain, Stage};
-use crate::people::{Actor, OperatorId, Role};
-use crate::promotion::PromotionId;
-use crate::record::RecordKey;
-use crate::refusal::Refusal;
-use crate::region::{Link, RegionName};
-use crate::report::RegionRecord;
-use crate::rules::RuleChange;
-use crate::scope::{PAUSE_MAX, Scope, ScopeId};
-use crate::time::{Millis, WallTime};
+use crate::machine::diagnose;
+use crate::machine::drain_plan;
+use crate::model::command::{Answer, Outcome, RestoreRegion};
+use crate::model::drain::{Drain, Stage};
+use crate::model::promotion::PromotionId;
+use crate::model::record::RecordKey;
+use crate::model::refusal::Refusal;
+use crate::model::report::RegionRecord;
+use crate::model::rules::RuleChange;
+use crate::model::scope::{PAUSE_MAX, Scope, ScopeId};
+use crate::model::users::{Actor, OperatorId, Role};
+use crate::types::region::{Link, RegionName};
+use crate::types::time::{Millis, WallTime};
 use std::collections::BTreeMap;
 
 impl Machine {
@@ -63,7 +64,7 @@ impl Machine {
 
     /// Whether everything that may move has somewhere to go.
     pub(super) fn may_empty(&self, region: &RegionName, by: &OperatorId) -> Result<(), Refusal> {
-        let stuck = drain::moves::planned(self, region, by)
+        let stuck = drain_plan::planned(self, region, by)
             .into_iter()
             .find(|scope| scope.to.is_none() && !scope.stays);
         let Some(scope) = stuck else { return Ok(()) };

@@ -5,11 +5,11 @@
 //! by the last, so that `status` can name both addresses.
 
 use super::{ApplyContext, Machine};
-use crate::command::OpenSession;
-use crate::record::RecordKey;
-use crate::refusal::Refusal;
-use crate::session::{Session, SessionKey};
-use crate::time::Millis;
+use crate::model::command::OpenSession;
+use crate::model::record::RecordKey;
+use crate::model::refusal::Refusal;
+use crate::model::session::{Session, SessionKey};
+use crate::types::time::Millis;
 
 /// How long a refused process is remembered after its last attempt.
 const REMEMBERED_FOR: Millis = Millis::mins(5);

@@ -1,11 +1,11 @@
 //! Records the start and the end of incidents.
 
 use super::{ApplyContext, Machine};
-use crate::command::{Answer, Outcome};
-use crate::incident::record::{CloseIncident, IncidentRecord, OpenIncident};
-use crate::name::Name;
-use crate::notify::RECEIPT_KEPT;
-use crate::record::RecordKey;
+use crate::model::command::{Answer, Outcome};
+use crate::model::incident::{CloseIncident, IncidentRecord, OpenIncident};
+use crate::model::notify::RECEIPT_KEPT;
+use crate::model::record::RecordKey;
+use crate::types::name::Name;
 use std::collections::BTreeMap;
 
 impl Machine {

@@ -7,15 +7,16 @@
 //!     snapshot and one that replayed the log may look at different times, and find the same.
 
 use super::Machine;
-use crate::lease;
-use crate::notify::{self, CallKey, RELEVANT};
-use crate::people::Actor;
-use crate::promotion::{Promotion, PromotionId};
-use crate::record::{RecordKey, Request, RequestKey, Review};
-use crate::region::RegionName;
-use crate::scope::{Scope, ScopeId};
-use crate::session::{Session, SessionKey};
-use crate::time::{LogTime, Millis};
+use crate::machine::lease_expiry;
+use crate::machine::notify::due;
+use crate::model::notify::{CallKey, RELEVANT};
+use crate::model::promotion::{Promotion, PromotionId};
+use crate::model::record::{RecordKey, Request, RequestKey, Review};
+use crate::model::scope::{Scope, ScopeId};
+use crate::model::session::{Session, SessionKey};
+use crate::model::users::Actor;
+use crate::types::region::RegionName;
+use crate::types::time::{LogTime, Millis};
 use std::collections::{BTreeMap, BTreeSet};
 
 type SessionsByRegion = BTreeMap<RegionName, BTreeSet<(LogTime, u64, SessionKey)>>;
@@ -312,7 +313,7 @@ impl Machine {
     fn look_whether_told(&mut self, id: PromotionId) {
         let Some(promotion) = self.promotions.get(&id).filter(|it| !it.is_open()) else { return };
         let end = end(promotion);
-        if notify::due::is_delivered(self, promotion) {
+        if due::is_delivered(self, promotion) {
             self.index.untold.remove(&end);
         } else {
             self.index.untold.insert(end);
@@ -391,7 +392,8 @@ impl Machine {
         let never = LogTime(u64::MAX);
         let Some(timing) = self.timing() else { return never };
         let leases = self.scopes.values().filter_map(|scope| self.lease_expires(scope));
-        let sessions = self.live_sessions().map(|session| lease::session_expires(session, timing));
+        let sessions =
+            self.live_sessions().map(|session| lease_expiry::session_expires(session, timing));
         leases.chain(sessions).min().unwrap_or(never)
     }
 
@@ -414,12 +416,12 @@ impl Machine {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::command::{Cancel, Command, DecideReview, Entry, OpenReview, Outcome};
     use crate::machine::ApplyContext;
     use crate::machine::tests::world::{World, warm};
     use crate::machine::upkeep::REVIEWS_KEPT;
-    use crate::record::Record;
-    use crate::scope::Mode;
+    use crate::model::command::{Cancel, Command, DecideReview, Entry, OpenReview, Outcome};
+    use crate::model::record::Record;
+    use crate::model::scope::Mode;
 
     /// Without the checks of [`World::propose`], which look at every record each time.
     fn apply(world: &mut World, actor: Actor, command: Command) -> Outcome {

@@ -6,19 +6,19 @@
 
 use super::index::place;
 use super::{ApplyContext, Machine};
-use crate::command::{Answer, Grant, Handover, Outcome, Release, Reserve, Rollback};
-use crate::config::LIVENESS_SINCE;
-use crate::diagnose;
-use crate::plan::Step;
-use crate::position::Position;
-use crate::promotion::{self, Kind, Promotion, PromotionId, State, StepState};
-use crate::refusal::Refusal;
-use crate::region::RegionName;
-use crate::report::ScopeReport;
-use crate::scope::{Epoch, HISTORY_MAX, Lease, Phase, Reservation, Scope, ScopeId};
-use crate::session::{Session, SessionKey};
-use crate::time::{Millis, Stamp};
-use crate::token::Token;
+use crate::machine::diagnose;
+use crate::model::command::{Answer, Grant, Handover, Outcome, Release, Reserve, Rollback};
+use crate::model::config::LIVENESS_SINCE;
+use crate::model::plan::Step;
+use crate::model::promotion::{self, Kind, Promotion, PromotionId, State, StepState};
+use crate::model::refusal::Refusal;
+use crate::model::report::ScopeReport;
+use crate::model::scope::{Epoch, HISTORY_MAX, Lease, Phase, Reservation, Scope, ScopeId};
+use crate::model::session::{Session, SessionKey};
+use crate::types::position::Position;
+use crate::types::region::RegionName;
+use crate::types::time::{Millis, Stamp};
+use crate::types::token::Token;
 
 /// So long after its session was opened a worker hears its venues.
 const JOINS_WITHIN: Millis = Millis::secs(30);
@@ -529,7 +529,7 @@ impl Machine {
     }
 
     /// Times and bounds in force; the defaults before founding.
-    pub fn limits(&self) -> crate::config::Limits {
+    pub fn limits(&self) -> crate::model::config::Limits {
         self.cluster.as_ref().map(|cluster| cluster.config.limits).unwrap_or_default()
     }
 
@@ -595,7 +595,7 @@ impl Machine {
 
 /// Marks a step done.
 pub(super) fn finish(
-    promotion: &mut crate::promotion::Promotion,
+    promotion: &mut crate::model::promotion::Promotion,
     step: Step,
     at: Stamp,
     note: String,

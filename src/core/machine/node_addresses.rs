@@ -1,12 +1,12 @@
 //! Where control nodes stand, and which of them shall lead.
 
 use super::{ApplyContext, Machine};
-use crate::command::{Answer, Outcome, PreferLeader, RemoveNode};
-use crate::people::{OperatorId, Role};
-use crate::record::RecordKey;
-use crate::refusal::Refusal;
-use crate::region::RegionName;
-use crate::restore::NodeAddress;
+use crate::model::command::{Answer, Outcome, PreferLeader, RemoveNode};
+use crate::model::record::RecordKey;
+use crate::model::refusal::Refusal;
+use crate::model::restore::NodeAddress;
+use crate::model::users::{OperatorId, Role};
+use crate::types::region::RegionName;
 use std::collections::BTreeSet;
 
 impl Machine {

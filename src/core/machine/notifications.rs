@@ -1,15 +1,21 @@
 //! Receipts of what people were told, and what follows when they do not answer.
 
-use super::{ApplyContext, Machine};
-use crate::command::{Answer, NotificationResult, Outcome};
-use crate::notify::silence::Silence;
-use crate::notify::{CallKey, Event, RECEIPT_KEPT, Receipt};
-use crate::people::{Actor, OperatorId, Role};
-use crate::promotion::{self, Promotion, PromotionId, State};
-use crate::record::RecordKey;
-use crate::refusal::Refusal;
-use crate::region_failover::shares_page;
-use crate::traffic;
+use super::ApplyContext;
+use crate::machine::Machine;
+use crate::machine::diagnose::region_lost;
+use crate::machine::silence::Silence;
+use crate::machine::traffic;
+use crate::model::command::{Answer, NotificationResult, Outcome};
+use crate::model::notify::{CallKey, Event, RECEIPT_KEPT, Receipt};
+use crate::model::promotion;
+use crate::model::promotion::{Promotion, PromotionId, State};
+use crate::model::record::RecordKey;
+use crate::model::refusal::Refusal;
+use crate::model::scope::{Mode, Scope};
+use crate::model::users::Role;
+use crate::model::users::{Actor, OperatorId};
+use crate::types::region::Link;
+use crate::types::time::Millis;
 
 impl Machine {
     /// A call was taken, or was not yet. The first failure and the success are audited; of tries in
@@ -163,3 +169,25 @@ impl Machine {
         }
     }
 }
+
+/// Returns whether the page about a promotion's lost region also asks for its approval.
+pub fn shares_page(machine: &Machine, promotion: &Promotion) -> bool {
+    let region = &promotion.from;
+    let needs_approval = |scope: &&Scope| {
+        scope.assigned == *region && scope.mode == Mode::Approve && scope.policy.members.len() > 1
+    };
+    let is_with_isolation = || match machine.regions().get(region).map(|record| record.link) {
+        Some(Link::Isolated { since }) => promotion.opened.log.since(since) < SHARED_PAGE_WITHIN,
+        // The controller marks it as isolated right after it has opened the requests.
+        _ => region_lost(machine, region).is_some_and(|found| found.confirmed),
+    };
+    machine.has_cluster_version(4)
+        && promotion.state == State::Waiting
+        && promotion.requester == Actor::Controller
+        && machine.quiet(region).is_none()
+        && machine.scopes().values().filter(needs_approval).count() > 1
+        && is_with_isolation()
+}
+
+/// Requests that the controller opens within this time of a region's isolation share its page.
+pub(crate) const SHARED_PAGE_WITHIN: Millis = Millis::secs(30);

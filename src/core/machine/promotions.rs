@@ -2,22 +2,23 @@
 
 use super::leases::finish;
 use super::{ApplyContext, Machine};
-use crate::audit::sentence;
-use crate::checks::{self, CHECKS_SINCE};
-use crate::command::{
+use crate::machine::decide::{self, MoveRequest, Requester};
+use crate::model::audit::sentence;
+use crate::model::checks::{self, CHECKS_SINCE};
+use crate::model::command::{
     Answer, Cancel, Deny, Done, Outcome, RequestPromotion, StepDone, StepFailed, StepStarted,
 };
-use crate::config::LIVENESS_SINCE;
-use crate::decide::{self, Decision, MoveRequest, Requester};
-use crate::people::{Actor, OperatorId, Role};
-use crate::plan::Step;
-use crate::position::Hash;
-use crate::promotion::{self, Kind, Promotion, PromotionId, State, StepRecord, StepState};
-use crate::record::RecordKey;
-use crate::refusal::Refusal;
-use crate::region::RegionName;
-use crate::scope::{Mode, Phase, Scope};
-use crate::time::Millis;
+use crate::model::config::LIVENESS_SINCE;
+use crate::model::decision::Decision;
+use crate::model::plan::Step;
+use crate::model::promotion::{self, Kind, Promotion, PromotionId, State, StepRecord, StepState};
+use crate::model::record::RecordKey;
+use crate::model::refusal::Refusal;
+use crate::model::scope::{Mode, Phase, Scope};
+use crate::model::users::{Actor, OperatorId, Role};
+use crate::types::position::Hash;
+use crate::types::region::RegionName;
+use crate::types::time::Millis;
 use std::collections::BTreeMap;
 
 impl Machine {
@@ -362,7 +363,7 @@ impl Machine {
     fn barrier_holds(
         &self,
         promotion: &Promotion,
-        end: crate::position::Position,
+        end: crate::types::position::Position,
     ) -> Result<(), Refusal> {
         let report = |region: &RegionName| self.sink_of(region, &promotion.scope).map(|(_, r)| r);
         let stopped = report(&promotion.from).and_then(|report| report.barrier);

@@ -1,13 +1,13 @@
 //! Who may have forks taken back in, and what their scope's holder says came of it.
 
 use super::{ApplyContext, Machine};
-use crate::command::{Answer, Outcome, Reconcile};
-use crate::people::{Actor, Role};
-use crate::reconcile::{End, Fates, Forks, Order, ReconcileResult, Reconciliation, digest};
-use crate::record::RecordKey;
-use crate::refusal::Refusal;
-use crate::scope::{Scope, ScopeId};
-use crate::time::Millis;
+use crate::model::command::{Answer, Outcome, Reconcile};
+use crate::model::reconcile::{End, Fates, Forks, Order, ReconcileResult, Reconciliation, digest};
+use crate::model::record::RecordKey;
+use crate::model::refusal::Refusal;
+use crate::model::scope::{Scope, ScopeId};
+use crate::model::users::{Actor, Role};
+use crate::types::time::Millis;
 use std::collections::BTreeMap;
 
 /// A holder that has said nothing for so long may be told anew.
@@ -103,7 +103,7 @@ impl Machine {
     fn leave_the_rest(&mut self, context: &mut ApplyContext, known: &Reconciliation, fates: Fates) {
         let Some(scope) = self.scopes.get(&known.scope) else { return };
         let all = scope.policy.members.iter().all(|r| self.sink_of(r, &scope.id).is_some());
-        let own = |review: &&crate::record::Review| {
+        let own = |review: &&crate::model::record::Review| {
             review.scope == known.scope && review.decided.is_none()
         };
         let open: Vec<u64> = self.open_reviews().filter(own).map(|review| review.id).collect();
@@ -128,15 +128,15 @@ impl Machine {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::command::{ClaimReview, Command, DecideReview, PauseScope, Unpause};
-    use crate::config::CLUSTER_VERSION;
     use crate::machine::tests::world::{World, warm};
-    use crate::people::{Grant, Person};
-    use crate::position::{Hash, Position};
-    use crate::region::RegionName;
-    use crate::report::{Fork, WorkerReport};
-    use crate::scope::Mode;
-    use crate::token::Token;
+    use crate::model::command::{ClaimReview, Command, DecideReview, PauseScope, Unpause};
+    use crate::model::config::CLUSTER_VERSION;
+    use crate::model::report::{Fork, WorkerReport};
+    use crate::model::scope::Mode;
+    use crate::model::users::{Grant, Person};
+    use crate::types::position::{Hash, Position};
+    use crate::types::region::RegionName;
+    use crate::types::token::Token;
 
     const EAST: &str = "us-east-1";
     const WEST: &str = "us-west-2";
@@ -161,7 +161,7 @@ mod tests {
         let mut world = World::current(Mode::Approve);
         world.worker_says.insert(WEST.into(), forked);
         world.advance(Millis::secs(10));
-        let open = crate::command::OpenReview { scope: warm(), what: "3 rows".into() };
+        let open = crate::model::command::OpenReview { scope: warm(), what: "3 rows".into() };
         world.propose(Actor::Controller, Command::OpenReview(open)).answer.unwrap();
         let seen = digest(&world.machine.forks(world.scope()));
         (world, seen)
@@ -170,7 +170,7 @@ mod tests {
     fn order(world: &World) -> Option<Order> {
         let orders = |region: &str| {
             let key = world.machine.sink_of(&region.into(), &warm()).unwrap().0.key.clone();
-            let all = crate::directive::for_session(&world.machine, &key);
+            let all = crate::controller::directive::for_session(&world.machine, &key);
             all.into_iter().find(|it| it.scope == warm()).and_then(|it| it.reconcile)
         };
         assert_eq!(orders(WEST), None, "only the holder writes");

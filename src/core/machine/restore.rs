@@ -1,18 +1,21 @@
 //! A restore, part by part, and what a restored cluster must not do yet.
 
-use super::{ApplyContext, Machine};
-use crate::audit;
-use crate::command::{Answer, Outcome};
-use crate::config::ClusterId;
-use crate::people::Role;
-use crate::position::{Hash, Position};
-use crate::promotion::{self, Difference, PromotionId, State};
-use crate::record::{Record, RecordKey};
-use crate::refusal::Refusal;
-use crate::restore::{Act, Begin, Finish, Progress, Restore, Restored};
-use crate::rules::Change;
-use crate::scope::{Phase, Scope, ScopeId};
-use crate::session::Session;
+use super::ApplyContext;
+use crate::machine::Machine;
+use crate::model::audit;
+use crate::model::command::{Answer, Outcome};
+use crate::model::config::ClusterId;
+use crate::model::promotion::{self, Difference, PromotionId, State};
+use crate::model::record::{Record, RecordKey, RecordRef};
+use crate::model::refusal::Refusal;
+use crate::model::restore::Begin;
+use crate::model::restore::{Act, Finish, Progress, Restore, Restored};
+use crate::model::rules::Change;
+use crate::model::scope::{Phase, Scope, ScopeId};
+use crate::model::session::Session;
+use crate::model::users::Role;
+use crate::types::position::Hash;
+use crate::types::position::Position;
 use std::collections::BTreeSet;
 
 impl Machine {
@@ -355,4 +358,27 @@ impl Machine {
 
 fn invalid(what: &str, why: String) -> Refusal {
     Refusal::Invalid { what: what.to_owned(), why }
+}
+
+/// One moment of a machine, as a backup keeps it: what it begins with, and its records but the
+/// audit, whose bodies are taken from where all of them are. None before founding.
+pub fn backup(machine: &Machine) -> Option<(Begin, Vec<Record>)> {
+    let cluster = machine.cluster()?.clone();
+    let clock = machine.clock();
+    let kept = |key: &RecordKey| {
+        matches!(
+            key,
+            RecordKey::Region(_)
+                | RecordKey::Scope(_)
+                | RecordKey::Retired(_)
+                | RecordKey::Promotion(_)
+                | RecordKey::Review(_)
+                | RecordKey::Rule(_)
+                | RecordKey::Preference
+        )
+    };
+    let keys = machine.keys().into_iter().filter(kept);
+    let records = keys.filter_map(|key| machine.record(&key).map(RecordRef::to_record)).collect();
+    let (audit, marks) = (machine.audit_head.clone(), machine.audit_marks.clone());
+    Some((Begin { cluster, clock, audit, marks }, records))
 }

@@ -1,14 +1,14 @@
 //! Rule changes: asked for, stood behind, applied with the last name, ended.
 
 use super::{ApplyContext, FORGOTTEN, Machine};
-use crate::command::{Answer, ApproveRules, CancelRules, DenyRules, Outcome, ProposeRules};
-use crate::config::CLUSTER_VERSION;
-use crate::people::{Actor, OperatorId, Role};
-use crate::promotion::Approval;
-use crate::record::RecordKey;
-use crate::refusal::Refusal;
-use crate::restore::Progress;
-use crate::rules::{self, Change, RuleChange, RuleId, State};
+use crate::model::command::{Answer, ApproveRules, CancelRules, DenyRules, Outcome, ProposeRules};
+use crate::model::config::CLUSTER_VERSION;
+use crate::model::promotion::Approval;
+use crate::model::record::RecordKey;
+use crate::model::refusal::Refusal;
+use crate::model::restore::Progress;
+use crate::model::rules::{self, Change, RuleChange, RuleId, State};
+use crate::model::users::{Actor, OperatorId, Role};
 use std::collections::BTreeMap;
 
 /// Ended rule changes kept in the machine; older ones stand in the audit.

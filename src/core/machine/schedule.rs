@@ -1,16 +1,16 @@
 //! Switchovers at a time: kept until they go, are taken back or were missed.
 
 use super::{ApplyContext, Machine};
-use crate::notify::RELEVANT;
-use crate::people::{Actor, OperatorId, Role};
-use crate::promotion::Approval;
-use crate::record::RecordKey;
-use crate::refusal::Refusal;
-use crate::region::RegionName;
-use crate::rules::{self, RuleChange, RuleId};
-use crate::schedule::{AHEAD_MAX, Scheduled, WINDOW};
-use crate::scope::{Scope, ScopeId};
-use crate::time::WallTime;
+use crate::model::notify::RELEVANT;
+use crate::model::promotion::Approval;
+use crate::model::record::RecordKey;
+use crate::model::refusal::Refusal;
+use crate::model::rules::{self, RuleChange, RuleId};
+use crate::model::schedule::{AHEAD_MAX, Scheduled, WINDOW};
+use crate::model::scope::{Scope, ScopeId};
+use crate::model::users::{Actor, OperatorId, Role};
+use crate::types::region::RegionName;
+use crate::types::time::WallTime;
 use std::collections::BTreeMap;
 
 impl Machine {

@@ -2,18 +2,18 @@
 
 use super::actual_loss::may_settle;
 use super::{ApplyContext, Machine};
-use crate::application::{APPLICATIONS_SINCE, IDLE};
-use crate::command::{Answer, EndSession, Extended, OpenSession, Outcome, Renew, Renewed};
-use crate::lease;
-use crate::people::{Actor, Role};
-use crate::reconcile::ReconcileResult;
-use crate::record::RecordKey;
-use crate::refusal::Refusal;
-use crate::region::RegionName;
-use crate::report::{ScopeReport, WorkerReport};
-use crate::scope::{KnownEnd, Mode, Phase, Scope, ScopeId, Withheld};
-use crate::session::{Session, SessionKey, Stall, worker_named};
-use crate::time::{LogTime, Timing};
+use crate::machine::lease_expiry;
+use crate::model::application::{APPLICATIONS_SINCE, IDLE};
+use crate::model::command::{Answer, EndSession, Extended, OpenSession, Outcome, Renew, Renewed};
+use crate::model::reconcile::ReconcileResult;
+use crate::model::record::RecordKey;
+use crate::model::refusal::Refusal;
+use crate::model::report::{ScopeReport, WorkerReport};
+use crate::model::scope::{KnownEnd, Mode, Phase, Scope, ScopeId, Withheld};
+use crate::model::session::{Session, SessionKey, Stall, worker_named};
+use crate::model::users::{Actor, Role};
+use crate::types::region::RegionName;
+use crate::types::time::{LogTime, Timing};
 
 /// Renewals in a row without progress after which a lease is not extended (mode `auto`).
 pub const STALLED_MAX: u32 = 3;
@@ -102,7 +102,7 @@ impl Machine {
         if session.barred {
             return Err(Refusal::Barred { session: name() });
         }
-        if context.now() >= lease::session_expires(session, &timing) {
+        if context.now() >= lease_expiry::session_expires(session, &timing) {
             return Err(Refusal::Expired { session: name() });
         }
         if renew.seq == session.renew_seq {
@@ -263,7 +263,7 @@ impl Machine {
         }
         let since = self.index.last_expiry_scan();
         let ended = self.sessions.values().filter(|session| !session.barred).any(|session| {
-            let end = lease::session_expires(session, &timing);
+            let end = lease_expiry::session_expires(session, &timing);
             since < end && end <= now
         });
         if ended {
@@ -276,7 +276,7 @@ impl Machine {
                 scope.lease.as_ref().is_some_and(|l| {
                     self.sessions
                         .get(&l.holder)
-                        .is_none_or(|session| now >= lease::expires(l, session, &timing))
+                        .is_none_or(|session| now >= lease_expiry::expires(l, session, &timing))
                 })
             })
             .map(|scope| scope.id.clone())
@@ -325,7 +325,7 @@ fn list(answer: &mut Renewed, scope: &Scope, session: &Session, timing: &Timing)
     if let Some(why) = lease.withheld_why {
         answer.withheld.push((scope.id.clone(), why));
     }
-    if lease.withheld_from.is_none() && answer.now < lease::expires(lease, session, timing) {
+    if lease.withheld_from.is_none() && answer.now < lease_expiry::expires(lease, session, timing) {
         answer.extended.push(Extended {
             scope: scope.id.clone(),
             token: lease.token,
@@ -418,10 +418,10 @@ fn is_from(context: &ApplyContext, region: &RegionName) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::command::{Command, Release};
     use crate::machine::tests::world::{World, warm};
-    use crate::position::Position;
-    use crate::session::{WorkerAddresses, worker_name};
+    use crate::model::command::{Command, Release};
+    use crate::model::session::{WorkerAddresses, worker_name};
+    use crate::types::position::Position;
 
     const EAST: &str = "us-east-1";
     const WEST: &str = "us-west-2";

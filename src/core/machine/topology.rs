@@ -4,15 +4,15 @@
 //! its files and would reject a lower token.
 
 use super::{ApplyContext, Machine};
-use crate::config::ClusterConfig;
-use crate::promotion::{self, Difference, PromotionId};
-use crate::record::RecordKey;
-use crate::refusal::Refusal;
-use crate::region::RegionName;
-use crate::report::RegionRecord;
-use crate::rules::RuleId;
-use crate::scope::{Pause, Phase, Scope, ScopeId, ScopePolicy, Tier};
-use crate::time::Millis;
+use crate::model::config::ClusterConfig;
+use crate::model::promotion::{self, Difference, PromotionId};
+use crate::model::record::RecordKey;
+use crate::model::refusal::Refusal;
+use crate::model::report::RegionRecord;
+use crate::model::rules::RuleId;
+use crate::model::scope::{Pause, Phase, Scope, ScopeId, ScopePolicy, Tier};
+use crate::types::region::RegionName;
+use crate::types::time::Millis;
 use std::collections::BTreeMap;
 
 /// A retiring scope waits this long at most for its last batch.

@@ -2,10 +2,10 @@
 //! other.
 
 use super::{ApplyContext, Machine};
-use crate::command::{Answer, CompareTrades, Outcome};
-use crate::refusal::Refusal;
-use crate::scope::{ScopeId, Tier};
-use crate::trade_comparison::ComparedTrades;
+use crate::model::command::{Answer, CompareTrades, Outcome};
+use crate::model::refusal::Refusal;
+use crate::model::scope::{ScopeId, Tier};
+use crate::model::trade_comparison::ComparedTrades;
 
 impl Machine {
     pub(super) fn compare_trades(
@@ -35,10 +35,10 @@ impl Machine {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::command::Command;
     use crate::machine::tests::world::{World, warm};
-    use crate::people::Actor;
-    use crate::scope::Mode;
+    use crate::model::command::Command;
+    use crate::model::scope::Mode;
+    use crate::model::users::Actor;
 
     #[test]
     fn a_worker_tells_for_itself_what_it_compared() {

@@ -1,21 +1,23 @@
 //! Upkeep: reports, links, pauses, reviews, versions, and what a tick brings to an end.
 
 use super::{ApplyContext, Machine, REQUEST_KEPT};
-use crate::command::{
+use crate::machine::decide;
+use crate::machine::diagnose;
+use crate::machine::lease_expiry;
+use crate::model::command::{
     Answer, ClaimReview, DecideReview, OpenReview, Outcome, PauseScope, Report, SetLink, Unpause,
 };
-use crate::config::{CLUSTER_VERSION, LIVENESS_SINCE};
-use crate::decide::{self, PredicateName, Verdict};
-use crate::diagnose;
-use crate::lease;
-use crate::people::{Actor, OperatorId, Role};
-use crate::promotion::{self, Difference, Promotion, PromotionId, State};
-use crate::record::{RecordKey, Review};
-use crate::refusal::Refusal;
-use crate::region::{Link, RegionName};
-use crate::scope::{Mode, PAUSE_MAX, Pause, Scope, ScopeId};
-use crate::session::SessionKey;
-use crate::time::Millis;
+use crate::model::config::{CLUSTER_VERSION, LIVENESS_SINCE};
+use crate::model::decision::Predicate;
+use crate::model::decision::{PredicateName, Verdict};
+use crate::model::promotion::{self, Difference, Promotion, PromotionId, State};
+use crate::model::record::{RecordKey, Review};
+use crate::model::refusal::Refusal;
+use crate::model::scope::{Mode, PAUSE_MAX, Pause, Scope, ScopeId};
+use crate::model::session::SessionKey;
+use crate::model::users::{Actor, OperatorId, Role};
+use crate::types::region::{Link, RegionName};
+use crate::types::time::Millis;
 
 /// Ended promotions kept in the machine; older ones stand in the audit.
 const PROMOTIONS_KEPT: usize = 1000;
@@ -315,8 +317,7 @@ impl Machine {
         }
         self.live_lease(&promotion.scope)?;
         let decision = decide::decide(self, &decide::MoveRequest::of(promotion)).ok()?;
-        let back =
-            |p: &&decide::Predicate| p.name == PredicateName::Primary && p.verdict == Verdict::No;
+        let back = |p: &&Predicate| p.name == PredicateName::Primary && p.verdict == Verdict::No;
         let primary = decision.predicates.iter().find(back)?;
         Some(Difference {
             field: PredicateName::Primary.to_string(),
@@ -350,7 +351,9 @@ impl Machine {
         let gone: Vec<SessionKey> = self
             .sessions
             .values()
-            .filter(|s| now >= lease::session_expires(s, &timing) && !self.index.holds(&s.key))
+            .filter(|s| {
+                now >= lease_expiry::session_expires(s, &timing) && !self.index.holds(&s.key)
+            })
             .filter(|s| self.original_of(s).is_none())
             .map(|s| s.key.clone())
             .collect();

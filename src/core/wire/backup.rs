@@ -1,10 +1,10 @@
 //! Backups and restores.
 
-use crate::audit::AuditEntry;
-use crate::config::ClusterId;
-use crate::position::{Hash, Position};
-use crate::restore::NodeAddress;
-use crate::time::Stamp;
+use crate::model::audit::AuditEntry;
+use crate::model::config::ClusterId;
+use crate::model::restore::NodeAddress;
+use crate::types::position::{Hash, Position};
+use crate::types::time::Stamp;
 use serde::{Deserialize, Serialize};
 
 /// `GET /v1/cluster/backup`: a consistent snapshot. Audit entries before `audit` are under `/v1/audit`.

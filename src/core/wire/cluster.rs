@@ -1,10 +1,11 @@
 //! Members, leadership, versions, and what nodes say of themselves.
 
 use super::ReadAt;
-use crate::config::{CLUSTER_VERSION, CLUSTER_VERSION_MIN, ClusterConfig, ClusterId};
-use crate::position::Hash;
-use crate::region::RegionName;
-use crate::time::{Millis, Timing, WallTime};
+use crate::model::config::{CLUSTER_VERSION, CLUSTER_VERSION_MIN, ClusterConfig, ClusterId};
+use crate::model::node_condition::NodeCondition;
+use crate::types::position::Hash;
+use crate::types::region::RegionName;
+use crate::types::time::{Millis, Timing, WallTime};
 use serde::{Deserialize, Serialize};
 
 /// `GET /v1/cluster`.
@@ -113,29 +114,6 @@ impl Default for Versions {
     /// Of a program that does not say.
     fn default() -> Self {
         Self { min: 1, max: 1 }
-    }
-}
-
-/// The reason why a node responds but does not count as a voter.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-pub enum NodeCondition {
-    /// Its disk went back to an earlier state, and it has not caught up yet.
-    Restored,
-    /// It has not applied what another node applied ten seconds ago.
-    Behind,
-    /// It has lost the disk that it joined with, and must be replaced.
-    Wiped,
-}
-
-impl std::fmt::Display for NodeCondition {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.pad(match self {
-            Self::Restored => "was restored from an older disk and does not vote yet",
-            Self::Behind => "does not keep up with the log",
-            Self::Wiped => "has lost its disk",
-        })
     }
 }
 

@@ -1,7 +1,7 @@
 //! `GET /v1/cluster/credentials`: who presents and trusts what.
 
-use crate::region::RegionName;
-use crate::time::{Millis, WallTime};
+use crate::types::region::RegionName;
+use crate::types::time::{Millis, WallTime};
 use serde::{Deserialize, Serialize};
 
 /// `GET /v1/certs`: the certificates that one process uses, trusts and has seen.

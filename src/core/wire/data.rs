@@ -1,12 +1,12 @@
 //! Coverage, validation and service levels, as a worker reports them.
 
 use super::{HotTrade, IdSpan};
-use crate::checks::CheckStatus;
-use crate::quality::Quality;
-use crate::region::RegionName;
-use crate::scope::ScopeId;
-use crate::slo::Objective;
-use crate::time::{Millis, WallTime};
+use crate::model::checks::CheckStatus;
+use crate::model::scope::ScopeId;
+use crate::model::slo::Objective;
+use crate::types::quality::Quality;
+use crate::types::region::RegionName;
+use crate::types::time::{Millis, WallTime};
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
@@ -125,18 +125,4 @@ pub struct SloSample {
     pub breached_for: Option<Millis>,
     /// How long the last finished breach lasted.
     pub last_recovery: Option<Millis>,
-}
-
-/// `POST /v1/sessions/{id}/acts`: a destructive request that a worker is about to carry out.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-pub struct DataAct {
-    /// The scope whose data changes.
-    pub scope: ScopeId,
-    /// The audit action, such as `import` or `mark_lost`.
-    pub action: String,
-    /// The person or service that asked the worker.
-    pub by: String,
-    /// What will change.
-    pub detail: String,
 }

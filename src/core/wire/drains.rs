@@ -1,7 +1,7 @@
 //! Draining a region, as people ask for it and follow it.
 
-use crate::drain::{Drain, Move};
-use crate::region::RegionName;
+use crate::model::drain::{Drain, Move};
+use crate::types::region::RegionName;
 use serde::{Deserialize, Serialize};
 
 /// `POST /v1/regions/{region}/drain`.

@@ -1,7 +1,7 @@
 //! `GET /v1/hot/feeds`: the state of a worker's connections to venues.
 
-use crate::region::RegionName;
-use crate::time::Millis;
+use crate::types::region::RegionName;
+use crate::types::time::Millis;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 

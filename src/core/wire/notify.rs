@@ -1,13 +1,13 @@
 //! Notifying people: what is sent to whoever notifies them, and how that stands.
 
 use super::ReadAt;
-use crate::audit::Signed;
-use crate::config::{Cluster, ClusterId};
-use crate::diagnose::Severity;
-use crate::incident::record::INCIDENTS_SINCE;
-use crate::notify::{EscalationLevel, Event, Notice, NoticeKey, Receipt};
-use crate::time::{Millis, WallTime};
-use crate::traffic::Lead;
+use crate::model::audit::Signed;
+use crate::model::config::{Cluster, ClusterId};
+use crate::model::incident::INCIDENTS_SINCE;
+use crate::model::notify::Lead;
+use crate::model::notify::{EscalationLevel, Event, Notice, NoticeKey, Receipt};
+use crate::model::severity::Severity;
+use crate::types::time::{Millis, WallTime};
 use serde::{Deserialize, Serialize};
 
 /// The body sent to a webhook or command. A repeated `id` is a retry of the same notice.
@@ -156,5 +156,5 @@ pub struct DriverTried {
     pub failed: Option<String>,
     /// The regions whose nodes delivered it.
     #[serde(default)]
-    pub delivered_by: Vec<crate::region::RegionName>,
+    pub delivered_by: Vec<crate::types::region::RegionName>,
 }

@@ -1,14 +1,14 @@
 //! Asking for, looking at and standing behind promotions; pauses.
 
 use super::ReadAt;
-use crate::decide::Decision;
-use crate::notify::Receipt;
-use crate::notify::silence::Silence;
-use crate::plan::Plan;
-use crate::position::Hash;
-use crate::promotion::{Difference, Kind, Promotion, PromotionId};
-use crate::scope::Tier;
-use crate::time::{Millis, WallTime};
+use crate::machine::silence::Silence;
+use crate::model::decision::Decision;
+use crate::model::notify::Receipt;
+use crate::model::plan::Plan;
+use crate::model::promotion::{Difference, Kind, Promotion, PromotionId};
+use crate::model::scope::Tier;
+use crate::types::position::Hash;
+use crate::types::time::{Millis, WallTime};
 use serde::{Deserialize, Serialize};
 
 /// `POST /v1/promotions`.

@@ -1,7 +1,7 @@
 //! `/v1/regions/{region}/failover`.
 
-use crate::region::RegionName;
-use crate::region_failover::ScopeFailover;
+use crate::controller::region_failover::ScopeFailover;
+use crate::types::region::RegionName;
 use serde::{Deserialize, Serialize};
 
 /// The failover of all scopes that are assigned to a region.

@@ -1,7 +1,7 @@
 //! What only people settle.
 
-use crate::position::Hash;
-use crate::scope::Tier;
+use crate::model::scope::Tier;
+use crate::types::position::Hash;
 use serde::{Deserialize, Serialize};
 
 /// `POST /v1/reconciliations`: merges a scope's forks.

@@ -1,7 +1,7 @@
 //! `R-n`: changes of the rules, as people propose and see them.
 
-use crate::config::edit::Edit;
-use crate::rules::RuleChange;
+use crate::model::config::edit::Edit;
+use crate::model::rules::RuleChange;
 use serde::{Deserialize, Serialize};
 
 /// `POST /v1/rules`.

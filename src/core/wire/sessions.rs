@@ -1,17 +1,17 @@
 //! What workers send and are answered.
 
-use crate::command::Renewed;
-use crate::config::market::Assignment;
-use crate::config::{ClusterId, Limits};
-use crate::directive::Directive;
-use crate::people::PeopleTable;
-use crate::position::Position;
-use crate::promotion::PromotionId;
-use crate::report::WorkerReport;
-use crate::scope::ScopeId;
-use crate::session::WorkerAddresses;
-use crate::time::{Timing, WallTime};
-use crate::token::Token;
+use crate::controller::directive::Directive;
+use crate::model::command::Renewed;
+use crate::model::config::market::Assignment;
+use crate::model::config::{ClusterId, Limits};
+use crate::model::promotion::PromotionId;
+use crate::model::report::WorkerReport;
+use crate::model::scope::ScopeId;
+use crate::model::session::WorkerAddresses;
+use crate::model::users::PeopleTable;
+use crate::types::position::Position;
+use crate::types::time::{Timing, WallTime};
+use crate::types::token::Token;
 use serde::{Deserialize, Serialize};
 
 /// `POST /v1/sessions`.

@@ -1,12 +1,14 @@
 //! What would have been decided: `POST /v1/simulations`.
 
-use crate::config::ClusterConfig;
-use crate::decide::{Decision, Loss};
-use crate::position::Hash;
-use crate::promotion::{Kind, PromotionId};
-use crate::region::RegionName;
-use crate::scope::{ScopeId, Tier};
-use crate::time::{Millis, WallTime};
+use crate::controller::refusal_ledger::RefusedSpan;
+use crate::model::config::ClusterConfig;
+use crate::model::decision::Decision;
+use crate::model::loss::Loss;
+use crate::model::promotion::{Kind, PromotionId};
+use crate::model::scope::{ScopeId, Tier};
+use crate::types::position::Hash;
+use crate::types::region::RegionName;
+use crate::types::time::{Millis, WallTime};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
@@ -154,18 +156,4 @@ pub struct Refusals {
     pub refusals: Vec<RefusedSpan>,
     /// The number of earlier refusals that are omitted.
     pub left_out: u64,
-}
-
-/// A period with the same decision for one region.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-pub struct RefusedSpan {
-    /// The start of the period.
-    pub since: WallTime,
-    /// The end of the period.
-    pub until: WallTime,
-    /// What was wrong with the scope then.
-    pub because: String,
-    /// The last decision of the period.
-    pub decision: Decision,
 }

@@ -1,17 +1,18 @@
 //! `GET /v1/status` and what it is made of: scopes, sinks, regions, sessions, leases.
 
-use super::{Level, ReadAt};
-use crate::command::Extended;
-use crate::decide::Loss;
-use crate::diagnose::Diagnosis;
-use crate::position::Position;
-use crate::promotion::PromotionId;
-use crate::region::{Link, RegionName};
-use crate::report::{Fork, RegionReport};
-use crate::scope::{Mode, Pause, Phase, Role, ScopeId};
-use crate::session::{SessionKey, WorkerAddresses};
-use crate::time::Millis;
-use crate::token::Token;
+use super::ReadAt;
+use crate::machine::diagnose::Diagnosis;
+use crate::model::command::Extended;
+use crate::model::loss::Loss;
+use crate::model::promotion::PromotionId;
+use crate::model::report::{Fork, RegionReport};
+use crate::model::scope::{Mode, Pause, Phase, Role, ScopeId};
+use crate::model::session::{SessionKey, WorkerAddresses};
+use crate::model::slo::Level;
+use crate::types::position::Position;
+use crate::types::region::{Link, RegionName};
+use crate::types::time::Millis;
+use crate::types::token::Token;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
@@ -23,7 +24,7 @@ pub struct Status {
     pub at: ReadAt,
     /// The causes of the current problems, the most urgent first. An older node sends none.
     #[serde(default)]
-    pub incidents: Vec<crate::incident::ActiveIncident>,
+    pub incidents: Vec<crate::controller::incident::ActiveIncident>,
     /// The current problems; empty if all is within target.
     pub diagnoses: Vec<Diagnosis>,
     /// The actions that the caller should take.
@@ -97,7 +98,7 @@ pub struct SinkStatus {
     pub uncovered: Vec<String>,
     /// The latest result of each validation check of this copy.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub checks: Vec<crate::checks::CheckStatus>,
+    pub checks: Vec<crate::model::checks::CheckStatus>,
 }
 
 /// A region the scope could move to.

@@ -1,14 +1,14 @@
 //! What a worker's own API answers: its journal, its candles.
 
 use super::ForkStatus;
-use crate::position::{Hash, Position};
-use crate::quality::Quality;
-use crate::reconcile::Fates;
-use crate::region::RegionName;
-use crate::report::Fork;
-use crate::scope::ScopeId;
-use crate::time::{Millis, WallTime};
-use crate::token::Token;
+use crate::model::reconcile::Fates;
+use crate::model::report::Fork;
+use crate::model::scope::ScopeId;
+use crate::types::position::{Hash, Position};
+use crate::types::quality::Quality;
+use crate::types::region::RegionName;
+use crate::types::time::{Millis, WallTime};
+use crate::types::token::Token;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 

@@ -6,7 +6,7 @@ use crate::model::Symbol;
 use crate::rest::RestResponse;
 use crate::sequence::ResumePoints;
 use crate::venue::Venue;
-use cryptorun_core::time::WallTime;
+use cryptorun_core::types::time::WallTime;
 use cryptorun_platform::clock::BootTime;
 use std::time::Duration;
 

@@ -7,7 +7,7 @@ use crate::rest::{RestClient, RestLimits};
 use crate::test_util::source;
 use async_trait::async_trait;
 use bytes::Bytes;
-use cryptorun_core::time::WallTime;
+use cryptorun_core::types::time::WallTime;
 use cryptorun_platform::clock::TokioClock;
 use cryptorun_platform::web::Web;
 use hyper::{Request, Response};

@@ -7,7 +7,7 @@ use crate::model::IdRange;
 use crate::region_updates::{RegionUpdate, Update};
 use crate::sequence::ResumePoints;
 use crate::test_util::{source, symbol, trade};
-use cryptorun_core::time::WallTime;
+use cryptorun_core::types::time::WallTime;
 use cryptorun_platform::clock::BootTime;
 
 #[test]

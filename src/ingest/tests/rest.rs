@@ -6,7 +6,7 @@ use crate::rest::{RestClient, RestError};
 use crate::settings::VenueSettings;
 use async_trait::async_trait;
 use bytes::Bytes;
-use cryptorun_core::time::WallTime;
+use cryptorun_core::types::time::WallTime;
 use cryptorun_platform::clock::TokioClock;
 use cryptorun_platform::web::Web;
 use futures_util::future::join_all;

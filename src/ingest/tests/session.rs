@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use cryptorun_core::time::WallTime;
+use cryptorun_core::types::time::WallTime;
 use cryptorun_platform::Platform;
 use cryptorun_platform::clock::{BootTime, TokioClock};
 use cryptorun_platform::disk::SimDisk;

@@ -24,7 +24,7 @@ pub use layout::{
 use crate::ports::PortError;
 use crate::supervisor::SupervisorError;
 use crate::wan::WanError;
-use cryptorun_core::time::Millis;
+use cryptorun_core::types::time::Millis;
 use cryptorun_platform::boxed;
 use cryptorun_platform::shutdown::Shutdown;
 use std::path::PathBuf;

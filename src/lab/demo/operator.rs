@@ -3,7 +3,7 @@
 use super::layout::{CLUSTER, Lab};
 use super::{DemoError, PathBuf};
 use bytes::Bytes;
-use cryptorun_core::scope::ScopeId;
+use cryptorun_core::model::scope::ScopeId;
 use cryptorun_core::wire::{
     AuditPage, ClusterStatus, Consistency, Explanation, Journal, PromotionStatus, RegionStatus,
     Status,

@@ -129,7 +129,7 @@ impl Limits {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use cryptorun_core::time::WallTime;
+    use cryptorun_core::types::time::WallTime;
     use cryptorun_platform::clock::TokioClock;
 
     #[tokio::test(start_paused = true)]

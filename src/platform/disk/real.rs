@@ -6,7 +6,7 @@ use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, UNIX_EPOCH};
 
-use cryptorun_core::time::WallTime;
+use cryptorun_core::types::time::WallTime;
 use rustix::fs::OFlags;
 
 use super::{BLOCK, Disk, DiskFile, DiskLock, FileInfo, Open, SyncMode, private};

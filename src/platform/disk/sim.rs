@@ -10,7 +10,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use cryptorun_core::time::WallTime;
+use cryptorun_core::types::time::WallTime;
 use rustix::io::Errno;
 
 use super::{BLOCK, Disk, DiskFile, DiskLock, FileInfo, Open, SyncMode};

@@ -2,7 +2,7 @@
 
 use super::{Disk, DiskFile, DiskLock, FileInfo, Open, SyncMode, is_full};
 use crate::clock::{BootTime, Clock};
-use cryptorun_core::time::WallTime;
+use cryptorun_core::types::time::WallTime;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};

@@ -1,8 +1,8 @@
 //! Reads the keys that describe market data. `cluster.yaml` and `worker.yaml` share them.
 
 use super::Reader;
-use cryptorun_core::config::market::{Listing, SymbolMaps, VENUES, map_entry};
-use cryptorun_core::scope::Tier;
+use cryptorun_core::model::config::market::{Listing, SymbolMaps, VENUES, map_entry};
+use cryptorun_core::model::scope::Tier;
 use std::collections::BTreeSet;
 use std::str::FromStr;
 

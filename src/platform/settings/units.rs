@@ -1,6 +1,6 @@
 //! Durations and sizes as people write them: a number and its unit.
 
-use cryptorun_core::time::WallTime;
+use cryptorun_core::types::time::WallTime;
 use std::time::Duration;
 
 const DURATIONS: [(&str, u64); 5] =

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use cryptorun_core::audit::{Checkpoint, Signed};
+use cryptorun_core::model::audit::{Checkpoint, Signed};
 use rustls::SignatureScheme;
 use rustls::pki_types::{CertificateDer, UnixTime};
 use webpki::{EndEntityCert, KeyUsage, anchor_from_trusted_cert};
@@ -111,9 +111,9 @@ fn algorithms() -> rustls::crypto::WebPkiSupportedAlgorithms {
 mod tests {
     use super::*;
     use crate::testkit::World;
-    use cryptorun_core::config::ClusterId;
-    use cryptorun_core::position::{Hash, Position};
-    use cryptorun_core::time::WallTime;
+    use cryptorun_core::model::config::ClusterId;
+    use cryptorun_core::types::position::{Hash, Position};
+    use cryptorun_core::types::time::WallTime;
 
     fn checkpoint() -> Checkpoint {
         let at = UnixTime::now().as_secs() * 1000;

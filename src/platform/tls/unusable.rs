@@ -1,7 +1,7 @@
 //! Why our own certificate or key cannot be used, in the words of whoever has to mend it. Texts go on
 //! where the file was named.
 
-use cryptorun_core::time::WallTime;
+use cryptorun_core::types::time::WallTime;
 use rustls::CertificateError as Wrong;
 use rustls::pki_types::{CertificateDer, UnixTime};
 use x509_parser::objects::{oid_registry, oid2sn};

@@ -1,11 +1,11 @@
 use super::*;
-use cryptorun_core::command::Renewed;
-use cryptorun_core::config::{ClusterId, Limits};
-use cryptorun_core::directive::{Directive, Want};
-use cryptorun_core::people::{Grant, PeopleTable, Person};
-use cryptorun_core::scope::Tier;
-use cryptorun_core::session::SessionKey;
-use cryptorun_core::time::{LogTime, Profile, Timing, WallTime};
+use cryptorun_core::controller::directive::{Directive, Want};
+use cryptorun_core::model::command::Renewed;
+use cryptorun_core::model::config::{ClusterId, Limits};
+use cryptorun_core::model::scope::Tier;
+use cryptorun_core::model::session::SessionKey;
+use cryptorun_core::model::users::{Grant, PeopleTable, Person};
+use cryptorun_core::types::time::{LogTime, Profile, Timing, WallTime};
 use cryptorun_platform::clock::ManualClock;
 use cryptorun_platform::disk::SimDisk;
 use cryptorun_platform::random::SeededRandom;

@@ -4,8 +4,8 @@ use super::{Api, Refusal, problem};
 use crate::coverage::Conflict;
 use axum::Json;
 use axum::extract::{ConnectInfo, State};
-use cryptorun_core::checks::CheckStatus;
-use cryptorun_core::scope::{ScopeId, Tier};
+use cryptorun_core::model::checks::CheckStatus;
+use cryptorun_core::model::scope::{ScopeId, Tier};
 use cryptorun_core::wire::{ScopeChecks, SloSample, SourceCoverage, TradeConflict};
 use cryptorun_platform::net::Peer;
 

@@ -8,11 +8,11 @@ use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use axum::{Json, Router};
-use cryptorun_core::checks::CheckStatus;
-use cryptorun_core::people::{self, HEALTH_ROLE_SINCE};
-use cryptorun_core::region::RegionName;
-use cryptorun_core::scope::{Role, ScopeId, Tier};
-use cryptorun_core::time::Millis;
+use cryptorun_core::model::checks::CheckStatus;
+use cryptorun_core::model::scope::{Role, ScopeId, Tier};
+use cryptorun_core::model::users::{self, HEALTH_ROLE_SINCE};
+use cryptorun_core::types::region::RegionName;
+use cryptorun_core::types::time::Millis;
 use cryptorun_core::wire::PartitionState;
 use cryptorun_platform::metrics::CONTENT_TYPE;
 use cryptorun_platform::net::Peer;
@@ -38,7 +38,7 @@ pub(super) async fn guard(
     request: Request,
     next: Next,
 ) -> Response {
-    match api.access.may(&peer.id, people::Role::Reader, None) {
+    match api.access.may(&peer.id, users::Role::Reader, None) {
         Err(denied @ Denied::Role { .. }) if api.session.has_cluster_version(HEALTH_ROLE_SINCE) => {
             Refusal::from(denied).into_response()
         }
@@ -125,7 +125,7 @@ struct Health {
 struct ScopeHealth {
     role: Role,
     authority: &'static str,
-    token: cryptorun_core::token::Token,
+    token: cryptorun_core::types::token::Token,
     position: u64,
     staleness: Millis,
     /// Why the scope is read-only, or its chain is not to be trusted.

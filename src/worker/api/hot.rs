@@ -11,7 +11,7 @@ use axum::Json;
 use axum::extract::rejection::QueryRejection;
 use axum::extract::{ConnectInfo, Query, State};
 use axum::response::{IntoResponse, Response};
-use cryptorun_core::time::{Millis, WallTime};
+use cryptorun_core::types::time::{Millis, WallTime};
 use cryptorun_core::wire::{
     BestPrices, HotComparison, HotPairs, HotQuote, HotReconciliation, HotStream, HotTrade,
     HotTraffic, IdSpan,

@@ -11,9 +11,9 @@ use axum::middleware::{self, Next};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{MethodRouter, get, post};
 use cryptorun_archive::import::batch::BYTES_MAX;
-use cryptorun_core::people::Role::{self, Admin, Operator, Reader};
-use cryptorun_core::scope::ScopeId;
-use cryptorun_core::scope::Tier::{self, Cold, Hot, Warm};
+use cryptorun_core::model::scope::ScopeId;
+use cryptorun_core::model::scope::Tier::{self, Cold, Hot, Warm};
+use cryptorun_core::model::users::Role::{self, Admin, Operator, Reader};
 use cryptorun_platform::net::Peer;
 use std::time::Duration;
 

@@ -13,7 +13,7 @@ use axum::extract::{ConnectInfo, Query, State};
 use axum::http::HeaderMap;
 use axum::response::sse::{Event, KeepAlive, Sse};
 use axum::response::{IntoResponse, Response};
-use cryptorun_core::scope::{ScopeId, Tier};
+use cryptorun_core::model::scope::{ScopeId, Tier};
 use cryptorun_core::wire::{HotQuote, IdSpan};
 use cryptorun_platform::net::Peer;
 use futures_util::{Stream, StreamExt, stream};

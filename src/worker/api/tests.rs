@@ -14,8 +14,8 @@ use axum::extract::ConnectInfo;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use cryptorun_archive::import::batch::Group;
-use cryptorun_core::directive::Directive;
-use cryptorun_core::people::PeopleTable;
+use cryptorun_core::controller::directive::Directive;
+use cryptorun_core::model::users::PeopleTable;
 use cryptorun_core::wire::{HotStream, IdSpan};
 use cryptorun_platform::identity::{Class, SpiffeId};
 use cryptorun_platform::listener::{Limits, PlainListener};
@@ -206,7 +206,7 @@ fn a_symbol_that_nobody_keeps_lists_those_there_are() {
 
 #[tokio::test]
 async fn every_route_applies_the_role_tier_and_region_of_a_grant() {
-    use cryptorun_core::people::{Grant, Person, Role};
+    use cryptorun_core::model::users::{Grant, Person, Role};
     let (api, _folder) = worker().await;
     let grants = [
         ("reader", Role::Reader, None, None),

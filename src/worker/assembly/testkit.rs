@@ -22,16 +22,16 @@ use crate::warm::candles::Candles;
 use async_trait::async_trait;
 use bytes::Bytes;
 use cryptorun_client::session::control::{Call, CallFailed, Caller, Control};
-use cryptorun_core::checks::{Check, CheckResult};
-use cryptorun_core::command::{Extended, Renewed};
-use cryptorun_core::config::CLUSTER_VERSION;
-use cryptorun_core::config::{ClusterId, Limits};
-use cryptorun_core::directive::{Directive, DirectivePeer, Want};
-use cryptorun_core::position::Position;
-use cryptorun_core::reconcile::Order;
-use cryptorun_core::scope::{Epoch, ScopeId, Tier};
-use cryptorun_core::session::{SessionKey, WorkerAddresses};
-use cryptorun_core::time::{LogTime, Profile, Timing, WallTime};
+use cryptorun_core::controller::directive::{Directive, DirectivePeer, Want};
+use cryptorun_core::model::checks::{Check, CheckResult};
+use cryptorun_core::model::command::{Extended, Renewed};
+use cryptorun_core::model::config::CLUSTER_VERSION;
+use cryptorun_core::model::config::{ClusterId, Limits};
+use cryptorun_core::model::reconcile::Order;
+use cryptorun_core::model::scope::{Epoch, ScopeId, Tier};
+use cryptorun_core::model::session::{SessionKey, WorkerAddresses};
+use cryptorun_core::types::position::Position;
+use cryptorun_core::types::time::{LogTime, Profile, Timing, WallTime};
 use cryptorun_platform::Platform;
 use cryptorun_platform::clock::{BootTime, Clock};
 use cryptorun_platform::disk::SimDisk;
@@ -107,7 +107,7 @@ pub struct State {
     pub scrub_every: Option<&'static str>,
     pub reconcile: Option<(ScopeId, Order)>,
     pub merged_at: Option<WallTime>,
-    pub retention: BTreeMap<ScopeId, cryptorun_core::time::Millis>,
+    pub retention: BTreeMap<ScopeId, cryptorun_core::types::time::Millis>,
     /// By scope, its epochs; the last one's region holds it.
     epochs: BTreeMap<ScopeId, Vec<Epoch>>,
     services: BTreeMap<&'static str, Arc<DataService>>,

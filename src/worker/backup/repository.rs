@@ -2,8 +2,8 @@
 
 use super::{CLUSTER_STATE, at};
 use crate::cold::storage::{ChunkReader, PART_BYTES, Storage};
-use cryptorun_core::position::Hash;
-use cryptorun_core::time::WallTime;
+use cryptorun_core::types::position::Hash;
+use cryptorun_core::types::time::WallTime;
 use cryptorun_platform::disk::private;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;

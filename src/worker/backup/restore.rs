@@ -3,7 +3,7 @@
 use super::repository::{Manifest, StoredFile};
 use super::{Backups, WORK, at, locked};
 use crate::cold::storage::found;
-use cryptorun_core::time::WallTime;
+use cryptorun_core::types::time::WallTime;
 use cryptorun_platform::disk::private;
 use std::fs;
 use std::io::{self, Write};

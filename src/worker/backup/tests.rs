@@ -3,8 +3,8 @@ use crate::fenced_log::record::{Kind, position_after};
 use crate::fenced_log::store::Store;
 use crate::warm::batch::tests::{batch, row};
 use crate::warm::store::CandleStore;
-use cryptorun_core::position::Hash;
-use cryptorun_core::token::Token;
+use cryptorun_core::types::position::Hash;
+use cryptorun_core::types::token::Token;
 use cryptorun_platform::identity::Class;
 use tempfile::TempDir;
 

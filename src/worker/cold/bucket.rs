@@ -8,7 +8,7 @@ mod client;
 pub(crate) mod tests;
 
 use crate::cold::storage::Storage;
-use cryptorun_core::region::RegionName;
+use cryptorun_core::types::region::RegionName;
 use cryptorun_platform::segments::Owner;
 use std::io;
 use std::path::{Path, PathBuf};

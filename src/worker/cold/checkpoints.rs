@@ -96,7 +96,7 @@ impl Folder {
             .and_then(|it| cryptorun_archive::checkpoint::parse_pointer(&it));
         let found = self.checkpoint(table, number).unwrap();
         named.is_some()
-            && named == found.map(|it| (number, cryptorun_core::position::Hash::of(&it)))
+            && named == found.map(|it| (number, cryptorun_core::types::position::Hash::of(&it)))
     }
 
     /// Writes the checkpoint of a version.

@@ -3,7 +3,7 @@
 //! A file is staged under its hash, so two transfers of it would write into each other and both fail.
 
 use crate::lock;
-use cryptorun_core::position::Hash;
+use cryptorun_core::types::position::Hash;
 use std::collections::BTreeSet;
 use std::sync::Mutex;
 use tokio::sync::Notify;

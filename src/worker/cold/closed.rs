@@ -16,8 +16,8 @@ use crate::warm::candles::Candles;
 use crate::warm::store::CandleStore;
 use cryptorun_archive::candles;
 use cryptorun_client::session::state::{ClockState, SessionState};
-use cryptorun_core::scope::{ScopeId, Tier};
-use cryptorun_core::time::WallTime;
+use cryptorun_core::model::scope::{ScopeId, Tier};
+use cryptorun_core::types::time::WallTime;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -200,7 +200,7 @@ mod tests {
     use crate::fenced_log::fence::tests::{Host, Kept, begin, epoch_of, token};
     use crate::fenced_log::record::Kind;
     use crate::warm::batch::tests::{batch, row};
-    use cryptorun_core::position::Position;
+    use cryptorun_core::types::position::Position;
 
     /// A record with one minute, and the next one open.
     async fn write(sink: &Sink, epoch: u64, minute: u64, revision: u32) -> Position {

@@ -14,8 +14,8 @@ use cryptorun_archive::file::FileError;
 use cryptorun_archive::merge::{self, InputFile};
 use cryptorun_archive::scan::{Scanner, Selection};
 use cryptorun_archive::version::DataFile;
-use cryptorun_core::position::Hash;
-use cryptorun_core::time::WallTime;
+use cryptorun_core::types::position::Hash;
+use cryptorun_core::types::time::WallTime;
 use cryptorun_platform::disk::{self, Disk, FileStream, Open};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Read};
@@ -506,7 +506,7 @@ mod tests {
     use cryptorun_archive::checkpoint;
     use cryptorun_archive::trades::{self, Taker, Trade};
     use cryptorun_archive::version::Version;
-    use cryptorun_core::token::Token;
+    use cryptorun_core::types::token::Token;
     use cryptorun_platform::clock::SystemClock;
     use cryptorun_platform::disk::{Fault, Keep, SimDisk};
 

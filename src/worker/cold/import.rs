@@ -10,7 +10,7 @@ use crate::lock;
 use cryptorun_archive::import::batch::Group;
 use cryptorun_archive::version::ImportNote;
 use cryptorun_client::session::state::SessionState;
-use cryptorun_core::directive::DirectivePeer;
+use cryptorun_core::controller::directive::DirectivePeer;
 use cryptorun_core::wire::ImportedRows;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex};

@@ -4,7 +4,7 @@
 use crate::cold::folder::Folder;
 use crate::cold::storage::found;
 use cryptorun_archive::version::DataFile;
-use cryptorun_core::position::Hash;
+use cryptorun_core::types::position::Hash;
 use cryptorun_platform::disk::{Disk, FileStream, Open};
 use std::io::{self, Write};
 use std::path::PathBuf;

@@ -6,7 +6,7 @@ use crate::cold::replica::TableReplica;
 use crate::cold::transfer::Part;
 use crate::fenced_log::store::StoreError;
 use cryptorun_archive::version::DataFile;
-use cryptorun_core::region::RegionName;
+use cryptorun_core::types::region::RegionName;
 use cryptorun_platform::net::CallError;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, MutexGuard, PoisonError};

@@ -14,7 +14,7 @@ use crate::cold::{PARQUET_TABLES, day};
 use crate::fenced_log::store::StoreError;
 use cryptorun_archive::file::FileError;
 use cryptorun_archive::version::DataFile;
-use cryptorun_core::time::WallTime;
+use cryptorun_core::types::time::WallTime;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::oneshot;
@@ -136,7 +136,7 @@ fn plan(files: &[TableFile], now: WallTime, room: u64) -> Option<Vec<DataFile>> 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use cryptorun_core::position::Hash;
+    use cryptorun_core::types::position::Hash;
 
     const NOON: u64 = 1_768_046_400_000; // 2026-01-10
     const MINUTE: u64 = 60_000;

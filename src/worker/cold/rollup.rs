@@ -23,7 +23,7 @@ use cryptorun_archive::intervals::Interval;
 use cryptorun_archive::merge::InputFile;
 use cryptorun_archive::series;
 use cryptorun_archive::version::DataFile;
-use cryptorun_core::time::WallTime;
+use cryptorun_core::types::time::WallTime;
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;

@@ -88,7 +88,7 @@ mod tests {
     use crate::cold::folder::Folder;
     use crate::cold::storage::host_disk;
     use cryptorun_archive::version::DataFile;
-    use cryptorun_core::position::Hash;
+    use cryptorun_core::types::position::Hash;
 
     #[test]
     fn old_and_new_table_files_are_readable_by_the_group_and_nothing_else_is() {

@@ -7,7 +7,7 @@
 
 use super::sharing::Sharing;
 use crate::lock;
-use cryptorun_core::time::WallTime;
+use cryptorun_core::types::time::WallTime;
 use cryptorun_platform::disk::{Disk, Open, RealDisk};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Cursor, Read};

@@ -4,7 +4,7 @@
 //! behind the other: a small one costs no round trip of its own, and a large one goes on where it stopped.
 
 use bytes::Bytes;
-use cryptorun_core::scope::ScopeId;
+use cryptorun_core::model::scope::ScopeId;
 use serde::{Deserialize, Serialize};
 
 /// Of the kinds of streams, beside those of `hot/message.rs`.

@@ -10,10 +10,10 @@ use crate::validation::{Answer, CheckResults, Others, StoredPart, Validator, res
 use async_trait::async_trait;
 use bytes::Bytes;
 use cryptorun_archive::version::DataFile;
-use cryptorun_core::checks::{CHECKS_SINCE, Check, CheckResult};
-use cryptorun_core::decide::Verdict;
-use cryptorun_core::position::{Hash, Position};
-use cryptorun_core::report::ScopeReport;
+use cryptorun_core::model::checks::{CHECKS_SINCE, Check, CheckResult};
+use cryptorun_core::model::decision::Verdict;
+use cryptorun_core::model::report::ScopeReport;
+use cryptorun_core::types::position::{Hash, Position};
 use cryptorun_platform::clock::Clock;
 use std::cmp::Reverse;
 use std::collections::BTreeMap;

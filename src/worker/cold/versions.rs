@@ -18,8 +18,8 @@ use crate::fenced_log::store::{Page, StoreError};
 use crate::ingest::ids::IdSet;
 use crate::ingest::model::IdRange;
 use cryptorun_archive::version::Version;
-use cryptorun_core::position::{Hash, Position};
-use cryptorun_core::time::WallTime;
+use cryptorun_core::types::position::{Hash, Position};
+use cryptorun_core::types::time::WallTime;
 use files::{files, files_by_end};
 use regions::regions;
 use rusqlite::{Connection, OptionalExtension, Transaction, params};
@@ -416,8 +416,8 @@ pub(crate) mod tests {
     use crate::fenced_log::record::{Kind, Record, position_after};
     use crate::fenced_log::store::Store as _;
     use cryptorun_archive::version::{DataFile, TableSettings};
-    use cryptorun_core::time::WallTime;
-    use cryptorun_core::token::Token;
+    use cryptorun_core::types::time::WallTime;
+    use cryptorun_core::types::token::Token;
     use cryptorun_core::wire::IdSpan;
 
     const TOKEN: Token = Token { incarnation: 0, epoch: 1 };

@@ -47,10 +47,10 @@ use cryptorun_archive::version::{
     DataFile, Ids, TableSettings, Version, VersionNotes, has_current_settings,
 };
 use cryptorun_client::session::state::SessionState;
-use cryptorun_core::diagnose::CLOCK_WARN_MS;
-use cryptorun_core::position::Hash;
-use cryptorun_core::time::WallTime;
-use cryptorun_core::token::Token;
+use cryptorun_core::machine::diagnose::CLOCK_WARN_MS;
+use cryptorun_core::types::position::Hash;
+use cryptorun_core::types::time::WallTime;
+use cryptorun_core::types::token::Token;
 use cryptorun_core::wire::IdSpan;
 use cryptorun_platform::clock::Clock;
 use cryptorun_platform::segments::LogOffset;

@@ -1,6 +1,6 @@
 //! A checksum as the first field of a JSON object, which earlier releases ignore.
 
-use cryptorun_core::position::Hash;
+use cryptorun_core::types::position::Hash;
 use std::io;
 
 const FIELD: &str = "{\"checksum\":\"";

@@ -3,7 +3,7 @@
 use crate::hot;
 use crate::ingest::feed::Via;
 use crate::ingest::model::Trade;
-use cryptorun_core::time::WallTime;
+use cryptorun_core::types::time::WallTime;
 use cryptorun_core::wire::TradeConflict;
 use serde::{Deserialize, Serialize};
 

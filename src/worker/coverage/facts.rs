@@ -11,7 +11,7 @@ use crate::ingest::sequence::TradeMark;
 use crate::ingest::series;
 use crate::replication::protocol::FACTS;
 use bytes::Bytes;
-use cryptorun_core::region::RegionName;
+use cryptorun_core::types::region::RegionName;
 use futures_util::future::join_all;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;

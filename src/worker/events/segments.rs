@@ -2,7 +2,7 @@
 
 use crate::ingest::model::Source;
 use crate::ingest::sequence::{ResumePoint, TradeMark};
-use cryptorun_core::time::WallTime;
+use cryptorun_core::types::time::WallTime;
 use std::collections::BTreeMap;
 use std::time::Duration;
 

@@ -1,7 +1,7 @@
 //! How full the event log is and how its disk behaves, for reports, metrics and the log.
 
 use super::{EventLog, Inner, lock};
-use cryptorun_core::report::DiskState;
+use cryptorun_core::model::report::DiskState;
 use cryptorun_platform::clock::BootTime;
 use cryptorun_platform::segments::LogOffset;
 use std::collections::BTreeMap;

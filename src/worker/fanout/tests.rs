@@ -1,7 +1,7 @@
 use super::*;
 use crate::events::{EventLog, EventLogSettings};
 use crate::ingest::test_util::trade;
-use cryptorun_core::time::WallTime;
+use cryptorun_core::types::time::WallTime;
 use cryptorun_platform::clock::ManualClock;
 use cryptorun_platform::disk::SimDisk;
 use cryptorun_platform::segments::{Driver, Owner};

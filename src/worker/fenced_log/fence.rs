@@ -36,11 +36,11 @@ use crate::lock;
 use crate::validation::Findings;
 use crate::watchdog;
 use bytes::Bytes;
-use cryptorun_core::position::Position;
-use cryptorun_core::region::RegionName;
-use cryptorun_core::report::{Fork, Sealed};
-use cryptorun_core::scope::{Epoch, ScopeId};
-use cryptorun_core::token::Token;
+use cryptorun_core::model::report::{Fork, Sealed};
+use cryptorun_core::model::scope::{Epoch, ScopeId};
+use cryptorun_core::types::position::Position;
+use cryptorun_core::types::region::RegionName;
+use cryptorun_core::types::token::Token;
 use cryptorun_core::wire::{Fate, JournalRange};
 use cryptorun_platform::Platform;
 use cryptorun_platform::boxed;
@@ -186,12 +186,13 @@ impl Sink {
     pub fn visible(
         &self,
         token: Token,
-    ) -> Option<(cryptorun_core::time::WallTime, cryptorun_core::time::WallTime)> {
+    ) -> Option<(cryptorun_core::types::time::WallTime, cryptorun_core::types::time::WallTime)>
+    {
         self.0.log.with_journal(|journal| journal.visible(token))
     }
 
     /// The last moment at which anything written here was visible, whatever its token.
-    pub fn last_visible(&self) -> Option<cryptorun_core::time::WallTime> {
+    pub fn last_visible(&self) -> Option<cryptorun_core::types::time::WallTime> {
         self.0.log.with_journal(|journal| journal.last_visible())
     }
 

@@ -11,11 +11,11 @@
 use crate::fenced_log::record::{self, FieldReader, Kind, RecordError};
 use crate::validation::{Findings, StoredPart};
 use bytes::Bytes;
-use cryptorun_core::position::Position;
-use cryptorun_core::region::RegionName;
-use cryptorun_core::report::Fork;
-use cryptorun_core::scope::{Epoch, ScopeId};
-use cryptorun_core::token::Token;
+use cryptorun_core::model::report::Fork;
+use cryptorun_core::model::scope::{Epoch, ScopeId};
+use cryptorun_core::types::position::Position;
+use cryptorun_core::types::region::RegionName;
+use cryptorun_core::types::token::Token;
 use cryptorun_platform::disk::{self, Disk};
 use std::collections::BTreeMap;
 use std::io;
@@ -271,8 +271,8 @@ pub(crate) fn read(bytes: &[u8]) -> Result<(Token, Vec<Bytes>), ForkError> {
 mod tests {
     use super::*;
     use crate::warm::batch::tests::{batch, row};
-    use cryptorun_core::scope::Tier;
-    use cryptorun_core::time::Stamp;
+    use cryptorun_core::model::scope::Tier;
+    use cryptorun_core::types::time::Stamp;
     use cryptorun_platform::disk::SimDisk;
 
     fn token(epoch: u64) -> Token {

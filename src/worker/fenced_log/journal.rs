@@ -9,8 +9,8 @@
 //! while the process lives; [`RANGES_MAX`] bounds what a flapping writer can cost.
 
 use crate::fenced_log::record::{self, FieldReader, RecordError};
-use cryptorun_core::time::WallTime;
-use cryptorun_core::token::Token;
+use cryptorun_core::types::time::WallTime;
+use cryptorun_core::types::token::Token;
 use cryptorun_core::wire::{Fate, JournalRange};
 
 /// Oldest ranges go beyond this. An epoch is one range, a promotion a handful.

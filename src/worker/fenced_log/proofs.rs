@@ -7,7 +7,7 @@ use super::record::{RecordError, split_proofs};
 use super::store::{Store, StoreError};
 use crate::hot::message::{decode, encode};
 use crate::ingest::model::Source;
-use cryptorun_core::time::WallTime;
+use cryptorun_core::types::time::WallTime;
 use std::collections::BTreeMap;
 
 /// How far one source is known.
@@ -116,8 +116,8 @@ mod tests {
     use crate::fenced_log::record::Kind;
     use crate::warm::batch::Batch;
     use crate::warm::batch::tests::{batch, row};
-    use cryptorun_core::position::Position;
-    use cryptorun_core::token::Token;
+    use cryptorun_core::types::position::Position;
+    use cryptorun_core::types::token::Token;
 
     #[test]
     fn proofs_keep_their_bytes_and_an_older_record_has_its_watermark() {

@@ -4,10 +4,10 @@
 //! bytes at the same number, whichever token its own writer showed when it stored them. What a row is
 //! only its tier knows: candles are in `warm/batch.rs`.
 
-use cryptorun_core::chain::Chain;
-use cryptorun_core::position::{Hash, Position};
-use cryptorun_core::time::WallTime;
-use cryptorun_core::token::Token;
+use cryptorun_core::types::chain::Chain;
+use cryptorun_core::types::position::{Hash, Position};
+use cryptorun_core::types::time::WallTime;
+use cryptorun_core::types::token::Token;
 
 /// The layout below. Another layout is another number.
 const LAYOUT: u8 = 1;

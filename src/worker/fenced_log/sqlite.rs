@@ -19,9 +19,9 @@ use crate::fenced_log::record::{Header, RecordError, decode_header, position_aft
 use crate::fenced_log::store::{Applied, Page, Recovery, Rows, Store, StoreError};
 use crate::validation::{Findings, StoredPart};
 use bytes::Bytes;
-use cryptorun_core::position::{Hash, Position};
-use cryptorun_core::time::WallTime;
-use cryptorun_core::token::Token;
+use cryptorun_core::types::position::{Hash, Position};
+use cryptorun_core::types::time::WallTime;
+use cryptorun_core::types::token::Token;
 use cryptorun_platform::disk::private;
 use cryptorun_platform::spawn::Spawn;
 use rusqlite::config::DbConfig;

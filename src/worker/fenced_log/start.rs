@@ -6,8 +6,8 @@
 
 use crate::fenced_log::journal::Journal;
 use crate::fenced_log::record::{self, FieldReader, Header, Record, RecordError};
-use cryptorun_core::position::Position;
-use cryptorun_core::token::Token;
+use cryptorun_core::types::position::Position;
+use cryptorun_core::types::token::Token;
 use cryptorun_platform::disk::{self, Disk};
 use cryptorun_platform::segments;
 use std::io;
@@ -108,8 +108,8 @@ mod tests {
     use crate::fenced_log::journal::{JournalEntry, Timestamp};
     use crate::fenced_log::record::Kind;
     use crate::warm::batch::tests::batch;
-    use cryptorun_core::position::Hash;
-    use cryptorun_core::time::WallTime;
+    use cryptorun_core::types::position::Hash;
+    use cryptorun_core::types::time::WallTime;
     use cryptorun_core::wire::Fate;
 
     #[test]

@@ -8,7 +8,7 @@
 use crate::fenced_log::record::RecordError;
 use crate::validation::Findings;
 use bytes::Bytes;
-use cryptorun_core::position::{Hash, Position};
+use cryptorun_core::types::position::{Hash, Position};
 use std::error::Error;
 use std::io;
 use std::path::{Path, PathBuf};

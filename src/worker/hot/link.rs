@@ -10,7 +10,7 @@ use crate::ingest::ids::IdSet;
 use crate::ingest::model::{Source, VenueId};
 use crate::ingest::region_updates::Update;
 use bytes::Bytes;
-use cryptorun_core::region::RegionName;
+use cryptorun_core::types::region::RegionName;
 use cryptorun_platform::clock::BootTime;
 use cryptorun_platform::net::Duplex;
 use std::collections::BTreeMap;

@@ -3,13 +3,17 @@
 use super::Hot;
 use crate::access::Denied;
 use crate::ingest::model::Source;
-use cryptorun_core::region::RegionName;
-use cryptorun_core::scope::ScopeId;
+use cryptorun_core::model::scope::ScopeId;
+use cryptorun_core::types::region::RegionName;
 use std::collections::BTreeSet;
 
 impl Hot {
     /// Returns whether a scope ingests a source.
-    pub fn is_part_of(&self, source: &Source, scope: &cryptorun_core::scope::ScopeId) -> bool {
+    pub fn is_part_of(
+        &self,
+        source: &Source,
+        scope: &cryptorun_core::model::scope::ScopeId,
+    ) -> bool {
         self.parts.scopes.iter().any(|(id, sources)| id == scope && sources.contains(source))
     }
 

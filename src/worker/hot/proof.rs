@@ -8,7 +8,7 @@ use crate::ingest::model::{Source, VenueId};
 use crate::ingest::region_updates::Update;
 use crate::ingest::sequence::ResumePoint;
 use crate::quality;
-use cryptorun_core::time::{Millis, WallTime};
+use cryptorun_core::types::time::{Millis, WallTime};
 use std::collections::BTreeMap;
 
 impl Hot {

@@ -6,7 +6,7 @@ use super::Hot;
 use crate::ingest::feed::{FeedReport, SymbolReport, Via};
 use crate::ingest::model::{Quote, Source, VenueId};
 use crate::ingest::stream::DOUBTED_WITHIN;
-use cryptorun_core::region::RegionName;
+use cryptorun_core::types::region::RegionName;
 use cryptorun_platform::clock::BootTime;
 use std::collections::BTreeMap;
 use std::fmt;

@@ -13,9 +13,9 @@ mod tests;
 
 use super::{Hot, POLL_INTERVAL};
 use crate::ingest::model::{IdRange, Source, Trade};
-use cryptorun_core::region::RegionName;
-use cryptorun_core::time::WallTime;
-use cryptorun_core::trade_comparison::ComparedTrades;
+use cryptorun_core::model::trade_comparison::ComparedTrades;
+use cryptorun_core::types::region::RegionName;
+use cryptorun_core::types::time::WallTime;
 use cryptorun_platform::clock::BootTime;
 use cryptorun_platform::net::Duplex;
 use session::{CompareError, CompareSession};

@@ -10,7 +10,7 @@ use crate::ingest::ids::IdSet;
 use crate::ingest::model::Source;
 use crate::ingest::sequence::TradeMark;
 use cryptorun_client::session::state::SessionState;
-use cryptorun_core::time::WallTime;
+use cryptorun_core::types::time::WallTime;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 

@@ -1,5 +1,5 @@
 use super::*;
-use cryptorun_core::quality::Doubt;
+use cryptorun_core::types::quality::Doubt;
 
 const NOW: WallTime = WallTime(1_000);
 

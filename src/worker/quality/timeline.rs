@@ -4,8 +4,8 @@ use super::Evidence;
 use crate::fenced_log::proofs::Proof;
 use crate::ingest::ids::IdSet;
 use crate::ingest::model::IdRange;
-use cryptorun_core::quality::Doubt;
-use cryptorun_core::time::{Millis, WallTime};
+use cryptorun_core::types::quality::Doubt;
+use cryptorun_core::types::time::{Millis, WallTime};
 use std::ops::Range;
 
 const MINUTE_US: u64 = 60_000_000;

@@ -7,8 +7,8 @@ use cryptorun_archive::factors::{self, FactorInput, WINDOW_HOURS};
 use cryptorun_archive::intervals::Interval;
 use cryptorun_archive::responses::FactorRow;
 use cryptorun_archive::scan::Selection;
-use cryptorun_core::quality::{Doubt, Quality};
-use cryptorun_core::time::{Millis, WallTime};
+use cryptorun_core::types::quality::{Doubt, Quality};
+use cryptorun_core::types::time::{Millis, WallTime};
 use std::collections::BTreeMap;
 
 /// A minute, its lateness, the longest interval between two batches, and a margin.

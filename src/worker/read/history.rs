@@ -14,9 +14,9 @@ use cryptorun_archive::scan::{Scanner, Selection};
 use cryptorun_archive::series;
 use cryptorun_archive::trades::Trade;
 use cryptorun_archive::version::DataFile;
-use cryptorun_core::position::Hash;
-use cryptorun_core::time::WallTime;
-use cryptorun_core::token::Token;
+use cryptorun_core::types::position::Hash;
+use cryptorun_core::types::time::WallTime;
+use cryptorun_core::types::token::Token;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex};
 

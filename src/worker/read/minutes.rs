@@ -6,9 +6,9 @@ use crate::fenced_log::store::StoreError;
 use crate::ingest::model::Source;
 use crate::warm::candle::{Candle, CandleState};
 use crate::warm::candles::{Candles, CandlesAt};
-use cryptorun_core::position::Position;
-use cryptorun_core::quality::Doubt;
-use cryptorun_core::time::WallTime;
+use cryptorun_core::types::position::Position;
+use cryptorun_core::types::quality::Doubt;
+use cryptorun_core::types::time::WallTime;
 use std::ops::Range;
 use std::sync::Arc;
 

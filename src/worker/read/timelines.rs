@@ -9,9 +9,9 @@ use crate::quality::{Hole, Timeline};
 use crate::warm::extent::Extent;
 use cryptorun_archive::import::batch::{is_timed, time_of};
 use cryptorun_archive::responses::WithheldMinute;
-use cryptorun_core::quality::Doubt;
-use cryptorun_core::slo::Objective;
-use cryptorun_core::time::{Millis, WallTime};
+use cryptorun_core::model::slo::Objective;
+use cryptorun_core::types::quality::Doubt;
+use cryptorun_core::types::time::{Millis, WallTime};
 use std::ops::Range;
 
 const MINUTE_US: u64 = 60_000_000;

@@ -14,11 +14,11 @@ use crate::replication::protocol::{
 };
 use async_trait::async_trait;
 use bytes::Bytes;
-use cryptorun_core::directive::Directive;
-use cryptorun_core::position::Position;
-use cryptorun_core::region::RegionName;
-use cryptorun_core::scope::Epoch;
-use cryptorun_core::token::Token;
+use cryptorun_core::controller::directive::Directive;
+use cryptorun_core::model::scope::Epoch;
+use cryptorun_core::types::position::Position;
+use cryptorun_core::types::region::RegionName;
+use cryptorun_core::types::token::Token;
 use cryptorun_platform::clock::BootTime;
 use cryptorun_platform::net::CallError;
 use std::collections::BTreeMap;

@@ -5,11 +5,11 @@ use crate::fenced_log::record::decode_header;
 use crate::replication::peers::Regions;
 use crate::replication::protocol::{self, FORKS, ForksRequest};
 use bytes::Bytes;
-use cryptorun_core::position::Hash;
-use cryptorun_core::reconcile::{Forks, digest};
-use cryptorun_core::region::RegionName;
-use cryptorun_core::scope::ScopeId;
-use cryptorun_core::token::Token;
+use cryptorun_core::model::reconcile::{Forks, digest};
+use cryptorun_core::model::scope::ScopeId;
+use cryptorun_core::types::position::Hash;
+use cryptorun_core::types::region::RegionName;
+use cryptorun_core::types::token::Token;
 use std::collections::BTreeMap;
 use std::time::Duration;
 

@@ -7,12 +7,12 @@
 //! Files of the cold tier come over a connection of their own, so that trades and leases never wait behind them.
 
 use bytes::Bytes;
-use cryptorun_core::directive::{Directive, DirectivePeer};
-use cryptorun_core::path::{Path, PathMonitor};
-use cryptorun_core::region::RegionName;
-use cryptorun_core::scope::{ScopeId, Tier};
-use cryptorun_core::session::worker_name;
-use cryptorun_core::time::Millis;
+use cryptorun_core::controller::directive::{Directive, DirectivePeer};
+use cryptorun_core::model::scope::{ScopeId, Tier};
+use cryptorun_core::model::session::worker_name;
+use cryptorun_core::types::link_stats::{Path, PathMonitor};
+use cryptorun_core::types::region::RegionName;
+use cryptorun_core::types::time::Millis;
 use cryptorun_platform::clock::{BootTime, Clock};
 use cryptorun_platform::framed::Target;
 use cryptorun_platform::net::{CallError, Duplex, Peers};
@@ -245,8 +245,8 @@ fn micros(duration: Duration) -> u64 {
 #[cfg(test)]
 pub(crate) mod tests {
     use super::*;
-    use cryptorun_core::session::WorkerAddresses;
-    use cryptorun_core::time::WallTime;
+    use cryptorun_core::model::session::WorkerAddresses;
+    use cryptorun_core::types::time::WallTime;
     use cryptorun_platform::clock::ManualClock;
     use cryptorun_platform::net::NoPeers;
 

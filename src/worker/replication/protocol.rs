@@ -8,11 +8,11 @@
 
 use crate::fenced_log::record::{Header, Record, decode_header};
 use bytes::Bytes;
-use cryptorun_core::position::Position;
-use cryptorun_core::region::RegionName;
-use cryptorun_core::scope::ScopeId;
-use cryptorun_core::time::WallTime;
-use cryptorun_core::token::Token;
+use cryptorun_core::model::scope::ScopeId;
+use cryptorun_core::types::position::Position;
+use cryptorun_core::types::region::RegionName;
+use cryptorun_core::types::time::WallTime;
+use cryptorun_core::types::token::Token;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 

@@ -19,7 +19,7 @@ use crate::validation::Validator;
 use async_trait::async_trait;
 use bytes::Bytes;
 use cryptorun_client::session::state::SessionState;
-use cryptorun_core::scope::ScopeId;
+use cryptorun_core::model::scope::ScopeId;
 use cryptorun_platform::clock::Clock;
 use cryptorun_platform::identity::Class;
 use cryptorun_platform::net::{Duplex, Peer, Service, ServiceError};
@@ -113,7 +113,7 @@ impl DataService {
     async fn records(
         &self,
         sink: &Sink,
-        after: cryptorun_core::position::Position,
+        after: cryptorun_core::types::position::Position,
     ) -> Result<Bytes, ServiceError> {
         let head = |sink: &Sink| self.head(sink, &sink.view());
         match sink.read(after, ANSWER_BYTES_MAX).await {

@@ -10,7 +10,7 @@ use crate::access::tests::{directive, id, session};
 use crate::fenced_log::fence::tests::{Host, Kept, with_a_past};
 use async_trait::async_trait;
 use bytes::Bytes;
-use cryptorun_core::directive::Directive;
+use cryptorun_core::controller::directive::Directive;
 use cryptorun_platform::disk::Keep;
 use cryptorun_platform::identity::{Class, SpiffeId};
 use cryptorun_platform::net::{CallError, Duplex, Peer, Peers, Service};

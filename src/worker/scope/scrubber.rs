@@ -8,7 +8,7 @@ use crate::fenced_log::store::StoreFault;
 use crate::ingest::pace::doubled;
 use crate::replication::protocol::{self, ROWS, RowsRequest};
 use crate::validation::{LOCAL_SCRUB_EVERY, Others, StoredPart, Validator, rest_for};
-use cryptorun_core::region::RegionName;
+use cryptorun_core::types::region::RegionName;
 use cryptorun_platform::boxed;
 use cryptorun_platform::clock::Clock;
 use std::sync::Arc;

@@ -4,7 +4,7 @@
 //! its other keys.
 
 use crate::hot::ConflictPolicy;
-use cryptorun_core::time::Millis;
+use cryptorun_core::types::time::Millis;
 use cryptorun_platform::settings::Reader;
 use std::path::Path;
 

@@ -5,9 +5,9 @@ use crate::assignment::KnownAssignment;
 use crate::ingest::model::{Source, VenueId};
 use crate::ingest::settings::VenueSettings;
 use crate::symbol_map::SymbolMap;
-use cryptorun_core::config::market::Listing;
-use cryptorun_core::region::RegionName;
-use cryptorun_core::scope::{ScopeId, Tier};
+use cryptorun_core::model::config::market::Listing;
+use cryptorun_core::model::scope::{ScopeId, Tier};
+use cryptorun_core::types::region::RegionName;
 use cryptorun_platform::settings::{Reader, read_listing};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -123,7 +123,7 @@ fn sources(listing: &Listing) -> impl Iterator<Item = Source> {
 mod tests {
     use super::*;
     use crate::settings::read_worker_text;
-    use cryptorun_core::config::market::{Assignment, Market, VENUES};
+    use cryptorun_core::model::config::market::{Assignment, Market, VENUES};
 
     fn served(file: &str, known: Option<&KnownAssignment>) -> Vec<String> {
         let text = format!(

@@ -3,7 +3,7 @@
 use crate::backup::{BackupSettings, Destination};
 use crate::cold::bucket::{BucketSettings, Credentials, HAS_S3};
 use crate::fanout::Fanout;
-use cryptorun_core::region::RegionName;
+use cryptorun_core::types::region::RegionName;
 use cryptorun_fanout::{
     ClientCertificate, HAS_KAFKA, HAS_NATS, KafkaSettings, NatsLogin, NatsSettings, Target,
 };

@@ -1,7 +1,7 @@
 //! Damage to stored data from its discovery to its repair. Every repair is logged and counted here.
 
 use crate::lock;
-use cryptorun_core::checks::CheckResult;
+use cryptorun_core::model::checks::CheckResult;
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::sync::{Arc, Mutex};

@@ -7,8 +7,8 @@ mod table_logs;
 
 use super::StoredPart;
 use crate::assembly::testkit::{EAST, EU, Lab, REGIONS, WEST, cold, source, warm};
-use cryptorun_core::checks::{Check, CheckResult};
-use cryptorun_core::scope::ScopeId;
+use cryptorun_core::model::checks::{Check, CheckResult};
+use cryptorun_core::model::scope::ScopeId;
 use cryptorun_platform::disk::{self, Disk, SimDisk};
 use std::path::{Path, PathBuf};
 

@@ -186,9 +186,9 @@ fn take_row(take: &mut FieldReader<'_>) -> Result<Candle, RecordError> {
 pub(crate) mod tests {
     use super::*;
     use crate::fenced_log::record::{Kind, decode_header};
-    use cryptorun_core::position::Position;
-    use cryptorun_core::time::WallTime;
-    use cryptorun_core::token::Token;
+    use cryptorun_core::types::position::Position;
+    use cryptorun_core::types::time::WallTime;
+    use cryptorun_core::types::token::Token;
     use proptest::prelude::*;
 
     pub(crate) fn row(symbol: &str, minute: u64, close: i64) -> Candle {

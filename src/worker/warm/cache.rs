@@ -7,8 +7,8 @@
 use crate::fenced_log::sqlite::RowObserver;
 use crate::ingest::model::Source;
 use crate::warm::candle::Candle;
-use cryptorun_core::position::Position;
-use cryptorun_core::token::Token;
+use cryptorun_core::types::position::Position;
+use cryptorun_core::types::token::Token;
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

@@ -17,7 +17,7 @@
 //! Deliberately absent: clocks, disks, leases. Time is what the watermark says.
 
 use crate::quality;
-use cryptorun_core::time::WallTime;
+use cryptorun_core::types::time::WallTime;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 

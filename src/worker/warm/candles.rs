@@ -13,7 +13,7 @@ use crate::warm::extent::Extents;
 use crate::warm::isolated_writer::IsolatedRows;
 use crate::warm::store::{CandleStore, CandleTable, Digest};
 use cryptorun_client::session::state::ClockState;
-use cryptorun_core::position::Position;
+use cryptorun_core::types::position::Position;
 use cryptorun_platform::boxed;
 use cryptorun_platform::spawn::Spawn;
 use std::ops::Range;

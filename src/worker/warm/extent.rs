@@ -9,7 +9,7 @@ use crate::ingest::sequence::TradeMark;
 use crate::quality::Hole;
 use crate::warm::candle::{Candle, CandleState};
 use crate::warm::store::CandleStore;
-use cryptorun_core::position::Position;
+use cryptorun_core::types::position::Position;
 use std::collections::BTreeMap;
 
 /// Quarantined rows that are listed. The proofs stand still during a quarantine, so they cast doubt on the others.

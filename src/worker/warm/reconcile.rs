@@ -13,9 +13,9 @@ use crate::warm::batch::Batch;
 use crate::warm::candle::{Candle, UnionResult, of_trades, settle};
 use crate::warm::candles::Candles;
 use bytes::Bytes;
-use cryptorun_core::position::Hash;
-use cryptorun_core::region::RegionName;
-use cryptorun_core::time::WallTime;
+use cryptorun_core::types::position::Hash;
+use cryptorun_core::types::region::RegionName;
+use cryptorun_core::types::time::WallTime;
 use std::collections::BTreeMap;
 use std::time::Duration;
 

@@ -25,8 +25,8 @@ use crate::warm::cache::Cache;
 use crate::warm::candle::Candle;
 use crate::warm::damage::{Damage, DamagedRow, Flaw};
 use cryptorun_client::session::state::ClockState;
-use cryptorun_core::position::{Hash, Position};
-use cryptorun_core::token::Token;
+use cryptorun_core::types::position::{Hash, Position};
+use cryptorun_core::types::token::Token;
 use ids::ids_table;
 use rusqlite::{Connection, OptionalExtension, Transaction, params};
 use std::ops::Range;
@@ -524,8 +524,8 @@ mod tests {
         let mut store = CandleStore::in_memory().unwrap();
         apply(&mut store, &records);
         let (before, ids) = (store.digest().unwrap(), store.ids().unwrap());
-        let proofs =
-            Proofs::new([].into()).with_expired_before(cryptorun_core::time::WallTime(600_000));
+        let proofs = Proofs::new([].into())
+            .with_expired_before(cryptorun_core::types::time::WallTime(600_000));
         let expiring = Batch {
             proofs: proofs.encode(),
             ..batch(token(), records[2].1, Kind::Heartbeat, vec![])

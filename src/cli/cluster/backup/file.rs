@@ -6,8 +6,8 @@
 
 use crate::failure::Failure;
 use crate::lines::{Chain, file_error};
-use cryptorun_core::audit::AuditEntry;
-use cryptorun_core::position::Hash;
+use cryptorun_core::model::audit::AuditEntry;
+use cryptorun_core::types::position::Hash;
 use cryptorun_core::wire::Backup;
 use serde::{Deserialize, Serialize};
 use std::fs::File;
@@ -92,9 +92,9 @@ pub fn read_from(from: impl BufRead, path: &Path) -> Result<BackupFile, Failure>
 mod tests {
     use super::*;
     use crate::lines::Writer;
-    use cryptorun_core::config::ClusterId;
-    use cryptorun_core::position::Position;
-    use cryptorun_core::time::Stamp;
+    use cryptorun_core::model::config::ClusterId;
+    use cryptorun_core::types::position::Position;
+    use cryptorun_core::types::time::Stamp;
 
     fn header() -> Backup {
         Backup {

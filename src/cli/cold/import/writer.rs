@@ -6,7 +6,7 @@ use crate::context::Context;
 use crate::failure::Failure;
 use bytes::Bytes;
 use cryptorun_archive::responses::ImportProgress;
-use cryptorun_core::scope::ScopeId;
+use cryptorun_core::model::scope::ScopeId;
 use serde::de::DeserializeOwned;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};

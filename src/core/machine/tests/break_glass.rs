@@ -1,12 +1,12 @@
 //! One person is awake and breaks the glass: it moves, everybody learns of it, and somebody looks at it.
 
 use super::world::World;
-use crate::command::{Answer, BreakGlass, Command, Outcome, ReviewGlass};
-use crate::notify::Event;
-use crate::notify::due::notices;
-use crate::promotion::PromotionId;
-use crate::scope::Mode;
-use crate::time::Millis;
+use crate::machine::notify::due::notices;
+use crate::model::command::{Answer, BreakGlass, Command, Outcome, ReviewGlass};
+use crate::model::notify::Event;
+use crate::model::promotion::PromotionId;
+use crate::model::scope::Mode;
+use crate::types::time::Millis;
 
 const EAST: &str = "us-east-1";
 

@@ -2,13 +2,15 @@
 //! not. Over worlds in which several things are wrong at once.
 
 use super::world::{World, warm};
-use crate::command::{Command, PauseScope, SetLink, Unpause};
-use crate::decide::{self, Change, Choice, Decision, MoveRequest, Requester, Verdict};
-use crate::people::Actor;
-use crate::promotion::Kind;
-use crate::region::{Link, RegionName};
-use crate::scope::Mode;
-use crate::time::Millis;
+use crate::machine::decide::{self, MoveRequest, Requester};
+use crate::model::change::Change;
+use crate::model::command::{Command, PauseScope, SetLink, Unpause};
+use crate::model::decision::{Choice, Decision, Verdict};
+use crate::model::promotion::Kind;
+use crate::model::scope::Mode;
+use crate::model::users::Actor;
+use crate::types::region::{Link, RegionName};
+use crate::types::time::Millis;
 use proptest::prelude::*;
 
 const HOLDER: &str = "us-east-1";

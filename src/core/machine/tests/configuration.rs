@@ -1,16 +1,16 @@
 //! The configuration is changed by people together, and by nobody alone.
 
 use super::world::{World, warm};
-use crate::command::{Answer, Outcome};
-use crate::config::ClusterConfig;
-use crate::config::edit::Edit;
-use crate::notify::{Driver, Way};
-use crate::people::{Grant, Person, Role};
-use crate::promotion::{Outcome as End, PromotionId, State};
-use crate::refusal::Refusal;
-use crate::rules::{self, Change, RuleId};
-use crate::scope::{Mode, ScopeId};
-use crate::time::Millis;
+use crate::model::command::{Answer, Outcome};
+use crate::model::config::ClusterConfig;
+use crate::model::config::edit::Edit;
+use crate::model::notify::{Driver, Way};
+use crate::model::promotion::{Outcome as End, PromotionId, State};
+use crate::model::refusal::Refusal;
+use crate::model::rules::{self, Change, RuleId};
+use crate::model::scope::{Mode, ScopeId};
+use crate::model::users::{Grant, Person, Role};
+use crate::types::time::Millis;
 
 pub(super) fn config(world: &World) -> ClusterConfig {
     world.machine.cluster().unwrap().config.clone()
@@ -128,7 +128,7 @@ fn nobody_is_locked_out_and_no_data_leaves_by_an_edit() {
     });
     assert!(one_left.contains("1 may approve for warm/global, which needs 2"), "{one_left}");
     assert!(refused(|_| {}).contains("nothing would change"));
-    let eu = ScopeId::new(crate::scope::Tier::Warm, "eu");
+    let eu = ScopeId::new(crate::model::scope::Tier::Warm, "eu");
     let (was, mut moved) = (config(&world), config(&world));
     moved.scopes.get_mut(&eu).unwrap().members.push("us-east-1".into());
     let edits = was.edits_to(&moved).unwrap();
@@ -172,10 +172,10 @@ fn the_audit_holds_no_address_that_lets_somebody_in() {
 #[test]
 fn a_scope_is_added_while_the_cluster_runs() {
     let mut world = World::current(Mode::Approve);
-    let cold = ScopeId::new(crate::scope::Tier::Cold, "global");
+    let cold = ScopeId::new(crate::model::scope::Tier::Cold, "global");
     let new = |config: &mut ClusterConfig| {
         let policy = config.scopes.values().next().unwrap().clone();
-        config.scopes.insert(ScopeId::new(crate::scope::Tier::Cold, "global"), policy);
+        config.scopes.insert(ScopeId::new(crate::model::scope::Tier::Cold, "global"), policy);
     };
     let edits = edits(&world, new);
     let mut lost = edits.clone();

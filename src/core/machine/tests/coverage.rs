@@ -1,11 +1,13 @@
 //! Ready means able: whose feed lacks a symbol of the scope is not asked for by choice.
 
 use super::world::{World, warm};
-use crate::decide::{Change, Choice, Decision, MoveRequest, PredicateName, Verdict, decide};
-use crate::promotion::Kind;
-use crate::report::{COVERS, WorkerReport};
-use crate::scope::Mode;
-use crate::time::Millis;
+use crate::machine::decide::{MoveRequest, decide};
+use crate::model::change::Change;
+use crate::model::decision::{Choice, Decision, PredicateName, Verdict};
+use crate::model::promotion::Kind;
+use crate::model::report::{COVERS, WorkerReport};
+use crate::model::scope::Mode;
+use crate::types::time::Millis;
 
 const EAST: &str = "us-east-1";
 const WEST: &str = "us-west-2";

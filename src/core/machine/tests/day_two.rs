@@ -1,24 +1,25 @@
 //! What comes after the first day: rule changes, members, preferences, and a cluster from a backup.
 
 use super::world::{World, warm};
-use crate::audit::AuditEntry;
-use crate::command::{
+use crate::machine::Machine;
+use crate::machine::backup;
+use crate::model::audit::AuditEntry;
+use crate::model::command::{
     Approve, ApproveRules, CancelRules, Command, DenyRules, Outcome, PreferLeader, ProposeRules,
     RequestPromotion, TurnedAway,
 };
-use crate::config::ClusterId;
-use crate::machine::Machine;
-use crate::people::Actor;
-use crate::position::Hash;
-use crate::promotion::{self, Kind, PromotionId};
-use crate::record::{Record, RecordKey};
-use crate::refusal::Refusal;
-use crate::region::RegionName;
-use crate::restore::{Act, Begin, Finish, NodeAddress, Progress, Restore, backup};
-use crate::rules::{self, Change, RuleId, State};
-use crate::scope::Mode;
-use crate::time::{Millis, Profile, Timing};
-use crate::token::Token;
+use crate::model::config::ClusterId;
+use crate::model::promotion::{self, Kind, PromotionId};
+use crate::model::record::{Record, RecordKey};
+use crate::model::refusal::Refusal;
+use crate::model::restore::{Act, Begin, Finish, NodeAddress, Progress, Restore};
+use crate::model::rules::{self, Change, RuleId, State};
+use crate::model::scope::Mode;
+use crate::model::users::Actor;
+use crate::types::position::Hash;
+use crate::types::region::RegionName;
+use crate::types::time::{Millis, Profile, Timing};
+use crate::types::token::Token;
 
 const R1: RuleId = RuleId(1);
 const OTHER: ClusterId = ClusterId(2);
@@ -28,7 +29,7 @@ fn east() -> RegionName {
     "us-east-1".into()
 }
 
-fn says(world: &mut World, who: &str, command: Command) -> crate::command::Answer {
+fn says(world: &mut World, who: &str, command: Command) -> crate::model::command::Answer {
     world.propose(Actor::Person(who.into()), command).answer
 }
 
@@ -127,7 +128,10 @@ fn finish(parts: u32) -> Command {
 }
 
 /// Restores into the place of a cluster that is gone.
-fn restore(world: &mut World, (begin, records): &(Begin, Vec<Record>)) -> crate::command::Answer {
+fn restore(
+    world: &mut World,
+    (begin, records): &(Begin, Vec<Record>),
+) -> crate::model::command::Answer {
     world.lose_the_cluster();
     says(world, "root", act(Act::Begin(Box::new(begin.clone())))).unwrap();
     for (part, records) in records.chunks(7).enumerate() {

@@ -1,17 +1,20 @@
 //! Each class of `docs/detection.md` as the machine's own reports give it, and what tells it from its likes.
 
 use super::world::{World, warm};
-use crate::command::{Approve, Command, RequestPromotion};
-use crate::decide::{self, Change, Choice, MoveRequest, PredicateName, Requester, Verdict};
-use crate::diagnose::{Class, Diagnosis, Severity, diagnose, health, offset};
-use crate::offset::Offset;
-use crate::path::{Path, Reach};
-use crate::promotion::{Kind, Outcome, State};
-use crate::refusal::Refusal;
-use crate::region::RegionName;
-use crate::report::{Answers, DiskState, FeedState, RegionReport, WorkerReport};
-use crate::scope::Mode;
-use crate::time::{Millis, WallTime};
+use crate::machine::decide::{self, MoveRequest, Requester};
+use crate::machine::diagnose::{Class, Diagnosis, diagnose, health, offset};
+use crate::model::change::Change;
+use crate::model::command::{Approve, Command, RequestPromotion};
+use crate::model::decision::{Choice, PredicateName, Verdict};
+use crate::model::promotion::{Kind, Outcome, State};
+use crate::model::refusal::Refusal;
+use crate::model::report::{Answers, DiskState, FeedState, RegionReport, WorkerReport};
+use crate::model::scope::Mode;
+use crate::model::severity::Severity;
+use crate::types::clock_offset::Offset;
+use crate::types::link_stats::{Path, Reach};
+use crate::types::region::RegionName;
+use crate::types::time::{Millis, WallTime};
 
 const EAST: &str = "us-east-1";
 const WEST: &str = "us-west-2";
@@ -182,7 +185,7 @@ fn what_a_clock_in_quarantine_stamped_tells_no_age_until_it_was_right_for_a_minu
     };
     let told = |world: &World| {
         let (session, _) = world.machine.sink_of(&WEST.into(), &warm()).unwrap();
-        let all = crate::directive::for_session(&world.machine, &session.key);
+        let all = crate::controller::directive::for_session(&world.machine, &session.key);
         all.into_iter().find(|it| it.scope == warm()).unwrap().quarantined
     };
     assert!(age(&world) > Millis::mins(14) && told(&world).is_empty());

@@ -1,18 +1,20 @@
 //! A region is drained, worked on and taken back: people agree once, and nobody is woken.
 
 use super::world::{World, warm};
-use crate::command::{Answer, Command, Outcome, RestoreRegion};
-use crate::decide::{Change as ApplyContext, PredicateName};
-use crate::diagnose::{Class, Severity, diagnose};
-use crate::explain::explain;
-use crate::notify::due::notices;
-use crate::people::Actor;
-use crate::promotion::{self, Promotion, State};
-use crate::refusal::Refusal;
-use crate::region::RegionName;
-use crate::rules::{Change, RuleId};
-use crate::scope::Mode;
-use crate::time::Millis;
+use crate::controller::explain::explain;
+use crate::machine::diagnose::{Class, diagnose};
+use crate::machine::notify::due::notices;
+use crate::model::change::Change as ApplyContext;
+use crate::model::command::{Answer, Command, Outcome, RestoreRegion};
+use crate::model::decision::PredicateName;
+use crate::model::promotion::{self, Promotion, State};
+use crate::model::refusal::Refusal;
+use crate::model::rules::{Change, RuleId};
+use crate::model::scope::Mode;
+use crate::model::severity::Severity;
+use crate::model::users::Actor;
+use crate::types::region::RegionName;
+use crate::types::time::Millis;
 
 const EAST: &str = "us-east-1";
 const WEST: &str = "us-west-2";

@@ -1,14 +1,14 @@
 //! Interleavings that simulated runs found, told as stories of the machine alone.
 
 use super::world::{World, warm};
-use crate::command::{Approve, Command, Deny, EndSession, RequestPromotion};
-use crate::people::Actor;
-use crate::plan::Step;
-use crate::promotion::{Kind, Outcome, PromotionId, State, StepState};
-use crate::scope::{Mode, Phase};
-use crate::session::SessionKey;
-use crate::steps;
-use crate::time::Millis;
+use crate::controller::steps;
+use crate::model::command::{Approve, Command, Deny, EndSession, RequestPromotion};
+use crate::model::plan::Step;
+use crate::model::promotion::{Kind, Outcome, PromotionId, State, StepState};
+use crate::model::scope::{Mode, Phase};
+use crate::model::session::SessionKey;
+use crate::model::users::Actor;
+use crate::types::time::Millis;
 
 const P1: PromotionId = PromotionId(1);
 

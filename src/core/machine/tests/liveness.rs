@@ -1,14 +1,14 @@
 //! Every state of a scope has an exit: outages, limits on the controller, clean releases and ended grants.
 
 use super::world::{World, warm};
-use crate::application::IDLE;
-use crate::command::{Command, Deny, Release, RequestPromotion};
-use crate::people::Actor;
-use crate::plan::Step;
-use crate::promotion::{Kind, Outcome, Promotion, PromotionId, State, StepState};
-use crate::report::WorkerReport;
-use crate::scope::{Mode, ScopeId, Tier};
-use crate::time::Millis;
+use crate::model::application::IDLE;
+use crate::model::command::{Command, Deny, Release, RequestPromotion};
+use crate::model::plan::Step;
+use crate::model::promotion::{Kind, Outcome, Promotion, PromotionId, State, StepState};
+use crate::model::report::WorkerReport;
+use crate::model::scope::{Mode, ScopeId, Tier};
+use crate::model::users::Actor;
+use crate::types::time::Millis;
 
 const EAST: &str = "us-east-1";
 const WEST: &str = "us-west-2";
@@ -105,7 +105,7 @@ fn clean_release_lets_users_promote_at_once() {
         Release { session: lease.holder.clone(), scope: warm(), token: lease.token, end, keep_for };
     let actor = Actor::Worker(lease.holder.worker.to_string());
     world.propose(actor.clone(), Command::Release(release)).answer.unwrap();
-    let end = Command::EndSession(crate::command::EndSession { session: lease.holder });
+    let end = Command::EndSession(crate::model::command::EndSession { session: lease.holder });
     world.propose(actor, end).answer.unwrap();
     world.advance(Millis::secs(1));
     assert!(world.machine.promotions().is_empty(), "the controller waits for the worker's return");

@@ -1,21 +1,21 @@
 //! Ordinary operator actions and mistakes do not stop writes, and missed deadlines raise an alarm.
 
 use super::world::{World, config, warm};
-use crate::command::{
+use crate::machine::diagnose::{Class, Diagnosis, diagnose};
+use crate::machine::notify::due::notices;
+use crate::model::command::{
     Answer, Approve, Command, EndSession, Found, Initialize, OpenSession, Outcome, Release,
     RequestPromotion,
 };
-use crate::config::{CLUSTER_VERSION, ClusterId};
-use crate::diagnose::{Class, Diagnosis, diagnose};
-use crate::notify::Event;
-use crate::notify::due::notices;
-use crate::people::Actor;
-use crate::plan::Step;
-use crate::promotion::{self, Kind, State};
-use crate::refusal::Refusal;
-use crate::scope::Mode;
-use crate::session::{SessionKey, WorkerAddresses};
-use crate::time::Millis;
+use crate::model::config::{CLUSTER_VERSION, ClusterId};
+use crate::model::notify::Event;
+use crate::model::plan::Step;
+use crate::model::promotion::{self, Kind, State};
+use crate::model::refusal::Refusal;
+use crate::model::scope::Mode;
+use crate::model::session::{SessionKey, WorkerAddresses};
+use crate::model::users::Actor;
+use crate::types::time::Millis;
 
 const EAST: &str = "us-east-1";
 
@@ -205,7 +205,7 @@ fn stopped_worker_is_not_called_a_broken_link() {
     for region in [EAST, "us-west-2"] {
         world.says.insert(region.into(), |report| {
             let path = report.data.get_mut("eu-west-1").unwrap();
-            path.reach = crate::path::Reach::Down { for_ms: Millis::secs(20) };
+            path.reach = crate::types::link_stats::Reach::Down { for_ms: Millis::secs(20) };
         });
     }
     world.advance(Millis::secs(20));

@@ -4,14 +4,14 @@
 //! that tokens only grow and that the audit verifies; what needs true time is checked here.
 
 use super::world::{World, warm};
-use crate::command::{Approve, Command, Deny, RequestPromotion};
-use crate::explain;
-use crate::people::Actor;
-use crate::promotion::{Kind, PromotionId, State};
-use crate::region::{RegionName, SHIPPED_ALIASES};
-use crate::scope::Mode;
-use crate::steps;
-use crate::time::Millis;
+use crate::controller::explain;
+use crate::controller::steps;
+use crate::model::command::{Approve, Command, Deny, RequestPromotion};
+use crate::model::promotion::{Kind, PromotionId, State};
+use crate::model::scope::Mode;
+use crate::model::users::Actor;
+use crate::types::region::{RegionName, SHIPPED_ALIASES};
+use crate::types::time::Millis;
 use proptest::prelude::*;
 
 #[derive(Clone, Debug)]
@@ -243,7 +243,7 @@ fn what_waits_for_no_worker_is_proposed_at_once() {
 /// The far end of a cut cannot report when the leader is at the near one; the third region tells.
 #[test]
 fn a_cut_from_the_leaders_region_is_named_through_the_third() {
-    use crate::diagnose::{Class, diagnose};
+    use crate::machine::diagnose::{Class, diagnose};
     let mut world = World::running(Mode::Approve);
     let (a, b) = (region(0), region(2));
     let now = world.now;
@@ -258,7 +258,7 @@ fn a_cut_from_the_leaders_region_is_named_through_the_third() {
 /// Its node is gone and nobody reaches its worker, which still renews by another region's node.
 #[test]
 fn a_region_whose_worker_renews_is_not_lost() {
-    use crate::diagnose::{Class, diagnose};
+    use crate::machine::diagnose::{Class, diagnose};
     let mut world = World::running(Mode::Approve);
     let (hidden, now) = (region(0), world.now);
     for other in [region(1), region(2)] {
@@ -280,8 +280,8 @@ fn a_region_whose_worker_renews_is_not_lost() {
 /// it ended but its own sealed sink, so the lease's end alone must not finish a switchover.
 #[test]
 fn a_switchover_is_undone_when_its_holder_falls_silent_before_its_sink_is_sealed() {
-    use crate::plan::Step;
-    use crate::promotion::Outcome;
+    use crate::model::plan::Step;
+    use crate::model::promotion::Outcome;
     let mut world = World::running(Mode::Approve);
     let (from, others) = (world.scope().assigned.clone(), [region(1), region(2)]);
     let ask = RequestPromotion {

@@ -1,11 +1,11 @@
 //! Two ask for the same scope: when one of them has moved it, the other is over.
 
+use crate::machine::notify::due::notices;
 use crate::machine::tests::world::{World, warm};
-use crate::notify::Event;
-use crate::notify::due::notices;
-use crate::promotion::{Outcome, PromotionId, State};
-use crate::scope::Mode;
-use crate::time::Millis;
+use crate::model::notify::Event;
+use crate::model::promotion::{Outcome, PromotionId, State};
+use crate::model::scope::Mode;
+use crate::types::time::Millis;
 
 const EAST: &str = "us-east-1";
 const WEST: &str = "us-west-2";

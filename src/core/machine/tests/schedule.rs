@@ -1,12 +1,12 @@
 //! A switchover at a time: agreed to by day, gone by night, or missed and told.
 
 use super::world::{World, warm};
-use crate::command::{Answer, CancelRules, Command, Outcome, PauseScope, RestoreRegion};
-use crate::notify::due::notices;
-use crate::rules::{Change, RuleId, State};
-use crate::schedule::WINDOW;
-use crate::scope::Mode;
-use crate::time::Millis;
+use crate::machine::notify::due::notices;
+use crate::model::command::{Answer, CancelRules, Command, Outcome, PauseScope, RestoreRegion};
+use crate::model::rules::{Change, RuleId, State};
+use crate::model::schedule::WINDOW;
+use crate::model::scope::Mode;
+use crate::types::time::Millis;
 
 const EAST: &str = "us-east-1";
 const WEST: &str = "us-west-2";

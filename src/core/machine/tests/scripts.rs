@@ -2,12 +2,14 @@
 //! recorded below each command. `CRYPTORUN_RECORD=1 cargo test -p cryptorun-core scripts` writes it anew.
 
 use super::world::{World, warm};
-use crate::command::{Approve, Cancel, Command, Deny, PauseScope, RequestPromotion, Unpause};
-use crate::explain;
-use crate::promotion::PromotionId;
-use crate::region::RegionName;
-use crate::scope::Mode;
-use crate::time::Millis;
+use crate::controller::explain;
+use crate::model::command::{
+    Approve, Cancel, Command, Deny, PauseScope, RequestPromotion, Unpause,
+};
+use crate::model::promotion::PromotionId;
+use crate::model::scope::Mode;
+use crate::types::region::RegionName;
+use crate::types::time::Millis;
 use std::fmt::Write as _;
 
 /// Runs a script's commands one block at a time; a block ends with `----`, its output follows.

@@ -5,7 +5,7 @@
 //! hashes masked. `CRYPTORUN_GOLDEN=write` appends the missing lines. A reworded sentence therefore shows
 //! up as a new line beside the old one: that is a format change, and needs a new cluster version.
 
-use crate::audit::AuditEntry;
+use crate::model::audit::AuditEntry;
 use std::collections::BTreeSet;
 use std::io::Write;
 use std::sync::{LazyLock, Mutex};

@@ -1,10 +1,10 @@
 //! Several workers in one region.
 
-use crate::directive::{self, Want};
+use crate::controller::directive::{self, Want};
 use crate::machine::tests::world::{World, warm};
-use crate::scope::Mode;
-use crate::session::SessionKey;
-use crate::time::Millis;
+use crate::model::scope::Mode;
+use crate::model::session::SessionKey;
+use crate::types::time::Millis;
 
 const EAST: &str = "us-east-1";
 const WEST: &str = "us-west-2";

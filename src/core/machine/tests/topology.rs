@@ -2,15 +2,15 @@
 
 use super::configuration::{ask, config, edits};
 use super::world::{self, World, warm};
-use crate::command::{Command, Found, Outcome, codec};
-use crate::config::market::{Assignment, Listing};
-use crate::config::{ClusterConfig, ClusterId, RegionConfig};
-use crate::people::Actor;
-use crate::refusal::Refusal;
-use crate::region::RegionName;
-use crate::rules::Change;
-use crate::scope::Mode;
-use crate::time::Millis;
+use crate::model::command::{Command, Found, Outcome, codec};
+use crate::model::config::market::{Assignment, Listing};
+use crate::model::config::{ClusterConfig, ClusterId, RegionConfig};
+use crate::model::refusal::Refusal;
+use crate::model::rules::Change;
+use crate::model::scope::Mode;
+use crate::model::users::Actor;
+use crate::types::region::RegionName;
+use crate::types::time::Millis;
 
 fn listing(symbols: &[&str]) -> Listing {
     let symbols = symbols.iter().map(|symbol| symbol.parse().unwrap()).collect();

@@ -1,16 +1,19 @@
 //! What the results of workers' checks do to promotions, diagnoses and the audit log.
 
 use super::world::{World, warm};
-use crate::checks::{Check, CheckResult, Validated, is_verified};
-use crate::command::{AuditDataAct, Command, Outcome};
-use crate::decide::{Choice, MoveRequest, decide};
-use crate::diagnose::{Class, Diagnosis, Severity, diagnose};
-use crate::people::Actor;
-use crate::promotion::{self, Kind, PromotionId, State};
-use crate::report::{ScopeReport, WorkerReport};
-use crate::scope::Mode;
-use crate::time::Millis;
-use crate::wire::DataAct;
+use crate::machine::decide::{MoveRequest, decide};
+use crate::machine::diagnose::is_verified;
+use crate::machine::diagnose::{Class, Diagnosis, diagnose};
+use crate::model::checks::{Check, CheckResult, Validated};
+use crate::model::command::{AuditDataAct, Command, Outcome};
+use crate::model::data_act::DataAct;
+use crate::model::decision::Choice;
+use crate::model::promotion::{self, Kind, PromotionId, State};
+use crate::model::report::{ScopeReport, WorkerReport};
+use crate::model::scope::Mode;
+use crate::model::severity::Severity;
+use crate::model::users::Actor;
+use crate::types::time::Millis;
 
 const EAST: &str = "us-east-1";
 const WEST: &str = "us-west-2";
@@ -145,7 +148,7 @@ fn a_promotion_waits_until_the_caches_are_dropped() {
     let id = start_switchover(&mut world);
     world.advance(Millis::secs(10));
     let step = world.machine.promotions()[&id].current().map(|record| record.step);
-    assert_eq!(step, Some(crate::plan::Step::InvalidateCaches));
+    assert_eq!(step, Some(crate::model::plan::Step::InvalidateCaches));
     assert_eq!(world.holder(), Some(WEST.into()), "writes do not wait");
     world.worker_says.insert(EAST.into(), passes);
     world.advance(Millis::secs(3));

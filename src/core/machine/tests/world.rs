@@ -3,30 +3,31 @@
 //! Workers are obedient models: they renew, follow their directives at once and keep a chain of
 //! empty batches. Every applied entry is checked for what `machine.rs` promises.
 
-use crate::chain::Chain;
-use crate::command::{
+use crate::controller::directive::{self, HandOver, Want};
+use crate::controller::steps;
+use crate::machine::notify::due;
+use crate::machine::{Applied, Machine};
+use crate::model::command::{
     Answer, Approve, ApproveRules, Command, Entry, Found, Handover, OpenSession, Outcome,
     ProposeRules, Renew, Report, RequestPromotion,
 };
-use crate::config::{CLUSTER_VERSION, ClusterConfig, ClusterId, Limits, RegionConfig};
-use crate::decide::Verdict;
-use crate::directive::{self, HandOver, Want};
-use crate::held_leases::HeldLeases;
-use crate::machine::{Applied, Machine};
-use crate::notify::{self, Notify};
-use crate::path::Path;
-use crate::people::{Actor, Grant, OperatorId, Person, Role as PersonRole};
-use crate::position::Position;
-use crate::promotion::{Kind, PromotionId};
-use crate::reconcile::{End, Fates, ReconcileResult};
-use crate::region::{RegionName, SHIPPED_ALIASES};
-use crate::report::{RegionReport, ScopeReport, Sealed, WorkerReport};
-use crate::rules::{Change, RuleId};
-use crate::scope::{Mode, PartitionWrites, Role, ScopeId, ScopePolicy, Tier};
-use crate::session::{SessionKey, WorkerAddresses};
-use crate::steps;
-use crate::time::{LogTime, Millis, Profile, Stamp, Timing, WallTime};
-use crate::token::Token;
+use crate::model::config::{CLUSTER_VERSION, ClusterConfig, ClusterId, Limits, RegionConfig};
+use crate::model::decision::Verdict;
+use crate::model::held_leases::HeldLeases;
+use crate::model::notify::{self, Notify};
+use crate::model::promotion::{Kind, PromotionId};
+use crate::model::reconcile::{End, Fates, ReconcileResult};
+use crate::model::report::{RegionReport, ScopeReport, Sealed, WorkerReport};
+use crate::model::rules::{Change, RuleId};
+use crate::model::scope::{Mode, PartitionWrites, Role, ScopeId, ScopePolicy, Tier};
+use crate::model::session::{SessionKey, WorkerAddresses};
+use crate::model::users::{Actor, Grant, OperatorId, Person, Role as PersonRole};
+use crate::types::chain::Chain;
+use crate::types::link_stats::Path;
+use crate::types::position::Position;
+use crate::types::region::{RegionName, SHIPPED_ALIASES};
+use crate::types::time::{LogTime, Millis, Profile, Stamp, Timing, WallTime};
+use crate::types::token::Token;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -319,8 +320,8 @@ impl World {
             self.audited = self.machine.audit_start().end;
         }
         let recent = self.machine.recent_promotions(notify::RELEVANT);
-        let due = notify::due::calls_about(&self.machine, recent);
-        assert_eq!(notify::due::calls(&self.machine), due, "nobody is forgotten");
+        let due = due::calls_about(&self.machine, recent);
+        assert_eq!(due::calls(&self.machine), due, "nobody is forgotten");
         self.check_tokens();
         applied
     }
@@ -346,7 +347,7 @@ impl World {
         let new: Vec<_> =
             self.machine.audit().range(self.audited.seq + 1..).map(|(_, e)| e.clone()).collect();
         new.iter().filter(|_| !self.is_random).for_each(super::sentences::check);
-        let end = crate::audit::verify(self.audited, &new);
+        let end = crate::model::audit::verify(self.audited, &new);
         assert_eq!(end, Ok(self.machine.audit_head().end), "the audit chain verifies");
         self.audited = self.machine.audit_head().end;
     }
@@ -469,7 +470,7 @@ impl World {
                 worker.first_visible = None;
                 worker.highest = worker.highest.max(token);
                 if let Some(token) = leases.relinquish(&self.id) {
-                    let release = crate::command::Release {
+                    let release = crate::model::command::Release {
                         session: leases.session().clone(),
                         scope: self.id.clone(),
                         token,
@@ -607,7 +608,7 @@ impl World {
     }
 
     /// The scope of these worlds.
-    pub fn scope(&self) -> &crate::scope::Scope {
+    pub fn scope(&self) -> &crate::model::scope::Scope {
         &self.machine.scopes()[&self.id]
     }
 
@@ -616,7 +617,7 @@ impl World {
         self.machine.live_lease(&self.id).map(|_| self.scope().assigned.clone())
     }
 
-    pub fn by(&mut self, person: &str, command: Command) -> crate::command::Answer {
+    pub fn by(&mut self, person: &str, command: Command) -> crate::model::command::Answer {
         let answer = self.propose(Actor::Person(person.into()), command).answer;
         self.context();
         answer
@@ -709,7 +710,7 @@ impl Worker {
     }
 
     /// Cuts what lies beyond the next epoch's start, then follows.
-    fn follow(&mut self, source: Worker, token: Token, history: &[crate::scope::Epoch]) {
+    fn follow(&mut self, source: Worker, token: Token, history: &[crate::model::scope::Epoch]) {
         let next = history.iter().find(|epoch| epoch.token > self.token);
         if let Some(cut) = next.map(|epoch| epoch.start).filter(|start| self.end.seq > start.seq) {
             self.chain.retain(|seq, _| *seq <= cut.seq);
@@ -722,14 +723,18 @@ impl Worker {
 }
 
 /// Directives of every session that is known.
-fn told(machine: &Machine) -> Vec<Vec<crate::directive::Directive>> {
-    machine.sessions().keys().map(|key| crate::directive::for_session(machine, key)).collect()
+fn told(machine: &Machine) -> Vec<Vec<crate::controller::directive::Directive>> {
+    machine
+        .sessions()
+        .keys()
+        .map(|key| crate::controller::directive::for_session(machine, key))
+        .collect()
 }
 
 impl Machine {
     /// Removes a record, as a store would.
-    fn forget_record(&mut self, key: &crate::record::RecordKey) {
-        use crate::record::RecordKey as Key;
+    fn forget_record(&mut self, key: &crate::model::record::RecordKey) {
+        use crate::model::record::RecordKey as Key;
         match key {
             Key::Clock | Key::AuditHead => {}
             Key::Cluster => self.cluster = None,
@@ -766,6 +771,6 @@ impl Machine {
 
 /// A restore that begins anew starts the audit anew with it.
 fn is_begin(command: &Command) -> bool {
-    use crate::restore::Act;
+    use crate::model::restore::Act;
     matches!(command, Command::Restore(restore) if matches!(restore.act, Act::Begin(_)))
 }

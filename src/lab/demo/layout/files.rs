@@ -2,7 +2,7 @@
 
 use super::{CLUSTER, DemoOptions, Lab, SERVICE, Site, VenuePorts};
 use crate::demo::DemoError;
-use cryptorun_core::scope::Tier;
+use cryptorun_core::model::scope::Tier;
 use std::net::SocketAddr;
 use std::path::Path;
 
@@ -55,7 +55,7 @@ impl Lab {
             .sites
             .iter()
             .map(|site| {
-                let aliases = cryptorun_core::region::SHIPPED_ALIASES
+                let aliases = cryptorun_core::types::region::SHIPPED_ALIASES
                     .iter()
                     .find(|(name, _)| *name == site.name)
                     .map_or(String::new(), |(_, aliases)| aliases.join(", "));

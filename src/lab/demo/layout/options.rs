@@ -5,8 +5,8 @@ use crate::demo::DemoError;
 use crate::netns::Namespaces;
 use crate::protocol::Exchange;
 use crate::venue::{MarketShape, PAIRS, Standing};
-use cryptorun_core::scope::Tier;
-use cryptorun_core::time::{Millis, Profile, Timing};
+use cryptorun_core::model::scope::Tier;
+use cryptorun_core::types::time::{Millis, Profile, Timing};
 use std::path::PathBuf;
 use std::time::Duration;
 

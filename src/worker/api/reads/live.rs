@@ -14,7 +14,7 @@ use axum::http::HeaderMap;
 use axum::response::sse::{Event, KeepAlive, Sse};
 use axum::response::{IntoResponse, Response};
 use candles::CandleWatch;
-use cryptorun_core::scope::{ScopeId, Tier};
+use cryptorun_core::model::scope::{ScopeId, Tier};
 use cryptorun_platform::net::Peer;
 use cursor::{Cursor, Progress, RecordMark, TradeMark};
 use futures_util::stream::{self, StreamExt};

@@ -9,7 +9,7 @@ use crate::ingest::model::Trade;
 use cryptorun_archive::import::batch::import_id;
 use cryptorun_archive::responses::{DataCandle, DataCandles, DataFactors, DataTrades};
 use cryptorun_archive::version::ImportNote;
-use cryptorun_core::quality::Quality;
+use cryptorun_core::types::quality::Quality;
 use cryptorun_core::wire::{Candles as WarmCandles, CoverageState, SourceCoverage};
 use futures_util::StreamExt;
 use serde::de::DeserializeOwned;

@@ -4,8 +4,8 @@ use super::quality::{candles, get, history, import};
 use super::*;
 use crate::assembly::testkit::{REGIONS, START_MS, WEST, source, warm};
 use cryptorun_archive::responses::{DataCandles, DataTrades};
-use cryptorun_core::checks::Check;
-use cryptorun_core::quality::Quality;
+use cryptorun_core::model::checks::Check;
+use cryptorun_core::types::quality::Quality;
 use cryptorun_core::wire::{Candles as WarmCandles, CoverageState, SourceCoverage};
 
 const BTC: &str = "BTC/USD";

@@ -10,7 +10,7 @@
 use super::{BucketSettings, Credentials};
 use crate::cold::storage::{ObjectInfo, PART_BYTES, Storage, found};
 use async_trait::async_trait;
-use cryptorun_core::time::WallTime;
+use cryptorun_core::types::time::WallTime;
 use cryptorun_platform::segments::Owner;
 use futures_util::TryStreamExt;
 use object_store::aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey, AwsCredential};

@@ -6,7 +6,7 @@ use super::{BucketSettings, Credentials};
 use crate::cold::folder::Folder;
 use crate::cold::storage::PART_BYTES;
 use cryptorun_archive::version::DataFile;
-use cryptorun_core::position::Hash;
+use cryptorun_core::types::position::Hash;
 use cryptorun_platform::segments::Owner;
 use fake_store::{Behaviour, FakeStore};
 use std::io::{self, BufRead, BufReader, Write};

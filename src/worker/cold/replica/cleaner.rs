@@ -15,8 +15,8 @@ use crate::fenced_log::sqlite::RECORDS_KEPT;
 use crate::fenced_log::store::{Store as _, StoreError};
 use crate::replication::protocol::{self, POSITION, PositionRequest};
 use cryptorun_archive::version::DataFile;
-use cryptorun_core::region::RegionName;
-use cryptorun_core::time::WallTime;
+use cryptorun_core::types::region::RegionName;
+use cryptorun_core::types::time::WallTime;
 use std::collections::BTreeSet;
 use std::time::Duration;
 

@@ -1,7 +1,7 @@
 //! History files that were found damaged or gone, and their repair: logged, counted, and kept for the SLO.
 
 use cryptorun_archive::version::DataFile;
-use cryptorun_core::scope::ScopeId;
+use cryptorun_core::model::scope::ScopeId;
 use cryptorun_platform::clock::{BootTime, Clock};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

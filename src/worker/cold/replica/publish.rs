@@ -11,8 +11,8 @@ use crate::validation::StoredPart;
 use bytes::Bytes;
 use cryptorun_archive::checkpoint;
 use cryptorun_archive::version::DataFile;
-use cryptorun_core::position::Hash;
-use cryptorun_core::time::WallTime;
+use cryptorun_core::types::position::Hash;
+use cryptorun_core::types::time::WallTime;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 

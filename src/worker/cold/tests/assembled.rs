@@ -4,9 +4,9 @@ use crate::assembly::testkit::{EAST, EU, Lab, WEST, cold};
 use crate::cold::import::{BatchImportError, Work};
 use crate::cold::replica::damage::DamageTotals;
 use crate::run::StartError;
-use cryptorun_core::checks::{Check, CheckResult};
-use cryptorun_core::report::ScopeReport;
-use cryptorun_core::slo::Objective;
+use cryptorun_core::model::checks::{Check, CheckResult};
+use cryptorun_core::model::report::ScopeReport;
+use cryptorun_core::model::slo::Objective;
 use cryptorun_platform::disk::{self, Disk};
 use std::path::{Path, PathBuf};
 

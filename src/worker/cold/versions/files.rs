@@ -12,8 +12,8 @@ use crate::fenced_log::sqlite::SqliteStore;
 use crate::fenced_log::store::StoreError;
 use cryptorun_archive::schema;
 use cryptorun_archive::version::{DataFile, TableSettings, Version};
-use cryptorun_core::position::Hash;
-use cryptorun_core::time::WallTime;
+use cryptorun_core::types::position::Hash;
+use cryptorun_core::types::time::WallTime;
 use rusqlite::{Connection, OptionalExtension, Row, Transaction, params};
 use std::ops::Range;
 

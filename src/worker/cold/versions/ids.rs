@@ -7,8 +7,8 @@ use crate::fenced_log::sqlite::RowObserver;
 use crate::fenced_log::store::StoreError;
 use crate::ingest::ids::IdSet;
 use crate::ingest::model::{IdRange, Source, Symbol};
-use cryptorun_core::position::Position;
-use cryptorun_core::token::Token;
+use cryptorun_core::types::position::Position;
+use cryptorun_core::types::token::Token;
 use cryptorun_core::wire::IdSpan;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -121,7 +121,7 @@ impl VersionStore {
         };
         let count = self.last(TRADES)?.map_or(0, |last| last.version.number + 1);
         let times = read().map_err(|source| self.failed(source))?.into_iter();
-        let at = |since: i64| cryptorun_core::time::WallTime(since.cast_unsigned());
+        let at = |since: i64| cryptorun_core::types::time::WallTime(since.cast_unsigned());
         times.filter_map(|since| self.last_at(TRADES, count, at(since)).transpose()).collect()
     }
 }

@@ -3,7 +3,7 @@
 use super::{Entry, VersionStore, entry, put_derived, selected};
 use crate::fenced_log::sqlite::{self, Checksummed, UNDO_KEPT, corrupt};
 use crate::fenced_log::store::StoreError;
-use cryptorun_core::position::Hash;
+use cryptorun_core::types::position::Hash;
 use rusqlite::{Connection, Transaction, params};
 
 const VERSION: Checksummed = Checksummed { table: "version", partition: None };

@@ -4,8 +4,8 @@
 use super::VersionTable;
 use crate::fenced_log::sqlite::SqliteStore;
 use crate::fenced_log::store::StoreError;
-use cryptorun_core::region::RegionName;
-use cryptorun_core::time::WallTime;
+use cryptorun_core::types::region::RegionName;
+use cryptorun_core::types::time::WallTime;
 use rusqlite::params;
 
 macro_rules! regions {

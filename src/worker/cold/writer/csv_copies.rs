@@ -6,9 +6,9 @@ use super::{TableWriter, WriterError};
 use crate::cold::versions::{Entry, IdsBySource, TableFile};
 use crate::cold::{TRADES, TRADES_CSV, day};
 use cryptorun_archive::version::{DataFile, VersionNotes};
-use cryptorun_core::checks::CHECKS_SINCE;
-use cryptorun_core::time::WallTime;
-use cryptorun_core::token::Token;
+use cryptorun_core::model::checks::CHECKS_SINCE;
+use cryptorun_core::types::time::WallTime;
+use cryptorun_core::types::token::Token;
 use std::collections::BTreeSet;
 use std::time::Duration;
 

@@ -10,7 +10,7 @@ use crate::cold::{CANDLES, INTERVALS, QUOTES};
 use cryptorun_archive::candles::TableCandle;
 use cryptorun_archive::intervals::Interval;
 use cryptorun_archive::{candles, intervals, quotes};
-use cryptorun_core::token::Token;
+use cryptorun_core::types::token::Token;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 

@@ -8,8 +8,8 @@ use crate::cold::{CANDLES, PARQUET_TABLES, TRADES, day};
 use crate::ingest::ids::IdSet;
 use cryptorun_archive::intervals::Interval;
 use cryptorun_archive::version::{DataFile, VersionNotes};
-use cryptorun_core::time::WallTime;
-use cryptorun_core::token::Token;
+use cryptorun_core::types::time::WallTime;
+use cryptorun_core::types::token::Token;
 
 /// Live trades wait while the ids of these days are collected.
 const DAYS_PER_STEP: usize = 7;

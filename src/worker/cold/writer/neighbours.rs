@@ -12,7 +12,7 @@ use cryptorun_archive::intervals::Interval;
 use cryptorun_archive::scan::{Scanner, Selection};
 use cryptorun_archive::trades::Trade;
 use cryptorun_archive::version::DataFile;
-use cryptorun_core::time::WallTime;
+use cryptorun_core::types::time::WallTime;
 use std::sync::Arc;
 
 impl TableWriter {

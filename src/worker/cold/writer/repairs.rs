@@ -12,10 +12,10 @@ use cryptorun_archive::file::FileError;
 use cryptorun_archive::import::batch::is_timed;
 use cryptorun_archive::trades::{self, Trade};
 use cryptorun_archive::version::{DataFile, VersionNotes};
-use cryptorun_core::checks::CHECKS_SINCE;
-use cryptorun_core::position::Hash;
-use cryptorun_core::time::WallTime;
-use cryptorun_core::token::Token;
+use cryptorun_core::model::checks::CHECKS_SINCE;
+use cryptorun_core::types::position::Hash;
+use cryptorun_core::types::time::WallTime;
+use cryptorun_core::types::token::Token;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 

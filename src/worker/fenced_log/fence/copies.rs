@@ -7,9 +7,9 @@ use crate::fenced_log::log::{ChainError, LogError};
 use crate::fenced_log::record::Header;
 use crate::fenced_log::store::{Page, Rows, StoreError};
 use bytes::Bytes;
-use cryptorun_core::position::Position;
-use cryptorun_core::scope::Epoch;
-use cryptorun_core::token::Token;
+use cryptorun_core::model::scope::Epoch;
+use cryptorun_core::types::position::Position;
+use cryptorun_core::types::token::Token;
 use cryptorun_platform::boxed;
 use std::sync::{Arc, Mutex, PoisonError};
 

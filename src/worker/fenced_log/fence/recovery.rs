@@ -8,7 +8,7 @@ use crate::fenced_log::store::{Store, StoreError, StoreFault};
 use crate::lock;
 use crate::validation::{Findings, StoredPart};
 use bytes::Bytes;
-use cryptorun_core::position::Position;
+use cryptorun_core::types::position::Position;
 use cryptorun_platform::boxed;
 use std::sync::{Arc, Mutex};
 

@@ -4,7 +4,7 @@
 //! so only this connection's changes count. Rewriting a damaged row does not hide the damage: the difference stays.
 
 use super::corrupt;
-use cryptorun_core::position::Position;
+use cryptorun_core::types::position::Position;
 use rusqlite::functions::FunctionFlags;
 use rusqlite::types::ValueRef;
 use rusqlite::{Connection, OptionalExtension, params};

@@ -7,7 +7,7 @@ use crate::fenced_log::sqlite::RowObserver;
 use crate::fenced_log::store::{Examination, Recovery, Store, StoreError, StoreFault};
 use crate::lock;
 use crate::validation::{Findings, StoredPart};
-use cryptorun_core::position::Position;
+use cryptorun_core::types::position::Position;
 use cryptorun_platform::disk::private;
 use rusqlite::{Connection, Transaction};
 use std::path::{Path, PathBuf};

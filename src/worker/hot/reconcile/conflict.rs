@@ -5,7 +5,7 @@ use crate::hot::Hot;
 use crate::ingest::decimal::render;
 use crate::ingest::model::{IdRange, Trade};
 use cryptorun_archive::export::text::exact_time;
-use cryptorun_core::region::RegionName;
+use cryptorun_core::types::region::RegionName;
 
 /// What was found, in words that may be told everywhere that the trades may be.
 pub type Conflict = String;

@@ -10,7 +10,7 @@ use crate::ingest::ids::IdSet;
 use crate::ingest::model::{IdRange, Source, Trade, VenueId};
 use crate::ingest::region_updates::Update;
 use bytes::Bytes;
-use cryptorun_core::region::RegionName;
+use cryptorun_core::types::region::RegionName;
 use cryptorun_platform::net::Duplex;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};

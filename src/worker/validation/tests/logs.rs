@@ -3,7 +3,7 @@
 use super::*;
 use crate::ingest::feed::FeedEvent;
 use crate::ingest::ids::IdSet;
-use cryptorun_core::scope::Tier;
+use cryptorun_core::model::scope::Tier;
 use cryptorun_platform::segments::LogOffset;
 
 fn segment(folder: &str, number: u64) -> PathBuf {

@@ -6,8 +6,8 @@ use crate::cold::tests::imports::{batch, note, numbered};
 use crate::replication::forks;
 use cryptorun_archive::version::ImportNote;
 use cryptorun_client::session::client::Reporter as _;
-use cryptorun_core::reconcile::{End, Forks, Order, digest};
-use cryptorun_core::report::ScopeReport;
+use cryptorun_core::model::reconcile::{End, Forks, Order, digest};
+use cryptorun_core::model::report::ScopeReport;
 
 async fn report(lab: &Lab, region: &str) -> ScopeReport {
     lab.site(region).reporter.report().await.scopes.remove(&cold()).unwrap()

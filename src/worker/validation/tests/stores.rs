@@ -1,7 +1,7 @@
 //! Damage to the SQLite stores, made through a connection or a file handle of the test's own.
 
 use super::*;
-use cryptorun_core::report::DiskState;
+use cryptorun_core::model::report::DiskState;
 use rusqlite::Connection;
 use std::os::unix::fs::FileExt;
 

@@ -9,7 +9,7 @@ use super::{Aggregator, Candle, CandleSettings};
 use crate::ingest::ids::IdSet;
 use crate::ingest::model::{IdRange, Trade};
 use crate::warm::batch::encode_row;
-use cryptorun_core::reconcile::Fates;
+use cryptorun_core::model::reconcile::Fates;
 
 /// What came of the rows of one interval.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

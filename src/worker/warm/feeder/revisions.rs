@@ -6,7 +6,7 @@ use crate::ingest::model::{IdRange, Source, Trade};
 use crate::warm::candle::{Aggregator, Candle, CandleState, Outcome};
 use crate::warm::extent;
 use cryptorun_client::session::state::ClockState;
-use cryptorun_core::time::WallTime;
+use cryptorun_core::types::time::WallTime;
 use std::collections::BTreeMap;
 
 /// Rows that one batch releases from quarantine.

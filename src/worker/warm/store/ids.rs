@@ -8,7 +8,7 @@ use crate::fenced_log::store::StoreError;
 use crate::hot::message::{decode, encode};
 use crate::ingest::ids::IdSet;
 use crate::ingest::model::Source;
-use cryptorun_core::position::Position;
+use cryptorun_core::types::position::Position;
 use rusqlite::{OptionalExtension, Transaction, params};
 
 pub(super) const CURRENT: &str = "ids";

@@ -8,7 +8,7 @@ use crate::ingest::model::Source;
 use crate::validation::StoredPart;
 use crate::warm::candle::Candle;
 use crate::warm::damage::Flaw;
-use cryptorun_core::position::Position;
+use cryptorun_core::types::position::Position;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 

@@ -6,8 +6,8 @@ use crate::fenced_log::store::StoreError;
 use crate::ingest::model::{Source, Symbol};
 use crate::warm::candle::{Candle, CandleState};
 use crate::warm::store::CandleStore;
-use cryptorun_core::checks::{Check, CheckResult};
-use cryptorun_core::time::WallTime;
+use cryptorun_core::model::checks::{Check, CheckResult};
+use cryptorun_core::types::time::WallTime;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering;
 

@@ -3,8 +3,8 @@ use crate::warm::batch::encode_row;
 use crate::warm::candle::Candle;
 use crate::warm::store::CandleStore;
 use cryptorun_client::session::state::ClockState;
-use cryptorun_core::checks::{Check, CheckResult};
-use cryptorun_core::report::ScopeReport;
+use cryptorun_core::model::checks::{Check, CheckResult};
+use cryptorun_core::model::report::ScopeReport;
 use std::sync::atomic::Ordering;
 
 const BTC: &str = "BTC/USD";

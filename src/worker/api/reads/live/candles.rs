@@ -18,7 +18,7 @@ use axum::response::sse::Event;
 use cryptorun_archive::export::text::{TimeWriter, json_row};
 use cryptorun_archive::intervals::Interval;
 use cryptorun_archive::scan::Selection;
-use cryptorun_core::position::Position;
+use cryptorun_core::types::position::Position;
 use cryptorun_platform::net::Peer;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

@@ -1,7 +1,7 @@
 //! The id of a stream's event: what the reader has received of candles and of trades.
 
-use cryptorun_core::position::{Hash, Position};
-use cryptorun_core::time::WallTime;
+use cryptorun_core::types::position::{Hash, Position};
+use cryptorun_core::types::time::WallTime;
 use cryptorun_platform::segments::LogOffset;
 use std::fmt;
 use std::str::FromStr;

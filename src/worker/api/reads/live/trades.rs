@@ -10,7 +10,7 @@ use crate::read::candles::selects;
 use axum::response::sse::Event;
 use cryptorun_archive::export::text::{TimeWriter, json_row};
 use cryptorun_archive::scan::Selection;
-use cryptorun_core::scope::{ScopeId, Tier};
+use cryptorun_core::model::scope::{ScopeId, Tier};
 use cryptorun_platform::net::Peer;
 use cryptorun_platform::segments::LogOffset;
 use std::collections::BTreeMap;

@@ -1,0 +1,316 @@
+//! Directives: what a worker should be for each scope. Desired state, derived from the machine alone.
+//!
+//! A directive says where to go, never what happened; missing one costs nothing, the next repeats it.
+//! `rev` is the log index that last changed the scope: an older one is ignored. Restrictive wants act
+//! at once; `Primary` only triggers a renewal, since authority comes from that answer alone.
+
+use crate::machine::Machine;
+use crate::model::checks;
+use crate::model::plan::Step;
+use crate::model::promotion::{Promotion, PromotionId, State};
+use crate::model::reconcile::Order;
+use crate::model::scope::{Epoch, PartitionWrites, Phase, Reservation, Scope, ScopeId};
+use crate::model::session::{Session, SessionKey, WorkerAddresses};
+use crate::types::position::Position;
+use crate::types::region::RegionName;
+use crate::types::time::{Millis, WallTime};
+use crate::types::token::Token;
+use serde::{Deserialize, Serialize};
+
+/// The desired state of a worker for one scope.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct Directive {
+    /// The scope.
+    pub scope: ScopeId,
+    /// Log index that set it.
+    pub rev: u64,
+    /// The desired state.
+    pub want: Want,
+    /// The scope's last epochs, oldest first, at most [`EPOCHS_SENT`]: where each token's range ends.
+    #[serde(rename = "reigns")]
+    pub epochs: Vec<Epoch>,
+    /// Where the scope's other sinks can be reached.
+    pub peers: Vec<DirectivePeer>,
+    /// An order for the holder to merge forks and report the result.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub reconcile: Option<Order>,
+    /// The holder's behaviour after its lease expires while the cluster is unreachable.
+    #[serde(default)]
+    pub partition_writes: PartitionWrites,
+    /// Regions whose clocks are too wrong for their timestamps to be used.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub quarantined: Vec<RegionName>,
+    /// The region that the scope's data may not leave.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub residency: Option<RegionName>,
+    /// The cluster version. Until an upgrade is finalised, a worker writes only formats that the previous release
+    /// can open. 0 from an older node.
+    #[serde(default)]
+    pub cluster_version: u32,
+    /// Every region that keeps the scope, reachable or not. Empty from an older node.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub members: Vec<RegionName>,
+    /// A validation round that a promotion waits for ([`crate::model::checks::round`]).
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub validate: Option<u64>,
+    /// When forks were last merged into the scope. Its copies are then checked more often.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub merged_at: Option<WallTime>,
+    /// The age at which the holder removes the scope's data.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub retention: Option<Millis>,
+}
+
+impl Directive {
+    /// Returns a directive that names no peers, epochs or restrictions.
+    pub fn new(scope: ScopeId, rev: u64, want: Want) -> Self {
+        Self {
+            scope,
+            rev,
+            want,
+            epochs: Vec::new(),
+            peers: Vec::new(),
+            reconcile: None,
+            partition_writes: PartitionWrites::default(),
+            quarantined: Vec::new(),
+            residency: None,
+            cluster_version: 0,
+            members: Vec::new(),
+            validate: None,
+            merged_at: None,
+            retention: None,
+        }
+    }
+
+    /// Returns whether a region other than `own` keeps the scope.
+    pub fn has_other_members(&self, own: &RegionName) -> bool {
+        let peers = self.peers.iter().map(|peer| &peer.region);
+        self.members.iter().chain(peers).any(|region| region != own)
+    }
+
+    /// Whether it says what another does, under whatever number.
+    pub fn same_content(&self, other: &Self) -> bool {
+        let Self { scope, rev: _, want, epochs, peers, .. } = self;
+        let Self { reconcile, partition_writes, quarantined, residency, cluster_version, .. } =
+            self;
+        (scope, want, epochs, peers) == (&other.scope, &other.want, &other.epochs, &other.peers)
+            && (reconcile, partition_writes) == (&other.reconcile, &other.partition_writes)
+            && (quarantined, residency) == (&other.quarantined, &other.residency)
+            && (*cluster_version, self.retention) == (other.cluster_version, other.retention)
+    }
+}
+
+/// Reigns sent along; a worker that needs older ones asks for the scope.
+pub const EPOCHS_SENT: usize = 16;
+
+/// Another sink of the scope.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct DirectivePeer {
+    /// Its region.
+    pub region: RegionName,
+    /// Its worker's id, as in its certificate.
+    pub worker: String,
+    /// The worker's addresses.
+    pub addresses: WorkerAddresses,
+}
+
+/// The desired states of a worker.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub enum Want {
+    /// The worker has no role in this scope.
+    Idle,
+    /// Renew now; if the response lists the lease, write under this token.
+    Primary {
+        /// The token.
+        token: Token,
+        /// The position its first record follows.
+        start: Position,
+    },
+    /// Replicate from the primary.
+    Replica {
+        /// The primary's region; none while there is no primary.
+        upstream: Option<RegionName>,
+        /// The token in force, granted.
+        token: Token,
+    },
+    /// Stop admission, seal a barrier as the token's last record, report it.
+    Drain {
+        /// The promotion.
+        promotion: PromotionId,
+        /// The holder's token.
+        token: Token,
+        /// Resume writing if no further directive arrives within this time.
+        deadline: Millis,
+    },
+    /// Seal the local sink, propose the hand-over and stop using the token, without waiting for the other sinks.
+    HandOver(HandOver),
+    /// Refuse below this token and report the last position.
+    Seal {
+        /// The reserved token.
+        token: Token,
+    },
+    /// Fetch up to `to` from any of `from`; records are written as adopted.
+    FetchTail {
+        /// The reserved token, under which they are written.
+        token: Token,
+        /// The last position to fetch.
+        to: Position,
+        /// Regions whose sealed sink has it.
+        from: Vec<RegionName>,
+    },
+}
+
+/// See [`Want::HandOver`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct HandOver {
+    /// For which promotion.
+    pub promotion: PromotionId,
+    /// The holder's token.
+    pub token: Token,
+    /// The barrier.
+    pub end: Position,
+    /// The reserved token. The local sink must reject lower tokens from now on.
+    #[serde(default)]
+    pub seal: Option<Token>,
+}
+
+/// What one session should be for each scope that its region keeps.
+pub fn for_session(machine: &Machine, key: &SessionKey) -> Vec<Directive> {
+    let Some(session) = machine.live_session(key) else { return Vec::new() };
+    machine
+        .scopes()
+        .values()
+        .filter(|scope| key.may_serve(&scope.id) && scope.policy.members.contains(&session.region))
+        .map(|scope| {
+            let epochs = scope.history.len().saturating_sub(EPOCHS_SENT);
+            let want = want(machine, scope, session);
+            let writes = matches!(want, Want::Primary { .. });
+            Directive {
+                scope: scope.id.clone(),
+                rev: scope.rev,
+                want,
+                reconcile: machine.to_reconcile(&scope.id).filter(|_| writes),
+                partition_writes: scope.policy.partition_writes,
+                quarantined: machine.quarantined().cloned().collect(),
+                residency: scope.policy.residency.clone(),
+                cluster_version: machine.cluster().map_or(0, |cluster| cluster.version),
+                epochs: scope.history[epochs..].to_vec(),
+                peers: peers(machine, scope, session),
+                members: scope.policy.members.clone(),
+                validate: validation_round(machine, scope, &session.region),
+                merged_at: machine.reconciliations().get(&scope.id).and_then(|it| it.merged_at()),
+                retention: machine
+                    .cluster()
+                    .and_then(|it| it.config.retention.get(&scope.id))
+                    .copied(),
+            }
+        })
+        .collect()
+}
+
+/// The target is validated before the holder drains, and every copy after the activation.
+fn validation_round(machine: &Machine, scope: &Scope, region: &RegionName) -> Option<u64> {
+    let running =
+        machine.open_promotions().filter(|p| p.scope == scope.id && p.state == State::Running);
+    let round = |promotion: &Promotion| {
+        let step = promotion.current()?.step;
+        checks::round(promotion.id, step)
+            .filter(|_| step == Step::Validate || promotion.to == *region)
+    };
+    running.filter_map(round).max()
+}
+
+/// Whose copies it may go by: one in each region, live sessions only. In its own there is one where another worker
+/// keeps the scope as well.
+fn peers(machine: &Machine, scope: &Scope, own: &Session) -> Vec<DirectivePeer> {
+    if scope.id.is_application() {
+        return Vec::new();
+    }
+    // To older programs nobody else is in the same region.
+    let others = |region: &&RegionName| machine.has_cluster_version(3) || **region != own.region;
+    let members = scope.policy.members.iter().filter(others);
+    let worker = |region| {
+        let mut all = machine.sink_sessions(region, scope);
+        all.find(|session| session.key != own.key)
+    };
+    let peer = |session: &Session| DirectivePeer {
+        region: session.region.clone(),
+        worker: session.key.worker.to_string(),
+        addresses: session.addresses.clone(),
+    };
+    members.filter_map(worker).map(peer).collect()
+}
+
+fn want(machine: &Machine, scope: &Scope, session: &Session) -> Want {
+    let lease = machine.live_lease(&scope.id);
+    if let Some(lease) = lease.filter(|lease| lease.holder == session.key) {
+        return match machine.successor(scope) {
+            Some(_) => follow(machine, scope),
+            None => as_holder(machine, scope, lease.token),
+        };
+    }
+    let mut workers = machine.sink_sessions(&session.region, scope);
+    if !machine.has_cluster_version(3)
+        && workers.next().is_none_or(|newest| newest.key != session.key)
+    {
+        return Want::Idle; // Another session of the region keeps the sink.
+    }
+    match &scope.reservation {
+        Some(reservation) => as_sink(machine, session, reservation),
+        None => follow(machine, scope),
+    }
+}
+
+/// The holder writes, drains, hands over, or, once a token above its own is out, lets go.
+fn as_holder(machine: &Machine, scope: &Scope, token: Token) -> Want {
+    let moving = scope.moving.and_then(|id| machine.promotions().get(&id));
+    if let Some(promotion) = moving.filter(|p| p.plan.steps.contains(&Step::Drain)) {
+        if let (Some(end), Some(reservation)) = (promotion.barrier, &scope.reservation) {
+            let seal = Some(reservation.token);
+            return Want::HandOver(HandOver { promotion: promotion.id, token, end, seal });
+        }
+        return Want::Drain {
+            promotion: promotion.id,
+            token,
+            deadline: Step::Drain.deadline(machine.session_expiry()),
+        };
+    }
+    if scope.is_superseded() {
+        return follow(machine, scope);
+    }
+    let start = scope.epoch().map(|epoch| epoch.start).unwrap_or_default();
+    Want::Primary { token, start }
+}
+
+/// A sink while a token is reserved: sealed first, then, for the candidate, the tail.
+fn as_sink(machine: &Machine, session: &Session, reservation: &Reservation) -> Want {
+    let fetching = reservation.candidate == session.key
+        && reservation
+            .promotion
+            .and_then(|id| machine.promotions().get(&id))
+            .is_some_and(|p| p.is_at(Step::FetchTail));
+    if !fetching {
+        return Want::Seal { token: reservation.token };
+    }
+    let to = reservation.tail();
+    let from = reservation
+        .sealed
+        .iter()
+        .filter(|(region, end)| **end == to && **region != session.region)
+        .map(|(region, _)| region.clone())
+        .collect();
+    Want::FetchTail { token: reservation.token, to, from }
+}
+
+fn follow(machine: &Machine, scope: &Scope) -> Want {
+    let held = machine.live_lease(&scope.id).is_some() && scope.phase != Phase::Vacant;
+    Want::Replica {
+        upstream: held.then(|| scope.assigned.clone()),
+        token: scope.epoch().map(|epoch| epoch.token).unwrap_or_default(),
+    }
+}

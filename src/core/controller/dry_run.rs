@@ -1,0 +1,60 @@
+//! Trying a command out: what the machine would answer now, with nothing changed.
+//!
+//! A dry run asks the code that decides, so it cannot know less than the real thing does.
+
+use crate::machine::Machine;
+use crate::model::command::{Answer, Command, Entry};
+use crate::model::users::Actor;
+
+/// The answer that this actor would get.
+///
+/// # Errors
+/// The refusal, as it would be.
+pub fn answer(machine: &Machine, actor: &Actor, command: Command) -> Answer {
+    let (stamp, actor) = (machine.now(), actor.clone());
+    machine.clone().apply(0, &Entry { stamp, actor, via: None, request: None, command }).answer
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::machine::tests::world::{World, warm};
+    use crate::model::command::{Outcome, ProposeRules, RequestPromotion};
+    use crate::model::promotion::{Kind, PromotionId};
+    use crate::model::refusal::Refusal;
+    use crate::model::rules::Change;
+    use crate::model::scope::Mode;
+    use crate::types::time::Millis;
+
+    #[test]
+    fn a_trial_hears_what_the_real_thing_would_and_leaves_no_trace() {
+        let mut world = World::current(Mode::Approve);
+        let to = "us-west-2";
+        let ask = || {
+            Command::RequestPromotion(RequestPromotion {
+                kind: Kind::Switchover,
+                scope: warm(),
+                from: None,
+                to: to.into(),
+                reason: None,
+                plan: None,
+            })
+        };
+        let at = |span| {
+            let change =
+                Change::Switchover { scope: warm(), to: to.into(), at: world.wall() + span };
+            Command::ProposeRules(ProposeRules { change, reason: None })
+        };
+        let (over, later) = (at(Millis::ZERO), at(Millis::mins(60)));
+        let (ana, guest) = (Actor::Person("ana".into()), Actor::Person("guest".into()));
+        let before = world.machine.clone();
+        let first = Ok(Outcome::Promotion { id: PromotionId(1), people_missing: 1 });
+        assert_eq!(answer(&world.machine, &ana, ask()), first);
+        assert!(matches!(answer(&world.machine, &guest, ask()), Err(Refusal::NotAllowed { .. })));
+        assert!(answer(&world.machine, &ana, over).unwrap_err().to_string().contains("is over"));
+        assert!(answer(&world.machine, &ana, later).is_ok());
+        assert!(world.machine == before);
+        world.switchover(to);
+        assert!(matches!(answer(&world.machine, &ana, ask()), Err(Refusal::AlreadyAsked { .. })));
+    }
+}

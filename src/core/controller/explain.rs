@@ -1,0 +1,114 @@
+//! Explaining: which verb is open for a target, what it lacks, and when the next one opens.
+
+use crate::machine::Machine;
+use crate::machine::decide::{self, MoveRequest};
+use crate::machine::diagnose;
+use crate::machine::silence::Silence;
+use crate::model::decision::{Choice, Decision, PredicateName};
+use crate::model::promotion::{Kind, Promotion, PromotionId, State};
+use crate::model::refusal::Refusal;
+use crate::model::scope::ScopeId;
+use crate::model::users::OperatorId;
+use crate::types::region::RegionName;
+use crate::types::time::Millis;
+
+/// The answer to "why not there?".
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Explained {
+    /// The decision on the kind that fits best: one that would go, where there is one.
+    pub decision: Decision,
+    /// The promotion that waits for this.
+    pub waiting: Option<PromotionId>,
+    /// What to type.
+    pub command: Option<String>,
+    /// When the next verb opens, where none is open and that can be told.
+    pub opens_in: Option<Millis>,
+    /// What the silence of its approvers does to the promotion that waits.
+    pub silence: Option<Silence>,
+}
+
+/// Explains a move of a scope to a region, for a person or for the controller.
+///
+/// # Errors
+/// Questions that make no sense, as [`decide::decide`].
+pub fn explain(
+    machine: &Machine,
+    scope: &ScopeId,
+    to: &RegionName,
+    by: Option<OperatorId>,
+) -> Result<Explained, Refusal> {
+    let ask = |kind, promotion| MoveRequest {
+        kind,
+        scope: scope.clone(),
+        to: to.clone(),
+        by: by.clone().into(),
+        promotion,
+    };
+    let waiting = machine
+        .open_promotions()
+        .find(|p| p.state == State::Waiting && p.scope == *scope && p.to == *to);
+    if let Some(promotion) = waiting {
+        let decision = decide::decide(machine, &MoveRequest::of(promotion))?;
+        let counts = by.as_ref().is_none_or(|who| !promotion.approvals.contains_key(who));
+        let command = (decision.choice != Choice::Refuse && counts)
+            .then(|| format!("cryptorun replication approve {}", promotion.id));
+        let (waiting, silence) = (Some(promotion.id), Silence::of(machine, promotion));
+        return Ok(Explained { decision, waiting, command, opens_in: None, silence });
+    }
+    let first = decide::fitting_kind(machine, scope, to);
+    let mut kinds = vec![first];
+    kinds.extend(Kind::ALL.into_iter().filter(|kind| *kind != first));
+    let mut decisions = Vec::new();
+    for kind in kinds {
+        decisions.push(decide::decide(machine, &ask(kind, None))?);
+    }
+    let open = decisions.iter().position(|d| d.choice != Choice::Refuse);
+    let decision = decisions.swap_remove(open.unwrap_or(0));
+    let open = decision.choice != Choice::Refuse;
+    let moves =
+        |p: &Promotion| p.scope == *scope && p.state == State::Running && !p.is_past_grant();
+    // While it is on its way somewhere, the line would be refused.
+    let on_its_way = machine.open_promotions().any(moves);
+    let command = (open && !on_its_way).then(|| line(&decision));
+    let opens_in = match open {
+        true => None,
+        false => opens_in(machine, scope, &decision),
+    };
+    Ok(Explained { decision, waiting: None, command, opens_in, silence: None })
+}
+
+/// The line that does it.
+fn line(decision: &Decision) -> String {
+    let group = match decision.scope.group.as_str() {
+        "global" => String::new(),
+        group => format!(" --group {group}"),
+    };
+    let tier = decision.scope.tier;
+    match decision.kind {
+        Kind::Switchover => format!(
+            "cryptorun replication switchover --tier {tier}{group} --to {} --execute",
+            decision.to
+        ),
+        Kind::Failover if decision.from == decision.to => format!(
+            "cryptorun replication failover --tier {tier}{group} --to {} --execute",
+            decision.to
+        ),
+        Kind::Failover => format!(
+            "cryptorun replication failover --tier {tier}{group} --promote {} --demote {} --execute",
+            decision.to, decision.from
+        ),
+        Kind::Emergency => format!(
+            "cryptorun replication emergency --tier {tier}{group} --to {} --execute --reason \"…\"",
+            decision.to
+        ),
+    }
+}
+
+/// When time alone opens a verb: the holder must have been gone for the detection time.
+fn opens_in(machine: &Machine, scope: &ScopeId, decision: &Decision) -> Option<Millis> {
+    let only_time = decision
+        .blocking()
+        .all(|p| matches!(p.name, PredicateName::Primary | PredicateName::Lease));
+    let lasting = diagnose::gone(machine, machine.scopes().get(scope)?)?.lasting;
+    only_time.then(|| Millis((machine.limits().detection.0 + 1).saturating_sub(lasting.0)))
+}

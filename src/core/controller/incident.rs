@@ -1,0 +1,334 @@
+//! Incidents: one cause, with the diagnoses that follow from it.
+//!
+//! [`incidents`] is pure and takes no part in `apply`, so its wording is no format. The leader records the start and
+//! the end of each incident that pages ([`record`]), and notifications follow from those records.
+//!
+//! Invariant: every diagnosis that is shown belongs to exactly one incident.
+
+mod action;
+mod effect;
+#[cfg(test)]
+mod tests;
+
+pub use action::remedy;
+
+use crate::machine::Machine;
+use crate::machine::diagnose::{self, Class, Diagnosis};
+use crate::model::command::{Command, cut};
+use crate::model::incident::{INCIDENTS_SINCE, OpenIncident};
+use crate::model::node_condition::NodeCondition;
+use crate::model::scope::ScopeId;
+use crate::model::severity::Severity;
+use crate::types::name::Name;
+use crate::types::region::RegionName;
+use crate::types::time::Millis;
+use crate::types::time::WallTime;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+
+/// A node restarts in less time.
+const NODE_DOWN_AFTER: Millis = Millis::secs(10);
+/// The nodes elect a new leader in less time.
+const ELECTION_WITHIN: Millis = Millis::secs(10);
+
+/// One cause, with its effect and the next action.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct ActiveIncident {
+    /// The affected region, venue or scope. It stays the same when the diagnosis changes.
+    pub subject: String,
+    /// The class of the diagnosis that explains the others, or `no_leader`, `region_silent`, `node_down`, `node_restored`,
+    /// `node_behind` or `node_wiped`.
+    pub cause: String,
+    /// The urgency of its most urgent symptom.
+    pub severity: Severity,
+    /// Whether it has lasted long enough to act on.
+    pub confirmed: bool,
+    /// The cause in a few words.
+    pub headline: String,
+    /// The effect on users.
+    pub effect: String,
+    /// The next action.
+    pub action: String,
+    /// The command for that action, if it has one.
+    pub command: Option<String>,
+    /// Its start.
+    pub since: WallTime,
+    /// The time since its start.
+    pub lasting: Millis,
+    /// The region that has the fault, if one does.
+    pub region: Option<RegionName>,
+    /// The scopes that it affects.
+    pub scopes: Vec<ScopeId>,
+    /// The diagnoses that it explains, as `diagnoses` lists them.
+    pub symptoms: Vec<Class>,
+    /// The lines of `todo` that its action replaces.
+    #[serde(default)]
+    pub steps: Vec<String>,
+}
+
+/// The facts that one node knows besides the replicated state.
+#[derive(Clone, Debug)]
+pub struct LocalView {
+    /// The node's region.
+    pub region: RegionName,
+    /// The time on which the nodes agree.
+    pub wall: WallTime,
+    /// The nodes that respond but do not count as voters.
+    pub conditions: BTreeMap<u64, NodeCondition>,
+}
+
+/// The fault that explains a group of diagnoses.
+#[derive(Clone, Debug)]
+enum Cause<'a> {
+    Diagnosed(&'a Diagnosis),
+    /// Neither the node nor a worker responds, and it is too early to call the region lost.
+    RegionSilent(Millis),
+    NodeDown(Millis),
+    Node(u64, NodeCondition),
+}
+
+struct Group<'a> {
+    subject: String,
+    region: Option<RegionName>,
+    cause: Cause<'a>,
+    /// A diagnosed cause is one of them.
+    symptoms: Vec<&'a Diagnosis>,
+}
+
+/// Groups diagnoses under their causes, the most urgent first.
+pub fn incidents(
+    machine: &Machine,
+    diagnoses: &[Diagnosis],
+    local: &LocalView,
+) -> Vec<ActiveIncident> {
+    let groups = groups(machine, diagnoses, local).into_iter().filter(Group::is_shown);
+    let mut found: Vec<_> = groups.map(|group| group.describe(machine, local)).collect();
+    found.sort_by_key(|it| (it.severity, !it.confirmed));
+    found
+}
+
+fn groups<'a>(machine: &Machine, diagnoses: &'a [Diagnosis], local: &LocalView) -> Vec<Group<'a>> {
+    let mut rest: Vec<&Diagnosis> = diagnoses.iter().collect();
+    // Without a quorum, all other diagnoses are outdated.
+    if let Some(found) = diagnoses.iter().find(|it| it.class == Class::IsolatedSelf) {
+        let subject = local.region.to_string();
+        return vec![Group {
+            subject,
+            region: None,
+            cause: Cause::Diagnosed(found),
+            symptoms: rest,
+        }];
+    }
+    let mut groups = Vec::new();
+    let mut add = |rest: &mut Vec<&'a Diagnosis>, subject, region, cause| {
+        let mut group = Group { subject, region, cause, symptoms: Vec::new() };
+        group.symptoms = rest.extract_if(.., |it| group.explains(machine, &it.class)).collect();
+        groups.push(group);
+    };
+    for region in machine.regions().keys() {
+        if let Some(cause) = cause_in(machine, region, &rest, local) {
+            add(&mut rest, region.to_string(), Some(region.clone()), cause);
+        }
+    }
+    while let Some(first) = rest.first().copied() {
+        let (subject, region) = subject_of(&first.class);
+        add(&mut rest, subject, region, Cause::Diagnosed(first));
+    }
+    groups
+}
+
+/// Returns the deepest fault of a region's host or processes.
+fn cause_in<'a>(
+    machine: &Machine,
+    region: &RegionName,
+    diagnoses: &[&'a Diagnosis],
+    local: &LocalView,
+) -> Option<Cause<'a>> {
+    let diagnosed = |is: fn(&Class) -> bool| {
+        let found = diagnoses.iter().find(|it| it.class.concerns(region) && is(&it.class));
+        found.map(|it| Cause::Diagnosed(it))
+    };
+    let node = machine.cluster()?.config.regions.get(region)?.node;
+    let condition = local.conditions.get(&node).map(|it| Cause::Node(node, *it));
+    let unreachable = diagnose::node_unreachable(machine, region).filter(|_| condition.is_none());
+    let is_silent = !diagnose::has_renewing_worker(machine, region);
+    diagnosed(|it| matches!(it, Class::Drained { .. }))
+        .or_else(|| diagnosed(|it| matches!(it, Class::RegionLost { .. })))
+        .or(unreachable.filter(|_| is_silent).map(Cause::RegionSilent))
+        .or_else(|| diagnosed(|it| matches!(it, Class::SlowDisk { .. })))
+        .or_else(|| diagnosed(|it| matches!(it, Class::WorkerDown { .. })))
+        .or_else(|| diagnosed(|it| failed_writer(it).is_some_and(|scope| !scope.is_application())))
+        .or(condition)
+        .or(unreachable.map(Cause::NodeDown))
+}
+
+/// Returns the scope whose holder is lost or does not write.
+fn failed_writer(class: &Class) -> Option<&ScopeId> {
+    match class {
+        Class::HolderLost { scope, .. }
+        | Class::HolderDegraded { scope, .. }
+        | Class::StalledWorker { scope, .. } => Some(scope),
+        _ => None,
+    }
+}
+
+/// Returns the subject and the region of a diagnosis that no fault of a region's host explains.
+fn subject_of(class: &Class) -> (String, Option<RegionName>) {
+    let subject = match class {
+        Class::ProviderOutage { venue } => venue.clone(),
+        Class::PromotionOverdue { promotion, .. } => promotion.to_string(),
+        Class::LinkCut { a, b, .. }
+        | Class::Flapping { a, b }
+        | Class::OneWayLink { from: a, to: b } => {
+            format!("link {} {}", a.min(b), a.max(b))
+        }
+        other => failed_writer(other).map_or_else(|| other.to_string(), ToString::to_string),
+    };
+    let region = match class {
+        Class::ClockBad { region } => Some(region.clone()),
+        _ => None,
+    };
+    (subject, region)
+}
+
+impl Group<'_> {
+    fn explains(&self, machine: &Machine, class: &Class) -> bool {
+        let is_here = self.region.as_ref().is_some_and(|region| class.concerns(region));
+        let is_link = matches!(
+            class,
+            Class::LinkCut { .. } | Class::OneWayLink { .. } | Class::Flapping { .. }
+        );
+        let is_of_writer = failed_writer(class).is_some_and(|scope| !scope.is_application())
+            || matches!(class, Class::CheckFailed { .. });
+        // The other nodes respond with errors until they have a new leader.
+        let is_errors = matches!(class, Class::ErrorsHigh { .. });
+        // A copy lacks what a stopped holder has not written, until the next holder has caught up.
+        let is_of_moved_scope = matches!(class, Class::CheckFailed { scope, .. }
+            if machine.open_incident(&self.subject).is_some_and(|it| it.opening.scopes.contains(scope)));
+        let root = match self.cause {
+            Cause::Diagnosed(found) => &found.class,
+            Cause::RegionSilent(_) => return is_here || is_errors,
+            Cause::NodeDown(_) | Cause::Node(..) => {
+                return is_errors
+                    || is_here && (is_link || matches!(class, Class::Overloaded { .. }));
+            }
+        };
+        class == root
+            || is_of_moved_scope && self.region.is_some()
+            || match root {
+                Class::Drained { .. } => is_here,
+                Class::RegionLost { .. } => is_here || is_errors,
+                Class::SlowDisk { .. } | Class::WorkerDown { .. } => {
+                    let is_effect = matches!(
+                        class,
+                        Class::WorkerDown { .. }
+                            | Class::ProviderDegradedLocal { .. }
+                            | Class::ErrorsHigh { .. }
+                    );
+                    is_here && (is_of_writer || is_effect)
+                }
+                _ => failed_writer(root).is_some() && is_here && is_of_writer,
+            }
+    }
+
+    /// Returns whether this node has been without a quorum for no longer than an election takes.
+    fn is_election(&self) -> bool {
+        matches!(self.cause, Cause::Diagnosed(found)
+            if found.class == Class::IsolatedSelf && found.lasting < ELECTION_WITHIN)
+    }
+
+    fn is_shown(&self) -> bool {
+        !matches!(self.cause, Cause::Diagnosed(_)) || self.symptoms.iter().any(|it| it.is_shown())
+    }
+
+    /// Returns the highest urgency, and whether a symptom of that urgency is confirmed.
+    fn urgency(&self) -> (Severity, bool) {
+        let own = match self.cause {
+            Cause::Diagnosed(_) => None,
+            Cause::RegionSilent(_) => Some((Severity::Page, false)),
+            Cause::NodeDown(lasting) => Some((Severity::Ticket, lasting >= NODE_DOWN_AFTER)),
+            Cause::Node(..) => Some((Severity::Ticket, true)),
+        };
+        let shown = self.symptoms.iter().filter(|it| it.is_shown());
+        let all = shown.map(|it| (it.severity, it.confirmed)).chain(own);
+        all.min_by_key(|(severity, confirmed)| (*severity, !confirmed))
+            .unwrap_or((Severity::Info, false))
+    }
+
+    fn lasting(&self) -> Millis {
+        match self.cause {
+            Cause::Diagnosed(found) => found.lasting,
+            Cause::RegionSilent(lasting) | Cause::NodeDown(lasting) => lasting,
+            Cause::Node(..) => Millis::ZERO,
+        }
+    }
+
+    fn cause_name(&self) -> &'static str {
+        match self.cause {
+            Cause::Diagnosed(_) if self.is_election() => "no_leader",
+            Cause::Diagnosed(found) => found.class.as_str(),
+            Cause::RegionSilent(_) => "region_silent",
+            Cause::NodeDown(_) => "node_down",
+            Cause::Node(_, NodeCondition::Restored) => "node_restored",
+            Cause::Node(_, NodeCondition::Behind) => "node_behind",
+            Cause::Node(_, NodeCondition::Wiped) => "node_wiped",
+        }
+    }
+
+    fn describe(&self, machine: &Machine, local: &LocalView) -> ActiveIncident {
+        let (severity, confirmed) = self.urgency();
+        let recorded =
+            machine.incidents().get(self.subject.as_str()).filter(|it| it.ended.is_none());
+        let recorded = recorded.map(|it| machine.now().log.since(it.began.log));
+        let lasting = self.lasting().max(recorded.unwrap_or_default());
+        let scopes = effect::scopes(machine, self);
+        let (action, command) = action::next(machine, self, &scopes, local);
+        ActiveIncident {
+            subject: self.subject.clone(),
+            cause: self.cause_name().to_owned(),
+            severity,
+            confirmed,
+            headline: effect::headline(machine, self, local),
+            effect: effect::effect(machine, self, &scopes, local.wall),
+            action,
+            command,
+            since: local.wall - lasting,
+            lasting,
+            region: self.region.clone(),
+            scopes: scopes.iter().map(|scope| scope.id.clone()).collect(),
+            symptoms: self.symptoms.iter().map(|it| it.class.clone()).collect(),
+            steps: Vec::new(),
+        }
+    }
+}
+
+/// Returns the commands that record new pages, and scopes that open ones have come to affect.
+pub fn to_open(machine: &Machine, incidents: &[ActiveIncident]) -> Vec<Command> {
+    let is_due = |it: &&ActiveIncident| match machine.open_incident(&it.subject) {
+        Some(record) => it.scopes.iter().any(|scope| !record.opening.scopes.contains(scope)),
+        None => it.confirmed,
+    };
+    let pages = incidents.iter().filter(|it| it.severity == Severity::Page);
+    let due = pages.filter(|_| machine.has_cluster_version(INCIDENTS_SINCE)).filter(is_due);
+    due.map(|it| Command::OpenIncident(OpenIncident::of(it))).collect()
+}
+
+impl OpenIncident {
+    /// Copies an incident's description.
+    pub fn of(incident: &ActiveIncident) -> Self {
+        let text = |text: &str| cut(text, TEXT_BYTES_MAX);
+        Self {
+            subject: Name::new(&incident.subject),
+            cause: incident.cause.clone(),
+            headline: text(&incident.headline),
+            effect: text(&incident.effect),
+            action: text(&incident.action),
+            command: incident.command.clone(),
+            scopes: incident.scopes.clone(),
+            lasting: incident.lasting,
+        }
+    }
+}
+
+const TEXT_BYTES_MAX: usize = 512;

@@ -1,0 +1,185 @@
+//! Describes an incident: its cause in a few words, the scopes that it affects, and what users notice.
+
+use super::{Cause, Group, LocalView, failed_writer};
+use crate::machine::Machine;
+use crate::machine::decide::behind;
+use crate::machine::diagnose::{self, Class};
+use crate::model::report::DiskState;
+use crate::model::scope::{Scope, Tier};
+use crate::types::time::WallTime;
+
+/// More scopes than this are counted instead of named.
+const NAMED_MAX: usize = 2;
+
+pub(super) fn headline(machine: &Machine, group: &Group<'_>, local: &LocalView) -> String {
+    let subject = &group.subject;
+    let found = match group.cause {
+        Cause::Diagnosed(found) => found,
+        Cause::RegionSilent(lasting) => {
+            return format!("{subject} has not responded for {lasting}");
+        }
+        Cause::NodeDown(_) => return format!("the node in {subject} does not respond"),
+        Cause::Node(node, condition) => return format!("node {node} in {subject} {condition}"),
+    };
+    let evidence = found.evidence.first().map_or("", String::as_str);
+    match &found.class {
+        Class::IsolatedSelf if group.is_election() => {
+            format!("the node in {} has had no leader for {}", local.region, found.lasting)
+        }
+        Class::IsolatedSelf => format!("the node in {} has no quorum", local.region),
+        Class::RegionLost { region } if found.confirmed => format!("{region} is lost"),
+        Class::RegionLost { region } => format!("{region} has not responded for {}", found.lasting),
+        Class::Drained { region } => format!("{region} is drained"),
+        Class::SlowDisk { region } => {
+            let state = match diagnose::worst_disk(machine, region) {
+                DiskState::Full => "is full",
+                DiskState::Failed => "has failed",
+                _ => "is slow",
+            };
+            format!("a disk in {region} {state}")
+        }
+        Class::WorkerDown { region } => format!("the worker in {region} is down"),
+        Class::HolderLost { scope, region } => format!("{scope} has lost its holder in {region}"),
+        Class::HolderDegraded { scope, region } => format!("{scope} in {region}: {evidence}"),
+        Class::StalledWorker { scope, region } => {
+            format!("the holder of {scope} in {region} makes no progress")
+        }
+        Class::CheckFailed { scope, region } => {
+            format!("the copy of {scope} in {region} fails a check: {evidence}")
+        }
+        Class::ErrorsHigh { region } => format!("the node in {region} responds with many errors"),
+        Class::ClockBad { region } => format!("the clock in {region} is wrong"),
+        Class::Overloaded { region } => format!("{region} is overloaded"),
+        Class::ProviderOutage { venue } => format!("{venue} is down"),
+        Class::ProviderDegradedLocal { venue, region } => {
+            format!("{region} cannot receive {venue}")
+        }
+        Class::Flapping { a, b } => format!("the link between {a} and {b} is unstable"),
+        Class::LinkCut { a, b, .. } => format!("the link between {a} and {b} is cut"),
+        Class::OneWayLink { from, to } => format!("{from} cannot reach {to}"),
+        Class::DuplicateWorker { worker, region } => {
+            format!("worker {worker} in {region} was started twice")
+        }
+        Class::PromotionOverdue { promotion, scope, step } => {
+            format!("{promotion} of {scope} is overdue at {step}")
+        }
+    }
+}
+
+pub(super) fn scopes<'m>(machine: &'m Machine, group: &Group<'_>) -> Vec<&'m Scope> {
+    let root = match group.cause {
+        Cause::Diagnosed(found) => Some(&found.class),
+        _ => None,
+    };
+    let is_affected = |scope: &&Scope| {
+        let is_here = group.region.as_ref() == Some(&scope.assigned);
+        let is_data = !scope.id.is_application();
+        group.symptoms.iter().any(|it| failed_writer(&it.class) == Some(&scope.id))
+            || match root {
+                None => is_here && matches!(group.cause, Cause::RegionSilent(_)),
+                Some(Class::IsolatedSelf) => true,
+                Some(Class::RegionLost { .. } | Class::Drained { .. }) => is_here,
+                Some(Class::WorkerDown { .. }) => is_here && is_data,
+                Some(Class::ClockBad { region }) => {
+                    is_here && scope.id.tier == Tier::Warm && machine.is_quarantined(region)
+                }
+                Some(Class::ProviderOutage { venue }) => {
+                    let listing =
+                        machine.cluster().and_then(|it| it.config.market.scopes.get(&scope.id));
+                    is_data && listing.is_none_or(|it| it.venues.contains(venue))
+                }
+                Some(_) => false,
+            }
+    };
+    machine.scopes().values().filter(is_affected).collect()
+}
+
+pub(super) fn effect(
+    machine: &Machine,
+    group: &Group<'_>,
+    scopes: &[&Scope],
+    now: WallTime,
+) -> String {
+    let root = match group.cause {
+        Cause::Diagnosed(found) => Some(&found.class),
+        _ => None,
+    };
+    let stopped: Vec<&Scope> =
+        scopes.iter().copied().filter(|it| has_stopped(machine, it)).collect();
+    let is_region_down = matches!(root, Some(Class::RegionLost { .. }))
+        || matches!(group.cause, Cause::RegionSilent(_));
+    let text = match root {
+        Some(Class::IsolatedSelf) => {
+            "unless two other nodes have one, no candles or history are written; running workers still record trades"
+        }
+        Some(Class::ProviderOutage { venue }) => {
+            return format!(
+                "no new trades or candles from {venue}; missed trades are fetched when it returns"
+            );
+        }
+        _ if !stopped.is_empty() => return outage(machine, group, &stopped, now),
+        Some(Class::ClockBad { .. }) if !scopes.is_empty() => {
+            return format!("readers of {} get no new candles", names(scopes));
+        }
+        Some(Class::CheckFailed { .. }) => {
+            "readers of that copy may miss rows until it is repaired"
+        }
+        _ if is_region_down && scopes.iter().any(|it| it.id.tier != Tier::Hot) => {
+            "its scopes stop when their leases expire"
+        }
+        _ if is_region_down => "no scope has stopped; one more lost node would stop all",
+        None => "no scope has stopped; one more lost node would stop all",
+        Some(_) => "no scope has stopped because of it",
+    };
+    text.to_owned()
+}
+
+/// A hot scope moves by itself, and its trades are recorded in the other regions meanwhile.
+fn has_stopped(machine: &Machine, scope: &Scope) -> bool {
+    let is_vacant = machine.live_lease(&scope.id).is_none() && !scope.history.is_empty();
+    scope.id.tier != Tier::Hot
+        && (is_vacant
+            || diagnose::degraded_holder(machine, scope).is_some()
+            || diagnose::stalled_holder(machine, scope).is_some())
+}
+
+fn outage(machine: &Machine, group: &Group<'_>, stopped: &[&Scope], now: WallTime) -> String {
+    let of = |tier| stopped.iter().copied().filter(|it| it.id.tier == tier).collect::<Vec<_>>();
+    let (warm, cold, programs) = (of(Tier::Warm), of(Tier::Cold), of(Tier::App));
+    let mut parts = Vec::new();
+    if !warm.is_empty() {
+        let newest =
+            warm.iter().filter_map(|it| it.last_known.as_ref()).map(|it| it.sealed_at).max();
+        let span = newest.filter(|at| at.0 > 0).map(|at| format!(" for {}", now.since(at)));
+        parts.push(format!("no new candles in {}{}", names(&warm), span.unwrap_or_default()));
+    }
+    parts.extend((!cold.is_empty()).then(|| format!("no new history in {}", names(&cold))));
+    parts.extend((!programs.is_empty()).then(|| format!("{} not running", names(&programs))));
+    let (resident, movable): (Vec<&Scope>, Vec<&Scope>) =
+        warm.iter().chain(&cold).partition(|it| it.policy.members.len() == 1);
+    if !movable.is_empty() {
+        let others = machine.live_workers().filter(|it| Some(&it.region) != group.region.as_ref());
+        if others.flat_map(|it| it.report.feeds.values()).any(|feed| feed.live) {
+            let whose = if resident.is_empty() { "trades" } else { "non-resident trades" };
+            parts.push(format!("{whose} are still recorded"));
+        }
+        let is_copied = |scope: &&Scope| {
+            let others = scope.policy.members.iter().filter(|it| **it != scope.assigned);
+            others.map(|to| behind(machine, scope, to)).any(|loss| loss.known && loss.rows == 0)
+        };
+        let loss = if movable.iter().all(is_copied) {
+            "no known loss"
+        } else {
+            "a failover may lose rows"
+        };
+        parts.push(loss.to_owned());
+    }
+    parts.join("; ")
+}
+
+fn names(scopes: &[&Scope]) -> String {
+    match scopes.len() {
+        ..=NAMED_MAX => scopes.iter().map(|it| it.id.to_string()).collect::<Vec<_>>().join(" and "),
+        count => format!("{count} scopes"),
+    }
+}

@@ -1,0 +1,141 @@
+use super::to_open;
+use super::*;
+use crate::machine::diagnose::diagnose;
+use crate::machine::notify::due::calls;
+use crate::machine::tests::world::World;
+use crate::model::checks::{Check, CheckResult};
+use crate::model::command::{Command, NotificationResult, SetLink};
+use crate::model::incident::CloseIncident;
+use crate::model::notify::{Driver, EscalationLevel, Notice, Notify, Way};
+use crate::model::report::DiskState;
+use crate::model::scope::Mode;
+use crate::model::users::Actor;
+use crate::types::region::Link;
+
+const EAST: &str = "us-east-1";
+
+fn world() -> World {
+    let mut world = World::current(Mode::Approve);
+    let driver = Driver {
+        way: Way::Webhook { url: "http://p".into() },
+        bearer_file: None,
+        may_refuse: false,
+    };
+    let ladder = vec![EscalationLevel { after: Millis::ZERO, ring: vec!["pager".into()] }];
+    let notify = Notify { drivers: [("pager".into(), driver)].into(), ladder };
+    world.machine.cluster.as_mut().unwrap().config.notify = notify;
+    world
+}
+
+fn seen(world: &World) -> Vec<ActiveIncident> {
+    let local =
+        LocalView { region: "us-west-2".into(), wall: world.wall(), conditions: BTreeMap::new() };
+    let diagnoses = diagnose(&world.machine);
+    let found = incidents(&world.machine, &diagnoses, &local);
+    for diagnosis in diagnoses.iter().filter(|it| it.is_shown()) {
+        let holders = found.iter().filter(|it| it.symptoms.contains(&diagnosis.class));
+        assert_eq!(holders.count(), 1, "{diagnosis:?} in {found:?}");
+    }
+    found
+}
+
+/// Acts as the leader for some seconds. Returns the incidents of each second, and the notices that were sent.
+fn lead(world: &mut World, seconds: u64) -> (Vec<Vec<ActiveIncident>>, Vec<Notice>) {
+    let (mut all, mut sent) = (Vec::new(), Vec::new());
+    for _ in 0..seconds {
+        world.advance(Millis::secs(1));
+        let found = seen(world);
+        let mut commands = to_open(&world.machine, &found);
+        let is_connected = world.machine.regions()[EAST].link == Link::Connected;
+        if is_connected && found.iter().any(|it| it.cause == "region_lost" && it.confirmed) {
+            commands.push(Command::SetLink(SetLink {
+                region: EAST.into(),
+                link: Link::Isolated { since: world.now },
+            }));
+        }
+        if found.is_empty() && world.machine.open_incident(EAST).is_some() {
+            commands.push(Command::CloseIncident(CloseIncident {
+                subject: EAST.into(),
+                ago: Millis::ZERO,
+            }));
+        }
+        for command in commands {
+            world.propose(Actor::Controller, command).answer.unwrap();
+        }
+        for call in calls(&world.machine) {
+            let result = Command::NotificationResult(NotificationResult::new(call.key(), 1, None));
+            world.propose(Actor::Controller, result).answer.unwrap();
+            sent.push(call.notice);
+        }
+        all.push(found);
+    }
+    (all, sent)
+}
+
+fn assert_one_page_and_one_resolve(sent: &[Notice]) {
+    let of_incident = || sent.iter().filter(|it| it.alert == EAST);
+    assert_eq!(sent.iter().filter(|it| it.urgent).count(), 1, "{sent:#?}");
+    assert_eq!(of_incident().filter(|it| it.urgent).count(), 1, "{sent:#?}");
+    assert_eq!(of_incident().filter(|it| it.resolves).count(), 1, "{sent:#?}");
+    let page = sent.iter().find(|it| it.urgent).unwrap();
+    assert_eq!(page.command.as_deref(), Some("cryptorun replication approve P-1"));
+}
+
+#[test]
+fn lost_region_is_one_incident_with_one_page_and_one_resolve() {
+    let mut world = world();
+    world.lost.insert(EAST.into(), world.now);
+    let (all, mut sent) = lead(&mut world, 90);
+    for found in &all[5..] {
+        let [only] = found.as_slice() else { panic!("{found:#?}") };
+        assert!(only.subject == EAST && only.cause.starts_with("region_"), "{only:#?}");
+        let text = format!("{} {} {} {:?}", only.headline, only.effect, only.action, only.command);
+        assert!(text.split_whitespace().count() <= 50, "{text}");
+    }
+    let (early, late) = (&all[7][0], &all[89][0]);
+    assert!(early.headline.contains("has not responded for 8") && !early.confirmed, "{early:#?}");
+    assert_eq!(late.headline, "us-east-1 is lost");
+    assert!(late.effect.starts_with("no new candles in warm/global for "), "{late:#?}");
+    world.lost.clear();
+    sent.extend(lead(&mut world, 30).1);
+    assert_one_page_and_one_resolve(&sent);
+}
+
+#[test]
+fn full_disk_explains_its_degraded_holder() {
+    let mut world = world();
+    world.says.insert(EAST.into(), |report| report.disk = DiskState::Full);
+    world.worker_says.insert(EAST.into(), |report| {
+        let full = CheckResult::Fail("no space".to_owned());
+        report.scopes.values_mut().for_each(|it| it.set_check(Check::Writable, &full));
+    });
+    let (all, mut sent) = lead(&mut world, 30);
+    assert!(all.iter().all(|found| found.len() == 1 && found[0].cause == "slow_disk"), "{all:#?}");
+    (world.says, world.worker_says) = Default::default();
+    sent.extend(lead(&mut world, 30).1);
+    assert_one_page_and_one_resolve(&sent);
+}
+
+#[test]
+fn full_disk_explains_failed_checks_before_the_node_reports_it() {
+    let mut world = world();
+    world.worker_says.insert(EAST.into(), |report| {
+        report.disk = DiskState::Full;
+        let full = CheckResult::Fail("no space".to_owned());
+        report.scopes.values_mut().for_each(|it| it.set_check(Check::Chain, &full));
+    });
+    world.advance(Millis::secs(2));
+    let headlines: Vec<String> = seen(&world).into_iter().map(|it| it.headline).collect();
+    assert_eq!(headlines, ["a disk in us-east-1 is full"]);
+}
+
+#[test]
+fn unrelated_faults_stay_separate_incidents() {
+    let mut world = world();
+    world.cut.insert(("us-west-2".into(), "eu-west-1".into()), world.now);
+    world.says.insert(EAST.into(), |report| report.disk = DiskState::Slow);
+    world.advance(Millis::secs(20));
+    let mut causes: Vec<String> = seen(&world).into_iter().map(|it| it.cause).collect();
+    causes.sort();
+    assert_eq!(causes, ["link_cut", "slow_disk"]);
+}

@@ -1,0 +1,525 @@
+//! The step runner: what the leader's controller should propose next. Pure over the machine.
+//!
+//! Called by the leader of the moment after every applied entry and every second. It keeps nothing:
+//! whoever leads next computes the same from the same machine, so a promotion goes on after any
+//! change of leader. Proposing a command twice is harmless, `apply` refuses the second.
+//!
+//! Next: `machine/promotions.rs` for what each step must show before it counts as done.
+
+mod validation;
+
+use crate::controller::feed_stand_in;
+use crate::controller::scheduler;
+use crate::machine::Machine;
+use crate::machine::decide::{self, MoveRequest, Requester};
+use crate::machine::diagnose::{self, Diagnosis};
+use crate::machine::drain_plan;
+use crate::machine::traffic;
+use crate::model::command::{
+    Answer, Command, Done, Entry, Grant, RequestPromotion, Reserve, Rollback, StepDone, StepFailed,
+    StepStarted,
+};
+use crate::model::decision::{Choice, Predicate, PredicateName, Verdict};
+use crate::model::plan::Step;
+use crate::model::promotion::{Kind, Promotion, State, StepRecord, StepState};
+use crate::model::scope::{Mode, Phase, Reservation, Role, Scope};
+use crate::model::session::{Session, SessionKey};
+use crate::model::users::Actor;
+use crate::types::region::RegionName;
+use crate::types::time::Millis;
+use std::sync::Arc;
+
+/// How long a regrant's own sink may take to seal before it is tried anew.
+const REGRANT_SEAL_MAX: Millis = Millis::secs(30);
+/// How long a drain waits for a second replica once the target has the barrier.
+const SECOND_REPLICA_WAIT: Millis = Millis::secs(5);
+
+/// What to propose now, as [`crate::model::users::Actor::Controller`].
+pub fn advance(machine: &Machine) -> Vec<Command> {
+    let mut commands = Vec::new();
+    for scope in machine.scopes().values() {
+        let running =
+            machine.open_promotions().filter(|p| p.scope == scope.id && p.state == State::Running);
+        let mut moving = false;
+        for promotion in running {
+            // A job's run that has begun comes before its switchover.
+            moving |=
+                !promotion.is_past_grant() && (scope.is_idle() || !promotion.plan.only_assigns());
+            commands.extend(drive(machine, scope, promotion));
+        }
+        if !moving {
+            commands.extend(regrant(machine, scope));
+            commands.extend(ask(machine, scope));
+            commands.extend(asks_nobody(machine, scope));
+        }
+    }
+    commands
+}
+
+/// Whether a promotion runs and has not made its grant: nobody writes, or soon nobody will, and what
+/// workers report is waited for.
+pub fn is_under_way(machine: &Machine) -> bool {
+    machine.open_promotions().any(|p| p.state == State::Running && !p.is_past_grant())
+}
+
+/// Longest chain that [`ahead`] follows; a promotion's own between two answers of workers has six.
+const AHEAD_MAX: usize = 16;
+
+/// What `next` wants now, and what it would want after that if nothing came between: all of it may be
+/// proposed at once, in this order, so that a chain of steps takes one commit and not one each.
+///
+/// While a promotion is under way the same goes for what the leader has appended already and not yet
+/// seen committed, `in_flight`: what a report allows is proposed behind it, and both take one commit.
+///
+/// What is added is what a copy of the machine took. Where the true one has moved meanwhile, it
+/// refuses what does not fit any more, as it refuses a leader that is late; and what stands behind
+/// an entry in the log is lost with it.
+pub fn ahead<'a>(
+    machine: &Machine,
+    index: u64,
+    in_flight: impl IntoIterator<Item = &'a Arc<Entry>>,
+    next: impl Fn(&Machine) -> Vec<Command>,
+) -> Vec<Command> {
+    let (copy, mut ahead) = (|| machine.clone_without_history(), None);
+    if is_under_way(machine) {
+        for entry in in_flight.into_iter().filter(|entry| machine.may_change_state(&entry.command))
+        {
+            ahead.get_or_insert_with(copy).apply(index, entry);
+        }
+    }
+    let mut wanted = next(ahead.as_ref().unwrap_or(machine));
+    let mut proposed = Vec::new();
+    for round in 0..AHEAD_MAX {
+        let before = proposed.len();
+        for command in wanted {
+            let taken = take(ahead.get_or_insert_with(copy), index, &command).is_ok();
+            if taken || round == 0 {
+                proposed.push(command);
+            }
+        }
+        if proposed.len() == before {
+            break;
+        }
+        wanted = next(ahead.as_ref().unwrap_or(machine));
+        wanted.retain(|command| !proposed.contains(command));
+    }
+    proposed
+}
+
+/// Applies a command as the controller's, at the machine's own time.
+pub(crate) fn take(machine: &mut Machine, index: u64, command: &Command) -> Answer {
+    let (stamp, command) = (machine.now(), command.clone());
+    let entry = Entry { stamp, actor: Actor::Controller, via: None, request: None, command };
+    machine.apply(index, &entry).answer
+}
+
+/// A switchover that nobody is asked about: people agreed to it before, at this time or as part of a region's
+/// drain, or another region's feed is served.
+fn asks_nobody(machine: &Machine, scope: &Scope) -> Option<Command> {
+    let (to, reason) = scheduler::next(machine, scope)
+        .or_else(|| drain_plan::next(machine, scope))
+        .or_else(|| feed_stand_in::next(machine, scope))?;
+    Some(Command::RequestPromotion(RequestPromotion {
+        kind: Kind::Switchover,
+        scope: scope.id.clone(),
+        from: Some(scope.assigned.clone()),
+        to,
+        reason: Some(reason),
+        plan: None,
+    }))
+}
+
+/// A grant inside the assigned region: reserve, let its sink seal itself, grant.
+fn regrant(machine: &Machine, scope: &Scope) -> Option<Command> {
+    if let Some(reservation) = &scope.reservation {
+        return finish_regrant(machine, scope, reservation);
+    }
+    if scope.phase != Phase::Vacant || scope.lease.is_some() || scope.moving.is_some() {
+        return None;
+    }
+    let (session, _) = machine.sink_of(&scope.assigned, &scope.id)?;
+    if !machine.may_succeed(scope, session) {
+        return None; // Its sink is not what it was, or comes and goes: this takes people.
+    }
+    Some(Command::Reserve(Reserve {
+        scope: scope.id.clone(),
+        promotion: None,
+        candidate: session.key.clone(),
+    }))
+}
+
+fn finish_regrant(machine: &Machine, scope: &Scope, reservation: &Reservation) -> Option<Command> {
+    if reservation.promotion.is_some() {
+        return None;
+    }
+    let waited = machine.now().log.since(reservation.at);
+    let gone = machine.live_session(&reservation.candidate).is_none();
+    if gone || waited > REGRANT_SEAL_MAX {
+        let why = if gone { "its worker is gone" } else { "its sink did not seal in time" };
+        return Some(Command::Rollback(Rollback {
+            scope: scope.id.clone(),
+            promotion: None,
+            why: why.to_owned(),
+        }));
+    }
+    let sealed = machine.seals(scope, reservation).contains_key(&reservation.region);
+    let ready = sealed && scope.lease_to_outlast().is_none();
+    ready.then(|| Command::Grant(Grant { scope: scope.id.clone(), token: reservation.token }))
+}
+
+/// Opens a request when the holder is lost or does nothing, and again when one expired while the cause lasts.
+fn ask(machine: &Machine, scope: &Scope) -> Option<Command> {
+    let waiting = machine
+        .open_promotions()
+        .any(|p| p.scope == scope.id && p.state == State::Waiting && p.kind != Kind::Switchover);
+    if waiting {
+        return None;
+    }
+    let SuggestedMove { kind, to, cause } = wanted(machine, scope)?;
+    let limit = limit_reached(machine, scope, kind, &to).unwrap_or_default();
+    Some(Command::RequestPromotion(RequestPromotion {
+        kind,
+        scope: scope.id.clone(),
+        from: Some(scope.assigned.clone()),
+        to,
+        reason: Some(cause.sentence() + &limit),
+        plan: None,
+    }))
+}
+
+/// Says why a scope in mode `auto` needs approval, if it does.
+fn limit_reached(machine: &Machine, scope: &Scope, kind: Kind, to: &RegionName) -> Option<String> {
+    let (scope, to, by) = (scope.id.clone(), to.clone(), Requester::Controller);
+    let decision =
+        decide::decide(machine, &MoveRequest { kind, scope, to, by, promotion: None }).ok()?;
+    let is_limit =
+        |it: &&Predicate| it.name == PredicateName::Cooldown && it.verdict == Verdict::No;
+    let limit =
+        decision.predicates.iter().find(is_limit).filter(|_| decision.choice == Choice::Ask)?;
+    Some(format!("; the controller may not fail over by itself now ({})", limit.summary()))
+}
+
+/// A move that the controller would ask people for.
+pub struct SuggestedMove {
+    /// Kind.
+    pub kind: Kind,
+    /// Where to.
+    pub to: RegionName,
+    /// By what.
+    pub cause: Diagnosis,
+}
+
+/// What the controller would ask for now, whatever waits already.
+pub fn wanted(machine: &Machine, scope: &Scope) -> Option<SuggestedMove> {
+    if scope.mode == Mode::Observe || scope.policy.members.len() < 2 {
+        return None;
+    }
+    let cause = diagnose::cause(machine, scope).filter(|found| found.confirmed)?;
+    let (kind, to) = best_candidate(machine, scope)?;
+    Some(SuggestedMove { kind, to, cause })
+}
+
+/// Where the controller would go: a failover before an emergency, then the most data, then the
+/// order in which configuration names the regions.
+fn best_candidate(machine: &Machine, scope: &Scope) -> Option<(Kind, RegionName)> {
+    let mut found: Vec<_> = Vec::new();
+    for kind in [Kind::Failover, Kind::Emergency] {
+        for (rank, to) in
+            scope.policy.members.iter().enumerate().filter(|(_, to)| **to != scope.assigned)
+        {
+            let (id, by) = (scope.id.clone(), Requester::Controller);
+            let ask = MoveRequest { kind, scope: id, to: to.clone(), by, promotion: None };
+            let goes = decide::decide(machine, &ask).is_ok_and(|d| d.choice != Choice::Refuse);
+            if goes {
+                let end = machine.sink_of(to, &scope.id).map_or(0, |(_, report)| report.end.seq);
+                found.push((kind, std::cmp::Reverse(end), rank, to.clone()));
+            }
+        }
+    }
+    found.sort();
+    found.into_iter().next().map(|(kind, _, _, to)| (kind, to))
+}
+
+/// The next command of a running promotion.
+fn drive(machine: &Machine, scope: &Scope, promotion: &Promotion) -> Option<Command> {
+    let record = promotion.current()?;
+    if record.state == StepState::Pending {
+        if record.step == Step::Drain && machine.live_lease(&scope.id).is_none() {
+            // Nobody is left to stop, and waiting would keep the scope from being granted anew.
+            return Some(Command::Rollback(Rollback {
+                scope: scope.id.clone(),
+                promotion: Some(promotion.id),
+                why: "the holder's lease ended before it was asked to stop".to_owned(),
+            }));
+        }
+        return Some(Command::StepStarted(StepStarted {
+            promotion: promotion.id,
+            step: record.step,
+            attempt: record.attempt,
+        }));
+    }
+    let run = Run { machine, scope, promotion, record };
+    let next = match record.step {
+        Step::Preflight => run.preflight(),
+        Step::Drain => run.drain(),
+        Step::Reserve => run.reserve(),
+        Step::Seal => run.seal(),
+        Step::FetchTail => run.fetch_tail(),
+        Step::Grant => run.grant(),
+        Step::Activate => run.activate(),
+        Step::InvalidateCaches => run.invalidate_caches(),
+        Step::Redirect => run.redirect(),
+        Step::Validate => run.validate(),
+        Step::Report if promotion.plan.only_assigns() => match scope.is_idle() {
+            true => Some(run.done(format!("the next run is in {}", promotion.to))),
+            false => run.late("the job did not end"),
+        },
+        Step::Report => Some(run.done(run.summary())),
+    };
+    next.or_else(|| run.after_its_grant_ended())
+}
+
+/// One step of one promotion at the machine's time.
+struct Run<'a> {
+    machine: &'a Machine,
+    scope: &'a Scope,
+    promotion: &'a Promotion,
+    record: &'a StepRecord,
+}
+
+impl<'a> Run<'a> {
+    fn done(&self, note: String) -> Command {
+        self.ended(Done::Note(note))
+    }
+
+    fn skip(&self, why: &str) -> Command {
+        self.ended(Done::Skipped(why.to_owned()))
+    }
+
+    fn ended(&self, done: Done) -> Command {
+        Command::StepDone(StepDone {
+            promotion: self.promotion.id,
+            step: self.record.step,
+            attempt: self.record.attempt,
+            done,
+        })
+    }
+
+    fn failed(&self, why: impl Into<String>) -> Command {
+        Command::StepFailed(StepFailed {
+            promotion: self.promotion.id,
+            step: self.record.step,
+            attempt: self.record.attempt,
+            why: why.into(),
+        })
+    }
+
+    /// How long the step has been going on.
+    fn took(&self) -> Millis {
+        self.record.started.map_or(Millis::ZERO, |at| self.machine.now().log.since(at.log))
+    }
+
+    fn is_late(&self) -> bool {
+        self.took() > self.record.step.deadline(self.machine.session_expiry())
+    }
+
+    fn late(&self, what: &str) -> Option<Command> {
+        self.is_late().then(|| self.failed(format!("{what} within {}", self.took())))
+    }
+
+    fn sink(
+        &self,
+        region: &RegionName,
+    ) -> Option<(&'a Session, &'a crate::model::report::ScopeReport)> {
+        self.machine.sink_of(region, &self.scope.id)
+    }
+
+    fn candidate(&self) -> Option<SessionKey> {
+        self.sink(&self.promotion.to).map(|(session, _)| session.key.clone())
+    }
+
+    fn preflight(&self) -> Option<Command> {
+        let decision = match decide::decide(self.machine, &MoveRequest::of(self.promotion)) {
+            Ok(decision) => decision,
+            Err(refusal) => return Some(self.failed(refusal.to_string())),
+        };
+        let validated = self.target_validation()?;
+        let blocking: Vec<String> = decision.blocking().map(Predicate::summary).collect();
+        if !blocking.is_empty() {
+            // A blink of a worker must not throw away what people agreed to.
+            return self.is_late().then(|| self.failed(blocking.join("; ")));
+        }
+        if let Some(no) = traffic::refused(self.machine, self.promotion) {
+            return Some(self.failed(no));
+        }
+        let hold = format!("{} predicates hold{validated}", decision.predicates.len());
+        let unheard = traffic::pending_drivers(self.machine, self.promotion);
+        let names: Vec<&str> = unheard.iter().map(|call| call.driver.as_str()).collect();
+        let silent = || format!("{} did not say whether it may go", names.join(", "));
+        match (names.is_empty(), self.is_late()) {
+            (true, _) => Some(self.done(hold)),
+            (false, false) => None,
+            (false, true) if self.promotion.kind == Kind::Switchover => Some(self.failed(silent())),
+            (false, true) => Some(self.done(format!("{hold}; {}", silent()))),
+        }
+    }
+
+    fn drain(&self) -> Option<Command> {
+        if self.machine.live_lease(&self.scope.id).is_none() {
+            return Some(self.failed("the holder's lease ran out"));
+        }
+        let barrier = self.sink(&self.promotion.from).and_then(|(_, report)| report.barrier);
+        let Some(barrier) = barrier else { return self.late("no barrier") };
+        let has = |region: &RegionName| self.sink(region).is_some_and(|(_, r)| r.end == barrier);
+        let mut seconds = self
+            .scope
+            .policy
+            .members
+            .iter()
+            .filter(|r| **r != self.promotion.from && **r != self.promotion.to)
+            .filter(|r| self.sink(r).is_some())
+            .peekable();
+        let second =
+            seconds.peek().is_none() || seconds.any(has) || self.took() > SECOND_REPLICA_WAIT;
+        if has(&self.promotion.to) && second {
+            return Some(self.ended(Done::Barrier(barrier)));
+        }
+        self.late("the barrier did not reach the target")
+    }
+
+    fn reserve(&self) -> Option<Command> {
+        if self.scope.reservation.as_ref().is_some_and(|r| r.promotion.is_none()) {
+            // A regrant was under way when people agreed: theirs goes first.
+            return Some(Command::Rollback(Rollback {
+                scope: self.scope.id.clone(),
+                promotion: None,
+                why: format!("{} goes first", self.promotion.id),
+            }));
+        }
+        match self.candidate() {
+            Some(candidate) if !self.is_late() => Some(Command::Reserve(Reserve {
+                scope: self.scope.id.clone(),
+                promotion: Some(self.promotion.id),
+                candidate,
+            })),
+            _ => self.late("no token could be reserved"),
+        }
+    }
+
+    fn reservation(&self) -> Option<&'a Reservation> {
+        self.scope.reservation.as_ref().filter(|r| r.promotion == Some(self.promotion.id))
+    }
+
+    fn seal(&self) -> Option<Command> {
+        let Some(reservation) = self.reservation() else {
+            return Some(self.failed("its reservation is gone"));
+        };
+        if self.machine.live_session(&reservation.candidate).is_none() {
+            return Some(self.failed("the candidate is gone"));
+        }
+        let ends = self.machine.seals(self.scope, reservation);
+        let from = &self.promotion.from;
+        let planned = self.promotion.kind == Kind::Switchover;
+        if planned && !ends.contains_key(from) && self.sink(from).is_none() {
+            // Behind its barrier it may go on by its own clock: zero loss cannot be promised.
+            return Some(self.failed("the holder fell silent before its sink was sealed"));
+        }
+        // A required sink whose region fell silent meanwhile is listed, not waited for.
+        let (waiting, silent): (Vec<_>, Vec<_>) = reservation
+            .required
+            .iter()
+            .filter(|region| !ends.contains_key(*region))
+            .cloned()
+            .partition(|region| self.sink(region).is_some() || *region == reservation.region);
+        if waiting.is_empty() && ends.len() >= self.scope.sinks_needed() {
+            return Some(self.ended(Done::Sealed { ends: Vec::new(), unsealed: silent }));
+        }
+        self.late("sinks did not seal")
+    }
+
+    fn fetch_tail(&self) -> Option<Command> {
+        let Some(reservation) = self.reservation() else {
+            return Some(self.failed("its reservation is gone"));
+        };
+        let tail = reservation.tail();
+        let before = reservation.sealed.get(&reservation.region).copied().unwrap_or_default();
+        let Some(session) = self.machine.live_session(&reservation.candidate) else {
+            return Some(self.failed("the candidate is gone"));
+        };
+        let has = session.report.scopes.get(&self.scope.id).map(|r| r.end).unwrap_or_default();
+        if has == tail {
+            let fetched = tail.seq.saturating_sub(before.seq);
+            return Some(self.done(format!("{fetched} records")));
+        }
+        self.late("the tail was not fetched")
+    }
+
+    fn grant(&self) -> Option<Command> {
+        let Some(reservation) = self.reservation() else {
+            return Some(self.failed("its reservation is gone"));
+        };
+        if self.machine.live_session(&reservation.candidate).is_none() {
+            return Some(self.failed("the candidate is gone"));
+        }
+        match self.scope.lease_to_outlast() {
+            // The holder hands over by itself, or its lease ends.
+            Some(_) => self.late("the old lease did not end"),
+            None if self.is_late() => self.late("no grant"),
+            None => Some(Command::Grant(Grant {
+                scope: self.scope.id.clone(),
+                token: reservation.token,
+            })),
+        }
+    }
+
+    fn activate(&self) -> Option<Command> {
+        let token = self.promotion.token?;
+        let (session, report) = self.sink(&self.promotion.to)?;
+        let writes =
+            report.role == Role::Primary && report.token >= token && report.first_visible.is_some();
+        writes.then(|| self.done(format!("{} writes under {}", session.key.worker, report.token)))
+    }
+
+    /// Ends a step that waits for a holder that has left or was lost. The vacant scope has its own diagnosis.
+    fn after_its_grant_ended(&self) -> Option<Command> {
+        let has_ended = self.promotion.is_past_grant()
+            && self.scope.lease.is_none()
+            && self.scope.reservation.is_none();
+        has_ended.then(|| match (self.scope.kept_until, self.record.step) {
+            (None, Step::Activate) => {
+                self.failed("the lease expired before the holder reported its start")
+            }
+            (None, _) => self.skip("the lease has expired"),
+            (Some(_), _) => self.skip("the holder has released the lease"),
+        })
+    }
+
+    /// A driver that does not follow in time is tried on, and holds up nothing else: the scope has moved.
+    fn redirect(&self) -> Option<Command> {
+        // Before that version nobody could write down that a driver followed.
+        let cluster = self.machine.cluster().filter(|cluster| cluster.version >= 2);
+        let drivers = cluster.map_or(0, |cluster| cluster.config.traffic.len());
+        if drivers == 0 {
+            return Some(self.skip("no driver is configured"));
+        }
+        let behind = traffic::behind(self.machine, self.scope);
+        if behind.is_empty() {
+            return Some(self.done(format!("{drivers} followed")));
+        }
+        let lines = behind.iter().map(|call| {
+            format!("{}: {}", call.driver, call.failed.as_deref().unwrap_or("no answer yet"))
+        });
+        let text = || format!("not following yet: {}", lines.collect::<Vec<_>>().join("; "));
+        self.is_late().then(|| self.done(text()))
+    }
+
+    fn summary(&self) -> String {
+        let measured = &self.promotion.measured;
+        let pause = measured.write_pause_ms.map(|ms| format!("write pause {}", Millis(ms)));
+        let moved = measured.move_ms.map(|ms| format!("moved in {}", Millis(ms)));
+        let loss = self.promotion.loss.describe(self.scope.id.tier);
+        let parts: Vec<String> =
+            [pause, moved, Some(format!("loss {loss}"))].into_iter().flatten().collect();
+        parts.join(", ")
+    }
+}

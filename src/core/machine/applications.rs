@@ -1,0 +1,63 @@
+//! Queries about application scopes: service grants, and the state of jobs.
+
+use crate::machine::Machine;
+use crate::model::application::{IDLE, JobState};
+use crate::model::config::LIVENESS_SINCE;
+use crate::model::refusal::Refusal;
+use crate::model::report::ScopeReport;
+use crate::model::scope::{Scope, ScopeId};
+use crate::types::region::RegionName;
+use crate::types::time::LogTime;
+
+impl Machine {
+    /// Checks that a service may hold an application scope in a region.
+    ///
+    /// # Errors
+    /// The scope is unknown or not granted to the service, or the region is not a member.
+    pub fn may_hold(
+        &self,
+        service: &str,
+        id: &ScopeId,
+        region: &RegionName,
+    ) -> Result<(), Refusal> {
+        let config = &self.cluster().ok_or(Refusal::NotFounded)?.config;
+        let Some(policy) = config.scopes.get(id) else {
+            let known = config.scopes.keys().filter(|it| it.is_application());
+            let known = known.map(ToString::to_string).reduce(|all, it| format!("{all}, {it}"));
+            let known = known.unwrap_or_else(|| "no application scope".to_owned());
+            return Err(Refusal::NoScope { scope: id.clone(), known });
+        };
+        if config.services.get(id).is_none_or(|granted| !granted.contains(service)) {
+            return Err(Refusal::NotGranted { service: service.to_owned(), scope: id.clone() });
+        }
+        if !policy.members.contains(region) {
+            let members: Vec<&str> = policy.members.iter().map(RegionName::as_str).collect();
+            let (region, scope, members) = (region.clone(), id.clone(), members.join(", "));
+            return Err(Refusal::NotAMember { region, scope, members });
+        }
+        Ok(())
+    }
+
+    /// Returns whether a job holds a scope or was the last to hold it.
+    pub fn is_job(&self, scope: &Scope) -> bool {
+        let holder = scope.lease.as_ref().and_then(|lease| self.sessions().get(&lease.holder));
+        let report = holder.and_then(|session| session.report.scopes.get(&scope.id));
+        self.has_cluster_version(LIVENESS_SINCE)
+            && scope.id.is_application()
+            && (scope.kept_until == Some(IDLE) || report.is_some_and(|it| it.job().is_some()))
+    }
+
+    /// Returns since when a process has waited for an idle scope, unless it is a job whose period has been served.
+    pub fn awaited_since(&self, scope: &Scope) -> Option<LogTime> {
+        let is_waiting = |report: &ScopeReport| report.job() != Some(JobState::Served);
+        let sessions = self.live_sessions();
+        let waiting = sessions.filter(|it| it.report.scopes.get(&scope.id).is_some_and(is_waiting));
+        waiting.map(|session| session.opened_at.max(scope.phase_since)).min()
+    }
+
+    /// Returns whether a service is granted any application scope.
+    pub fn is_granted_a_scope(&self, service: &str) -> bool {
+        let mut grants = self.cluster().into_iter().flat_map(|it| it.config.services.values());
+        grants.any(|granted| granted.contains(service))
+    }
+}

@@ -1,0 +1,695 @@
+//! The predicates, each with what is known of it and what would turn it.
+
+use super::loss::{age, behind};
+use super::{MoveRequest, Requester, holder_answers, is_in_place};
+use crate::machine::Machine;
+use crate::machine::diagnose::{self, CLOCK_CRITICAL_MS, CLOCK_TARGET_MS, Class, Diagnosis};
+use crate::model::application::NOT_TRACKED;
+use crate::model::change::{Change, Ways};
+use crate::model::checks::CHECKS_SINCE;
+use crate::model::config::{LIVENESS_SINCE, Limits};
+use crate::model::decision::{Predicate, PredicateName, Verdict};
+use crate::model::loss::{Loss, rows_of};
+use crate::model::promotion::{Kind, Promotion};
+use crate::model::refusal::Refusal;
+use crate::model::report::{COVERS, ScopeReport};
+use crate::model::scope::{Mode, Scope, Tier};
+use crate::model::users::Actor;
+use crate::types::region::{Link, RegionName};
+use crate::types::time::Millis;
+
+/// The leader proposes a tick so often at least: time that has passed is noticed by then.
+const TICK: Millis = Millis::secs(1);
+
+/// What the predicates are computed from.
+pub(super) struct View<'a> {
+    machine: &'a Machine,
+    scope: &'a Scope,
+    ask: &'a MoveRequest,
+    /// The target's sink.
+    target: Option<(&'a crate::model::session::Session, &'a ScopeReport)>,
+    /// That the holder is gone, for how long, and who says so.
+    gone: Option<Diagnosis>,
+    /// That the holder is there and cannot write or, for an emergency, makes no progress.
+    unwell: Option<Diagnosis>,
+    /// A vacant scope is to be granted where it is assigned.
+    in_place: bool,
+}
+
+/// How much of its limits the controller has used for one scope.
+struct Usage {
+    /// Its promotions of the last day.
+    acts: u32,
+    /// The cooldown that is left.
+    rest: Millis,
+    /// The part of it that follows a denial or a cancellation.
+    rest_after_refusal: Millis,
+}
+
+impl Usage {
+    fn is_within(&self, limits: &Limits) -> bool {
+        self.rest == Millis::ZERO && self.acts < limits.daily_budget
+    }
+}
+
+impl<'a> View<'a> {
+    pub(super) fn new(machine: &'a Machine, scope: &'a Scope, ask: &'a MoveRequest) -> Self {
+        let gone = diagnose::gone(machine, scope);
+        let unwell = match (&gone, ask.kind) {
+            (None, Kind::Emergency) => diagnose::degraded_holder(machine, scope)
+                .or_else(|| diagnose::stalled_holder(machine, scope)),
+            (None, Kind::Failover) => diagnose::degraded_holder(machine, scope),
+            _ => None,
+        };
+        let (target, in_place) =
+            (machine.sink_of(&ask.to, &scope.id), is_in_place(machine, scope, ask));
+        Self { machine, scope, ask, target, gone, unwell, in_place }
+    }
+
+    /// Whether a person stands behind it.
+    fn has_a_person(&self) -> bool {
+        self.ask.by.person().is_some()
+    }
+
+    /// Returns whether the holder gave its lease back, so that a user need not wait for the detection time.
+    fn is_released(&self) -> bool {
+        self.machine.has_cluster_version(LIVENESS_SINCE)
+            && self.has_a_person()
+            && self.scope.kept_until.is_some()
+            && self.scope.lease.is_none()
+    }
+
+    fn predicate(&self, name: PredicateName, holds: bool) -> Predicate {
+        Predicate {
+            name,
+            value: String::new(),
+            threshold: String::new(),
+            source: "the log".to_owned(),
+            age: None,
+            verdict: if holds { Verdict::Yes } else { Verdict::No },
+            hard: true,
+            turned_by: Vec::new(),
+        }
+    }
+
+    /// How long the lease lives without a renewal; none where it does not live.
+    fn lease_left(&self) -> Option<Millis> {
+        self.machine.live_lease(&self.scope.id)?;
+        Some(self.machine.lease_expires(self.scope)?.since(self.machine.now().log))
+    }
+
+    fn silence(&self, span: Millis) -> Change {
+        Change::Silence { region: self.scope.assigned.clone(), span }
+    }
+
+    fn holder_back(&self) -> Change {
+        Change::HolderBack { region: self.scope.assigned.clone() }
+    }
+
+    fn worker_up(&self, region: &RegionName) -> Change {
+        match *region == self.scope.assigned {
+            true => self.holder_back(),
+            false => Change::WorkerUp { region: region.clone() },
+        }
+    }
+
+    fn report_age(&self) -> Option<Millis> {
+        self.target.map(|(session, _)| self.machine.now().log.since(session.renewed_at))
+    }
+
+    pub(super) fn holder(&self) -> Predicate {
+        let ok = self.scope.assigned != self.ask.to || self.in_place;
+        Predicate {
+            value: self.scope.assigned.to_string(),
+            threshold: match self.in_place {
+                true => "any: granted in place".to_owned(),
+                false => format!("not {}", self.ask.to),
+            },
+            ..self.predicate(PredicateName::Holder, ok)
+        }
+    }
+
+    pub(super) fn primary(&self) -> Predicate {
+        let detection = self.machine.detection(&self.scope.id);
+        if self.ask.kind == Kind::Switchover {
+            let answers = holder_answers(self.machine, self.scope);
+            let value = match diagnose::degraded_holder(self.machine, self.scope) {
+                Some(_) => "cannot write",
+                None if answers => "answers",
+                None => "does not answer",
+            };
+            return Predicate {
+                value: value.to_owned(),
+                threshold: "answers".to_owned(),
+                source: format!("renewals of {}", self.scope.assigned),
+                turned_by: either(!answers, [self.holder_back()]),
+                ..self.predicate(PredicateName::Primary, answers)
+            };
+        }
+        if self.in_place {
+            // The detection time keeps a scope from leaving a region too early. This one stays.
+            let is_vacant = self.machine.live_lease(&self.scope.id).is_none();
+            return Predicate {
+                value: if is_vacant { "none" } else { "holds a lease" }.to_owned(),
+                threshold: "none".to_owned(),
+                ..self.predicate(PredicateName::Primary, is_vacant)
+            };
+        }
+        if self.is_released() {
+            return Predicate {
+                value: "released its lease".to_owned(),
+                threshold: format!("released, or gone > {detection}"),
+                ..self.predicate(PredicateName::Primary, true)
+            };
+        }
+        let word = match self.unwell.as_ref().map(|found| &found.class) {
+            Some(Class::HolderDegraded { .. }) => "read-only",
+            _ if self.gone.is_some() => "gone",
+            _ => "idle",
+        };
+        let cause = self.gone.as_ref().or(self.unwell.as_ref());
+        let (value, source, ok) = match cause {
+            Some(found) => {
+                (format!("{word} {}", found.lasting), found.evidence.join("; "), found.confirmed)
+            }
+            None => ("not lost".to_owned(), "the regions' reports".to_owned(), false),
+        };
+        let wait = match cause {
+            Some(found) => (detection.0 + 1).saturating_sub(found.lasting.0),
+            // Where its node goes on, it counts from the entry that finds the lease run out.
+            None => detection.0 + 1 + self.lease_left().unwrap_or_default().0 + TICK.0,
+        };
+        let turned = match self.unwell {
+            Some(_) => Change::Wait { span: Millis(wait) },
+            None => self.silence(Millis(wait)),
+        };
+        Predicate {
+            value,
+            source,
+            threshold: match self.ask.kind {
+                Kind::Emergency => format!("gone or idle > {}", detection),
+                Kind::Failover | Kind::Switchover => format!("gone > {}", detection),
+            },
+            turned_by: either(!ok, [turned]),
+            ..self.predicate(PredicateName::Primary, ok)
+        }
+    }
+
+    /// Whether those who saw the region go can be believed. It keeps the controller from opening a
+    /// request; a person is shown it, and what was opened does not fall with a witness's bad minute.
+    pub(super) fn witnesses(&self) -> Option<Predicate> {
+        let found = self.gone.as_ref()?;
+        let doubt = found.doubt.clone();
+        Some(Predicate {
+            value: doubt.clone().unwrap_or_else(|| "all count".to_owned()),
+            threshold: "clocks right, nobody stood still".to_owned(),
+            source: "their own reports and each other's".to_owned(),
+            hard: !self.has_a_person() && self.ask.promotion.is_none(),
+            turned_by: either(doubt.is_some(), [Change::PersonAsks]),
+            ..self.predicate(PredicateName::Witnesses, doubt.is_none())
+        })
+        .filter(|_| self.ask.kind != Kind::Switchover)
+    }
+
+    pub(super) fn token(&self) -> Predicate {
+        let seen = self
+            .scope
+            .policy
+            .members
+            .iter()
+            .filter_map(|region| self.machine.sink_of(region, &self.scope.id))
+            .map(|(_, report)| report.highest)
+            .max()
+            .unwrap_or_default();
+        let ok = seen <= self.scope.highest;
+        Predicate {
+            value: seen.to_string(),
+            threshold: format!("at most {}", self.scope.highest),
+            source: "the sinks' reports".to_owned(),
+            turned_by: either(!ok, [Change::HigherIncarnation]),
+            ..self.predicate(PredicateName::Token, ok)
+        }
+    }
+
+    pub(super) fn lease(&self) -> Predicate {
+        let live = self.machine.live_lease(&self.scope.id);
+        let left = self.lease_left();
+        let ok = match self.ask.kind {
+            Kind::Switchover => live.is_some(),
+            Kind::Failover | Kind::Emergency => live.is_none(),
+        };
+        Predicate {
+            value: left.map_or("over".to_owned(), |left| format!("live, {left} left")),
+            threshold: match self.ask.kind {
+                Kind::Switchover => "live",
+                Kind::Failover | Kind::Emergency => "over",
+            }
+            .to_owned(),
+            turned_by: either(
+                !ok,
+                [left.map_or_else(|| self.holder_back(), |left| self.silence(left))],
+            ),
+            // One that is there and does nothing renews; the grant itself waits for its lease to end.
+            ..self.predicate(PredicateName::Lease, ok || self.unwell.is_some())
+        }
+    }
+
+    /// Takes the place of the conditions about processes in the switchover of a job.
+    pub(super) fn between_runs(&self) -> Predicate {
+        Predicate {
+            value: if self.scope.is_idle() { "none" } else { "the job is running" }.to_owned(),
+            threshold: "none: a job moves between two runs".to_owned(),
+            ..self.predicate(PredicateName::Lease, self.scope.is_idle())
+        }
+    }
+
+    pub(super) fn candidate(&self) -> Predicate {
+        let fresh = self.machine.limits().report_fresh;
+        let process = if self.scope.id.is_application() { "standby" } else { "worker" };
+        Predicate {
+            value: self.target.map_or(format!("no live {process}"), |(session, _)| {
+                format!("{} renews", session.key.worker)
+            }),
+            threshold: format!("a {process} renewed within {fresh}"),
+            source: format!("renewals of {}", self.ask.to),
+            age: self.report_age(),
+            turned_by: either(self.target.is_none(), [self.worker_up(&self.ask.to)]),
+            ..self.predicate(PredicateName::Candidate, self.target.is_some())
+        }
+    }
+
+    /// Only for a cluster that came from a backup.
+    pub(super) fn restore(&self) -> Option<Predicate> {
+        self.machine.restored()?;
+        let refused = self.machine.may_grant().err();
+        let turned_by = match &refused {
+            Some(Refusal::Restoring { rule, missing }) => {
+                vec![vec![Change::RestoreAgreed { rule: *rule, missing: *missing }]]
+            }
+            Some(Refusal::Quiet { until }) => {
+                vec![vec![Change::Wait { span: until.since(self.machine.now().log) }]]
+            }
+            _ => Vec::new(),
+        };
+        let value = refused.as_ref().map_or("agreed to".to_owned(), ToString::to_string);
+        Some(Predicate {
+            value,
+            threshold: "agreed to, and old leases over".to_owned(),
+            turned_by,
+            ..self.predicate(PredicateName::Restore, refused.is_none())
+        })
+    }
+
+    /// Only for a target that is drained: nothing goes there before it is restored.
+    pub(super) fn drain(&self) -> Option<Predicate> {
+        let drain = self.machine.drains().get(&self.ask.to)?;
+        self.machine.is_cordoned(&self.ask.to).then(|| Predicate {
+            value: format!("drained until {} ({})", drain.until_wall, drain.rule),
+            threshold: "in use".to_owned(),
+            turned_by: vec![vec![Change::RegionRestored { region: self.ask.to.clone() }]],
+            ..self.predicate(PredicateName::Drain, false)
+        })
+    }
+
+    /// Whom a seal reaches: of a failover, not who is gone.
+    pub(super) fn sinks(&self) -> Predicate {
+        let counts = |region: &&RegionName| !self.leaves_behind(region);
+        let members = || self.scope.policy.members.iter().filter(counts);
+        let (reachable, lacking): (Vec<&RegionName>, Vec<&RegionName>) =
+            members().partition(|region| self.machine.sink_of(region, &self.scope.id).is_some());
+        let needed = self.scope.sinks_needed();
+        let ok = reachable.len() >= needed;
+        let names: Vec<String> = reachable.iter().map(ToString::to_string).collect();
+        Predicate {
+            value: format!("{} ({})", reachable.len(), names.join(", ")),
+            threshold: format!("at least {needed}"),
+            source: "renewals".to_owned(),
+            turned_by: some_of(&lacking, needed.saturating_sub(reachable.len()))
+                .into_iter()
+                .filter(|_| !ok)
+                .map(|regions| regions.into_iter().map(|region| self.worker_up(region)).collect())
+                .collect(),
+            ..self.predicate(PredicateName::Sinks, ok)
+        }
+    }
+
+    /// A failover leaves its holder's region behind: nothing waits for who may not answer.
+    fn leaves_behind(&self, region: &RegionName) -> bool {
+        self.ask.kind != Kind::Switchover && *region == self.scope.assigned && !self.in_place
+    }
+
+    /// Returns a predicate about data that does not apply to an application scope.
+    fn untracked(&self, name: PredicateName) -> Predicate {
+        Predicate {
+            value: NOT_TRACKED.to_owned(),
+            threshold: "nothing: shown only".to_owned(),
+            source: "policy".to_owned(),
+            hard: false,
+            ..self.predicate(name, true)
+        }
+    }
+
+    pub(super) fn behind(&self, loss: &Loss) -> Predicate {
+        if self.scope.id.is_application() {
+            return self.untracked(PredicateName::Behind);
+        }
+        let max = self.machine.limits().behind_max;
+        let shown = behind(self.machine, self.scope, &self.ask.to);
+        let hard = self.ask.kind == Kind::Failover;
+        let verdict = match (hard, loss.known) {
+            (true, false) => Verdict::Inconclusive,
+            (true, true) if loss.span >= max => Verdict::No,
+            _ => Verdict::Yes,
+        };
+        Predicate {
+            value: match shown.known {
+                true if self.machine.has_cluster_version(4) => {
+                    format!("{}, {}", shown.span, rows_of(self.scope.id.tier, shown.rows))
+                }
+                true => format!("{}, {} rows", shown.span, shown.rows),
+                false => "unknown".to_owned(),
+            },
+            threshold: match hard {
+                true => format!("< {max} and known"),
+                false => "nothing: shown only".to_owned(),
+            },
+            source: format!("last reports of {} and its peers", self.scope.assigned),
+            age: self.scope.last_known.as_ref().map(|k| self.machine.now().log.since(k.at)),
+            verdict,
+            hard,
+            turned_by: either(
+                verdict != Verdict::Yes,
+                [match self.target {
+                    Some(_) => {
+                        Change::CatchUp { region: self.ask.to.clone(), records: shown.records }
+                    }
+                    None => self.worker_up(&self.ask.to),
+                }],
+            ),
+            ..self.predicate(PredicateName::Behind, true)
+        }
+    }
+
+    /// Shown always; for an emergency the gate that failover's own gate leaves open.
+    pub(super) fn age(&self, loss: &Loss) -> Predicate {
+        if self.scope.id.is_application() {
+            return self.untracked(PredicateName::Age);
+        }
+        let limits = self.machine.limits();
+        let sink = self.machine.sink_of(&self.ask.to, &self.scope.id);
+        let age = sink
+            .and_then(|(_, report)| age(self.machine, self.scope, report, self.machine.now().wall));
+        let emergency = self.ask.kind == Kind::Emergency;
+        let opened = age.is_none_or(|age| age > limits.emergency_age)
+            || !loss.known
+            || loss.span >= limits.behind_max;
+        let ok = !emergency || opened;
+        let wanted = limits.emergency_age.0 + 1;
+        let silence = Millis(wanted.saturating_sub(age.unwrap_or_default().0));
+        Predicate {
+            value: age.map_or("unknown".to_owned(), |age| age.to_string()),
+            threshold: match emergency {
+                true => format!(
+                    "> {}, or behind ≥ {} or unknown",
+                    limits.emergency_age, limits.behind_max
+                ),
+                false => "nothing: shown only".to_owned(),
+            },
+            source: format!("seal time of the last batch in {}", self.ask.to),
+            age: self.report_age(),
+            hard: emergency,
+            turned_by: either(!ok, [self.silence(silence)]),
+            ..self.predicate(PredicateName::Age, ok)
+        }
+    }
+
+    pub(super) fn checks(&self) -> Predicate {
+        let (mut value, mut failing) = match self.target {
+            Some((_, report)) if self.machine.has_cluster_version(CHECKS_SINCE) => {
+                let blocking = report.failures().filter(|(check, _)| check.blocks(self.ask.kind));
+                let cures_lag = self.ask.kind != Kind::Switchover
+                    && self.machine.has_cluster_version(LIVENESS_SINCE);
+                (
+                    report.summary_without(|check| cures_lag && check.needs_writer()),
+                    blocking.map(|(check, _)| check.to_string()).collect(),
+                )
+            }
+            _ => self.released_checks(),
+        };
+        let stopping =
+            if self.machine.has_cluster_version(3) { self.stopping() } else { Vec::new() };
+        if !stopping.is_empty() {
+            value.push_str(&format!(", no feed of {}", stopping.join(", ")));
+        }
+        // Where the holder is gone, most of the symbols are better than none.
+        if self.ask.kind == Kind::Switchover {
+            failing.extend(stopping.iter().map(|symbol| format!("{COVERS}{symbol}")));
+        }
+        Predicate {
+            value,
+            threshold: "none fails".to_owned(),
+            source: format!("checks in {}", self.ask.to),
+            age: self.report_age(),
+            turned_by: either(
+                !failing.is_empty(),
+                [Change::ChecksPass { region: self.ask.to.clone(), checks: failing.clone() }],
+            ),
+            ..self.predicate(PredicateName::Checks, failing.is_empty())
+        }
+        .of_the_target(self)
+    }
+
+    /// Returns the summary and the blocking checks as older nodes hash them into the audit chain.
+    fn released_checks(&self) -> (String, Vec<String>) {
+        let checks = self.target.map(|(_, report)| &report.checks);
+        let by_symbol = self.machine.has_cluster_version(3);
+        let with = |wanted: Verdict| -> Vec<String> {
+            let all = checks.into_iter().flatten();
+            all.filter(|(name, _)| !by_symbol || !name.starts_with(COVERS))
+                .filter(|(_, verdict)| **verdict == wanted)
+                .map(|(name, _)| name.clone())
+                .collect()
+        };
+        let (failing, unsure) = (with(Verdict::No), with(Verdict::Inconclusive));
+        let passing = with(Verdict::Yes).len();
+        let mut value = match failing.is_empty() {
+            true => format!("{passing} pass"),
+            false => format!("{} fail", failing.join(", ")),
+        };
+        if !unsure.is_empty() {
+            value.push_str(&format!(" ({} inconclusive)", unsure.join(", ")));
+        }
+        (value, failing)
+    }
+
+    /// Symbols whose candles would end with the move: the target gets no trades of them, the holder does.
+    fn stopping(&self) -> Vec<&'a str> {
+        let holder = self.machine.sink_of(&self.scope.assigned, &self.scope.id);
+        let lacking_anyway: Vec<&str> =
+            holder.iter().flat_map(|(_, report)| report.uncovered()).collect();
+        let lacks = self.target.into_iter().flat_map(|(_, report)| report.uncovered());
+        lacks.filter(|symbol| !lacking_anyway.contains(symbol)).collect()
+    }
+
+    pub(super) fn link(&self) -> Predicate {
+        let link = self.machine.regions().get(&self.ask.to).map(|r| r.link).unwrap_or_default();
+        let (value, ok) = match link {
+            Link::Connected => ("connected".to_owned(), true),
+            Link::Isolated { .. } => ("isolated".to_owned(), false),
+            Link::Reconciling { queued, .. } => (format!("reconciling, {queued} queued"), false),
+        };
+        Predicate {
+            value,
+            threshold: "connected".to_owned(),
+            turned_by: either(!ok, [Change::Level { region: self.ask.to.clone() }]),
+            ..self.predicate(PredicateName::Link, ok)
+        }
+    }
+
+    pub(super) fn clock(&self) -> Predicate {
+        let offset = self.target.map_or(0, |(session, _)| session.report.clock_offset_ms);
+        let off = offset.unsigned_abs();
+        let quarantined = self.machine.is_quarantined(&self.ask.to);
+        let ok = off <= CLOCK_CRITICAL_MS && !quarantined;
+        let warn = match quarantined {
+            true => ", in quarantine until it has been right for a minute",
+            false if off > CLOCK_TARGET_MS => " (past its target of 100 ms)",
+            false => "",
+        };
+        Predicate {
+            value: format!("{offset} ms{warn}"),
+            threshold: format!("within {CLOCK_CRITICAL_MS} ms"),
+            source: format!("renewals of {}", self.ask.to),
+            age: self.report_age(),
+            turned_by: either(!ok, [Change::ClockRight { region: self.ask.to.clone() }]),
+            ..self.predicate(PredicateName::Clock, ok)
+        }
+        .of_the_target(self)
+    }
+
+    /// Maintenance keeps the controller's hands off; a person is told and may go on.
+    pub(super) fn pause(&self) -> Predicate {
+        let pause = self.scope.pause.as_ref().filter(|p| !p.is_over(self.machine.now()));
+        Predicate {
+            value: pause.map_or("none".to_owned(), |p| {
+                format!("by {} until {}: {}", p.owner, p.until_wall, p.reason)
+            }),
+            threshold: "none".to_owned(),
+            hard: !matches!(self.ask.by, Requester::Person(_)),
+            turned_by: pause.map_or_else(Vec::new, |p| {
+                vec![vec![Change::PersonAsks], vec![Change::PauseEnds { owner: p.owner.clone() }]]
+            }),
+            ..self.predicate(PredicateName::Pause, pause.is_none())
+        }
+    }
+
+    pub(super) fn mode(&self) -> Predicate {
+        let by_controller = !self.has_a_person();
+        let ok = !by_controller || self.scope.mode != Mode::Observe;
+        Predicate {
+            value: self.scope.mode.to_string(),
+            threshold: match by_controller {
+                true => "approve or auto",
+                false => "any: a person asks",
+            }
+            .to_owned(),
+            source: "policy".to_owned(),
+            turned_by: either(!ok, [Change::PersonAsks]),
+            ..self.predicate(PredicateName::Mode, ok)
+        }
+    }
+
+    /// The limits on the controller's own promotions: a rest after the last one, and a budget for the day.
+    pub(super) fn cooldown(&self) -> Predicate {
+        let (limits, usage) = (self.machine.limits(), self.usage());
+        let (ok, hard) = match self.asks_when_limited() {
+            // Only a user's refusal keeps the controller from asking.
+            true => {
+                let is_refused = usage.rest_after_refusal > Millis::ZERO;
+                (!is_refused && !self.is_limited(), is_refused)
+            }
+            false => (usage.is_within(&limits), !self.has_a_person() && !self.is_free()),
+        };
+        Predicate {
+            value: format!("{} acts in 24 h, {} of rest left", usage.acts, usage.rest),
+            threshold: format!(
+                "fewer than {} acts, rested {}",
+                limits.daily_budget, limits.cooldown
+            ),
+            hard,
+            turned_by: either(!ok, [Change::PersonAsks]),
+            ..self.predicate(PredicateName::Cooldown, ok)
+        }
+    }
+
+    /// Moving a hot scope risks no data, and `feed_stand_in` has a backoff of its own.
+    fn is_free(&self) -> bool {
+        self.scope.id.tier == Tier::Hot
+            && self.scope.mode == Mode::Auto
+            && self.machine.has_cluster_version(4)
+    }
+
+    /// Returns whether the limits make the controller ask for approval, instead of stopping it.
+    fn asks_when_limited(&self) -> bool {
+        self.machine.has_cluster_version(LIVENESS_SINCE)
+            && !self.has_a_person()
+            && !self.is_free()
+            && self.ask.kind != Kind::Switchover
+    }
+
+    /// Returns whether a failover in mode `auto` needs approval because of the limits.
+    fn is_limited(&self) -> bool {
+        self.scope.mode == Mode::Auto
+            && self.asks_when_limited()
+            && !self.usage().is_within(&self.machine.limits())
+    }
+
+    fn usage(&self) -> Usage {
+        const A_DAY: Millis = Millis::mins(24 * 60);
+        let (cooldown, now) = (self.machine.limits().cooldown, self.machine.now().log);
+        let recent = self.machine.own_promotions(A_DAY.max(cooldown));
+        let own = recent.iter().filter(|p| {
+            p.scope == self.scope.id
+                && p.requester == Actor::Controller
+                && !p.was_agreed_before()
+                && Some(p.id) != self.ask.promotion
+        });
+        let acts = own.clone().filter(|p| p.is_past_grant() && now.since(p.opened.log) < A_DAY);
+        let rest_after = |counts: fn(&Promotion) -> bool| {
+            let ends = own.clone().filter(|p| counts(p)).filter_map(|p| p.ended);
+            Millis(
+                ends.map(|end| cooldown.0.saturating_sub(now.since(end.log).0)).max().unwrap_or(0),
+            )
+        };
+        Usage {
+            acts: u32::try_from(acts.count()).unwrap_or(u32::MAX),
+            rest: rest_after(|p| p.is_past_grant() || p.ended_by_a_person()),
+            rest_after_refusal: rest_after(Promotion::ended_by_a_person),
+        }
+    }
+
+    /// People needed, and how many are missing.
+    pub(super) fn people_counts(&self) -> (u32, u32) {
+        if let Some(promotion) =
+            self.ask.promotion.and_then(|id| self.machine.promotions().get(&id))
+        {
+            return (promotion.people_needed, promotion.people_missing());
+        }
+        let alone = !self.has_a_person() && self.scope.mode == Mode::Auto && !self.is_limited();
+        let needed = if alone { 0 } else { self.scope.policy.people };
+        (needed, needed.saturating_sub(u32::from(self.has_a_person())))
+    }
+
+    pub(super) fn people(&self) -> Predicate {
+        let (needed, missing) = self.people_counts();
+        let names: Vec<String> =
+            match self.ask.promotion.and_then(|id| self.machine.promotions().get(&id)) {
+                Some(promotion) => promotion.approvals.keys().map(ToString::to_string).collect(),
+                None => self.ask.by.person().iter().map(ToString::to_string).collect(),
+            };
+        let who = match names.is_empty() {
+            true => "nobody yet".to_owned(),
+            false => names.join(", "),
+        };
+        Predicate {
+            value: format!("{} of {needed} ({who})", needed - missing),
+            threshold: needed.to_string(),
+            source: "approvals".to_owned(),
+            turned_by: either(missing > 0, [Change::MorePeople { missing }]),
+            ..self.predicate(PredicateName::People, missing == 0)
+        }
+    }
+}
+
+impl Predicate {
+    /// What the target's worker alone can tell is not known where there is none.
+    fn of_the_target(self, view: &View<'_>) -> Self {
+        if view.target.is_some() {
+            return self;
+        }
+        Self {
+            value: "unknown".to_owned(),
+            verdict: Verdict::Inconclusive,
+            turned_by: vec![vec![view.worker_up(&view.ask.to)]],
+            ..self
+        }
+    }
+}
+
+/// One set of changes, where something has to change.
+fn either<const N: usize>(wanted: bool, changes: [Change; N]) -> Ways {
+    if wanted { vec![changes.into()] } else { Vec::new() }
+}
+
+/// Every choice of so many.
+fn some_of<'a>(from: &[&'a RegionName], count: usize) -> Vec<Vec<&'a RegionName>> {
+    if count == 0 {
+        return vec![Vec::new()];
+    }
+    let Some((first, rest)) = from.split_first() else { return Vec::new() };
+    let with = some_of(rest, count - 1).into_iter().map(|mut more| {
+        more.insert(0, first);
+        more
+    });
+    with.chain(some_of(rest, count)).collect()
+}

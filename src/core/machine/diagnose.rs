@@ -1,0 +1,404 @@
+//! Diagnosing: what the reports mean. Names a class with its evidence; decides nothing.
+//!
+//! Two witnesses that no probe replaces take part: venues (who still hears what they send) and data
+//! that still arrives. Only [`Class::RegionLost`] and [`Class::HolderLost`] ever move anything.
+//!
+//! Next: `diagnose/lost.rs` for who is gone, `links.rs` for what is only cut, `troubles.rs` for what
+//! is wrong inside a region or a venue, `health.rs` for the one number.
+
+mod clocks;
+mod data;
+mod health;
+mod links;
+mod lost;
+mod troubles;
+mod workers;
+
+pub use clocks::{
+    CLOCK_CRITICAL_MS, CLOCK_QUARANTINE_MS, CLOCK_RIGHT_FOR, CLOCK_TARGET_MS, CLOCK_WARN_MS,
+    offset, worst as worst_clock, wrong_at,
+};
+pub use data::degraded_holder;
+pub use data::is_verified;
+pub use health::health;
+pub use links::node_unreachable;
+pub use lost::{gone, region_lost};
+pub use troubles::{cause, stalled_holder, troubles, worst_disk};
+pub use workers::has_renewing_worker;
+
+use crate::machine::Machine;
+use crate::model::plan::Step;
+use crate::model::promotion::PromotionId;
+use crate::model::report::RegionRecord;
+use crate::model::scope::ScopeId;
+use crate::model::severity::Severity;
+use crate::types::region::RegionName;
+use crate::types::time::Millis;
+use serde::{Deserialize, Serialize};
+use std::fmt;
+
+/// The kind of problem; see `docs/detection.md`.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub enum Class {
+    /// This node has no quorum.
+    IsolatedSelf,
+    /// No other region reaches the region, receives its data or sees its reports.
+    RegionLost {
+        /// The region.
+        region: RegionName,
+    },
+    /// A scope's lease expired without a regrant, while its region's node still reports.
+    HolderLost {
+        /// The scope.
+        scope: ScopeId,
+        /// Its region.
+        region: RegionName,
+    },
+    /// A holder renews its lease but has overdue work.
+    StalledWorker {
+        /// The scope.
+        scope: ScopeId,
+        /// Its region.
+        region: RegionName,
+    },
+    /// A region's disk is slow, full or failed.
+    SlowDisk {
+        /// The region.
+        region: RegionName,
+    },
+    /// A region's error rate is above the configured limit.
+    ErrorsHigh {
+        /// The region.
+        region: RegionName,
+    },
+    /// A region's wall clock is off.
+    ClockBad {
+        /// The region.
+        region: RegionName,
+    },
+    /// A region responds slowly to both others, or its process was suspended.
+    Overloaded {
+        /// The region.
+        region: RegionName,
+    },
+    /// A venue fails in two or more regions.
+    ProviderOutage {
+        /// The venue.
+        venue: String,
+    },
+    /// A venue fails in one region only, which points to that region's network.
+    ProviderDegradedLocal {
+        /// The venue.
+        venue: String,
+        /// The region.
+        region: RegionName,
+    },
+    /// A link fails and recovers repeatedly. No failover follows.
+    Flapping {
+        /// One end.
+        a: RegionName,
+        /// The other end.
+        b: RegionName,
+    },
+    /// One link fails in both directions while another region still reaches both ends. No failover follows.
+    LinkCut {
+        /// One end.
+        a: RegionName,
+        /// The other end.
+        b: RegionName,
+        /// A region that both ends can reach.
+        relayed_via: Option<RegionName>,
+    },
+    /// One link fails in one direction. No failover follows.
+    OneWayLink {
+        /// The sending region.
+        from: RegionName,
+        /// The region that it cannot reach.
+        to: RegionName,
+    },
+    /// A region is drained for maintenance. Other problems in that region do not page.
+    Drained {
+        /// The region.
+        region: RegionName,
+    },
+    /// A region's node reports, and none of its workers has a session.
+    WorkerDown {
+        /// The region.
+        region: RegionName,
+    },
+    /// A second process was refused because it has a running worker's certificate.
+    DuplicateWorker {
+        /// The worker's id.
+        worker: String,
+        /// Its region.
+        region: RegionName,
+    },
+    /// A step of a promotion has missed its deadline and is still open.
+    PromotionOverdue {
+        /// The promotion.
+        promotion: PromotionId,
+        /// Its scope.
+        scope: ScopeId,
+        /// The step.
+        step: Step,
+    },
+    /// A holder cannot write and serves its scope read-only.
+    HolderDegraded {
+        /// The scope.
+        scope: ScopeId,
+        /// Its region.
+        region: RegionName,
+    },
+    /// A region's copy of a scope is damaged or incomplete.
+    CheckFailed {
+        /// The scope.
+        scope: ScopeId,
+        /// The region.
+        region: RegionName,
+    },
+}
+
+impl Class {
+    /// Whether a region's answers may be errors because of it.
+    fn brings_errors(&self, of: &RegionName) -> bool {
+        match self {
+            Self::SlowDisk { region } | Self::Overloaded { region } => region == of,
+            Self::Flapping { a, b }
+            | Self::LinkCut { a, b, .. }
+            | Self::OneWayLink { from: a, to: b } => a == of || b == of,
+            _ => false,
+        }
+    }
+
+    /// Whether it is about something in a region, or about a way there.
+    pub(crate) fn concerns(&self, of: &RegionName) -> bool {
+        match self {
+            Self::IsolatedSelf | Self::ProviderOutage { .. } | Self::PromotionOverdue { .. } => {
+                false
+            }
+            Self::RegionLost { region }
+            | Self::HolderLost { region, .. }
+            | Self::StalledWorker { region, .. }
+            | Self::HolderDegraded { region, .. }
+            | Self::CheckFailed { region, .. }
+            | Self::SlowDisk { region }
+            | Self::ErrorsHigh { region }
+            | Self::ClockBad { region }
+            | Self::Overloaded { region }
+            | Self::ProviderDegradedLocal { region, .. }
+            | Self::WorkerDown { region }
+            | Self::DuplicateWorker { region, .. }
+            | Self::Drained { region } => region == of,
+            Self::Flapping { a, b }
+            | Self::LinkCut { a, b, .. }
+            | Self::OneWayLink { from: a, to: b } => a == of || b == of,
+        }
+    }
+
+    /// The class's one word.
+    pub fn as_str(&self) -> &'static str {
+        match self {
+            Self::IsolatedSelf => "isolated_self",
+            Self::RegionLost { .. } => "region_lost",
+            Self::HolderLost { .. } => "holder_lost",
+            Self::StalledWorker { .. } => "stalled_worker",
+            Self::SlowDisk { .. } => "slow_disk",
+            Self::ErrorsHigh { .. } => "errors_high",
+            Self::ClockBad { .. } => "clock_bad",
+            Self::Overloaded { .. } => "overloaded",
+            Self::ProviderOutage { .. } => "provider_outage",
+            Self::ProviderDegradedLocal { .. } => "provider_degraded_local",
+            Self::Flapping { .. } => "flapping",
+            Self::LinkCut { .. } => "link_cut",
+            Self::OneWayLink { .. } => "one_way_link",
+            Self::Drained { .. } => "drained",
+            Self::WorkerDown { .. } => "worker_down",
+            Self::DuplicateWorker { .. } => "duplicate_worker",
+            Self::PromotionOverdue { .. } => "promotion_overdue",
+            Self::HolderDegraded { .. } => "holder_degraded",
+            Self::CheckFailed { .. } => "check_failed",
+        }
+    }
+}
+
+impl fmt::Display for Class {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.as_str())?;
+        match self {
+            Self::IsolatedSelf => Ok(()),
+            Self::RegionLost { region }
+            | Self::SlowDisk { region }
+            | Self::ErrorsHigh { region }
+            | Self::ClockBad { region }
+            | Self::Overloaded { region }
+            | Self::WorkerDown { region }
+            | Self::Drained { region } => write!(f, " {region}"),
+            Self::DuplicateWorker { worker, region } => write!(f, " {worker} in {region}"),
+            Self::PromotionOverdue { promotion, scope, step } => {
+                write!(f, " {promotion} of {scope} at {step}")
+            }
+            Self::HolderLost { scope, region }
+            | Self::StalledWorker { scope, region }
+            | Self::HolderDegraded { scope, region }
+            | Self::CheckFailed { scope, region } => {
+                write!(f, " {scope} in {region}")
+            }
+            Self::ProviderOutage { venue } => write!(f, " {venue}"),
+            Self::ProviderDegradedLocal { venue, region } => write!(f, " {venue} in {region}"),
+            Self::Flapping { a, b } | Self::LinkCut { a, b, relayed_via: None } => {
+                write!(f, " {a} ⇹ {b}")
+            }
+            Self::LinkCut { a, b, relayed_via: Some(via) } => {
+                write!(f, " {a} ⇹ {b}, relayed via {via}")
+            }
+            Self::OneWayLink { from, to } => write!(f, " {from} ↛ {to}"),
+        }
+    }
+}
+
+/// A class with its evidence.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct Diagnosis {
+    /// The kind of problem.
+    pub class: Class,
+    /// The urgency of a diagnosis.
+    pub severity: Severity,
+    /// How long the problem has lasted.
+    pub lasting: Millis,
+    /// Whether it has lasted long enough to act on.
+    pub confirmed: bool,
+    /// Why the controller does not act on a confirmed diagnosis, such as an unreliable witness. Users may still
+    /// act.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub doubt: Option<String>,
+    /// The supporting observations and their sources.
+    pub evidence: Vec<String>,
+}
+
+impl Diagnosis {
+    /// Returns whether users see it: once it is confirmed, and a loss from its first sign.
+    pub fn is_shown(&self) -> bool {
+        self.confirmed || matches!(self.class, Class::RegionLost { .. } | Class::HolderLost { .. })
+    }
+
+    /// In one sentence: what, and by what.
+    pub fn sentence(&self) -> String {
+        format!("{}: {}", self.class, self.evidence.join("; "))
+    }
+}
+
+/// What is wrong, most serious first. Pure; any node computes the same from the same machine.
+pub fn diagnose(machine: &Machine) -> Vec<Diagnosis> {
+    let mut found: Vec<Diagnosis> =
+        machine.regions().keys().filter_map(|region| lost::region_lost(machine, region)).collect();
+    let lost: Vec<RegionName> = found
+        .iter()
+        .filter_map(|d| match &d.class {
+            Class::RegionLost { region } => Some(region.clone()),
+            _ => None,
+        })
+        .collect();
+    let scopes = machine.scopes().values().filter(|scope| !lost.contains(&scope.assigned));
+    found.extend(scopes.filter_map(|scope| lost::holder_lost(machine, scope)));
+    let degraded: Vec<Diagnosis> =
+        machine.scopes().values().filter_map(|scope| degraded_holder(machine, scope)).collect();
+    let is_explained = |stalled: &Diagnosis| match stalled.class.clone() {
+        Class::StalledWorker { scope, region } => {
+            let class = Class::HolderDegraded { scope, region };
+            degraded.iter().any(|found| found.class == class)
+        }
+        _ => false,
+    };
+    found.extend(troubles::stalled(machine).into_iter().filter(|it| !is_explained(it)));
+    found.extend(degraded);
+    found.extend(data::failed_checks(machine));
+    found.extend(troubles::inside(machine));
+    found.extend(troubles::venues(machine));
+    let down = workers::down(machine);
+    found.extend(links::links(machine, &lost, &down.keys().copied().collect::<Vec<_>>()));
+    found.extend(down.into_values());
+    found.extend(workers::duplicates(machine));
+    found.extend(overdue(machine));
+    errors_explained(&mut found);
+    drained(machine, &mut found);
+    found.sort_by(|a, b| (a.severity, &a.class).cmp(&(b.severity, &b.class)));
+    found
+}
+
+fn overdue(machine: &Machine) -> impl Iterator<Item = Diagnosis> {
+    let now = machine.now().log;
+    // Older clients cannot read this class.
+    let open = machine.open_promotions().filter(|_| machine.has_cluster_version(4));
+    open.filter_map(move |promotion| {
+        let (step, due) = promotion.overdue(now, machine.session_expiry())?;
+        let (deadline, scope) = (step.deadline(machine.session_expiry()), promotion.scope.clone());
+        Some(Diagnosis {
+            class: Class::PromotionOverdue { promotion: promotion.id, scope, step },
+            severity: Severity::Page,
+            lasting: now.since(due),
+            confirmed: true,
+            doubt: None,
+            evidence: vec![format!(
+                "{step} in {} has not finished within {deadline}",
+                promotion.to
+            )],
+        })
+    })
+}
+
+/// Errors of a region that is cut from another, slow or short of disk are what that comes to: evidence
+/// of it, and no trouble of their own.
+fn errors_explained(found: &mut Vec<Diagnosis>) {
+    let is_errors = |d: &mut Diagnosis| matches!(d.class, Class::ErrorsHigh { .. });
+    for mut errors in found.extract_if(.., is_errors).collect::<Vec<_>>() {
+        let Class::ErrorsHigh { region } = &errors.class else { continue };
+        match found.iter_mut().find(|d| d.confirmed && d.class.brings_errors(region)) {
+            Some(cause) => cause.evidence.append(&mut errors.evidence),
+            None => found.push(errors),
+        }
+    }
+}
+
+/// Regions that people took out of use, and nobody woken about them.
+fn drained(machine: &Machine, found: &mut Vec<Diagnosis>) {
+    let now = machine.now();
+    for drain in machine.drains().values().filter(|drain| !drain.is_over(now)) {
+        for other in found.iter_mut().filter(|other| other.class.concerns(&drain.region)) {
+            other.severity = Severity::Info;
+        }
+        let why = drain.reason.as_deref().unwrap_or("none given");
+        found.push(Diagnosis {
+            class: Class::Drained { region: drain.region.clone() },
+            severity: Severity::Info,
+            lasting: now.log.since(drain.at.log),
+            confirmed: true,
+            doubt: None,
+            evidence: vec![format!("until {} by {}: {why}", drain.until_wall, drain.rule)],
+        });
+    }
+}
+
+/// How stale a committed report is; none when there never was one.
+fn silence(machine: &Machine, record: &RegionRecord) -> Option<Millis> {
+    record.reported_at.map(|at| machine.now().log.since(at))
+}
+
+/// Reports younger than `report_fresh`.
+fn fresh(machine: &Machine) -> impl Iterator<Item = &RegionRecord> {
+    let limit = machine.limits().report_fresh;
+    machine
+        .regions()
+        .values()
+        .filter(move |record| silence(machine, record).is_some_and(|age| age < limit))
+}
+
+/// The other regions whose reports are fresh.
+fn other_regions<'a>(
+    machine: &'a Machine,
+    region: &'a RegionName,
+) -> impl Iterator<Item = &'a RegionRecord> {
+    fresh(machine).filter(move |record| record.name != *region)
+}

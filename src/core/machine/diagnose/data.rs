@@ -1,0 +1,95 @@
+//! Holders that cannot write, and copies that fail validation. Older clients cannot read these classes, so
+//! they are reported from cluster version 4.
+
+use super::{Class, Diagnosis};
+use crate::machine::Machine;
+use crate::model::checks::CHECKS_SINCE;
+use crate::model::checks::Check;
+use crate::model::report::ScopeReport;
+use crate::model::scope::{Scope, ScopeId};
+use crate::model::session::Session;
+use crate::model::severity::Severity;
+use crate::types::region::RegionName;
+use crate::types::time::Millis;
+use std::collections::BTreeMap;
+
+/// Reports are made at different moments, and a holder may write a batch and a compaction at once.
+const RECORDS_IN_FLIGHT: u64 = 2;
+
+/// Returns a diagnosis if the scope's holder reports that its writes fail.
+///
+/// It is confirmed at once: the worker has already retried before it reports this.
+pub fn degraded_holder(machine: &Machine, scope: &Scope) -> Option<Diagnosis> {
+    let session = machine.live_session(&machine.live_lease(&scope.id)?.holder)?;
+    let cause = session.report.scopes.get(&scope.id)?.read_only()?;
+    let since = session.stalled.get(&scope.id).map(|stall| stall.since);
+    machine.has_cluster_version(CHECKS_SINCE).then(|| Diagnosis {
+        class: Class::HolderDegraded { scope: scope.id.clone(), region: session.region.clone() },
+        severity: Severity::Page,
+        lasting: since.map_or(Millis::ZERO, |since| machine.now().log.since(since)),
+        confirmed: true,
+        doubt: None,
+        evidence: vec![format!("{} cannot write: {cause}", session.key.worker)],
+    })
+}
+
+pub(super) fn failed_checks(machine: &Machine) -> Vec<Diagnosis> {
+    let mut found: BTreeMap<(&ScopeId, &RegionName), Diagnosis> = BTreeMap::new();
+    for session in machine.live_workers().filter(|_| machine.has_cluster_version(CHECKS_SINCE)) {
+        for (scope, report) in &session.report.scopes {
+            for (check, cause) in report.failures().filter(|(check, _)| check.is_about_integrity())
+            {
+                let (region, evidence) = match (check, holder(machine, scope)) {
+                    // Without a holder nothing is written, and that has a diagnosis of its own.
+                    (Check::Coverage, None) => continue,
+                    (Check::Coverage, Some(holder))
+                        if is_hole_of_holder(machine, scope, holder) =>
+                    {
+                        (&holder.region, format!("{check} in {}: {cause}", session.region))
+                    }
+                    _ => (&session.region, format!("{check}: {cause}")),
+                };
+                let diagnosis = found.entry((scope, region)).or_insert_with(|| Diagnosis {
+                    class: Class::CheckFailed { scope: scope.clone(), region: region.clone() },
+                    severity: Severity::Ticket,
+                    lasting: Millis::ZERO,
+                    confirmed: true,
+                    doubt: None,
+                    evidence: Vec::new(),
+                });
+                diagnosis.evidence.push(evidence);
+                if report.is_escalated() {
+                    diagnosis.severity = Severity::Page;
+                }
+            }
+        }
+    }
+    found.into_values().collect()
+}
+
+fn holder<'a>(machine: &'a Machine, scope: &ScopeId) -> Option<&'a Session> {
+    machine.live_session(&machine.live_lease(scope)?.holder)
+}
+
+/// Returns whether every replica lacks trades although it has the holder's records. Only the holder can write them.
+fn is_hole_of_holder(machine: &Machine, scope: &ScopeId, holder: &Session) -> bool {
+    let written = holder.report.scopes.get(scope).map_or(0, |report| report.end.seq);
+    let replicas = machine.live_workers().filter(|session| session.region != holder.region);
+    let mut reports = replicas.filter_map(|session| session.report.scopes.get(scope)).peekable();
+    let fails = |report: &ScopeReport, check| report.check(check).is_some_and(|it| it.is_failure());
+    reports.peek().is_some()
+        && reports.all(|report| {
+            report.end.seq + RECORDS_IN_FLIGHT >= written
+                && fails(report, Check::Coverage)
+                && !fails(report, Check::Chain)
+        })
+}
+
+/// Returns whether a region's copies have been validated since its partition and match another region's.
+pub fn is_verified(machine: &Machine, region: &RegionName) -> bool {
+    let sessions = machine.live_workers().filter(|session| session.region == *region);
+    sessions.flat_map(|session| session.report.scopes.values()).all(|report| {
+        report.validated().is_none_or(|validated| validated.is_current)
+            && report.failures().all(|(check, _)| check != Check::Digest)
+    })
+}

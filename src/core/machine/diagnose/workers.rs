@@ -1,0 +1,71 @@
+//! Workers that are down or started twice. Older clients cannot read these classes, so they are
+//! reported from cluster version 4.
+
+use super::{Class, Diagnosis, fresh, other_regions};
+use crate::machine::Machine;
+use crate::model::report::RegionRecord;
+use crate::model::session::Session;
+use crate::model::severity::Severity;
+use crate::types::region::RegionName;
+use crate::types::time::Millis;
+use std::collections::BTreeMap;
+
+/// A restart takes less.
+const CONFIRMED_AFTER: Millis = Millis::secs(10);
+
+/// Returns the regions whose node reports, whose worker the others have lost, and where no worker renews.
+pub(super) fn down(machine: &Machine) -> BTreeMap<&RegionName, Diagnosis> {
+    let records = fresh(machine).filter(|_| machine.has_cluster_version(4));
+    records.filter_map(|record| Some((&record.name, worker_down(machine, record)?))).collect()
+}
+
+/// Returns whether a worker of a region has renewed recently. The session of a killed worker lives on for a while.
+pub fn has_renewing_worker(machine: &Machine, region: &RegionName) -> bool {
+    let every = machine.timing().map(|timing| timing.renew_every).unwrap_or_default();
+    let renews = |session: &Session| machine.now().log.since(session.renewed_at).0 < 2 * every.0;
+    machine.live_workers().any(|session| session.region == *region && renews(session))
+}
+
+fn worker_down(machine: &Machine, record: &RegionRecord) -> Option<Diagnosis> {
+    let region = &record.name;
+    let mut data = machine.scopes().values().filter(|it| !it.id.is_application());
+    let keeps_a_scope = data.any(|it| it.policy.members.contains(region));
+    if !keeps_a_scope || has_renewing_worker(machine, region) {
+        return None;
+    }
+    let paths = other_regions(machine, region).filter_map(|other| other.report.data.get(region));
+    let lasting = paths.map(|path| path.down_for()).min().filter(|span| *span > Millis::ZERO)?;
+    Some(Diagnosis {
+        class: Class::WorkerDown { region: region.clone() },
+        severity: Severity::Ticket,
+        lasting,
+        confirmed: lasting >= CONFIRMED_AFTER,
+        doubt: None,
+        evidence: vec![
+            format!("no worker of {region} renews a session, and no other worker reaches one"),
+            format!("the node of {region} reports"),
+        ],
+    })
+}
+
+pub(super) fn duplicates(machine: &Machine) -> impl Iterator<Item = Diagnosis> {
+    machine.sessions().values().filter_map(|refused| {
+        let original = machine.original_of(refused)?;
+        let (worker, now) = (refused.key.worker.to_string(), machine.now().log);
+        Some(Diagnosis {
+            class: Class::DuplicateWorker { worker, region: refused.region.clone() },
+            severity: Severity::Ticket,
+            lasting: now.since(refused.opened_at),
+            confirmed: machine.is_confirmed_duplicate(refused),
+            doubt: None,
+            evidence: vec![
+                format!("{} has the session", original.addresses.api),
+                format!(
+                    "{} has the same certificate and was refused {} ago",
+                    refused.addresses.api,
+                    now.since(refused.renewed_at)
+                ),
+            ],
+        })
+    })
+}

@@ -1,0 +1,110 @@
+//! Where a drained region's scopes go, and when they come back.
+
+use crate::machine::Machine;
+use crate::machine::decide::{self, MoveRequest, Requester};
+use crate::model::decision::{Choice, Predicate};
+use crate::model::drain::{Move, Stage};
+use crate::model::promotion::{Kind, Outcome, Promotion, State};
+use crate::model::scope::Scope;
+use crate::model::users::OperatorId;
+use crate::types::region::RegionName;
+use crate::types::time::{Millis, Stamp};
+
+/// After a switchover that came to nothing, the next is tried so much later.
+const AGAIN_AFTER: Millis = Millis::secs(30);
+
+/// Where everything that a region holds would go now, asked for by that person.
+pub fn planned(machine: &Machine, region: &RegionName, by: &OperatorId) -> Vec<Move> {
+    let held = machine.scopes().values().filter(|scope| scope.assigned == *region);
+    held.map(|scope| match target(machine, scope, by) {
+        Ok(to) => Move { scope: scope.id.clone(), to: Some(to), why: None, stays: false },
+        Err(why) => Move {
+            scope: scope.id.clone(),
+            to: None,
+            stays: targets(scope).next().is_none(),
+            why: Some(why),
+        },
+    })
+    .collect()
+}
+
+/// Regions that may keep a scope, but for the one that does.
+fn targets(scope: &Scope) -> impl Iterator<Item = &RegionName> {
+    let home = scope.policy.residency.as_ref();
+    scope
+        .policy
+        .members
+        .iter()
+        .filter(move |region| **region != scope.assigned && home.is_none_or(|home| home == *region))
+}
+
+/// The region with the most of its data that a switchover would go to, or why none would.
+fn target(machine: &Machine, scope: &Scope, by: &OperatorId) -> Result<RegionName, String> {
+    let mut best: Option<(u64, RegionName)> = None;
+    let mut why = None;
+    for to in targets(scope) {
+        match refused(machine, scope, to, by) {
+            None => {
+                let end = machine.sink_of(to, &scope.id).map_or(0, |(_, report)| report.end.seq);
+                if best.as_ref().is_none_or(|(most, _)| end > *most) {
+                    best = Some((end, to.clone()));
+                }
+            }
+            Some(reason) => why = why.or(Some(format!("{to}: {reason}"))),
+        }
+    }
+    let nowhere = || "its data may not leave this region".to_owned();
+    best.map(|(_, to)| to).ok_or_else(|| why.unwrap_or_else(nowhere))
+}
+
+/// Why a switchover there would not go now; none where it would.
+fn refused(machine: &Machine, scope: &Scope, to: &RegionName, by: &OperatorId) -> Option<String> {
+    let ask = MoveRequest {
+        kind: Kind::Switchover,
+        scope: scope.id.clone(),
+        to: to.clone(),
+        by: Requester::Before(by.clone()),
+        promotion: None,
+    };
+    match decide::decide(machine, &ask) {
+        Ok(decision) if decision.choice != Choice::Refuse => None,
+        Ok(decision) => decision.blocking().next().map(Predicate::to_string),
+        Err(refusal) => Some(refusal.to_string()),
+    }
+}
+
+/// Where a drain wants a scope to go now, and why.
+pub fn next(machine: &Machine, scope: &Scope) -> Option<(RegionName, String)> {
+    let now = machine.now();
+    let drain = machine.drains().values().find(|drain| match drain.stage {
+        Stage::Away => drain.region == scope.assigned && drain.is_cordoned(now),
+        Stage::Back => drain.covers(scope, &drain.region, now),
+    })?;
+    if rests(machine, scope) {
+        return None;
+    }
+    let to = match drain.stage {
+        Stage::Away => target(machine, scope, &drain.by).ok()?,
+        Stage::Back => refused(machine, scope, &drain.region, &drain.by)
+            .is_none()
+            .then(|| drain.region.clone())?,
+    };
+    let why = drain.reason.as_deref().unwrap_or("none given");
+    let way = match drain.stage {
+        Stage::Away => "is drained",
+        Stage::Back => "takes back what left it",
+    };
+    Some((to, format!("{} {way} ({}): {why}", drain.region, drain.rule)))
+}
+
+/// Whether the last switchover of a drain came to nothing just now.
+fn rests(machine: &Machine, scope: &Scope) -> bool {
+    let own = |p: &&&Promotion| p.scope == scope.id && p.was_agreed_before();
+    let recent = machine.own_promotions(AGAIN_AFTER);
+    recent.iter().rev().find(own).is_some_and(|last| {
+        let failed =
+            !matches!(last.state, State::Ended(Outcome::Done | Outcome::Superseded { .. }));
+        let lately = |at: Stamp| machine.now().log.since(at.log) < AGAIN_AFTER;
+        failed && last.ended.is_none_or(lately)
+    })
+}

@@ -1,0 +1,7 @@
+//! Derives the notifications that are due from the state machine and its receipts.
+
+pub mod due;
+pub mod firing;
+pub mod incidents;
+#[cfg(test)]
+pub(crate) mod tests;

@@ -1,0 +1,321 @@
+//! What there is to tell people now, through whom, and what of it nobody has taken yet.
+
+use super::incidents::{as_follow_up, current_page, of_record};
+use crate::machine::Machine;
+use crate::machine::shares_page;
+use crate::machine::traffic;
+use crate::model::break_glass::BrokenGlass;
+use crate::model::notify::{
+    Call, CallKey, Event, LONG_ISOLATED, Notice, NoticeKey, Notify, RELEVANT, Reach, Receipt,
+};
+use crate::model::promotion::{Outcome, Promotion, State};
+use crate::model::rules::RuleChange;
+use crate::model::schedule::Scheduled;
+use crate::model::users::more_people;
+use crate::types::name::Name;
+use crate::types::region::{Link, RegionName};
+use crate::types::time::{Millis, Stamp};
+
+/// A request that has so much left notifies everybody; a third of its time, where that is less.
+const EXPIRES_SOON: Millis = Millis::mins(5);
+/// A pause that has lasted so long may have been forgotten.
+const LONG_PAUSE: Millis = Millis::mins(60);
+
+/// Everything there is to tell now, taken or not.
+pub fn notices(machine: &Machine) -> Vec<Notice> {
+    relevant(machine, machine.recent_promotions(RELEVANT))
+}
+
+fn relevant(machine: &Machine, promotions: Vec<&Promotion>) -> Vec<Notice> {
+    let (now, mut found) = (machine.now(), all(machine, promotions));
+    found.retain(|notice| now.log.since(notice.at.log) < RELEVANT);
+    found
+}
+
+/// The same with what began long ago and is still so.
+pub(super) fn all(machine: &Machine, promotions: Vec<&Promotion>) -> Vec<Notice> {
+    let now = machine.now();
+    let mut found = Vec::new();
+    for promotion in promotions {
+        let last = promotion.ended.unwrap_or(now);
+        if now.log.since(last.log) < RELEVANT {
+            let shares_page = shares_page(machine, promotion);
+            let own = of_promotion(machine, promotion).into_iter();
+            found.extend(own.filter(|it| !(shares_page && it.key.event == Event::Asked)));
+        }
+    }
+    if machine.has_cluster_version(4) {
+        found.extend(machine.open_promotions().filter_map(|it| of_overdue(machine, it)));
+    }
+    found.extend(machine.incidents().values().filter_map(|record| of_record(machine, record)));
+    found.extend(machine.rules().values().filter_map(|rule| of_rule(now, rule)));
+    found.extend(machine.schedule().values().filter_map(of_scheduled));
+    found.extend(machine.unreviewed_break_glass().values().map(of_glass));
+    for (name, region) in machine.regions() {
+        let Link::Isolated { since } = region.link else { continue };
+        if machine.quiet(name).is_some() {
+            continue; // Whoever drained it knows.
+        }
+        let key = |event| NoticeKey { subject: name.0.clone(), event, at: since };
+        let at = now.earlier(now.log.since(since));
+        let last_heard = now.earlier(now.log.since(region.reported_at.unwrap_or(since).min(since)));
+        let text = format!("{name} is cut off from the others since {}", last_heard.wall);
+        let notice = Notice::new(key(Event::Isolated), at, text);
+        let told = match machine.open_incident(name.as_str()) {
+            Some(record) => {
+                let Notice { summary, command, .. } = current_page(machine, record);
+                Notice { summary, command, ..notice }
+            }
+            None => notice,
+        };
+        let told = with_requests(machine, name, told);
+        found.push(told.urgent(Reach::Ladder));
+        if now.log.since(since) >= LONG_ISOLATED {
+            let text = format!("{name} has been cut off for {}", now.log.since(since));
+            let at = now.earlier(Millis(now.log.since(since).0 - LONG_ISOLATED.0));
+            let told = Notice::new(key(Event::StillIsolated), at, text);
+            found.push(told.urgent(Reach::Everybody));
+        }
+    }
+    for (id, scope) in machine.scopes() {
+        let Some(pause) = &scope.pause else { continue };
+        let lasting = now.log.since(pause.at.log);
+        if lasting >= LONG_PAUSE {
+            let key = NoticeKey {
+                subject: Name::new(id.to_string()),
+                event: Event::LongPause,
+                at: pause.at.log,
+            };
+            let text = format!(
+                "{id} has been paused for {lasting} by {}, until {}: {}",
+                pause.owner, pause.until_wall, pause.reason
+            );
+            let at = now.earlier(Millis(lasting.0 - LONG_PAUSE.0));
+            found.push(Notice { scope: Some(id.clone()), ..Notice::new(key, at, text) });
+        }
+    }
+    found
+}
+
+/// Adds the waiting failovers of a lost region to the notice about it.
+fn with_requests(machine: &Machine, region: &RegionName, notice: Notice) -> Notice {
+    let open = machine.open_promotions().filter(|it| it.from == *region);
+    let waiting: Vec<&Promotion> = open.filter(|it| shares_page(machine, it)).collect();
+    if waiting.is_empty() {
+        return notice;
+    }
+    let list = |item: fn(&Promotion) -> String| {
+        waiting.iter().map(|it| item(it)).collect::<Vec<_>>().join("; ")
+    };
+    let moves = list(|it| format!("{} {} → {}", it.id, it.scope, it.to));
+    Notice {
+        summary: match machine.open_incident(region.as_str()) {
+            Some(_) => format!("{}: {moves}", notice.summary),
+            None => format!("{}; its failover needs approval: {moves}", notice.summary),
+        },
+        loss: Some(list(|it| format!("{}: {}", it.scope, it.loss.describe(it.scope.tier)))),
+        command: Some(format!("cryptorun region failover {region}")),
+        ..notice
+    }
+}
+
+fn of_overdue(machine: &Machine, promotion: &Promotion) -> Option<Notice> {
+    let (now, Promotion { id, scope, to, .. }) = (machine.now(), promotion);
+    let (step, due) = promotion.overdue(now.log, machine.session_expiry())?;
+    let key = NoticeKey { subject: Name::new(id.to_string()), event: Event::Overdue, at: due };
+    let text = format!("{id} of {scope} to {to}: step {step} has missed its deadline");
+    let told = Notice::new(key, now.earlier(now.log.since(due)), text).urgent(Reach::Ladder);
+    let command = Some(format!("cryptorun replication history {id}"));
+    Some(Notice { scope: Some(scope.clone()), command, ..told })
+}
+
+/// It was to move by night, and did not.
+fn of_scheduled(it: &Scheduled) -> Option<Notice> {
+    let missed = it.missed?;
+    let subject = Name::new(it.rule.to_string());
+    let key = NoticeKey { subject, event: Event::Ended, at: missed.log };
+    let text = format!("{}: {} did not go to {} at {}", it.rule, it.scope, it.to, it.at);
+    let command =
+        format!("cryptorun replication switchover --tier {} --to {}", it.scope.tier, it.to);
+    let told = Notice::new(key, missed, text).urgent(Reach::First);
+    Some(Notice { scope: Some(it.scope.clone()), command: Some(command), ..told })
+}
+
+/// Everybody learns of it at once.
+fn of_glass(glass: &BrokenGlass) -> Notice {
+    let id = glass.promotion;
+    let key =
+        NoticeKey { subject: Name::new(id.to_string()), event: Event::Alone, at: glass.at.log };
+    let text = format!("{id} was a break-glass promotion by {}: {}", glass.by, glass.reason);
+    let command = Some(format!("cryptorun replication review {id}"));
+    // The end of the promotion does not resolve it.
+    let alert = Name::new(format!("{id}/alone"));
+    Notice { command, alert, ..Notice::new(key, glass.at, text).urgent(Reach::Everybody) }
+}
+
+/// A rule change waits for people; how it ends is for those who agreed to it.
+fn of_rule(now: Stamp, rule: &RuleChange) -> Option<Notice> {
+    if !rule.is_open() {
+        let ended = rule.ended.filter(|at| now.log.since(at.log) < RELEVANT)?;
+        let key = NoticeKey {
+            subject: Name::new(rule.id.to_string()),
+            event: Event::Resolved,
+            at: ended.log,
+        };
+        let notice = Notice::new(key, ended, format!("{} no longer waits for approval", rule.id));
+        return Some(Notice { resolves: true, reach: Reach::Nobody, ..notice });
+    }
+    let (id, people) = (rule.id, more_people(rule.people_missing()));
+    let reason = rule.reason.as_deref().unwrap_or("no reason given");
+    let key =
+        NoticeKey { subject: Name::new(id.to_string()), event: Event::Asked, at: rule.opened.log };
+    let text = format!("{id} waits for {people}: {}: {reason}", rule.change);
+    Some(Notice {
+        command: Some(format!("cryptorun replication approve {id}")),
+        until: rule.expires.map(|(_, wall)| wall),
+        ..Notice::new(key, rule.opened, text).urgent(Reach::Ladder)
+    })
+}
+
+fn of_promotion(machine: &Machine, p: &Promotion) -> Vec<Notice> {
+    let now = machine.now();
+    if p.was_agreed_before() && p.state != State::Waiting && !p.was_rolled_back() {
+        return Vec::new(); // What people agreed to as a whole goes as they were told.
+    }
+    let what = format!("{} {} {} {} → {}", p.id, p.kind, p.scope, p.from, p.to);
+    let make = |event, at: Stamp, text: String| Notice {
+        scope: Some(p.scope.clone()),
+        ..Notice::new(
+            NoticeKey { subject: Name::new(p.id.to_string()), event, at: at.log },
+            at,
+            text,
+        )
+    };
+    let mut found = Vec::new();
+    // Who asked stands behind it from the beginning.
+    for (who, approval) in p.approvals.iter().filter(|(_, a)| a.at.log > p.opened.log) {
+        found.push(make(Event::Approved, approval.at, format!("{what}: {who} approved it")));
+    }
+    match &p.state {
+        State::Waiting => {
+            let missing = p.people_missing();
+            let reason = p.reason.as_deref().unwrap_or("no reason given");
+            let people = more_people(missing);
+            let waits = Notice {
+                loss: Some(p.loss.describe(p.scope.tier)),
+                command: Some(format!("cryptorun replication approve {}", p.id)),
+                until: Some(p.expires_wall),
+                ..make(Event::Asked, p.opened, String::new())
+            };
+            let asked = format!("{what} waits for {people}: {reason}");
+            found.push(Notice { summary: asked, ..waits.clone() }.urgent(Reach::Ladder));
+            let left = p.expires_log.since(now.log);
+            let soon = Millis(EXPIRES_SOON.0.min(p.expires_log.since(p.opened.log).0 / 3));
+            if left <= soon {
+                let expiring =
+                    format!("{what} expires at {}, and waits for {people}", p.expires_wall);
+                let at = now.earlier(Millis(soon.0 - left.0));
+                let key = NoticeKey { event: Event::Expiring, ..waits.key.clone() };
+                let told = Notice { key, at, summary: expiring, ..waits };
+                found.push(told.urgent(Reach::Everybody));
+            }
+        }
+        State::Running => {}
+        State::Ended(outcome) => {
+            let word = outcome.as_str();
+            let told = make(Event::Ended, p.ended.unwrap_or(p.opened), format!("{what}: {word}"));
+            found.push(match outcome {
+                Outcome::RolledBack { why } => Notice {
+                    summary: format!("{what}: {word}: {why}"),
+                    ..told.urgent(Reach::First)
+                },
+                Outcome::Void { .. } | Outcome::Expired => told.urgent(Reach::First),
+                Outcome::Done
+                | Outcome::Superseded { .. }
+                | Outcome::Denied { .. }
+                | Outcome::Cancelled { .. } => Notice { resolves: true, ..told },
+            });
+        }
+    }
+    found.into_iter().map(|notice| as_follow_up(machine, p, notice)).collect()
+}
+
+/// Calls that are due and that nobody has taken yet, in the order of what happened.
+pub fn calls(machine: &Machine) -> Vec<Call> {
+    calls_about(machine, machine.promotions_to_notify())
+}
+
+/// The same, of these promotions alone.
+pub(crate) fn calls_about(machine: &Machine, promotions: Vec<&Promotion>) -> Vec<Call> {
+    let Some(cluster) = machine.cluster() else { return Vec::new() };
+    let notify = &cluster.config.notify;
+    // Before that version nobody could write down that a call was taken.
+    if cluster.version < 2 {
+        return Vec::new();
+    }
+    let mut due: Vec<Call> = traffic::calls(machine).collect();
+    let people = if notify.drivers.is_empty() { Vec::new() } else { relevant(machine, promotions) };
+    for notice in people {
+        for driver in reached(machine, notify, &notice) {
+            let call = Call { notice: notice.clone(), driver, failed: None };
+            match machine.receipts().get(&call.key()) {
+                None => due.push(call),
+                Some(Receipt { failed: None, .. }) => {}
+                Some(Receipt { failed, .. }) => due.push(Call { failed: failed.clone(), ..call }),
+            }
+        }
+    }
+    due.sort_by_key(|call| call.notice.at.log);
+    due
+}
+
+/// Whether all calls about a promotion that has ended were taken: as long as the drivers stay the same,
+/// there is nothing more to tell.
+pub(crate) fn is_delivered(machine: &Machine, promotion: &Promotion) -> bool {
+    let Some(cluster) = machine.cluster() else { return false };
+    of_promotion(machine, promotion).iter().all(|notice| {
+        let mut drivers = reached(machine, &cluster.config.notify, notice).into_iter();
+        drivers.all(|driver| is_taken(machine, &CallKey { notice: notice.key.clone(), driver }))
+    })
+}
+
+pub(super) fn is_taken(machine: &Machine, call: &CallKey) -> bool {
+    machine.receipts().get(call).is_some_and(|receipt| receipt.failed.is_none())
+}
+
+/// Whom a notice has come to by now, each driver once.
+pub(super) fn reached(machine: &Machine, notify: &Notify, notice: &Notice) -> Vec<Name> {
+    let lasting = machine.now().log.since(notice.at.log);
+    let mut found: Vec<Name> = Vec::new();
+    let mut nobody = true;
+    for (place, level) in notify.ladder.iter().enumerate() {
+        let due = match notice.reach {
+            Reach::Everybody => true,
+            Reach::Nobody => false,
+            _ if place == 0 => true,
+            Reach::Within(span) => nobody || span >= level.after,
+            Reach::First => nobody,
+            Reach::Ladder => nobody || lasting >= level.after,
+        };
+        if !due {
+            break;
+        }
+        for driver in &level.ring {
+            if !found.contains(driver) {
+                found.push(driver.clone());
+            }
+        }
+        let failed = |driver: &Name| {
+            let call = CallKey { notice: notice.key.clone(), driver: driver.clone() };
+            machine.receipts().get(&call).is_some_and(|receipt| receipt.failed.is_some())
+        };
+        nobody = found.iter().all(failed);
+    }
+    // Any of them may have got the page, and resolving an alert that is not open does no harm.
+    for (name, driver) in notify.drivers.iter().filter(|_| notice.resolves) {
+        if driver.way.keeps_alerts() && !found.contains(name) {
+            found.push(name.clone());
+        }
+    }
+    found
+}

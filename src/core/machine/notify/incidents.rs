@@ -1,0 +1,97 @@
+//! The notices of incidents: one page when an incident is confirmed, and one resolve when it has ended.
+
+use crate::machine::Machine;
+use crate::machine::SHARED_PAGE_WITHIN;
+use crate::model::incident::{
+    INCIDENTS_SINCE, IncidentRecord, OpenIncident, is_automatic_failover,
+};
+use crate::model::notify::{Event, Notice, NoticeKey, Reach};
+use crate::model::promotion::Outcome;
+use crate::model::promotion::{Kind, Promotion, State};
+use crate::model::scope::ScopeId;
+use crate::model::users::more_people;
+use crate::types::time::Stamp;
+
+/// Returns the page for an incident, which escalates until the incident ends.
+pub fn page(incident: &OpenIncident, at: Stamp) -> Notice {
+    let key = NoticeKey { subject: incident.subject.clone(), event: Event::Incident, at: at.log };
+    let OpenIncident { headline, effect, action, command, scopes, .. } = incident;
+    let scope = scopes.first().filter(|_| scopes.len() == 1).cloned();
+    let notice = Notice::new(key, at, format!("{headline}: {effect}. Next: {action}"));
+    Notice { scope, command: command.clone(), ..notice }.urgent(Reach::Ladder)
+}
+
+/// Returns the notice that resolves an incident's page.
+pub fn resolve(record: &IncidentRecord, ended: Stamp) -> Notice {
+    let IncidentRecord { opening, began, opened, .. } = record;
+    let key =
+        NoticeKey { subject: opening.subject.clone(), event: Event::Resolved, at: opened.log };
+    let text = format!("resolved after {}: {}", ended.wall.since(began.wall), opening.headline);
+    let reach = Reach::Within(ended.log.since(opened.log));
+    Notice { resolves: true, reach, ..Notice::new(key, ended, text) }
+}
+
+/// Returns the current notice of a recorded incident. A lost region and an overdue step have their own page.
+pub(super) fn of_record(machine: &Machine, record: &IncidentRecord) -> Option<Notice> {
+    match record.ended {
+        Some(ended) => Some(resolve(record, ended)),
+        None if matches!(record.opening.cause.as_str(), "region_lost" | "promotion_overdue") => {
+            None
+        }
+        None => Some(current_page(machine, record)),
+    }
+}
+
+/// Returns an incident's page with the action that is due now.
+pub(super) fn current_page(machine: &Machine, record: &IncidentRecord) -> Notice {
+    let mut incident = record.opening.clone();
+    if let Some(action) = approval(machine, &incident.scopes) {
+        (incident.action, incident.command) = action;
+    }
+    page(&incident, record.opened)
+}
+
+/// Makes a notice about a failover part of the incident that caused it, so that it does not page again.
+pub(super) fn as_follow_up(machine: &Machine, promotion: &Promotion, notice: Notice) -> Notice {
+    // Its cause has gone, or the controller asks again.
+    let is_void = notice.key.event == Event::Ended
+        && matches!(promotion.state, State::Ended(Outcome::Void { .. }))
+        && is_automatic_failover(promotion)
+        && machine.has_cluster_version(INCIDENTS_SINCE);
+    let notice = if is_void { Notice { urgent: false, resolves: true, ..notice } } else { notice };
+    let Some(record) = machine.incidents().values().find(|it| it.explains(promotion)) else {
+        return notice;
+    };
+    if notice.resolves {
+        return Notice { resolves: !record.covers(promotion), ..notice };
+    }
+    if record.ended.is_some() || !notice.urgent {
+        return notice;
+    }
+    // A later request is news to those who have read the page. It updates the same alert.
+    let is_in_page = notice.key.event == Event::Asked
+        && promotion.opened.log.since(record.opened.log) < SHARED_PAGE_WITHIN;
+    Notice { alert: record.opening.subject.clone(), urgent: !is_in_page, ..notice }
+}
+
+/// Returns the action that approves the waiting failovers of some scopes, if there are any.
+pub(crate) fn approval(machine: &Machine, scopes: &[ScopeId]) -> Option<Action> {
+    let waiting: Vec<&Promotion> =
+        failovers(machine, scopes).filter(|it| it.state == State::Waiting).collect();
+    let needs = more_people(waiting.iter().map(|it| it.people_missing()).max()?);
+    let command = match waiting.as_slice() {
+        [only] => format!("cryptorun replication approve {}", only.id),
+        all => format!("cryptorun region failover {}", all.first()?.from),
+    };
+    Some((format!("approve the failover, which waits for {needs}"), Some(command)))
+}
+
+pub(crate) fn failovers<'a>(
+    machine: &'a Machine,
+    scopes: &'a [ScopeId],
+) -> impl Iterator<Item = &'a Promotion> {
+    machine.open_promotions().filter(|it| it.kind != Kind::Switchover && scopes.contains(&it.scope))
+}
+
+/// An incident's next action, with its command.
+pub(crate) type Action = (String, Option<String>);

@@ -1,0 +1,318 @@
+//! Who is notified, when, and what silence does. In the machine's own world, with drivers that a test moves.
+
+use super::due::calls;
+use super::firing::firing;
+use crate::machine::tests::world::{World, warm};
+use crate::model::command::{Approve, Command, NotificationResult, PauseScope, SetLink};
+use crate::model::config::CLUSTER_VERSION;
+use crate::model::notify::OnSilence;
+use crate::model::notify::{Call, Driver, EscalationLevel, Event, Notify, Way};
+use crate::model::promotion::{Kind, Outcome, PromotionId, State};
+use crate::model::refusal::Refusal;
+use crate::model::scope::Mode;
+use crate::model::users::Actor;
+use crate::types::name::Name;
+use crate::types::region::{Link, RegionName};
+use crate::types::time::Millis;
+use proptest::prelude::*;
+use std::collections::BTreeSet;
+
+const P1: PromotionId = PromotionId(1);
+const EAST: &str = "us-east-1";
+
+fn notify() -> Notify {
+    let command = || Driver {
+        way: Way::Command { argv: vec!["/bin/page".to_owned()] },
+        bearer_file: None,
+        may_refuse: false,
+    };
+    let level = |after, driver: &str| EscalationLevel { after, ring: vec![Name::new(driver)] };
+    Notify {
+        drivers: ["pager", "phone"].map(|name| (Name::new(name), command())).into(),
+        ladder: vec![level(Millis::ZERO, "pager"), level(Millis::mins(5), "phone")],
+    }
+}
+
+/// Everybody is level; the ladder is configured, and silence where a test says so.
+fn world(on_silence: Option<OnSilence>) -> World {
+    let mut world = World::running(Mode::Approve);
+    let cluster = world.machine.cluster.as_mut().unwrap();
+    cluster.config.notify = notify();
+    cluster.version = CLUSTER_VERSION;
+    world.machine.scopes.get_mut(&warm()).unwrap().policy.on_silence = on_silence;
+    world
+}
+
+/// The same, and the holder's region is gone until somebody is asked.
+fn asked(on_silence: Option<OnSilence>) -> World {
+    let mut world = world(on_silence);
+    let now = world.now;
+    world.lost.insert(EAST.into(), now);
+    for _ in 0..400 {
+        world.advance(Millis::secs(1));
+        if !world.machine.promotions().is_empty() {
+            return world;
+        }
+    }
+    panic!("nobody asks");
+}
+
+fn due(world: &World) -> Vec<(Event, String)> {
+    let of_scope = |call: &Call| call.notice.scope.is_some();
+    let calls = calls(&world.machine).into_iter().filter(of_scope);
+    calls.map(|call| (call.notice.key.event, call.driver.to_string())).collect()
+}
+
+/// Answers everything that is due.
+fn answer(world: &mut World, failed: Option<&str>) {
+    for call in calls(&world.machine) {
+        let result = Command::NotificationResult(NotificationResult::new(call.key(), 1, failed));
+        world.propose(Actor::Controller, result).answer.unwrap();
+    }
+}
+
+fn approve(world: &mut World, who: &str, promotion: PromotionId) -> crate::model::command::Answer {
+    let reason = Some("seen".to_owned());
+    world.by(who, Command::Approve(Approve { promotion, reason, certificate: None }))
+}
+
+fn notifications(world: &World) -> Vec<String> {
+    let entries = world.machine.audit().values().filter(|entry| entry.action == "ring");
+    entries.map(|entry| format!("{} {}", entry.subject, entry.detail)).collect()
+}
+
+fn silent(max_loss_rows: u64) -> OnSilence {
+    let kinds = vec![Kind::Failover, Kind::Emergency];
+    OnSilence { after: Millis::mins(10), kinds, people: 1, max_loss_rows }
+}
+
+#[test]
+fn the_first_is_notified_at_once_the_next_while_nobody_answers_and_nobody_twice() {
+    let mut world = asked(None);
+    let pager = |event| (event, "pager".to_owned());
+    let phone = |event| (event, "phone".to_owned());
+    assert_eq!(due(&world), [pager(Event::Asked)]);
+    assert_eq!(due(&world), [pager(Event::Asked)], "until somebody takes it");
+    answer(&mut world, None);
+    assert_eq!(due(&world), []);
+    world.advance(Millis::mins(4));
+    assert_eq!(due(&world), []);
+    approve(&mut world, "ana", P1).unwrap();
+    assert_eq!(due(&world), [pager(Event::Approved)]);
+    world.advance(Millis::mins(1));
+    // One of two has answered: the other is still asleep.
+    assert_eq!(due(&world), [phone(Event::Asked), pager(Event::Approved)]);
+    answer(&mut world, None);
+    world.advance(Millis::mins(21));
+    assert_eq!(due(&world), [pager(Event::Expiring), phone(Event::Expiring)]);
+    answer(&mut world, None);
+    world.advance(Millis::mins(4));
+    let ended = world.machine.promotions()[&P1].state.clone();
+    assert_eq!(ended, State::Ended(Outcome::Expired));
+    let first: Vec<_> = due(&world).into_iter().take(2).collect();
+    assert_eq!(first, [pager(Event::Ended), pager(Event::Asked)], "asked again: notified again");
+    let told = notifications(&world);
+    assert!(told.contains(&"P-1 asked: phone (command) took it, 1 try".to_owned()), "{told:?}");
+}
+
+#[test]
+fn where_nobody_is_reached_the_next_is_notified_at_once_and_the_first_is_tried_again() {
+    let mut world = asked(None);
+    for _ in 0..3 {
+        let call = calls(&world.machine).remove(0);
+        let result = Command::NotificationResult(NotificationResult::new(
+            call.key(),
+            1,
+            Some("connection refused"),
+        ));
+        world.propose(Actor::Controller, result).answer.unwrap();
+    }
+    let both = [(Event::Asked, "pager".to_owned()), (Event::Asked, "phone".to_owned())];
+    assert_eq!(due(&world), both);
+    assert_eq!(world.machine.promotions()[&P1].rung, None);
+    let failed: Vec<_> =
+        notifications(&world).into_iter().filter(|line| line.starts_with("P-1 asked")).collect();
+    assert_eq!(failed, ["P-1 asked: pager (command) did not take it: connection refused"]);
+    answer(&mut world, None);
+    assert_eq!(due(&world), []);
+    assert!(world.machine.promotions()[&P1].rung.is_some());
+}
+
+#[test]
+fn an_isolated_region_notifies_at_once_and_everybody_after_half_an_hour() {
+    let mut world = world(None);
+    let link = Link::Isolated { since: world.now };
+    let set = SetLink { region: "eu-west-1".into(), link };
+    world.propose(Actor::Controller, Command::SetLink(set)).answer.unwrap();
+    let due = |world: &World| {
+        let calls = calls(&world.machine).into_iter();
+        calls.map(|c| (c.notice.key.event, c.driver.to_string())).collect::<Vec<_>>()
+    };
+    assert_eq!(due(&world), [(Event::Isolated, "pager".to_owned())]);
+    answer(&mut world, None);
+    world.now = world.now + Millis::mins(30);
+    world.propose(Actor::Controller, Command::Tick).answer.unwrap();
+    let told: BTreeSet<_> = due(&world).into_iter().collect();
+    let everybody = ["pager", "phone"].map(|name| (Event::StillIsolated, name.to_owned()));
+    let later = (Event::Isolated, "phone".to_owned());
+    assert_eq!(told, everybody.into_iter().chain([later]).collect());
+    world.now = world.now + Millis::mins(120);
+    world.propose(Actor::Controller, Command::Tick).answer.unwrap();
+    assert_eq!(due(&world), [], "what is long past notifies nobody");
+    assert!(world.machine.receipts().is_empty(), "and is forgotten");
+}
+
+#[test]
+fn what_stands_is_known_however_long_ago_it_began_until_it_ends() {
+    let mut world = world(None);
+    let stands = |world: &World| {
+        let calls = firing(&world.machine).into_iter();
+        calls.map(|c| (c.notice.key.event, c.driver.to_string())).collect::<BTreeSet<_>>()
+    };
+    let cut = |world: &mut World, link| {
+        let set = SetLink { region: "eu-west-1".into(), link };
+        world.propose(Actor::Controller, Command::SetLink(set)).answer.unwrap();
+    };
+    let since = world.now;
+    cut(&mut world, Link::Isolated { since });
+    assert_eq!(stands(&world), [(Event::Isolated, "pager".to_owned())].into());
+    answer(&mut world, None);
+    world.now = world.now + Millis::mins(300);
+    world.propose(Actor::Controller, Command::Tick).answer.unwrap();
+    assert_eq!(calls(&world.machine), [], "that notifies nobody any more");
+    let both = [Event::Isolated, Event::StillIsolated];
+    let everybody =
+        both.iter().flat_map(|event| ["pager", "phone"].map(|driver| (*event, driver.to_owned())));
+    assert_eq!(stands(&world), everybody.collect());
+    cut(&mut world, Link::Connected);
+    assert_eq!(stands(&world), BTreeSet::new());
+}
+
+#[test]
+fn a_pause_that_lasts_is_told_once() {
+    let mut world = world(None);
+    let pause = PauseScope { scope: warm(), reason: "works".to_owned(), span: Millis::mins(180) };
+    world.by("ana", Command::Pause(pause)).unwrap();
+    assert_eq!(due(&world), []);
+    world.advance(Millis::mins(60));
+    assert_eq!(due(&world), [(Event::LongPause, "pager".to_owned())]);
+    answer(&mut world, None);
+    world.advance(Millis::mins(30));
+    assert_eq!(due(&world), []);
+}
+
+#[test]
+fn after_silence_one_is_enough_and_not_a_moment_before() {
+    let mut world = asked(Some(silent(10_000)));
+    let agreed = |world: &World| world.machine.promotions()[&P1].agreed.is_some();
+    approve(&mut world, "ana", P1).unwrap();
+    world.advance(Millis::mins(11));
+    assert!(!agreed(&world), "nobody was notified: nobody is silent");
+    answer(&mut world, None);
+    let rung = world.machine.promotions()[&P1].rung.unwrap().log;
+    while world.now < rung + Millis::mins(10) {
+        assert!(!agreed(&world));
+        world.advance(Millis::secs(1));
+    }
+    world.advance(Millis::secs(1));
+    assert!(agreed(&world));
+    world.advance(Millis::mins(2));
+    assert_eq!(world.machine.promotions()[&P1].state, State::Ended(Outcome::Done));
+    let entry = world.machine.audit().values().find(|entry| entry.action == "on_silence").unwrap();
+    assert_eq!((&entry.actor, entry.subject.as_str()), (&Actor::Time, "P-1"));
+    assert!(entry.detail.contains("1 of 2 people, ana, 10 min after"), "{}", entry.detail);
+}
+
+#[test]
+fn silence_is_no_answer_for_nobody_at_too_large_a_loss_or_for_another_kind() {
+    let never = |mut world: World, who: Option<&str>| {
+        answer(&mut world, None);
+        if let Some(who) = who {
+            approve(&mut world, who, P1).unwrap();
+        }
+        world.advance(Millis::mins(15));
+        assert_eq!(world.machine.promotions()[&P1].state, State::Waiting);
+    };
+    never(asked(Some(silent(10_000))), None);
+    never(asked(None), Some("ana"));
+    let kinds = vec![Kind::Switchover];
+    never(asked(Some(OnSilence { kinds, ..silent(10_000) })), Some("ana"));
+    let mut world = asked(Some(silent(10)));
+    let promotion = world.machine.promotions.get_mut(&P1).unwrap();
+    (promotion.loss.rows, promotion.loss.records) = (11, 1);
+    promotion.bound.loss_ceiling = promotion.loss.clone();
+    never(world, Some("ana"));
+    let mut world = asked(Some(silent(10)));
+    world.machine.promotions.get_mut(&P1).unwrap().loss.known = false;
+    never(world, Some("ana"));
+}
+
+#[test]
+fn receipts_are_written_by_the_controller_alone_and_tries_by_people() {
+    let mut world = asked(None);
+    let call = calls(&world.machine).remove(0).key();
+    let result = |call: &crate::model::notify::CallKey| {
+        Command::NotificationResult(NotificationResult::new(call.clone(), 1, None))
+    };
+    for other in [Actor::Person("root".into()), Actor::Node(1), Actor::Worker("w".into())] {
+        let answer = world.propose(other, result(&call)).answer;
+        assert!(matches!(answer, Err(Refusal::NotAllowed { .. })), "{answer:?}");
+    }
+    let mut test = call.clone();
+    test.notice.event = Event::Test;
+    let answer = world.propose(Actor::Controller, result(&test)).answer;
+    assert!(matches!(answer, Err(Refusal::NotAllowed { .. })), "{answer:?}");
+    let answer = world.propose(Actor::Person("guest".into()), result(&test)).answer;
+    assert!(matches!(answer, Err(Refusal::NotAllowed { .. })), "{answer:?}");
+    world.propose(Actor::Person("ana".into()), result(&test)).answer.unwrap();
+    assert!(world.machine.receipts().is_empty(), "a try is no receipt");
+    test.driver = Name::new("drum");
+    let answer = world.propose(Actor::Person("ana".into()), result(&test)).answer;
+    assert!(matches!(answer, Err(Refusal::Invalid { .. })), "{answer:?}");
+    let long = NotificationResult::new(call.clone(), 1, Some(&"é".repeat(900)));
+    world.propose(Actor::Controller, Command::NotificationResult(long.clone())).answer.unwrap();
+    let longer = NotificationResult { failed: long.failed.map(|why| format!("{why}..")), ..long };
+    let answer = world.propose(Actor::Controller, Command::NotificationResult(longer)).answer;
+    assert!(matches!(answer, Err(Refusal::Invalid { .. })), "{answer:?}");
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(24))]
+
+    /// However calls fail and whenever they are taken: each is taken once, nothing is due that was taken,
+    /// and while a request waits for longer than the ladder is high everybody on it is due or was notified.
+    #[test]
+    fn everybody_on_the_ladder_is_notified_once(taken in prop::collection::vec(any::<bool>(), 60)) {
+        let mut world = asked(None);
+        world.is_random = true;
+        let mut done: BTreeSet<crate::model::notify::CallKey> = BTreeSet::new();
+        let mut tries = taken.iter().cycle();
+        for _ in 0..30 {
+            for call in calls(&world.machine) {
+                prop_assert!(!done.contains(&call.key()), "{:?} again", call.key());
+                let failed = if *tries.next().unwrap() { None } else { Some("no") };
+                if failed.is_none() {
+                    done.insert(call.key());
+                }
+                let result = Command::NotificationResult(NotificationResult::new(call.key(), 1, failed));
+                world.propose(Actor::Controller, result).answer.unwrap();
+            }
+            world.advance(Millis::secs(20));
+        }
+        let open: Vec<_> = calls(&world.machine).iter().map(Call::key).collect();
+        let asked = |key: &&crate::model::notify::CallKey| key.notice.event == Event::Asked;
+        let rung: BTreeSet<_> = done.iter().chain(&open).filter(asked).map(|key| &key.driver).collect();
+        prop_assert_eq!(rung.len(), 2);
+    }
+}
+
+#[test]
+fn regions_are_named_by_their_own_name() {
+    let region = RegionName::from(EAST);
+    let key = crate::model::notify::NoticeKey {
+        subject: region.0,
+        event: Event::Isolated,
+        at: crate::types::time::LogTime(7),
+    };
+    assert_eq!(key.to_string(), "us-east-1/isolated/7");
+}

@@ -1,0 +1,86 @@
+//! When nobody answers: where a scope's policy says so, fewer people are enough after a while.
+//!
+//! Silence is counted from the moment somebody was notified, and took it. People whom no page has reached
+//! are not silent.
+
+use crate::machine::Machine;
+use crate::model::promotion::{Promotion, State};
+use crate::types::time::{Millis, Stamp};
+use serde::{Deserialize, Serialize};
+use std::fmt;
+
+/// The effect of the `on_silence` policy on a waiting promotion.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct Silence {
+    /// The number of approvals that suffices after the delay.
+    pub people: u32,
+    /// The delay.
+    pub after: Millis,
+    /// The end of the delay; absent until a notification is delivered.
+    pub at: Option<Stamp>,
+    /// The rows that would be lost and the limit, if the limit is exceeded.
+    pub too_much: Option<(Option<u64>, u64)>,
+}
+
+impl Silence {
+    /// Of a promotion that waits; none where silence is no answer.
+    pub fn of(machine: &Machine, promotion: &Promotion) -> Option<Self> {
+        let policy = machine.scopes().get(&promotion.scope)?.policy.on_silence.as_ref()?;
+        let waits = promotion.state == State::Waiting && policy.kinds.contains(&promotion.kind);
+        if !waits || policy.people >= promotion.people_needed {
+            return None;
+        }
+        let loss = &promotion.loss;
+        // An application has no rows that could be counted against the limit.
+        let rows = (loss.known || promotion.scope.is_application()).then_some(loss.rows);
+        let fits = rows.is_some_and(|rows| rows <= policy.max_loss_rows);
+        Some(Self {
+            people: policy.people,
+            after: policy.after,
+            at: promotion
+                .rung
+                .map(|rung| Stamp { log: rung.log + policy.after, wall: rung.wall + policy.after }),
+            too_much: (!fits).then_some((rows, policy.max_loss_rows)),
+        })
+    }
+
+    /// Whether it has lasted, and nothing but people is in its way.
+    pub fn has_lasted(&self, now: Stamp) -> bool {
+        // A permission begins when both clocks have passed.
+        let over = self.at.is_some_and(|at| now.log >= at.log && now.wall >= at.wall);
+        over && self.too_much.is_none()
+    }
+}
+
+impl fmt::Display for Silence {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let enough = match self.people {
+            1 => "one person is enough".to_owned(),
+            people => format!("{people} people are enough"),
+        };
+        match (&self.too_much, self.at) {
+            (Some((Some(rows), most)), _) => {
+                write!(
+                    f,
+                    "is no answer here: {rows} rows may be lost, and {most} at most are left to it"
+                )
+            }
+            (Some((None, _)), _) => f.write_str("is no answer here: what may be lost is not known"),
+            (None, None) => {
+                write!(
+                    f,
+                    "{enough} {} after somebody was notified; nobody has been yet",
+                    self.after
+                )
+            }
+            (None, Some(at)) => {
+                write!(
+                    f,
+                    "{enough} from {} on, {} after somebody was notified",
+                    at.wall, self.after
+                )
+            }
+        }
+    }
+}

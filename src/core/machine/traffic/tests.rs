@@ -1,0 +1,191 @@
+//! Clients are led to whoever writes, once it does, and never back.
+
+use super::calls;
+use crate::machine::tests::world::{World, warm};
+use crate::model::command::{Command, NotificationResult};
+use crate::model::notify::Lead;
+use crate::model::notify::{Driver, Event, Way};
+use crate::model::plan::Step;
+use crate::model::promotion::{self, PromotionId, State, StepState};
+use crate::model::scope::Mode;
+use crate::model::users::Actor;
+use crate::types::name::Name;
+use crate::types::time::Millis;
+
+const EAST: &str = "us-east-1";
+const WEST: &str = "us-west-2";
+
+/// Everybody level, with two drivers.
+fn world() -> World {
+    let mut world = World::current(Mode::Approve);
+    let cluster = world.machine.cluster.as_mut().unwrap();
+    let way = || Way::Command { argv: vec!["/bin/lead".to_owned()] };
+    let driver =
+        |name| (Name::new(name), Driver { way: way(), bearer_file: None, may_refuse: false });
+    cluster.config.traffic = ["balancer", "dns"].map(driver).into();
+    world
+}
+
+/// Who is due for the warm scope, and where it is led.
+fn due(world: &World) -> Vec<(String, Lead)> {
+    let warm = calls(&world.machine).filter(|call| call.notice.scope == Some(warm()));
+    warm.map(|call| (call.driver.to_string(), call.notice.leads.unwrap())).collect()
+}
+
+fn answer(world: &mut World, driver: &str, failed: Option<&str>) {
+    let all: Vec<_> = calls(&world.machine).filter(|call| *call.driver == *driver).collect();
+    for call in all {
+        let result = Command::NotificationResult(NotificationResult::new(call.key(), 1, failed));
+        world.propose(Actor::Controller, result).answer.unwrap();
+    }
+}
+
+fn switchover(world: &mut World) -> PromotionId {
+    let id = world.switchover(WEST);
+    world.approve("ben", id).unwrap();
+    id
+}
+
+fn redirect(world: &World, id: PromotionId) -> StepState {
+    let steps = &world.machine.promotions()[&id].steps;
+    steps.iter().find(|record| record.step == Step::Redirect).unwrap().state.clone()
+}
+
+#[test]
+fn each_driver_follows_once_and_the_promotion_waits_for_it() {
+    let mut world = world();
+    let first = due(&world);
+    assert_eq!(first.len(), 2, "both learn where it begins");
+    assert_eq!((first[0].1.region.as_str(), &first[0].1.from), (EAST, &None));
+    answer(&mut world, "balancer", None);
+    answer(&mut world, "dns", None);
+    assert_eq!(due(&world), []);
+
+    let id = switchover(&mut world);
+    assert_eq!(due(&world), [], "nobody is led to a region that does not write yet");
+    world.advance(Millis::secs(10));
+    let led = due(&world);
+    assert_eq!((led.len(), led[0].1.region.as_str()), (2, WEST));
+    assert_eq!(led[0].1.from, Some(EAST.into()));
+    assert!(led[0].1.token > first[0].1.token);
+    assert_eq!(redirect(&world, id), StepState::Started);
+    answer(&mut world, "balancer", None);
+    world.advance(Millis::secs(2));
+    assert_eq!((due(&world).len(), redirect(&world, id)), (1, StepState::Started));
+    answer(&mut world, "dns", None);
+    world.advance(Millis::secs(20));
+    assert!(matches!(redirect(&world, id), StepState::Done { .. }), "{:?}", redirect(&world, id));
+    assert_eq!(world.machine.promotions()[&id].state, State::Ended(promotion::Outcome::Done));
+}
+
+#[test]
+fn a_driver_that_fails_holds_up_no_promotion_and_is_tried_on() {
+    let mut world = world();
+    let id = switchover(&mut world);
+    world.advance(Millis::secs(10));
+    answer(&mut world, "balancer", None);
+    answer(&mut world, "dns", Some("no such zone"));
+    world.advance(Millis::secs(60));
+    let StepState::Done { note } = redirect(&world, id) else { panic!("it waits for ever") };
+    assert_eq!(note, "not following yet: dns: no such zone");
+    assert_eq!(due(&world).len(), 1, "until it follows");
+    let told = world.machine.audit().values().any(|entry| entry.action == "redirect");
+    assert!(told, "the audit knows");
+}
+
+#[test]
+fn whoever_is_configured_later_learns_it_and_who_knows_is_not_told_again() {
+    let mut world = world();
+    let drivers = world.machine.cluster.as_mut().unwrap().config.traffic.split_off("dns");
+    answer(&mut world, "balancer", None);
+    world.advance(Millis::mins(5 * 60));
+    assert_eq!(due(&world), []);
+    world.machine.cluster.as_mut().unwrap().config.traffic.extend(drivers);
+    let late = due(&world);
+    assert_eq!((late.len(), late[0].0.as_str(), late[0].1.region.as_str()), (1, "dns", EAST));
+}
+
+#[test]
+fn a_restart_in_the_same_region_leads_nobody_anywhere() {
+    let mut world = world();
+    ["balancer", "dns"].into_iter().for_each(|driver| answer(&mut world, driver, None));
+    world.workers.get_mut(EAST).unwrap().restart();
+    world.advance(Millis::secs(60));
+    assert!(world.machine.scopes()[&warm()].history.len() > 1, "it was granted anew");
+    assert_eq!(due(&world), []);
+}
+
+/// The balancer is asked before a scope moves; the name server only follows.
+fn asking() -> World {
+    let mut world = world();
+    let traffic = &mut world.machine.cluster.as_mut().unwrap().config.traffic;
+    traffic.get_mut("balancer").unwrap().may_refuse = true;
+    for driver in ["balancer", "dns"] {
+        answer(&mut world, driver, None);
+    }
+    world
+}
+
+fn say(world: &mut World, failed: Option<&str>, refused: bool) {
+    let call = calls(&world.machine).next().unwrap();
+    assert_eq!((call.driver.as_str(), call.notice.key.event), ("balancer", Event::Moving));
+    let result = Command::NotificationResult(NotificationResult {
+        refused,
+        ..NotificationResult::new(call.key(), 1, failed)
+    });
+    world.propose(Actor::Controller, result).answer.unwrap();
+}
+
+#[test]
+fn whoever_may_refuse_is_asked_before_anything_moves() {
+    let mut world = asking();
+    let id = switchover(&mut world);
+    world.advance(Millis::secs(3));
+    let before = world.machine.scopes()[&warm()].clone();
+    assert_eq!((before.assigned.as_str(), before.moving), (EAST, None));
+    say(&mut world, Some("no route to host"), false);
+    assert_eq!(calls(&world.machine).count(), 1, "it is asked again");
+    say(&mut world, None, false);
+    world.advance(Millis::secs(10));
+    assert_eq!(world.machine.scopes()[&warm()].assigned.as_str(), WEST);
+    let note = world.machine.promotions()[&id].step(Step::Preflight).unwrap().state.clone();
+    assert!(matches!(&note, StepState::Done { note } if !note.contains("did not say")), "{note:?}");
+}
+
+#[test]
+fn a_no_ends_the_promotion_and_is_told() {
+    let mut world = asking();
+    let id = switchover(&mut world);
+    say(&mut world, Some("a sale is on"), true);
+    assert_eq!(calls(&world.machine).count(), 0, "heard once");
+    world.advance(Millis::secs(2));
+    let promotion::Outcome::RolledBack { why } = ended(&world, id) else { panic!("it went") };
+    assert!(why.contains("balancer refuses: a sale is on"), "{why}");
+    assert_eq!(world.machine.scopes()[&warm()].assigned.as_str(), EAST);
+    let told = world.machine.audit().values().find(|entry| entry.action == "ask").unwrap();
+    assert_eq!(told.detail, "moving: balancer (command) refuses: a sale is on");
+}
+
+#[test]
+fn silence_keeps_a_switchover_and_no_failover() {
+    let mut world = asking();
+    let id = switchover(&mut world);
+    world.advance(Millis::secs(15));
+    let promotion::Outcome::RolledBack { why } = ended(&world, id) else { panic!("it went") };
+    assert!(why.contains("balancer did not say whether it may go"), "{why}");
+    world.lost.insert(EAST.into(), world.now);
+    world.advance(Millis::secs(90));
+    let id = *world.machine.promotions().keys().last().unwrap();
+    for person in ["ana", "ben"] {
+        world.approve(person, id).unwrap();
+    }
+    world.advance(Millis::secs(40));
+    assert_eq!(world.machine.scopes()[&warm()].assigned.as_str(), WEST);
+}
+
+fn ended(world: &World, id: PromotionId) -> promotion::Outcome {
+    match &world.machine.promotions()[&id].state {
+        State::Ended(outcome) => outcome.clone(),
+        other => panic!("{id} is {other:?}"),
+    }
+}

@@ -1,0 +1,115 @@
+//! Application scopes: leases that users' own programs hold.
+//!
+//! They use the sessions, directives and promotion steps of the data tiers, with a chain that stays empty. A session
+//! belongs to one service and one scope, and its key names both. Any number of them may stand by in a region.
+//!
+//! Invariant: an application's session has no effect on any other scope, or on the diagnosis of its region's workers.
+
+use crate::model::checks::{Check, CheckResult};
+use crate::model::decision::Verdict;
+use crate::model::report::{ScopeReport, WorkerReport};
+use crate::model::scope::{Phase, Scope, ScopeId, Tier};
+use crate::model::session::SessionKey;
+use crate::types::name::Name;
+use crate::types::time::LogTime;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// The first cluster version with application scopes.
+pub const APPLICATIONS_SINCE: u32 = 4;
+/// Shown instead of an application scope's data age and loss.
+pub const NOT_TRACKED: &str = "not tracked";
+/// The name of the check that reports a failing program.
+pub const PROGRAM_CHECK: &str = "program";
+
+/// The `kept_until` of a job's scope between two runs.
+pub(crate) const IDLE: LogTime = LogTime(u64::MAX);
+/// The key in a report's checks that marks a job. Its verdict is `inconclusive` while the job is due.
+const JOB: &str = "job";
+/// Starts an application's session key. No worker id contains a colon.
+const KEY_PREFIX: &str = "app:";
+
+/// The services that may hold each application scope.
+pub type ServiceGrants = BTreeMap<ScopeId, BTreeSet<String>>;
+
+/// The state of a process that runs a program once per period.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum JobState {
+    /// No region has been granted the scope in this period.
+    Due,
+    /// Some region has.
+    Served,
+}
+
+impl Scope {
+    /// Returns whether this is a job's scope between two runs.
+    pub fn is_idle(&self) -> bool {
+        self.phase == Phase::Vacant && self.kept_until == Some(IDLE)
+    }
+}
+
+impl SessionKey {
+    /// Returns the key of a service's session for an application scope.
+    pub fn of_application(scope: &ScopeId, service: &str, boot: u64) -> Self {
+        Self { worker: Name::from(format!("{KEY_PREFIX}{}:{service}", scope.group)), boot }
+    }
+
+    /// Returns the scope and the service, unless this is a worker's session.
+    pub fn application(&self) -> Option<(ScopeId, &str)> {
+        let (group, service) = self.worker.strip_prefix(KEY_PREFIX)?.split_once(':')?;
+        Some((ScopeId::new(Tier::App, group), service))
+    }
+
+    /// Returns whether this is a worker's session.
+    pub fn is_worker(&self) -> bool {
+        !self.worker.starts_with(KEY_PREFIX)
+    }
+
+    /// Returns whether this session can be a candidate for a scope.
+    pub fn may_serve(&self, scope: &ScopeId) -> bool {
+        self.application().map_or(!scope.is_application(), |(own, _)| own == *scope)
+    }
+}
+
+impl WorkerReport {
+    /// Returns the report of an application, which has only its own scope.
+    pub fn of_application(scope: ScopeId, report: ScopeReport) -> Self {
+        Self { scopes: BTreeMap::from([(scope, report)]), ..Self::default() }
+    }
+
+    /// Returns whether this report says nothing about data, or about any scope but `scope`.
+    pub fn is_of_application(&self, scope: &ScopeId) -> bool {
+        let Some(own) = self.scopes.get(scope) else { return *self == Self::default() };
+        let has_data =
+            own.end != Default::default() || !own.forks.is_empty() || own.carried.is_some();
+        !has_data && *self == Self::of_application(scope.clone(), own.clone())
+    }
+}
+
+impl ScopeReport {
+    /// Records that an application's program has failed. If it `keeps_failing`, the holder is degraded, and the
+    /// scope can be moved at once.
+    pub fn set_program_failure(&mut self, cause: &str, keeps_failing: bool) {
+        let result = CheckResult::Fail(cause.to_owned());
+        self.set_named_check(PROGRAM_CHECK, &result);
+        if keeps_failing {
+            self.set_check(Check::Writable, &result);
+        }
+    }
+
+    /// Marks this as the report of a job.
+    pub fn set_job(&mut self, state: JobState) {
+        let verdict = if state == JobState::Due { Verdict::Inconclusive } else { Verdict::Yes };
+        self.checks.insert(JOB.to_owned(), verdict);
+    }
+
+    /// Returns the job's state, unless this is the report of a service or a worker.
+    pub fn job(&self) -> Option<JobState> {
+        let verdict = self.checks.get(JOB)?;
+        Some(if *verdict == Verdict::Yes { JobState::Served } else { JobState::Due })
+    }
+
+    /// Returns the recent failure of an application's program.
+    pub fn program_failure(&self) -> Option<String> {
+        self.named_check(PROGRAM_CHECK).map(|result| result.cause().to_owned())
+    }
+}

@@ -1,0 +1,170 @@
+//! A tree over the audit's chain, as RFC 6962 has it: that an entry is among a million others is shown by
+//! twenty hashes, and by the root that somebody signed.
+//!
+//! A leaf stands for an entry's chain hash, which covers everything before it. So an entry that an earlier
+//! checkpoint ended with, proven under a later one, shows that nothing before it was touched in between.
+
+use crate::types::position::Hash;
+use serde::{Deserialize, Serialize};
+
+/// The complete subtrees of a Merkle tree, largest first: one for each set bit of the entry count.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct MerkleTree {
+    /// The subtree roots.
+    peaks: Vec<Hash>,
+}
+
+/// A sibling hash in an inclusion proof.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub enum Beside {
+    /// Earlier entries.
+    Left(Hash),
+    /// Later entries.
+    Right(Hash),
+}
+
+impl MerkleTree {
+    /// Takes in the entry that makes them `count`, by its chain hash.
+    pub fn push(&mut self, count: u64, entry: Hash) {
+        let mut node = leaf(entry);
+        // Each trailing zero of the new number joins two subtrees of the same size.
+        for _ in 0..count.trailing_zeros() {
+            let Some(left) = self.peaks.pop() else { break };
+            node = parent(left, node);
+        }
+        self.peaks.push(node);
+    }
+
+    /// The hash over all of them; zero of none.
+    pub fn root(&self) -> Hash {
+        let mut peaks = self.peaks.iter().rev().copied();
+        let last = peaks.next().unwrap_or(Hash::ZERO);
+        peaks.fold(last, |right, left| parent(left, right))
+    }
+}
+
+fn leaf(entry: Hash) -> Hash {
+    Hash::of(&[&[0], &entry.0[..]].concat())
+}
+
+fn parent(left: Hash, right: Hash) -> Hash {
+    Hash::of(&[&[1], &left.0[..], &right.0[..]].concat())
+}
+
+/// Where the way from an entry leads, past what stands beside it.
+pub fn root_above(entry: Hash, way: &[Beside]) -> Hash {
+    way.iter().fold(leaf(entry), |node, beside| match beside {
+        Beside::Left(left) => parent(*left, node),
+        Beside::Right(right) => parent(node, *right),
+    })
+}
+
+/// Finds the way of one entry while all of them go by in order: what is kept is one hash a level.
+#[derive(Clone, Debug)]
+pub struct ProofBuilder {
+    /// The entry's number.
+    entry: u64,
+    /// So many went by.
+    count: u64,
+    /// Subtrees so far; whether the entry is in it.
+    peaks: Vec<(Hash, bool)>,
+    beside: Vec<Beside>,
+}
+
+impl ProofBuilder {
+    /// Of the entry with that number, counted from one. The first `count` entries, which it is none of, went
+    /// by before and came to `tree`.
+    pub fn of(entry: u64, count: u64, tree: &MerkleTree) -> Self {
+        let peaks = tree.peaks.iter().map(|peak| (*peak, false)).collect();
+        Self { entry, count, peaks, beside: Vec::new() }
+    }
+
+    /// The next entry, by its chain hash.
+    pub fn pass(&mut self, entry: Hash) {
+        self.count += 1;
+        let mut node = (leaf(entry), self.count == self.entry);
+        for _ in 0..self.count.trailing_zeros() {
+            let Some(left) = self.peaks.pop() else { break };
+            node = self.join(left, node);
+        }
+        self.peaks.push(node);
+    }
+
+    /// What stands beside the way to the root over all that went by; none where the entry did not.
+    pub fn end(mut self) -> Option<Vec<Beside>> {
+        let mut node = self.peaks.pop()?;
+        while let Some(left) = self.peaks.pop() {
+            node = self.join(left, node);
+        }
+        node.1.then_some(self.beside)
+    }
+
+    fn join(&mut self, left: (Hash, bool), right: (Hash, bool)) -> (Hash, bool) {
+        match (left.1, right.1) {
+            (true, _) => self.beside.push(Beside::Right(right.0)),
+            (_, true) => self.beside.push(Beside::Left(left.0)),
+            _ => {}
+        }
+        (parent(left.0, right.0), left.1 || right.1)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use proptest::prelude::*;
+
+    fn entry(number: u64) -> Hash {
+        Hash::of(&number.to_le_bytes())
+    }
+
+    fn tree(count: u64) -> MerkleTree {
+        let mut tree = MerkleTree::default();
+        (1..=count).for_each(|number| tree.push(number, entry(number)));
+        tree
+    }
+
+    fn way(of: u64, count: u64) -> Option<Vec<Beside>> {
+        way_after(0, of, count)
+    }
+
+    fn way_after(gone: u64, of: u64, count: u64) -> Option<Vec<Beside>> {
+        let mut way = ProofBuilder::of(of, gone, &tree(gone));
+        (gone + 1..=count).for_each(|number| way.pass(entry(number)));
+        way.end()
+    }
+
+    proptest! {
+        #[test]
+        fn an_entry_is_proven_by_few_hashes_and_no_other_in_its_place(
+            count in 1u64..130, of in any::<prop::sample::Index>(), bit in 0usize..8,
+        ) {
+            let of = of.index(usize::try_from(count).unwrap()) as u64 + 1;
+            let (root, way) = (tree(count).root(), way(of, count).unwrap());
+            prop_assert_eq!(root_above(entry(of), &way), root);
+            prop_assert!(way.len() <= 8);
+            prop_assert_ne!(root_above(entry(of + 1), &way), root);
+            // Whatever is gone before it, its way is the same.
+            for gone in 0..of {
+                prop_assert_eq!(way_after(gone, of, count), Some(way.clone()));
+            }
+            for at in 0..way.len() {
+                let mut other = way.clone();
+                let (Beside::Left(hash) | Beside::Right(hash)) = &mut other[at];
+                hash.0[bit] ^= 1 << bit;
+                prop_assert_ne!(root_above(entry(of), &other), root);
+            }
+        }
+    }
+
+    #[test]
+    fn nothing_is_proven_of_what_did_not_go_by() {
+        assert_eq!(way(4, 3), None);
+        assert_eq!(way(1, 0), None);
+        assert_eq!(way(1, 1), Some(Vec::new()));
+        assert_eq!(tree(0).root(), Hash::ZERO);
+    }
+}

@@ -1,0 +1,214 @@
+//! What would turn a refusal into a go: the smallest set of changes.
+//!
+//! Each predicate that refuses names the ways in which it would be turned. One way of each, put
+//! together so that the fewest things have to change, is what `explain` prints. Applying all of them
+//! gives a go, leaving any one out does not (`machine/tests/changes.rs` holds it to that).
+
+use crate::model::promotion::Kind;
+use crate::model::report::COVERS;
+use crate::model::rules::RuleId;
+use crate::model::users::more_people;
+use crate::types::region::RegionName;
+use crate::types::time::Millis;
+use serde::{Deserialize, Serialize};
+use std::fmt;
+
+/// A change that would allow a refused promotion.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub enum Change {
+    /// Request another kind of promotion.
+    AskFor {
+        /// The kind of promotion.
+        kind: Kind,
+    },
+    /// A user makes the request instead of the controller.
+    PersonAsks,
+    /// More users approve.
+    MorePeople {
+        /// The number of missing approvals.
+        missing: u32,
+    },
+    /// The holder's region stays unreachable for longer.
+    Silence {
+        /// The region.
+        region: RegionName,
+        /// The remaining time.
+        span: Millis,
+    },
+    /// Time passes.
+    Wait {
+        /// The remaining time.
+        span: Millis,
+    },
+    /// The holder renews again.
+    HolderBack {
+        /// Its region.
+        region: RegionName,
+    },
+    /// A worker that keeps the scope starts in the region.
+    WorkerUp {
+        /// The region.
+        region: RegionName,
+    },
+    /// The region's drain ends.
+    RegionRestored {
+        /// The region.
+        region: RegionName,
+    },
+    /// The region catches up far enough.
+    CatchUp {
+        /// The region.
+        region: RegionName,
+        /// Records it lacks.
+        records: u64,
+    },
+    /// The region's validation checks pass.
+    ChecksPass {
+        /// The region.
+        region: RegionName,
+        /// The names of the checks.
+        checks: Vec<String>,
+    },
+    /// The region's queues drain after a partition.
+    Level {
+        /// The region.
+        region: RegionName,
+    },
+    /// The region's clock is corrected.
+    ClockRight {
+        /// The region.
+        region: RegionName,
+    },
+    /// The pause ends.
+    PauseEnds {
+        /// The user who paused the scope.
+        owner: String,
+    },
+    /// The cluster is restored under an incarnation above what the sinks have seen.
+    HigherIncarnation,
+    /// More users approve the restore.
+    RestoreAgreed {
+        /// The rule change that waits for approval.
+        rule: RuleId,
+        /// The number of missing approvals.
+        missing: u32,
+    },
+}
+
+impl fmt::Display for Change {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::AskFor { kind } => write!(f, "ask for {} {kind}", kind.article()),
+            Self::PersonAsks => f.write_str("a person asking"),
+            Self::MorePeople { missing } => f.write_str(&more_people(*missing)),
+            Self::Silence { region, span } => write!(f, "{span} more without {region}"),
+            Self::Wait { span } => write!(f, "{span} more"),
+            Self::HolderBack { region } => write!(f, "{region} renewing again"),
+            Self::WorkerUp { region } => write!(f, "a worker up in {region}"),
+            Self::CatchUp { region, records } => {
+                write!(f, "{region} having the {records} records that it lacks")
+            }
+            Self::ChecksPass { region, checks } => {
+                let symbols: Vec<&str> =
+                    checks.iter().filter_map(|check| check.strip_prefix(COVERS)).collect();
+                let others: Vec<&str> = checks
+                    .iter()
+                    .map(String::as_str)
+                    .filter(|check| !check.starts_with(COVERS))
+                    .collect();
+                if !others.is_empty() {
+                    write!(f, "{} passing in {region}", others.join(", "))?;
+                }
+                match (symbols.is_empty(), others.is_empty()) {
+                    (true, _) => Ok(()),
+                    (false, true) => write!(f, "a feed of {} in {region}", symbols.join(", ")),
+                    (false, false) => write!(f, ", and a feed of {} there", symbols.join(", ")),
+                }
+            }
+            Self::Level { region } => write!(f, "{region} level again"),
+            Self::RegionRestored { region } => {
+                write!(f, "{region} in use again: cryptorun region restore {region}")
+            }
+            Self::ClockRight { region } => write!(f, "the clock of {region} set right"),
+            Self::PauseEnds { owner } => write!(f, "{owner} ending the pause"),
+            Self::HigherIncarnation => f.write_str("a restore that raises the incarnation"),
+            Self::RestoreAgreed { rule, missing } => {
+                write!(
+                    f,
+                    "{} agreeing: cryptorun replication approve {rule}",
+                    more_people(*missing)
+                )
+            }
+        }
+    }
+}
+
+/// Sets of changes, any one of which is enough.
+pub type Ways = Vec<Vec<Change>>;
+
+/// One way of each, so that the fewest things change; of equal ones the first. Waiting comes last. None
+/// where something cannot be turned.
+pub(crate) fn smallest<'a>(wanted: impl IntoIterator<Item = &'a Ways>) -> Option<Vec<Change>> {
+    let mut found: Vec<Vec<Change>> = vec![Vec::new()];
+    for ways in wanted {
+        let mut next = Vec::new();
+        for so_far in &found {
+            for way in ways {
+                let mut both = so_far.clone();
+                way.iter().for_each(|change| add(&mut both, change));
+                if !next.contains(&both) {
+                    next.push(both);
+                }
+            }
+        }
+        found = next;
+    }
+    let mut least = found.into_iter().min_by_key(Vec::len)?;
+    // In the order in which it is done: what is gone gives nothing to catch up with.
+    least.sort_by_key(|change| matches!(change, Change::Silence { .. } | Change::Wait { .. }));
+    Some(least)
+}
+
+/// Spans of the same silence are one: the longest.
+fn add(into: &mut Vec<Change>, change: &Change) {
+    for known in into.iter_mut() {
+        match (known, change) {
+            (Change::Silence { region: a, span }, Change::Silence { region: b, span: more })
+                if a == b =>
+            {
+                *span = (*span).max(*more);
+                return;
+            }
+            (Change::Wait { span }, Change::Wait { span: more }) => {
+                *span = (*span).max(*more);
+                return;
+            }
+            (known, change) if known == change => return,
+            _ => {}
+        }
+    }
+    into.push(change.clone());
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn what_turns_several_is_preferred_and_silences_are_one() {
+        let (ask, pause) = (Change::PersonAsks, Change::PauseEnds { owner: "ana".to_owned() });
+        let silence = |secs| Change::Silence { region: "r".into(), span: Millis::secs(secs) };
+        let wanted: [Ways; 4] = [
+            vec![vec![pause.clone()], vec![ask.clone()]],
+            vec![vec![ask.clone()]],
+            vec![vec![silence(3)]],
+            vec![vec![silence(9)]],
+        ];
+        assert_eq!(smallest(&wanted), Some(vec![ask, silence(9)]));
+        assert_eq!(smallest(&wanted[..1]), Some(vec![pause]), "the first of equal ones");
+        assert_eq!(smallest(&[Vec::new(), wanted[0].clone()]), None);
+        assert_eq!(smallest(&[]), Some(Vec::new()));
+    }
+}

@@ -1,0 +1,356 @@
+//! Validation checks of a scope's copy, as workers report them and promotions require them.
+//!
+//! Results travel in [`ScopeReport::checks`] under the key `name` or `name: cause`. That map is part of a
+//! released format, and older nodes display its keys as they are.
+
+use crate::model::decision::Verdict;
+use crate::model::plan::Step;
+use crate::model::promotion::{Kind, PromotionId};
+use crate::model::report::ScopeReport;
+use crate::types::token::Token;
+use serde::{Deserialize, Serialize};
+use std::fmt;
+
+/// The cluster version from which nodes know which failed checks block a promotion.
+pub const CHECKS_SINCE: u32 = 4;
+
+/// The cluster version from which nodes know [`Check::Storage`], [`Check::EventLog`] and enhanced alerting.
+pub const STORAGE_CHECKS_SINCE: u32 = 5;
+
+/// Every renewal carries the causes into the Raft log.
+const CAUSE_BYTES_MAX: usize = 200;
+/// Key prefix for the last validation round that a worker finished.
+const ROUND: &str = "validated ";
+/// Key prefix for the token that every entry of a worker's cache was read under.
+const CACHE_TOKEN: &str = "cached under ";
+/// Key that is present while a check keeps failing after a rejoin or a merge.
+const ESCALATED: &str = "escalated";
+/// Key that is present from the loss of a session until the same process holds the scope.
+const RESUMED: &str = "resumed";
+
+/// A check of one region's copy of a scope.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Check {
+    /// The batch log continues the committed history, and the store has applied it.
+    Chain,
+    /// The holder's writes succeed.
+    Writable,
+    /// The store's tables and rows have the expected format.
+    Schema,
+    /// Rows match their checksums, prices lie within low and high, and no stored row is gone.
+    Structure,
+    /// Rows equal those of another region at the same position.
+    Digest,
+    /// A sample of candles equals a computation from this region's trades.
+    Recompute,
+    /// The newest record is within the tier's lag limit.
+    Staleness,
+    /// Cached rows equal stored rows.
+    Cache,
+    /// Venues agree on each symbol's price.
+    Anomaly,
+    /// History files are present and match their hashes.
+    Files,
+    /// The tier holds every trade that this region has received.
+    Coverage,
+    /// The copy's store, batch log, forks and table logs have no unrepaired damage.
+    Storage,
+    /// The worker's event log and coverage record have no unrepaired damage.
+    EventLog,
+}
+
+impl Check {
+    /// Every check, in the order of display.
+    pub const ALL: [Self; 13] = [
+        Self::Chain,
+        Self::Writable,
+        Self::Schema,
+        Self::Structure,
+        Self::Digest,
+        Self::Recompute,
+        Self::Staleness,
+        Self::Cache,
+        Self::Anomaly,
+        Self::Files,
+        Self::Coverage,
+        Self::Storage,
+        Self::EventLog,
+    ];
+
+    /// Returns the name in reports and output.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Chain => "chain",
+            Self::Writable => "writable",
+            Self::Schema => "schema",
+            Self::Structure => "structure",
+            Self::Digest => "digest",
+            Self::Recompute => "recompute",
+            Self::Staleness => "staleness",
+            Self::Cache => "cache",
+            Self::Anomaly => "anomaly",
+            Self::Files => "files",
+            Self::Coverage => "coverage",
+            Self::Storage => "storage",
+            Self::EventLog => "event_log",
+        }
+    }
+
+    /// Returns the cluster version from which workers may report this check.
+    pub fn since(self) -> u32 {
+        match self {
+            Self::Storage | Self::EventLog => STORAGE_CHECKS_SINCE,
+            _ => CHECKS_SINCE,
+        }
+    }
+
+    /// Returns whether a failure keeps a region from becoming the holder.
+    ///
+    /// A damaged copy does not serve the affected rows, so it is better than no holder in an emergency. The
+    /// last group describes the market or the current holder, which a move does not make worse.
+    pub fn blocks(self, kind: Kind) -> bool {
+        match self {
+            Self::Chain | Self::Writable => true,
+            Self::Schema | Self::Structure | Self::Digest | Self::Cache => kind != Kind::Emergency,
+            Self::Files | Self::Storage => kind == Kind::Switchover,
+            Self::Recompute | Self::Staleness | Self::Anomaly | Self::Coverage | Self::EventLog => {
+                false
+            }
+        }
+    }
+
+    /// Returns whether the check fails in every region while a scope has no writer, and passes again with one.
+    pub fn needs_writer(self) -> bool {
+        matches!(self, Self::Staleness | Self::Coverage)
+    }
+
+    /// Returns whether a failure means that stored data is damaged or incomplete.
+    pub fn is_about_integrity(self) -> bool {
+        !matches!(self, Self::Writable | Self::Staleness | Self::Anomaly)
+    }
+}
+
+impl fmt::Display for Check {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.pad(self.as_str())
+    }
+}
+
+/// The result of one check.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum CheckResult {
+    /// The evidence was available and shows no fault.
+    Pass,
+    /// A fault, with its cause.
+    Fail(String),
+    /// The evidence was unavailable. Never displayed as a pass.
+    Inconclusive(String),
+}
+
+impl CheckResult {
+    /// Returns the verdict without its cause.
+    pub fn verdict(&self) -> Verdict {
+        match self {
+            Self::Pass => Verdict::Yes,
+            Self::Fail(_) => Verdict::No,
+            Self::Inconclusive(_) => Verdict::Inconclusive,
+        }
+    }
+
+    /// Returns the cause, which is empty for a pass.
+    pub fn cause(&self) -> &str {
+        match self {
+            Self::Pass => "",
+            Self::Fail(cause) | Self::Inconclusive(cause) => cause,
+        }
+    }
+
+    /// Returns whether this is a failure.
+    pub fn is_failure(&self) -> bool {
+        matches!(self, Self::Fail(_))
+    }
+}
+
+/// A check and its result, as the API returns it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct CheckStatus {
+    /// The check's name, such as `digest`.
+    pub check: String,
+    /// `yes` for a pass, `no` for a failure, or `inconclusive`.
+    pub verdict: Verdict,
+    /// The cause of a failure, or the missing evidence.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub cause: String,
+}
+
+impl CheckStatus {
+    /// Describes a result.
+    pub fn new(check: Check, result: &CheckResult) -> Self {
+        let cause = result.cause().to_owned();
+        Self { check: check.to_string(), verdict: result.verdict(), cause }
+    }
+}
+
+/// Returns the number of the validation round that a promotion's step requires, if any.
+pub fn round(promotion: PromotionId, step: Step) -> Option<u64> {
+    match step {
+        Step::Preflight => Some(promotion.0 * 2 + 1),
+        Step::Validate => Some(promotion.0 * 2 + 2),
+        _ => None,
+    }
+}
+
+/// How far a worker has validated its copy.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Validated {
+    /// The last requested round that has finished; 0 before the first.
+    pub round: u64,
+    /// False from a start or a partition until the copy has been checked again.
+    pub is_current: bool,
+}
+
+impl ScopeReport {
+    /// Records a check's result, replacing an earlier one.
+    pub fn set_check(&mut self, check: Check, result: &CheckResult) {
+        self.set_named_check(check.as_str(), result);
+    }
+
+    pub(crate) fn set_named_check(&mut self, check: &str, result: &CheckResult) {
+        self.checks.retain(|key, _| split(key).0 != check);
+        let cause = result.cause().replace(char::is_control, " ");
+        let key = match &cause[..cause.floor_char_boundary(CAUSE_BYTES_MAX)] {
+            "" => check.to_owned(),
+            cause => format!("{check}: {cause}"),
+        };
+        self.checks.insert(key, result.verdict());
+    }
+
+    /// Returns a check's result, or `None` if the worker does not run that check.
+    pub fn check(&self, check: Check) -> Option<CheckResult> {
+        self.named_check(check.as_str())
+    }
+
+    pub(crate) fn named_check(&self, check: &str) -> Option<CheckResult> {
+        let (key, verdict) = self.checks.iter().find(|(key, _)| split(key).0 == check)?;
+        let cause = split(key).1.to_owned();
+        Some(match verdict {
+            Verdict::Yes => CheckResult::Pass,
+            Verdict::No => CheckResult::Fail(cause),
+            Verdict::Inconclusive => CheckResult::Inconclusive(cause),
+        })
+    }
+
+    /// Returns the result of every check that the worker runs.
+    pub fn results(&self) -> impl Iterator<Item = (Check, CheckResult)> {
+        Check::ALL.into_iter().filter_map(|check| Some((check, self.check(check)?)))
+    }
+
+    /// Returns the failed checks with their causes.
+    pub fn failures(&self) -> impl Iterator<Item = (Check, String)> {
+        let any = self.checks.values().any(|verdict| *verdict == Verdict::No);
+        let results = any.then(|| self.results()).into_iter().flatten();
+        results.filter_map(|(check, result)| match result {
+            CheckResult::Fail(cause) => Some((check, cause)),
+            _ => None,
+        })
+    }
+
+    /// Returns why a holder cannot write, if it cannot.
+    pub fn read_only(&self) -> Option<String> {
+        self.failures().find(|(check, _)| *check == Check::Writable).map(|(_, cause)| cause)
+    }
+
+    /// Summarizes the results, such as `7 pass; digest inconclusive (no other region answers)`.
+    pub fn summary(&self) -> String {
+        self.summary_without(|_| false)
+    }
+
+    /// Returns the summary without the checks that are expected not to pass.
+    pub fn summary_without(&self, is_expected: impl Fn(Check) -> bool) -> String {
+        let (passed, others): (Vec<_>, Vec<_>) =
+            self.results().partition(|(_, result)| *result == CheckResult::Pass);
+        let others =
+            others.into_iter().filter(|(check, _)| !is_expected(*check)).map(|(check, result)| {
+                let word = if result.is_failure() { "fails" } else { "inconclusive" };
+                match result.cause() {
+                    "" => format!("{check} {word}"),
+                    cause => format!("{check} {word} ({cause})"),
+                }
+            });
+        let parts: Vec<String> =
+            [format!("{} pass", passed.len())].into_iter().chain(others).collect();
+        parts.join("; ")
+    }
+
+    /// Records how far the copy is validated.
+    pub fn set_validated(&mut self, Validated { round, is_current }: Validated) {
+        let verdict = if is_current { Verdict::Yes } else { Verdict::Inconclusive };
+        self.checks.retain(|key, _| !key.starts_with(ROUND));
+        self.checks.insert(format!("{ROUND}{round}"), verdict);
+    }
+
+    /// Returns how far the copy is validated, or `None` if the worker does not validate on request.
+    pub fn validated(&self) -> Option<Validated> {
+        self.checks.iter().find_map(|(key, verdict)| {
+            let round = key.strip_prefix(ROUND)?.parse().ok()?;
+            Some(Validated { round, is_current: *verdict == Verdict::Yes })
+        })
+    }
+
+    /// Records that a check keeps failing after a rejoin or a merge of forks, which pages.
+    pub fn set_escalated(&mut self) {
+        self.checks.insert(ESCALATED.to_owned(), Verdict::Yes);
+    }
+
+    /// Returns whether a check keeps failing after a rejoin or a merge of forks.
+    pub fn is_escalated(&self) -> bool {
+        self.checks.contains_key(ESCALATED)
+    }
+
+    /// Records that this process has lost a session and kept running.
+    pub fn set_resumed(&mut self) {
+        self.checks.insert(RESUMED.to_owned(), Verdict::Yes);
+    }
+
+    /// Returns whether this process has lost a session and kept running, and has not held the scope since.
+    pub fn has_resumed(&self) -> bool {
+        self.checks.contains_key(RESUMED)
+    }
+
+    /// Records that the cache holds nothing from before `token`.
+    pub fn set_cache_token(&mut self, token: Token) {
+        self.checks.retain(|key, _| !key.starts_with(CACHE_TOKEN));
+        self.checks.insert(format!("{CACHE_TOKEN}{token}"), Verdict::Yes);
+    }
+
+    /// Returns the token of the cache's entries, or `None` if the worker reports no cache.
+    pub fn cache_token(&self) -> Option<Token> {
+        self.checks.keys().find_map(|key| key.strip_prefix(CACHE_TOKEN)?.parse().ok())
+    }
+}
+
+/// Splits a key into the check's name and the cause.
+fn split(key: &str) -> (&str, &str) {
+    key.split_once(": ").unwrap_or((key, ""))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_result_replaces_the_previous_one_and_keeps_a_bounded_cause() {
+        let mut report = ScopeReport::default();
+        report.set_check(Check::Digest, &CheckResult::Fail(format!("a: b\n{}", "é".repeat(200))));
+        let (check, cause) = report.failures().next().unwrap();
+        assert_eq!((check, &cause[..5], cause.len()), (Check::Digest, "a: b ", 199));
+        report.set_check(Check::Digest, &CheckResult::Inconclusive("nobody answers".into()));
+        report.set_check(Check::Cache, &CheckResult::Pass);
+        report.set_validated(Validated { round: 7, is_current: true });
+        report.set_cache_token("0.3".parse().unwrap());
+        assert_eq!(report.summary(), "1 pass; digest inconclusive (nobody answers)");
+        assert_eq!(report.validated(), Some(Validated { round: 7, is_current: true }));
+        assert_eq!(report.cache_token(), "0.3".parse().ok());
+    }
+}

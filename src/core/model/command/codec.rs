@@ -1,0 +1,109 @@
+//! Commands as bytes: a tag that is written here, whatever the order of the enum in the source, and the
+//! payload struct.
+
+use super::Command;
+use crate::types::codec::{CodecError, get, put};
+use crate::types::position::Hash;
+
+/// Writes the tag table once: both directions and the list of all tags come from it.
+macro_rules! tags {
+    ($($tag:literal $name:ident),* $(,)?; $($unit_tag:literal $unit:ident),* $(,)?) => {
+        /// Writes its payload after what is in `out`; the tag stands elsewhere.
+        ///
+        /// # Errors
+        /// Its payload has no fixed shape.
+        pub fn put_payload(out: &mut Vec<u8>, command: &Command) -> Result<(), CodecError> {
+            match command {
+                $(Command::$name(payload) => put(out, payload),)*
+                $(Command::$unit => Ok(()),)*
+            }
+        }
+
+        /// Reads what [`put_payload`] wrote for a command of that tag.
+        ///
+        /// # Errors
+        /// It is no such payload, or a newer program wrote it.
+        pub fn get_payload(tag: u16, bytes: &[u8]) -> Result<Command, CodecError> {
+            Ok(match tag {
+                $($tag => Command::$name(get(bytes)?),)*
+                $($unit_tag => get::<()>(bytes).map(|()| Command::$unit)?,)*
+                tag => return Err(CodecError::Newer { what: "command", tag }),
+            })
+        }
+
+        /// The tag a command is written under.
+        pub fn tag(command: &Command) -> u16 {
+            match command {
+                $(Command::$name(_) => $tag,)*
+                $(Command::$unit => $unit_tag,)*
+            }
+        }
+
+        /// Every tag with its command's name, for the golden test.
+        pub const TAGS: &[(u16, &str)] = &[
+            $(($tag, stringify!($name)),)*
+            $(($unit_tag, stringify!($unit)),)*
+        ];
+    };
+}
+
+tags! {
+    1 Found, 2 OpenSession, 3 Renew, 4 EndSession, 5 Reserve, 6 Grant, 7 Release, 8 Handover,
+    9 RequestPromotion, 10 Approve, 11 Deny, 12 Cancel, 13 StepStarted, 14 StepDone,
+    15 StepFailed, 16 Rollback, 17 Report, 18 SetLink, 19 Pause, 20 Unpause, 21 OpenReview,
+    22 DecideReview, 23 SetClusterVersion, 25 ProposeRules, 26 ApproveRules, 27 DenyRules,
+    28 CancelRules, 29 Restore, 30 SetNodeAddress, 31 PreferLeader,
+    32 RemoveNode, 33 TurnedAway, 34 NotificationResult, 35 RestoreRegion, 36 BreakGlass,
+    37 ReviewGlass, 38 Reconcile, 39 ClaimReview, 40 CompareTrades, 41 Initialize, 42 AuditDataAct,
+    43 OpenIncident, 44 CloseIncident;
+    24 Tick,
+}
+
+/// `tag u16 | payload`.
+///
+/// # Errors
+/// Its payload has no fixed shape.
+pub fn encode(command: &Command) -> Result<Vec<u8>, CodecError> {
+    let mut bytes = tag(command).to_le_bytes().to_vec();
+    put_payload(&mut bytes, command)?;
+    Ok(bytes)
+}
+
+/// # Errors
+/// They are no command that this program knows.
+pub fn decode(bytes: &[u8]) -> Result<Command, CodecError> {
+    let (tag, payload) = bytes
+        .split_first_chunk()
+        .ok_or_else(|| CodecError::Body { why: "there is no tag".to_owned() })?;
+    get_payload(u16::from_le_bytes(*tag), payload)
+}
+
+/// What tells one command from another; all that cannot be written are alike.
+pub fn hash(command: &Command) -> Hash {
+    Hash::of(&encode(command).unwrap_or_default())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::model::command::Cancel;
+    use crate::model::promotion::PromotionId;
+
+    #[test]
+    fn a_command_reads_back_and_is_known_by_its_bytes() {
+        let cancel = |id| Command::Cancel(Cancel { promotion: PromotionId(id) });
+        for command in [cancel(7), Command::Tick] {
+            let bytes = encode(&command).unwrap();
+            assert_eq!(decode(&bytes), Ok(command));
+            assert!(decode(&bytes[..1]).is_err());
+            assert!(matches!(
+                decode(&[&*bytes, &[0]].concat()),
+                Err(CodecError::Trailing { bytes: 1 })
+            ));
+        }
+        let bytes = [12, 0, 3, 0, 0, 0, 0, 0, 0, 0, b'P', b'-', b'7'];
+        assert_eq!(encode(&cancel(7)).unwrap(), bytes);
+        assert_eq!(hash(&cancel(7)), Hash::of(&bytes));
+        assert_eq!(decode(&[255, 255]), Err(CodecError::Newer { what: "command", tag: 65535 }));
+    }
+}

@@ -1,0 +1,207 @@
+//! The replicated configuration. It is initialized from `cluster.yaml` and changed by approved edits ([`edit`]).
+
+mod diff;
+pub mod edit;
+mod encoding;
+pub mod market;
+pub mod redacted;
+pub mod sources;
+#[cfg(test)]
+mod tests;
+pub mod timeline;
+
+use crate::model::application::ServiceGrants;
+use crate::model::notify::{Driver, Notify};
+use crate::model::scope::{ScopeId, ScopePolicy};
+use crate::model::users::BACKUP_ROLE_SINCE;
+use crate::model::users::{OperatorId, Person};
+use crate::types::name::Name;
+use crate::types::region::RegionName;
+use crate::types::time::{Millis, Timing};
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::fmt;
+use std::str::FromStr;
+
+/// A cluster's identity: a disk of another one stops.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct ClusterId(pub u128);
+
+impl fmt::Display for ClusterId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:032x}", self.0)
+    }
+}
+
+impl FromStr for ClusterId {
+    type Err = String;
+    fn from_str(text: &str) -> Result<Self, String> {
+        match u128::from_str_radix(text, 16) {
+            Ok(id) if text.len() == 32 => Ok(Self(id)),
+            _ => Err(format!("'{text}' is not a cluster id of 32 hex digits")),
+        }
+    }
+}
+
+crate::types::text::text_serde!(ClusterId);
+
+/// A region as configured.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct RegionConfig {
+    /// Alternative names.
+    pub aliases: Vec<String>,
+    /// Its control node's id.
+    pub node: u64,
+    /// That node's Raft address, `host:port`.
+    pub raft: String,
+    /// That node's admin API, `host:port`.
+    pub api: String,
+}
+
+/// Policy limits. Each has a default.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct Limits {
+    /// Reports older than this are ignored in decisions.
+    pub report_fresh: Millis,
+    /// How long a region or holder must be gone before it counts as lost.
+    pub detection: Millis,
+    /// How long a request waits for approvals.
+    pub approval: Millis,
+    /// The minimum time between two automatic promotions of one scope.
+    pub cooldown: Millis,
+    /// The maximum number of automatic promotions per day.
+    pub daily_budget: u32,
+    /// Largest gap, in seconds of data, that a failover may leave.
+    pub behind_max: Millis,
+    /// The data age from which an emergency promotion may be requested.
+    pub emergency_age: Millis,
+    /// The maximum number of unapproved regrants within `regrant_window`.
+    pub regrant_max: u32,
+    /// See `regrant_max`.
+    pub regrant_window: Millis,
+    /// The error rate of a region's responses, in permille, above which it counts as degraded.
+    pub errors_max_permille: u32,
+    /// How long audit entries are kept.
+    pub audit_kept: Millis,
+}
+
+impl Default for Limits {
+    fn default() -> Self {
+        Self {
+            report_fresh: Millis::secs(10),
+            detection: Millis::secs(60),
+            approval: Millis::mins(30),
+            cooldown: Millis::mins(10),
+            daily_budget: 3,
+            behind_max: Millis::secs(90),
+            emergency_age: Millis::secs(300),
+            regrant_max: 3,
+            regrant_window: Millis::mins(10),
+            errors_max_permille: 50,
+            audit_kept: Millis::days(730),
+        }
+    }
+}
+
+/// The validated contents of `cluster.yaml`.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(remote = "Self")]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct ClusterConfig {
+    /// Raised by every change.
+    pub version: u64,
+    /// The name in certificates.
+    pub name: String,
+    /// Timings of leases and elections.
+    pub timing: Timing,
+    /// The regions.
+    pub regions: BTreeMap<RegionName, RegionConfig>,
+    /// Users and their roles.
+    pub people: BTreeMap<OperatorId, Person>,
+    /// The scopes.
+    pub scopes: BTreeMap<ScopeId, ScopePolicy>,
+    /// Policy limits.
+    pub limits: Limits,
+    /// Notification settings.
+    pub notify: Notify,
+    /// Traffic drivers by name. A name cannot also appear in `notify`.
+    #[cfg_attr(feature = "openapi", schema(value_type = BTreeMap<String, Driver>))]
+    pub traffic: BTreeMap<Name, Driver>,
+    /// Symbols and venues.
+    #[serde(default, skip_serializing_if = "market::Market::is_empty")]
+    pub market: market::Market,
+    /// The services that may hold each application scope.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    #[cfg_attr(feature = "openapi", schema(value_type = BTreeMap<String, Vec<String>>))]
+    pub services: ServiceGrants,
+    /// The scopes whose detection time differs from `limits.detection`.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    #[cfg_attr(feature = "openapi", schema(value_type = BTreeMap<String, u64>))]
+    pub detection: BTreeMap<ScopeId, Millis>,
+    /// The warm and cold scopes that remove their data at this age.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    #[cfg_attr(feature = "openapi", schema(value_type = BTreeMap<String, u64>))]
+    pub retention: BTreeMap<ScopeId, Millis>,
+}
+
+impl ClusterConfig {
+    /// A driver by its name, whatever it is for.
+    pub fn driver(&self, name: &Name) -> Option<&Driver> {
+        self.notify.drivers.get(name).or_else(|| self.traffic.get(name))
+    }
+
+    /// Returns the first cluster version that can store this configuration.
+    pub fn since(&self) -> u32 {
+        let has_applications =
+            !self.services.is_empty() || self.people.values().any(Person::names_applications);
+        let version = match self.market.is_empty() && !has_applications {
+            _ if !self.detection.is_empty() => LIVENESS_SINCE,
+            _ if !self.retention.is_empty() => RETENTION_SINCE,
+            _ if self.people.values().any(Person::has_backup_role) => BACKUP_ROLE_SINCE,
+            true => CLUSTER_VERSION_MIN,
+            false => market::MARKET_SINCE,
+        };
+        version.max(self.notify.since())
+    }
+
+    /// Names and aliases, for [`crate::types::region::resolve`].
+    pub fn names(&self) -> BTreeMap<RegionName, Vec<String>> {
+        self.regions.iter().map(|(name, r)| (name.clone(), r.aliases.clone())).collect()
+    }
+
+    /// The region a control node stands in.
+    pub fn region_of(&self, node: u64) -> Option<&RegionName> {
+        self.regions.iter().find(|(_, region)| region.node == node).map(|(name, _)| name)
+    }
+}
+
+/// The cluster as the machine keeps it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Cluster {
+    /// Its identity.
+    pub id: ClusterId,
+    /// Gates new commands during a rolling upgrade.
+    pub version: u32,
+    /// Raised by every restore; the first half of every token.
+    pub incarnation: u32,
+    /// What it agreed on.
+    pub config: ClusterConfig,
+}
+
+/// The highest `cluster_version` that this program supports.
+pub const CLUSTER_VERSION: u32 = 5;
+
+/// The lowest one it still takes part in.
+pub const CLUSTER_VERSION_MIN: u32 = 1;
+
+/// The first cluster version that tells outages and clean releases from crashes, asks for approval where a limit
+/// stops the controller, and has jobs and detection times per scope.
+pub const LIVENESS_SINCE: u32 = 5;
+
+/// The first cluster version in which a scope may have a retention.
+pub const RETENTION_SINCE: u32 = 5;
+
+/// The shortest retention. The event log, from which a tier is refilled, keeps a day.
+pub const RETENTION_MIN: Millis = Millis::days(2);

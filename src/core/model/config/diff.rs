@@ -1,0 +1,167 @@
+//! Compares two configurations, and checks that one can still be changed.
+
+use super::ClusterConfig;
+use super::edit::{Edit, Placement, Ruling};
+use crate::model::users::{OperatorId, Person, Role};
+use std::collections::{BTreeMap, BTreeSet};
+
+impl ClusterConfig {
+    /// Returns the edits that turn this configuration into another one. Each depends only on earlier ones.
+    ///
+    /// # Errors
+    /// The differences that no edit can make, each with what to do instead.
+    pub fn edits_to(&self, other: &Self) -> Result<Vec<Edit>, Vec<String>> {
+        let fixed = self.fixed(other);
+        if !fixed.is_empty() {
+            return Err(fixed);
+        }
+        let (mut regions, mut aliases, mut removed_regions) = (Vec::new(), Vec::new(), Vec::new());
+        for (name, was, becomes) in differences(&self.regions, &other.regions) {
+            match (was, becomes) {
+                (Some(was), Some(becomes))
+                    if (&was.raft, &was.api) == (&becomes.raft, &becomes.api) =>
+                {
+                    aliases.push(Edit::Aliases {
+                        region: name,
+                        was: was.aliases,
+                        becomes: becomes.aliases,
+                    });
+                }
+                (was, None) => removed_regions.push(Edit::Region { name, was, becomes: None }),
+                (was, becomes) => regions.push(Edit::Region { name, was, becomes }),
+            }
+        }
+        let mut edits = regions;
+        let people = differences(&self.people, &other.people);
+        edits.extend(people.map(|(id, was, becomes)| Edit::Person { id, was, becomes }));
+        edits.extend(self.scope_edits(other));
+        if self.market.maps != other.market.maps {
+            let (was, becomes) = (self.market.maps.clone(), other.market.maps.clone());
+            edits.push(Edit::SymbolMaps { was, becomes });
+        }
+        if self.limits != other.limits {
+            edits.push(Edit::Limits { was: self.limits, becomes: other.limits });
+        }
+        if self.notify != other.notify {
+            edits.push(Edit::Notify { was: self.notify.clone(), becomes: other.notify.clone() });
+        }
+        if self.traffic != other.traffic {
+            edits.push(Edit::Traffic { was: self.traffic.clone(), becomes: other.traffic.clone() });
+        }
+        edits.extend(aliases.into_iter().chain(removed_regions));
+        Ok(edits)
+    }
+
+    fn scope_edits(&self, other: &Self) -> Vec<Edit> {
+        let (mut edits, mut added, mut retired) = (Vec::new(), Vec::new(), Vec::new());
+        for (id, was, becomes) in differences(&self.scopes, &other.scopes) {
+            match (was, becomes) {
+                (Some(old), Some(new)) => {
+                    let (was, becomes) = (Ruling::of(&old), Ruling::of(&new));
+                    if was != becomes {
+                        edits.push(Edit::Scope { id: id.clone(), was, becomes });
+                    }
+                    let (was, becomes) = (Placement::of(&old), Placement::of(&new));
+                    if was != becomes {
+                        edits.push(Edit::Placement { id, was, becomes });
+                    }
+                }
+                (None, Some(policy)) => added.push(Edit::NewScope { id, policy }),
+                (Some(policy), None) => retired.push(Edit::RetireScope { id, policy }),
+                (None, None) => {}
+            }
+        }
+        let listings = differences(&self.market.scopes, &other.market.scopes);
+        let listings = listings.map(|(id, was, becomes)| Edit::Listing { id, was, becomes });
+        let services = differences(&self.services, &other.services);
+        let services = services.map(|(id, was, becomes)| Edit::Services { id, was, becomes });
+        let detection = differences(&self.detection, &other.detection);
+        let detection = detection.map(|(id, was, becomes)| Edit::Detection { id, was, becomes });
+        let retention = differences(&self.retention, &other.retention);
+        let retention = retention.map(|(id, was, becomes)| Edit::Retention { id, was, becomes });
+        let details = listings.chain(services).chain(detection).chain(retention);
+        edits.into_iter().chain(added).chain(details).chain(retired).collect()
+    }
+
+    fn fixed(&self, other: &Self) -> Vec<String> {
+        let mut found = Vec::new();
+        let mut differs = |differs: bool, place: &str, why: &str| {
+            if differs {
+                found.push(format!("{place}: {why}"));
+            }
+        };
+        differs(self.name != other.name, "cluster", "the name is part of every certificate");
+        differs(self.timing != other.timing, "profile", "existing leases depend on its timings");
+        for (name, region) in &self.regions {
+            let is_replaced = other.regions.get(name).is_some_and(|it| it.node != region.node);
+            let why = "to replace a region's node, run: cryptorun cluster replace";
+            differs(is_replaced, &format!("regions.{name}"), why);
+            let is_reused = other.region_of(region.node).is_some_and(|it| it != name);
+            let why =
+                format!("node {} is taken; give the new region an unused number", region.node);
+            differs(is_reused, &format!("regions.{name}"), &why);
+        }
+        for (id, policy) in &self.scopes {
+            let Some(other) = other.scopes.get(id) else { continue };
+            let is_moved =
+                policy.primary != other.primary && other.members.contains(&policy.primary);
+            let why = "names only the first holder; to move the scope, run: cryptorun replication switchover";
+            differs(is_moved, &format!("scopes.{id}.primary"), why);
+            let why = "cannot change; retire the scope and add one with another name";
+            differs(policy.residency != other.residency, &format!("scopes.{id}.residency"), why);
+        }
+        found
+    }
+
+    /// Scopes that need more approvers than there are, and so could never be moved.
+    pub fn stuck(&self) -> Vec<String> {
+        let moves = self.scopes.iter().filter(|(_, policy)| policy.members.len() > 1);
+        let stuck = moves.filter_map(|(id, policy)| {
+            let able = |person: &&Person| person.has(Role::Approver, Some(id), None);
+            let able = self.humans().filter(able).count();
+            (able < policy.people as usize).then(|| {
+                let needs = policy.people;
+                format!("{able} may approve for {id}, which needs {needs} people: it could never be moved")
+            })
+        });
+        stuck.collect()
+    }
+
+    /// Distinct humans that a change of these rules takes: as many as the most cautious scope asks for.
+    pub fn people_for_rules(&self) -> u32 {
+        const DEFAULT: u32 = 2;
+        self.scopes.values().map(|policy| policy.people).max().unwrap_or(DEFAULT)
+    }
+
+    /// Why nobody could change this configuration any more.
+    pub fn closed(&self) -> Option<String> {
+        let able = |role| self.humans().filter(|person| person.has_everywhere(role)).count();
+        let (approvers, needed) = (able(Role::Approver), self.people_for_rules());
+        if able(Role::Admin) == 0 {
+            return Some(
+                "nobody would be admin everywhere: nothing could be changed again".to_owned(),
+            );
+        }
+        (approvers < needed as usize).then(|| {
+            format!(
+                "{approvers} would be approvers everywhere, and changing this again takes {needed}"
+            )
+        })
+    }
+
+    /// The people of the table; services approve nothing.
+    fn humans(&self) -> impl Iterator<Item = &Person> {
+        let human = |(id, _): &(&OperatorId, &Person)| !id.0.starts_with("service:");
+        self.people.iter().filter(human).map(|(_, person)| person)
+    }
+}
+
+/// Returns each key whose value differs, with both values.
+fn differences<'a, K: Clone + Ord, V: Clone + PartialEq>(
+    was: &'a BTreeMap<K, V>,
+    becomes: &'a BTreeMap<K, V>,
+) -> impl Iterator<Item = (K, Option<V>, Option<V>)> + 'a {
+    let keys: BTreeSet<&K> = was.keys().chain(becomes.keys()).collect();
+    let differing = keys.into_iter().filter(|key| was.get(key) != becomes.get(key));
+    differing.map(|key| (key.clone(), was.get(key).cloned(), becomes.get(key).cloned()))
+}

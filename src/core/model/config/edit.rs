@@ -1,0 +1,601 @@
+//! Edits: the changes that users can make to the configuration of a running cluster.
+//!
+//! An edit names the old and the new value and applies only where the old one is found, so concurrent changes are
+//! detected, and the inverse of an edit reverts it. [`Edit::lines`] is hashed into the audit chain.
+//!
+//! Next: `diff.rs` derives edits, `machine/configure.rs` applies them.
+
+use super::RETENTION_SINCE;
+use super::market::{Listing, MARKET_SINCE, SymbolMaps};
+use super::{ClusterConfig, LIVENESS_SINCE, Limits, RegionConfig};
+use crate::model::application::APPLICATIONS_SINCE;
+use crate::model::notify::OnSilence;
+use crate::model::notify::{Driver, Notify, Way};
+use crate::model::scope::{Mode, PartitionWrites, ScopeId, ScopePolicy};
+use crate::model::users::BACKUP_ROLE_SINCE;
+use crate::model::users::{Grant, OperatorId, Person};
+use crate::types::name::Name;
+use crate::types::region::RegionName;
+use crate::types::time::Millis;
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+
+/// What stands for nothing in a line that people read.
+const NOTHING: &str = "–";
+
+/// The parts of a scope's policy that can change while it has a holder.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct Ruling {
+    /// See [`ScopePolicy::mode`].
+    pub mode: Mode,
+    /// See [`ScopePolicy::people`].
+    pub people: u32,
+    /// See [`ScopePolicy::partition_writes`].
+    pub partition_writes: PartitionWrites,
+    /// See [`ScopePolicy::on_silence`].
+    pub on_silence: Option<OnSilence>,
+}
+
+impl Ruling {
+    pub(super) fn of(policy: &ScopePolicy) -> Self {
+        Self {
+            mode: policy.mode,
+            people: policy.people,
+            partition_writes: policy.partition_writes,
+            on_silence: policy.on_silence.clone(),
+        }
+    }
+
+    /// Puts it in force.
+    pub fn rule(&self, policy: &mut ScopePolicy) {
+        policy.mode = self.mode;
+        policy.people = self.people;
+        policy.partition_writes = self.partition_writes;
+        policy.on_silence.clone_from(&self.on_silence);
+    }
+}
+
+/// The regions that keep a scope.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct Placement {
+    /// The first holder.
+    pub primary: RegionName,
+    /// The regions with a copy.
+    pub members: Vec<RegionName>,
+}
+
+impl Placement {
+    pub(super) fn of(policy: &ScopePolicy) -> Self {
+        Self { primary: policy.primary.clone(), members: policy.members.clone() }
+    }
+
+    /// Changes a policy to this placement.
+    pub fn place(&self, policy: &mut ScopePolicy) {
+        (policy.primary, policy.members) = (self.primary.clone(), self.members.clone());
+    }
+}
+
+/// One change to the configuration.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case", deny_unknown_fields)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub enum Edit {
+    /// Adds, changes or removes a user.
+    Person {
+        /// The id.
+        id: OperatorId,
+        /// The old value; absent for a new user.
+        was: Option<Person>,
+        /// The new value; absent to remove the user.
+        becomes: Option<Person>,
+    },
+    /// Changes a scope's policy.
+    Scope {
+        /// The id.
+        id: ScopeId,
+        /// The old value.
+        was: Ruling,
+        /// The new value.
+        becomes: Ruling,
+    },
+    /// Changes the policy limits.
+    Limits {
+        /// The old value.
+        was: Limits,
+        /// The new value.
+        becomes: Limits,
+    },
+    /// Notification settings.
+    Notify {
+        /// The old value.
+        was: Notify,
+        /// The new value.
+        becomes: Notify,
+    },
+    /// Changes the traffic drivers.
+    Traffic {
+        /// The old value.
+        #[cfg_attr(feature = "openapi", schema(value_type = BTreeMap<String, Driver>))]
+        was: BTreeMap<Name, Driver>,
+        /// The new value.
+        #[cfg_attr(feature = "openapi", schema(value_type = BTreeMap<String, Driver>))]
+        becomes: BTreeMap<Name, Driver>,
+    },
+    /// Changes a region's aliases.
+    Aliases {
+        /// The region.
+        region: RegionName,
+        /// The old value.
+        was: Vec<String>,
+        /// The new value.
+        becomes: Vec<String>,
+    },
+    /// Adds a scope, or brings a retired one back.
+    NewScope {
+        /// The id.
+        id: ScopeId,
+        /// Its policy.
+        policy: ScopePolicy,
+    },
+    /// Retires a scope. Workers keep its data.
+    RetireScope {
+        /// The scope.
+        id: ScopeId,
+        /// Its policy.
+        policy: ScopePolicy,
+    },
+    /// Changes a scope's symbols and venues.
+    Listing {
+        /// The scope.
+        id: ScopeId,
+        /// The old value; absent if the scope had no replicated list.
+        was: Option<Listing>,
+        /// The new value.
+        becomes: Option<Listing>,
+    },
+    /// Changes the venues' symbol maps.
+    SymbolMaps {
+        /// The old value.
+        #[cfg_attr(feature = "openapi", schema(value_type = BTreeMap<String, BTreeMap<String, String>>))]
+        was: SymbolMaps,
+        /// The new value.
+        #[cfg_attr(feature = "openapi", schema(value_type = BTreeMap<String, BTreeMap<String, String>>))]
+        becomes: SymbolMaps,
+    },
+    /// Adds or removes a region, or changes its addresses.
+    Region {
+        /// The region.
+        name: RegionName,
+        /// The old value; absent for a new region.
+        was: Option<RegionConfig>,
+        /// The new value; absent to remove the region.
+        becomes: Option<RegionConfig>,
+    },
+    /// Changes the regions that keep a scope.
+    Placement {
+        /// The scope.
+        id: ScopeId,
+        /// The old value.
+        was: Placement,
+        /// The new value.
+        becomes: Placement,
+    },
+    /// Changes the services that may hold an application scope.
+    Services {
+        /// The scope.
+        id: ScopeId,
+        /// The old value; absent for a new scope.
+        was: Option<BTreeSet<String>>,
+        /// The new value; absent for a scope that is retired.
+        becomes: Option<BTreeSet<String>>,
+    },
+    /// Changes a scope's own detection time.
+    Detection {
+        /// The scope.
+        id: ScopeId,
+        /// The old value; absent if `limits.detection` applied.
+        was: Option<Millis>,
+        /// The new value.
+        becomes: Option<Millis>,
+    },
+    /// Changes the age at which a scope removes its data.
+    Retention {
+        /// The scope.
+        id: ScopeId,
+        /// The old value; absent if nothing was removed.
+        was: Option<Millis>,
+        /// The new value.
+        becomes: Option<Millis>,
+    },
+}
+
+impl Edit {
+    /// The same the other way round.
+    pub fn inverse(self) -> Self {
+        match self {
+            Self::Person { id, was, becomes } => Self::Person { id, was: becomes, becomes: was },
+            Self::Scope { id, was, becomes } => Self::Scope { id, was: becomes, becomes: was },
+            Self::Limits { was, becomes } => Self::Limits { was: becomes, becomes: was },
+            Self::Notify { was, becomes } => Self::Notify { was: becomes, becomes: was },
+            Self::Traffic { was, becomes } => Self::Traffic { was: becomes, becomes: was },
+            Self::Aliases { region, was, becomes } => {
+                Self::Aliases { region, was: becomes, becomes: was }
+            }
+            Self::NewScope { id, policy } => Self::RetireScope { id, policy },
+            Self::RetireScope { id, policy } => Self::NewScope { id, policy },
+            Self::Listing { id, was, becomes } => Self::Listing { id, was: becomes, becomes: was },
+            Self::SymbolMaps { was, becomes } => Self::SymbolMaps { was: becomes, becomes: was },
+            Self::Region { name, was, becomes } => {
+                Self::Region { name, was: becomes, becomes: was }
+            }
+            Self::Placement { id, was, becomes } => {
+                Self::Placement { id, was: becomes, becomes: was }
+            }
+            Self::Services { id, was, becomes } => {
+                Self::Services { id, was: becomes, becomes: was }
+            }
+            Self::Detection { id, was, becomes } => {
+                Self::Detection { id, was: becomes, becomes: was }
+            }
+            Self::Retention { id, was, becomes } => {
+                Self::Retention { id, was: becomes, becomes: was }
+            }
+        }
+    }
+
+    /// Returns the first cluster version that has this edit.
+    pub fn since(&self) -> u32 {
+        match self {
+            Self::Detection { .. } => LIVENESS_SINCE,
+            Self::Retention { .. } => RETENTION_SINCE,
+            Self::Person { becomes: Some(it), .. } if it.has_backup_role() => BACKUP_ROLE_SINCE,
+            Self::Notify { was, becomes } => was.since().max(becomes.since()).max(2),
+            Self::Services { .. } => APPLICATIONS_SINCE,
+            Self::NewScope { id, .. } if id.is_application() => APPLICATIONS_SINCE,
+            Self::Person { becomes: Some(it), .. } if it.names_applications() => APPLICATIONS_SINCE,
+            Self::Person { .. }
+            | Self::Scope { .. }
+            | Self::Limits { .. }
+            | Self::Traffic { .. }
+            | Self::Aliases { .. } => 2,
+            Self::NewScope { .. } => 3,
+            Self::RetireScope { .. }
+            | Self::Listing { .. }
+            | Self::SymbolMaps { .. }
+            | Self::Region { .. }
+            | Self::Placement { .. } => MARKET_SINCE,
+        }
+    }
+
+    /// Changes a configuration in which stands what the edit says.
+    ///
+    /// # Errors
+    /// Something else stands there: where, in words.
+    pub fn apply(&self, config: &mut ClusterConfig) -> Result<(), String> {
+        let done = match self {
+            Self::Person { id, was, becomes } => swap_entry(&mut config.people, id, was, becomes),
+            Self::Scope { id, was, becomes } => {
+                let policy = config.scopes.get_mut(id).filter(|policy| Ruling::of(policy) == *was);
+                policy.map(|policy| becomes.rule(policy)).is_some()
+            }
+            Self::Limits { was, becomes } => swap(&mut config.limits, was, becomes),
+            Self::Notify { was, becomes } => swap(&mut config.notify, was, becomes),
+            Self::Traffic { was, becomes } => swap(&mut config.traffic, was, becomes),
+            Self::Aliases { region, was, becomes } => {
+                let known = config.regions.get_mut(region);
+                known.is_some_and(|known| swap(&mut known.aliases, was, becomes))
+            }
+            Self::NewScope { id, policy } => return add(config, id, policy),
+            Self::RetireScope { id, policy } => {
+                swap_entry(&mut config.scopes, id, &Some(policy.clone()), &None)
+            }
+            Self::Listing { id, was, becomes } => {
+                swap_entry(&mut config.market.scopes, id, was, becomes)
+            }
+            Self::Services { id, was, becomes } => {
+                swap_entry(&mut config.services, id, was, becomes)
+            }
+            Self::Detection { id, was, becomes } => {
+                swap_entry(&mut config.detection, id, was, becomes)
+            }
+            Self::Retention { id, was, becomes } => {
+                swap_entry(&mut config.retention, id, was, becomes)
+            }
+            Self::SymbolMaps { was, becomes } => swap(&mut config.market.maps, was, becomes),
+            Self::Region { name, was, becomes } => {
+                let keeps_node =
+                    was.as_ref().zip(becomes.as_ref()).is_none_or(|(a, b)| a.node == b.node);
+                keeps_node && swap_entry(&mut config.regions, name, was, becomes)
+            }
+            Self::Placement { id, was, becomes } => {
+                let policy = config.scopes.get_mut(id).filter(|it| Placement::of(it) == *was);
+                if let Some(home) = policy.as_ref().and_then(|it| it.residency.as_ref())
+                    && becomes.members.iter().any(|member| member != home)
+                {
+                    return Err(format!("scopes.{id}.members: its data may not leave {home}"));
+                }
+                policy.map(|policy| becomes.place(policy)).is_some()
+            }
+        };
+        match done {
+            true => Ok(()),
+            false => Err(format!("{} is not what it was", self.place())),
+        }
+    }
+
+    /// Where it is in `cluster.yaml`.
+    fn place(&self) -> String {
+        match self {
+            Self::Person { id, .. } => format!("people.{id}"),
+            Self::Scope { id, .. }
+            | Self::NewScope { id, .. }
+            | Self::RetireScope { id, .. }
+            | Self::Listing { id, .. }
+            | Self::Placement { id, .. } => format!("scopes.{id}"),
+            Self::Services { id, .. } => format!("scopes.{id}.services"),
+            Self::Detection { id, .. } => format!("scopes.{id}.detection"),
+            Self::Retention { id, .. } => format!("scopes.{id}.retention"),
+            Self::SymbolMaps { .. } => "venues".to_owned(),
+            Self::Region { name, .. } => format!("regions.{name}"),
+            Self::Limits { .. } => "limits".to_owned(),
+            Self::Notify { .. } => "notify".to_owned(),
+            Self::Traffic { .. } => "traffic".to_owned(),
+            Self::Aliases { region, .. } => format!("regions.{region}.aliases"),
+        }
+    }
+
+    /// Each value that differs, as `limits.detection: 60 s → 30 s`.
+    pub fn lines(&self) -> Vec<String> {
+        let (was, becomes) = match self {
+            Self::Person { was, becomes, .. } => (person(was.as_ref()), person(becomes.as_ref())),
+            Self::Scope { was, becomes, .. } => (ruling(was), ruling(becomes)),
+            Self::Limits { was, becomes } => (limits(was), limits(becomes)),
+            Self::Notify { was, becomes } => (notify(was), notify(becomes)),
+            Self::Traffic { was, becomes } => (drivers(was), drivers(becomes)),
+            Self::Aliases { was, becomes, .. } => {
+                (plain(was.join(", ")), plain(becomes.join(", ")))
+            }
+            Self::NewScope { policy, .. } => (Values::new(), placed(policy)),
+            Self::RetireScope { .. } => {
+                return vec![format!("{}: retired, its data is kept", self.place())];
+            }
+            Self::Listing { was, becomes, .. } => {
+                return listing_lines(&self.place(), was.as_ref(), becomes.as_ref());
+            }
+            Self::Services { was, becomes, .. } => {
+                let names = |all: &Option<BTreeSet<String>>| {
+                    all.iter().flatten().cloned().collect::<Vec<_>>()
+                };
+                (plain(names(was).join(", ")), plain(names(becomes).join(", ")))
+            }
+            Self::Retention { was, becomes, .. } => {
+                let span = |span: &Option<Millis>| span.map_or("unlimited".to_owned(), exact);
+                let is_shorter = becomes.is_some_and(|new| was.is_none_or(|old| new < old));
+                let effect =
+                    if is_shorter { "; older data is removed in every region" } else { "" };
+                return vec![format!(
+                    "{}: {} → {}{effect}",
+                    self.place(),
+                    span(was),
+                    span(becomes)
+                )];
+            }
+            Self::Detection { was, becomes, .. } => {
+                let span = |span: &Option<Millis>| plain(span.map(exact).unwrap_or_default());
+                (span(was), span(becomes))
+            }
+            Self::SymbolMaps { was, becomes } => (symbol_maps(was), symbol_maps(becomes)),
+            Self::Region { was, becomes, .. } => (region(was.as_ref()), region(becomes.as_ref())),
+            Self::Placement { was, becomes, .. } => (placement(was), placement(becomes)),
+        };
+        let keys: BTreeSet<&String> = was.keys().chain(becomes.keys()).collect();
+        let differing = keys.into_iter().filter(|key| was.get(*key) != becomes.get(*key));
+        let place = self.place();
+        let shown = |value: Option<&String>| match value.map(String::as_str) {
+            None | Some("") => NOTHING.to_owned(),
+            Some(text) => text.to_owned(),
+        };
+        let line = |key: &String| {
+            let dot = if key.is_empty() { "" } else { "." };
+            format!("{place}{dot}{key}: {} → {}", shown(was.get(key)), shown(becomes.get(key)))
+        };
+        differing.map(line).collect()
+    }
+}
+
+impl fmt::Display for Edit {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.lines().join("; "))
+    }
+}
+
+fn add(config: &mut ClusterConfig, id: &ScopeId, policy: &ScopePolicy) -> Result<(), String> {
+    if config.scopes.contains_key(id) {
+        return Err(format!("scopes.{id} is there, and a scope is not taken away"));
+    }
+    let strange = policy.members.iter().find(|member| !config.regions.contains_key(*member));
+    if let Some(strange) = strange {
+        return Err(format!("scopes.{id}.members names {strange}, which is no region"));
+    }
+    let home = policy.residency.iter().chain([&policy.primary]);
+    if let Some(outside) = home.into_iter().find(|region| !policy.members.contains(region)) {
+        return Err(format!("scopes.{id} is at home in {outside}, which is not among its members"));
+    }
+    config.scopes.insert(id.clone(), policy.clone());
+    Ok(())
+}
+
+/// Puts one value in the place of another; whether that other one stood there.
+fn swap<T: Clone + PartialEq>(place: &mut T, was: &T, becomes: &T) -> bool {
+    let fits = *place == *was;
+    if fits {
+        place.clone_from(becomes);
+    }
+    fits
+}
+
+/// Replaces, adds or removes a map's entry; returns whether it was as expected.
+fn swap_entry<K: Clone + Ord, V: Clone + PartialEq>(
+    map: &mut BTreeMap<K, V>,
+    key: &K,
+    was: &Option<V>,
+    becomes: &Option<V>,
+) -> bool {
+    let fits = map.get(key) == was.as_ref();
+    match becomes {
+        Some(value) if fits => drop(map.insert(key.clone(), value.clone())),
+        None if fits => drop(map.remove(key)),
+        _ => {}
+    }
+    fits
+}
+
+/// Lists only what is added and removed: a scope may have a thousand symbols.
+fn listing_lines(place: &str, was: Option<&Listing>, becomes: Option<&Listing>) -> Vec<String> {
+    let sets = |listing: Option<&Listing>| -> [BTreeSet<String>; 2] {
+        let sets = |it: &Listing| {
+            [it.symbols.iter().map(ToString::to_string).collect(), it.venues.clone()]
+        };
+        listing.map(sets).unwrap_or_default()
+    };
+    let mut lines = Vec::new();
+    for (key, (old, new)) in
+        ["symbols", "venues"].into_iter().zip(sets(was).into_iter().zip(sets(becomes)))
+    {
+        for (verb, items) in [("add", &new - &old), ("remove", &old - &new)] {
+            if !items.is_empty() {
+                lines.push(format!("{place}.{key}: {verb} {}", Vec::from_iter(items).join(", ")));
+            }
+        }
+    }
+    let [old, new] = [was, becomes].map(|listing| listing.is_some_and(|it| it.quotes));
+    lines.extend((old != new).then(|| format!("{place}.quotes: {old} → {new}")));
+    lines
+}
+
+fn symbol_maps(maps: &SymbolMaps) -> Values {
+    let entries = maps.iter().flat_map(|(venue, map)| {
+        map.iter().map(move |(from, to)| (format!("{venue}.map.{from}"), to.clone()))
+    });
+    entries.collect()
+}
+
+fn region(region: Option<&RegionConfig>) -> Values {
+    let of = |it: &RegionConfig| {
+        values([
+            ("node", it.node.to_string()),
+            ("raft", it.raft.clone()),
+            ("api", it.api.clone()),
+            ("aliases", it.aliases.join(", ")),
+        ])
+    };
+    region.into_iter().flat_map(of).filter(|(_, value)| !value.is_empty()).collect()
+}
+
+fn placement(placement: &Placement) -> Values {
+    let members: Vec<&str> = placement.members.iter().map(RegionName::as_str).collect();
+    values([("primary", placement.primary.to_string()), ("members", members.join(", "))])
+}
+
+/// Values of one edit by their keys, as people read them.
+type Values = BTreeMap<String, String>;
+
+fn plain(text: String) -> Values {
+    BTreeMap::from([(String::new(), text)])
+}
+
+fn person(person: Option<&Person>) -> Values {
+    let grant = |grant: &Grant| {
+        let tier = grant.tier.map(|tier| format!(" for {tier}")).unwrap_or_default();
+        let region = grant.region.as_ref().map(|region| format!(" to {region}"));
+        format!("{}{tier}{}", grant.role, region.unwrap_or_default())
+    };
+    let grants =
+        person.map(|person| person.grants.iter().map(grant).collect::<Vec<_>>().join(", "));
+    grants.map(plain).unwrap_or_default()
+}
+
+fn ruling(ruling: &Ruling) -> Values {
+    let silence = |silence: &OnSilence| {
+        let kinds: Vec<String> = silence.kinds.iter().map(ToString::to_string).collect();
+        let OnSilence { after, people, max_loss_rows, .. } = silence;
+        let kinds = kinds.join(", ");
+        let after = exact(*after);
+        format!("{kinds} by {people} after {after}, {max_loss_rows} rows lost at most")
+    };
+    values([
+        ("mode", ruling.mode.to_string()),
+        ("people", ruling.people.to_string()),
+        ("partition_writes", ruling.partition_writes.to_string()),
+        ("on_silence", ruling.on_silence.as_ref().map(silence).unwrap_or_default()),
+    ])
+}
+
+fn placed(policy: &ScopePolicy) -> Values {
+    let members: Vec<String> = policy.members.iter().map(ToString::to_string).collect();
+    let residency = policy.residency.as_ref().map(ToString::to_string).unwrap_or_default();
+    let placed = [
+        ("primary", policy.primary.to_string()),
+        ("members", members.join(", ")),
+        ("residency", residency),
+    ];
+    let all = ruling(&Ruling::of(policy)).into_iter().chain(values(placed));
+    all.filter(|(_, value)| !value.is_empty()).collect()
+}
+
+fn limits(limits: &Limits) -> Values {
+    values([
+        ("report_fresh", exact(limits.report_fresh)),
+        ("detection", exact(limits.detection)),
+        ("approval", exact(limits.approval)),
+        ("cooldown", exact(limits.cooldown)),
+        ("daily_budget", limits.daily_budget.to_string()),
+        ("behind_max", exact(limits.behind_max)),
+        ("emergency_age", exact(limits.emergency_age)),
+        ("regrant_max", limits.regrant_max.to_string()),
+        ("regrant_window", exact(limits.regrant_window)),
+        ("error_rate_max", format!("{} permille", limits.errors_max_permille)),
+        ("audit_kept", exact(limits.audit_kept)),
+    ])
+}
+
+fn notify(notify: &Notify) -> Values {
+    let levels = notify.ladder.iter().map(|level| {
+        let ring: Vec<String> = level.ring.iter().map(ToString::to_string).collect();
+        format!("{} {}", exact(level.after), ring.join(", "))
+    });
+    let ladder = levels.collect::<Vec<_>>().join("; ");
+    let drivers = drivers(&notify.drivers).into_iter();
+    let drivers = drivers.map(|(name, driver)| (format!("drivers.{name}"), driver));
+    drivers.chain([("ladder".to_owned(), ladder)]).collect()
+}
+
+fn drivers(drivers: &BTreeMap<Name, Driver>) -> Values {
+    let shown = |driver: &Driver| {
+        let place = match &driver.way {
+            Way::Command { argv } => argv.join(" "),
+            other => other.url().cloned().unwrap_or_default(),
+        };
+        let bearer = driver.bearer_file.as_ref().map(|file| format!(" with {file}"));
+        let refuses = if driver.may_refuse { ", may refuse" } else { "" };
+        format!("{} {place}{}{refuses}", driver.way.as_str(), bearer.unwrap_or_default())
+    };
+    drivers.iter().map(|(name, driver)| (name.to_string(), shown(driver))).collect()
+}
+
+/// A span as the file has it, and to the millisecond: `90s`, `10m`, `730d`.
+pub fn exact(span: Millis) -> String {
+    match span.0 {
+        ms if ms % 1000 != 0 => format!("{ms}ms"),
+        ms if ms == 0 || ms % 60_000 != 0 => format!("{}s", ms / 1000),
+        ms if ms % Millis::days(1).0 == 0 => format!("{}d", ms / Millis::days(1).0),
+        ms => format!("{}m", ms / 60_000),
+    }
+}
+
+fn values<const N: usize>(of: [(&str, String); N]) -> Values {
+    of.into_iter().map(|(key, value)| (key.to_owned(), value)).collect()
+}

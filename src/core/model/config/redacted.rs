@@ -1,0 +1,295 @@
+//! Addresses of drivers as people may see them: whoever knows a webhook's address can call it.
+//!
+//! Past the host there is often a token, before it a password: both are shown as `***`. What is shown can be
+//! handed back: [`Secrets::restore`] puts the address that is meant in its place, so that a configuration is
+//! edited without knowing them. Behind the stars stands which one is meant, where that is not the one in force:
+//! `***R-7` as R-7 put it there, `***R-7.was` as it was before.
+//!
+//! Deliberately absent: addresses of `file://`, which name a file on each node and are no secret.
+
+use super::ClusterConfig;
+use super::edit::Edit;
+use crate::model::notify::Driver;
+use crate::model::rules::{Change, RuleChange, RuleId};
+use crate::types::name::Name;
+use std::collections::BTreeMap;
+
+const STARS: &str = "***";
+const BEFORE: &str = ".was";
+const NEW: &str = "new";
+
+type Drivers = BTreeMap<Name, Driver>;
+
+/// `https://hooks.example/T0/s3cret` as `https://hooks.example/***`, with `which` behind the stars.
+fn masked(url: &str, which: &str) -> String {
+    let Some((scheme, rest)) = url.split_once("://") else { return url.to_owned() };
+    let (authority, path) = rest.split_at(rest.find(['/', '?', '#']).unwrap_or(rest.len()));
+    let host = authority.rsplit_once('@').map_or(authority, |(_, host)| host);
+    let open = host == authority && matches!(path, "" | "/");
+    match scheme == "file" || open || stars(url).is_some() {
+        true => url.to_owned(),
+        false => format!("{scheme}://{host}/{STARS}{which}"),
+    }
+}
+
+/// What stands behind the stars of an address that was shown.
+fn stars(url: &str) -> Option<&str> {
+    let (_, rest) = url.split_once("://")?;
+    rest.split_once('/')?.1.strip_prefix(STARS)
+}
+
+fn mask(drivers: &mut Drivers, which: impl Fn(&Name, &str) -> String) {
+    for (name, driver) in drivers {
+        if let Some(url) = driver.way.url_mut() {
+            *url = masked(url, &which(name, url));
+        }
+    }
+}
+
+impl Edit {
+    /// The drivers that it changes, as they are and as they shall be.
+    fn drivers(&self) -> Option<(&Drivers, &Drivers)> {
+        match self {
+            Self::Notify { was, becomes } => Some((&was.drivers, &becomes.drivers)),
+            Self::Traffic { was, becomes } => Some((was, becomes)),
+            _ => None,
+        }
+    }
+
+    fn drivers_mut(&mut self) -> Option<(&mut Drivers, &mut Drivers)> {
+        match self {
+            Self::Notify { was, becomes } => Some((&mut was.drivers, &mut becomes.drivers)),
+            Self::Traffic { was, becomes } => Some((was, becomes)),
+            _ => None,
+        }
+    }
+
+    /// For people: `before` and `after` tell an address that changes from the one that it becomes.
+    fn masked(&self, before: &str, after: &str) -> Self {
+        let mut edit = self.clone();
+        let stays = |drivers: &Drivers, name: &Name, url: &str| {
+            drivers.get(name).and_then(|it| it.way.url()).is_some_and(|other| other == url)
+        };
+        if let (Some((old, new)), Some((was, becomes))) = (self.drivers(), edit.drivers_mut()) {
+            let kept = if before.is_empty() { before } else { after };
+            mask(was, |name, url| if stays(new, name, url) { kept } else { before }.to_owned());
+            mask(becomes, |name, url| if stays(old, name, url) { kept } else { after }.to_owned());
+        }
+        edit
+    }
+
+    /// One that nobody has asked for yet.
+    pub fn shown(&self) -> Self {
+        self.masked("", NEW)
+    }
+
+    /// One as [`Edit::shown`] tells it, with the new addresses of the configuration that was wanted.
+    pub fn with_addresses_of(mut self, wanted: &ClusterConfig) -> Self {
+        if let Some((_, becomes)) = self.drivers_mut() {
+            for (name, driver) in becomes {
+                let Some(url) = driver.way.url_mut().filter(|url| stars(url) == Some(NEW)) else {
+                    continue;
+                };
+                if let Some(meant) = wanted.driver(name).and_then(|it| it.way.url()) {
+                    url.clone_from(meant);
+                }
+            }
+        }
+        self
+    }
+
+    /// One of that rule change.
+    pub fn shown_in(&self, rule: RuleId) -> Self {
+        self.masked(&format!("{rule}{BEFORE}"), &rule.to_string())
+    }
+}
+
+impl Change {
+    /// For people, as a part of that rule change.
+    pub fn shown(&self, rule: RuleId) -> Self {
+        match self {
+            Self::Configuration { edits } => Self::Configuration {
+                edits: edits.iter().map(|edit| edit.shown_in(rule)).collect(),
+            },
+            other => other.clone(),
+        }
+    }
+}
+
+impl ClusterConfig {
+    /// For people.
+    pub fn shown(&self) -> Self {
+        let mut config = self.clone();
+        mask(&mut config.notify.drivers, |_, _| String::new());
+        mask(&mut config.traffic, |_, _| String::new());
+        config
+    }
+
+    /// This one beside `known`, which it is compared with: addresses that were taken from what is shown are
+    /// those that stand there, and where `known` is itself only shown, so is this.
+    pub fn beside(mut self, known: &Self) -> Self {
+        if known.hidden().is_some() {
+            return self.shown();
+        }
+        for (name, driver) in self.notify.drivers.iter_mut().chain(&mut self.traffic) {
+            let Some(url) = driver.way.url_mut() else { continue };
+            let meant = known.driver(name).and_then(|it| it.way.url());
+            if let Some(meant) = meant.filter(|meant| masked(meant, "") == *url) {
+                url.clone_from(meant);
+            }
+        }
+        self
+    }
+
+    /// A driver whose address was taken from what is shown, and leads nowhere.
+    pub fn hidden(&self) -> Option<&Name> {
+        let mut drivers = self.notify.drivers.iter().chain(&self.traffic);
+        let hidden = |driver: &Driver| driver.way.url().is_some_and(|url| stars(url).is_some());
+        drivers.find(|(_, driver)| hidden(driver)).map(|(name, _)| name)
+    }
+}
+
+/// Where the addresses are that `***` stands for.
+pub struct Secrets<'a> {
+    /// What is in force.
+    pub config: &'a ClusterConfig,
+    /// What changed it.
+    pub rules: &'a BTreeMap<RuleId, RuleChange>,
+}
+
+impl Secrets<'_> {
+    /// Edits as somebody made them from what was shown, with the addresses that are meant.
+    ///
+    /// # Errors
+    /// Stars that stand for nothing.
+    pub fn restore(&self, mut edits: Vec<Edit>) -> Result<Vec<Edit>, String> {
+        for edit in &mut edits {
+            let Some((was, becomes)) = edit.drivers_mut() else { continue };
+            for (name, driver) in was.iter_mut().chain(becomes) {
+                let Some(url) = driver.way.url_mut() else { continue };
+                let Some(which) = stars(url) else { continue };
+                let known = self.find(name, which).filter(|known| masked(known, which) == *url);
+                *url = known.cloned().ok_or_else(|| {
+                    format!("{name}: {url} refers to no known address; write the full URL")
+                })?;
+            }
+        }
+        Ok(edits)
+    }
+
+    fn find(&self, name: &Name, which: &str) -> Option<&String> {
+        if which.is_empty() {
+            return self.config.driver(name).and_then(|it| it.way.url());
+        }
+        let (rule, before) = match which.strip_suffix(BEFORE) {
+            Some(rule) => (rule, true),
+            None => (which, false),
+        };
+        let rule = self.rules.get(&rule.parse::<RuleId>().ok()?)?;
+        let Change::Configuration { edits } = &rule.change else { return None };
+        let sides = edits.iter().filter_map(Edit::drivers);
+        let mut drivers = sides.map(|(was, becomes)| if before { was } else { becomes });
+        drivers.find_map(|drivers| drivers.get(name)).and_then(|it| it.way.url())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::machine::tests::world::config;
+    use crate::model::notify::Way;
+    use crate::model::notify::{EscalationLevel, Notify};
+    use crate::model::rules::State;
+    use crate::model::scope::Mode;
+    use crate::model::users::{Actor, OperatorId};
+    use crate::types::time::{Millis, Stamp};
+
+    fn with(url: &str, after: Millis) -> ClusterConfig {
+        let way = Way::Webhook { url: url.to_owned() };
+        let driver = Driver { way, bearer_file: None, may_refuse: false };
+        let ladder = vec![EscalationLevel { after, ring: vec!["pager".into()] }];
+        let drivers = BTreeMap::from([(Name::from("pager"), driver)]);
+        ClusterConfig { notify: Notify { drivers, ladder }, ..config(Mode::Approve) }
+    }
+
+    fn rule(id: u64, edits: Vec<Edit>) -> RuleChange {
+        RuleChange {
+            id: RuleId(id),
+            change: Change::Configuration { edits },
+            requester: Actor::Person(OperatorId("ana".into())),
+            reason: None,
+            opened: Stamp::default(),
+            expires: None,
+            people_needed: 2,
+            approvals: BTreeMap::new(),
+            state: State::Waiting,
+            ended: None,
+        }
+    }
+
+    #[test]
+    fn what_is_shown_differs_in_nothing_from_what_it_was_taken_from() {
+        let full = with("https://hooks.example/s3cret", Millis::ZERO);
+        let other = with("https://hooks.example/0ther", Millis::ZERO);
+        for known in [&full, &full.shown()] {
+            assert_eq!(full.clone().beside(known), *known);
+            assert_eq!(full.shown().beside(known), *known);
+        }
+        assert_ne!(other.beside(&full), full, "a new token is a change");
+    }
+
+    #[test]
+    fn nothing_of_an_address_is_shown_that_lets_somebody_in() {
+        for (url, shown) in [
+            ("https://hooks.example/T0/s3cret", "https://hooks.example/***"),
+            ("https://ana:s3cret@hooks.example:8443", "https://hooks.example:8443/***"),
+            ("https://hooks.example?token=s3cret", "https://hooks.example/***"),
+            ("http://alerts.example:9093", "http://alerts.example:9093"),
+            ("file:///etc/cryptorun/pager.url", "file:///etc/cryptorun/pager.url"),
+        ] {
+            assert_eq!(masked(url, ""), shown);
+            assert_eq!(masked(shown, "new"), shown, "what is shown is shown again as it is");
+        }
+    }
+
+    #[test]
+    fn what_is_shown_can_be_edited_and_handed_back_without_changing_a_secret() {
+        let known = with("https://hooks.example/one", Millis::ZERO);
+        let shown = known.shown();
+        assert_eq!(shown.hidden(), Some(&Name::from("pager")));
+        assert_eq!(known.shown().edits_to(&shown), Ok(Vec::new()));
+        let mut wanted = shown.clone();
+        wanted.notify.ladder[0].after = Millis::mins(5);
+        let secrets = Secrets { config: &known, rules: &BTreeMap::new() };
+        let edits = secrets.restore(shown.edits_to(&wanted).unwrap()).unwrap();
+        let mut changed = known.clone();
+        edits.iter().for_each(|edit| edit.apply(&mut changed).unwrap());
+        assert_eq!(changed, with("https://hooks.example/one", Millis::mins(5)));
+    }
+
+    #[test]
+    fn a_change_of_a_secret_is_told_apart_and_can_be_taken_back() {
+        let (one, two) = ("https://hooks.example/one", "https://hooks.example/two");
+        let (old, new) = (with(one, Millis::ZERO), with(two, Millis::ZERO));
+        let edits = old.edits_to(&new).unwrap();
+        let told = edits[0].shown();
+        let filled = told.clone().with_addresses_of(&new);
+        let secrets = Secrets { config: &old, rules: &BTreeMap::new() };
+        assert_eq!(secrets.restore(vec![filled]).as_ref(), Ok(&edits), "a file's own are taken");
+        let asked = told.to_string();
+        assert!(asked.contains("/*** → ") && asked.contains("/***new"), "{asked}");
+        let rules = BTreeMap::from([(RuleId(7), rule(7, edits.clone()))]);
+        let Change::Configuration { edits: seen } = rules[&RuleId(7)].change.shown(RuleId(7))
+        else {
+            panic!("it is one")
+        };
+        let text = seen[0].to_string();
+        assert!(text.contains("/***R-7.was") && !text.contains("/one") && !text.contains("/two"));
+        let back: Vec<Edit> = seen.into_iter().map(Edit::inverse).collect();
+        let secrets = Secrets { config: &new, rules: &rules };
+        assert_eq!(secrets.restore(back), Ok(edits.into_iter().map(Edit::inverse).collect()));
+        let unknown =
+            new.shown().edits_to(&with("https://other.example/***", Millis::ZERO)).unwrap();
+        assert!(secrets.restore(unknown).unwrap_err().contains("write the full URL"));
+    }
+}

@@ -1,0 +1,82 @@
+//! The timeline: what follows when a scope's holder is gone, and after how long.
+//!
+//! Each of these is a timer of its own, set in a place of its own. Put in their order they answer the
+//! question that people have: what happens to us, and when?
+
+use super::{ClusterConfig, Limits};
+use crate::model::notify::LONG_ISOLATED;
+use crate::model::scope::{Mode, ScopeId};
+use crate::types::time::Millis;
+use serde::Serialize;
+
+/// Something that follows, so long after the holder's last sign of life.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct TimelineEvent {
+    /// When, at the earliest.
+    pub after: Millis,
+    /// What.
+    pub what: String,
+    /// The setting behind it.
+    pub by: &'static str,
+}
+
+impl ClusterConfig {
+    /// What follows for a scope, in its order; none for one that is not configured.
+    pub fn timeline(&self, scope: &ScopeId) -> Option<Vec<TimelineEvent>> {
+        let policy = self.scopes.get(scope)?;
+        let (timing, limits) = (&self.timing, &self.limits);
+        let Limits { detection, approval, emergency_age, .. } = *limits;
+        let lost_and = |span: Millis| Millis(detection.0.saturating_add(span.0));
+        let mut moments = Vec::new();
+        let mut say = |after, by, what: String| moments.push(TimelineEvent { after, what, by });
+        let stops = "the holder, if it is alive, has stopped writing by its own clock".to_owned();
+        say(timing.holder_span(), "profile", stops);
+        let free = "its lease has expired: a worker in the same region can be granted the scope";
+        say(timing.expiry(), "profile", free.to_owned());
+        let moves = policy.members.len() > 1;
+        if !moves {
+            let stays = "it counts as lost; the scope cannot leave its region";
+            say(detection, "limits.detection", stays.to_owned());
+        } else {
+            let acts = match policy.mode {
+                Mode::Observe => {
+                    "it counts as lost: the controller reports what it would do".to_owned()
+                }
+                Mode::Approve => {
+                    format!(
+                        "it counts as lost: the controller asks for {} approvals",
+                        policy.people
+                    )
+                }
+                Mode::Auto => "it counts as lost: the controller fails over".to_owned(),
+            };
+            say(detection, "limits.detection", acts);
+            let emergency = "an emergency promotion becomes possible if a failover is refused";
+            say(emergency_age.max(detection), "limits.emergency_age", emergency.to_owned());
+        }
+        if moves && policy.mode == Mode::Approve {
+            for level in &self.notify.ladder {
+                let ring: Vec<String> = level.ring.iter().map(ToString::to_string).collect();
+                let what =
+                    format!("{} is notified if the request is still waiting", ring.join(", "));
+                say(lost_and(level.after), "notify.ladder", what);
+            }
+            if let Some(silence) = &policy.on_silence {
+                let kinds: Vec<String> = silence.kinds.iter().map(ToString::to_string).collect();
+                let what = format!(
+                    "{} approvals suffice for {} if at most {} rows are known to be lost",
+                    silence.people,
+                    kinds.join(", "),
+                    silence.max_loss_rows
+                );
+                say(lost_and(silence.after), "on_silence", what);
+            }
+            let again = "the request expires, and is repeated while the cause lasts";
+            say(lost_and(approval), "limits.approval", again.to_owned());
+        }
+        let critical = "a region that is still cut off is critical";
+        say(LONG_ISOLATED, "built in", critical.to_owned());
+        moments.sort_by_key(|moment| moment.after);
+        Some(moments)
+    }
+}

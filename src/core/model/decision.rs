@@ -1,0 +1,200 @@
+//! The result of evaluating a promotion: each predicate, its verdict, and the choice that follows.
+
+use crate::model::change::Change;
+use crate::model::change::Ways;
+use crate::model::loss::Loss;
+use crate::model::plan::Plan;
+use crate::model::promotion::Kind;
+use crate::model::scope::ScopeId;
+use crate::types::region::RegionName;
+use crate::types::time::Millis;
+use serde::{Deserialize, Serialize};
+use std::fmt;
+
+/// The result of a check.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub enum Verdict {
+    /// The condition holds.
+    Yes,
+    /// The condition does not hold.
+    No,
+    /// The evidence is missing.
+    Inconclusive,
+}
+
+impl fmt::Display for Verdict {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.pad(match self {
+            Self::Yes => "yes",
+            Self::No => "no",
+            Self::Inconclusive => "inconclusive",
+        })
+    }
+}
+
+/// The conditions that a promotion is checked against.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub enum PredicateName {
+    /// The target keeps a copy, and residency allows the data there.
+    Residency,
+    /// The region named as holder is the one assigned.
+    Holder,
+    /// The old holder is reachable (switchover) or lost (failover).
+    Primary,
+    /// The regions that report the loss are themselves healthy.
+    Witnesses,
+    /// No sink has seen a token above the cluster's.
+    Token,
+    /// The lease is live (switchover), or has expired or will expire.
+    Lease,
+    /// The target's worker has a live session and a fresh report.
+    Candidate,
+    /// Enough sinks can be sealed.
+    Sinks,
+    /// The amount of the primary's data that the target lacks.
+    Behind,
+    /// The age of the target's newest data.
+    Age,
+    /// The validation checks of the target's data.
+    Checks,
+    /// The target is not draining its queues after a partition.
+    Link,
+    /// Clocks are within their limits.
+    Clock,
+    /// The scope is not paused.
+    Pause,
+    /// The scope's mode allows the controller to act.
+    Mode,
+    /// The controller's cooldown has passed.
+    Cooldown,
+    /// Enough users have approved.
+    People,
+    /// A restored cluster is allowed to grant leases.
+    Restore,
+    /// The target is not drained.
+    Drain,
+}
+
+impl PredicateName {
+    /// The word in tables and JSON.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Residency => "residency",
+            Self::Holder => "holder",
+            Self::Primary => "primary",
+            Self::Witnesses => "witnesses",
+            Self::Token => "token",
+            Self::Lease => "lease",
+            Self::Candidate => "candidate",
+            Self::Sinks => "sinks",
+            Self::Behind => "behind",
+            Self::Age => "age",
+            Self::Checks => "checks",
+            Self::Link => "link",
+            Self::Clock => "clock",
+            Self::Pause => "pause",
+            Self::Mode => "mode",
+            Self::Cooldown => "cooldown",
+            Self::People => "people",
+            Self::Restore => "restore",
+            Self::Drain => "drain",
+        }
+    }
+}
+
+impl fmt::Display for PredicateName {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.pad(self.as_str())
+    }
+}
+
+/// One condition of a decision, with its evidence.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct Predicate {
+    /// The predicate.
+    pub name: PredicateName,
+    /// The observed value.
+    pub value: String,
+    /// The required value.
+    pub threshold: String,
+    /// The source of the value.
+    pub source: String,
+    /// The age of the value.
+    pub age: Option<Millis>,
+    /// The result.
+    pub verdict: Verdict,
+    /// Whether a failure blocks the promotion.
+    pub hard: bool,
+    /// Alternative sets of changes that would make the predicate hold.
+    pub turned_by: Ways,
+}
+
+impl Predicate {
+    /// Whether it refuses.
+    pub fn blocks(&self) -> bool {
+        self.hard && self.verdict != Verdict::Yes
+    }
+
+    /// Returns one line for users.
+    pub fn summary(&self) -> String {
+        format!("{}: {} (needs: {})", self.name, self.value, self.threshold)
+    }
+}
+
+/// Hashed into the audit chain; users are shown [`Predicate::summary`].
+impl fmt::Display for Predicate {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} is {}, needs {}", self.name, self.value, self.threshold)
+    }
+}
+
+/// The decided action.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub enum Choice {
+    /// Proceed.
+    Act,
+    /// Open a request and wait for approvals.
+    Ask,
+    /// Refuse.
+    Refuse,
+}
+
+/// A decision with its reasons.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct Decision {
+    /// The decided action.
+    pub choice: Choice,
+    /// The kind of promotion.
+    pub kind: Kind,
+    /// The scope.
+    pub scope: ScopeId,
+    /// The source region.
+    pub from: RegionName,
+    /// The target region.
+    pub to: RegionName,
+    /// Every predicate.
+    pub predicates: Vec<Predicate>,
+    /// The possible data loss.
+    pub loss: Loss,
+    /// The plan that would run.
+    pub plan: Plan,
+    /// The number of approvals needed, and the number still missing.
+    pub people: (u32, u32),
+    /// The smallest set of changes that would allow the promotion; empty if it is allowed or cannot become so.
+    pub changes: Vec<Change>,
+}
+
+impl Decision {
+    /// Predicates that refuse, people aside.
+    pub fn blocking(&self) -> impl Iterator<Item = &Predicate> {
+        self.predicates.iter().filter(|p| p.blocks() && p.name != PredicateName::People)
+    }
+}

@@ -1,0 +1,77 @@
+//! The replicated record of an incident that pages. It gives the incident one start and one end under every leader.
+
+use crate::model::promotion::{Kind, Promotion};
+use crate::model::scope::ScopeId;
+use crate::model::users::Actor;
+use crate::types::name::Name;
+use crate::types::time::{Millis, Stamp};
+use serde::{Deserialize, Serialize};
+
+/// The first cluster version that records incidents.
+pub const INCIDENTS_SINCE: u32 = 5;
+/// The controller may request a failover this long before its incident is recorded. No notice is sent in between.
+const RECORDED_WITHIN: Millis = Millis::secs(2);
+
+/// An incident that has paged.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct IncidentRecord {
+    /// The incident when it was opened, with the scopes that it has affected since.
+    pub opening: OpenIncident,
+    /// Its start.
+    pub began: Stamp,
+    /// The time at which it was confirmed.
+    pub opened: Stamp,
+    /// Its end.
+    pub ended: Option<Stamp>,
+}
+
+/// See [`Command::OpenIncident`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct OpenIncident {
+    /// See [`ActiveIncident::subject`].
+    pub subject: Name,
+    /// See [`ActiveIncident::cause`].
+    pub cause: String,
+    /// The cause in a few words.
+    pub headline: String,
+    /// The effect on users.
+    pub effect: String,
+    /// The next action.
+    pub action: String,
+    /// The command for that action.
+    pub command: Option<String>,
+    /// The scopes that it affects.
+    pub scopes: Vec<ScopeId>,
+    /// The time since its start.
+    pub lasting: Millis,
+}
+
+/// See [`Command::CloseIncident`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CloseIncident {
+    /// Its subject.
+    pub subject: Name,
+    /// The time since it was last seen.
+    pub ago: Millis,
+}
+
+impl IncidentRecord {
+    /// Returns whether the controller requested a failover because of this incident.
+    pub fn explains(&self, promotion: &Promotion) -> bool {
+        is_automatic_failover(promotion)
+            && self.opening.scopes.contains(&promotion.scope)
+            && self.ended.is_none_or(|end| promotion.opened.log <= end.log)
+            && promotion.ended.is_none_or(|end| end.log >= self.opened.log)
+    }
+
+    /// Returns whether the incident was open for as long as a promotion, which then has no alert of its own.
+    pub fn covers(&self, promotion: &Promotion) -> bool {
+        self.opened.log.since(promotion.opened.log) <= RECORDED_WITHIN
+            && self.ended.is_none_or(|end| promotion.ended.is_some_and(|it| it.log <= end.log))
+    }
+}
+
+/// Returns whether the controller requested a promotion because of a fault.
+pub fn is_automatic_failover(promotion: &Promotion) -> bool {
+    promotion.requester == Actor::Controller && promotion.kind != Kind::Switchover
+}

@@ -1,0 +1,412 @@
+//! Notifying people: what they are to be told, through what, and whom next when nobody answers.
+//!
+//! Nothing is queued. What there is to tell follows from the machine ([`crate::machine::notify::due::notices`]); what was told stands
+//! in it as receipts; [`crate::machine::notify::due::calls`] is the difference. So whoever leads next goes on notifying where the last
+//! one stopped, and what was taken once is not sent again.
+//!
+//! What always holds:
+//!  1. a call that was taken is never due again;
+//!  2. who comes later on the ladder is notified when their time has come, or at once when nobody before them
+//!     could be reached;
+//!  3. what is older than [`RELEVANT`] notifies nobody: a page about the past helps no one.
+//!
+//! Next: `due.rs` for what there is to tell, `silence.rs` for what follows when nobody answers, `firing.rs` for receivers that forget.
+
+use crate::model::config::CLUSTER_VERSION_MIN;
+use crate::model::incident::INCIDENTS_SINCE;
+use crate::model::promotion::Kind;
+use crate::model::scope::ScopeId;
+use crate::types::name::Name;
+use crate::types::region::RegionName;
+use crate::types::time::{LogTime, WallTime};
+use crate::types::time::{Millis, Stamp};
+use crate::types::token::Token;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::fmt;
+
+/// Older news notifies nobody.
+pub const RELEVANT: Millis = Millis::mins(60);
+/// A region that is cut off for so long is critical.
+pub const LONG_ISOLATED: Millis = Millis::mins(30);
+/// Receipts are kept for so long; what they are about is not told any more by then.
+pub(crate) const RECEIPT_KEPT: Millis = Millis::mins(120);
+
+/// Notification settings. Without drivers, no notifications are sent.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct Notify {
+    /// By name, at most [`Notify::DRIVERS_MAX`].
+    #[cfg_attr(feature = "openapi", schema(value_type = BTreeMap<String, Driver>))]
+    pub drivers: BTreeMap<Name, Driver>,
+    /// The escalation levels. The first is notified immediately.
+    pub ladder: Vec<EscalationLevel>,
+}
+
+impl Notify {
+    /// More serve nobody, and each has a receipt for each notice.
+    pub const DRIVERS_MAX: usize = 8;
+
+    /// Returns the first cluster version that can store these settings.
+    pub fn since(&self) -> u32 {
+        let is_new = |it: &Driver| it.way.keeps_alerts() || matches!(it.way, Way::Slack { .. });
+        if self.drivers.values().any(is_new) { INCIDENTS_SINCE } else { CLUSTER_VERSION_MIN }
+    }
+}
+
+/// One escalation level.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct EscalationLevel {
+    /// The delay after the event, while it still needs action.
+    pub after: Millis,
+    /// The drivers to notify.
+    #[cfg_attr(feature = "openapi", schema(value_type = Vec<String>))]
+    pub ring: Vec<Name>,
+}
+
+/// Under its released name: before cluster version 3 a hash of this text is part of the state.
+impl fmt::Debug for EscalationLevel {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Rung").field("after", &self.after).field("ring", &self.ring).finish()
+    }
+}
+
+/// A notification target. Credentials stay in files on the nodes and never enter the log.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct Driver {
+    /// The delivery method.
+    pub way: Way,
+    /// A file on each node with the bearer token, or with the key of PagerDuty or Opsgenie.
+    pub bearer_file: Option<String>,
+    /// For traffic drivers: whether the driver is asked before a move and may refuse it.
+    #[serde(default)]
+    pub may_refuse: bool,
+}
+
+/// A driver's delivery method.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(feature = "openapi", schema(as = NotifyWay))]
+pub enum Way {
+    /// POSTs the notice as JSON. Any 2xx status counts as delivered.
+    Webhook {
+        /// `http` or `https`.
+        url: String,
+    },
+    /// Sends an alert to Alertmanager's API version 2.
+    Alertmanager {
+        /// Without `/api/v2/alerts`.
+        url: String,
+    },
+    /// Runs a program on the leader's host with the notice as JSON on standard input. Exit code 0 counts as
+    /// delivered.
+    Command {
+        /// Program and arguments, the program as an absolute path.
+        argv: Vec<String>,
+    },
+    /// Triggers and resolves alerts through PagerDuty's Events API v2.
+    Pagerduty {
+        /// The address of `/v2/enqueue`.
+        url: String,
+    },
+    /// Creates and closes alerts through Opsgenie's Alert API.
+    Opsgenie {
+        /// The address of `/v2/alerts`.
+        url: String,
+    },
+    /// Posts a message to a Slack incoming webhook.
+    Slack {
+        /// The webhook's address.
+        url: String,
+    },
+}
+
+impl Way {
+    /// Its word.
+    pub fn as_str(&self) -> &'static str {
+        match self {
+            Self::Webhook { .. } => "webhook",
+            Self::Alertmanager { .. } => "alertmanager",
+            Self::Command { .. } => "command",
+            Self::Pagerduty { .. } => "pagerduty",
+            Self::Opsgenie { .. } => "opsgenie",
+            Self::Slack { .. } => "slack",
+        }
+    }
+
+    /// Returns the address, unless it runs a program.
+    pub fn url(&self) -> Option<&String> {
+        match self {
+            Self::Webhook { url }
+            | Self::Alertmanager { url }
+            | Self::Pagerduty { url }
+            | Self::Opsgenie { url }
+            | Self::Slack { url } => Some(url),
+            Self::Command { .. } => None,
+        }
+    }
+
+    /// Returns the same for changing it.
+    pub(crate) fn url_mut(&mut self) -> Option<&mut String> {
+        match self {
+            Self::Webhook { url }
+            | Self::Alertmanager { url }
+            | Self::Pagerduty { url }
+            | Self::Opsgenie { url }
+            | Self::Slack { url } => Some(url),
+            Self::Command { .. } => None,
+        }
+    }
+
+    /// Returns whether the receiver keeps an alert open until it is resolved.
+    pub fn keeps_alerts(&self) -> bool {
+        matches!(self, Self::Pagerduty { .. } | Self::Opsgenie { .. })
+    }
+
+    /// Whether it has to be told again what stands.
+    pub fn forgets(&self) -> bool {
+        matches!(self, Self::Alertmanager { .. })
+    }
+}
+
+/// The kind of event.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(feature = "openapi", schema(as = NoticeEvent))]
+pub enum Event {
+    /// A promotion waits for approvals.
+    Asked,
+    /// A user approved a promotion.
+    Approved,
+    /// A promotion expires soon.
+    Expiring,
+    /// A promotion ended.
+    Ended,
+    /// A region is cut off.
+    Isolated,
+    /// A region has been cut off for a long time.
+    StillIsolated,
+    /// A pause has lasted a long time.
+    LongPause,
+    /// A test notification.
+    Test,
+    /// A break-glass promotion was made.
+    Alone,
+    /// A scope has a new holder. Sent to traffic drivers only.
+    Leads,
+    /// A scope is about to move. Sent to drivers that may refuse.
+    Moving,
+    /// A step of a promotion has missed its deadline.
+    Overdue,
+    /// An incident needs attention now. For a lost region the event is `isolated`.
+    Incident,
+    /// An incident or a rule change has ended.
+    Resolved,
+}
+
+impl Event {
+    /// Its word.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Asked => "asked",
+            Self::Approved => "approved",
+            Self::Expiring => "expiring",
+            Self::Ended => "ended",
+            Self::Isolated => "isolated",
+            Self::StillIsolated => "still_isolated",
+            Self::LongPause => "long_pause",
+            Self::Test => "test",
+            Self::Alone => "alone",
+            Self::Leads => "leads",
+            Self::Moving => "moving",
+            Self::Overdue => "overdue",
+            Self::Incident => "incident",
+            Self::Resolved => "resolved",
+        }
+    }
+}
+
+impl fmt::Display for Event {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.pad(self.as_str())
+    }
+}
+
+/// Identifies a notice, so that a new leader does not send it again.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct NoticeKey {
+    /// `P-3`, a region, a scope.
+    #[cfg_attr(feature = "openapi", schema(value_type = String))]
+    pub subject: Name,
+    /// The event.
+    pub event: Event,
+    /// The time.
+    pub at: LogTime,
+}
+
+impl fmt::Display for NoticeKey {
+    /// `P-3/asked/61200`, as receivers see it.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}/{}/{}", self.subject, self.event, self.at.0)
+    }
+}
+
+/// Identifies the delivery of one notice through one driver.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct CallKey {
+    /// The notice.
+    pub notice: NoticeKey,
+    /// The driver.
+    #[cfg_attr(feature = "openapi", schema(value_type = String))]
+    pub driver: Name,
+}
+
+/// The result of a delivery.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct Receipt {
+    /// The delivery.
+    pub call: CallKey,
+    /// The time of the result.
+    pub at: Stamp,
+    /// The number of attempts.
+    pub tries: u32,
+    /// The cause of the last failure; absent after a successful delivery.
+    pub failed: Option<String>,
+    /// The reason, if the receiver refused the move.
+    pub refused: bool,
+}
+
+impl Receipt {
+    /// Longer reasons are refused.
+    pub const WHY_MAX: usize = 256;
+
+    /// Whether there is nothing more to try.
+    pub fn is_over(&self) -> bool {
+        self.failed.is_none() || self.refused
+    }
+}
+
+/// How far a notice goes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Reach {
+    /// Whoever comes first on the ladder.
+    First,
+    /// Up the ladder, as time passes.
+    Ladder,
+    /// Everybody at once.
+    Everybody,
+    /// The levels that the ladder reached within this time.
+    Within(Millis),
+    /// Only drivers that keep alerts open, if the notice resolves one.
+    Nobody,
+}
+
+/// What people are to be told.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Notice {
+    /// Its name.
+    pub key: NoticeKey,
+    /// When it happened.
+    pub at: Stamp,
+    /// Whether it asks for something.
+    pub urgent: bool,
+    /// What it is about, as the audit knows it.
+    pub scope: Option<ScopeId>,
+    /// One sentence.
+    pub summary: String,
+    /// What may be lost.
+    pub loss: Option<String>,
+    /// The line to type.
+    pub command: Option<String>,
+    /// How long it stands by itself; none where it ends with what it is about.
+    pub until: Option<WallTime>,
+    /// Who writes what it is about, where that is the news.
+    pub leads: Option<Lead>,
+    /// The alert that it opens, updates or resolves. All notices of one incident have the same.
+    pub alert: Name,
+    /// Whether it resolves that alert.
+    pub resolves: bool,
+    pub(crate) reach: Reach,
+}
+
+impl Notice {
+    /// For trying the drivers.
+    pub fn test(at: Stamp, by: &str) -> Self {
+        let key = NoticeKey { subject: Name::new("notify"), event: Event::Test, at: at.log };
+        let summary = format!("test notification from {by}; no action is needed");
+        Self { alert: Name::new(key.to_string()), ..Self::new(key, at, summary) }
+    }
+
+    pub(crate) fn new(key: NoticeKey, at: Stamp, summary: String) -> Self {
+        Self {
+            alert: key.subject.clone(),
+            resolves: false,
+            key,
+            at,
+            urgent: false,
+            scope: None,
+            summary,
+            loss: None,
+            command: None,
+            until: None,
+            leads: None,
+            reach: Reach::First,
+        }
+    }
+
+    pub(crate) fn urgent(self, reach: Reach) -> Self {
+        Self { urgent: true, reach, ..self }
+    }
+}
+
+/// A call that is due.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Call {
+    /// What to tell.
+    pub notice: Notice,
+    /// Through which driver.
+    pub driver: Name,
+    /// Why nobody took it yet, once that is written down.
+    pub failed: Option<String>,
+}
+
+impl Call {
+    /// Its name.
+    pub fn key(&self) -> CallKey {
+        CallKey { notice: self.notice.key.clone(), driver: self.driver.clone() }
+    }
+}
+
+/// An optional policy that lowers the approvals needed when approvers do not respond.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct OnSilence {
+    /// The delay after the first delivered notification.
+    pub after: Millis,
+    /// The kinds of promotion that it applies to.
+    pub kinds: Vec<Kind>,
+    /// The number of approvals that then suffices; at least 1.
+    pub people: u32,
+    /// The largest known loss, in rows, for which it applies. It never applies to an unknown loss. Writes after the
+    /// holder's last report are not counted.
+    pub max_loss_rows: u64,
+}
+
+/// The writer of a scope, as sent to traffic drivers.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct Lead {
+    /// The region.
+    pub region: RegionName,
+    /// The previous region.
+    pub from: Option<RegionName>,
+    /// The fencing token. A higher token is newer.
+    pub token: Token,
+}

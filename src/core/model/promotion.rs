@@ -1,0 +1,440 @@
+//! Promotions: a change of the assigned region that somebody asked for.
+//!
+//! A request is cheap to make and harmless to hold. People stand behind it one by one; each approval
+//! binds [`BoundFacts`]. Once enough have, steps run ([`crate::controller::steps`]); the point of no return is the
+//! grant. Past `Reserve` it always ends in `done`, `rolled_back` or `superseded`.
+
+use crate::model::decision::{PredicateName, Verdict};
+use crate::model::loss::Loss;
+use crate::model::plan::{Plan, Step};
+use crate::model::scope::ScopeId;
+use crate::model::session::SessionKey;
+use crate::model::users::{Actor, OperatorId};
+use crate::types::position::{Hash, Position};
+use crate::types::region::RegionName;
+use crate::types::time::{LogTime, Millis, Stamp, WallTime};
+use crate::types::token::Token;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::fmt;
+use std::str::FromStr;
+
+/// The controller ends most steps at their deadline; this leaves it the time to commit that.
+const OVERDUE_AFTER: Millis = Millis::secs(3);
+
+/// `P-7`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct PromotionId(pub u64);
+
+impl fmt::Display for PromotionId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.pad(&format!("P-{}", self.0))
+    }
+}
+
+impl FromStr for PromotionId {
+    type Err = String;
+    fn from_str(text: &str) -> Result<Self, String> {
+        text.strip_prefix(['P', 'p'])
+            .and_then(|rest| rest.strip_prefix('-'))
+            .and_then(|number| number.parse().ok().map(Self))
+            .ok_or_else(|| format!("'{text}' is not a promotion like P-7"))
+    }
+}
+
+crate::types::text::text_serde!(PromotionId);
+
+/// The kind of promotion. It is fixed when the promotion is requested.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub enum Kind {
+    /// The old primary is reachable. Nothing is lost, or the promotion is rolled back.
+    Switchover,
+    /// The holder is gone; the candidate's gap is known and small.
+    Failover,
+    /// The holder is gone or unhealthy and the gap is large, old or unknown.
+    Emergency,
+}
+
+impl Kind {
+    /// All of them, the least costly first.
+    pub const ALL: [Self; 3] = [Self::Switchover, Self::Failover, Self::Emergency];
+
+    /// The word operators type.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Switchover => "switchover",
+            Self::Failover => "failover",
+            Self::Emergency => "emergency",
+        }
+    }
+
+    /// What stands before it in a sentence.
+    pub fn article(self) -> &'static str {
+        match self {
+            Self::Switchover | Self::Failover => "a",
+            Self::Emergency => "an",
+        }
+    }
+}
+
+impl fmt::Display for Kind {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.pad(self.as_str())
+    }
+}
+
+impl FromStr for Kind {
+    type Err = String;
+    fn from_str(text: &str) -> Result<Self, String> {
+        match text {
+            "switchover" => Ok(Self::Switchover),
+            "failover" => Ok(Self::Failover),
+            "emergency" => Ok(Self::Emergency),
+            _ => Err(format!("no kind '{text}'; known: switchover, failover, emergency")),
+        }
+    }
+}
+
+/// The facts that approvals are bound to. A change to any of them voids the approvals.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct BoundFacts {
+    /// The scope's assignment version.
+    pub assignment_version: u64,
+    /// The source region.
+    pub from: RegionName,
+    /// The target region.
+    pub to: RegionName,
+    /// The kind of promotion.
+    pub kind: Kind,
+    /// Hash of the plan: steps, sinks, policy version.
+    pub plan: Hash,
+    /// The verdict, not the value, of each hard predicate.
+    pub verdicts: BTreeMap<PredicateName, Verdict>,
+    /// The most that may be lost.
+    pub loss_ceiling: Loss,
+}
+
+/// A fact that changed after the promotion was requested.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct Difference {
+    /// The field.
+    pub field: String,
+    /// The approved value.
+    pub bound: String,
+    /// The current value.
+    pub now: String,
+}
+
+impl BoundFacts {
+    /// What `now` changed of what was bound. Values may move freely; a smaller loss is no change.
+    pub fn differences(&self, now: &Self) -> Vec<Difference> {
+        let mut found = Vec::new();
+        let mut check = |field: &str, bound: String, now: String| {
+            if bound != now {
+                found.push(Difference { field: field.to_owned(), bound, now });
+            }
+        };
+        check(
+            "assignment_version",
+            self.assignment_version.to_string(),
+            now.assignment_version.to_string(),
+        );
+        check("from", self.from.to_string(), now.from.to_string());
+        check("to", self.to.to_string(), now.to.to_string());
+        check("kind", self.kind.to_string(), now.kind.to_string());
+        check("plan", self.plan.short(), now.plan.short());
+        for (name, verdict) in &self.verdicts {
+            let current = now.verdicts.get(name);
+            let text = current.map_or("gone".to_owned(), ToString::to_string);
+            check(name.as_str(), verdict.to_string(), text);
+        }
+        if now.loss_ceiling.exceeds(&self.loss_ceiling) {
+            check("loss", self.loss_ceiling.to_string(), now.loss_ceiling.to_string());
+        }
+        found
+    }
+}
+
+/// One person's approval.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct Approval {
+    /// The time.
+    pub at: Stamp,
+    /// The reason, if one was given.
+    pub reason: Option<String>,
+    /// The serial number of the approver's certificate, in hex.
+    pub certificate: Option<String>,
+}
+
+/// The state of a promotion.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub enum State {
+    /// Waiting for approvals.
+    Waiting,
+    /// Approved; its steps are running.
+    Running,
+    /// Ended.
+    Ended(Outcome),
+}
+
+/// The outcome.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(feature = "openapi", schema(as = PromotionOutcome))]
+pub enum Outcome {
+    /// The scope moved to the target.
+    Done,
+    /// Undone before the grant; the old holder resumes or the scope is vacant.
+    RolledBack {
+        /// The reason.
+        why: String,
+    },
+    /// Another promotion replaced it.
+    Superseded {
+        /// The user.
+        by: PromotionId,
+    },
+    /// An approver denied it.
+    Denied {
+        /// The user.
+        by: OperatorId,
+        /// The reason.
+        why: String,
+    },
+    /// Its requester or an approver withdrew it.
+    Cancelled {
+        /// The user.
+        by: Actor,
+    },
+    /// It was not approved in time.
+    Expired,
+    /// The approved facts changed.
+    Void {
+        /// The facts that changed.
+        differences: Vec<Difference>,
+    },
+}
+
+impl Outcome {
+    /// Every outcome's one word.
+    pub const WORDS: [&str; 7] =
+        ["done", "rolled_back", "superseded", "denied", "cancelled", "expired", "void"];
+
+    /// The outcome's one word.
+    pub fn as_str(&self) -> &'static str {
+        match self {
+            Self::Done => "done",
+            Self::RolledBack { .. } => "rolled_back",
+            Self::Superseded { .. } => "superseded",
+            Self::Denied { .. } => "denied",
+            Self::Cancelled { .. } => "cancelled",
+            Self::Expired => "expired",
+            Self::Void { .. } => "void",
+        }
+    }
+}
+
+/// The state of a step.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub enum StepState {
+    /// Not started.
+    Pending,
+    /// Running.
+    Started,
+    /// Finished.
+    Done {
+        /// A summary for `replication history`.
+        note: String,
+    },
+    /// Skipped because there was nothing to do.
+    Skipped {
+        /// The reason.
+        why: String,
+    },
+    /// Failed permanently.
+    Failed {
+        /// The reason.
+        why: String,
+    },
+}
+
+/// The record of one step.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct StepRecord {
+    /// The step.
+    pub step: Step,
+    /// The attempt number, starting at 1.
+    pub attempt: u32,
+    /// The state.
+    pub state: StepState,
+    /// When it began.
+    pub started: Option<Stamp>,
+    /// When it ended.
+    pub ended: Option<Stamp>,
+}
+
+/// Measurements of a promotion.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct Measured {
+    /// From the old holder's last visible write to the new one's first, by their journals. After a lost holder, it
+    /// starts at that holder's last renewal.
+    pub write_pause_ms: Option<u64>,
+    /// The time from the last approval until the scope was active.
+    pub move_ms: Option<u64>,
+    /// The number of lost records. Known once every unreached region has returned and reported its forks.
+    pub lost_records: Option<u64>,
+    /// Rows in them.
+    pub lost_rows: Option<u64>,
+}
+
+/// A promotion.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct Promotion {
+    /// The id.
+    pub id: PromotionId,
+    /// The kind of promotion.
+    pub kind: Kind,
+    /// The scope.
+    pub scope: ScopeId,
+    /// The source region.
+    pub from: RegionName,
+    /// The target region.
+    pub to: RegionName,
+    /// The requester.
+    pub requester: Actor,
+    /// The reason; `none given` if a script gave none.
+    pub reason: Option<String>,
+    /// The time of the request.
+    pub opened: Stamp,
+    /// The expiry of the request in log time. The earlier of the two expiries applies.
+    pub expires_log: LogTime,
+    /// The expiry of the request in wall-clock time.
+    pub expires_wall: WallTime,
+    /// The facts that approvals are bound to. A change to any of them voids the approvals.
+    pub bound: BoundFacts,
+    /// The plan.
+    pub plan: Plan,
+    /// Hash of the evidence (predicates with their values) at the request.
+    pub evidence: Hash,
+    /// The number of distinct approvers needed.
+    pub people_needed: u32,
+    /// The approvals. A user's own request counts as one.
+    pub approvals: BTreeMap<OperatorId, Approval>,
+    /// The state.
+    pub state: State,
+    /// The time of the first delivered notification.
+    pub rung: Option<Stamp>,
+    /// The time of the last needed approval.
+    pub agreed: Option<Stamp>,
+    /// Its reserved token.
+    pub token: Option<Token>,
+    /// The session that will hold the lease.
+    pub candidate: Option<SessionKey>,
+    /// Its steps.
+    pub steps: Vec<StepRecord>,
+    /// The barrier of a switchover, once sealed.
+    pub barrier: Option<Position>,
+    /// Where the new epoch starts.
+    pub start: Option<Position>,
+    /// Sinks that were not reached.
+    pub unsealed: Vec<RegionName>,
+    /// The latest estimate of the possible loss.
+    pub loss: Loss,
+    /// Measurements of a promotion.
+    pub measured: Measured,
+    /// When it ended.
+    pub ended: Option<Stamp>,
+}
+
+impl Promotion {
+    /// How many more people it needs.
+    pub fn people_missing(&self) -> u32 {
+        self.people_needed.saturating_sub(u32::try_from(self.approvals.len()).unwrap_or(u32::MAX))
+    }
+
+    /// Whether it is still open.
+    pub fn is_open(&self) -> bool {
+        !matches!(self.state, State::Ended(_))
+    }
+
+    /// Whether the grant was made: there is no way back but another promotion.
+    pub fn is_past_grant(&self) -> bool {
+        self.start.is_some()
+    }
+
+    /// Whether nobody is asked about it: people agreed before there was a promotion, to a time or to a drain, or it
+    /// is a feed that another region stands in for. The controller asks for a switchover for nothing else.
+    pub fn was_agreed_before(&self) -> bool {
+        self.requester == Actor::Controller && self.kind == Kind::Switchover
+    }
+
+    /// Whether it was undone before its grant.
+    pub fn was_rolled_back(&self) -> bool {
+        matches!(self.state, State::Ended(Outcome::RolledBack { .. }))
+    }
+
+    /// Whether a person ended it before it ran.
+    pub fn ended_by_a_person(&self) -> bool {
+        matches!(&self.state, State::Ended(Outcome::Denied { .. } | Outcome::Cancelled { .. }))
+    }
+
+    /// The record of a step, if the plan has it.
+    pub fn step(&self, step: Step) -> Option<&StepRecord> {
+        self.steps.iter().find(|record| record.step == step)
+    }
+
+    /// The first step that is not over.
+    pub fn current(&self) -> Option<&StepRecord> {
+        self.steps
+            .iter()
+            .find(|record| matches!(record.state, StepState::Pending | StepState::Started))
+    }
+
+    /// Returns the step of a running promotion that has missed its deadline, and when that passed.
+    pub fn overdue(&self, now: LogTime, session_expiry: Millis) -> Option<(Step, LogTime)> {
+        let record = self.current().filter(|_| self.state == State::Running)?;
+        let previous_end = self.steps.iter().filter_map(|it| it.ended).max_by_key(|at| at.log);
+        let begun = record.started.or(previous_end).or(self.agreed)?;
+        let due = begun.log + record.step.deadline(session_expiry) + OVERDUE_AFTER;
+        (now > due).then_some((record.step, due))
+    }
+
+    /// Whether a step is being done.
+    pub fn is_at(&self, step: Step) -> bool {
+        self.state == State::Running
+            && self.current().is_some_and(|r| r.step == step && r.state == StepState::Started)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_outcome_has_its_word_in_the_list() {
+        let (by, why) = (OperatorId::from("ana"), String::new());
+        let all = [
+            Outcome::Done,
+            Outcome::RolledBack { why: why.clone() },
+            Outcome::Superseded { by: PromotionId(7) },
+            Outcome::Denied { by: by.clone(), why },
+            Outcome::Cancelled { by: Actor::Person(by) },
+            Outcome::Expired,
+            Outcome::Void { differences: Vec::new() },
+        ];
+        assert_eq!(all.each_ref().map(Outcome::as_str), Outcome::WORDS);
+    }
+}

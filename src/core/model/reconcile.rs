@@ -1,0 +1,186 @@
+//! Reconciling: what was cut off when a scope moved is taken back in, as far as rules can settle it.
+//!
+//! A fork's rows are whole candles, and each knows which trades it is made of. So what leads now and what
+//! was cut off can be put together without counting anything twice. A person says so for the forks they
+//! looked at; whoever holds the scope does it, under its own token, and tells what became of each row.
+//!
+//! What always holds:
+//!  1. nothing is taken away: forks stay where they are, and a row that leads only gains trades;
+//!  2. each row of a fork has one fate, and they add up ([`Fates::rows`]);
+//!  3. the same forks give the same, in whatever order; doing it twice changes nothing the second time.
+//!
+//! Next: `machine/reconcile.rs` for who may, `warm/reconcile.rs` of the worker for the rules.
+
+use crate::model::report::Fork;
+use crate::model::scope::ScopeId;
+use crate::model::users::OperatorId;
+use crate::types::position::{Hash, Position};
+use crate::types::region::RegionName;
+use crate::types::time::{Stamp, WallTime};
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::fmt;
+use std::ops::AddAssign;
+
+/// What is kept where.
+pub type Forks = BTreeMap<RegionName, Vec<Fork>>;
+
+/// Names a set of forks: equal where the same is kept in the same regions.
+pub fn digest(forks: &Forks) -> Hash {
+    let mut lines: Vec<String> = forks
+        .iter()
+        .flat_map(|(region, forks)| forks.iter().map(move |fork| (region, fork)))
+        .map(|(region, fork)| {
+            let Fork { name, token, from_seq, to_seq, rows, bytes } = fork;
+            format!("{region} {name} {token} {from_seq} {to_seq} {rows} {bytes}\n")
+        })
+        .collect();
+    lines.sort();
+    Hash::of(format!("forks 1\n{}", lines.concat()).as_bytes())
+}
+
+/// The results of merging the rows of forks.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct Fates {
+    /// Rows that had missing trades, which the current data now includes.
+    pub merged: u64,
+    /// Rows equal to the current data.
+    pub duplicate: u64,
+    /// Rows whose trades are all in the current data or in another fork row.
+    pub superseded: u64,
+    /// Rows that contradict the current data. They are kept for review and not served.
+    pub quarantined: u64,
+}
+
+impl Fates {
+    /// All rows.
+    pub fn rows(&self) -> u64 {
+        let Self { merged, duplicate, superseded, quarantined } = self;
+        merged + duplicate + superseded + quarantined
+    }
+}
+
+impl AddAssign for Fates {
+    fn add_assign(&mut self, more: Self) {
+        self.merged += more.merged;
+        self.duplicate += more.duplicate;
+        self.superseded += more.superseded;
+        self.quarantined += more.quarantined;
+    }
+}
+
+impl fmt::Display for Fates {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { merged, duplicate, superseded, quarantined } = self;
+        write!(
+            f,
+            "{} rows: {merged} merged, {duplicate} duplicate, {superseded} superseded, {quarantined} quarantined",
+            self.rows()
+        )
+    }
+}
+
+/// An order for a scope's holder to merge forks.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct Order {
+    /// The log index of the order, which identifies it.
+    pub id: u64,
+    /// The [`digest`] of the forks to merge.
+    pub forks: Hash,
+}
+
+/// The holder's report on a merge order.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct ReconcileResult {
+    /// Which order.
+    pub order: u64,
+    /// The result of a merge order.
+    pub end: End,
+}
+
+/// The result of a merge order.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(feature = "openapi", schema(as = ReconciliationEnd))]
+pub enum End {
+    /// Every row was processed.
+    Settled {
+        /// The counts by result.
+        fates: Fates,
+        /// The number of trades that were added.
+        trades: u64,
+        /// The chain's end after the merge.
+        at: Position,
+    },
+    /// Nothing was changed.
+    Failed {
+        /// The reason.
+        why: String,
+    },
+}
+
+impl fmt::Display for End {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Settled { fates, trades, at } => {
+                write!(f, "{fates}; {trades} trades that were missing, by record {}", at.seq)
+            }
+            Self::Failed { why } => write!(f, "nothing was changed: {why}"),
+        }
+    }
+}
+
+/// The latest merge of a scope's forks.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct Reconciliation {
+    /// The scope.
+    pub scope: ScopeId,
+    /// An order for a scope's holder to merge forks.
+    pub order: Order,
+    /// The requester.
+    pub by: OperatorId,
+    /// The reason.
+    pub reason: String,
+    /// The time.
+    pub at: Stamp,
+    /// The result and its time; absent while the order waits for the holder.
+    pub ended: Option<(End, Stamp)>,
+}
+
+impl Reconciliation {
+    /// Returns when the holder finished the merge, unless it is open or has failed.
+    pub fn merged_at(&self) -> Option<WallTime> {
+        match &self.ended {
+            Some((End::Settled { .. }, at)) => Some(at.wall),
+            _ => None,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::types::token::Token;
+
+    #[test]
+    fn forks_are_named_by_what_they_are_and_not_by_their_order() {
+        let fork = |epoch, rows| Fork {
+            name: format!("warm-global-0.{epoch}"),
+            token: Token { incarnation: 0, epoch },
+            from_seq: 1,
+            to_seq: 2,
+            rows,
+            bytes: 10,
+        };
+        let of = |region: &str, forks: Vec<Fork>| Forks::from([(region.into(), forks)]);
+        let seen = digest(&of("us-east-1", vec![fork(1, 3), fork(2, 4)]));
+        assert_eq!(seen, digest(&of("us-east-1", vec![fork(2, 4), fork(1, 3)])));
+        assert_ne!(seen, digest(&of("us-west-2", vec![fork(1, 3), fork(2, 4)])));
+        assert_ne!(seen, digest(&of("us-east-1", vec![fork(1, 3), fork(2, 5)])));
+    }
+}

@@ -1,0 +1,510 @@
+//! How no is said: an answer with its reason, computed alike on every node.
+
+use crate::model::decision::Predicate;
+use crate::model::promotion::{Difference, Kind, PromotionId};
+use crate::model::rules::RuleId;
+use crate::model::scope::ScopeId;
+use crate::model::users::{OperatorId, Role, more_people};
+use crate::types::region::RegionName;
+use crate::types::time::{LogTime, WallTime};
+use crate::types::token::Token;
+use serde::{Deserialize, Serialize};
+
+/// The reason why a command was refused.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
+#[serde(rename_all = "snake_case")]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub enum Refusal {
+    /// The cluster is not initialized.
+    #[error("the cluster has not been founded; run: cryptorun cluster init")]
+    NotFounded,
+    /// The cluster is already initialized.
+    #[error("the cluster was founded before, as {id}")]
+    AlreadyFounded {
+        /// Its id.
+        id: crate::model::config::ClusterId,
+    },
+    /// The session does not exist, or has expired and was removed.
+    #[error("no session {session}; open a new one")]
+    NoSession {
+        /// The session.
+        session: String,
+    },
+    /// A newer boot of the same worker has opened a session.
+    #[error("session {session} is barred: a newer start of the same worker has a session")]
+    Barred {
+        /// The session.
+        session: String,
+    },
+    /// The session expired before this renewal.
+    #[error("session {session} ran out; open a new one")]
+    Expired {
+        /// The session.
+        session: String,
+    },
+    /// The renewal is not the next one.
+    #[error("renewal {got} is not the next one, {want}")]
+    WrongSequence {
+        /// The received number.
+        got: u64,
+        /// The expected number.
+        want: u64,
+    },
+    /// No such scope.
+    #[error("no scope {scope}; known: {known}")]
+    NoScope {
+        /// The scope.
+        scope: ScopeId,
+        /// The existing scopes.
+        known: String,
+    },
+    /// No such region in the scope.
+    #[error("{region} keeps no copy of {scope}; its regions: {members}")]
+    NotAMember {
+        /// The region.
+        region: RegionName,
+        /// The scope.
+        scope: ScopeId,
+        /// Its regions.
+        members: String,
+    },
+    /// Data of this scope may not leave a region.
+    #[error("{scope} cannot move to {to}: its data stays in {home}")]
+    Residency {
+        /// The scope.
+        scope: ScopeId,
+        /// The target region.
+        to: RegionName,
+        /// The region that the data must stay in.
+        home: RegionName,
+    },
+    /// Another region holds the scope.
+    #[error("{from} does not hold {scope}; {holder} does, since epoch {epoch}{detail}")]
+    NotTheHolder {
+        /// The region named in the request.
+        from: RegionName,
+        /// The scope.
+        scope: ScopeId,
+        /// The actual holder.
+        holder: RegionName,
+        /// The holder's epoch.
+        epoch: u64,
+        /// ` (14:02:31Z, P-2)`.
+        detail: String,
+    },
+    /// The target already holds the scope.
+    #[error("{to} holds {scope} already")]
+    AlreadyThere {
+        /// The region.
+        to: RegionName,
+        /// The scope.
+        scope: ScopeId,
+    },
+    /// The lease has not expired.
+    #[error("{scope} is held by {holder} until {until}")]
+    LeaseHeld {
+        /// The scope.
+        scope: ScopeId,
+        /// The session.
+        holder: String,
+        /// The log time at which it expires unless it is renewed.
+        until: LogTime,
+    },
+    /// The token is not the current one.
+    #[error("token {shown} does not count for {scope}; the current one is {current}")]
+    WrongToken {
+        /// The scope.
+        scope: ScopeId,
+        /// The token in the request.
+        shown: Token,
+        /// The current token.
+        current: Token,
+    },
+    /// Another promotion is past its point of reservation.
+    #[error("{promotion} is moving {scope}")]
+    Moving {
+        /// The scope.
+        scope: ScopeId,
+        /// The promotion.
+        promotion: PromotionId,
+    },
+    /// The scope is not in a phase that allows this.
+    #[error("{scope} is {phase}; this needs {needs}")]
+    WrongPhase {
+        /// The scope.
+        scope: ScopeId,
+        /// The phase it is in.
+        phase: String,
+        /// The required phase.
+        needs: String,
+    },
+    /// A request of the same kind is already waiting.
+    #[error("{promotion} asks for the same already")]
+    AlreadyAsked {
+        /// The promotion.
+        promotion: PromotionId,
+    },
+    /// Required sinks have not confirmed the seal.
+    #[error("{scope}: sinks not sealed yet: {missing}")]
+    NotSealed {
+        /// The scope.
+        scope: ScopeId,
+        /// Their regions.
+        missing: String,
+    },
+    /// The candidate lacks what a sealed sink holds.
+    #[error("the candidate stands at {has} and must have {needs} first")]
+    TailMissing {
+        /// The candidate's end.
+        has: u64,
+        /// The sealed end.
+        needs: u64,
+    },
+    /// No live session of a worker in the region.
+    #[error("no worker with a live session in {region} for {scope}")]
+    NoCandidate {
+        /// The region.
+        region: RegionName,
+        /// The scope.
+        scope: ScopeId,
+    },
+    /// The limit of unapproved regrants is reached.
+    #[error("{scope} was regranted {count} times within the window; it takes a person now")]
+    RegrantLimit {
+        /// The scope.
+        scope: ScopeId,
+        /// The number of regrants.
+        count: u32,
+    },
+    /// A hard predicate failed.
+    #[error("{kind} of {scope} to {to} is refused: {}", first_no(.predicates, Predicate::to_string))]
+    Predicates {
+        /// The kind of promotion.
+        kind: Kind,
+        /// The scope.
+        scope: ScopeId,
+        /// The target region.
+        to: RegionName,
+        /// All predicates.
+        predicates: Vec<Predicate>,
+    },
+    /// No such promotion.
+    #[error("no promotion {promotion}")]
+    NoPromotion {
+        /// The promotion.
+        promotion: PromotionId,
+    },
+    /// The promotion has ended.
+    #[error("{promotion} is over: {outcome}")]
+    Ended {
+        /// The promotion.
+        promotion: PromotionId,
+        /// The outcome.
+        outcome: String,
+    },
+    /// The promotion has passed the step at which this was possible.
+    #[error("{promotion} is past {step}; {hint}")]
+    TooLate {
+        /// The promotion.
+        promotion: PromotionId,
+        /// The step it has passed.
+        step: String,
+        /// What to do instead.
+        hint: String,
+    },
+    /// The approved facts have changed.
+    #[error("{promotion} is void: {}", changed(.differences))]
+    Void {
+        /// The promotion.
+        promotion: PromotionId,
+        /// The facts that changed.
+        differences: Vec<Difference>,
+    },
+    /// The plan differs from the one named in the request.
+    #[error("plan {named} is not the plan now, {current}; look at it with a dry run")]
+    PlanChanged {
+        /// The plan hash in the request.
+        named: String,
+        /// The current plan hash.
+        current: String,
+    },
+    /// This user has already approved.
+    #[error("{operator} stands behind {promotion} already; it needs another person")]
+    SamePerson {
+        /// The user.
+        operator: OperatorId,
+        /// The promotion.
+        promotion: PromotionId,
+    },
+    /// The user lacks the required role.
+    #[error("{who} is not {role} for this; ask an admin for the role")]
+    NotAllowed {
+        /// The user.
+        who: String,
+        /// The required role.
+        role: Role,
+    },
+    /// A reason is needed.
+    #[error("{what} needs a reason: --reason \"…\"")]
+    ReasonMissing {
+        /// The operation.
+        what: String,
+    },
+    /// The scope is paused.
+    #[error("{scope} is paused by {owner} until {until}: {reason}")]
+    Paused {
+        /// The scope.
+        scope: ScopeId,
+        /// The user who paused the scope.
+        owner: String,
+        /// The reason.
+        reason: String,
+        /// The end.
+        until: WallTime,
+    },
+    /// The controller's daily budget is used up.
+    #[error(
+        "the controller has acted {acted} times today in {scope}; it leaves the next to people"
+    )]
+    Budget {
+        /// The scope.
+        scope: ScopeId,
+        /// The number of automatic promotions.
+        acted: u32,
+    },
+    /// The promotion is at another step.
+    #[error("{promotion} is not at {step}")]
+    NotAtStep {
+        /// The promotion.
+        promotion: PromotionId,
+        /// The step.
+        step: String,
+    },
+    /// The idempotency key was used for something else.
+    #[error("idempotency key {key} was used for another request")]
+    KeyReused {
+        /// The key.
+        key: String,
+    },
+    /// The cluster's version does not have this command yet.
+    #[error("needs cluster version {needs}; it is {has}: finish the upgrade")]
+    Version {
+        /// The required version.
+        needs: u32,
+        /// The current version.
+        has: u32,
+    },
+    /// No such rule change.
+    #[error("no rule change {rule}")]
+    NoRule {
+        /// The rule change.
+        rule: RuleId,
+    },
+    /// The rule change has ended.
+    #[error("{rule} is over: {outcome}")]
+    RuleEnded {
+        /// The rule change.
+        rule: RuleId,
+        /// The outcome.
+        outcome: String,
+    },
+    /// This user has already approved.
+    #[error("{operator} stands behind {rule} already; it needs another person")]
+    SamePersonRule {
+        /// The user.
+        operator: OperatorId,
+        /// The rule change.
+        rule: RuleId,
+    },
+    /// Another change of the same kind waits.
+    #[error("{rule} asks for a change of that kind already")]
+    RuleWaits {
+        /// The rule change.
+        rule: RuleId,
+    },
+    /// The cluster was restored, and the restore is not approved yet.
+    #[error(
+        "this cluster was restored and waits for {} before it grants anything: cryptorun replication approve {rule}",
+        more_people(*missing)
+    )]
+    Restoring {
+        /// The rule change that waits for approval.
+        rule: RuleId,
+        /// The number of missing approvals.
+        missing: u32,
+    },
+    /// The cluster was restored, and leases of the previous cluster may still be live.
+    #[error("leases of the cluster that this one was restored from may live until {until}")]
+    Quiet {
+        /// The log time at which they will have expired.
+        until: LogTime,
+    },
+    /// After a restore another region has more than the one that is assigned.
+    #[error(
+        "{scope}: {region} has {records} records that {candidate} lacks; ask for a failover to {region}"
+    )]
+    NotFurthest {
+        /// The scope.
+        scope: ScopeId,
+        /// The assigned region.
+        candidate: RegionName,
+        /// The region with more data.
+        region: RegionName,
+        /// The difference in records.
+        records: u64,
+    },
+    /// A value out of its bounds.
+    #[error("{what}: {why}")]
+    Invalid {
+        /// The name of the value.
+        what: String,
+        /// The problem and the valid range.
+        why: String,
+    },
+    /// Another process with this worker's certificate has a session, and may have stopped.
+    #[error("worker {worker} at {address} still has a session; waiting for it to expire")]
+    SessionOpen {
+        /// The worker's id.
+        worker: String,
+        /// The other process's API address.
+        address: String,
+    },
+    /// Another process with this worker's certificate keeps renewing its session.
+    #[error(
+        "worker {worker} is already running at {address} with the same certificate; stop one of \
+         them, or issue a certificate with another worker id"
+    )]
+    DuplicateWorker {
+        /// The worker's id.
+        worker: String,
+        /// The other process's API address.
+        address: String,
+    },
+    /// A service asks for an application scope that the configuration does not grant it.
+    #[error(
+        "service {service} may not hold {scope}; add it to that scope's `services` in cluster.yaml"
+    )]
+    NotGranted {
+        /// The service's name.
+        service: String,
+        /// The scope.
+        scope: ScopeId,
+    },
+}
+
+/// The [`Refusal::kind`] of [`Refusal::NotGranted`].
+pub const NOT_GRANTED: &str = "not_granted";
+
+/// The [`Refusal::kind`] that tells a worker to exit.
+pub const DUPLICATE_WORKER: &str = "duplicate_worker";
+
+fn first_no(predicates: &[Predicate], text: fn(&Predicate) -> String) -> String {
+    let failing: Vec<String> = predicates.iter().filter(|p| p.blocks()).take(3).map(text).collect();
+    failing.join("; ")
+}
+
+fn changed(differences: &[Difference]) -> String {
+    let lines: Vec<String> =
+        differences.iter().map(|d| format!("{} was {}, is {}", d.field, d.bound, d.now)).collect();
+    lines.join("; ")
+}
+
+impl Refusal {
+    /// A stable word for problem documents, counters and the audit.
+    pub fn kind(&self) -> &'static str {
+        match self {
+            Self::NotFounded => "not_founded",
+            Self::AlreadyFounded { .. } => "already_founded",
+            Self::NoSession { .. } => "no_session",
+            Self::Barred { .. } => "barred",
+            Self::Expired { .. } => "expired",
+            Self::WrongSequence { .. } => "wrong_sequence",
+            Self::NoScope { .. } => "no_scope",
+            Self::NotAMember { .. } => "not_a_member",
+            Self::Residency { .. } => "residency",
+            Self::NotTheHolder { .. } => "not_the_holder",
+            Self::AlreadyThere { .. } => "already_there",
+            Self::LeaseHeld { .. } => "lease_held",
+            Self::WrongToken { .. } => "wrong_token",
+            Self::Moving { .. } => "moving",
+            Self::WrongPhase { .. } => "wrong_phase",
+            Self::AlreadyAsked { .. } => "already_asked",
+            Self::NotSealed { .. } => "not_sealed",
+            Self::TailMissing { .. } => "tail_missing",
+            Self::NoCandidate { .. } => "no_candidate",
+            Self::RegrantLimit { .. } => "regrant_limit",
+            Self::Predicates { .. } => "predicates",
+            Self::NoPromotion { .. } => "no_promotion",
+            Self::Ended { .. } => "ended",
+            Self::TooLate { .. } => "too_late",
+            Self::Void { .. } => "void",
+            Self::PlanChanged { .. } => "plan_changed",
+            Self::SamePerson { .. } => "same_person",
+            Self::NotAllowed { .. } => "not_allowed",
+            Self::ReasonMissing { .. } => "reason_missing",
+            Self::Paused { .. } => "paused",
+            Self::Budget { .. } => "budget",
+            Self::NotAtStep { .. } => "not_at_step",
+            Self::KeyReused { .. } => "key_reused",
+            Self::Version { .. } => "version",
+            Self::NoRule { .. } => "no_rule",
+            Self::RuleEnded { .. } => "rule_ended",
+            Self::SamePersonRule { .. } => "same_person",
+            Self::RuleWaits { .. } => "rule_waits",
+            Self::Restoring { .. } => "restoring",
+            Self::Quiet { .. } => "quiet",
+            Self::NotFurthest { .. } => "not_furthest",
+            Self::Invalid { .. } => "invalid",
+            Self::SessionOpen { .. } => "session_open",
+            Self::DuplicateWorker { .. } => DUPLICATE_WORKER,
+            Self::NotGranted { .. } => NOT_GRANTED,
+        }
+    }
+
+    /// Returns the text for users. `Display` is hashed into the audit chain and cannot be reworded.
+    pub fn explanation(&self) -> String {
+        match self {
+            Self::Predicates { kind, scope, to, predicates } => {
+                let failing = first_no(predicates, Predicate::summary);
+                format!("{kind} of {scope} to {to} is refused: {failing}")
+            }
+            Self::NotFounded => {
+                "the cluster is not initialized; run: cryptorun cluster init".to_owned()
+            }
+            Self::AlreadyFounded { id } => format!("the cluster is already initialized, as {id}"),
+            Self::Expired { session } => format!("session {session} has expired; open a new one"),
+            Self::AlreadyAsked { promotion } => format!("{promotion} already requests this move"),
+            Self::TailMissing { has, needs } => {
+                format!("the target is at record {has} and must first reach record {needs}")
+            }
+            Self::RegrantLimit { scope, count } => {
+                format!(
+                    "{scope} was regranted {count} times within `regrant_window`; the next grant needs approval"
+                )
+            }
+            Self::SamePerson { operator, promotion } => {
+                format!("{operator} has already approved {promotion}; it needs another person")
+            }
+            Self::SamePersonRule { operator, rule } => {
+                format!("{operator} has already approved {rule}; it needs another person")
+            }
+            Self::Budget { scope, acted } => {
+                format!(
+                    "the controller has moved {scope} {acted} times today; the next move needs approval"
+                )
+            }
+            Self::RuleWaits { rule } => {
+                format!("{rule} already requests a change of this kind; approve or cancel it first")
+            }
+            other => other.to_string(),
+        }
+    }
+
+    /// The predicates of a refusal, where it has some.
+    pub fn predicates(&self) -> &[Predicate] {
+        match self {
+            Self::Predicates { predicates, .. } => predicates,
+            _ => &[],
+        }
+    }
+}

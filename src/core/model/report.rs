@@ -1,0 +1,290 @@
+//! What was seen: workers' reports inside renewals, regions' reports through the log.
+//!
+//! Facts only, no verdicts. [`crate::machine::diagnose`] makes sense of them.
+
+use crate::model::decision::Verdict;
+use crate::model::reconcile::ReconcileResult;
+use crate::model::scope::{Role, ScopeId};
+use crate::types::clock_offset::Offset;
+use crate::types::link_stats::Path;
+use crate::types::position::Position;
+use crate::types::region::{Link, RegionName};
+use crate::types::time::{LogTime, Millis, WallTime};
+use crate::types::token::Token;
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+use std::str::FromStr;
+
+/// The status that a worker sends with each renewal.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct WorkerReport {
+    /// Each scope it has a sink of.
+    pub scopes: BTreeMap<ScopeId, ScopeReport>,
+    /// Its disk.
+    pub disk: DiskState,
+    /// Offset of its wall clock against the cluster's time, in milliseconds; positive is ahead.
+    pub clock_offset_ms: i64,
+    /// The uncertainty of that offset, in milliseconds.
+    pub clock_within_ms: u64,
+    /// Bytes waiting in its durable queue.
+    pub queue_bytes: u64,
+    /// The number of fsyncs of that queue since start.
+    pub queue_syncs: u64,
+    /// Its venue feeds.
+    pub feeds: BTreeMap<String, FeedState>,
+    /// When data of each region's primary last arrived, as milliseconds before this report.
+    pub arrived_ago: BTreeMap<RegionName, Millis>,
+    /// The reachability of other regions' workers over the data path.
+    pub reach: BTreeMap<RegionName, Path>,
+    /// Writes rejected by its sinks since start, by scope.
+    pub fenced: BTreeMap<ScopeId, u64>,
+}
+
+/// One sink of one scope.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct ScopeReport {
+    /// The worker's role in the scope.
+    pub role: Role,
+    /// The directive it obeys: the log index that set it.
+    pub rev: u64,
+    /// The token it writes or follows under.
+    pub token: Token,
+    /// The highest token its sink has stored.
+    pub highest: Token,
+    /// The end of its chain.
+    pub end: Position,
+    /// Rows in the chain up to there.
+    pub rows: u64,
+    /// The seal time of the last record, by the writer's wall clock.
+    pub sealed_at: WallTime,
+    /// The latest time up to which one of its sources is proven. Below cluster version 5, all input up to this time
+    /// has been processed.
+    pub watermark: WallTime,
+    /// Ahead of `watermark` by as much as the holder's next batch is overdue.
+    pub input: WallTime,
+    /// The response to a seal: the sink rejects tokens below `token`.
+    pub sealed: Option<Sealed>,
+    /// The barrier at which the holder stopped.
+    pub barrier: Option<Position>,
+    /// Records cut off and kept.
+    pub forks: Vec<Fork>,
+    /// Checks of its data, by name.
+    pub checks: BTreeMap<String, Verdict>,
+    /// First visible write under `token`, by its wall clock, once there was one.
+    pub first_visible: Option<WallTime>,
+    /// Last visible write, by its wall clock.
+    pub last_visible: Option<WallTime>,
+    /// The result of the last merge order.
+    pub carried: Option<ReconcileResult>,
+}
+
+/// A check of this name and a symbol says whether the scope's candles of it go on, or would, where the
+/// worker is: `covers BTC/USD`. It is in doubt while they do not, and left out while they do.
+pub const COVERS: &str = "covers ";
+
+impl ScopeReport {
+    /// Symbols of the scope for which no trades arrive there.
+    pub fn uncovered(&self) -> impl Iterator<Item = &str> {
+        let doubted = self.checks.iter().filter(|(_, verdict)| **verdict != Verdict::Yes);
+        doubted.filter_map(|(name, _)| name.strip_prefix(COVERS))
+    }
+}
+
+/// A sealed sink.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct Sealed {
+    /// The sink rejects tokens below this one.
+    pub token: Token,
+    /// Its last record.
+    pub end: Position,
+}
+
+/// Records of an earlier token beyond where the next epoch starts: kept, counted, never served.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct Fork {
+    /// Its name: `warm-global-0.3-us-west-2`.
+    pub name: String,
+    /// The token they were written under.
+    pub token: Token,
+    /// First record's number.
+    pub from_seq: u64,
+    /// Last record's number.
+    pub to_seq: u64,
+    /// Rows in them.
+    pub rows: u64,
+    /// Bytes kept.
+    pub bytes: u64,
+}
+
+impl Fork {
+    /// Written without any lease, by a region that was cut off and is configured to go on (`partition_writes:
+    /// fork`): a chain of its own, with numbers of its own, and no epoch's.
+    pub fn is_isolated(&self) -> bool {
+        self.token == Token::NONE
+    }
+}
+
+/// A disk's state.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub enum DiskState {
+    /// Accepting writes.
+    #[default]
+    Ok,
+    /// Slow: syncs take longer than a second.
+    Slow,
+    /// Full: writes are refused and stored data is kept.
+    Full,
+    /// Failed: the process is about to stop.
+    Failed,
+}
+
+/// One venue feed at one worker.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct FeedState {
+    /// Data frames arrive and verify.
+    pub live: bool,
+    /// Frames since start.
+    pub frames: u64,
+    /// Trades since start.
+    pub trades: u64,
+    /// Gaps seen since start.
+    pub gaps: u64,
+    /// Gaps open now.
+    pub gaps_open: u32,
+    /// Checksums that failed since start.
+    pub bad_checksums: u64,
+    /// Frames that did not decode since start.
+    pub quarantined: u64,
+    /// The time since the last message from the venue; zero if there was none.
+    pub silent: Millis,
+}
+
+/// The observations of a region's node, committed at most once a second.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct RegionReport {
+    /// Its wall clock when it wrote this.
+    pub wall: WallTime,
+    /// Control path: its node to the other regions' nodes.
+    pub control: BTreeMap<RegionName, Path>,
+    /// Data path: its workers to the other regions' workers.
+    pub data: BTreeMap<RegionName, Path>,
+    /// How long ago data of a region last arrived at its workers.
+    pub arrived_ago: BTreeMap<RegionName, Millis>,
+    /// Its venue feeds, the best of its workers.
+    pub feeds: BTreeMap<String, FeedState>,
+    /// The counts of its API responses over the last 60 s.
+    pub answers: Answers,
+    /// Its disk.
+    pub disk: DiskState,
+    /// The regions that each other node can reach, from its last probe response.
+    pub hears: BTreeMap<RegionName, BTreeSet<RegionName>>,
+    /// The wall clocks of the other regions' nodes minus its own.
+    pub offsets: BTreeMap<RegionName, Offset>,
+    /// The longest suspension of the node in the last 60 s. Its observations from that time are unreliable.
+    pub stood_still: Millis,
+    /// The total time that the node was suspended in the last 60 s.
+    pub held_up: Millis,
+}
+
+impl RegionReport {
+    /// Since when that is so, by the report alone: a silent feed tells for how long, across reconnecting,
+    /// new sessions and whatever kept reports away; everything else is so since it is told.
+    pub fn since(&self, trouble: &Trouble, now: LogTime) -> LogTime {
+        match trouble {
+            Trouble::Venue(venue) => {
+                let silent = self.feeds.get(venue).map_or(Millis::ZERO, |feed| feed.silent);
+                LogTime(now.0.saturating_sub(silent.0))
+            }
+            _ => now,
+        }
+    }
+}
+
+/// Counts of responses.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct Answers {
+    /// All responses.
+    pub all: u64,
+    /// Server errors.
+    pub errors: u64,
+}
+
+impl Answers {
+    /// Errors among them, in permille.
+    pub fn errors_permille(self) -> u32 {
+        u32::try_from(self.errors.saturating_mul(1000) / self.all.max(1)).unwrap_or(1000)
+    }
+}
+
+/// A region as the machine keeps it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RegionRecord {
+    /// Its name.
+    pub name: RegionName,
+    /// How it stands toward its peers.
+    pub link: Link,
+    /// Its last committed report.
+    pub report: RegionReport,
+    /// When that was committed; none before the first.
+    pub reported_at: Option<LogTime>,
+    /// When its clock was last wrong, while its region is in quarantine for it
+    /// ([`crate::machine::diagnose::CLOCK_QUARANTINE_MS`]).
+    pub clock_wrong_at: Option<LogTime>,
+    /// What has been wrong in it, and since when, in every report since.
+    pub troubles: BTreeMap<Trouble, LogTime>,
+}
+
+/// What is wrong in a region, as its reports and its neighbours' have it. [`crate::machine::diagnose`] says
+/// when each is so, and names a class after it.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Trouble {
+    /// Its disk is slow, full or failed.
+    Disk,
+    /// Too many of its answers are errors.
+    Errors,
+    /// Its wall clock is off.
+    Clock,
+    /// It answers everybody late, or stands still.
+    Load,
+    /// It hears nothing that counts from a venue.
+    Venue(String),
+}
+
+impl fmt::Display for Trouble {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Disk => f.pad("disk"),
+            Self::Errors => f.pad("errors"),
+            Self::Clock => f.pad("clock"),
+            Self::Load => f.pad("load"),
+            Self::Venue(venue) => write!(f, "venue {venue}"),
+        }
+    }
+}
+
+impl FromStr for Trouble {
+    type Err = String;
+    fn from_str(text: &str) -> Result<Self, String> {
+        match (text, text.split_once(' ')) {
+            ("disk", _) => Ok(Self::Disk),
+            ("errors", _) => Ok(Self::Errors),
+            ("clock", _) => Ok(Self::Clock),
+            ("load", _) => Ok(Self::Load),
+            (_, Some(("venue", venue))) => Ok(Self::Venue(venue.to_owned())),
+            _ => Err(format!("'{text}' is no trouble of a region")),
+        }
+    }
+}
+
+// A key of a map, which JSON has only as text: recorded history is lines of it.
+crate::types::text::text_serde!(Trouble);

@@ -1,0 +1,248 @@
+//! Rule changes: `R-n`, a change of what everybody is held to, which needs what promotions need.
+//!
+//! Somebody asks, others put their name to exactly that, and with the last name it applies, in the
+//! same entry. What was asked for never changes while it waits; when the world it was asked in has,
+//! it is void.
+//!
+//! Next: `machine/rules.rs` for how they are counted and applied, `restore.rs` for the one that a
+//! restored cluster waits for.
+
+use crate::model::config::ClusterId;
+use crate::model::config::edit::Edit;
+use crate::model::promotion::Approval;
+use crate::model::scope::ScopeId;
+use crate::model::users::{Actor, OperatorId, Role};
+use crate::types::position::Hash;
+use crate::types::region::RegionName;
+use crate::types::time::{LogTime, Millis, Stamp, WallTime};
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::fmt;
+use std::str::FromStr;
+
+/// `R-7`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct RuleId(pub u64);
+
+impl fmt::Display for RuleId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.pad(&format!("R-{}", self.0))
+    }
+}
+
+impl FromStr for RuleId {
+    type Err = String;
+    fn from_str(text: &str) -> Result<Self, String> {
+        text.strip_prefix(['R', 'r'])
+            .and_then(|rest| rest.strip_prefix('-'))
+            .and_then(|number| number.parse().ok().map(Self))
+            .ok_or_else(|| format!("'{text}' is not a rule change like R-7"))
+    }
+}
+
+crate::types::text::text_serde!(RuleId);
+
+/// The requested change.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(feature = "openapi", schema(as = RuleDiff))]
+pub enum Change {
+    /// Finalises an upgrade. Older programs can no longer join.
+    ClusterVersion {
+        /// The old value.
+        from: u32,
+        /// The new value.
+        to: u32,
+    },
+    /// Allows a restored cluster to grant leases.
+    Restore {
+        /// The cluster that the backup was taken of.
+        from: ClusterId,
+        /// Hash of the backup.
+        backup: Hash,
+        /// When it was taken.
+        taken: Stamp,
+    },
+    /// Drains a region. Its scopes move away and return when the drain ends.
+    Drain {
+        /// The region.
+        region: RegionName,
+        /// The maximum duration.
+        span: Millis,
+    },
+    /// Schedules a switchover.
+    Switchover {
+        /// The scope.
+        scope: ScopeId,
+        /// The target region.
+        to: RegionName,
+        /// The time.
+        at: WallTime,
+    },
+    /// Changes the configuration.
+    Configuration {
+        /// The edits, which are applied atomically.
+        edits: Vec<Edit>,
+    },
+    /// Take over the data that workers have from an earlier cluster.
+    Adopt,
+}
+
+impl Change {
+    /// The role of who may ask for it.
+    pub fn asked_by(&self) -> Role {
+        match self {
+            Self::Drain { .. } | Self::Switchover { .. } => Role::Operator,
+            Self::ClusterVersion { .. }
+            | Self::Restore { .. }
+            | Self::Configuration { .. }
+            | Self::Adopt => Role::Admin,
+        }
+    }
+}
+
+impl Change {
+    /// Whether it only begins with the last name under it, and may still be taken back.
+    pub fn is_ahead(&self) -> bool {
+        matches!(self, Self::Switchover { .. })
+    }
+}
+
+impl fmt::Display for Change {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::ClusterVersion { from, to } => {
+                write!(f, "finish the upgrade from cluster version {from} to {to}")
+            }
+            Self::Restore { from, backup, taken } => write!(
+                f,
+                "let this cluster, restored from backup {} of {from} taken at {}, grant leases",
+                backup.short(),
+                taken.wall
+            ),
+            Self::Adopt => f.write_str("adopt the workers' data from an earlier cluster"),
+            Self::Drain { region, span } => write!(f, "drain {region} for {span} at most"),
+            Self::Switchover { scope, to, at } => write!(f, "move {scope} to {to} at {at}"),
+            Self::Configuration { edits } => {
+                let lines: Vec<String> = edits.iter().map(ToString::to_string).collect();
+                f.write_str(&lines.join("; "))
+            }
+        }
+    }
+}
+
+/// The state of a rule change.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(feature = "openapi", schema(as = RuleState))]
+pub enum State {
+    /// Waiting for approvals.
+    Waiting,
+    /// Ended.
+    Ended(Outcome),
+}
+
+/// The outcome.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(feature = "openapi", schema(as = RuleOutcome))]
+pub enum Outcome {
+    /// The change was applied.
+    Applied,
+    /// An approver denied it.
+    Denied {
+        /// The user.
+        by: OperatorId,
+        /// The reason.
+        why: String,
+    },
+    /// It was withdrawn.
+    Cancelled {
+        /// The user.
+        by: OperatorId,
+    },
+    /// It was not approved in time.
+    Expired,
+    /// The change no longer fits the cluster's state.
+    Void {
+        /// The reason.
+        why: String,
+    },
+}
+
+impl Outcome {
+    /// The outcome's one word.
+    pub fn as_str(&self) -> &'static str {
+        match self {
+            Self::Applied => "applied",
+            Self::Denied { .. } => "denied",
+            Self::Cancelled { .. } => "cancelled",
+            Self::Expired => "expired",
+            Self::Void { .. } => "void",
+        }
+    }
+}
+
+impl fmt::Display for Outcome {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Applied | Self::Expired => f.pad(self.as_str()),
+            Self::Denied { by, why } => write!(f, "denied by {by}: {why}"),
+            Self::Cancelled { by } => write!(f, "cancelled by {by}"),
+            Self::Void { why } => write!(f, "void: {why}"),
+        }
+    }
+}
+
+/// A requested rule change.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct RuleChange {
+    /// The id.
+    pub id: RuleId,
+    /// The requested change.
+    pub change: Change,
+    /// The requester. A user's own request counts as an approval.
+    pub requester: Actor,
+    /// The reason.
+    pub reason: Option<String>,
+    /// The time of the request.
+    pub opened: Stamp,
+    /// The expiry, by whichever clock passes first; absent if the request does not expire.
+    pub expires: Option<(LogTime, WallTime)>,
+    /// The number of distinct approvers needed.
+    pub people_needed: u32,
+    /// The approvals.
+    pub approvals: BTreeMap<OperatorId, Approval>,
+    /// The state.
+    pub state: State,
+    /// When it ended.
+    pub ended: Option<Stamp>,
+}
+
+/// The names of those who agreed to a rule change, as they stand under a promotion that follows from it.
+pub fn names(
+    people: &BTreeMap<OperatorId, Approval>,
+    rule: RuleId,
+    at: Stamp,
+) -> BTreeMap<OperatorId, Approval> {
+    let reason = Some(format!("agreed to {rule}"));
+    let name = |approval: &Approval| Approval { at, reason: reason.clone(), ..approval.clone() };
+    people.iter().map(|(who, approval)| (who.clone(), name(approval))).collect()
+}
+
+impl RuleChange {
+    /// Whether it waits for people.
+    pub fn is_open(&self) -> bool {
+        self.state == State::Waiting
+    }
+
+    /// How many more it takes.
+    pub fn people_missing(&self) -> u32 {
+        let have = u32::try_from(self.approvals.len()).unwrap_or(u32::MAX);
+        self.people_needed.saturating_sub(have)
+    }
+}

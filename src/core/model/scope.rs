@@ -1,0 +1,487 @@
+//! Scopes: what a lease covers, and the phases it goes through.
+
+use crate::model::notify::OnSilence;
+use crate::model::promotion::PromotionId;
+use crate::model::session::SessionKey;
+use crate::types::name::Name;
+use crate::types::position::{Hash, Position};
+use crate::types::region::RegionName;
+use crate::types::time::{LogTime, Millis, Stamp, WallTime};
+use crate::types::token::Token;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::fmt;
+use std::str::FromStr;
+
+/// A data tier, or `app` for the scopes of users' own programs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub enum Tier {
+    /// Live feeds.
+    Hot,
+    /// Candles.
+    Warm,
+    /// History files.
+    Cold,
+    /// A lease for a user's program. The cluster tracks no data for it.
+    App,
+}
+
+impl Tier {
+    /// The word operators type.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Hot => "hot",
+            Self::Warm => "warm",
+            Self::Cold => "cold",
+            Self::App => "app",
+        }
+    }
+}
+
+impl fmt::Display for Tier {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.pad(self.as_str())
+    }
+}
+
+impl FromStr for Tier {
+    type Err = String;
+    fn from_str(text: &str) -> Result<Self, String> {
+        let mut tiers = [Self::Hot, Self::Warm, Self::Cold, Self::App].into_iter();
+        tiers
+            .find(|tier| tier.as_str().eq_ignore_ascii_case(text))
+            .ok_or_else(|| format!("no tier '{text}'; known: hot, warm, cold, app"))
+    }
+}
+
+/// What a lease covers: a tier and a group, `warm/global`.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct ScopeId {
+    /// The tier.
+    pub tier: Tier,
+    /// The group inside it: `global`, a residency group such as `eu`, or for hot a region.
+    pub group: Name,
+}
+
+impl ScopeId {
+    /// Names a scope.
+    pub fn new(tier: Tier, group: &str) -> Self {
+        Self { tier, group: group.into() }
+    }
+
+    /// Returns whether a user's program holds this scope, instead of a worker.
+    pub fn is_application(&self) -> bool {
+        self.tier == Tier::App
+    }
+
+    /// Finds the one of these that somebody meant, in any letter case.
+    ///
+    /// # Errors
+    /// A sentence that lists them.
+    pub fn resolve<'a>(
+        &self,
+        known: impl Iterator<Item = &'a Self> + Clone,
+    ) -> Result<Self, String> {
+        let means = |id: &&Self| id.tier == self.tier && id.group.eq_ignore_ascii_case(&self.group);
+        let exact = known.clone().find(|id| *id == self);
+        exact.or_else(|| known.clone().find(means)).cloned().ok_or_else(|| {
+            let known: Vec<String> = known.map(ToString::to_string).collect();
+            format!("no scope {self}; known: {}", known.join(", "))
+        })
+    }
+}
+
+impl fmt::Display for ScopeId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.pad(&format!("{}/{}", self.tier, self.group))
+    }
+}
+
+impl FromStr for ScopeId {
+    type Err = String;
+    fn from_str(text: &str) -> Result<Self, String> {
+        let wrong = || format!("'{text}' is not a scope like warm/global");
+        let (tier, group) = text.split_once('/').ok_or_else(wrong)?;
+        let plain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.');
+        if group.is_empty() || group.len() > 64 || !group.chars().all(plain) {
+            return Err(wrong());
+        }
+        Ok(Self { tier: tier.parse()?, group: group.into() })
+    }
+}
+
+crate::types::text::text_serde!(ScopeId);
+
+/// What the controller may do without approval.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub enum Mode {
+    /// Reports what it would do.
+    Observe,
+    /// Opens a request and waits for approvals.
+    Approve,
+    /// Fails over without approval.
+    Auto,
+}
+
+impl fmt::Display for Mode {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.pad(match self {
+            Self::Observe => "observe",
+            Self::Approve => "approve",
+            Self::Auto => "auto",
+        })
+    }
+}
+
+/// The phase of a scope.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub enum Phase {
+    /// No region may write. Readers get replica data, marked as such.
+    #[default]
+    Vacant,
+    /// The lease holder writes.
+    Active,
+    /// The holder was told to stop at a barrier.
+    Draining,
+    /// A token is reserved and sinks are being sealed. The new token cannot write yet.
+    Sealing,
+    /// The holder has the lease and a check failed; it serves read-only.
+    Degraded {
+        /// The check.
+        why: String,
+    },
+}
+
+impl fmt::Display for Phase {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.pad(match self {
+            Self::Vacant => "vacant",
+            Self::Active => "active",
+            Self::Draining => "draining",
+            Self::Sealing => "sealing",
+            Self::Degraded { .. } => "degraded",
+        })
+    }
+}
+
+/// The worker's role in the scope.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(feature = "openapi", schema(as = SinkRole))]
+pub enum Role {
+    /// Writes, under a live lease.
+    Primary,
+    /// Replicating, and caught up or nearly so.
+    Replica,
+    /// Replicating, and behind.
+    #[default]
+    CatchingUp,
+    /// Rejected by a sink because another writer has a higher token.
+    Fenced,
+    /// A former holder that is rejoining as a replica.
+    Rejoining,
+}
+
+impl fmt::Display for Role {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.pad(match self {
+            Self::Primary => "primary",
+            Self::Replica => "replica",
+            Self::CatchingUp => "catching_up",
+            Self::Fenced => "fenced",
+            Self::Rejoining => "rejoining",
+        })
+    }
+}
+
+/// What a primary does when its region loses the quorum.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub enum PartitionWrites {
+    /// Stops at the lease deadline and serves degraded read-only.
+    #[default]
+    Stop,
+    /// Keeps writing into a fork that only the region's own readers see.
+    Fork,
+}
+
+impl fmt::Display for PartitionWrites {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.pad(match self {
+            Self::Stop => "stop",
+            Self::Fork => "fork",
+        })
+    }
+}
+
+/// A scope's configured policy.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct ScopePolicy {
+    /// The region assigned at first.
+    pub primary: RegionName,
+    /// The regions that keep a sink of it, the primary among them.
+    pub members: Vec<RegionName>,
+    /// What the controller may do without approval.
+    pub mode: Mode,
+    /// The number of distinct approvers that a promotion needs.
+    pub people: u32,
+    /// What its primary does without a quorum.
+    pub partition_writes: PartitionWrites,
+    /// The region its data may not leave, if any.
+    pub residency: Option<RegionName>,
+    /// The policy for approvers who do not respond, if any.
+    pub on_silence: Option<OnSilence>,
+}
+
+impl ScopePolicy {
+    /// Returns how many sinks must answer a seal before anyone may write: two where there are three or more. An
+    /// application has no data to find, so its candidate is enough.
+    pub fn sinks_needed(&self, scope: &ScopeId) -> usize {
+        if self.members.len() >= 3 && !scope.is_application() { 2 } else { 1 }
+    }
+
+    /// Names what people have a say in, so that a plan made under other rules is another plan. Every
+    /// replica computes it: the text below is a format.
+    pub fn fingerprint(&self) -> u32 {
+        let mut text = format!("policy 1\n{} {}\n", self.mode, self.people);
+        if let Some(silence) = &self.on_silence {
+            let OnSilence { after, kinds, people, max_loss_rows } = silence;
+            text.push_str(&format!("{} {people} {max_loss_rows}\n", after.0));
+            kinds.iter().for_each(|kind| text.push_str(&format!("{kind}\n")));
+        }
+        let [a, b, c, d, ..] = Hash::of(text.as_bytes()).0;
+        u32::from_le_bytes([a, b, c, d])
+    }
+}
+
+/// A lease: the right to write a scope, of one session, under one token.
+///
+/// It carries no expiry of its own: it ends with the session's last renewal, or with
+/// `withheld_from` where a renewal did not extend it ([`crate::machine::lease_expiry`]).
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Lease {
+    /// The session that holds it.
+    pub holder: SessionKey,
+    /// Its token.
+    pub token: Token,
+    /// When it was granted.
+    pub granted_at: LogTime,
+    /// The last renewal that extended it, once a later one did not.
+    pub withheld_from: Option<LogTime>,
+    /// The withheld renewal's reason.
+    pub withheld_why: Option<Withheld>,
+}
+
+/// Why a renewal did not extend a lease.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub enum Withheld {
+    /// A token above its own is reserved.
+    Reserved,
+    /// The holder's work was overdue for three renewals.
+    NoProgress,
+    /// The lease expired before the renewal arrived.
+    Expired,
+}
+
+/// One epoch of a scope: its token, region and start position.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct Epoch {
+    /// The token.
+    pub token: Token,
+    /// The region.
+    pub region: RegionName,
+    /// The position its first record follows. What an earlier token holds beyond it is a fork.
+    pub start: Position,
+    /// When it was granted.
+    pub at: Stamp,
+    /// The promotion that moved it here; none for a first grant or a regrant.
+    pub promotion: Option<PromotionId>,
+}
+
+/// A reserved token on its way to a grant.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Reservation {
+    /// The token, burnt if the grant does not come.
+    pub token: Token,
+    /// Who shall hold it.
+    pub candidate: SessionKey,
+    /// The candidate's region.
+    pub region: RegionName,
+    /// The promotion it belongs to; none for a first grant or a regrant.
+    pub promotion: Option<PromotionId>,
+    /// When it was reserved.
+    pub at: LogTime,
+    /// Sinks that refuse below the token, with the end position each answered.
+    pub sealed: BTreeMap<RegionName, Position>,
+    /// Sinks that must answer before the grant.
+    pub required: Vec<RegionName>,
+    /// Sinks that could not be reached; sealed on first contact, before anything else.
+    pub unsealed: Vec<RegionName>,
+}
+
+impl Reservation {
+    /// The highest end position a sealed sink answered: what the candidate must have.
+    pub fn tail(&self) -> Position {
+        self.sealed.values().copied().max().unwrap_or_default()
+    }
+}
+
+/// A maintenance pause. The controller does not move the scope until it ends.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct Pause {
+    /// The requester.
+    pub owner: String,
+    /// The reason.
+    pub reason: String,
+    /// When it began.
+    pub at: Stamp,
+    /// The end, in log time. It ends when both clocks have passed their limit.
+    pub until_log: LogTime,
+    /// The end, in wall-clock time.
+    pub until_wall: WallTime,
+}
+
+impl Pause {
+    /// A protection ends when both clocks have passed.
+    pub fn is_over(&self, now: Stamp) -> bool {
+        now.log >= self.until_log && now.wall >= self.until_wall
+    }
+}
+
+/// The longest pause that may be asked for.
+pub const PAUSE_MAX: Millis = Millis::mins(24 * 60);
+
+/// A scope as the machine keeps it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Scope {
+    /// Its name.
+    pub id: ScopeId,
+    /// What configuration says.
+    pub policy: ScopePolicy,
+    /// How much the controller may do now.
+    pub mode: Mode,
+    /// Where it is in its life.
+    pub phase: Phase,
+    /// Since when it has been in that phase.
+    pub phase_since: LogTime,
+    /// The region that may be granted without people.
+    pub assigned: RegionName,
+    /// Raised by each change of `assigned`; approvals bind to it.
+    pub assignment_version: u64,
+    /// The lease, if one was granted and not given back.
+    pub lease: Option<Lease>,
+    /// The highest token ever reserved.
+    pub highest: Token,
+    /// The epochs, oldest first; the last [`HISTORY_MAX`].
+    pub history: Vec<Epoch>,
+    /// A token on its way to a grant.
+    pub reservation: Option<Reservation>,
+    /// The promotion that is moving it, once past its people.
+    pub moving: Option<PromotionId>,
+    /// Maintenance.
+    pub pause: Option<Pause>,
+    /// When the last regrants were made, oldest first.
+    pub regrants: Vec<LogTime>,
+    /// Set when the holder gave its lease back, until the next grant. Before this time the scope is
+    /// kept for the holder's return and does not count as lost.
+    pub kept_until: Option<LogTime>,
+    /// The last known end of the last holder's chain, from a committed report.
+    pub last_known: Option<KnownEnd>,
+    /// The last record that each region is known to have written in isolation ([`crate::model::report::Fork::is_isolated`]).
+    #[serde(default)]
+    pub apart: BTreeMap<RegionName, u64>,
+    /// Log index that last changed what workers should be for it: the `rev` of its directives.
+    pub rev: u64,
+}
+
+/// Reigns kept in the record; older ones stand in the audit.
+pub const HISTORY_MAX: usize = 256;
+
+/// What the last holder was known to have, the measure of `behind`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct KnownEnd {
+    /// Its region.
+    pub region: RegionName,
+    /// Its token then.
+    pub token: Token,
+    /// The end of its chain.
+    pub end: Position,
+    /// Rows in the chain up to there.
+    pub rows: u64,
+    /// Seal time of its last record, by its wall clock.
+    pub sealed_at: WallTime,
+    /// When the report was committed.
+    pub at: LogTime,
+}
+
+impl Scope {
+    /// A scope as configured, before anyone held it.
+    pub fn new(id: ScopeId, policy: ScopePolicy, now: LogTime, index: u64) -> Self {
+        Self {
+            id,
+            mode: policy.mode,
+            phase: Phase::Vacant,
+            phase_since: now,
+            assigned: policy.primary.clone(),
+            assignment_version: 1,
+            lease: None,
+            highest: Token::NONE,
+            history: Vec::new(),
+            reservation: None,
+            moving: None,
+            pause: None,
+            regrants: Vec::new(),
+            kept_until: None,
+            last_known: None,
+            apart: BTreeMap::new(),
+            rev: index,
+            policy,
+        }
+    }
+
+    /// See [`ScopePolicy::sinks_needed`].
+    pub fn sinks_needed(&self) -> usize {
+        self.policy.sinks_needed(&self.id)
+    }
+
+    /// Whether a token above the lease's is out: the lease will not be extended any more.
+    pub fn is_superseded(&self) -> bool {
+        self.lease.as_ref().is_some_and(|lease| lease.token < self.highest)
+    }
+
+    /// The lease that a grant has to wait for: one that its holder may still act under.
+    pub fn lease_to_outlast(&self) -> Option<&Lease> {
+        self.lease.as_ref()
+    }
+
+    /// The epoch that is on, or was last.
+    pub fn epoch(&self) -> Option<&Epoch> {
+        self.history.last()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn scope_names_read_back_and_odd_ones_are_refused() {
+        assert_eq!("warm/global".parse::<ScopeId>().unwrap().to_string(), "warm/global");
+        for odd in ["warm", "warm/", "tepid/global", "warm/a b", "warm/a/b"] {
+            assert!(odd.parse::<ScopeId>().is_err(), "{odd}");
+        }
+    }
+}

@@ -1,0 +1,149 @@
+//! Sessions: a worker's standing with the cluster, renewed as one whatever it holds.
+
+use crate::model::command::OpenSession;
+use crate::model::report::WorkerReport;
+use crate::model::scope::ScopeId;
+use crate::types::name::Name;
+use crate::types::region::RegionName;
+use crate::types::time::LogTime;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::fmt;
+use std::str::FromStr;
+
+/// A worker as the log names it from cluster version 3 on, `us-east-1/w1`: the same id in another region
+/// is another worker.
+pub fn worker_name(region: &str, id: &str) -> String {
+    format!("{region}/{id}")
+}
+
+/// Region and id in such a name; older programs left the region out.
+pub fn worker_named(name: &str) -> (Option<&str>, &str) {
+    match name.split_once('/') {
+        Some((region, id)) => (Some(region), id),
+        None => (None, name),
+    }
+}
+
+/// One life of one worker: its identity and the boot id it drew at start.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct SessionKey {
+    /// The worker's id from its certificate.
+    pub worker: Name,
+    /// New for every session; see [`SessionKey::boot_of`].
+    pub boot: u64,
+}
+
+impl SessionKey {
+    /// Returns a boot id: the `instance` in its upper half, and `random` in the lower.
+    pub fn boot_of(instance: u32, random: u64) -> u64 {
+        u64::from(instance) << 32 | (random & u64::from(u32::MAX))
+    }
+
+    /// Returns what stays the same when a worker restarts on the same host with the same data folder.
+    /// Only one process can have it at a time, because the folder is locked.
+    pub fn instance(&self) -> u64 {
+        self.boot >> 32
+    }
+}
+
+impl fmt::Display for SessionKey {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        // Digits by hand: each renewal writes its session some ten times.
+        let digit = |at: usize| b"0123456789abcdef"[(self.boot >> (60 - 4 * at)) as usize & 0xF];
+        let digits: [u8; 16] = std::array::from_fn(digit);
+        let boot = str::from_utf8(&digits).unwrap_or_default();
+        if f.width().is_some() {
+            return f.pad(&[&self.worker, ".", boot].concat());
+        }
+        [&self.worker, ".", boot].into_iter().try_for_each(|part| f.write_str(part))
+    }
+}
+
+impl FromStr for SessionKey {
+    type Err = String;
+    fn from_str(text: &str) -> Result<Self, String> {
+        text.rsplit_once('.')
+            .filter(|(worker, boot)| !worker.is_empty() && boot.len() == 16)
+            .and_then(|(worker, boot)| {
+                let boot = u64::from_str_radix(boot, 16).ok()?;
+                Some(Self { worker: worker.into(), boot })
+            })
+            .ok_or_else(|| format!("'{text}' is not a session id"))
+    }
+}
+
+crate::types::text::text_serde!(SessionKey);
+
+/// The worker's addresses.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct WorkerAddresses {
+    /// HTTP API, `host:port`.
+    pub api: String,
+    /// Bulk data, `host:port`.
+    pub data: String,
+}
+
+/// A session as the machine keeps it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Session {
+    /// Its key.
+    pub key: SessionKey,
+    /// The worker's region, from its certificate.
+    pub region: RegionName,
+    /// Where it can be reached.
+    pub addresses: WorkerAddresses,
+    /// When it was opened.
+    pub opened_at: LogTime,
+    /// Number of its last committed renewal; opening is number 0.
+    pub renew_seq: u64,
+    /// When that was.
+    pub renewed_at: LogTime,
+    /// It may not renew: a newer boot of the same worker has opened a session, or it records a
+    /// duplicate that was refused.
+    pub barred: bool,
+    /// What it reported with its last renewal.
+    pub report: WorkerReport,
+    /// Where it holds a scope and makes no progress, by scope.
+    pub stalled: BTreeMap<ScopeId, Stall>,
+}
+
+impl Session {
+    pub(crate) fn opened(open: &OpenSession, now: LogTime) -> Self {
+        Self {
+            key: open.session.clone(),
+            region: open.region.clone(),
+            addresses: open.addresses.clone(),
+            opened_at: now,
+            renew_seq: 0,
+            renewed_at: now,
+            barred: false,
+            report: WorkerReport::default(),
+            stalled: BTreeMap::new(),
+        }
+    }
+}
+
+/// A holder that renews without making progress.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct Stall {
+    /// The number of consecutive renewals without progress.
+    pub renewals: u32,
+    /// The time of the last renewal before them.
+    pub since: LogTime,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn session_ids_read_back() {
+        let key = SessionKey { worker: "w.1".into(), boot: 0xab };
+        assert_eq!(key.to_string(), "w.1.00000000000000ab");
+        assert_eq!(key.to_string().parse(), Ok(key));
+        assert!("w1".parse::<SessionKey>().is_err());
+    }
+}

@@ -1,0 +1,64 @@
+//! What came of comparing the trades that one region has with those of others.
+
+use crate::model::command::cut;
+use crate::types::region::RegionName;
+use serde::{Deserialize, Serialize};
+use std::fmt;
+
+/// The result of an anti-entropy comparison. It contains no prices.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct ComparedTrades {
+    /// The other region.
+    pub with: Vec<RegionName>,
+    /// Trades that the region had.
+    pub compared: u64,
+    /// Trades that it lacked, and has now.
+    pub received: u64,
+    /// Trades that others lacked, and have now.
+    pub sent: u64,
+    /// The bytes transferred.
+    pub bytes: u64,
+    /// Trades that differed between regions.
+    pub conflicts: u64,
+    /// The first of those; at most [`ComparedTrades::NAMED_MAX`].
+    pub named: Vec<String>,
+}
+
+impl ComparedTrades {
+    /// Further ones are counted.
+    pub const NAMED_MAX: usize = 10;
+    /// A longer name is refused.
+    pub const NAME_BYTES_MAX: usize = 512;
+
+    /// One more that is not the same everywhere.
+    pub fn name(&mut self, conflict: &str) {
+        self.conflicts += 1;
+        if self.named.len() < Self::NAMED_MAX {
+            self.named.push(cut(conflict, Self::NAME_BYTES_MAX));
+        }
+    }
+
+    /// Whether it is as short as it has to be.
+    pub fn fits(&self) -> bool {
+        let short = |name: &String| name.len() <= Self::NAME_BYTES_MAX;
+        self.named.len() <= Self::NAMED_MAX && self.named.iter().all(short)
+    }
+}
+
+impl fmt::Display for ComparedTrades {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { with, compared, received, sent, bytes, conflicts, named } = self;
+        let with: Vec<&str> = with.iter().map(RegionName::as_str).collect();
+        write!(
+            f,
+            "{compared} trades compared with {}: {received} were missing here, {sent} there; {bytes} bytes",
+            with.join(", ")
+        )?;
+        match conflicts {
+            0 => Ok(()),
+            _ => write!(f, "; {conflicts} were not the same: {}", named.join("; ")),
+        }
+    }
+}

@@ -1,0 +1,250 @@
+//! People: who may ask, who may approve, and how many it takes.
+
+use crate::model::scope::{ScopeId, Tier};
+use crate::types::region::RegionName;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::fmt;
+use std::str::FromStr;
+
+/// The first cluster version in which health routes and metrics on the API ports need a role.
+pub const HEALTH_ROLE_SINCE: u32 = 5;
+
+/// The first cluster version with [`Role::Backup`].
+pub const BACKUP_ROLE_SINCE: u32 = 5;
+
+/// A user name, such as `ana`. One person has one name, whatever certificates they hold.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(transparent)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct OperatorId(pub String);
+
+impl From<&str> for OperatorId {
+    fn from(text: &str) -> Self {
+        Self(text.to_owned())
+    }
+}
+
+impl fmt::Display for OperatorId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.pad(&self.0)
+    }
+}
+
+/// `1 more person`, `2 more people`.
+pub fn more_people(missing: u32) -> String {
+    format!("{missing} more {}", if missing == 1 { "person" } else { "people" })
+}
+
+/// A role. Up to `admin`, each includes those before it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub enum Role {
+    /// Reads everything but secrets.
+    Reader,
+    /// Requests promotions and pauses.
+    Operator,
+    /// Approves and denies.
+    Approver,
+    /// Changes membership and rules, subject to approval.
+    Admin,
+    /// Reads, and takes backups. `admin` includes it.
+    Backup,
+}
+
+impl Role {
+    /// Returns whether a user with this role may do what needs `other`.
+    pub fn includes(self, other: Self) -> bool {
+        match (self, other) {
+            (Self::Admin, _) => true,
+            (Self::Backup, _) => matches!(other, Self::Reader | Self::Backup),
+            _ => self >= other,
+        }
+    }
+}
+
+impl fmt::Display for Role {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.pad(match self {
+            Self::Reader => "reader",
+            Self::Operator => "operator",
+            Self::Approver => "approver",
+            Self::Admin => "admin",
+            Self::Backup => "backup",
+        })
+    }
+}
+
+/// A role, for all tiers and regions or for some.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct Grant {
+    /// The role.
+    pub role: Role,
+    /// Only for this tier.
+    pub tier: Option<Tier>,
+    /// Only for promotions whose target is this region.
+    pub region: Option<RegionName>,
+}
+
+/// A user's entry in the configuration.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct Person {
+    /// The user's roles. Everything else is denied.
+    pub grants: Vec<Grant>,
+}
+
+impl Person {
+    /// Whether this person has at least `role` for a scope moving to `region`.
+    pub fn has(&self, role: Role, scope: Option<&ScopeId>, region: Option<&RegionName>) -> bool {
+        self.grants.iter().any(|grant| {
+            grant.role.includes(role)
+                && grant.tier.is_none_or(|tier| scope.is_none_or(|s| s.tier == tier))
+                && grant.region.as_ref().is_none_or(|only| region.is_none_or(|r| r == only))
+        })
+    }
+
+    /// Returns whether a grant is limited to the tier `app`, which older programs cannot read.
+    pub fn names_applications(&self) -> bool {
+        self.grants.iter().any(|grant| grant.tier == Some(Tier::App))
+    }
+
+    /// Returns whether a grant has the role `backup`, which older programs cannot read.
+    pub fn has_backup_role(&self) -> bool {
+        self.grants.iter().any(|grant| grant.role == Role::Backup)
+    }
+
+    /// Whether this person has at least `role` whatever it is about.
+    pub fn has_everywhere(&self, role: Role) -> bool {
+        self.grants.iter().any(|grant| {
+            grant.role.includes(role) && grant.tier.is_none() && grant.region.is_none()
+        })
+    }
+}
+
+/// The users and roles that workers authorize requests with.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct PeopleTable {
+    /// The version of the configuration that it was taken from.
+    pub version: u64,
+    /// The users.
+    pub people: BTreeMap<OperatorId, Person>,
+}
+
+/// An actor's line in the people table. Services stand there as `service:<id>`, so that a service
+/// named like a person has none of that person's roles.
+pub fn line_of<'p>(people: &'p BTreeMap<OperatorId, Person>, actor: &Actor) -> Option<&'p Person> {
+    match actor {
+        Actor::Person(id) => people.get(id),
+        Actor::Service(name) => people.get(&OperatorId(format!("service:{name}"))),
+        Actor::Worker(_) | Actor::Node(_) | Actor::Controller | Actor::Time => None,
+    }
+}
+
+/// The originator of a command, verified by certificate.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub enum Actor {
+    /// A person, by the id in their certificate.
+    Person(OperatorId),
+    /// A service with a certificate.
+    Service(String),
+    /// A worker.
+    Worker(String),
+    /// A control-plane node.
+    Node(u64),
+    /// The failover controller on the leader.
+    Controller,
+    /// An expiry.
+    Time,
+}
+
+impl FromStr for Actor {
+    type Err = String;
+
+    /// As the audit writes it; `controller` goes without its article.
+    fn from_str(text: &str) -> Result<Self, String> {
+        let wrong = || {
+            format!(
+                "'{text}' is not an identity like ana, 'service NAME', 'worker NAME', 'node 1', \
+                 controller or time"
+            )
+        };
+        match (text, text.split_once(' ')) {
+            ("", _) => Err(wrong()),
+            ("the controller" | "controller", _) => Ok(Self::Controller),
+            ("time", _) => Ok(Self::Time),
+            (id, None) => Ok(Self::Person(id.into())),
+            (_, Some(("service", name))) => Ok(Self::Service(name.to_owned())),
+            (_, Some(("worker", name))) => Ok(Self::Worker(name.to_owned())),
+            (_, Some(("node", id))) => id.parse().map(Self::Node).map_err(|_| wrong()),
+            _ => Err(wrong()),
+        }
+    }
+}
+
+impl fmt::Display for Actor {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Person(id) => id.fmt(f),
+            Self::Service(name) => write!(f, "service {name}"),
+            Self::Worker(name) => write!(f, "worker {name}"),
+            Self::Node(id) => write!(f, "node {id}"),
+            Self::Controller => f.pad("the controller"),
+            Self::Time => f.pad("time"),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_backup_role_reads_and_changes_nothing() {
+        let all = [Role::Reader, Role::Operator, Role::Approver, Role::Admin, Role::Backup];
+        assert_eq!(all.map(|it| Role::Backup.includes(it)), [true, false, false, false, true]);
+        assert_eq!(all.map(|it| it.includes(Role::Backup)), [false, false, false, true, true]);
+    }
+
+    #[test]
+    fn an_actor_reads_as_the_audit_writes_it() {
+        for actor in [
+            Actor::Person("ana".into()),
+            Actor::Service("grafana".to_owned()),
+            Actor::Worker("w1".to_owned()),
+            Actor::Node(2),
+            Actor::Controller,
+            Actor::Time,
+        ] {
+            assert_eq!(actor.to_string().parse(), Ok(actor));
+        }
+        assert_eq!("controller".parse(), Ok(Actor::Controller));
+        for text in ["", "node two", "ana and ben"] {
+            assert!(text.parse::<Actor>().unwrap_err().contains("is not an identity like ana"));
+        }
+    }
+
+    #[test]
+    fn a_role_is_held_only_where_it_was_given() {
+        let warm_west = Person {
+            grants: vec![Grant {
+                role: Role::Approver,
+                tier: Some(Tier::Warm),
+                region: Some("us-west-2".into()),
+            }],
+        };
+        let warm = ScopeId::new(Tier::Warm, "global");
+        let cold = ScopeId::new(Tier::Cold, "global");
+        let (west, east) = ("us-west-2".into(), "us-east-1".into());
+        assert!(warm_west.has(Role::Operator, Some(&warm), Some(&west)));
+        assert!(!warm_west.has(Role::Admin, Some(&warm), Some(&west)));
+        assert!(!warm_west.has(Role::Approver, Some(&cold), Some(&west)));
+        assert!(!warm_west.has(Role::Approver, Some(&warm), Some(&east)));
+        assert!(!Person::default().has(Role::Reader, None, None));
+    }
+}

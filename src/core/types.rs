@@ -1,0 +1,15 @@
+//! Values without rules of their own: time, tokens, names, hashes and measurements.
+
+pub mod chain;
+pub mod clock_offset;
+pub mod codec;
+pub mod decimal;
+pub mod link_stats;
+pub mod name;
+pub mod position;
+pub mod quality;
+pub mod region;
+pub mod symbol;
+pub(crate) mod text;
+pub mod time;
+pub mod token;
