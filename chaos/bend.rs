@@ -31,7 +31,7 @@ pub fn bend(corpus: &Path, runs: u64, seed: u64) -> io::Result<Vec<Bent>> {
     let lists = [
         cryptorun_platform::decoders::ALL,
         cryptorun_raft::decoders::ALL,
-        cryptorun_worker::decoders::ALL,
+        cryptorun_worker::app::decoders::ALL,
         cryptorun_control::decoders::ALL,
     ];
     let all = lists.into_iter().flatten();

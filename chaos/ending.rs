@@ -9,7 +9,7 @@ use cryptorun_core::model::scope::Epoch;
 use cryptorun_core::types::position::Position;
 use cryptorun_core::types::token::Token;
 use cryptorun_core::wire::Fate;
-use cryptorun_worker::fenced_log::fence::Sink;
+use cryptorun_worker::storage::fenced_log::fence::Sink;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 

@@ -40,7 +40,7 @@ use cryptorun_core::types::position::{Hash, Position};
 use cryptorun_core::types::token::Token;
 use cryptorun_histories::history::Operation;
 use cryptorun_raft::probe::AppliedEntry;
-use cryptorun_worker::fenced_log::fence::SinkView;
+use cryptorun_worker::storage::fenced_log::fence::SinkView;
 use openraft::EntryPayload;
 use std::time::Duration;
 

@@ -21,7 +21,7 @@ use cryptorun_worker::ingest::session::Feed;
 use cryptorun_worker::ingest::settings::VenueSettings;
 use cryptorun_worker::ingest::stream::{SnapshotSource, Stream};
 use cryptorun_worker::ingest::venue::{Channel, TradePage, Venue};
-use cryptorun_worker::venues::{OpenedVenue, Venues};
+use cryptorun_worker::tiers::venues::{OpenedVenue, Venues};
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 use std::sync::Arc;

@@ -12,7 +12,7 @@ use cryptorun_core::model::config::ClusterConfig;
 use cryptorun_core::model::config::sources::SourceKey;
 use cryptorun_core::wire::{Simulation, SimulationRequest};
 use cryptorun_platform::settings::{Reader, SettingsError};
-use cryptorun_worker::settings::worker_of;
+use cryptorun_worker::app::settings::worker_of;
 use futures_util::future::LocalBoxFuture;
 use std::path::{Path, PathBuf};
 

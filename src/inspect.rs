@@ -17,7 +17,7 @@ use cryptorun_core::types::region::RegionName;
 use cryptorun_platform::identity::Class;
 use cryptorun_platform::settings::Reader;
 use cryptorun_platform::tls::{TlsFiles, error_chain};
-use cryptorun_worker::settings::{WorkerSettings, read_worker};
+use cryptorun_worker::app::settings::{WorkerSettings, read_worker};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 

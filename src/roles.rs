@@ -6,8 +6,8 @@ use cryptorun_platform::Platform;
 use cryptorun_platform::shutdown::Shutdown;
 use cryptorun_platform::systemd;
 use cryptorun_platform::telemetry::{self, Format};
-use cryptorun_worker::Stopped;
-use cryptorun_worker::settings::read_worker;
+use cryptorun_worker::app::run::Stopped;
+use cryptorun_worker::app::settings::read_worker;
 use std::os::unix::process::CommandExt;
 use std::path::PathBuf;
 use std::process::{Command, ExitCode};
@@ -94,8 +94,8 @@ pub fn worker(args: &RoleArgs) -> ExitCode {
     };
     let (log, json) = (settings.log.clone(), settings.log_json);
     let platform = Platform::real(settings.data.clone());
-    let ended = serve(&log, json, cryptorun_worker::StartError::exit_code, |shutdown| {
-        cryptorun_worker::run(args.config.clone(), settings, platform, shutdown)
+    let ended = serve(&log, json, cryptorun_worker::app::run::StartError::exit_code, |shutdown| {
+        cryptorun_worker::app::run::run(args.config.clone(), settings, platform, shutdown)
     });
     match ended {
         Ok(Stopped::ForGood) => ExitCode::SUCCESS,

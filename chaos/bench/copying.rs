@@ -20,12 +20,12 @@ use cryptorun_platform::listener::{Limits, MtlsListener};
 use cryptorun_platform::pki::{Authority, Validity};
 use cryptorun_platform::segments::Owner;
 use cryptorun_platform::tls::{Expect, Protocol, TlsFiles, TlsStore};
-use cryptorun_worker::access::Access;
-use cryptorun_worker::cold::TRADES;
-use cryptorun_worker::cold::copier::{Copier, MissingFile};
+use cryptorun_worker::replication::access::Access;
 use cryptorun_worker::replication::peers::Regions;
 use cryptorun_worker::replication::server::DataService;
-use cryptorun_worker::scope::tier_store::{self, TierStore};
+use cryptorun_worker::tiers::cold::TRADES;
+use cryptorun_worker::tiers::cold::copier::{Copier, MissingFile};
+use cryptorun_worker::tiers::store::{self, TierStore};
 use std::collections::BTreeMap;
 use std::error::Error;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -170,8 +170,7 @@ impl World {
         let tls = TlsStore::load(TlsFiles::in_folder(&data.join("pki")))?;
         let platform = Platform::real(data.clone());
         let own = RegionName::from(name);
-        let (sink, kept) =
-            tier_store::open(&platform, &data, None, &scope(), &own, Owner([7; 16]))?;
+        let (sink, kept) = store::open(&platform, &data, None, &scope(), &own, Owner([7; 16]))?;
         let TierStore::Tables(versions, folder) = kept else { return Err("no tables".into()) };
         let framed = FramedPeers::new(
             &tls,

@@ -11,9 +11,9 @@ use cryptorun_lab::demo::{DemoOptions, Lab, tiers};
 use cryptorun_platform::clock::{Clock, SystemClock};
 use cryptorun_platform::disk::RealDisk;
 use cryptorun_platform::segments::{Driver, Owner};
-use cryptorun_worker::events::{EventLog, EventLogError, EventLogSettings};
 use cryptorun_worker::ingest::feed::{FeedEvent, Via};
 use cryptorun_worker::ingest::model::{Side, Source, Trade, VenueId};
+use cryptorun_worker::storage::event_log::{EventLog, EventLogError, EventLogSettings};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -121,7 +121,9 @@ fn open(folder: &Path) -> Result<EventLog, EventLogError> {
     Ok(queue)
 }
 
-fn read_all(consumer: &mut cryptorun_worker::events::Consumer) -> Result<usize, EventLogError> {
+fn read_all(
+    consumer: &mut cryptorun_worker::storage::event_log::Consumer,
+) -> Result<usize, EventLogError> {
     let mut count = 0;
     loop {
         let events = consumer.poll(READ_BYTES)?;

@@ -1,7 +1,7 @@
 //! What a part of the product has to show to be crashed.
 
 use cryptorun_platform::disk::SimDisk;
-use cryptorun_worker::validation::Findings;
+use cryptorun_worker::storage::findings::Findings;
 use std::future::Future;
 
 /// Something that keeps what it was given.

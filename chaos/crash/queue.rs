@@ -6,11 +6,11 @@ use cryptorun_platform::clock::ManualClock;
 use cryptorun_platform::disk::{Keep, SimDisk};
 use cryptorun_platform::segments::{Driver, Owner};
 use cryptorun_platform::spawn::TokioSpawn;
-use cryptorun_worker::events::{
-    Consumer, EventLog, EventLogError, EventLogSettings, LoggedEvent, MakeDriver,
-};
 use cryptorun_worker::ingest::feed::{FeedEvent, Gap, Via};
 use cryptorun_worker::ingest::model::{IdRange, Side, Source, Symbol, Trade, VenueId};
+use cryptorun_worker::storage::event_log::{
+    Consumer, EventLog, EventLogError, EventLogSettings, LoggedEvent, MakeDriver,
+};
 use std::sync::Arc;
 use std::time::Duration;
 

@@ -13,13 +13,15 @@ use cryptorun_platform::disk::{Keep, SimDisk};
 use cryptorun_platform::random::SeededRandom;
 use cryptorun_platform::segments::{Driver, Owner};
 use cryptorun_platform::spawn::TokioSpawn;
-use cryptorun_worker::fenced_log::fence::{LeaseCheck, OpenError, Sink, SinkError, SinkLocation};
-use cryptorun_worker::fenced_log::record::{Header, Kind, position_after};
-use cryptorun_worker::fenced_log::store::Store as _;
 use cryptorun_worker::ingest::model::{Source, Symbol, VenueId};
-use cryptorun_worker::warm::batch::{self, Batch};
-use cryptorun_worker::warm::candle::{Candle, CandleState};
-use cryptorun_worker::warm::candles::Candles;
+use cryptorun_worker::storage::fenced_log::fence::{
+    LeaseCheck, OpenError, Sink, SinkError, SinkLocation,
+};
+use cryptorun_worker::storage::fenced_log::record::{Header, Kind, position_after};
+use cryptorun_worker::storage::fenced_log::store::Store as _;
+use cryptorun_worker::tiers::warm::batch::{self, Batch};
+use cryptorun_worker::tiers::warm::candle::{Candle, CandleState};
+use cryptorun_worker::tiers::warm::candles::Candles;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};

@@ -13,7 +13,7 @@ fn all() -> impl Iterator<Item = (&'static str, Decoder)> {
     let lists = [
         cryptorun_platform::decoders::ALL,
         cryptorun_raft::decoders::ALL,
-        cryptorun_worker::decoders::ALL,
+        cryptorun_worker::app::decoders::ALL,
         cryptorun_control::decoders::ALL,
         cryptorun_cli::decoders::ALL,
     ];

@@ -4,7 +4,7 @@
 use super::{Event, Invariant, Once};
 use cryptorun_core::model::scope::{Epoch, ScopeId};
 use cryptorun_core::types::token::Token;
-use cryptorun_worker::fenced_log::fence::SinkView;
+use cryptorun_worker::storage::fenced_log::fence::SinkView;
 use std::collections::BTreeMap;
 use std::time::Duration;
 

@@ -8,8 +8,8 @@ use cryptorun_archive::scan::Selection;
 use cryptorun_core::types::time::WallTime;
 use cryptorun_worker::ingest::ids::IdSet;
 use cryptorun_worker::ingest::model::Source;
-use cryptorun_worker::read::candles::CandleReader;
-use cryptorun_worker::read::{factors, minutes};
+use cryptorun_worker::query::candles::CandleReader;
+use cryptorun_worker::query::{factors, minutes};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// What readers are told about one source.

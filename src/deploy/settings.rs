@@ -6,7 +6,7 @@ use super::file::{APP, Deployment, HostEntry};
 use super::state::State;
 use cryptorun_control::settings::{cluster_of, node_of, read_sources, sources_beside};
 use cryptorun_platform::settings::{Problems, Reader, SettingsError};
-use cryptorun_worker::settings::worker_of;
+use cryptorun_worker::app::settings::worker_of;
 use serde_json::json;
 use serde_yaml_ng::{Mapping, Value};
 use std::net::IpAddr;

@@ -3,7 +3,11 @@
 //! Trade de-duplication, gap detection and "which ids is this candle made of" are the same set
 //! arithmetic; this is the one place that does it. Intervals never touch or overlap.
 
+use crate::model::Source;
 use std::collections::BTreeMap;
+
+/// The trade ids of each source.
+pub type SourceIds = BTreeMap<Source, IdSet>;
 
 use serde::{Deserialize, Serialize};
 

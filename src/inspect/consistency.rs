@@ -5,7 +5,7 @@ use cryptorun_cli::doctor::{Finding, Probe};
 use cryptorun_control::settings::NodeSettings;
 use cryptorun_core::model::config::ClusterConfig;
 use cryptorun_core::model::scope::{ScopeId, Tier};
-use cryptorun_worker::settings::WorkerSettings;
+use cryptorun_worker::app::settings::WorkerSettings;
 use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
 
@@ -138,7 +138,7 @@ fn symbol_lists<P: AsRef<Path>>(
     let is_replicated = |id| {
         all.cluster.as_ref().is_some_and(|(_, cluster)| cluster.market.scopes.contains_key(id))
     };
-    let differs = |(id, own): (_, &cryptorun_worker::settings::DeclaredScope)| {
+    let differs = |(id, own): (_, &cryptorun_worker::app::settings::DeclaredScope)| {
         let (own, theirs) =
             (own.listing.as_ref()?, b.declared.as_ref()?.get(id)?.listing.as_ref()?);
         let symbols = own.symbols.symmetric_difference(&theirs.symbols).map(ToString::to_string);

@@ -7,7 +7,7 @@ use cryptorun_core::wire::{ScopeStatus, WhoAmI};
 use cryptorun_platform::clock::{Clock, SystemClock};
 use cryptorun_platform::https::{HttpsClient, Request};
 use cryptorun_platform::tls::{Expect, Protocol, TlsStore, error_chain};
-use cryptorun_worker::settings::WorkerSettings;
+use cryptorun_worker::app::settings::WorkerSettings;
 use futures_util::future::join_all;
 use serde::de::DeserializeOwned;
 use std::path::Path;

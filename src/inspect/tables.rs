@@ -1,9 +1,9 @@
 //! Checks what a worker needs to store its history tables.
 
 use cryptorun_cli::doctor::{Finding, Probe};
-use cryptorun_worker::cold::bucket::Credentials;
-use cryptorun_worker::cold::sharing::group_id;
-use cryptorun_worker::settings::WorkerSettings;
+use cryptorun_worker::app::settings::WorkerSettings;
+use cryptorun_worker::tiers::cold::bucket::Credentials;
+use cryptorun_worker::tiers::cold::sharing::group_id;
 use std::path::Path;
 
 pub(super) async fn check(worker: &WorkerSettings) -> Option<Finding> {

@@ -2,10 +2,10 @@
 
 use cryptorun_cli::doctor::{Finding, Probe};
 use cryptorun_platform::Platform;
-use cryptorun_worker::assignment::KnownAssignment;
+use cryptorun_worker::app::assignment::KnownAssignment;
+use cryptorun_worker::app::settings::WorkerSettings;
 use cryptorun_worker::ingest::settings::VenueSettings;
-use cryptorun_worker::settings::WorkerSettings;
-use cryptorun_worker::venues::{NetworkVenues, OpenedVenue, Venues};
+use cryptorun_worker::tiers::venues::{NetworkVenues, OpenedVenue, Venues};
 use futures_util::future::join_all;
 use std::time::Duration;
 use tokio::sync::mpsc;

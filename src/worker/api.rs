@@ -16,11 +16,11 @@ mod routes;
 mod stream;
 mod warm;
 
-use crate::assembly::Shared;
-use crate::fenced_log::fence::SinkView;
 use crate::ingest::model::{Source, Symbol, VenueId};
-use crate::scope::handle::{Rows, ScopeHandle};
-use crate::warm::candles::Candles;
+use crate::query::worker_state::Shared;
+use crate::storage::fenced_log::fence::SinkView;
+use crate::tiers::handle::{Rows, ScopeHandle};
+use crate::tiers::warm::candles::Candles;
 use axum::extract::rejection::QueryRejection;
 use axum::extract::{Query, State};
 use axum::http::Uri;

@@ -8,18 +8,20 @@
 //!  1. nothing is applied, served as a tail or written before the epochs known are acknowledged;
 //!  2. a restrictive directive interrupts whatever waits; `Primary` alone allows nothing.
 
-pub mod handle;
+pub mod conflict;
+pub mod job;
 pub mod primary_writer;
+pub mod refill;
 pub mod scrubber;
 pub mod tier;
-pub mod tier_store;
+pub mod validation;
 
-use crate::fenced_log::fence::Sink;
-use crate::fenced_log::record::Kind;
 use crate::replication::follower::{Blobs, Follower, Step};
 use crate::replication::peers::Regions;
 use crate::scope::primary_writer::{EpochEnd, PrimaryWriter};
 use crate::scope::tier::{Tier, next_input, take_input};
+use crate::storage::fenced_log::fence::Sink;
+use crate::storage::fenced_log::record::Kind;
 use cryptorun_client::session::client::{ReleaseOutcome, SessionClient};
 use cryptorun_client::session::state::SessionState;
 use cryptorun_core::controller::directive::{Directive, HandOver, Want};
@@ -205,7 +207,7 @@ impl<T: Tier> ScopeWorker<T> {
                 }
             }
             // A seal above the last grant is on: the directive says what to do about it.
-            Err(crate::fenced_log::fence::SinkError::Fenced { .. }) => {}
+            Err(crate::storage::fenced_log::fence::SinkError::Fenced { .. }) => {}
             Err(error) => {
                 tracing::error!(scope = %directive.scope, %error, "epochs not acknowledged");
                 self.unacknowledged = Some(error.to_string());

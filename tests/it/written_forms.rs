@@ -4,7 +4,7 @@
 use crate::site::{EAST, Site};
 use cryptorun_control::settings::{cluster_of, node_of, sources_of};
 use cryptorun_platform::settings::{Problems, Reader};
-use cryptorun_worker::settings::worker_of;
+use cryptorun_worker::app::settings::worker_of;
 use serde_yaml_ng::{Mapping, Value};
 use std::path::Path;
 

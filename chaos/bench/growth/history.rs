@@ -19,19 +19,19 @@ use cryptorun_platform::Platform;
 use cryptorun_platform::clock::{Clock, SystemClock};
 use cryptorun_platform::net::NoPeers;
 use cryptorun_platform::segments::{Driver, Owner};
-use cryptorun_worker::cold::TRADES;
-use cryptorun_worker::cold::copier::Copier;
-use cryptorun_worker::cold::folder::Folder;
-use cryptorun_worker::cold::versions::{Entry, Versions};
-use cryptorun_worker::cold::writer::TableWriter;
-use cryptorun_worker::events::{EventLog, EventLogSettings};
-use cryptorun_worker::fenced_log::fence::Sink;
-use cryptorun_worker::fenced_log::record::{Header, Kind, Record};
 use cryptorun_worker::ingest::feed::{FeedEvent, Via};
 use cryptorun_worker::ingest::model::{Side, Source, Trade, VenueId};
 use cryptorun_worker::replication::peers::Regions;
 use cryptorun_worker::scope::tier::{EventReader as _, PendingWrite, Tier as _};
-use cryptorun_worker::scope::tier_store::{self, TierStore};
+use cryptorun_worker::storage::event_log::{EventLog, EventLogSettings};
+use cryptorun_worker::storage::fenced_log::fence::Sink;
+use cryptorun_worker::storage::fenced_log::record::{Header, Kind, Record};
+use cryptorun_worker::tiers::cold::TRADES;
+use cryptorun_worker::tiers::cold::copier::Copier;
+use cryptorun_worker::tiers::cold::folder::Folder;
+use cryptorun_worker::tiers::cold::versions::{Entry, Versions};
+use cryptorun_worker::tiers::cold::writer::TableWriter;
+use cryptorun_worker::tiers::store::{self, TierStore};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fmt::Display;
@@ -202,7 +202,7 @@ async fn fill(folder: &Path, days: u64) -> Result<(), BenchError> {
 fn open(folder: &Path) -> Result<(Sink, Versions, Arc<Folder>), BenchError> {
     let platform = Platform::real(folder.to_owned());
     let region = RegionName::from("us-east-1");
-    let opened = tier_store::open(&platform, folder, None, &scope(), &region, Owner::new(1, 1));
+    let opened = store::open(&platform, folder, None, &scope(), &region, Owner::new(1, 1));
     match opened.map_err(|error| cannot(&error))? {
         (sink, TierStore::Tables(versions, tables)) => Ok((sink, versions, tables)),
         _ => Err(cannot(&"there are none")),

@@ -1,8 +1,8 @@
 //! Tables of history as this region has them, and the repair of their files.
 
 use super::{Api, Refusal, Rows, ScopeHandle, problem};
-use crate::cold::import::BatchImportError;
-use crate::cold::replica::{Inventory, ReplicaError, ScanOptions, TableReplica};
+use crate::tiers::cold::import::BatchImportError;
+use crate::tiers::cold::replica::{Inventory, ReplicaError, ScanOptions, TableReplica};
 use axum::Json;
 use axum::extract::{ConnectInfo, Query, State};
 use axum::response::{IntoResponse, Response};

@@ -1,7 +1,7 @@
 //! Coverage, validation results, conflicts and service levels of this region.
 
 use super::{Api, Refusal, problem};
-use crate::coverage::Conflict;
+use crate::scope::conflict::Conflict;
 use axum::Json;
 use axum::extract::{ConnectInfo, State};
 use cryptorun_core::model::checks::CheckStatus;

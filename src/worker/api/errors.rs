@@ -1,6 +1,6 @@
 //! Error responses in RFC 9457 format.
 
-use crate::access::Denied;
+use crate::replication::access::Denied;
 use axum::Json;
 use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};

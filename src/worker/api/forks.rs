@@ -1,11 +1,11 @@
 //! The routes that show a sink's forks and journal.
 
 use super::{Api, Refusal, Rows, ScopeQuery, problem, warm};
-use crate::cold::{TRADES, writer};
-use crate::fenced_log::store::StoreError;
 use crate::replication::forks;
-use crate::warm::candle::{Candle, CandleState};
-use crate::warm::reconcile::{self, Minute};
+use crate::storage::fenced_log::store::StoreError;
+use crate::tiers::cold::{TRADES, writer};
+use crate::tiers::warm::candle::{Candle, CandleState};
+use crate::tiers::warm::reconcile::{self, Minute};
 use axum::Json;
 use axum::extract::{ConnectInfo, Query, State};
 use axum::response::{IntoResponse, Response};

@@ -1,7 +1,7 @@
 //! The routes for load balancers and Prometheus.
 
 use super::{Api, Refusal, ScopeQuery, problem};
-use crate::access::Denied;
+use crate::replication::access::Denied;
 use axum::extract::{ConnectInfo, Query, Request, State};
 use axum::http::{StatusCode, header};
 use axum::middleware::Next;

@@ -1,12 +1,12 @@
 //! Trades and quotes as this region has them, whoever heard them.
 
 use super::{Api, ROWS, ROWS_MAX, Refusal, asked, problem, source};
-use crate::hot::{
+use crate::ingest::decimal::render;
+use crate::ingest::model::{IdRange, Level, Source, Symbol, VenueId};
+use crate::tiers::hot::{
     self, CompareProgress, Comparison, ReceivedTrade, SourcedQuote, StreamView, Traffic,
     UNCERTAIN_US,
 };
-use crate::ingest::decimal::render;
-use crate::ingest::model::{IdRange, Level, Source, Symbol, VenueId};
 use axum::Json;
 use axum::extract::rejection::QueryRejection;
 use axum::extract::{ConnectInfo, Query, State};

@@ -2,7 +2,7 @@
 
 use super::cold::{record, tables_of, written_here};
 use super::{Api, Refusal, asked, problem};
-use crate::cold::import::{BatchImportError, ImportBatch, Work};
+use crate::tiers::cold::import::{BatchImportError, ImportBatch, Work};
 use axum::Json;
 use axum::extract::rejection::QueryRejection;
 use axum::extract::{ConnectInfo, Query, State};

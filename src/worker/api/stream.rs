@@ -5,9 +5,9 @@
 
 use super::hot::{TradesQuery, known, quote, row};
 use super::{Api, Refusal, asked, source};
-use crate::hot::{Changes, ReceivedTrade};
 use crate::ingest::ids::IdSet;
 use crate::ingest::model::{IdRange, Source};
+use crate::tiers::hot::{Changes, ReceivedTrade};
 use axum::extract::rejection::QueryRejection;
 use axum::extract::{ConnectInfo, Query, State};
 use axum::http::HeaderMap;

@@ -4,11 +4,11 @@ mod retention;
 
 use super::warm::unknown_symbol;
 use super::*;
-use crate::access::tests::{directive, id, table};
-use crate::assembly::testkit::{Lab, cold};
+use crate::app::assembly::testkit::{Lab, cold};
 use crate::ingest::feed::{FeedEvent, Via};
 use crate::ingest::test_util::trade;
-use crate::warm::batch::tests::row;
+use crate::replication::access::tests::{directive, id, table};
+use crate::tiers::warm::batch::tests::row;
 use axum::body::Body;
 use axum::extract::ConnectInfo;
 use axum::http::StatusCode;

@@ -1,13 +1,13 @@
 //! Candles as this region has them.
 
 use super::{Api, ROWS, ROWS_MAX, Refusal, Rows, ScopeQuery, WAIT_MAX, asked, problem, source};
-use crate::fenced_log::fence::Sink;
 use crate::ingest::decimal::render;
 use crate::ingest::model::{Source, Symbol};
-use crate::read::minutes::{self, ServedMinutes};
-use crate::warm::batch::state_word;
-use crate::warm::candle::Candle;
-use crate::warm::store::Digest;
+use crate::query::minutes::{self, ServedMinutes};
+use crate::storage::fenced_log::fence::Sink;
+use crate::tiers::warm::batch::state_word;
+use crate::tiers::warm::candle::Candle;
+use crate::tiers::warm::store::Digest;
 use axum::Json;
 use axum::extract::rejection::QueryRejection;
 use axum::extract::{ConnectInfo, Query, State};

@@ -1,8 +1,8 @@
 //! Copies of rows that other regions are reading. Each holds the state of one moment, so it ends soon after
 //! nobody asks for more.
 
-use crate::fenced_log::fence::{RowsCopy, Sink, SinkError};
 use crate::replication::protocol::RowsHead;
+use crate::storage::fenced_log::fence::{RowsCopy, Sink, SinkError};
 use cryptorun_platform::clock::BootTime;
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};

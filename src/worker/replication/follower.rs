@@ -5,13 +5,13 @@
 //! so a batch travels in half a round trip. What arrives is checked by the sink against the epochs
 //! that the cluster committed; who it came from does not matter.
 
-use crate::fenced_log::fence::{Sink, SinkError};
-use crate::fenced_log::log::ChainError;
-use crate::fenced_log::record::{self, Kind};
 use crate::replication::peers::Regions;
 use crate::replication::protocol::{
     self, FETCH, FetchRequest, ROWS, RowsRequest, TAIL, TailRequest,
 };
+use crate::storage::fenced_log::fence::{Sink, SinkError};
+use crate::storage::fenced_log::log::ChainError;
+use crate::storage::fenced_log::record::{self, Kind};
 use async_trait::async_trait;
 use bytes::Bytes;
 use cryptorun_core::controller::directive::Directive;

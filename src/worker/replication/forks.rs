@@ -1,9 +1,9 @@
 //! What was cut off in each region that keeps a scope, for whoever takes it back in.
 
-use crate::fenced_log::fence::Sink;
-use crate::fenced_log::record::decode_header;
 use crate::replication::peers::Regions;
 use crate::replication::protocol::{self, FORKS, ForksRequest};
+use crate::storage::fenced_log::fence::Sink;
+use crate::storage::fenced_log::record::decode_header;
 use bytes::Bytes;
 use cryptorun_core::model::reconcile::{Forks, digest};
 use cryptorun_core::model::scope::ScopeId;

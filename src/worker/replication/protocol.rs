@@ -6,7 +6,7 @@
 //! records which are gone everywhere). Files that records name come in streams (`cold/transfer.rs`).
 //! Questions and the heads of answers are JSON, records follow as they are hashed.
 
-use crate::fenced_log::record::{Header, Record, decode_header};
+use crate::storage::fenced_log::record::{Header, Record, decode_header};
 use bytes::Bytes;
 use cryptorun_core::model::scope::ScopeId;
 use cryptorun_core::types::position::Position;

@@ -3,19 +3,19 @@
 //! Only regions that the cluster names as keeping the scope are answered, and only while it does;
 //! where its data may not leave a region, no other is, whoever is named. A tail is served by a sealed sink alone.
 
-use crate::access::Access;
-use crate::cold::copier::Copier;
-use crate::cold::transfer::{FILES, FilesRequest, Part};
-use crate::coverage::Coverage;
-use crate::fenced_log::fence::{Sink, SinkError, SinkView};
-use crate::hot::{Hot, message};
+use crate::replication::access::Access;
 use crate::replication::copies::Copies;
 use crate::replication::protocol::{
     self, ANSWER_BYTES_MAX, COMPARE_ROWS, COVERAGE, FACTS, FETCH, FORKS, FetchRequest,
     ForksRequest, PING, POSITION, PositionRequest, ROWS, RowsRequest, SinkHead, TAIL, TRADES,
     TailRequest, WAIT_MS_MAX,
 };
-use crate::validation::Validator;
+use crate::scope::validation::Validator;
+use crate::storage::fenced_log::fence::{Sink, SinkError, SinkView};
+use crate::tiers::cold::copier::Copier;
+use crate::tiers::cold::transfer::{FILES, FilesRequest, Part};
+use crate::tiers::coverage::Coverage;
+use crate::tiers::hot::{Hot, message};
 use async_trait::async_trait;
 use bytes::Bytes;
 use cryptorun_client::session::state::SessionState;

@@ -13,10 +13,10 @@
 //! Deliberately absent: what the rows are; `tier.rs` says what is asked for them.
 //! Next: `scope.rs` for how an epoch begins.
 
-use crate::fenced_log::fence::SinkError;
-use crate::fenced_log::record::{Header, Kind, Record};
 use crate::scope::tier::{ForkMergeResult, PendingWrite, Tier, TierError, next_input, take_input};
 use crate::scope::{ScopeParts, Status};
+use crate::storage::fenced_log::fence::SinkError;
+use crate::storage::fenced_log::record::{Header, Kind, Record};
 use cryptorun_client::session::client::ReleaseOutcome;
 use cryptorun_client::session::state::ClockState;
 use cryptorun_core::controller::directive::{Directive, HandOver, Want};

@@ -3,11 +3,13 @@
 //! A store is repaired from its own rows if they allow it. Otherwise it is rebuilt from the log, from another region,
 //! or, if no other region keeps the scope, from the rows that can still be read.
 
-use crate::fenced_log::fence::{Sink, SinkError};
-use crate::fenced_log::store::StoreFault;
 use crate::ingest::pace::doubled;
 use crate::replication::protocol::{self, ROWS, RowsRequest};
-use crate::validation::{LOCAL_SCRUB_EVERY, Others, StoredPart, Validator, rest_for};
+use crate::scope::validation::{Others, Validator};
+use crate::storage::fenced_log::fence::{Sink, SinkError};
+use crate::storage::fenced_log::store::StoreFault;
+use crate::storage::findings::StoredPart;
+use crate::storage::scrub_pace::{LOCAL_SCRUB_EVERY, rest_for};
 use cryptorun_core::types::region::RegionName;
 use cryptorun_platform::boxed;
 use cryptorun_platform::clock::Clock;

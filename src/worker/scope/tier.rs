@@ -1,11 +1,11 @@
 //! What a tier adds to a scope: the rows that are written while its lease is held here, and what it does with
 //! its input while it is not.
 
-use crate::coverage::Refill;
-use crate::events::LoggedEvent;
-use crate::fenced_log::fence::SinkError;
-use crate::fenced_log::proofs::Proofs;
 use crate::scope::ScopeParts;
+use crate::scope::refill::Refill;
+use crate::storage::event_log::LoggedEvent;
+use crate::storage::fenced_log::fence::SinkError;
+use crate::storage::fenced_log::proofs::Proofs;
 use async_trait::async_trait;
 use cryptorun_core::model::reconcile::Fates;
 use cryptorun_core::types::position::Hash;

@@ -3,13 +3,13 @@
 //! The first request starts a task that recomputes them after every change. It ends when nobody asks any more.
 
 use super::{Api, Refusal, Scopes, asked, encoder, problem, query, with_origin};
-use crate::cold::settled;
 use crate::lock;
-use crate::read::candles::CandleReader;
-use crate::read::factors::Factors;
-use crate::read::history::History;
-use crate::read::timelines::Summary;
-use crate::read::{self, ReadError};
+use crate::query::ReadError;
+use crate::query::candles::CandleReader;
+use crate::query::factors::{self, Factors};
+use crate::query::history::History;
+use crate::query::timelines::Summary;
+use crate::tiers::cold::settled;
 use axum::extract::rejection::QueryRejection;
 use axum::extract::{ConnectInfo, Query, State};
 use axum::response::Response;
@@ -216,8 +216,7 @@ impl Api {
             position: reader.position,
             ..self.origin(scopes, history.as_ref(), Summary::default())
         };
-        let (rows, reader) =
-            self.offload(move || Ok((read::factors::latest(&reader)?, reader))).await?;
+        let (rows, reader) = self.offload(move || Ok((factors::latest(&reader)?, reader))).await?;
         Ok(Snapshot { origin, reader, history, rows })
     }
 }

@@ -1,11 +1,11 @@
 //! What the routes say about completeness and age, compared with the venue's own list.
 
 use super::*;
-use crate::assembly::testkit::{REGIONS, START_MS, WEST, source, warm};
-use crate::cold::import::{ImportBatch, Work};
-use crate::cold::writer;
+use crate::app::assembly::testkit::{REGIONS, START_MS, WEST, source, warm};
 use crate::ingest::ids::IdSet;
 use crate::ingest::model::Trade;
+use crate::tiers::cold::import::{ImportBatch, Work};
+use crate::tiers::cold::writer;
 use cryptorun_archive::import::batch::import_id;
 use cryptorun_archive::responses::{DataCandle, DataCandles, DataFactors, DataTrades};
 use cryptorun_archive::version::ImportNote;

@@ -2,7 +2,7 @@
 
 use super::quality::{candles, get, history, import};
 use super::*;
-use crate::assembly::testkit::{REGIONS, START_MS, WEST, source, warm};
+use crate::app::assembly::testkit::{REGIONS, START_MS, WEST, source, warm};
 use cryptorun_archive::responses::{DataCandles, DataTrades};
 use cryptorun_core::model::checks::Check;
 use cryptorun_core::types::quality::Quality;

@@ -5,15 +5,15 @@
 
 use super::cursor::{Progress, RecordMark};
 use super::{Api, Step, reset};
-use crate::cold::closed::closed_to;
-use crate::fenced_log::proofs::{Proof, Proofs};
-use crate::fenced_log::store::{Store, StoreError};
 use crate::ingest::model::Source;
-use crate::read::ReadError;
-use crate::read::candles::selects;
-use crate::warm::batch::Batch;
-use crate::warm::candle::CandleState;
-use crate::warm::store::CandleStore;
+use crate::query::ReadError;
+use crate::query::candles::selects;
+use crate::storage::fenced_log::proofs::{Proof, Proofs};
+use crate::storage::fenced_log::store::{Store, StoreError};
+use crate::tiers::cold::closed::closed_to;
+use crate::tiers::warm::batch::Batch;
+use crate::tiers::warm::candle::CandleState;
+use crate::tiers::warm::store::CandleStore;
 use axum::response::sse::Event;
 use cryptorun_archive::export::text::{TimeWriter, json_row};
 use cryptorun_archive::intervals::Interval;

@@ -2,11 +2,11 @@
 
 use super::cursor::{Progress, TradeMark};
 use super::{Api, Step, reset};
-use crate::cold::writer::row;
-use crate::events::{LoggedTrade, Tail};
 use crate::ingest::ids::IdSet;
 use crate::ingest::model::Source;
-use crate::read::candles::selects;
+use crate::query::candles::selects;
+use crate::storage::event_log::{LoggedTrade, Tail};
+use crate::tiers::cold::writer::row;
 use axum::response::sse::Event;
 use cryptorun_archive::export::text::{TimeWriter, json_row};
 use cryptorun_archive::scan::Selection;

@@ -1,0 +1,10 @@
+//! The worker as a program: its settings, assembly, reports, metrics and backups.
+
+pub mod assembly;
+pub mod assignment;
+pub mod backup;
+pub mod decoders;
+pub(crate) mod metrics;
+pub mod report;
+pub mod run;
+pub mod settings;

@@ -1,0 +1,368 @@
+//! Puts a worker together from its settings and an [`Environment`], for the real process and for the simulator.
+//!
+//! Next: `warm.rs`, `cold.rs` and `hot/scope.rs` for each tier's constructor, `assembly/running.rs` for the tasks.
+
+mod running;
+#[cfg(test)]
+pub(crate) mod testkit;
+
+pub use running::Running;
+
+use crate::app::report::Sources;
+use crate::app::run::StartError;
+use crate::app::settings::WorkerSettings;
+use crate::ingest::feed::FeedEvent;
+use crate::ingest::history::{Histories, History};
+use crate::ingest::progress;
+use crate::ingest::session::EVENTS_MAX;
+use crate::ingest::settings::VenueSettings;
+use crate::query::worker_state::Shared;
+use crate::replication::access::{self, Access};
+use crate::replication::peers::{Locate, Regions};
+use crate::replication::server::DataService;
+use crate::scope::job::{Job, job};
+use crate::scope::scrubber::Scrubber;
+use crate::scope::validation::{CheckResults, Schedule};
+use crate::storage::event_log::{self, EventLog, EventLogSettings};
+use crate::storage::fenced_log::fence::Sink;
+use crate::storage::removed_scopes;
+use crate::tiers::context::{AssembledScope, ScopeContext};
+use crate::tiers::coverage::log_scrubber::EventLogScrubber;
+use crate::tiers::coverage::{Coverage, CoverageParts};
+use crate::tiers::handle::{Rows, ScopeHandle};
+use crate::tiers::hot::stand_in::StandIn;
+use crate::tiers::hot::{self, Hot, HotParts};
+use crate::tiers::store::{self, StoreOptions, TierStore};
+use crate::tiers::venues::{OpenedVenue, Venues};
+use crate::tiers::{cold, warm};
+use cryptorun_client::session::client::{Participant, SessionClient};
+use cryptorun_client::session::control::Caller;
+use cryptorun_client::session::state::SessionState;
+use cryptorun_core::model::checks::Check;
+use cryptorun_core::model::config::CLUSTER_VERSION_MIN;
+use cryptorun_core::model::scope::{ScopeId, Tier};
+use cryptorun_core::model::trade_comparison::ComparedTrades;
+use cryptorun_platform::Platform;
+use cryptorun_platform::disk::SpaceWatch;
+use cryptorun_platform::metrics::Metrics;
+use cryptorun_platform::net::Peers;
+use std::collections::BTreeMap;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+use tokio::sync::{mpsc, watch};
+
+/// The event log's folder.
+const QUEUE: &str = "queue";
+/// Whoever waits for the cluster for longer says so.
+const SAY_AFTER: Duration = Duration::from_secs(10);
+/// How long a venue without trades in the log waits to learn from another region whether it has restarted its ids.
+const BRIEFING_MAX: Duration = Duration::from_secs(2);
+/// Batches between two scheduled validations: five minutes with the shipped interval.
+const VALIDATE_EVERY_BATCHES: u32 = 15;
+
+/// How a worker reaches everything outside its [`Platform`].
+pub struct Environment {
+    /// The worker's id, as in its certificate.
+    pub id: String,
+    /// Tells this process from a copy of it.
+    pub instance: u32,
+    pub stores: StoreOptions,
+    pub peers: Arc<dyn Peers>,
+    pub locate: Locate,
+    pub control: Caller,
+    pub venues: Arc<dyn Venues>,
+    pub metrics: Metrics,
+}
+
+/// A worker that is put together; [`Worker::start`] runs it.
+pub struct Worker {
+    pub shared: Shared,
+    #[cfg(test)]
+    reporter: Arc<Sources>,
+    scopes: Vec<Job>,
+    /// Stopped together with the scopes, by name.
+    jobs: Vec<(&'static str, Job)>,
+    inputs: Option<(mpsc::Receiver<FeedEvent>, mpsc::UnboundedReceiver<ComparedTrades>)>,
+}
+
+impl Worker {
+    /// Opens what is on the disk and connects the parts. Blocks.
+    ///
+    /// # Errors
+    /// Stored data is unusable, or a venue's settings are.
+    pub fn open(
+        settings: &WorkerSettings,
+        platform: &Platform,
+        environment: Environment,
+    ) -> Result<Self, StartError> {
+        let Environment { id, instance, stores, peers, locate, control, venues, metrics } =
+            environment;
+        let (region, clock) = (&settings.region, &platform.clock);
+        let space = SpaceWatch::new(Arc::clone(clock));
+        let platform =
+            &Platform { disk: space.watch(Arc::clone(&platform.disk)), ..platform.clone() };
+        let log = open_log(settings, platform, &stores)?;
+        let mut opened: BTreeMap<ScopeId, (Sink, TierStore)> = BTreeMap::new();
+        for scope in settings.scopes.keys() {
+            opened.insert(scope.clone(), store::open_with(platform, &stores, scope, region)?);
+        }
+        let session = SessionState::new(Arc::clone(clock));
+        match access::kept(&*platform.disk) {
+            Ok(people) => people.into_iter().for_each(|people| session.set_people(people)),
+            Err(error) => {
+                tracing::warn!(%error, "cannot read the saved user table; the cluster sends it again")
+            }
+        }
+        let overrides = settings.peers.iter().map(|(name, at)| (name.clone(), at.data.clone()));
+        let regions = Regions::new(peers, Arc::clone(clock), overrides.collect(), locate);
+        let homes =
+            settings.scopes.iter().filter_map(|(id, it)| Some((id.clone(), it.residency.clone()?)));
+        let access = Access::new(Arc::clone(&session), region.clone(), homes.collect());
+
+        let (events, received) = mpsc::channel(EVENTS_MAX);
+        let mut feeds = Vec::new();
+        for venue in &settings.venues {
+            let opened = venues.open(venue, &log.resume(venue.venue), events.clone());
+            feeds.push((venue, opened.map_err(StartError::Venue)?));
+        }
+        let connected = || feeds.iter().filter(|(venue, _)| venue.connects);
+        let history = connected().map(|(venue, opened)| (venue.venue, Arc::clone(&opened.history)));
+        let history: Arc<dyn History> = Arc::new(Histories(history.collect()));
+        let reporter = Arc::new(Sources {
+            clock: Arc::clone(clock),
+            spawn: Arc::clone(&platform.spawn),
+            session: Arc::clone(&session),
+            regions: Arc::clone(&regions),
+            queue: log.clone(),
+            scopes: OnceLock::new(),
+            feeds: connected()
+                .map(|(venue, it)| (venue.venue.to_string(), it.feed.report.clone()))
+                .collect(),
+            proving: Arc::default(),
+            space,
+        });
+        let addresses = settings.addresses();
+        let client = SessionClient::new(
+            platform.clone(),
+            control,
+            Arc::clone(&session),
+            reporter.clone(),
+            Participant::Worker { addresses, instance },
+        );
+        let (compared, comparisons) = mpsc::unbounded_channel();
+        let hot = HotParts {
+            region: region.clone(),
+            platform: platform.clone(),
+            regions: Arc::clone(&regions),
+            session: Arc::clone(&session),
+            access: Arc::clone(&access),
+            scopes: settings
+                .scopes
+                .iter()
+                .map(|(id, it)| (id.clone(), it.sources.clone()))
+                .collect(),
+            feeds: feeds.iter().map(|(venue, opened)| (venue.venue, opened.feed.clone())).collect(),
+            symbol_map: Arc::clone(&settings.symbol_map),
+            history: Arc::clone(&history),
+            compare_every: settings.compare_every,
+            conflicts: settings.replication.conflicts.clone(),
+            compared,
+        };
+        let hot = Hot::open(hot, &log)?;
+
+        let (mut scopes, mut jobs) = (Vec::new(), Vec::new());
+        let (mut handles, mut covered) = (BTreeMap::new(), BTreeMap::new());
+        for ((id, (sink, store)), own) in opened.iter().zip(settings.scopes.values()) {
+            let context = ScopeContext {
+                settings,
+                platform,
+                id,
+                sources: &own.sources,
+                sink,
+                session: &session,
+                client: &client,
+                regions: &regions,
+                log: &log,
+                hot: &hot,
+                history: &history,
+                status: watch::Sender::default(),
+                results: CheckResults::new(id.clone(), region.clone(), metrics.clone()),
+            };
+            let AssembledScope { scope, rows, validator, coverage, jobs: more } = match store {
+                TierStore::Feed => hot::scope::assemble(&context),
+                TierStore::Candles(candles) => warm::assemble(&context, candles)?,
+                TierStore::Tables(versions, folder) => {
+                    cold::assemble(&context, versions, folder, &opened)?
+                }
+            };
+            scopes.push(scope);
+            jobs.extend(more);
+            covered.extend(coverage.map(|coverage| (id.clone(), coverage)));
+            jobs.extend(validator.clone().map(|validator| {
+                let schedule = Schedule {
+                    sink: sink.clone(),
+                    validator,
+                    results: Arc::clone(&context.results),
+                    session: Arc::clone(&session),
+                    validate_every: settings.seal_every * VALIDATE_EVERY_BATCHES,
+                    scrub_every: settings.scrub_every,
+                };
+                job("validation", |stop| schedule.run(stop))
+            }));
+            let scrubber = Scrubber {
+                sink: sink.clone(),
+                others: context.others(),
+                validator: validator.clone(),
+                clock: Arc::clone(clock),
+                scrub_every: settings.scrub_every,
+            };
+            jobs.push(job("scrub", |stop| scrubber.run(stop)));
+            context.results.watch(Check::Storage, sink.findings());
+            let (status, results) = (context.status.subscribe(), context.results);
+            handles.insert(
+                id.clone(),
+                ScopeHandle { sink: sink.clone(), rows, status, results, validator },
+            );
+        }
+        // Checks belong to scopes, and the hot scope stands for the event log.
+        let hot_scope = handles.get(&ScopeId::new(Tier::Hot, region.as_str()));
+        if let Some(handle) = hot_scope.or(handles.values().next()) {
+            handle.results.watch(Check::EventLog, log.findings());
+        }
+        let scrubber = EventLogScrubber {
+            log: log.clone(),
+            ledger: Arc::clone(hot.ledger()),
+            platform: platform.clone(),
+            scrub_every: settings.scrub_every,
+        };
+        jobs.push(job("scrub", |stop| scrubber.run(stop)));
+        let handles = Arc::clone(reporter.scopes.get_or_init(|| Arc::new(handles)));
+        let coverage = Coverage::new(CoverageParts {
+            region: region.clone(),
+            worker: id,
+            platform: platform.clone(),
+            session: Arc::clone(&session),
+            regions: Arc::clone(&regions),
+            hot: Arc::clone(&hot),
+            history,
+            events: events.clone(),
+            scopes: covered,
+        });
+
+        for (venue, opened) in feeds {
+            jobs.extend(venue_jobs(venue, opened, &log, &session, &coverage));
+        }
+        for fanout in settings.fanout.clone() {
+            let (log, hot, metrics) =
+                (log.consumer(fanout.to.name())?, Arc::clone(&hot), metrics.clone());
+            jobs.push(job("fanout", |stop| fanout.run(log, hot, metrics, stop)));
+        }
+        let stand_in =
+            StandIn { hot: Arc::clone(&hot), venues, settings: settings.venues.clone(), events };
+        jobs.push(job("stand-in", |stop| stand_in.run(stop)));
+        let shared = Shared {
+            region: region.clone(),
+            platform: platform.clone(),
+            session,
+            client,
+            access,
+            regions,
+            log,
+            hot,
+            coverage,
+            service_levels: Arc::default(),
+            handles,
+            metrics,
+            lag_thresholds: (
+                settings.replication.active_active_lag,
+                settings.replication.active_passive_lag,
+            ),
+        };
+        crate::app::metrics::export(&shared);
+        Ok(Self {
+            shared,
+            #[cfg(test)]
+            reporter,
+            scopes,
+            jobs,
+            inputs: Some((received, comparisons)),
+        })
+    }
+
+    /// Returns what answers other workers on the data port.
+    pub fn data_service(&self) -> DataService {
+        let Shared { handles, session, access, platform, hot, coverage, .. } = &self.shared;
+        let sinks = handles.iter().map(|(id, handle)| (id.clone(), handle.sink.clone()));
+        let copier = |(id, handle): (&ScopeId, &ScopeHandle)| match &handle.rows {
+            Rows::Tables(replica) => Some((id.clone(), Arc::clone(&replica.copier))),
+            Rows::Candles(_) | Rows::None => None,
+        };
+        let validators =
+            handles.iter().filter_map(|(id, handle)| Some((id.clone(), handle.validator.clone()?)));
+        DataService::new(
+            sinks.collect(),
+            Arc::clone(session),
+            Arc::clone(access),
+            Arc::clone(&platform.clock),
+        )
+        .with_files(handles.iter().filter_map(copier).collect())
+        .with_validators(validators.collect())
+        .with_trades(Arc::clone(hot), Arc::clone(coverage))
+    }
+}
+
+fn open_log(
+    settings: &WorkerSettings,
+    platform: &Platform,
+    stores: &StoreOptions,
+) -> Result<EventLog, StartError> {
+    let log = EventLogSettings {
+        bytes_max: settings.queue_bytes,
+        keep: settings.queue_keep,
+        segment_bytes: stores.segment_bytes.unwrap_or(event_log::SEGMENT_BYTES),
+        ..EventLogSettings::new(QUEUE, stores.owner)
+    };
+    let (clock, disk) = (Arc::clone(&platform.clock), Arc::clone(&platform.disk));
+    let log = EventLog::open(clock, disk, log, Arc::clone(&stores.driver))?;
+    let configured = |name: &str| {
+        let is_scope = name.parse().is_ok_and(|scope| settings.scopes.contains_key(&scope));
+        is_scope || settings.fanout.iter().any(|fanout| fanout.to.name() == name)
+    };
+    removed_scopes::dismiss(&log, platform.disk.as_ref(), &settings.region, configured)
+        .map_err(|source| StartError::Data { path: settings.data.clone(), source })?;
+    Ok(log)
+}
+
+/// An older program cannot open a log with a venue that it does not know, so such a venue waits until the upgrade
+/// is finished, unless the log has its trades already.
+fn venue_jobs(
+    settings: &VenueSettings,
+    OpenedVenue { feed, run, .. }: OpenedVenue,
+    log: &EventLog,
+    session: &Arc<SessionState>,
+    coverage: &Arc<Coverage>,
+) -> impl Iterator<Item = (&'static str, Job)> + use<> {
+    let (venue, session, coverage) = (settings.venue, Arc::clone(session), Arc::clone(coverage));
+    let is_new = log.resume(venue).is_empty();
+    let waits = venue.since() > CLUSTER_VERSION_MIN && is_new;
+    let connect = job("venue", move |stop| async move {
+        let upgraded = async {
+            if tokio::time::timeout(SAY_AFTER, session.wait_for_cluster_version(venue.since()))
+                .await
+                .is_err()
+            {
+                tracing::warn!(%venue, "venue disabled until the cluster's upgrade is finalized");
+                session.wait_for_cluster_version(venue.since()).await;
+            }
+        };
+        let briefed = tokio::time::timeout(BRIEFING_MAX, coverage.briefed());
+        if is_new && stop.run_until_cancelled(briefed).await.is_none() {
+            return;
+        }
+        if !waits || stop.run_until_cancelled(upgraded).await.is_some() {
+            run(stop).await;
+        }
+    });
+    let progress = job("progress", move |stop| progress::run(venue.to_string(), feed.report, stop));
+    [connect].into_iter().chain(settings.connects.then_some(progress))
+}

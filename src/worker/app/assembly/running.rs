@@ -1,0 +1,152 @@
+//! Starts and stops an assembled worker's tasks.
+
+use super::{QUEUE, Worker};
+use crate::app::run::StartError;
+use crate::query::service_levels;
+use crate::query::worker_state::Shared;
+use crate::replication::{access, probe};
+use crate::scope::job::job;
+use crate::storage::{event_log, removed_scopes, watchdog};
+use cryptorun_client::session::client::SessionClient;
+use cryptorun_client::session::clock_rate::watch_clocks;
+use cryptorun_platform::spawn::Task;
+use cryptorun_platform::tls::error_chain;
+use std::path::PathBuf;
+use std::sync::Arc;
+use tokio::sync::mpsc;
+use tokio_util::sync::CancellationToken;
+
+/// A worker's tasks.
+pub struct Running {
+    client: Arc<SessionClient>,
+    /// Stops the scopes and what feeds them.
+    work: CancellationToken,
+    /// Stops what the scopes need in order to stop.
+    session: CancellationToken,
+    /// Awaited before the session ends.
+    working: Vec<Task>,
+    renewing: Task,
+    failures: mpsc::Receiver<StartError>,
+}
+
+impl Worker {
+    /// Starts every task; call it once.
+    pub fn start(&mut self) -> Running {
+        let Shared { platform, session: state, client, regions, hot, metrics, region, .. } =
+            self.shared.clone();
+        let (spawn, work, session) =
+            (&platform.spawn, CancellationToken::new(), CancellationToken::new());
+        let (failed, failures) = mpsc::channel(1);
+        let fail =
+            |what: &'static str, why: futures_util::future::BoxFuture<'static, Option<String>>| {
+                let (failed, stop) = (failed.clone(), session.clone());
+                let watch = async move {
+                    if let Some(Some(why)) = stop.run_until_cancelled(why).await {
+                        drop(failed.try_send(StartError::Failed { what, why }));
+                    }
+                };
+                spawn.spawn("failure", Box::pin(watch));
+            };
+        let mut folders = vec![PathBuf::from(QUEUE)];
+        for (id, handle) in self.shared.handles.iter() {
+            let sink = handle.sink.clone();
+            fail("a scope's log", Box::pin(async move { Some(sink.failed().await) }));
+            folders.push(removed_scopes::folder(id).join("log"));
+        }
+        let host = platform.clone();
+        fail(
+            "the data folder",
+            Box::pin(async move {
+                let gone = watchdog::vanished(&host, &folders).await;
+                Some(format!(
+                    "{} is gone; start the worker again to copy its data from other regions",
+                    gone.display()
+                ))
+            }),
+        );
+        if let Some((mut received, comparisons)) = self.inputs.take() {
+            let Shared { log, hot, session: state, .. } = self.shared.clone();
+            fail(
+                "the queue",
+                Box::pin(async move {
+                    let stored = |events: &[_], bytes| {
+                        if state.has_cluster_version(event_log::VIA_SINCE) {
+                            log.enable_provenance();
+                        }
+                        hot.on_stored(events);
+                        hot.stored(bytes);
+                    };
+                    event_log::fill(&log, &mut received, stored)
+                        .await
+                        .err()
+                        .map(|error| error_chain(&error))
+                }),
+            );
+            let report = session
+                .clone()
+                .run_until_cancelled_owned(Arc::clone(&client).report_comparison(comparisons));
+            spawn.spawn("compared", Box::pin(async { _ = report.await }));
+        }
+        spawn.spawn("peers", Box::pin(learn_peers(self.shared.clone(), session.clone())));
+        spawn.spawn(
+            "people",
+            Box::pin(access::keep(platform.clone(), Arc::clone(&state), session.clone())),
+        );
+        spawn.spawn(
+            "residency",
+            Box::pin(Arc::clone(&self.shared.access).report_contradictions(session.clone())),
+        );
+        spawn.spawn("clocks", Box::pin(watch_clocks(platform.clone(), state, session.clone())));
+        spawn.spawn(
+            "probe",
+            Box::pin(probe::run(platform.clone(), regions, region, metrics, session.clone())),
+        );
+        let renewing = spawn.spawn("session", Box::pin(Arc::clone(&client).run(session.clone())));
+
+        let shared = self.shared.clone();
+        let own = [
+            job("hot", |stop| hot.run(stop)),
+            job("service-levels", |stop| service_levels::run(shared, stop)),
+        ];
+        for (name, run) in self.jobs.drain(..).chain(own) {
+            spawn.spawn(name, run(work.clone()));
+        }
+        let mut working: Vec<Task> =
+            self.scopes.drain(..).map(|run| spawn.spawn("scope", run(work.clone()))).collect();
+        working.push(spawn.spawn("coverage", Arc::clone(&self.shared.coverage).run(work.clone())));
+        Running { client, work, session, working, renewing, failures }
+    }
+}
+
+impl Running {
+    /// Returns why the worker cannot go on, once it cannot.
+    pub async fn failure(&mut self) -> StartError {
+        tokio::select! {
+            problem = self.client.rejected() => StartError::Duplicate(problem.detail),
+            Some(failure) = self.failures.recv() => failure,
+        }
+    }
+
+    /// Has the scopes seal and release, then ends the session.
+    pub async fn stop(self) {
+        self.work.cancel();
+        for task in self.working {
+            task.join().await;
+        }
+        self.client.end().await;
+        self.session.cancel();
+        self.renewing.join().await;
+    }
+}
+
+/// Learns other workers' addresses from every directive, whatever the scopes are busy with.
+async fn learn_peers(worker: Shared, stop: CancellationToken) {
+    let mut directives = worker.session.watch_directives();
+    loop {
+        let current = Arc::clone(&directives.borrow_and_update());
+        let kept =
+            current.values().filter(|directive| worker.handles.contains_key(&directive.scope));
+        kept.for_each(|directive| worker.regions.learn(directive));
+        let Some(Ok(())) = stop.run_until_cancelled(directives.changed()).await else { return };
+    }
+}

@@ -1,0 +1,661 @@
+//! Three assembled workers in one process, on paused time. The test plays the cluster and the venue.
+
+use super::{Environment, Running, Worker};
+use crate::app::settings::worker_of;
+use crate::ingest::feed::{Fact, Latest};
+use crate::ingest::feed::{FeedEvent, FeedReport, Via};
+use crate::ingest::history::{History, ListedTrades};
+use crate::ingest::ids::IdSet;
+use crate::ingest::model::{IdRange, Side, Source, Trade};
+use crate::ingest::region_updates::{RegionUpdate, Update};
+use crate::ingest::sequence::ResumePoints;
+use crate::ingest::session::Feed;
+use crate::ingest::settings::VenueSettings;
+use crate::query::minutes;
+use crate::query::worker_state::Shared;
+use crate::replication::server::DataService;
+use crate::storage::fenced_log::sqlite::SqliteStore;
+use crate::tiers::handle::{Rows, ScopeHandle};
+use crate::tiers::store::StoreOptions;
+use crate::tiers::venues::{OpenedVenue, Venues};
+use crate::tiers::warm::candle::{Candle, CandleState};
+use crate::tiers::warm::candles::Candles;
+use async_trait::async_trait;
+use bytes::Bytes;
+use cryptorun_client::session::control::{Call, CallFailed, Caller, Control};
+use cryptorun_core::controller::directive::{Directive, DirectivePeer, Want};
+use cryptorun_core::model::checks::{Check, CheckResult};
+use cryptorun_core::model::command::{Extended, Renewed};
+use cryptorun_core::model::config::CLUSTER_VERSION;
+use cryptorun_core::model::config::{ClusterId, Limits};
+use cryptorun_core::model::reconcile::Order;
+use cryptorun_core::model::scope::{Epoch, ScopeId, Tier};
+use cryptorun_core::model::session::{SessionKey, WorkerAddresses};
+use cryptorun_core::types::position::Position;
+use cryptorun_core::types::time::{LogTime, Profile, Timing, WallTime};
+use cryptorun_platform::Platform;
+use cryptorun_platform::clock::{BootTime, Clock};
+use cryptorun_platform::disk::SimDisk;
+use cryptorun_platform::identity::{Class, SpiffeId};
+use cryptorun_platform::metrics::Metrics;
+use cryptorun_platform::net::{CallError, Duplex, Peer, Peers, Service};
+use cryptorun_platform::random::SeededRandom;
+use cryptorun_platform::segments::{Driver, Owner};
+use cryptorun_platform::settings::Reader;
+use cryptorun_platform::spawn::TokioSpawn;
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::RangeInclusive;
+use std::path::Path;
+use std::sync::atomic::{AtomicI64, Ordering};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+use tokio::sync::{mpsc, watch};
+use tokio::time::{Instant, sleep};
+
+pub const REGIONS: [&str; 3] = ["us-east-1", "us-west-2", "eu-west-1"];
+pub const EAST: &str = REGIONS[0];
+pub const WEST: &str = REGIONS[1];
+pub const EU: &str = REGIONS[2];
+/// A whole hour.
+pub const START_MS: u64 = 1_766_001_600_000;
+
+pub fn warm() -> ScopeId {
+    ScopeId::new(Tier::Warm, "global")
+}
+
+pub fn cold() -> ScopeId {
+    ScopeId::new(Tier::Cold, "global")
+}
+
+pub fn source(symbol: &str) -> Source {
+    Source { venue: crate::ingest::model::VenueId::Kraken, symbol: symbol.parse().unwrap() }
+}
+
+#[derive(Clone)]
+pub struct Lab {
+    began: Instant,
+    state: Arc<Mutex<State>>,
+}
+
+#[derive(Default)]
+pub struct State {
+    /// Every trade that the venue lists.
+    pub listed: Vec<Trade>,
+    pub is_history_down: bool,
+    /// The venue's streams carry no trades, while their connections live.
+    pub is_stream_silent: bool,
+    /// No region reaches the venue.
+    pub is_venue_down: bool,
+    /// Ids that the venue skips.
+    pub not_issued: IdSet,
+    /// Today's, if absent.
+    pub cluster_version: Option<u32>,
+    /// Regions that reach neither the venue nor other regions.
+    pub cut_off: BTreeSet<&'static str>,
+    /// Regions whose worker no node answers.
+    pub unanswered: BTreeSet<&'static str>,
+    pub sites: BTreeMap<&'static str, Site>,
+    pub running: BTreeMap<&'static str, Running>,
+    /// Further lines of `worker.yaml`.
+    pub yaml: String,
+    /// Holds each region's SQLite files, which are in memory otherwise.
+    pub data: Option<tempfile::TempDir>,
+    /// The regions that keep the scopes; all three, if absent.
+    pub members: Option<Vec<&'static str>>,
+    /// Two seconds, if absent.
+    pub seal_every: Option<&'static str>,
+    /// Ten seconds, if absent. Scrubs take most of a long test's time.
+    pub scrub_every: Option<&'static str>,
+    pub reconcile: Option<(ScopeId, Order)>,
+    pub merged_at: Option<WallTime>,
+    pub retention: BTreeMap<ScopeId, cryptorun_core::types::time::Millis>,
+    /// By scope, its epochs; the last one's region holds it.
+    epochs: BTreeMap<ScopeId, Vec<Epoch>>,
+    services: BTreeMap<&'static str, Arc<DataService>>,
+    /// Each connection to the venue, with its region and symbols.
+    feeds: Vec<(&'static str, Vec<Source>, mpsc::Sender<FeedEvent>)>,
+    rev: u64,
+}
+
+#[derive(Clone)]
+pub struct Site {
+    pub shared: Shared,
+    pub reporter: Arc<crate::app::report::Sources>,
+    pub disk: SimDisk,
+    /// Added to its wall clock.
+    pub clock_offset_ms: Arc<AtomicI64>,
+}
+
+impl Site {
+    pub fn handle(&self, scope: &ScopeId) -> &ScopeHandle {
+        &self.shared.handles[scope]
+    }
+
+    pub fn candles(&self) -> &Candles {
+        let Rows::Candles(candles) = &self.handle(&warm()).rows else { unreachable!() };
+        candles
+    }
+
+    pub fn tables(&self) -> &Arc<crate::tiers::cold::replica::TableReplica> {
+        let Rows::Tables(replica) = &self.handle(&cold()).rows else { unreachable!() };
+        replica
+    }
+}
+
+impl Lab {
+    pub fn new() -> Self {
+        Self { began: Instant::now(), state: Arc::default() }
+    }
+
+    /// Starts three workers with these symbols; the east holds warm and cold.
+    pub fn three(symbols: [&str; 3]) -> Self {
+        Self::new().with_three(symbols)
+    }
+
+    /// The same, with the shipped interval between scrubs.
+    pub fn seldom_scrubbed(symbols: [&str; 3]) -> Self {
+        let lab = Self::new();
+        lab.state().scrub_every = Some("1h");
+        lab.with_three(symbols)
+    }
+
+    fn with_three(self, symbols: [&str; 3]) -> Self {
+        REGIONS.into_iter().zip(symbols).for_each(|(region, symbols)| self.start(region, symbols));
+        [warm(), cold()].iter().for_each(|scope| self.grant(scope, EAST));
+        self
+    }
+
+    pub fn state(&self) -> std::sync::MutexGuard<'_, State> {
+        self.state.lock().unwrap()
+    }
+
+    pub fn site(&self, region: &str) -> Site {
+        self.state().sites[region].clone()
+    }
+
+    pub fn now(&self) -> WallTime {
+        WallTime(START_MS + self.began.elapsed().as_millis() as u64)
+    }
+
+    /// Assembles a worker on an empty disk.
+    pub fn open(&self, region: &'static str, symbols: &str) -> Worker {
+        self.open_on(region, symbols, SimDisk::new())
+    }
+
+    fn open_on(&self, region: &'static str, symbols: &str, disk: SimDisk) -> Worker {
+        let seal_every = self.state().seal_every.unwrap_or("2s");
+        let scrub_every = self.state().scrub_every.unwrap_or("10s");
+        let data = self.state().data.as_ref().map(|data| data.path().join(region));
+        for folder in data.iter().flat_map(|it| [it.join("warm-global"), it.join("cold-global")]) {
+            std::fs::create_dir_all(folder).unwrap();
+        }
+        let yaml = format!(
+            "region: {region}\ndata: data\ntls: {{ cert: c, key: k, ca: a }}\ncontrol: ['127.0.0.1:1']\n\
+             seal_every: {seal_every}\ncold: {{ commit_every: 5s, look_every: 10s }}\nscrub_every: {scrub_every}\n\
+             scopes:\n  warm/global: {{ symbols: [{symbols}] }}\n  cold/global: {{ symbols: [{symbols}] }}\n{}",
+            self.state().yaml
+        );
+        let settings =
+            worker_of(Reader::parse("worker.yaml", &yaml).unwrap(), Path::new("worker.yaml"))
+                .unwrap();
+        let clock_offset_ms = Arc::<AtomicI64>::default();
+        let platform = Platform {
+            clock: Arc::new(PausedClock(self.began, Arc::clone(&clock_offset_ms))),
+            random: Arc::new(SeededRandom::new(1)),
+            spawn: Arc::new(TokioSpawn),
+            disk: Arc::new(disk.clone()),
+        };
+        let edge = Arc::new(Edge { lab: self.clone(), region, peers: Mutex::default() });
+        let located = Arc::clone(&edge);
+        let driver = || Driver::Task {
+            spawn: Arc::new(TokioSpawn),
+            sync_delay: Arc::new(|| Duration::ZERO),
+        };
+        let environment = Environment {
+            id: "w".to_owned(),
+            instance: 0,
+            stores: StoreOptions {
+                owner: Owner([7; 16]),
+                driver: Arc::new(driver),
+                segment_bytes: Some(64 << 10),
+                data,
+                bucket: None,
+                read_group: None,
+            },
+            peers: edge.clone(),
+            locate: Box::new(move |number, at| {
+                located
+                    .peers
+                    .lock()
+                    .unwrap()
+                    .insert(number, at.and_then(|at| at.region).unwrap_or_default());
+            }),
+            control: Caller::new(edge.clone()),
+            venues: edge,
+            metrics: Metrics::new(),
+        };
+        let worker = Worker::open(&settings, &platform, environment).unwrap();
+        self.state().sites.insert(
+            region,
+            Site {
+                shared: worker.shared.clone(),
+                reporter: worker.reporter.clone(),
+                disk,
+                clock_offset_ms,
+            },
+        );
+        worker
+    }
+
+    /// Starts a worker on an empty disk, in the place of the one before.
+    pub fn start(&self, region: &'static str, symbols: &str) {
+        self.kill(region);
+        self.start_on(region, symbols, SimDisk::new());
+    }
+
+    /// Stops a worker, lets `change` at its disk, and starts it again. It keeps its epochs.
+    pub async fn restart(
+        &self,
+        region: &'static str,
+        symbols: &str,
+        change: impl FnOnce(&SimDisk),
+    ) {
+        let site = self.site(region);
+        self.kill(region);
+        sleep(Duration::from_millis(500)).await;
+        site.shared.close().await;
+        site.disk.crash(cryptorun_platform::disk::Keep::Everything);
+        let disk = site.disk.restarted();
+        // The old worker's tasks still refer to its stores, whose files must be closed.
+        for handle in site.shared.handles.values() {
+            match &handle.rows {
+                Rows::Candles(it) => it.with(|store| *store = SqliteStore::in_memory().unwrap()),
+                Rows::Tables(it) => {
+                    it.copier.versions.with(|store| *store = SqliteStore::in_memory().unwrap())
+                }
+                Rows::None => {}
+            }
+        }
+        change(&disk);
+        self.start_on(region, symbols, disk);
+    }
+
+    fn start_on(&self, region: &'static str, symbols: &str, disk: SimDisk) {
+        let mut worker = self.open_on(region, symbols, disk);
+        worker.shared.session.opened(
+            &renewed(0, Vec::new()),
+            Timing::of(Profile::Wan),
+            Limits::default(),
+        );
+        let mut state = self.state();
+        state.services.insert(region, Arc::new(worker.data_service()));
+        state.running.insert(region, worker.start());
+    }
+
+    pub fn kill(&self, region: &'static str) {
+        let mut state = self.state();
+        state.services.remove(region);
+        state.feeds.retain(|(of, ..)| *of != region);
+        state.sites.remove(region).inspect(|site| site.shared.session.closed());
+        state.running.remove(region).map(|running| tokio::spawn(running.stop()));
+    }
+
+    /// Begins an epoch at the longest chain.
+    pub fn grant(&self, scope: &ScopeId, region: &str) {
+        let mut state = self.state();
+        let ends = state
+            .sites
+            .values()
+            .filter_map(|site| Some(site.shared.handles.get(scope)?.sink.view().end));
+        let start = ends.max_by_key(|end| end.seq).unwrap_or(Position::START);
+        let epochs = state.epochs.entry(scope.clone()).or_default();
+        let epoch = crate::storage::fenced_log::fence::tests::epoch_of(
+            epochs.len() as u64 + 1,
+            region,
+            start,
+        );
+        epochs.push(epoch);
+    }
+
+    /// Lets time pass. Each second the venue issues a trade of each symbol, and the cluster renews every lease.
+    pub async fn run(&self, seconds: u64, symbols: &[&str]) {
+        for _ in 0..seconds {
+            self.direct();
+            {
+                let (at_us, mut sent) = (self.now().0 * 1000, Vec::new());
+                let mut state = self.state();
+                let new: Vec<Trade> =
+                    symbols.iter().map(|symbol| state.issue(source(symbol), at_us)).collect();
+                for (_, sources, events) in state
+                    .feeds
+                    .iter()
+                    .filter(|(region, ..)| !state.cut_off.contains(region) && !state.is_venue_down)
+                {
+                    let trades = new
+                        .iter()
+                        .filter(|trade| sources.contains(&trade.source) && !state.is_stream_silent);
+                    sent.extend(
+                        trades.map(|trade| {
+                            (events.clone(), FeedEvent::Trade(trade.clone(), Via::Feed))
+                        }),
+                    );
+                    sent.extend(sources.iter().map(|it| {
+                        (events.clone(), FeedEvent::Watermark { source: it.clone(), at_us })
+                    }));
+                    let answered = sources.iter().filter(|_| !state.is_history_down);
+                    sent.extend(answered.map(|it| (events.clone(), state.latest(it, at_us))));
+                }
+                drop(state);
+                sent.into_iter().for_each(|(events, event)| drop(events.try_send(event)));
+            }
+            sleep(Duration::from_secs(1)).await;
+        }
+    }
+
+    fn direct(&self) {
+        let mut state = self.state();
+        state.rev += 1;
+        for (region, site) in state.sites.iter().filter(|it| !state.unanswered.contains(it.0)) {
+            let (session, mut directives, mut extended) =
+                (&site.shared.session, Vec::new(), Vec::new());
+            for (scope, epochs) in &state.epochs {
+                // As in a cluster, an epoch begins only when its holder has every earlier record.
+                let last = &epochs[epochs.len() - 1];
+                let sink = state
+                    .sites
+                    .get(last.region.as_str())
+                    .and_then(|it| it.shared.handles.get(scope));
+                let is_vacant = sink.is_some_and(|it| it.sink.view().end.seq < last.start.seq);
+                let epochs = &epochs[..epochs.len() - usize::from(is_vacant)];
+                let Epoch { token, start, region: holder, .. } = epochs[epochs.len() - 1].clone();
+                let holds = holder.as_str() == *region && !is_vacant;
+                extended.extend(holds.then(|| Extended { scope: scope.clone(), token, start }));
+                let want = match holds {
+                    true => Want::Primary { token, start },
+                    false if is_vacant => {
+                        let other = state.sites.keys().find(|other| *other != region);
+                        Want::Replica { upstream: other.map(|it| (*it).into()), token }
+                    }
+                    false => Want::Replica { upstream: Some(holder), token },
+                };
+                let peer = |other: &&str| DirectivePeer {
+                    region: (*other).into(),
+                    worker: "w".into(),
+                    addresses: WorkerAddresses::default(),
+                };
+                directives.push(Directive {
+                    epochs: epochs.to_vec(),
+                    peers: state.sites.keys().filter(|other| *other != region).map(peer).collect(),
+                    members: state
+                        .members
+                        .as_deref()
+                        .unwrap_or(&REGIONS)
+                        .iter()
+                        .map(|it| (*it).into())
+                        .collect(),
+                    reconcile: state
+                        .reconcile
+                        .as_ref()
+                        .filter(|it| holds && it.0 == *scope)
+                        .map(|it| it.1),
+                    merged_at: state.merged_at,
+                    retention: state.retention.get(scope).copied(),
+                    cluster_version: state.cluster_version.unwrap_or(CLUSTER_VERSION),
+                    ..Directive::new(scope.clone(), state.rev, want)
+                });
+            }
+            session.answered(&renewed(session.attempt(), extended));
+            session.set_clock_offset(self.now(), Duration::ZERO);
+            session.direct(directives);
+        }
+    }
+}
+
+impl State {
+    fn latest(&self, source: &Source, to_us: u64) -> FeedEvent {
+        let last_id = self.listed.iter().rfind(|it| it.source == *source).map(|it| it.id);
+        FeedEvent::Evidence {
+            source: source.clone(),
+            fact: Fact::Latest(Latest { last_id, to_us, is_halted: false }),
+        }
+    }
+
+    pub fn issue(&mut self, source: Source, at_us: u64) -> Trade {
+        let id = 101
+            + self
+                .listed
+                .iter()
+                .rev()
+                .find(|it| it.source == source)
+                .map_or(0, |last| last.id - 100);
+        let id = self.not_issued.run_of(id).map_or(id, |skipped| skipped.last + 1);
+        let price = 10_000 + (id % 17).cast_signed();
+        let trade = Trade {
+            source,
+            id,
+            at_us,
+            price,
+            qty: 5,
+            price_scale: 1,
+            qty_scale: 2,
+            taker: Side::Buy,
+        };
+        self.listed.push(trade.clone());
+        trade
+    }
+
+    /// Delivers trades to one region only.
+    pub fn deliver(&self, region: &str, trades: &[Trade]) {
+        let (_, _, events) = self.feeds.iter().find(|(own, ..)| *own == region).unwrap();
+        for trade in trades {
+            events.try_send(FeedEvent::Trade(trade.clone(), Via::History)).unwrap();
+        }
+    }
+}
+
+fn renewed(seq: u64, extended: Vec<Extended>) -> Renewed {
+    let session = SessionKey { worker: "w".into(), boot: 1 };
+    Renewed { cluster: ClusterId(1), session, seq, now: LogTime(0), extended, withheld: Vec::new() }
+}
+
+struct PausedClock(Instant, Arc<AtomicI64>);
+
+impl Clock for PausedClock {
+    fn boot(&self) -> BootTime {
+        BootTime(1) + self.raw()
+    }
+
+    fn raw(&self) -> Duration {
+        self.0.elapsed()
+    }
+
+    fn wall(&self) -> WallTime {
+        WallTime(
+            (START_MS + self.raw().as_millis() as u64)
+                .saturating_add_signed(self.1.load(Ordering::Relaxed)),
+        )
+    }
+}
+
+/// One worker's way to everything else.
+struct Edge {
+    lab: Lab,
+    region: &'static str,
+    peers: Mutex<BTreeMap<u64, String>>,
+}
+
+impl Edge {
+    fn reach(&self, number: u64) -> Result<(Arc<DataService>, Peer), CallError> {
+        let (to, state) = (
+            self.peers.lock().unwrap().get(&number).cloned().unwrap_or_default(),
+            self.lab.state(),
+        );
+        let is_open = !state.cut_off.contains(self.region) && !state.cut_off.contains(to.as_str());
+        let service =
+            state.services.get(to.as_str()).filter(|_| is_open).ok_or(CallError::Unreachable)?;
+        let from = SpiffeId::new("test.example", "trial", Class::Worker, self.region, "w").unwrap();
+        Ok((Arc::clone(service), Peer::named(([127, 0, 0, 1], 1).into(), from)))
+    }
+}
+
+#[async_trait]
+impl Peers for Edge {
+    async fn call(&self, to: u64, kind: u8, body: Bytes, _: Duration) -> Result<Bytes, CallError> {
+        sleep(Duration::from_millis(5)).await;
+        let (service, from) = self.reach(to)?;
+        service.call(&from, kind, body).await.map_err(|error| CallError::Refused(error.0))
+    }
+
+    /// Only files: without live sharing, trades reach another region by the coverage repair alone.
+    async fn stream(&self, to: u64, kind: u8) -> Result<Duplex, CallError> {
+        let ((service, from), (own, other)) = (self.reach(to)?, Duplex::pair(4));
+        if ![crate::tiers::cold::transfer::FILES, crate::tiers::hot::message::COMPARE]
+            .contains(&kind)
+        {
+            return Err(CallError::Unreachable);
+        }
+        tokio::spawn(async move { service.stream(&from, kind, other).await });
+        Ok(own)
+    }
+}
+
+#[async_trait]
+impl Control for Edge {
+    fn endpoints(&self) -> usize {
+        1
+    }
+
+    async fn send(&self, _: usize, _: Call, _: Duration) -> Result<(u16, Bytes), CallFailed> {
+        std::future::pending().await
+    }
+
+    async fn directives(&self, _: usize, _: &str) -> Option<cryptorun_platform::https::Events> {
+        None
+    }
+}
+
+impl Venues for Edge {
+    fn open(
+        &self,
+        settings: &VenueSettings,
+        _: &ResumePoints,
+        events: mpsc::Sender<FeedEvent>,
+    ) -> Result<OpenedVenue, String> {
+        let sources = settings.symbols.iter().map(|symbol| source(symbol.as_str())).collect();
+        self.lab.state().feeds.push((self.region, sources, events.clone()));
+        let (updates, mut told) = mpsc::channel(4);
+        let repairs = async move {
+            while let Some(RegionUpdate { region, update }) = told.recv().await {
+                let Update::Repaired(trades) = update else { continue };
+                for trade in trades {
+                    drop(events.send(FeedEvent::Trade(trade, Via::Region(region.clone()))).await);
+                }
+            }
+        };
+        let feed = Feed { report: watch::channel(Arc::new(FeedReport::default())).1, updates };
+        Ok(OpenedVenue {
+            feed,
+            history: Arc::new(self.lab.clone()),
+            run: Box::new(|_| Box::pin(repairs)),
+        })
+    }
+}
+
+#[async_trait]
+impl History for Lab {
+    async fn trades(&self, _: &Source, _: u64, _: u64) -> Result<Vec<Trade>, String> {
+        Err("not listed by time".to_owned())
+    }
+
+    async fn trades_by_id(
+        &self,
+        source: &Source,
+        ids: IdRange,
+        _: RangeInclusive<u64>,
+    ) -> Result<ListedTrades, String> {
+        let state = self.state();
+        let trades = state
+            .listed
+            .iter()
+            .filter(|it| it.source == *source && ids.contains(it.id))
+            .cloned()
+            .collect();
+        (!state.is_history_down)
+            .then_some(ListedTrades {
+                trades,
+                answered: IdSet::span(ids.first, ids.last),
+                skipped: IdSet::span(ids.first, ids.last).within(&state.not_issued),
+            })
+            .ok_or("down".to_owned())
+    }
+}
+
+impl Lab {
+    /// Returns a region's closed candles of a symbol as a reader gets them, and the withheld open times.
+    pub async fn read(&self, region: &str, symbol: &str) -> (Vec<Candle>, Vec<u64>) {
+        let (site, source) = (self.site(region), source(symbol));
+        let served =
+            minutes::latest(&site.shared, site.candles(), &source, 0..u64::MAX, 1000, false)
+                .await
+                .unwrap();
+        let rows = served
+            .rows
+            .into_iter()
+            .map(|(row, _)| row)
+            .filter(|row| row.state != CandleState::Open)
+            .collect();
+        let withheld = served.withheld_us;
+        (rows, withheld)
+    }
+
+    /// Asserts that candles marked complete equal the venue's list; returns how many closed ones are not marked.
+    pub async fn incomplete_candles(&self, region: &str, symbol: &str) -> usize {
+        let (rows, _) = self.read(region, symbol).await;
+        assert!(!rows.is_empty(), "{region} has no closed candle of {symbol}");
+        for row in rows.iter().filter(|row| row.complete) {
+            let mut trades = self.state().listed.clone();
+            trades.retain(|it| {
+                it.source == row.source
+                    && (row.open_us..row.open_us + row.interval_us).contains(&it.at_us)
+            });
+            let listed = Candle::with_trades(None, &trades, row.interval_us).unwrap().unwrap();
+            assert!(listed.has_same_numbers(row), "{region}: {row:?} is not {listed:?}");
+        }
+        // Nothing confirms what came before the first candle.
+        rows.iter().skip(1).filter(|row| !row.complete).count()
+    }
+
+    /// Asserts that every region's candles and table hold exactly what the venue lists.
+    pub async fn assert_whole(&self, symbol: &str) {
+        let mut listed = self.state().listed.clone();
+        listed.retain(|trade| trade.source == source(symbol));
+        let listed: Vec<_> =
+            listed.iter().map(|it| (it.id, i128::from(it.price) * 10_i128.pow(17))).collect();
+        let sites = self.state().sites.clone();
+        for (region, site) in sites {
+            assert_eq!(self.incomplete_candles(region, symbol).await, 0, "{region}");
+            let (copier, mut stored) = (&site.tables().copier, Vec::new());
+            for kept in copier.versions.ask(|store| store.live_files("trades")).await.unwrap() {
+                let rows = copier.trades("trades", &kept.file).await.unwrap().into_iter();
+                stored.extend(
+                    rows.filter(|it| it.symbol.as_str() == symbol).map(|it| (it.id, it.price)),
+                );
+            }
+            stored.sort_unstable();
+            let state = |scope| {
+                (site.handle(&scope).status.borrow().clone(), site.handle(&scope).results.latest())
+            };
+            assert_eq!(stored.len(), listed.len(), "{region}: {:?}", state(cold()));
+            assert_eq!(stored, listed, "{region}");
+        }
+    }
+
+    pub fn check(&self, region: &str, scope: &ScopeId, check: Check) -> CheckResult {
+        self.site(region).handle(scope).results.latest()[&check].clone()
+    }
+
+    /// Returns how often a `check` label was counted in a region.
+    pub fn errors(&self, region: &str, label: &str) -> u64 {
+        self.site(region).shared.metrics.data_consistency_errors_total.get([label])
+    }
+}

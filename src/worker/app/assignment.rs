@@ -1,0 +1,114 @@
+//! Follows the scopes and symbols that the cluster assigns to this worker's region.
+//!
+//! The last assignment is saved, so a worker starts without the control plane. A change takes effect by a reload
+//! (`docs/adr/0015-workers-reload-on-a-new-assignment.md`). Regions reload in turn, so the others keep ingesting.
+
+use crate::app::settings::WorkerSettings;
+use cryptorun_client::session::state::SessionState;
+use cryptorun_core::model::config::market::{Assignment, Listing};
+use cryptorun_core::model::scope::ScopeId;
+use cryptorun_platform::Platform;
+use cryptorun_platform::disk::{self, Disk};
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::io;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::oneshot;
+
+/// In the data folder.
+const FILE: &str = "assignment.json";
+/// Between the reloads of two regions: enough to stop, start and subscribe again.
+const RELOAD_STAGGER: Duration = Duration::from_secs(10);
+const RETRY_AFTER: Duration = Duration::from_secs(10);
+
+/// The last assignment that this worker received.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct KnownAssignment {
+    pub assignment: Assignment,
+    /// The last lists of assigned scopes that no longer have one, such as a retiring scope.
+    pub earlier: BTreeMap<ScopeId, Listing>,
+}
+
+impl KnownAssignment {
+    /// Combines a new assignment with the one before it.
+    pub fn after(before: Option<&Self>, assignment: Assignment) -> Self {
+        let lists =
+            before.into_iter().flat_map(|it| it.earlier.iter().chain(&it.assignment.market.scopes));
+        let is_needed = |id: &ScopeId| {
+            assignment.scopes.contains(id) && !assignment.market.scopes.contains_key(id)
+        };
+        let earlier = lists
+            .filter(|(id, _)| is_needed(id))
+            .map(|(id, it)| (id.clone(), it.clone()))
+            .collect();
+        Self { assignment, earlier }
+    }
+
+    /// Reads the saved assignment. An unreadable one counts as none: the cluster sends it again.
+    pub fn load(disk: &dyn Disk) -> Option<Self> {
+        let read = disk.read(Path::new(FILE));
+        match read.and_then(|bytes| serde_json::from_slice(&bytes).map_err(io::Error::other)) {
+            Ok(known) => Some(known),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => None,
+            Err(error) => {
+                tracing::warn!(%error, file = FILE, "cannot read the saved assignment");
+                None
+            }
+        }
+    }
+
+    async fn save(&self, platform: &Platform) -> io::Result<()> {
+        let (disk, (done, result)) = (Arc::clone(&platform.disk), oneshot::channel());
+        let bytes = serde_json::to_vec(self).map_err(io::Error::other)?;
+        let write = move || drop(done.send(disk::replace(&*disk, Path::new(FILE), &bytes)));
+        platform.spawn.blocking(Box::new(write)).await;
+        result.await.map_err(io::Error::other)?
+    }
+}
+
+/// Saves each new assignment, and returns when one needs a reload and it is this region's turn.
+///
+/// `can_start` checks that the worker would come up again; until it does, the worker keeps its current scopes.
+pub(crate) async fn reload_due(
+    settings: &WorkerSettings,
+    mut known: Option<KnownAssignment>,
+    session: &SessionState,
+    platform: &Platform,
+    can_start: &(dyn Fn() -> Result<(), String> + Sync),
+) {
+    let mut received = session.watch_assignment();
+    let mut has_waited = settings.venues.is_empty();
+    loop {
+        let Some(assignment) = received.borrow_and_update().clone() else {
+            drop(received.changed().await); // The session outlives this function.
+            continue;
+        };
+        let rank =
+            assignment.regions.iter().take_while(|region| **region != settings.region).count();
+        let next = KnownAssignment::after(known.as_ref(), assignment);
+        if known.as_ref() != Some(&next)
+            && let Err(error) = next.save(platform).await
+        {
+            tracing::error!(%error, file = FILE, "cannot save the assignment; retrying");
+            tokio::time::sleep(RETRY_AFTER).await;
+            continue;
+        }
+        let wanted = settings.assigned(Some(known.insert(next)));
+        if (&wanted.scopes, &wanted.symbol_map) == (&settings.scopes, &settings.symbol_map) {
+            has_waited = settings.venues.is_empty();
+            drop(received.changed().await);
+        } else if !std::mem::replace(&mut has_waited, true) {
+            tokio::time::sleep(RELOAD_STAGGER * u32::try_from(rank).unwrap_or(0)).await;
+        } else if let Err(why) = can_start() {
+            tracing::error!(
+                why,
+                "cannot apply the new scopes and symbols; fix the settings or certificates"
+            );
+            tokio::time::sleep(RETRY_AFTER).await;
+        } else {
+            return;
+        }
+    }
+}

@@ -1,0 +1,178 @@
+//! Backups of a worker's data folder, taken while the worker runs (`docs/runbooks/lost-hosts.md`).
+//!
+//! A backup is a manifest that lists files as chunks. Chunks are named by their hash and shared between backups, so
+//! only changes are written. The manifest is written last: a backup is whole or absent.
+//!
+//! Blocking. Next: `backup/capture.rs` for the order that makes a copy consistent.
+
+mod capture;
+mod repository;
+mod restore;
+#[cfg(test)]
+mod tests;
+
+pub use repository::Manifest;
+
+use crate::app::run::owner;
+use crate::app::settings::WorkerSettings;
+use crate::tiers::cold::bucket::BucketSettings;
+use crate::tiers::cold::storage::{DiskStorage, found, host_disk};
+use cryptorun_core::types::time::WallTime;
+use cryptorun_platform::clock::Clock;
+use cryptorun_platform::disk::{self, DiskLock, private};
+use cryptorun_platform::identity::SpiffeId;
+use cryptorun_platform::metrics::Metrics;
+use repository::Repository;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::{fs, io};
+
+/// The cluster's state in a backup, and in a restored data folder.
+pub const CLUSTER_STATE: &str = "cluster.backup";
+/// Holds the start of the last complete backup.
+const LAST_BACKUP: &str = "last-backup";
+/// In the data folder: the lock and the temporary files of a backup.
+const WORK: &str = ".backup";
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct BackupSettings {
+    pub destination: Option<Destination>,
+    /// The number of backups that are kept.
+    pub keep: usize,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Destination {
+    Folder(PathBuf),
+    Bucket(BucketSettings),
+}
+
+/// One worker's backups. Only one process at a time has them open.
+pub struct Backups {
+    data: PathBuf,
+    repository: Repository,
+    _lock: Box<dyn DiskLock>,
+}
+
+impl Backups {
+    /// Opens the backups of the worker `id`, whose data folder is `data`.
+    ///
+    /// # Errors
+    /// The destination cannot be used, or another backup command is running.
+    pub fn open(data: &Path, destination: &Destination, id: &SpiffeId) -> io::Result<Self> {
+        let (work, name) = (data.join(WORK), format!("{}.{}.{}", id.cluster, id.region, id.id));
+        private::create_folder(&work).map_err(at(&work))?;
+        let lock = locked(&work.join("lock"), "another backup command is running")?;
+        let repository = match destination {
+            Destination::Folder(folder) => {
+                // A missing folder is usually a volume that is not mounted.
+                if fs::canonicalize(folder)
+                    .map_err(at(folder))?
+                    .starts_with(fs::canonicalize(data)?)
+                {
+                    return Err(io::Error::other(format!(
+                        "{} is inside the data folder",
+                        folder.display()
+                    )));
+                }
+                let root = folder.join(name);
+                private::create_folder(&root).map_err(at(&root))?;
+                Repository::new(
+                    Box::new(DiskStorage::new(host_disk(), root.clone())),
+                    root.join(".staged"),
+                )
+            }
+            Destination::Bucket(bucket) => Repository::new(
+                bucket.open(Path::new(&name), owner(&id.cluster, &id.id))?,
+                work.join("staged"),
+            ),
+        };
+        Ok(Self { data: data.to_owned(), repository, _lock: lock })
+    }
+
+    /// Returns the folder or bucket address of these backups.
+    pub fn address(&self) -> String {
+        self.repository.address()
+    }
+
+    /// Returns a free path. If the cluster's state is saved there, the next backup includes it.
+    ///
+    /// # Errors
+    /// An older file cannot be removed.
+    pub fn cluster_state_file(&self) -> io::Result<PathBuf> {
+        let path = self.data.join(WORK).join(CLUSTER_STATE);
+        for stale in [path.clone(), path.with_extension("backup.part")] {
+            found(fs::remove_file(&stale)).map_err(at(&stale))?;
+        }
+        Ok(path)
+    }
+
+    /// Writes a backup, and returns it with the number of bytes that were new. `progress` gets each file's path.
+    ///
+    /// # Errors
+    /// A file cannot be read or is damaged, or the destination cannot be written.
+    pub fn create(
+        &mut self,
+        now: WallTime,
+        progress: &mut dyn FnMut(&str),
+    ) -> io::Result<(Manifest, u64)> {
+        let previous = self.repository.begin(now)?;
+        let files = capture::all(&self.data, previous.as_ref(), &mut self.repository, progress)?;
+        let manifest = Manifest::new(now, files);
+        let new_bytes = self.repository.commit(&manifest)?;
+        Ok((manifest, new_bytes))
+    }
+
+    /// Records a backup as the last complete one, and deletes all but the newest `keep`.
+    ///
+    /// # Errors
+    /// The data folder or the destination cannot be written.
+    pub fn complete(&self, manifest: &Manifest, keep: usize) -> io::Result<()> {
+        disk::replace(
+            &*host_disk(),
+            &self.data.join(LAST_BACKUP),
+            manifest.at.to_string().as_bytes(),
+        )?;
+        self.repository.prune(keep, &manifest.name())
+    }
+
+    /// Returns the backups' names, oldest first.
+    ///
+    /// # Errors
+    /// The destination cannot be read.
+    pub fn names(&self) -> io::Result<Vec<String>> {
+        self.repository.names()
+    }
+
+    /// # Errors
+    /// There is no such backup, or its manifest is damaged.
+    pub fn manifest(&self, name: &str) -> io::Result<Manifest> {
+        self.repository.manifest(name)
+    }
+}
+
+/// Exports the age of the last complete backup, if there is one or one is configured.
+pub(crate) fn export_age(metrics: &Metrics, settings: &WorkerSettings, clock: Arc<dyn Clock>) {
+    let (path, region) = (settings.data.join(LAST_BACKUP), settings.region.clone());
+    let never = settings.backup.destination.as_ref().map(|_| f64::INFINITY);
+    metrics.on_render(move |page| {
+        let last =
+            fs::read_to_string(&path).ok().and_then(|text| WallTime::parse(text.trim()).ok());
+        match last.map(|at| clock.wall().since(at).to_duration().as_secs_f64()).or(never) {
+            Some(age) => page.backup_age_seconds.set([region.as_str()], age),
+            None => page.backup_age_seconds.remove([region.as_str()]),
+        }
+    });
+}
+
+fn locked(path: &Path, in_use: &str) -> io::Result<Box<dyn DiskLock>> {
+    host_disk().lock(path).map_err(|error| match error.kind() {
+        io::ErrorKind::WouldBlock => io::Error::other(in_use.to_owned()),
+        _ => at(path)(error),
+    })
+}
+
+/// Adds a path to an error.
+fn at(path: &Path) -> impl FnOnce(io::Error) -> io::Error + '_ {
+    move |error| io::Error::new(error.kind(), format!("{}: {error}", path.display()))
+}

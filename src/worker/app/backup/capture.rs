@@ -1,0 +1,198 @@
+//! Reads a running worker's folder in an order that gives a state which a crash could have left.
+//!
+//! 1. The event log comes before the scopes, so it has not acknowledged an event that their copies lack.
+//! 2. A scope's store is pinned before its log is read, so the log reaches at least as far.
+//! 3. A scope's table files come after its log, so they include every file that a version names.
+//!
+//! The tables' Delta logs are left out. The worker writes them again from its store.
+
+use super::repository::{Manifest, Repository, StoredFile};
+use super::{CLUSTER_STATE, LAST_BACKUP, WORK, at};
+use crate::storage::fenced_log::sqlite::Snapshot;
+use crate::tiers::cold::storage::found;
+use cryptorun_archive::version::DataFile;
+use std::collections::BTreeMap;
+use std::fs::{self, File};
+use std::io::{self, Read, Seek};
+use std::os::unix::fs::FileExt;
+use std::path::Path;
+
+const EVENT_LOG: &str = "queue";
+const WAL_HEADER_BYTES: u64 = 32;
+const WAL_ATTEMPTS: usize = 5;
+const BLOCK_BYTES: u64 = 1 << 20;
+
+struct Capture<'a> {
+    data: &'a Path,
+    previous: BTreeMap<&'a str, &'a StoredFile>,
+    repository: &'a mut Repository,
+    progress: &'a mut dyn FnMut(&str),
+    files: Vec<StoredFile>,
+}
+
+/// Stores the files of a data folder, and returns them.
+pub(super) fn all(
+    data: &Path,
+    previous: Option<&Manifest>,
+    repository: &mut Repository,
+    progress: &mut dyn FnMut(&str),
+) -> io::Result<Vec<StoredFile>> {
+    let previous =
+        previous.into_iter().flat_map(|it| &it.files).map(|it| (it.path.as_str(), it)).collect();
+    let mut capture = Capture { data, previous, repository, progress, files: Vec::new() };
+    let (files, folders) = capture.list("")?;
+    if !folders.iter().any(|it| it == EVENT_LOG) {
+        return Err(io::Error::other(format!("{} has no worker's data", data.display())));
+    }
+    if let Some(state) = found(File::open(data.join(WORK).join(CLUSTER_STATE)))? {
+        capture.put(CLUSTER_STATE, state)?;
+    }
+    for path in files.iter().filter(|it| ![CLUSTER_STATE, LAST_BACKUP].contains(&it.as_str())) {
+        capture.plain(path)?;
+    }
+    capture.log(EVENT_LOG, None)?;
+    for scope in folders.iter().filter(|it| *it != EVENT_LOG) {
+        capture.scope(scope)?;
+    }
+    Ok(capture.files)
+}
+
+impl Capture<'_> {
+    fn scope(&mut self, folder: &str) -> io::Result<()> {
+        let (files, folders) = self.list(folder)?;
+        let store = files.iter().find(|it| it.ends_with(".sqlite"));
+        let pinned = store.map(|path| PinnedStore::open(&self.data.join(path))).transpose()?;
+        let log = format!("{folder}/log");
+        self.log(&log, Some(&format!("{log}.start")))?;
+        if let Some((path, pinned)) = store.zip(pinned) {
+            self.put(&format!("{path}-wal"), pinned.wal.as_slice())?;
+            self.put(path, &pinned.file)?;
+        }
+        for path in files.iter().filter(|it| !it.contains(".sqlite") && !it.ends_with("log.start"))
+        {
+            self.plain(path)?;
+        }
+        folders.iter().filter(|it| **it != log).try_for_each(|it| self.tree(it))
+    }
+
+    /// Stores a log's segments, each up to its last written byte, and the file that says where the log starts.
+    fn log(&mut self, folder: &str, start: Option<&str>) -> io::Result<()> {
+        // An open segment stays readable when the worker deletes it. All ends are fixed before anything is copied,
+        // newest first: an older segment is complete once a newer one has data.
+        let mut segments = Vec::new();
+        for path in self.list(folder)?.0.into_iter().filter(|it| it.ends_with(".seg")).rev() {
+            let Some(file) = self.open(&path)? else { break };
+            segments.push((path, written_bytes(&file)?, file));
+        }
+        start.map_or(Ok(()), |path| self.plain(path))?;
+        for (path, written, file) in segments {
+            self.put(&path, (&file).take(written))?.bytes = file.metadata()?.len();
+        }
+        Ok(())
+    }
+
+    fn tree(&mut self, folder: &str) -> io::Result<()> {
+        let (files, folders) = self.list(folder)?;
+        files.iter().try_for_each(|path| self.plain(path))?;
+        folders.iter().filter(|it| !it.ends_with("/_delta_log")).try_for_each(|it| self.tree(it))
+    }
+
+    /// Stores a file that is only ever replaced whole. One that has been deleted meanwhile is not needed.
+    fn plain(&mut self, path: &str) -> io::Result<()> {
+        let in_table = path.find("/date=").and_then(|at| DataFile::named(&path[at + 1..]));
+        let known =
+            self.previous.get(path).filter(|it| in_table.is_some() && self.repository.has(it));
+        if let Some(known) = known {
+            self.files.push((*known).clone());
+            return Ok(());
+        }
+        let Some(file) = self.open(path)? else { return Ok(()) };
+        (self.progress)(path);
+        let (stored, hash) = self.repository.put(path, file)?;
+        if in_table.is_some_and(|it| it.hash != hash) {
+            let text = format!("{path} is damaged; repair it and try again: cryptorun cold verify");
+            return Err(io::Error::new(io::ErrorKind::InvalidData, text));
+        }
+        self.files.push(stored);
+        Ok(())
+    }
+
+    fn put(&mut self, path: &str, contents: impl Read) -> io::Result<&mut StoredFile> {
+        (self.progress)(path);
+        let index = self.files.len();
+        self.files.push(self.repository.put(path, contents)?.0);
+        Ok(&mut self.files[index])
+    }
+
+    fn open(&self, path: &str) -> io::Result<Option<File>> {
+        let path = self.data.join(path);
+        found(File::open(&path)).map_err(at(&path))
+    }
+
+    /// Returns a folder's files and folders in order, without locks and temporary or damaged files.
+    fn list(&self, folder: &str) -> io::Result<(Vec<String>, Vec<String>)> {
+        let (mut files, mut folders, path) = (Vec::new(), Vec::new(), self.data.join(folder));
+        for entry in found(fs::read_dir(&path)).map_err(at(&path))?.into_iter().flatten() {
+            let entry = entry?;
+            let name = entry.file_name().to_string_lossy().into_owned();
+            let is_transient = name.starts_with('.')
+                || ["lock", "LOCK", "lost+found"].contains(&name.as_str())
+                || name.ends_with(".new")
+                || name.contains(".damaged");
+            if !is_transient {
+                let list = if entry.path().is_dir() { &mut folders } else { &mut files };
+                list.push(if folder.is_empty() { name } else { format!("{folder}/{name}") });
+            }
+        }
+        files.sort();
+        folders.sort();
+        Ok((files, folders))
+    }
+}
+
+/// An SQLite database with a read transaction open. SQLite then changes only pages of the file that the copied
+/// write-ahead log has too, so both together are consistent however long the copy takes. Unlike SQLite's own backup,
+/// this needs no room for a second database.
+struct PinnedStore {
+    /// Declared first: closing the file would release this process's locks on it.
+    _transaction: Snapshot,
+    file: File,
+    wal: Vec<u8>,
+}
+
+impl PinnedStore {
+    fn open(path: &Path) -> io::Result<Self> {
+        let transaction = Snapshot::of(path).map_err(|error| at(path)(io::Error::other(error)))?;
+        let (file, wal_path) = (File::open(path)?, path.with_extension("sqlite-wal"));
+        let Some(mut log) = found(File::open(&wal_path))? else {
+            return Ok(Self { _transaction: transaction, file, wal: Vec::new() });
+        };
+        for _ in 0..WAL_ATTEMPTS {
+            let (mut wal, mut header) = (Vec::new(), Vec::new());
+            log.rewind()?;
+            log.read_to_end(&mut wal)?;
+            log.rewind()?;
+            (&log).take(WAL_HEADER_BYTES).read_to_end(&mut header)?;
+            // Another header means that the writer restarted the log while it was read.
+            if wal.starts_with(&header) {
+                return Ok(Self { _transaction: transaction, file, wal });
+            }
+        }
+        Err(io::Error::other(format!("{} keeps changing", wal_path.display())))
+    }
+}
+
+/// Returns the length of a segment without the zeros at its end. Only the last batch before that can be unfinished.
+fn written_bytes(file: &File) -> io::Result<u64> {
+    let mut end = file.metadata()?.len();
+    while end > 0 {
+        let start = end.saturating_sub(BLOCK_BYTES);
+        let mut block = vec![0; (end - start) as usize];
+        file.read_exact_at(&mut block, start)?;
+        if let Some(last) = block.iter().rposition(|byte| *byte != 0) {
+            return Ok(start + last as u64 + 1);
+        }
+        end = start;
+    }
+    Ok(0)
+}

@@ -1,0 +1,197 @@
+//! The stored form of backups: `backups/NAME.json` and `chunks/HH/HASH`.
+
+use super::{CLUSTER_STATE, at};
+use crate::tiers::cold::storage::{ChunkReader, PART_BYTES, Storage};
+use cryptorun_core::types::position::Hash;
+use cryptorun_core::types::time::WallTime;
+use cryptorun_platform::disk::private;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
+use std::io::{self, Read};
+use std::path::PathBuf;
+
+const FORMAT: u32 = 1;
+const MANIFESTS: &str = "backups";
+const CHUNKS: &str = "chunks";
+/// Daily backups read every chunk that they share once in this many days.
+const VERIFY_DAYS: u64 = 7;
+const DAY_MS: u64 = 86_400_000;
+
+/// The contents of one backup.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Manifest {
+    format: u32,
+    /// Its start. It has every trade that the worker had stored by then.
+    pub at: WallTime,
+    pub files: Vec<StoredFile>,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct StoredFile {
+    /// Relative to the data folder.
+    pub path: String,
+    /// Zeros follow the chunks up to this length.
+    pub bytes: u64,
+    pub chunks: Vec<Hash>,
+}
+
+impl Manifest {
+    pub(super) fn new(at: WallTime, files: Vec<StoredFile>) -> Self {
+        Self { format: FORMAT, at, files }
+    }
+
+    /// Returns its name, such as `20260110T030000Z`.
+    pub fn name(&self) -> String {
+        WallTime(self.at.0 - self.at.0 % 1000).to_string().replace(['-', ':'], "")
+    }
+
+    pub fn bytes(&self) -> u64 {
+        self.files.iter().map(|file| file.bytes).sum()
+    }
+
+    pub fn has_cluster_state(&self) -> bool {
+        self.files.iter().any(|file| file.path == CLUSTER_STATE)
+    }
+}
+
+pub(super) struct Repository {
+    storage: Box<dyn Storage>,
+    /// A file from which the storage can take an object.
+    staged: PathBuf,
+    chunks: BTreeSet<String>,
+    new_bytes: u64,
+}
+
+impl Repository {
+    pub fn new(storage: Box<dyn Storage>, staged: PathBuf) -> Self {
+        Self { storage, staged, chunks: BTreeSet::new(), new_bytes: 0 }
+    }
+
+    pub fn address(&self) -> String {
+        self.storage.address("").trim_end_matches('/').to_owned()
+    }
+
+    /// Starts a backup, and returns the previous one if it is readable.
+    ///
+    /// Verifies the day's share of that backup's chunks. A bad one is written again, which repairs older backups too.
+    pub fn begin(&mut self, now: WallTime) -> io::Result<Option<Manifest>> {
+        self.chunks = self.storage.list(CHUNKS)?.into_iter().map(|it| it.name).collect();
+        self.new_bytes = 0;
+        let previous = self.names()?.last().and_then(|name| self.manifest(name).ok());
+        let is_due = |it: &&Hash| u64::from(it.0[0]) % VERIFY_DAYS == now.0 / DAY_MS % VERIFY_DAYS;
+        for hash in
+            previous.iter().flat_map(|it| &it.files).flat_map(|it| &it.chunks).filter(is_due)
+        {
+            if let Err(error) = self.chunk(hash) {
+                tracing::warn!(%error, "a chunk of the previous backup is unreadable and is not reused");
+                self.chunks.remove(&chunk_name(hash));
+            }
+        }
+        Ok(previous)
+    }
+
+    pub fn has(&self, file: &StoredFile) -> bool {
+        file.chunks.iter().all(|hash| self.chunks.contains(&chunk_name(hash)))
+    }
+
+    /// Stores a file's contents. Returns the file and the hash of all of it.
+    pub fn put(&mut self, path: &str, mut contents: impl Read) -> io::Result<(StoredFile, Hash)> {
+        let mut file = StoredFile { path: path.to_owned(), bytes: 0, chunks: Vec::new() };
+        let (mut chunk, mut whole) = (Vec::new(), blake3::Hasher::new());
+        while contents.by_ref().take(PART_BYTES as u64).read_to_end(&mut chunk)? > 0 {
+            let hash = Hash::of(&chunk);
+            if self.chunks.insert(chunk_name(&hash)) {
+                self.write(&chunk_name(&hash), &chunk)?;
+                self.new_bytes += chunk.len() as u64;
+            }
+            whole.update(&chunk);
+            file.chunks.push(hash);
+            file.bytes += chunk.len() as u64;
+            chunk.clear();
+        }
+        Ok((file, Hash(*whole.finalize().as_bytes())))
+    }
+
+    /// Writes a manifest: its JSON, then a line with that line's hash. Returns the size of the new chunks.
+    pub fn commit(&self, manifest: &Manifest) -> io::Result<u64> {
+        let json = serde_json::to_string(manifest)?;
+        let text = format!("{json}\n\"{}\"\n", Hash::of(json.as_bytes()));
+        self.write(&manifest_name(&manifest.name()), text.as_bytes())?;
+        Ok(self.new_bytes)
+    }
+
+    pub fn names(&self) -> io::Result<Vec<String>> {
+        let name =
+            |object: &str| Some(object.rsplit('/').next()?.strip_suffix(".json")?.to_owned());
+        let mut names: Vec<String> =
+            self.storage.list(MANIFESTS)?.iter().filter_map(|it| name(&it.name)).collect();
+        names.sort();
+        Ok(names)
+    }
+
+    pub fn manifest(&self, name: &str) -> io::Result<Manifest> {
+        let object = manifest_name(name);
+        let text = String::from_utf8_lossy(&self.read(&object)?).into_owned();
+        let is_intact = |(json, hash): &(&str, &str)| {
+            hash.trim() == format!("\"{}\"", Hash::of(json.as_bytes()))
+        };
+        let (json, _) =
+            text.split_once('\n').filter(is_intact).ok_or_else(|| self.damaged(&object))?;
+        let manifest: Manifest = serde_json::from_str(json)?;
+        match manifest.format {
+            FORMAT => Ok(manifest),
+            other => Err(io::Error::other(format!(
+                "backup {name} has format {other}; use a newer release"
+            ))),
+        }
+    }
+
+    /// Returns a chunk after verifying it.
+    pub fn chunk(&self, hash: &Hash) -> io::Result<Vec<u8>> {
+        let bytes = self.read(&chunk_name(hash))?;
+        if Hash::of(&bytes) == *hash { Ok(bytes) } else { Err(self.damaged(&chunk_name(hash))) }
+    }
+
+    /// Deletes all but `keep` backups, which include `current`, and the chunks that only the others used.
+    pub fn prune(&self, keep: usize, current: &str) -> io::Result<()> {
+        let mut names = self.names()?;
+        // After a clock has gone back, the current one is not the last by name.
+        names.sort_by_key(|name| name == current);
+        let (old, kept) = names.split_at(names.len().saturating_sub(keep));
+        let mut used = BTreeSet::new();
+        for name in kept {
+            used.extend(
+                self.manifest(name)?.files.iter().flat_map(|it| &it.chunks).map(chunk_name),
+            );
+        }
+        old.iter().try_for_each(|name| self.storage.remove(&manifest_name(name)))?;
+        self.chunks.difference(&used).try_for_each(|chunk| self.storage.remove(chunk))
+    }
+
+    fn write(&self, name: &str, bytes: &[u8]) -> io::Result<()> {
+        private::write(&self.staged, bytes).map_err(at(&self.staged))?;
+        self.storage.replace(&self.staged, name).map_err(at(self.storage.address(name).as_ref()))
+    }
+
+    fn read(&self, name: &str) -> io::Result<Vec<u8>> {
+        let mut bytes = Vec::new();
+        let read = ChunkReader::of(&*self.storage, name).read_to_end(&mut bytes);
+        read.map_err(at(self.storage.address(name).as_ref()))?;
+        Ok(bytes)
+    }
+
+    fn damaged(&self, name: &str) -> io::Error {
+        io::Error::new(
+            io::ErrorKind::InvalidData,
+            format!("{} is damaged", self.storage.address(name)),
+        )
+    }
+}
+
+fn manifest_name(name: &str) -> String {
+    format!("{MANIFESTS}/{name}.json")
+}
+
+fn chunk_name(hash: &Hash) -> String {
+    format!("{CHUNKS}/{:02x}/{hash}", hash.0[0])
+}

@@ -1,0 +1,87 @@
+//! Puts a backup's files into the data folder of a stopped worker.
+
+use super::repository::{Manifest, StoredFile};
+use super::{Backups, WORK, at, locked};
+use crate::tiers::cold::storage::found;
+use cryptorun_core::types::time::WallTime;
+use cryptorun_platform::disk::private;
+use std::fs;
+use std::io::{self, Write};
+use std::path::{Component, Path, PathBuf};
+
+impl Backups {
+    /// Restores a backup. The data folder changes only after every file has been fetched and verified. Returns the
+    /// folder into which its earlier contents were moved, if it had any.
+    ///
+    /// # Errors
+    /// The worker is running, the folder has data and `replace` is false, or the backup is damaged.
+    pub fn restore(
+        &self,
+        manifest: &Manifest,
+        replace: bool,
+        now: WallTime,
+        progress: &mut dyn FnMut(&str),
+    ) -> io::Result<Option<PathBuf>> {
+        let _worker = locked(&self.data.join("lock"), "the worker is running; stop it first")?;
+        let present = contents(&self.data)?;
+        if !present.is_empty() && !replace {
+            let folder = self.data.display();
+            return Err(io::Error::other(format!(
+                "{folder} is not empty; --replace moves its contents aside"
+            )));
+        }
+        let fetched = self.data.join(WORK).join("restored");
+        found(fs::remove_dir_all(&fetched)).map_err(at(&fetched))?;
+        private::create_folder(&fetched)?;
+        for file in &manifest.files {
+            progress(&file.path);
+            self.fetch(file, &fetched)?;
+        }
+        let aside = (!present.is_empty()).then(|| self.data.join(format!(".replaced-{}", now.0)));
+        if let Some(aside) = &aside {
+            private::create_folder(aside)?;
+            move_all(&present, aside)?;
+        }
+        move_all(&contents(&fetched)?, &self.data)?;
+        let restored: Vec<PathBuf> =
+            manifest.files.iter().map(|it| self.data.join(&it.path)).collect();
+        private::sync(restored.iter().map(PathBuf::as_path))?;
+        Ok(aside)
+    }
+
+    fn fetch(&self, file: &StoredFile, folder: &Path) -> io::Result<()> {
+        if !Path::new(&file.path).components().all(|part| matches!(part, Component::Normal(_))) {
+            return Err(io::Error::other(format!(
+                "the backup has a path outside the data folder: {}",
+                file.path
+            )));
+        }
+        let path = folder.join(&file.path);
+        path.parent().map_or(Ok(()), private::create_folder)?;
+        let mut out = private::create(&path).map_err(at(&path))?;
+        for hash in &file.chunks {
+            out.write_all(&self.repository.chunk(hash)?).map_err(at(&path))?;
+        }
+        out.set_len(file.bytes).map_err(at(&path))
+    }
+}
+
+/// Returns what a folder has besides its lock and hidden entries.
+fn contents(folder: &Path) -> io::Result<Vec<PathBuf>> {
+    let mut paths = Vec::new();
+    for entry in fs::read_dir(folder).map_err(at(folder))? {
+        let entry = entry?;
+        let name = entry.file_name().to_string_lossy().into_owned();
+        if !name.starts_with('.') && name != "lock" && name != "lost+found" {
+            paths.push(entry.path());
+        }
+    }
+    Ok(paths)
+}
+
+fn move_all(paths: &[PathBuf], folder: &Path) -> io::Result<()> {
+    let moved = |path: &PathBuf| {
+        fs::rename(path, folder.join(path.file_name().unwrap_or_default())).map_err(at(path))
+    };
+    paths.iter().try_for_each(moved)
+}

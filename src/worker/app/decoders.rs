@@ -1,0 +1,129 @@
+//! Every decoder of this crate by name, for whoever feeds them arbitrary bytes (`chaos/fuzz`).
+
+use crate::app::settings::read_worker_text;
+use crate::ingest::decimal::parse_fixed;
+use crate::ingest::kraken::v1::BookFrame;
+use crate::ingest::model::{Instrument, PairStatus, Symbol, VenueId};
+use crate::ingest::settings::VenueSettings;
+use crate::ingest::venue::VenueEvent;
+use crate::replication::protocol;
+use crate::storage::event_log;
+use crate::storage::fenced_log::fork;
+use crate::storage::fenced_log::journal::JournalEntry;
+use crate::storage::fenced_log::log;
+use crate::storage::fenced_log::record::decode_header;
+use crate::tiers::warm::batch::{self, Batch};
+use bytes::Bytes;
+use cryptorun_archive::import;
+use cryptorun_platform::decoders::Decoder;
+
+pub const ALL: &[(&str, Decoder)] = &[
+    ("batch", read_batch),
+    ("batch_log", batch_log),
+    ("fork", read_fork),
+    ("queue", event_log::decode_any),
+    ("import", read_import),
+    ("worker_wire", worker_wire),
+    ("kraken", kraken),
+    ("kraken_rest", |bytes| rest(VenueId::Kraken, bytes)),
+    ("binance", |bytes| stream(VenueId::Binance, bytes)),
+    ("binance_rest", |bytes| rest(VenueId::Binance, bytes)),
+    ("coinbase", |bytes| stream(VenueId::Coinbase, bytes)),
+    ("coinbase_rest", |bytes| rest(VenueId::Coinbase, bytes)),
+    ("okx", |bytes| stream(VenueId::Okx, bytes)),
+    ("okx_rest", |bytes| rest(VenueId::Okx, bytes)),
+    ("worker_yaml", worker_yaml),
+];
+
+fn read_batch(bytes: &[u8]) {
+    if let Ok(batch) = Batch::decode(bytes) {
+        assert_eq!(batch.encode(), bytes, "two encodings of one batch");
+        assert_eq!(decode_header(bytes), Ok(batch.header));
+    }
+    if let Ok(row) = batch::decode_row(bytes) {
+        assert_eq!(batch::encode_row(&row), bytes, "two encodings of one row");
+    }
+}
+
+fn read_import(bytes: &[u8]) {
+    if let Ok(groups) = import::batch::decode(bytes) {
+        assert_eq!(import::batch::encode(&groups), bytes, "two encodings of one batch");
+    }
+}
+
+/// Entries as a log hands them out: kind, length, body.
+fn batch_log(bytes: &[u8]) {
+    let mut entries = Vec::new();
+    let mut rest = bytes;
+    while let Some((&[kind, low, high], after)) = rest.split_first_chunk() {
+        let (body, after) =
+            after.split_at(usize::from(u16::from_le_bytes([low, high])).min(after.len()));
+        entries.push((kind % 8, Bytes::copy_from_slice(body)));
+        rest = after;
+    }
+    log::replay_any(&entries);
+    if let Ok(note) = JournalEntry::decode(bytes) {
+        assert_eq!(JournalEntry::decode(&note.encode()), Ok(note));
+    }
+}
+
+fn read_fork(bytes: &[u8]) {
+    let _ = fork::read(bytes);
+    let mut whole = bytes.to_vec();
+    whole.extend(crc32c::crc32c(bytes).to_le_bytes());
+    let _ = fork::read(&whole);
+}
+
+fn worker_wire(bytes: &[u8]) {
+    let body = Bytes::copy_from_slice(bytes);
+    let _ = protocol::asked::<protocol::PositionRequest>(&body);
+    let _ = protocol::asked::<protocol::FetchRequest>(&body);
+    let _ = protocol::asked::<protocol::TailRequest>(&body);
+    let _ = protocol::asked::<protocol::RowsRequest>(&body);
+    let _ = protocol::answered(&body).and_then(|(_, blocks)| protocol::paged(blocks));
+}
+
+fn kraken(bytes: &[u8]) {
+    stream(VenueId::Kraken, bytes);
+    for frame in bytes.split(|byte| *byte == b'\n') {
+        let _ = BookFrame::read(frame);
+        let _ = std::str::from_utf8(frame).map(|text| parse_fixed(text, 8));
+    }
+}
+
+fn btc() -> Instrument {
+    let symbol = Symbol::exact("BTC/USD").unwrap_or_else(|error| panic!("{error}"));
+    Instrument { symbol, price_scale: 8, qty_scale: 8, status: PairStatus::Trading }
+}
+
+/// Frames of one session, a line each.
+fn stream(venue: VenueId, bytes: &[u8]) {
+    let (mut venue, mut events) = (VenueSettings::of(venue).adapter(), Vec::new());
+    venue.learn(btc());
+    for frame in bytes.split(|byte| *byte == b'\n') {
+        let _ = venue.decode(frame, &mut events);
+        for event in events.drain(..) {
+            if let VenueEvent::Instrument(instrument) = event {
+                venue.learn(instrument);
+            }
+        }
+    }
+}
+
+/// Answers of one session, a line each.
+fn rest(venue: VenueId, bytes: &[u8]) {
+    let (mut venue, btc) = (VenueSettings::of(venue).adapter(), btc());
+    let symbol = btc.symbol.clone();
+    venue.learn(btc);
+    for body in bytes.split(|byte| *byte == b'\n') {
+        let _ = venue.decode_trades(&symbol, body);
+        let _ = venue.decode_book(&symbol, body);
+        let instruments = venue.decode_instruments(&symbol, body).unwrap_or_default();
+        instruments.into_iter().for_each(|instrument| venue.learn(instrument));
+    }
+}
+
+fn worker_yaml(bytes: &[u8]) {
+    let Ok(text) = std::str::from_utf8(bytes) else { return };
+    let _ = read_worker_text("fuzz.yaml", text);
+}

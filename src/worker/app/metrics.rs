@@ -1,0 +1,201 @@
+//! What the metrics page says of a worker's data.
+
+use crate::ingest::feed::SetAsideCause;
+use crate::query::service_levels::missing_trades;
+use crate::query::worker_state::Shared;
+use crate::storage::findings::StoredPart;
+use crate::tiers::handle::Rows;
+use cryptorun_core::model::scope::{ScopeId, Tier};
+use cryptorun_core::types::time::Millis;
+use cryptorun_platform::metrics::Metrics;
+use std::collections::BTreeMap;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+/// Keeps the figures of the metrics page current.
+pub fn export(worker: &Shared) {
+    let known = worker.clone();
+    let metrics = worker.metrics.clone();
+    metrics.on_render(move |page| {
+        let own = known.region.as_str();
+        // The source of a series changes with the primary; the old series must not linger.
+        page.replication_lag_seconds.clear();
+        let (mut lags, mut lacks) = (BTreeMap::new(), BTreeMap::new());
+        let mut ages: BTreeMap<(&str, String), Millis> = BTreeMap::new();
+        let mut lacking = |tier: Tier, missing: u64, all: u64| {
+            let part = ratio(missing, all).max(lacks.get(&tier).copied().unwrap_or(0.0));
+            lacks.insert(tier, part);
+        };
+        for (scope, handle) in known.handles.iter() {
+            let (tier, group) = (scope.tier.as_str(), scope.group.as_str());
+            let (facts, view) = (known.facts(handle), handle.sink.view());
+            if scope.tier != Tier::Hot {
+                let worst = ages.entry((tier, known.primary_region(scope))).or_default();
+                *worst = facts.staleness.max(*worst);
+            }
+            page.fenced_writes_total.record([tier, own], view.fenced);
+            let misdated = handle.status.borrow().misdated;
+            page.quarantine_total.record([tier, own, "timestamp_skew"], misdated);
+            #[expect(clippy::cast_precision_loss, reason = "an epoch is a small number")]
+            page.authority_epoch.set([tier, group], facts.token.epoch as f64);
+            match known.session.holds(scope) {
+                Some(held) => {
+                    let left = held.deadline.saturating_sub(known.platform.clock.boot().0);
+                    let left = Duration::from_nanos(left).as_secs_f64();
+                    page.lease_remaining_seconds.set([tier, group], left);
+                }
+                None => page.lease_remaining_seconds.remove([tier, group]),
+            }
+            handle.refresh_checks(&known.session, known.platform.clock.boot());
+            handle.results.refresh();
+            for part in StoredPart::OF_SCOPE {
+                let repairs = handle.sink.findings().repairs(part);
+                page.repairs_total.record([own, &scope.to_string(), part.as_str()], repairs);
+            }
+            match &handle.rows {
+                Rows::Candles(candles) => {
+                    let (reads, _) = candles.cache().reads();
+                    page.cache_reads_total.record([tier, own, "hit"], reads.hits);
+                    page.cache_reads_total.record([tier, own, "miss"], reads.all - reads.hits);
+                }
+                Rows::Tables(replica) => {
+                    for table in replica.inventory().values() {
+                        lacking(scope.tier, table.missing.max(table.damaged), table.files);
+                    }
+                    let totals = replica.damage.totals();
+                    page.history_files_total.record([group, own, "damaged"], totals.damaged);
+                    page.history_files_total.record([group, own, "repaired"], totals.repaired);
+                }
+                Rows::None => {}
+            }
+        }
+        for ((tier, source), age) in ages {
+            page.replication_lag_seconds.set([tier, own, &source], seconds(age));
+        }
+        feeds(&known, page);
+        event_log(&known, page);
+        service_levels(&known, page);
+        for view in known.hot.streams() {
+            let venue = view.source.venue.as_str();
+            let lag = known.hot.lag(&view.source);
+            lags.entry(venue)
+                .and_modify(|longest: &mut Duration| *longest = lag.max(*longest))
+                .or_insert(lag);
+            let (missing, all) = missing_trades(&view);
+            lacking(Tier::Hot, missing, all);
+        }
+        for (venue, lag) in lags {
+            page.replication_lag_seconds.set([Tier::Hot.as_str(), own, venue], lag.as_secs_f64());
+        }
+        for (tier, part) in lacks {
+            page.missing_ratio.set([tier.as_str(), own], part);
+        }
+        let traffic = known.hot.traffic();
+        page.event_bytes_total.record([own], traffic.stored);
+        for (to, bytes) in traffic.sent {
+            page.hot_sent_bytes_total.record([own, to.as_str()], bytes);
+        }
+        let renewals = known.session.renewals();
+        for (outcome, count) in [
+            ("answered", &renewals.answered),
+            ("retried", &renewals.retried),
+            ("lost", &renewals.lost),
+        ] {
+            page.renewals_total.record([outcome], count.load(Ordering::Relaxed));
+        }
+        let cut_off = if known.session.is_cut_off() { 1.0 } else { 0.0 };
+        page.partition_mode.set([own], cut_off);
+    });
+}
+
+fn event_log(worker: &Shared, page: &Metrics) {
+    let (region, status, skipped) =
+        (worker.region.as_str(), worker.log.status(), worker.log.skipped_bytes());
+    page.event_log_fill_ratio.set([region], ratio(status.waiting_bytes, status.bytes_max));
+    let scope = worker.coverage.hot_scope().to_string();
+    for part in StoredPart::OF_WORKER {
+        page.repairs_total
+            .record([region, &scope, part.as_str()], worker.log.findings().repairs(part));
+    }
+    for (consumer, bytes) in worker.log.needs() {
+        page.event_log_backlog_bytes.set([region, &consumer], ratio(bytes, 1));
+        page.event_log_skipped_bytes_total
+            .record([region, &consumer], skipped.get(&consumer).copied().unwrap_or(0));
+    }
+}
+
+fn service_levels(worker: &Shared, page: &Metrics) {
+    let region = worker.region.as_str();
+    for sample in worker.service_levels.sample(worker) {
+        let labels = [sample.objective.as_str(), region];
+        page.slo_breach_seconds.set(labels, seconds(sample.breached_for.unwrap_or_default()));
+        sample.last_recovery.inspect(|took| page.slo_recovery_seconds.set(labels, seconds(*took)));
+    }
+    page.link_lagging.clear();
+    for ((tier, source), is_lagging) in worker.links() {
+        page.link_lagging.set([tier.as_str(), region, &source], f64::from(u8::from(is_lagging)));
+    }
+}
+
+fn feeds(worker: &Shared, page: &Metrics) {
+    let region = worker.region.as_str();
+    for (venue, report) in worker.hot.feeds() {
+        let labels = [region, venue.as_str()];
+        page.venue_maintenance.set(labels, f64::from(u8::from(report.maintenance.is_some())));
+        let paused = report.rest_paused_until - worker.platform.clock.boot();
+        page.venue_rest_paused_seconds.set(labels, paused.as_secs_f64());
+        let pairs = || report.symbols.values();
+        page.trades_lost_total.record(
+            labels,
+            pairs().map(|pair| pair.ids_lost).sum::<u64>() + worker.hot.lost(venue),
+        );
+        // A count that rose from zero at every start would look like newly halted pairs.
+        if pairs().next().is_none() || !pairs().all(|pair| pair.is_listing_known) {
+            continue;
+        }
+        for cause in SetAsideCause::ALL {
+            let causes = pairs().filter_map(|pair| pair.set_aside.as_ref());
+            let count = u32::try_from(causes.filter(|it| it.cause == cause).count());
+            let labels = [region, venue.as_str(), cause.as_str()];
+            page.pairs_set_aside.set(labels, f64::from(count.unwrap_or(u32::MAX)));
+        }
+    }
+}
+
+#[expect(clippy::cast_precision_loss, reason = "milliseconds of any real age fit a double")]
+fn seconds(millis: Millis) -> f64 {
+    millis.0 as f64 / 1000.0
+}
+
+#[expect(clippy::cast_precision_loss, reason = "a part need not be exact")]
+fn ratio(part: u64, all: u64) -> f64 {
+    part as f64 / all.max(1) as f64
+}
+
+impl Shared {
+    /// Returns, by tier and source, whether a link's delivery delay is above its `lag_threshold_ms`. The source is a
+    /// venue for the hot tier, and the holder's region for the others.
+    pub(crate) fn links(&self) -> BTreeMap<(Tier, String), bool> {
+        let (mut links, (active_active, active_passive)) = (BTreeMap::new(), self.lag_thresholds);
+        for source in self.hot.sources() {
+            *links.entry((Tier::Hot, source.venue.to_string())).or_default() |=
+                Millis::from(self.hot.lag(source)) > active_active;
+        }
+        for (scope, handle) in self.handles.iter().filter(|(scope, _)| scope.tier != Tier::Hot) {
+            let (source, delivery) = (self.primary_region(scope), handle.status.borrow().delivery);
+            if source != self.region.as_str() {
+                *links.entry((scope.tier, source)).or_default() |=
+                    delivery.is_some_and(|delay| delay > active_passive);
+            }
+        }
+        links
+    }
+
+    /// The region whose epoch is the last known one.
+    pub(crate) fn primary_region(&self, scope: &ScopeId) -> String {
+        self.session
+            .directive(scope)
+            .and_then(|directive| Some(directive.epochs.last()?.region.to_string()))
+            .unwrap_or_else(|| self.region.to_string())
+    }
+}

@@ -1,0 +1,140 @@
+//! What this worker says of itself with each renewal.
+
+use crate::ingest::feed::FeedReport;
+use crate::replication::peers::Regions;
+use crate::storage::event_log::EventLog;
+use crate::tiers::handle::ScopeHandle;
+use cryptorun_client::session::client::Reporter;
+use cryptorun_client::session::state::SessionState;
+use cryptorun_core::model::checks::CHECKS_SINCE;
+use cryptorun_core::model::decision::Verdict;
+use cryptorun_core::model::report::{DiskState, ScopeReport, WorkerReport};
+use cryptorun_core::model::scope::ScopeId;
+use cryptorun_core::types::time::{Millis, WallTime};
+use cryptorun_platform::clock::{BootTime, Clock};
+use cryptorun_platform::disk::SpaceWatch;
+use cryptorun_platform::spawn::Spawn;
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+use tokio::sync::{oneshot, watch};
+
+/// A disk that takes longer than this for one small record does not hold up the renewal; the queue
+/// times the record to its end, and says when it does not come.
+const PROVE_WITHIN: Duration = Duration::from_millis(250);
+/// The disk counts as full for this long after a "no space" error. Writers retry every second.
+const FULL_FOR: Duration = Duration::from_secs(5);
+
+/// Where reports come from.
+pub struct Sources {
+    pub clock: Arc<dyn Clock>,
+    pub spawn: Arc<dyn Spawn>,
+    pub session: Arc<SessionState>,
+    pub regions: Arc<Regions>,
+    pub queue: EventLog,
+    /// Set once the scopes exist; they need the session client, which needs this.
+    pub scopes: OnceLock<Arc<BTreeMap<ScopeId, ScopeHandle>>>,
+    pub feeds: BTreeMap<String, watch::Receiver<Arc<FeedReport>>>,
+    /// A proof that the disk takes writes is under way.
+    pub proving: Arc<AtomicBool>,
+    pub space: SpaceWatch,
+}
+
+#[async_trait::async_trait]
+impl Reporter for Sources {
+    async fn report(&self) -> WorkerReport {
+        self.prove().await;
+        let now = self.clock.boot();
+        let queue = self.queue.status();
+        let clock = self.session.clock_offset();
+        let feeds =
+            self.feeds.iter().map(|(name, feed)| (name.clone(), feed.borrow().summary(now)));
+        let scopes = || self.scopes.get().into_iter().flat_map(|scopes| scopes.iter());
+        let mut reports = BTreeMap::new();
+        for (id, handle) in scopes() {
+            reports.insert(id.clone(), self.scope_report(handle, now).await);
+        }
+        let is_full = self.space.last_full().is_some_and(|at| now - at < FULL_FOR)
+            || scopes().any(|(_, handle)| handle.sink.view().is_store_full);
+        WorkerReport {
+            scopes: reports,
+            disk: if is_full && queue.disk != DiskState::Failed {
+                DiskState::Full
+            } else {
+                queue.disk
+            },
+            clock_offset_ms: clock.ms,
+            clock_within_ms: clock.within_ms,
+            queue_bytes: queue.waiting_bytes,
+            queue_syncs: queue.syncs,
+            feeds: feeds.collect(),
+            arrived_ago: self.regions.arrived_ago(),
+            reach: self.regions.paths(),
+            fenced: scopes().map(|(id, it)| (id.clone(), it.sink.view().fenced)).collect(),
+        }
+    }
+}
+
+impl Sources {
+    async fn scope_report(&self, handle: &ScopeHandle, now: BootTime) -> ScopeReport {
+        let mut report = of(handle, now);
+        handle.refresh_checks(&self.session, now);
+        // Older nodes would refuse a promotion for any failed check.
+        if self.session.has_cluster_version(CHECKS_SINCE) {
+            handle.results.report(&mut report, &self.session);
+        }
+        if let Some(validator) = &handle.validator {
+            validator.amend(&mut report).await;
+        }
+        report
+    }
+
+    /// One proof at a time: it is timed to its end, whoever has stopped waiting for it.
+    async fn prove(&self) {
+        if self.proving.swap(true, Ordering::Relaxed) {
+            return;
+        }
+        let (queue, proving) = (self.queue.clone(), Arc::clone(&self.proving));
+        let (tell, told) = oneshot::channel();
+        let proof = Box::pin(async move {
+            // A failed disk stops the process elsewhere; here it only shows.
+            let _ = queue.prove().await;
+            proving.store(false, Ordering::Relaxed);
+            let _ = tell.send(());
+        });
+        drop(self.spawn.spawn("proof", proof));
+        let _ = tokio::time::timeout(PROVE_WITHIN, told).await;
+    }
+}
+
+fn of(ScopeHandle { sink, status, .. }: &ScopeHandle, now: BootTime) -> ScopeReport {
+    let (view, status) = (sink.view(), status.borrow().clone());
+    let visible = sink.visible(status.token);
+    let watermark =
+        view.proofs.newest().or(view.last.map(|last| last.watermark)).unwrap_or_default();
+    // The state machine reads `input > watermark` as a stall, so only an overdue batch may cause it. The
+    // watermark itself stands still whenever the venues are down.
+    let due = status.due.filter(|(token, _)| *token >= view.highest);
+    let late = due.map_or(0, |(_, due)| Millis::from(now - due).0);
+    let sound = if view.degraded.is_none() { Verdict::Yes } else { Verdict::No };
+    ScopeReport {
+        role: status.role,
+        rev: status.rev,
+        token: status.token,
+        highest: view.highest,
+        end: view.end,
+        rows: view.rows,
+        sealed_at: view.last.map(|last| last.sealed_at).unwrap_or_default(),
+        watermark,
+        input: WallTime(watermark.0.saturating_add(late)),
+        sealed: view.sealed,
+        barrier: status.barrier,
+        forks: view.forks,
+        checks: BTreeMap::from([("chain".to_owned(), sound)]),
+        first_visible: visible.map(|(first, _)| first),
+        // A holder that stopped reports its last write after it follows another's token.
+        last_visible: sink.last_visible(),
+        carried: status.carried,
+    }
+}

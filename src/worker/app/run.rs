@@ -1,0 +1,230 @@
+//! The worker as a process: loads its certificate, locks its folder, binds its ports, and runs the assembly.
+//!
+//! Order of stopping: scopes seal and release, the session ends, listeners close, files close.
+
+use crate::api::{self, Api};
+use crate::app::assembly::{Environment, Worker};
+use crate::app::assignment::{KnownAssignment, reload_due};
+use crate::app::backup;
+use crate::app::settings::{WorkerSettings, read_worker};
+use crate::storage::event_log::EventLogError;
+use crate::storage::fenced_log::fence;
+use crate::tiers::store::StoreOptions;
+use crate::tiers::venues::NetworkVenues;
+use cryptorun_client::session::control::{Caller, HttpsControl};
+use cryptorun_core::types::position::Hash;
+use cryptorun_core::types::region::RegionName;
+use cryptorun_platform::Platform;
+use cryptorun_platform::boxed;
+use cryptorun_platform::disk::DiskLock;
+use cryptorun_platform::framed::{self, FramedPeers, serve_framed};
+use cryptorun_platform::https::HttpsClient;
+use cryptorun_platform::identity::Class;
+use cryptorun_platform::listener::{Limits, ListenError, MtlsListener, PlainListener};
+use cryptorun_platform::metrics::Metrics;
+use cryptorun_platform::segments::{Driver, Owner};
+use cryptorun_platform::shutdown::Shutdown;
+use cryptorun_platform::systemd;
+use cryptorun_platform::tls::{Expect, Protocol, TlsError, TlsStore, error_chain};
+use std::collections::BTreeMap;
+use std::io;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio_util::sync::CancellationToken;
+
+/// Sealing, releasing and the last answers get this long.
+const STOP_WITHIN: Duration = Duration::from_secs(5);
+/// Of that, what waits for a bucket: leases are given back after it.
+const TABLES_WITHIN: Duration = Duration::from_secs(2);
+
+/// The reason why a worker cannot start or continue.
+#[derive(Debug, thiserror::Error)]
+pub enum StartError {
+    #[error("credentials: {0}")]
+    Tls(#[from] TlsError),
+    #[error(
+        "the certificate is for {found}, not for a worker in {region}: use that region's, or correct `region`"
+    )]
+    Identity { found: String, region: RegionName },
+    #[error("cannot use the data folder {path}: {source}")]
+    Data { path: PathBuf, source: io::Error },
+    #[error(
+        "the data folder {path} is in use by another process: stop that one, or choose another `data`"
+    )]
+    InUse { path: PathBuf },
+    #[error(transparent)]
+    Listen(#[from] ListenError),
+    #[error(transparent)]
+    Sink(#[from] fence::OpenError),
+    #[error("queue: {}", error_chain(_0))]
+    Queue(#[from] EventLogError),
+    #[error("venue: {0}")]
+    Venue(String),
+    #[error("{0}")]
+    Duplicate(String),
+    /// Ran, and had to stop.
+    #[error("{what} failed: {why}")]
+    Failed { what: &'static str, why: String },
+}
+
+impl StartError {
+    /// What a script may branch on (`docs/cli.md`).
+    pub fn exit_code(&self) -> u8 {
+        match self {
+            Self::Identity { .. } => 2,
+            _ => 8,
+        }
+    }
+}
+
+/// Why a worker has stopped cleanly.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Stopped {
+    /// It was told to.
+    ForGood,
+    /// Its scopes or symbols have changed, and it must be started again.
+    ForReload,
+}
+
+/// Runs until told to stop, until a reload is due, or until the disk fails.
+///
+/// `settings` were read from `file`. `platform`'s disk has their data folder as its root.
+#[boxed]
+pub async fn run(
+    file: PathBuf,
+    settings: WorkerSettings,
+    platform: Platform,
+    shutdown: Shutdown,
+) -> Result<Stopped, StartError> {
+    let tls = TlsStore::load(settings.tls.clone())?;
+    let id = tls.id();
+    if id.class != Class::Worker || id.region != settings.region.as_str() {
+        let region = settings.region.clone();
+        return Err(StartError::Identity { found: id.to_string(), region });
+    }
+    let _lock = claim(&platform, &settings.data)?;
+    let known = KnownAssignment::load(&*platform.disk);
+    let settings = settings.assigned(known.as_ref());
+    let mut worker = Worker::open(&settings, &platform, environment(&settings, &platform, &tls)?)?;
+
+    let limits = Limits::default();
+    let anyone = tls.server(Expect::anyone(&id.cluster), Protocol::Http);
+    let workers = tls.server(Expect::workers(&id.cluster), Protocol::Framed);
+    let api_port = MtlsListener::bind(settings.listen.api, anyone, limits).await?;
+    let data_port = MtlsListener::bind(settings.listen.data, workers, limits).await?;
+    let health_port = PlainListener::bind(settings.listen.health, limits).await?;
+
+    let (spawn, ports) = (&platform.spawn, CancellationToken::new());
+    let routes = Api::new(worker.shared.clone(), Arc::clone(&tls));
+    spawn.spawn("tls", Box::pin(tls.watch(ports.clone())));
+    let service = Arc::new(worker.data_service().until(ports.clone()));
+    let listeners = [
+        spawn.spawn("data", Box::pin(serve_framed(data_port, service, ports.clone()))),
+        spawn.spawn("api", Box::pin(api::serve(api_port, api::api(routes.clone()), ports.clone()))),
+        spawn
+            .spawn("health", Box::pin(api::serve(health_port, api::health(routes), ports.clone()))),
+    ];
+    let (mut running, worker) = (worker.start(), worker.shared);
+    tracing::info!(region = %settings.region, "worker is up");
+    systemd::ready();
+
+    let can_start = || {
+        let settings = read_worker(&file).map_err(|error| error_chain(&error))?;
+        TlsStore::load(settings.tls).map(drop).map_err(|error| error_chain(&error))
+    };
+    let ended = tokio::select! {
+        () = shutdown.draining() => Ok(Stopped::ForGood),
+        () = reload_due(&settings, known, &worker.session, &platform, &can_start) => {
+            tracing::info!("reloading with new scopes or symbols");
+            Ok(Stopped::ForReload)
+        }
+        failure = running.failure() => Err(failure),
+    };
+    let in_order = async {
+        running.stop().await;
+        ports.cancel();
+        for listener in listeners {
+            listener.join().await;
+        }
+        worker.close().await;
+    };
+    let tables_closed = async {
+        tokio::time::sleep(TABLES_WITHIN).await;
+        worker.close_tables();
+        std::future::pending::<()>().await;
+    };
+    tokio::select! {
+        ended = tokio::time::timeout(STOP_WITHIN, in_order) => if ended.is_err() {
+            tracing::warn!("shutdown timed out");
+        },
+        () = tables_closed => {}
+    }
+    worker.close_tables();
+    ended.map(|stopped| if shutdown.is_draining() { Stopped::ForGood } else { stopped })
+}
+
+fn environment(
+    settings: &WorkerSettings,
+    platform: &Platform,
+    tls: &Arc<TlsStore>,
+) -> Result<Environment, StartError> {
+    let id = tls.id();
+    let metrics = Metrics::new();
+    tls.export(&metrics);
+    metrics.export_disk(settings.data.clone());
+    backup::export_age(&metrics, settings, Arc::clone(&platform.clock));
+    let framed = FramedPeers::new(
+        tls,
+        Expect::workers(&id.cluster),
+        BTreeMap::new(),
+        framed::Timing::default(),
+        Arc::clone(&platform.spawn),
+        Arc::clone(&platform.random),
+    );
+    let nodes = HttpsClient::new(tls, Expect::nodes(&id.cluster));
+    Ok(Environment {
+        stores: StoreOptions {
+            owner: owner(&id.cluster, &id.id),
+            driver: Arc::new(|| Driver::Thread),
+            segment_bytes: None,
+            data: Some(settings.data.clone()),
+            bucket: settings.bucket.clone(),
+            read_group: settings.read_group.clone(),
+        },
+        peers: framed.clone(),
+        locate: Box::new(move |number, at| framed.set_peer(number, at)),
+        control: Caller::new(Arc::new(HttpsControl::new(nodes, settings.control.clone()))),
+        venues: Arc::new(NetworkVenues::new(platform.clone()).map_err(StartError::Venue)?),
+        instance: instance(&settings.data),
+        id: id.id,
+        metrics,
+    })
+}
+
+/// Makes the data folder ours.
+fn claim(platform: &Platform, path: &Path) -> Result<Box<dyn DiskLock>, StartError> {
+    let failed = |source| StartError::Data { path: path.to_owned(), source };
+    platform.disk.create_dir_all(Path::new("")).map_err(failed)?;
+    platform.disk.lock(Path::new("lock")).map_err(|source| match source.kind() {
+        io::ErrorKind::WouldBlock => StartError::InUse { path: path.to_owned() },
+        _ => failed(source),
+    })
+}
+
+/// Identifies this host's boot and the locked data folder; a copy of either gives another value.
+fn instance(data: &Path) -> u32 {
+    let kernel = std::fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default();
+    let lock = std::fs::metadata(data.join("lock")).map(|file| (file.dev(), file.ino())).ok();
+    let Hash([a, b, c, d, ..]) = Hash::of(format!("{kernel} {lock:?}").as_bytes());
+    u32::from_le_bytes([a, b, c, d])
+}
+
+/// A disk of another cluster or worker is not ours.
+pub(crate) fn owner(cluster: &str, id: &str) -> Owner {
+    let Hash(hash) = Hash::of(format!("worker {cluster}/{id}").as_bytes());
+    let mut tag = [0; 16];
+    tag.copy_from_slice(&hash[..16]);
+    Owner(tag)
+}

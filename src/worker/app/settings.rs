@@ -1,0 +1,504 @@
+//! `worker.yaml`: a worker's identity, paths, listeners and peers.
+//!
+//! Scopes, symbols and users are replicated and arrive with the session; `scopes.rs` combines them with the file.
+
+mod replication;
+mod scopes;
+mod services;
+
+pub use replication::ReplicationSettings;
+pub use scopes::{DeclaredScope, ScopeSettings};
+
+use crate::app::backup::BackupSettings;
+use crate::ingest::binance;
+use crate::ingest::kraken::DEPTHS;
+use crate::ingest::model::VenueId;
+use crate::ingest::settings::VenueSettings;
+use crate::storage::event_log;
+use crate::tiers::cold::bucket::BucketSettings;
+use crate::tiers::fanout::Fanout;
+use crate::tiers::hot::COMPARE_EVERY;
+use crate::tiers::symbol_map::SymbolMap;
+use cryptorun_core::model::config::market::SymbolMaps;
+use cryptorun_core::model::scope::{ScopeId, Tier};
+use cryptorun_core::types::region::RegionName;
+use cryptorun_platform::dial::Endpoint;
+use cryptorun_platform::settings::{Problems, Reader, SettingsError, read_symbol_maps};
+use cryptorun_platform::tls::TlsFiles;
+use services::{Reached, backup, bucket, fanout};
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Three cuts fit the warm tier's target of a minute.
+const SEAL_EVERY: Duration = Duration::from_secs(20);
+/// Past a minute the tier would miss its own target by design.
+const SEAL_EVERY_MAX: Duration = Duration::from_secs(60);
+/// Its tier's target is five minutes, with the time that copying takes.
+const COMMIT_EVERY: Duration = Duration::from_secs(180);
+const COMMIT_EVERY_MAX: Duration = Duration::from_secs(240);
+/// Readers may go back so far, and a region that was away for a while finds what it lacks.
+const KEEP: Duration = Duration::from_secs(30 * 24 * 60 * 60);
+const KEEP_MIN: Duration = Duration::from_secs(7 * 24 * 60 * 60);
+/// Files are announced with their version; this finds what was lost later.
+const SYNC_EVERY: Duration = Duration::from_secs(300);
+/// A store with copies of its own loses none, and asks money for looking.
+const SYNC_EVERY_BUCKET: Duration = Duration::from_secs(60 * 60);
+/// Each scrub takes at most half a percent of a core, so a large store takes longer than this.
+const SCRUB_EVERY: Duration = Duration::from_secs(60 * 60);
+const SCRUB_EVERY_BUCKET: Duration = Duration::from_secs(7 * 24 * 60 * 60);
+/// Faster than this is a sync storm, not freshness.
+const SEAL_EVERY_MIN: Duration = Duration::from_millis(50);
+const COPY_RATE_MIN: u64 = 64 << 10;
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct WorkerSettings {
+    /// Must be the one in the certificate.
+    pub region: RegionName,
+    /// What is logged: `info`, or `info,cryptorun_worker=debug`.
+    pub log: String,
+    pub log_json: bool,
+    pub tls: TlsFiles,
+    pub data: PathBuf,
+    pub listen: Listen,
+    /// Where others reach this worker, as it tells the cluster.
+    pub advertise: Advertise,
+    /// Control nodes' admin APIs as seen from here, own region's first.
+    pub control: Vec<String>,
+    /// Where a region's workers are reached from here, if not where they say; of several there one by its name,
+    /// `us-west-2/w2`.
+    pub peers: BTreeMap<String, PeerAddresses>,
+    /// The file's `scopes`. Without them the worker serves every scope of its region.
+    pub declared: Option<BTreeMap<ScopeId, DeclaredScope>>,
+    /// The file's symbol maps.
+    declared_maps: SymbolMaps,
+    /// The file's settings of every venue, without symbols.
+    all_venues: Vec<VenueSettings>,
+    /// The scopes to serve; see [`WorkerSettings::assigned`].
+    pub scopes: BTreeMap<ScopeId, ScopeSettings>,
+    /// The venues that `scopes` need.
+    pub venues: Vec<VenueSettings>,
+    pub symbol_map: Arc<SymbolMap>,
+    /// Between two batches of the warm tier.
+    pub seal_every: Duration,
+    /// Between two versions of a cold table.
+    pub commit_every: Duration,
+    /// How long replaced files of a cold table stay.
+    pub keep: Duration,
+    /// Where tables lie, if not in the data folder.
+    pub bucket: Option<BucketSettings>,
+    pub backup: BackupSettings,
+    /// Between two looks at all files of the cold tier.
+    pub sync_every: Duration,
+    /// From the start of one scrub of stored candles and history files to the start of the next.
+    pub scrub_every: Duration,
+    pub replication: ReplicationSettings,
+    /// Bytes a second of files of the cold tier that come from other regions, if there is a limit.
+    pub copy_rate: Option<u64>,
+    /// The Unix group that may read the history tables.
+    pub read_group: Option<String>,
+    /// Whether a cold scope's holder keeps CSV copies of its trades.
+    pub csv: bool,
+    /// Between two comparisons of trades with another region.
+    pub compare_every: Duration,
+    pub queue_bytes: u64,
+    pub queue_keep: Duration,
+    /// Message brokers that are to have the trades as well.
+    pub fanout: Vec<Fanout>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Listen {
+    pub api: SocketAddr,
+    pub data: SocketAddr,
+    pub health: SocketAddr,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Advertise {
+    pub api: String,
+    pub data: String,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct PeerAddresses {
+    pub api: Option<String>,
+    pub data: String,
+}
+
+/// Reads and checks a file; every problem at once.
+pub fn read_worker(path: &Path) -> Result<WorkerSettings, SettingsError> {
+    Ok(worker_of(Reader::open(path)?, path)?)
+}
+
+/// The same from a file that is open already.
+pub fn worker_of(file: Reader, path: &Path) -> Result<WorkerSettings, Problems> {
+    let base = path.parent().unwrap_or(Path::new("")).to_owned();
+    file.build(|r| check(r, &base))
+}
+
+/// As [`read_worker`], from text; relative paths stay as written.
+pub fn read_worker_text(file: &str, text: &str) -> Result<WorkerSettings, Problems> {
+    Reader::parse(file, text)?.build(|r| check(r, Path::new("")))
+}
+
+/// `base`: the file's folder, which relative paths start from.
+fn check(r: &Reader, base: &Path) -> Option<WorkerSettings> {
+    let from_base = |path: Option<PathBuf>| path.map(|path| base.join(path));
+    let region = r.string("region").example("us-east-1").required().map(RegionName::from);
+    let tls = r.map("tls");
+    let cert = from_base(tls.path("cert").example("worker.pem").required());
+    let key = from_base(tls.path("key").example("worker-key.pem").required());
+    let ca = from_base(tls.path("ca").example("ca.pem").required());
+    tls.never_empty("crl", "revoked certificates would be accepted");
+    let crl = from_base(tls.path("crl").example("revoked.pem").optional());
+    let data = from_base(r.path("data").example("/var/lib/cryptorun/worker").required());
+    let (log, log_json) = r.log_settings();
+
+    let listen = r.map("listen");
+    let address = |key: &str, port: u16| {
+        let default = SocketAddr::from(([127, 0, 0, 1], port));
+        listen.listen(key).example(&default.to_string()).default(default)
+    };
+    let listen_at = Listen {
+        api: address("api", 7410),
+        data: address("data", 7411),
+        health: address("health", 7412),
+    };
+    let advertise = r.map("advertise");
+    let told = |key: &str, listens: SocketAddr| {
+        let example = format!("worker.us-east-1.example:{}", listens.port());
+        if listens.ip().is_unspecified() && !advertise.has(key) {
+            let reason = format!(
+                "is missing, and listen.{key} is a wildcard address: set the address at which other hosts \
+                 reach this worker"
+            );
+            advertise.problem(key, reason, &example);
+        }
+        advertise.address(key).example(&example).default(listens.to_string())
+    };
+    let advertised =
+        Advertise { api: told("api", listen_at.api), data: told("data", listen_at.data) };
+
+    let control: Vec<String> =
+        r.parsed_list::<Reached>("control").into_iter().map(|reached| reached.0).collect();
+    if control.is_empty() {
+        r.problem("control", "names no control node", "[127.0.0.1:7400]");
+    }
+    let peers = r
+        .entries("peers")
+        .into_iter()
+        .filter_map(|(name, peer)| {
+            let data = peer.address("data").example("127.0.0.1:7511").required();
+            let api = peer.address("api").example("127.0.0.1:7510").optional();
+            Some((name, PeerAddresses { api, data: data? }))
+        })
+        .collect();
+
+    let declared = scopes::read(r);
+    let declared_maps = read_symbol_maps(&r.map("venues"));
+    let all_venues = venues(r);
+    let seal_every = r
+        .duration("seal_every")
+        .example("20s")
+        .check(|every| {
+            let fits = (SEAL_EVERY_MIN..=SEAL_EVERY_MAX).contains(every);
+            (!fits).then(|| "must be between 50ms and 60s".to_owned())
+        })
+        .default(SEAL_EVERY);
+    let cold = r.map("cold");
+    let commit_every = cold
+        .duration("commit_every")
+        .example("3m")
+        .check(|every| {
+            let fits = (SEAL_EVERY_MIN..=COMMIT_EVERY_MAX).contains(every);
+            (!fits).then(|| "must be between 50ms and 4m".to_owned())
+        })
+        .default(COMMIT_EVERY);
+    // Versions that come within seconds are a trial's, which does not wait for a week.
+    let is_trial = commit_every < Duration::from_secs(60);
+    let keep = cold
+        .duration("keep")
+        .example("30d")
+        .check(move |keep| {
+            (*keep < KEEP_MIN && !is_trial).then(|| "must be at least 7d".to_owned())
+        })
+        .default(KEEP);
+    let sync_every = cold
+        .duration(cold.key_or_alias("sync_every", "look_every"))
+        .example("5m")
+        .check(|every| (*every < SEAL_EVERY_MIN).then(|| "must be at least 50ms".to_owned()))
+        .default(if cold.has("s3") { SYNC_EVERY_BUCKET } else { SYNC_EVERY });
+    let scrub_every = r
+        .duration("scrub_every")
+        .example("1h")
+        .check(|every| (*every < SEAL_EVERY_MIN).then(|| "must be at least 50ms".to_owned()))
+        .default(if cold.has("s3") { SCRUB_EVERY_BUCKET } else { SCRUB_EVERY });
+    let replication = replication::read(r, base);
+    let read_group =
+        match cold.raw().and_then(|it| it.get("read_group")).is_some_and(|it| it.is_number()) {
+            true => cold.count("read_group").optional().map(|gid| gid.to_string()),
+            false => cold.string("read_group").example("analysts").optional(),
+        };
+    if read_group.is_some() && cold.has("s3") {
+        cold.problem("read_group", "has no effect on a bucket; use the bucket's policy", "");
+    }
+    let csv = cold.bool("csv").default(false);
+    let copy_rate = cold
+        .size("copy_rate")
+        .example("50MiB")
+        .check(|rate| (*rate < COPY_RATE_MIN).then(|| "must be at least 64KiB".to_owned()))
+        .optional();
+    let bucket = cold.optional_map("s3").and_then(|s3| bucket(&cold, &s3, base, region.as_ref()));
+    for (id, scope) in declared.iter().flatten().filter(|(id, _)| id.tier == Tier::Cold) {
+        if let Some((home, bucket)) = scope.residency.as_ref().zip(bucket.as_ref())
+            && home.as_str() != bucket.region
+        {
+            cold.problem(
+                "s3",
+                format!("is a bucket in {}, and {id} must stay in {home}", bucket.region),
+                "",
+            );
+        }
+    }
+    let backup = backup(&r.map("backup"), base, region.as_ref());
+    let compare_every = r.map("hot").duration("compare_every").example("4h").default(COMPARE_EVERY);
+    let queue = r.map("queue");
+    let queue_bytes = queue.size("bytes").example("8GiB").default(event_log::BYTES_MAX);
+    let queue_keep = queue.duration("keep").optional().unwrap_or(event_log::KEEP);
+    let fanout = fanout(r, base, region.as_ref());
+
+    let settings = WorkerSettings {
+        region: region?,
+        log,
+        log_json,
+        tls: TlsFiles { cert: cert?, key: key?, ca: ca?, crl },
+        data: data?,
+        listen: listen_at,
+        advertise: advertised,
+        control,
+        peers,
+        declared,
+        declared_maps,
+        all_venues,
+        scopes: BTreeMap::new(),
+        venues: Vec::new(),
+        symbol_map: Arc::default(),
+        seal_every,
+        commit_every,
+        keep,
+        bucket,
+        backup,
+        sync_every,
+        scrub_every,
+        replication,
+        copy_rate,
+        read_group,
+        csv,
+        compare_every,
+        queue_bytes,
+        queue_keep,
+        fanout,
+    };
+    Some(settings.assigned(None))
+}
+
+fn venues(r: &Reader) -> Vec<VenueSettings> {
+    let all = r.map("venues");
+    let of = |venue: VenueId| {
+        let (asked, mut settings) = (all.map(venue.as_str()), VenueSettings::of(venue));
+        let url = |key: &str, default: &str| {
+            let field = asked.string(key).example(default);
+            let field = field.check(|url| Endpoint::of(url).err().map(|error| error.to_string()));
+            field.default(default.to_owned())
+        };
+        settings.ws_url = url("ws", &settings.ws_url);
+        settings.rest_url = url("rest", &settings.rest_url);
+        settings.connects = asked.bool("enabled").example("true").default(true);
+        settings.clients = clients(&asked);
+        match venue {
+            VenueId::Kraken => settings.depth = depth(&asked, "Kraken", &DEPTHS, settings.depth),
+            VenueId::Binance => {
+                settings.depth = depth(&asked, "Binance", &binance::DEPTHS, settings.depth);
+            }
+            VenueId::Coinbase | VenueId::Okx => {}
+        }
+        settings
+    };
+    VenueId::ALL.into_iter().map(of).collect()
+}
+
+/// Each begins its connections so much more rarely: with a hundred nothing would ever be repaired.
+const CLIENTS_MAX: u32 = 20;
+
+fn clients(venue: &Reader) -> u32 {
+    let clients = venue.count("clients").example("1").check(|clients| {
+        let fits = (1..=CLIENTS_MAX).contains(clients);
+        (!fits).then(|| format!("must be between 1 and {CLIENTS_MAX}"))
+    });
+    clients.default(1)
+}
+
+fn depth(venue: &Reader, name: &'static str, offered: &'static [u16], default: u16) -> u16 {
+    let depth = venue.integer("depth").example(&default.to_string()).map(move |asked| {
+        let known = offered.iter().copied().find(|depth| u64::from(*depth) == asked);
+        known.ok_or_else(|| {
+            let depths: Vec<String> = offered.iter().map(ToString::to_string).collect();
+            format!("must be a depth that {name} has: {}", depths.join(", "))
+        })
+    });
+    depth.default(default)
+}
+
+impl WorkerSettings {
+    /// What the cluster is told of where we are.
+    pub fn addresses(&self) -> cryptorun_core::model::session::WorkerAddresses {
+        cryptorun_core::model::session::WorkerAddresses {
+            api: self.advertise.api.clone(),
+            data: self.advertise.data.clone(),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::tiers::cold::bucket::{Credentials, HAS_S3};
+    use cryptorun_fanout::HAS_NATS;
+
+    const GOOD: &str = "
+region: us-east-1
+tls: {cert: cert.pem, key: key.pem, ca: ca.pem}
+data: /data
+listen: {api: 127.0.0.1:9410}
+control: [127.0.0.1:7400, 127.0.0.1:7500]
+peers:
+  us-west-2: {data: 127.0.0.1:7521, api: 127.0.0.1:7520}
+venues:
+  kraken: {ws: ws://127.0.0.1:9000/v2, rest: http://127.0.0.1:9000, clients: 2}
+scopes:
+  warm/global: {symbols: [BTC/USD, ETH/USD]}
+  warm/eu: {symbols: [BTC/EUR], residency: eu-west-1, venues: [Kraken, coinbase]}
+seal_every: 500ms
+";
+
+    #[test]
+    fn a_file_reads_and_what_it_leaves_out_has_a_default() {
+        let read = read_worker_text("worker.yaml", GOOD).unwrap();
+        assert_eq!(read.listen.api.port(), 9410);
+        assert_eq!(read.listen.data.port(), 7411);
+        assert_eq!(read.advertise.api, "127.0.0.1:9410");
+        let venues: Vec<_> = read.venues.iter().map(|it| (it.venue, it.symbols.len())).collect();
+        assert_eq!(venues, [(VenueId::Kraken, 3), (VenueId::Coinbase, 1)]);
+        assert_eq!(read.venues[0].rest_url, "http://127.0.0.1:9000");
+        assert_eq!((read.venues[0].clients, read.venues[1].clients), (2, 1));
+        assert_eq!(read.seal_every, Duration::from_millis(500));
+        assert_eq!(read.scopes.len(), 2);
+    }
+
+    #[test]
+    fn readers_of_history_are_promised_a_week_unless_it_is_a_trial() {
+        let with = |cold: &str| read_worker_text("worker.yaml", &format!("{GOOD}cold: {{{cold}}}"));
+        assert_eq!(with("keep: 7d").unwrap().keep, KEEP_MIN);
+        assert!(with("keep: 6d").unwrap_err().to_string().contains("at least 7d"));
+        assert_eq!(with("keep: 20s, commit_every: 1s").unwrap().keep, Duration::from_secs(20));
+    }
+
+    #[test]
+    fn a_mapped_pair_is_followed_under_the_venues_own_name() {
+        let file = |map: &str| {
+            let head = GOOD.split("venues:").next().unwrap();
+            let scope = "warm/global: {symbols: [BTC/USD, USDT/USD], venues: [kraken, okx]}";
+            format!("{head}venues:\n  okx: {{map: {map}}}\nscopes:\n  {scope}\n")
+        };
+        let read =
+            read_worker_text("worker.yaml", &file("{usd: usdc, USDT/USD: USDT/USD}")).unwrap();
+        let sources = &read.scopes.values().next().unwrap().sources;
+        let names: Vec<String> = sources.iter().map(ToString::to_string).collect();
+        assert_eq!(names, ["kraken:BTC/USD", "kraken:USDT/USD", "okx:BTC/USDC", "okx:USDT/USD"]);
+        let configured = sources.iter().map(|it| read.symbol_map.configured(it).as_str());
+        assert_eq!(configured.collect::<Vec<_>>(), ["BTC/USD", "USDT/USD", "BTC/USD", "USDT/USD"]);
+        let mixed = read_worker_text("worker.yaml", &file("{USD: BTC/USDC}")).unwrap_err();
+        assert!(mixed.to_string().contains("a currency to a currency"), "{mixed}");
+    }
+
+    #[test]
+    fn quotes_are_kept_where_a_cold_scope_asks_for_them() {
+        let with = |scopes: &str| {
+            let scopes = format!("scopes:\n  warm/global: {{symbols: [BTC/USD]}}\n  {scopes}\n");
+            read_worker_text(
+                "worker.yaml",
+                &format!("{}{scopes}", GOOD.split_once("scopes:").unwrap().0),
+            )
+        };
+        let kept = |scopes: &str| with(scopes).unwrap().scopes.values().any(|scope| scope.quotes);
+        assert!(kept("cold/global: {symbols: [BTC/USD], quotes: true}"));
+        assert!(!kept("cold/global: {symbols: [BTC/USD]}"));
+        let refused = with("warm/eu: {symbols: [BTC/EUR], quotes: true}").unwrap_err().to_string();
+        assert!(refused.contains("only a cold scope"), "{refused}");
+    }
+
+    #[test]
+    fn a_server_for_trades_is_named_so_that_it_can_be_reached() {
+        let with =
+            |nats: &str| read_worker_text("worker.yaml", &format!("{GOOD}nats: {{{nats}}}\n"));
+        let problem = |nats: &str| with(nats).unwrap_err().to_string();
+        assert!(problem("url: nats.example:4222").contains("must begin with nats://"));
+        assert!(problem("url: 'nats://me:secret@nats.example'").contains("`credentials`"));
+        assert!(problem("url: nats://n, subject: 'a.>'").contains("letters"));
+        let read = with("url: nats://nats.example:4222");
+        match HAS_NATS {
+            true => assert_eq!(read.unwrap().fanout[0].to.name(), "nats"),
+            false => assert!(read.unwrap_err().to_string().contains("--features nats")),
+        }
+    }
+
+    #[test]
+    fn a_resident_scope_cannot_use_a_bucket_in_another_region() {
+        let scope = "scopes:\n  cold/eu: {symbols: [BTC/EUR], residency: eu-west-1}\n";
+        let is_refused = |region: &str| {
+            let bucket = format!("cold: {{s3: {{bucket: history, region: {region}}}}}\n");
+            let read =
+                read_worker_text("worker.yaml", &(GOOD.replace("scopes:\n", scope) + &bucket));
+            read.is_err_and(|error| error.to_string().contains("cold/eu must stay in eu-west-1"))
+        };
+        assert!(is_refused("us-east-1") && !is_refused("eu-west-1"));
+    }
+
+    #[test]
+    fn tables_go_into_a_bucket_where_one_is_named() {
+        let with =
+            |s3: &str| read_worker_text("worker.yaml", &format!("{GOOD}cold: {{s3: {{{s3}}}}}\n"));
+        let problem = |s3: &str| with(s3).unwrap_err().to_string();
+        assert!(problem("prefix: a").contains("cold.s3.bucket"));
+        assert!(problem("bucket: History").contains("lowercase letters"));
+        assert!(problem("bucket: history, prefix: /a").contains("letters, digits"));
+        assert!(problem("bucket: history, endpoint: s3.example").contains("http://"));
+        let read = with("bucket: history, credentials: keys");
+        if !HAS_S3 {
+            return assert!(read.unwrap_err().to_string().contains("--features s3"));
+        }
+        let read = read.unwrap();
+        assert_eq!((read.sync_every, SYNC_EVERY), (SYNC_EVERY_BUCKET, Duration::from_secs(300)));
+        let bucket = read.bucket.unwrap();
+        assert_eq!((bucket.region.as_str(), bucket.endpoint), ("us-east-1", None));
+        assert_eq!(bucket.credentials, Credentials::File("keys".into()));
+        let of = |s3| with(s3).unwrap().bucket.unwrap().credentials;
+        assert_eq!(of("bucket: history"), Credentials::Environment);
+        assert_eq!(of("bucket: history, credentials: instance"), Credentials::Instance);
+    }
+
+    #[test]
+    fn every_problem_is_named_at_once() {
+        let text = "data: /d\ntls: {cert: c}\nscopes:\n  hot/global: {symbols: [BTC]}\n\
+                    seal_every: 2m\nseel: 1\n";
+        let problems = read_worker_text("worker.yaml", text).unwrap_err().to_string();
+        for part in
+            ["region", "tls.key", "tls.ca", "control", "hot/global", "BTC", "seal_every", "seel"]
+        {
+            assert!(problems.contains(part), "{part} is not in {problems}");
+        }
+    }
+}

@@ -1,0 +1,192 @@
+//! Decides which scopes and symbols a worker serves, from its file and the cluster's assignment.
+
+use super::WorkerSettings;
+use crate::app::assignment::KnownAssignment;
+use crate::ingest::model::{Source, VenueId};
+use crate::ingest::settings::VenueSettings;
+use crate::tiers::symbol_map::SymbolMap;
+use cryptorun_core::model::config::market::Listing;
+use cryptorun_core::model::scope::{ScopeId, Tier};
+use cryptorun_core::types::region::RegionName;
+use cryptorun_platform::settings::{Reader, read_listing};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+/// An entry of the file's `scopes`.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct DeclaredScope {
+    /// Used only if the cluster has no list for the scope.
+    pub listing: Option<Listing>,
+    pub residency: Option<RegionName>,
+}
+
+/// A scope that the worker serves.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ScopeSettings {
+    /// Its pairs at each venue.
+    pub sources: BTreeSet<Source>,
+    /// Whether `sources` come from the cluster, and so are the same in every region.
+    pub is_replicated: bool,
+    /// The region that its data may not leave, according to the file.
+    pub residency: Option<RegionName>,
+    /// Whether its tables also have the best bid and ask of each second.
+    pub quotes: bool,
+}
+
+impl WorkerSettings {
+    /// Returns these settings with `scopes`, `venues` and `symbol_map` derived from an assignment.
+    pub fn assigned(&self, known: Option<&KnownAssignment>) -> Self {
+        let assignment = known.map(|known| &known.assignment);
+        let of_region = || {
+            let ids = assignment.into_iter().flat_map(|it| it.scopes.iter().cloned());
+            ids.map(|id| (id, DeclaredScope::default())).collect()
+        };
+        let mut wanted = self.declared.clone().unwrap_or_else(of_region);
+        wanted.retain(|id, _| assignment.is_none_or(|it| !it.retired.contains(id)));
+        let abroad = self.bucket.as_ref().filter(|bucket| bucket.region != self.region.as_str());
+        for id in assignment.iter().flat_map(|it| &it.resident).filter(|id| id.tier == Tier::Cold) {
+            if let Some(bucket) = abroad.filter(|_| wanted.remove(id).is_some()) {
+                tracing::error!(scope = %id, bucket_region = bucket.region, "scope not served: its data may not leave this region, and `cold.s3` is in another");
+            }
+        }
+        let mut maps = self.declared_maps.clone();
+        maps.extend(assignment.into_iter().flat_map(|it| it.market.maps.clone()));
+
+        let (mut symbol_map, mut scopes) = (SymbolMap::new(&maps), BTreeMap::new());
+        for (id, DeclaredScope { listing: own, residency }) in wanted {
+            let replicated = assignment.and_then(|it| it.market.scopes.get(&id));
+            let listing = replicated.or(own.as_ref()).or(known.and_then(|it| it.earlier.get(&id)));
+            if listing.is_none() && id.tier != Tier::Hot {
+                continue;
+            }
+            let settings = ScopeSettings {
+                sources: listing
+                    .into_iter()
+                    .flat_map(sources)
+                    .map(|it| symbol_map.follow(it))
+                    .collect(),
+                // A retiring scope has its earlier list, and must not reload for that.
+                is_replicated: replicated.is_some() || own.is_none(),
+                residency,
+                quotes: listing.is_some_and(|listing| listing.quotes),
+            };
+            scopes.insert(id, settings);
+        }
+        let all: BTreeSet<&Source> = scopes.values().flat_map(|scope| &scope.sources).collect();
+        let with_symbols = |venue: &VenueSettings| {
+            let own = all.iter().filter(|source| source.venue == venue.venue);
+            VenueSettings {
+                symbols: own.map(|source| source.symbol.clone()).collect(),
+                ..venue.clone()
+            }
+        };
+        let venues =
+            self.all_venues.iter().map(with_symbols).filter(|it| !it.symbols.is_empty()).collect();
+        Self { scopes, venues, symbol_map: Arc::new(symbol_map), ..self.clone() }
+    }
+}
+
+pub(super) fn read(r: &Reader) -> Option<BTreeMap<ScopeId, DeclaredScope>> {
+    let mut scopes = BTreeMap::new();
+    for (name, scope) in r.entries("scopes") {
+        let id = name.parse::<ScopeId>();
+        let listing = read_listing(&scope, id.as_ref().ok().map(|id| id.tier));
+        scope.never_empty("residency", "its data could leave its region");
+        let residency =
+            scope.string("residency").example("eu-west-1").optional().map(RegionName::from);
+        match id {
+            Ok(id) if id.is_application() => {
+                r.problem(
+                    "scopes",
+                    format!("{id} is held by `cryptorun lease`, not by a worker"),
+                    "",
+                );
+            }
+            Ok(id) => drop(scopes.insert(id, DeclaredScope { listing, residency })),
+            Err(reason) => r.problem("scopes", reason, "warm/global"),
+        }
+    }
+    if r.has("scopes") && scopes.keys().all(|id| id.tier == Tier::Hot) {
+        r.problem("scopes", "names no warm or cold scope", "warm/global: {}");
+    }
+    r.has("scopes").then_some(scopes)
+}
+
+fn sources(listing: &Listing) -> impl Iterator<Item = Source> {
+    let venues = listing.venues.iter().filter_map(|name| name.parse::<VenueId>().ok());
+    venues.flat_map(|venue| {
+        listing.symbols.iter().map(move |symbol| Source { venue, symbol: symbol.clone() })
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::app::settings::read_worker_text;
+    use cryptorun_core::model::config::market::{Assignment, Market, VENUES};
+
+    fn served(file: &str, known: Option<&KnownAssignment>) -> Vec<String> {
+        let text = format!(
+            "region: a\ntls: {{cert: c, key: k, ca: a}}\ndata: d\ncontrol: ['n:1']\n{file}"
+        );
+        let settings = read_worker_text("worker.yaml", &text).unwrap().assigned(known);
+        let line = |(id, scope): (&ScopeId, &ScopeSettings)| {
+            scope.sources.iter().fold(id.to_string(), |line, source| format!("{line} {source}"))
+        };
+        settings.scopes.iter().map(line).collect()
+    }
+
+    fn assignment(listed: &[&str], unlisted: &[&str], retired: &[&str]) -> Assignment {
+        let ids = |names: &[&str]| {
+            names.iter().map(|it| it.parse().unwrap()).collect::<BTreeSet<ScopeId>>()
+        };
+        let listing = Listing {
+            symbols: ["SOL/USD".parse().unwrap()].into(),
+            venues: ["okx".to_owned()].into(),
+            quotes: false,
+        };
+        let scopes = ids(listed).into_iter().map(|id| (id, listing.clone())).collect();
+        let maps = [("okx".to_owned(), [("USD".to_owned(), "USDC".to_owned())].into())].into();
+        Assignment {
+            cluster: Default::default(),
+            version: 1,
+            regions: vec!["a".into()],
+            scopes: &ids(listed) | &ids(unlisted),
+            resident: BTreeSet::new(),
+            retired: ids(retired),
+            market: Market { scopes, maps },
+        }
+    }
+
+    #[test]
+    fn every_venue_of_the_configuration_has_an_adapter() {
+        assert_eq!(VenueId::ALL.map(VenueId::as_str), VENUES);
+    }
+
+    #[test]
+    fn worker_without_scopes_serves_those_of_its_region() {
+        assert!(served("", None).is_empty());
+        let known =
+            KnownAssignment::after(None, assignment(&["warm/a"], &["hot/a", "cold/a"], &[]));
+        assert_eq!(served("", Some(&known)), ["hot/a", "warm/a okx:SOL/USDC"]);
+    }
+
+    #[test]
+    fn replicated_list_overrides_the_file_and_retired_scopes_are_dropped() {
+        let file = "scopes: {warm/a: &own {symbols: [BTC/USD]}, warm/b: *own, warm/c: *own}";
+        let known = KnownAssignment::after(
+            None,
+            assignment(&["warm/a", "warm/d"], &["warm/b"], &["warm/c"]),
+        );
+        assert_eq!(served(file, Some(&known)), ["warm/a okx:SOL/USDC", "warm/b kraken:BTC/USD"]);
+    }
+
+    #[test]
+    fn retiring_scope_keeps_its_last_list() {
+        let before = KnownAssignment::after(None, assignment(&["warm/a"], &[], &[]));
+        let retiring = KnownAssignment::after(Some(&before), assignment(&[], &["warm/a"], &[]));
+        assert_eq!(served("", Some(&retiring)), served("", Some(&before)));
+        let retired = KnownAssignment::after(Some(&retiring), assignment(&[], &[], &["warm/a"]));
+        assert!(served("", Some(&retired)).is_empty() && retired.earlier.is_empty());
+    }
+}

@@ -1,0 +1,219 @@
+//! The settings of outside services: an S3 bucket for history, and message brokers.
+
+use crate::app::backup::{BackupSettings, Destination};
+use crate::tiers::cold::bucket::{BucketSettings, Credentials, HAS_S3};
+use crate::tiers::fanout::Fanout;
+use cryptorun_core::types::region::RegionName;
+use cryptorun_fanout::{
+    ClientCertificate, HAS_KAFKA, HAS_NATS, KafkaSettings, NatsLogin, NatsSettings, Target,
+};
+use cryptorun_platform::dial::Endpoint;
+use cryptorun_platform::settings::{Reader, parse_address};
+use std::path::Path;
+use std::str::FromStr;
+
+/// JetStream's own limit.
+const MAX_NATS_REPLICAS: u32 = 5;
+
+/// A key is also the name of the feature that it needs.
+fn not_built_in(r: &Reader, key: &str) {
+    r.problem(key, format!("needs a program that was built with `--features {key}`"), "");
+}
+
+pub(super) fn bucket(
+    cold: &Reader,
+    s3: &Reader,
+    base: &Path,
+    own: Option<&RegionName>,
+) -> Option<BucketSettings> {
+    if !HAS_S3 {
+        not_built_in(cold, "s3");
+    }
+    let bucket = s3.string("bucket").example("example-history").check(|name| {
+        let fits = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || matches!(c, '-' | '.');
+        let fits = (3..=63).contains(&name.len()) && name.chars().all(fits);
+        (!fits).then(|| "must have 3 to 63 lowercase letters, digits, - and dots".to_owned())
+    });
+    let prefix = s3.string("prefix").example("prod/us-east-1").check(|prefix| {
+        let fits = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.' | '=');
+        let fits = |part: &str| !part.is_empty() && part.chars().all(fits);
+        (!prefix.split('/').all(fits))
+            .then(|| "may have letters, digits, -, _, = and dots, and / between them".to_owned())
+    });
+    let endpoint = s3.string("endpoint").example("https://s3.us-east-1.example").check(|url| {
+        let is_web = url.starts_with("http://") || url.starts_with("https://");
+        (!is_web || Endpoint::of(url).is_err())
+            .then(|| "must begin with http:// or https://".to_owned())
+    });
+    let region = s3.string("region").example("us-east-1").optional();
+    let (endpoint, ca) = (endpoint.optional(), s3.path("ca").example("s3-ca.pem").optional());
+    let credentials = match s3.path("credentials").example("s3-keys").optional() {
+        None => Credentials::Environment,
+        Some(word) if word == Path::new("instance") => Credentials::Instance,
+        Some(path) => Credentials::File(base.join(path)),
+    };
+    let kms_key = s3.string("kms_key").example("alias/history").optional();
+    Some(BucketSettings {
+        bucket: bucket.required()?,
+        prefix: prefix.default(String::new()),
+        region: region.or_else(|| own.map(ToString::to_string))?,
+        endpoint,
+        ca: ca.map(|path| base.join(path)),
+        credentials,
+        kms_key,
+        worker_region: own?.clone(),
+    })
+}
+
+pub(super) fn backup(r: &Reader, base: &Path, own: Option<&RegionName>) -> BackupSettings {
+    let folder = r.path("folder").example("/mnt/backup").optional().map(|it| base.join(it));
+    let bucket = r.optional_map("s3").and_then(|s3| bucket(r, &s3, base, own));
+    if folder.is_some() && bucket.is_some() {
+        r.problem("folder", "cannot be combined with `s3`", "");
+    }
+    let keep = r
+        .count("keep")
+        .example("7")
+        .check(|it| (*it == 0).then(|| "must be at least 1".to_owned()));
+    BackupSettings {
+        destination: folder.map(Destination::Folder).or(bucket.map(Destination::Bucket)),
+        keep: usize::try_from(keep.default(7)).unwrap_or(usize::MAX),
+    }
+}
+
+pub(super) fn fanout(r: &Reader, base: &Path, own: Option<&RegionName>) -> Vec<Fanout> {
+    let to = |key: &str, is_built_in: bool, read: fn(&Reader, &Path) -> Option<Target>| {
+        if !r.has(key) {
+            return None;
+        }
+        if !is_built_in {
+            not_built_in(r, key);
+        }
+        let broker = r.map(key);
+        let region = broker.string("region").example("us-east-1").optional().map(RegionName::from);
+        let to = read(&broker, base);
+        Some(Fanout { to: to?, region: region.or_else(|| own.cloned())? })
+    };
+    [to("nats", HAS_NATS, nats), to("kafka", HAS_KAFKA, kafka)].into_iter().flatten().collect()
+}
+
+/// Validates a topic name: no spaces or wildcards.
+fn broker_name(text: &str) -> Option<String> {
+    let fits = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_');
+    let fits = text.split('.').all(|part| !part.is_empty() && part.chars().all(fits));
+    (!fits).then(|| "may have letters, digits, - and _, and dots between them".to_owned())
+}
+
+fn nats(nats: &Reader, base: &Path) -> Option<Target> {
+    let url = nats.string("url").example("tls://nats.us-east-1.example:4222");
+    let url = url.check(|url| match url.split_once("://") {
+        Some(("nats" | "tls", to)) if to.contains('@') => {
+            Some("must not contain a login: use `credentials`, `token` or `password`".to_owned())
+        }
+        Some(("nats" | "tls", _)) => None,
+        _ => Some("must begin with nats:// or tls://".to_owned()),
+    });
+    let stream = nats.string("stream").example("cryptorun").check(|name| {
+        broker_name(name).or(name.contains('.').then(|| "must not have a dot".to_owned()))
+    });
+    let subject = nats.string("subject").example("cryptorun.trades").check(|it| broker_name(it));
+    let path = |key: &str, example: &str| {
+        nats.path(key).example(example).optional().map(|path| base.join(path))
+    };
+    let replicas = nats.count("replicas").example("3").check(|count| {
+        (!(1..=MAX_NATS_REPLICAS).contains(count))
+            .then(|| format!("must be 1 to {MAX_NATS_REPLICAS}"))
+    });
+    let max_bytes = nats.size("max_bytes").example("10GiB");
+    let max_bytes = max_bytes.check(|bytes| (*bytes == 0).then(|| "must be above 0".to_owned()));
+    for (key, partner) in
+        [("user", "password"), ("password", "user"), ("cert", "key"), ("key", "cert")]
+    {
+        if nats.has(key) && !nats.has(partner) {
+            nats.problem(key, format!("needs `{partner}` as well"), "");
+        }
+    }
+    let user = nats.string("user").example("cryptorun").optional();
+    let password = user.zip(path("password", "nats-password"));
+    let logins = [
+        path("credentials", "nats.creds").map(NatsLogin::Credentials),
+        path("token", "nats-token").map(NatsLogin::Token),
+        password.map(|(user, file)| NatsLogin::Password { user, file }),
+    ];
+    let mut logins = logins.into_iter().flatten();
+    let login = logins.next();
+    if logins.next().is_some() {
+        let key = if nats.has("token") { "token" } else { "password" };
+        nats.problem(key, "only one of `credentials`, `token` and `password` may be set", "");
+    }
+    let certificate = path("cert", "nats-client.pem").zip(path("key", "nats-client.key"));
+    Some(Target::Nats(NatsSettings {
+        replicas: replicas.default(1) as usize,
+        max_bytes: max_bytes.optional(),
+        login,
+        client_certificate: certificate.map(|(cert, key)| ClientCertificate { cert, key }),
+        ca: path("ca", "nats-ca.pem"),
+        stream: stream.default("cryptorun".to_owned()),
+        subject: subject.default("cryptorun.trades".to_owned()),
+        url: url.required()?,
+    }))
+}
+
+fn kafka(kafka: &Reader, base: &Path) -> Option<Target> {
+    let brokers: Vec<Reached> = kafka.parsed_list("brokers");
+    if brokers.is_empty() {
+        kafka.problem("brokers", "names no broker", "[kafka.us-east-1.example:9093]");
+    }
+    let topic = kafka.string("topic").example("cryptorun.trades").check(|it| broker_name(it));
+    let properties = kafka.path("properties").example("kafka.properties").optional();
+    Some(Target::Kafka(KafkaSettings {
+        brokers: brokers.into_iter().map(|reached| reached.0).collect(),
+        topic: topic.default("cryptorun.trades".to_owned()),
+        properties: properties.map(|path| base.join(path)),
+    }))
+}
+
+/// An address in a list.
+pub(super) struct Reached(pub(super) String);
+
+impl FromStr for Reached {
+    type Err = String;
+    fn from_str(text: &str) -> Result<Self, String> {
+        parse_address(text).map(Self)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn read_nats(keys: &str) -> Result<NatsSettings, String> {
+        let reader = Reader::parse("worker.yaml", &format!("{{url: nats://n, {keys}}}")).unwrap();
+        match reader.build(|r| nats(r, Path::new("/etc"))).map_err(|all| all.to_string())? {
+            Target::Nats(settings) => Ok(settings),
+            Target::Kafka(_) => unreachable!(),
+        }
+    }
+
+    #[test]
+    fn nats_takes_one_login_a_client_certificate_and_stream_limits() {
+        let read = read_nats("user: w, password: p, cert: c, key: k, replicas: 3, max_bytes: 1MiB")
+            .unwrap();
+        assert_eq!(
+            read.login,
+            Some(NatsLogin::Password { user: "w".into(), file: "/etc/p".into() })
+        );
+        assert_eq!(read.client_certificate.unwrap().key, Path::new("/etc/k"));
+        assert_eq!((read.replicas, read.max_bytes), (3, Some(1 << 20)));
+        assert_eq!(read_nats("token: t").unwrap().login, Some(NatsLogin::Token("/etc/t".into())));
+        for (keys, problem) in [
+            ("user: w", "needs `password`"),
+            ("key: k", "needs `cert`"),
+            ("credentials: c, token: t", "only one of"),
+            ("replicas: 6", "1 to 5"),
+        ] {
+            let error = read_nats(keys).unwrap_err();
+            assert!(error.contains(problem), "{keys}: {error}");
+        }
+    }
+}

@@ -1,0 +1,383 @@
+//! Candles of any interval, from the warm tier's minutes and the history tables.
+//!
+//! A longer candle that is complete in a table is taken from there, unless one of its minutes has been revised since.
+//! Any other is summed from its minutes.
+
+use super::ReadError;
+use super::history::History;
+use super::timelines::{self, Summary};
+use crate::ingest::ids::IdSet;
+use crate::ingest::model::{IdRange, Source};
+use crate::tiers::cold::closed::{self, closed_to, row};
+use crate::tiers::hot::Hot;
+use crate::tiers::quality::Timeline;
+use crate::tiers::warm::candle::{Candle, CandleState};
+use crate::tiers::warm::candles::Candles;
+use cryptorun_archive::candles::TableCandle;
+use cryptorun_archive::export::IntervalCandle;
+use cryptorun_archive::intervals::Interval;
+use cryptorun_archive::scan::Selection;
+use cryptorun_archive::series;
+use cryptorun_core::types::position::Position;
+use cryptorun_core::types::time::WallTime;
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+use std::sync::OnceLock;
+
+const MINUTE_US: u64 = 60_000_000;
+
+pub struct CandleReader {
+    warm: Option<Candles>,
+    history: Option<History>,
+    /// The selected sources that the warm tier has.
+    pub live: Vec<LiveSource>,
+    /// The warm scope's record that the timelines are of. Rows are at least as new.
+    pub position: Position,
+    /// Whether the warm scope's records carry proofs.
+    has_proofs: bool,
+    /// The closed minutes that the tables do not have as they stand, by source; `None` if they are too many to list.
+    revised: OnceLock<Option<BTreeMap<Source, IdSet>>>,
+    /// Intervals of other sources are over if they end by then.
+    now_us: u64,
+    /// The warm tier may lack minutes before this time.
+    expired_before_us: u64,
+}
+
+pub struct LiveSource {
+    pub source: Source,
+    first_us: u64,
+    /// Every minute before this time has closed.
+    pub closed_to_us: u64,
+    pub timeline: Timeline,
+    not_issued: IdSet,
+}
+
+impl CandleReader {
+    /// `warm` comes with the sources that this worker follows in its scope.
+    pub fn open(
+        hot: &Hot,
+        warm: Option<(Candles, BTreeSet<Source>)>,
+        history: Option<History>,
+        selection: &Selection,
+        now: WallTime,
+    ) -> Result<Self, ReadError> {
+        let (mut live, mut position, mut has_proofs) = (Vec::new(), Position::START, false);
+        let mut expired_before_us = 0;
+        if let Some((candles, followed)) = &warm {
+            let extents = candles.extents(hot.ledger())?;
+            (position, has_proofs) = (extents.position, extents.proofs.newest().is_some());
+            expired_before_us = extents.proofs.expired_before().0 * 1000;
+            let sources: BTreeSet<&Source> = extents.sources.keys().chain(followed).collect();
+            for source in sources.into_iter().filter(|it| selects(selection, it)) {
+                let (extent, proof) = (extents.sources.get(source), extents.proofs.get(source));
+                let damaged = candles.damage().of(source, &(0..u64::MAX));
+                let by_watermark = proof.map_or(0, |it| closed_to(it.watermark) * MINUTE_US);
+                live.push(LiveSource {
+                    source: source.clone(),
+                    first_us: extent.map_or(now.0 * 1000, |it| it.first_us),
+                    closed_to_us: extent.map_or(0, |it| it.closed_to_us).max(by_watermark),
+                    timeline: timelines::of_candles(
+                        hot,
+                        source,
+                        (extent, &extents.proofs),
+                        damaged,
+                        history.as_ref(),
+                        now,
+                    ),
+                    not_issued: hot.ledger().not_issued(source),
+                });
+            }
+        }
+        live.sort_by(|a, b| a.key().cmp(&b.key()));
+        let (warm, now_us) = (warm.map(|(candles, _)| candles), now.0 * 1000);
+        Ok(Self {
+            warm,
+            history,
+            live,
+            position,
+            has_proofs,
+            revised: OnceLock::new(),
+            now_us,
+            expired_before_us,
+        })
+    }
+
+    pub fn now_us(&self) -> u64 {
+        self.now_us
+    }
+
+    /// Returns the quality of the selected sources during the selected times.
+    pub fn summary(&self, selection: &Selection) -> Summary {
+        let timelines = self.selected(selection).map(|it| (&it.source, &it.timeline));
+        let has_others = self.first_times(selection).len() > self.selected(selection).count();
+        let summary =
+            timelines::summarize(timelines, &selection.times, self.history.as_ref(), has_others);
+        Summary { proven_to: summary.proven_to.filter(|_| self.has_proofs), ..summary }
+    }
+
+    /// Returns the selected sources of all tiers, each with a time before which it has no candle.
+    pub fn first_times(&self, selection: &Selection) -> BTreeMap<String, u64> {
+        let mut firsts: BTreeMap<_, _> =
+            self.selected(selection).map(|it| (it.source.to_string(), it.first_us)).collect();
+        let Some((history, first_us)) =
+            self.history.as_ref().and_then(|it| Some((it, it.first_us?)))
+        else {
+            return firsts;
+        };
+        for source in history.ids.keys().filter(|it| selection.has_named_source(it)) {
+            firsts
+                .entry(source.clone())
+                .and_modify(|it| *it = first_us.min(*it))
+                .or_insert(first_us);
+        }
+        firsts
+    }
+
+    /// Returns the selected candles by source and time. The times must be multiples of the interval.
+    pub fn read(
+        &self,
+        interval: Interval,
+        selection: &Selection,
+    ) -> Result<Vec<IntervalCandle>, ReadError> {
+        let candles = match interval {
+            Interval::Minute => self.minutes(selection)?,
+            _ => self.longer(interval, selection)?,
+        };
+        let mut rows = Vec::with_capacity(candles.len());
+        let mut candles = candles.into_iter().peekable();
+        while let Some(first) = candles.peek().cloned() {
+            let live = self
+                .live
+                .binary_search_by(|it| it.key().cmp(&(&first.venue, first.symbol.as_str())));
+            let in_tables;
+            let (timeline, closed_to_us) = match (live, &self.history) {
+                (Ok(at), _) => (&self.live[at].timeline, self.live[at].closed_to_us),
+                (Err(_), history) => {
+                    let of_history = |history| timelines::of_history(history, &first.source());
+                    in_tables =
+                        history.as_ref().map_or_else(Timeline::without_live_record, of_history);
+                    (&in_tables, self.now_us)
+                }
+            };
+            while let Some(candle) = candles.next_if(|it| it.has_source_of(&first)) {
+                let times = candle.open_us..candle.open_us + interval.micros();
+                let closed = times.end <= closed_to_us;
+                let doubt = timeline.candle_doubt(times, closed, candle.complete);
+                rows.push(IntervalCandle {
+                    interval,
+                    candle: TableCandle { complete: doubt.is_none(), ..candle },
+                    closed,
+                    doubt,
+                });
+            }
+        }
+        Ok(rows)
+    }
+
+    fn minutes(&self, selection: &Selection) -> Result<Vec<TableCandle>, ReadError> {
+        let mut minutes = Vec::new();
+        for live in self.selected(selection) {
+            minutes.extend(self.warm_minutes(live, selection.times.clone())?.0);
+        }
+        let Some(history) = &self.history else { return Ok(minutes) };
+        // The table adds only what is older than the warm tier's rows or imported, and sources that it lacks.
+        let imported = history
+            .imported_minutes
+            .iter()
+            .filter(|(source, _)| selection.has_named_source(source));
+        let imported =
+            imported.filter_map(|(_, minutes)| minutes.last()).map(|last| (last + 1) * MINUTE_US);
+        let until = self
+            .selected(selection)
+            .map(|it| it.first_us)
+            .max()
+            .map_or(u64::MAX, |it| imported.fold(it, u64::max));
+        let older = history.candles(
+            Interval::Minute,
+            &selection.during(selection.times.start..selection.times.end.min(until)),
+        )?;
+        Ok(join(minutes, older))
+    }
+
+    fn longer(
+        &self,
+        interval: Interval,
+        selection: &Selection,
+    ) -> Result<Vec<TableCandle>, ReadError> {
+        let stored = self
+            .history
+            .as_ref()
+            .map(|it| it.candles(interval, selection))
+            .transpose()?
+            .unwrap_or_default();
+        let (mut summed, mut mixed) =
+            (Vec::new(), BTreeMap::<u64, (Vec<TableCandle>, Selection)>::new());
+        // The intervals that lack a minute because it is withheld or has expired.
+        let mut partial = BTreeSet::new();
+        let revised = if stored.is_empty() { None } else { self.revised()? };
+        let is_revised = |source: &Source, open_us: u64| {
+            let minutes = IdRange {
+                first: open_us / MINUTE_US,
+                last: open_us / MINUTE_US + interval.minutes() - 1,
+            };
+            revised.is_none_or(|all| all.get(source).is_some_and(|it| it.contains_any(minutes)))
+        };
+        for live in self.selected(selection) {
+            let name = live.source.to_string();
+            let imported = self.history.as_ref().and_then(|it| it.imported_minutes.get(&name));
+            let own = live.rows_in(&stored, |it| it);
+            let (mut from, end) =
+                (selection.times.start.max(interval.floor(live.first_us)), selection.times.end);
+            let mut complete = own
+                .iter()
+                .filter(|it| it.complete && !is_revised(&live.source, it.open_us))
+                .map(|it| it.open_us)
+                .peekable();
+            while from < end {
+                while complete.next_if(|open_us| *open_us < from).is_some() {}
+                if complete.peek() == Some(&from) {
+                    from += interval.micros();
+                    continue;
+                }
+                // At most a day is read under the store's lock.
+                let to =
+                    complete.peek().map_or(end, |next| *next).min(from + Interval::Day.micros());
+                let (minutes, withheld) = self.warm_minutes(live, from..to)?;
+                partial.extend(
+                    withheld.into_iter().map(|at_us| (name.clone(), interval.floor(at_us))),
+                );
+                for minutes in
+                    minutes.chunk_by(|a, b| interval.floor(a.open_us) == interval.floor(b.open_us))
+                {
+                    let start = interval.floor(minutes[0].open_us);
+                    let span =
+                        IdSet::span(start / MINUTE_US, start / MINUTE_US + interval.minutes() - 1);
+                    if start < self.expired_before_us {
+                        partial.insert((name.clone(), start));
+                    }
+                    if imported.is_none_or(|it| it.within(&span).is_empty()) {
+                        summed.extend(series::roll_up(interval, minutes));
+                        continue;
+                    }
+                    let times = start..start + interval.micros();
+                    let entry = mixed
+                        .entry(start)
+                        .or_insert_with(|| (Vec::new(), Selection::everything().during(times)));
+                    entry.0.extend_from_slice(minutes);
+                    entry.1.venues.insert(live.source.venue.to_string());
+                    entry.1.symbols.insert(live.source.symbol.clone());
+                }
+                from = to;
+            }
+        }
+        for ((minutes, selection), history) in mixed.into_values().zip(self.history.iter().cycle())
+        {
+            let sources: BTreeSet<String> =
+                minutes.chunk_by(TableCandle::has_source_of).map(|it| it[0].source()).collect();
+            let sums = series::roll_up(
+                interval,
+                &join(minutes, history.candles(Interval::Minute, &selection)?),
+            );
+            summed.extend(sums.into_iter().filter(|it| sources.contains(&it.source())));
+        }
+        if !partial.is_empty() {
+            summed
+                .iter_mut()
+                .for_each(|it| it.complete &= !partial.contains(&(it.source(), it.open_us)));
+        }
+        // A table may have minutes that the warm tier has lost.
+        let has_fewer_trades = |sum: &TableCandle| {
+            stored
+                .binary_search_by(|it| it.key().cmp(&sum.key()))
+                .is_ok_and(|at| stored[at].trades > sum.trades)
+        };
+        summed.retain(|sum| sum.complete || !has_fewer_trades(sum));
+        Ok(prefer(summed, stored))
+    }
+
+    fn revised(&self) -> Result<Option<&BTreeMap<Source, IdSet>>, ReadError> {
+        let Some((warm, history)) = self.warm.as_ref().zip(self.history.as_ref()) else {
+            return Ok(None);
+        };
+        if self.revised.get().is_none() {
+            let (batches, is_all) =
+                warm.with(|store| closed::unrecorded(store, &history.warm_records))?;
+            let mut revised = BTreeMap::<Source, IdSet>::new();
+            for row in batches
+                .into_iter()
+                .flat_map(|it| it.rows)
+                .filter(|it| it.state != CandleState::Open)
+            {
+                revised.entry(row.source).or_default().insert(row.open_us / MINUTE_US);
+            }
+            self.revised.get_or_init(|| is_all.then_some(revised));
+        }
+        Ok(self.revised.get().and_then(Option::as_ref))
+    }
+
+    /// Returns a source's minutes in the warm tier, and the times of those that are withheld. Their `complete` is
+    /// false only for reasons that the timeline does not know, so that a sum keeps those.
+    fn warm_minutes(
+        &self,
+        live: &LiveSource,
+        times: Range<u64>,
+    ) -> Result<(Vec<TableCandle>, Vec<u64>), ReadError> {
+        let Some(warm) = self.warm.as_ref().filter(|_| times.end > live.first_us) else {
+            return Ok(Default::default());
+        };
+        let rows =
+            warm.with(|store| store.candles(&live.source, times.start, times.end, usize::MAX))?;
+        let (rows, withheld) = warm.for_reader(rows, &live.source, &live.not_issued, times);
+        let flagged = |it: &Candle| TableCandle {
+            complete: it.complete || live.timeline.explains(it.open_us),
+            ..row(it)
+        };
+        Ok((rows.iter().map(flagged).collect(), withheld))
+    }
+
+    fn selected<'a>(
+        &'a self,
+        selection: &'a Selection,
+    ) -> impl Iterator<Item = &'a LiveSource> + Clone {
+        self.live.iter().filter(|it| selects(selection, &it.source))
+    }
+}
+
+impl LiveSource {
+    /// Returns this source's part of rows that are sorted by source.
+    pub fn rows_in<'a, R>(&self, rows: &'a [R], candle: impl Fn(&R) -> &TableCandle) -> &'a [R] {
+        let order = |row: &R| (&*candle(row).venue, candle(row).symbol.as_str()).cmp(&self.key());
+        let rest = &rows[rows.partition_point(|it| order(it).is_lt())..];
+        &rest[..rest.partition_point(|it| order(it).is_eq())]
+    }
+
+    /// Returns what tables are sorted by.
+    fn key(&self) -> (&str, &str) {
+        (self.source.venue.as_str(), self.source.symbol.as_str())
+    }
+}
+
+pub fn selects(selection: &Selection, source: &Source) -> bool {
+    selection.has_source(source.venue.as_str(), &source.symbol)
+}
+
+/// Merges the warm tier's minutes with the table's, which are sorted. The table's counts where an import has added
+/// trades to it or proven it.
+fn join(mut warm: Vec<TableCandle>, table: Vec<TableCandle>) -> Vec<TableCandle> {
+    warm.retain(|own| {
+        let other = table.binary_search_by(|it| it.key().cmp(&own.key())).map(|at| &table[at]);
+        own.complete || !other.is_ok_and(|it| (it.trades, it.complete) > (own.trades, false))
+    });
+    prefer(warm, table)
+}
+
+/// Merges two lists by source and time; the second is sorted so. Where both have a candle, that of the first counts.
+fn prefer(mut first: Vec<TableCandle>, second: Vec<TableCandle>) -> Vec<TableCandle> {
+    if first.is_empty() {
+        return second;
+    }
+    first.extend(second);
+    first.sort_by(|a, b| a.key().cmp(&b.key()));
+    first.dedup_by(|a, b| a.open_us == b.open_us && a.has_source_of(b));
+    first
+}

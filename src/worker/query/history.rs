@@ -1,0 +1,208 @@
+//! A cold scope's tables at fixed versions.
+
+use super::ReadError;
+use crate::lock;
+use crate::storage::fenced_log::proofs::Proofs;
+use crate::tiers::cold::copier::Copier;
+use crate::tiers::cold::versions::{Entry, IMPORTED_MINUTES, IdsBySource, VersionStore};
+use crate::tiers::cold::{CANDLES, INTERVALS, TRADES};
+use cryptorun_archive::candles::TableCandle;
+use cryptorun_archive::file::FileError;
+use cryptorun_archive::intervals::Interval;
+use cryptorun_archive::merge::InputFile;
+use cryptorun_archive::scan::{Scanner, Selection};
+use cryptorun_archive::series;
+use cryptorun_archive::trades::Trade;
+use cryptorun_archive::version::DataFile;
+use cryptorun_core::types::position::Hash;
+use cryptorun_core::types::time::WallTime;
+use cryptorun_core::types::token::Token;
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::{Arc, Mutex};
+
+/// About 50 MB.
+const CACHED_ROWS_MAX: usize = 300_000;
+
+/// The candles of an hour or longer in recently read files, least recently used first. Files never change.
+#[derive(Default)]
+pub struct FileCache(Mutex<VecDeque<CachedFile>>);
+
+type CachedFile = ((Hash, Interval), Arc<Vec<TableCandle>>);
+
+#[derive(Clone)]
+pub struct History {
+    copier: Arc<Copier>,
+    cache: Arc<FileCache>,
+    /// The number and time of each table's version.
+    pub versions: BTreeMap<&'static str, (u64, WallTime)>,
+    /// The trade ids in these versions.
+    pub ids: Arc<IdsBySource>,
+    /// How far these trades are proven. A read as of an earlier time has no proofs.
+    pub proofs: Arc<Proofs>,
+    /// The warm scope's records whose candles these versions have, by token.
+    pub warm_records: Arc<IdsBySource>,
+    pub imported_minutes: Arc<IdsBySource>,
+    /// The minutes whose candles these versions have not rebuilt since an import or a revert.
+    pub stale_minutes: Arc<IdsBySource>,
+    /// The time of the oldest candle.
+    pub first_us: Option<u64>,
+}
+
+/// The selected trades, one row group at a time.
+pub struct TradeChunks {
+    history: History,
+    selection: Selection,
+    files: std::vec::IntoIter<DataFile>,
+    open: Option<Scanner<InputFile>>,
+}
+
+impl History {
+    /// Opens the versions in the records up to `settled`, or the last ones before `at`.
+    pub fn open(
+        copier: Arc<Copier>,
+        cache: Arc<FileCache>,
+        settled: u64,
+        at: Option<WallTime>,
+    ) -> Result<Self, ReadError> {
+        copier.ensure_allowed().map_err(FileError::from)?;
+        copier.versions.with(|store| {
+            let mut versions = BTreeMap::new();
+            for table in [TRADES, CANDLES, INTERVALS] {
+                let Some(mut last) = store.last_of(table, settled)? else { continue };
+                if let Some(at) = at {
+                    let since = store.reach(&last, last.version.at)?.since;
+                    if at < since {
+                        return Err(ReadError::Expired(since));
+                    }
+                    let Some(earlier) = store.last_at(table, last.version.number + 1, at)? else {
+                        continue;
+                    };
+                    last = earlier;
+                }
+                versions.insert(table, (last.version.number, last.version.at));
+            }
+            // Only the live edge needs exact ids, and a read as of an earlier time has none.
+            let unsettled = |store: &VersionStore, table| {
+                let next = versions.get(table).map_or(0, |(number, _)| number + 1);
+                store.versions(table, next, u64::MAX, if at.is_none() { usize::MAX } else { 0 })
+            };
+            let ids_of = |table, unsettled: &[Entry]| {
+                let mut ids = store.ids(table)?;
+                for unsettled in unsettled {
+                    unsettled.ids().for_each(|(source, new)| {
+                        _ = ids.entry(source.clone()).and_modify(|it| *it = it.without(&new))
+                    });
+                }
+                Ok::<_, ReadError>(ids)
+            };
+            let unsettled_trades = unsettled(store, TRADES)?;
+            let ids = ids_of(TRADES, &unsettled_trades)?;
+            let mut warm_records = ids_of(CANDLES, &unsettled(store, CANDLES)?)?;
+            warm_records.retain(|name, _| name.parse::<Token>().is_ok());
+            let stale_minutes = Arc::new(store.stale_before(&unsettled_trades)?);
+            let proofs =
+                if at.is_none() { Proofs::stored(&*store, settled)? } else { Proofs::default() };
+            let (imported_minutes, first_us) =
+                (Arc::new(store.ids(IMPORTED_MINUTES)?), store.first_time(CANDLES)?);
+            Ok(Self {
+                copier: Arc::clone(&copier),
+                cache,
+                versions,
+                ids: Arc::new(ids),
+                proofs: Arc::new(proofs),
+                warm_records: Arc::new(warm_records),
+                imported_minutes,
+                stale_minutes,
+                first_us,
+            })
+        })
+    }
+
+    /// Returns the time from which the tables' retention has kept everything.
+    pub fn kept_from_us(&self) -> u64 {
+        self.proofs.expired_before().0.saturating_mul(1000)
+    }
+
+    /// Returns the latest revision of the selected candles, by source and time.
+    pub fn candles(
+        &self,
+        interval: Interval,
+        selection: &Selection,
+    ) -> Result<Vec<TableCandle>, ReadError> {
+        let mut candles = Vec::new();
+        for file in self.files(interval.table(), selection)? {
+            let read = |selection: &Selection| {
+                self.scan(interval.table(), &file)?.candles(interval, selection)
+            };
+            if interval < Interval::Hour {
+                candles.extend(read(selection)?);
+                continue;
+            }
+            let rows = self.cache.get((file.hash, interval), || read(&Selection::everything()))?;
+            for of_source in rows
+                .chunk_by(TableCandle::has_source_of)
+                .filter(|it| selection.has_source(&it[0].venue, &it[0].symbol))
+            {
+                candles.extend(
+                    of_source.iter().filter(|it| selection.times.contains(&it.open_us)).cloned(),
+                );
+            }
+        }
+        series::keep_latest(&mut candles);
+        Ok(candles)
+    }
+
+    pub fn trades(&self, selection: Selection) -> Result<TradeChunks, ReadError> {
+        let files = self.files(TRADES, &selection)?.into_iter();
+        Ok(TradeChunks { history: self.clone(), selection, files, open: None })
+    }
+
+    fn files(&self, table: &str, selection: &Selection) -> Result<Vec<DataFile>, ReadError> {
+        let times = &selection.times;
+        let Some((_, at)) = self.versions.get(table).filter(|_| !times.is_empty()) else {
+            return Ok(Vec::new());
+        };
+        let files = self.copier.versions.with(|store| store.files_during(table, *at, times))?;
+        Ok(files.into_iter().filter(|file| selection.may_be_in_file(file)).collect())
+    }
+
+    fn scan(&self, table: &str, file: &DataFile) -> Result<Scanner<InputFile>, FileError> {
+        Scanner::open(self.copier.folder.open_file(table, file)?)
+    }
+}
+
+impl TradeChunks {
+    pub fn next_chunk(&mut self) -> Result<Option<Vec<Trade>>, ReadError> {
+        loop {
+            if let Some(trades) =
+                self.open.as_mut().map(|it| it.trades(&self.selection)).transpose()?.flatten()
+            {
+                return Ok(Some(trades));
+            }
+            let Some(file) = self.files.next() else { return Ok(None) };
+            self.open = Some(self.history.scan(TRADES, &file)?);
+        }
+    }
+}
+
+impl FileCache {
+    fn get(
+        &self,
+        key: (Hash, Interval),
+        read: impl FnOnce() -> Result<Vec<TableCandle>, FileError>,
+    ) -> Result<Arc<Vec<TableCandle>>, FileError> {
+        let found = lock(&self.0).iter().rev().find(|it| it.0 == key).map(|it| Arc::clone(&it.1));
+        let rows = found.map_or_else(|| read().map(Arc::new), Ok)?;
+        let mut files = lock(&self.0);
+        files.retain(|it| it.0 != key);
+        files.push_back((key, Arc::clone(&rows)));
+        // An entry costs about as much as a hundred rows to search.
+        let mut size: usize = files.iter().map(|it| it.1.len() + 100).sum();
+        while size > CACHED_ROWS_MAX
+            && let Some((_, dropped)) = files.pop_front()
+        {
+            size -= dropped.len() + 100;
+        }
+        Ok(rows)
+    }
+}

@@ -1,0 +1,74 @@
+//! The latest one-minute candles of one source, from the warm tier alone and mostly from memory.
+
+use super::timelines;
+use crate::ingest::model::Source;
+use crate::query::worker_state::Shared;
+use crate::storage::fenced_log::store::StoreError;
+use crate::tiers::warm::candle::{Candle, CandleState};
+use crate::tiers::warm::candles::{Candles, CandlesAt};
+use cryptorun_core::types::position::Position;
+use cryptorun_core::types::quality::Doubt;
+use cryptorun_core::types::time::WallTime;
+use std::ops::Range;
+use std::sync::Arc;
+
+pub struct ServedMinutes {
+    /// A candle is `complete` exactly if it has no doubt.
+    pub rows: Vec<(Candle, Option<Doubt>)>,
+    pub withheld_us: Vec<u64>,
+    pub position: Position,
+    /// `None` if the records carry no proofs.
+    pub proven_to: Option<WallTime>,
+    /// If the source has no candle at all: the sources that have some.
+    pub others: Vec<Source>,
+}
+
+/// Returns the latest `limit` candles that open in `times`. `is_local` adds those that were written in isolation.
+pub async fn latest(
+    worker: &Shared,
+    candles: &Candles,
+    source: &Source,
+    times: Range<u64>,
+    limit: usize,
+    is_local: bool,
+) -> Result<ServedMinutes, StoreError> {
+    let (ledger, now) = (worker.hot.ledger(), worker.session.reader_time());
+    // The proofs must not be newer than the rows.
+    let (extents, CandlesAt { mut rows, at: position, others }) = loop {
+        let found = candles.latest(source, times.clone(), limit).await?;
+        let extents = match candles.extents_at(found.at) {
+            Some(extents) => extents,
+            None => candles.read_extents(Arc::clone(ledger)).await?,
+        };
+        if extents.position.seq <= found.at.seq {
+            break (extents, found);
+        }
+    };
+    let isolated = candles.isolated().freshness().filter(|_| is_local).map(|(proofs, _)| proofs);
+    if isolated.is_some() {
+        rows = candles.isolated().over(rows, source, (times.start, times.end), limit);
+    }
+    let proofs = isolated.as_deref().unwrap_or(&extents.proofs);
+    let from_us =
+        rows.first().filter(|_| rows.len() >= limit).map_or(times.start, |row| row.open_us);
+    let (rows, withheld_us) =
+        candles.for_reader(rows, source, &ledger.not_issued(source), from_us..times.end);
+    let known = (extents.sources.get(source), proofs);
+    let timeline =
+        timelines::of_candles(&worker.hot, source, known, withheld_us.clone(), None, now);
+    let assess = |row: Candle| {
+        let (times, is_closed) =
+            (row.open_us..row.open_us + row.interval_us, row.state != CandleState::Open);
+        let doubt =
+            timeline.candle_doubt(times, is_closed, row.complete || timeline.explains(row.open_us));
+        (Candle { complete: doubt.is_none(), ..row }, doubt)
+    };
+    let proven_to = proofs.newest().and(timeline.proven_to());
+    Ok(ServedMinutes {
+        rows: rows.into_iter().map(assess).collect(),
+        withheld_us,
+        position,
+        proven_to,
+        others,
+    })
+}

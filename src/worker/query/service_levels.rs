@@ -1,0 +1,102 @@
+//! The service levels as this worker measures them, with the duration of each breach.
+
+use crate::ingest::model::IdRange;
+use crate::query::worker_state::Shared;
+use crate::tiers::handle::Rows;
+use crate::tiers::hot::StreamView;
+use cryptorun_core::model::scope::Tier;
+use cryptorun_core::model::slo::{Objective, RecoveryTimer, share};
+use cryptorun_core::types::time::Millis;
+use cryptorun_core::wire::SloSample;
+use std::collections::BTreeMap;
+use std::sync::{Mutex, PoisonError};
+use std::time::Duration;
+use tokio_util::sync::CancellationToken;
+
+/// The resolution of recovery times.
+const SAMPLE_INTERVAL: Duration = Duration::from_secs(2);
+/// Fewer reads in five minutes say nothing about a cache.
+const READS_MIN: u64 = 100;
+
+#[derive(Default)]
+pub struct ServiceLevels(Mutex<BTreeMap<Objective, RecoveryTimer>>);
+
+impl ServiceLevels {
+    /// Measures every objective that a worker can, and advances the timers.
+    pub fn sample(&self, worker: &Shared) -> Vec<SloSample> {
+        let now = Millis(worker.platform.clock.boot().0 / 1_000_000);
+        let measured = measure(worker);
+        let mut timers = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let sample = |objective: Objective| {
+            let (thresholds, timer) =
+                (objective.thresholds(), timers.entry(objective).or_default());
+            let values = measured.iter().filter(|(of, ..)| *of == objective);
+            let worst = values
+                .reduce(|worst, it| if thresholds.is_past(it.1, worst.1) { it } else { worst });
+            timer.sample(&thresholds, worst.map_or(thresholds.target, |it| it.1), now);
+            SloSample {
+                region: worker.region.clone(),
+                objective,
+                value: worst.map(|it| it.1),
+                subject: worst.map(|it| it.2.clone()).unwrap_or_default(),
+                breached_for: timer.breached_for(now),
+                last_recovery: timer.last_recovery(),
+            }
+        };
+        Objective::ALL.into_iter().filter(|it| *it != Objective::RoundTrip).map(sample).collect()
+    }
+}
+
+/// Samples until told to stop, so that breaches are timed while nobody asks.
+pub async fn run(worker: Shared, stop: CancellationToken) {
+    while stop.run_until_cancelled(tokio::time::sleep(SAMPLE_INTERVAL)).await.is_some() {
+        worker.service_levels.sample(&worker);
+    }
+}
+
+/// Returns how many trades of a source may still come, and how many there would be with them. Lost trades have an
+/// alert of their own: nothing can bring them, so a share with them would never recover.
+pub fn missing_trades(view: &StreamView) -> (u64, u64) {
+    let count = |ranges: &[IdRange]| ranges.iter().map(IdRange::count).sum::<u64>();
+    let missing = count(&view.missing).saturating_sub(count(&view.lost));
+    (missing, missing + view.count as u64)
+}
+
+fn measure(worker: &Shared) -> Vec<(Objective, u64, String)> {
+    let mut values = vec![(
+        Objective::ClockSkew,
+        worker.session.clock_offset().certain_ms(),
+        "worker".to_owned(),
+    )];
+    for view in worker.hot.streams() {
+        let (venue, (missing, all)) = (view.source.venue, missing_trades(&view));
+        values.push((
+            Objective::HotLag,
+            Millis::from(worker.hot.lag(&view.source)).0,
+            venue.to_string(),
+        ));
+        values.push((Objective::HotGaps, share(missing, all), venue.to_string()));
+    }
+    for (scope, handle) in
+        worker.handles.iter().filter(|(_, handle)| handle.sink.view().last.is_some())
+    {
+        let lag = if scope.tier == Tier::Warm { Objective::WarmLag } else { Objective::ColdLag };
+        let mut add = |objective, value| values.push((objective, value, scope.to_string()));
+        match &handle.rows {
+            Rows::Candles(candles) => {
+                let (_, recent) = candles.cache().reads();
+                (recent.all >= READS_MIN)
+                    .then(|| add(Objective::CacheHits, share(recent.hits, recent.all)));
+            }
+            Rows::Tables(replica) => {
+                let tables = replica.inventory().into_values();
+                tables.for_each(|it| {
+                    add(Objective::Integrity, share(it.missing.max(it.damaged), it.files))
+                });
+            }
+            Rows::None => continue,
+        }
+        add(lag, handle.staleness(&worker.session).0);
+    }
+    values
+}

@@ -1,0 +1,182 @@
+//! Builds the timelines of the sources that a reader selects, and sums them up for a response.
+
+use super::history::History;
+use crate::ingest::ids::IdSet;
+use crate::ingest::model::{IdRange, Source};
+use crate::storage::fenced_log::proofs::Proofs;
+use crate::tiers::hot::Hot;
+use crate::tiers::quality::{Hole, Timeline};
+use crate::tiers::warm::extent::Extent;
+use cryptorun_archive::import::batch::{is_timed, time_of};
+use cryptorun_archive::responses::WithheldMinute;
+use cryptorun_core::model::slo::Objective;
+use cryptorun_core::types::quality::Doubt;
+use cryptorun_core::types::time::{Millis, WallTime};
+use std::ops::Range;
+
+const MINUTE_US: u64 = 60_000_000;
+const WITHHELD_MAX: usize = 1_000;
+
+/// What a response says about all of its sources together.
+#[derive(Default)]
+pub struct Summary {
+    /// That of the source that is furthest behind; `None` if no source is recorded live.
+    pub proven_to: Option<WallTime>,
+    pub doubt: Option<Doubt>,
+    pub withheld: Vec<WithheldMinute>,
+}
+
+/// Returns the timeline of a source's candles. `damaged_us` are the open times of rows that fail their checksum.
+pub fn of_candles(
+    hot: &Hot,
+    source: &Source,
+    (extent, proofs): (Option<&Extent>, &Proofs),
+    damaged_us: Vec<u64>,
+    history: Option<&History>,
+    now: WallTime,
+) -> Timeline {
+    // A record below cluster version 5 has only a watermark, so this region's own evidence must prove its candles.
+    let proof = proofs.get(source).map(|proof| match extent.filter(|_| proof.last_id.is_none()) {
+        Some(it) => hot.ledger().evidence(source).extend(proof, &it.ids, it.newest, now),
+        None => proof,
+    });
+    let allowed =
+        Millis(hot.overdue_after(source.venue).0 + Objective::WarmLag.thresholds().target);
+    let is_overdue = proof.is_some_and(|it| now.since(it.proven_to) > allowed);
+    let name = source.to_string();
+    let in_tables = history.and_then(|it| it.ids.get(&name));
+    let expired_before = proofs.expired_before();
+    let last_expired =
+        extent.and_then(|it| hot.ledger().last_expired(source, &it.ids, expired_before));
+    let live_from_us = match extent {
+        // The first candle that is left is complete, so there was no trade between the limit and it.
+        Some(it) if last_expired.is_some() && it.live_from_us == it.first_us => {
+            it.first_us.min(expired_before.0 * 1000)
+        }
+        _ => extent.map_or(u64::MAX, |it| it.live_from_us),
+    };
+    let linked_to_us = extent.map_or(0, |it| it.linked_to_us);
+    let timeline = Timeline::new(proof, live_from_us, linked_to_us, is_overdue);
+    let timeline = timeline.with_stale(history.and_then(|it| it.stale_minutes.get(&name)));
+    let timeline = match extent.filter(|it| !it.holes.is_empty()) {
+        Some(extent) => {
+            timeline.with_holes(&extent.holes, &hot.ledger().evidence(source), in_tables)
+        }
+        None => timeline,
+    };
+    let quarantined = extent.into_iter().flat_map(|it| it.quarantined_us.iter().copied());
+    let continues = last_expired.is_none_or(|id| {
+        in_tables.is_some_and(|ids| ids.contains(id))
+            || hot.ledger().not_issued(source).contains(id)
+    });
+    let timeline = match history.filter(|_| expired_before.0 == 0) {
+        Some(history) => timeline.with_expired(history.proofs.expired_before(), true),
+        None => timeline.with_expired(expired_before, continues),
+    };
+    timeline
+        .with_withheld(quarantined.chain(damaged_us))
+        .with_imported(files_without_ids(in_tables))
+}
+
+/// Returns the timeline of a source's trades in the tables, and, `with_log`, of the later ones in the event log.
+pub fn of_trades(
+    hot: &Hot,
+    source: &Source,
+    history: &History,
+    with_log: bool,
+    now: WallTime,
+) -> Timeline {
+    let (evidence, in_tables) =
+        (hot.ledger().evidence(source), history.ids.get(&source.to_string()));
+    let mut held = in_tables.map(|ids| evidence.live(ids)).unwrap_or_default();
+    let mut proof = history.proofs.get(source).unwrap_or_default();
+    let mut allowed = hot.overdue_after(source.venue);
+    if with_log {
+        let later = IdSet::span(held.last().map_or(0, |last| last + 1), u64::MAX);
+        held.insert_all(&hot.ledger().retained(source).within(&later));
+        proof = evidence.extend(proof, &held, None, now);
+    } else {
+        allowed.0 += Objective::ColdLag.thresholds().target;
+    }
+    let all = IdSet::span(held.first().unwrap_or(1), held.last().unwrap_or(0));
+    let hole = |ids| {
+        let times = hot.ledger().times_around(source, ids);
+        Hole { ids, times: *times.start()..times.end().saturating_add(1) }
+    };
+    let holes: Vec<Hole> =
+        all.without(&held).without(&evidence.not_issued).ranges().map(hole).collect();
+    let first = held.first().and_then(|first| evidence.times_us.range(first..).next());
+    let live_from_us = first.map_or(u64::MAX, |(_, at_us)| at_us.saturating_add(1));
+    let expired_before = history.proofs.expired_before();
+    let last_expired = hot.ledger().last_expired(source, &held, expired_before);
+    let live_from_us = match last_expired.filter(|id| !evidence.lost.contains(*id)) {
+        Some(_) => history.kept_from_us(),
+        None => live_from_us,
+    };
+    Timeline::new(Some(proof), live_from_us, 0, now.since(proof.proven_to) > allowed)
+        .with_expired(expired_before, true)
+        .with_holes(&holes, &evidence, None)
+        .with_imported(files_without_ids(in_tables))
+}
+
+/// Returns the timeline of a source that only the tables have.
+pub fn of_history(history: &History, source: &str) -> Timeline {
+    Timeline::without_live_record()
+        .with_expired(history.proofs.expired_before(), true)
+        .with_stale(history.stale_minutes.get(source))
+        .with_imported(files_without_ids(history.ids.get(source)))
+}
+
+/// Sums up the timelines of a response's live sources; `has_others` if it has sources that only the tables know.
+pub fn summarize<'a>(
+    timelines: impl Iterator<Item = (&'a Source, &'a Timeline)> + Clone,
+    times: &Range<u64>,
+    history: Option<&History>,
+    has_others: bool,
+) -> Summary {
+    // A source that is no longer followed would make every response about all symbols old.
+    let followed = timelines.clone().filter_map(|(_, it)| it.proof).map(|it| it.proven_to).min();
+    let proven_to =
+        followed.or_else(|| timelines.clone().filter_map(|(_, it)| it.proven_to()).min());
+    let mut summary =
+        Summary { proven_to, doubt: has_others.then_some(Doubt::Imported), ..Summary::default() };
+    for (source, timeline) in timelines {
+        let before_live = IdRange {
+            first: times.start / MINUTE_US,
+            last: times.end.min(timeline.live_from_us()).saturating_sub(1) / MINUTE_US,
+        };
+        let imported = history.and_then(|it| it.imported_minutes.get(&source.to_string()));
+        // Only the candles of an import can prove its spans, and they are not read yet.
+        let is_imported = imported.is_some_and(|minutes| minutes.contains_all(before_live));
+        let is_in_tables = history.is_some_and(|it| {
+            it.first_us.is_some_and(|first_us| first_us.max(it.kept_from_us()) <= times.start)
+        });
+        let doubt = match timeline.doubt(times.clone(), false) {
+            Some(Doubt::NotRecorded) if is_imported => {
+                timeline.live_doubt(times).max(Some(Doubt::Imported))
+            }
+            Some(Doubt::Expired) if is_in_tables => {
+                timeline.live_doubt(times).max(Some(Doubt::Archived))
+            }
+            doubt => doubt,
+        };
+        summary.doubt = summary.doubt.max(doubt);
+        let room = WITHHELD_MAX - summary.withheld.len();
+        summary.withheld.extend(timeline.withheld(times).take(room).map(|open_us| {
+            WithheldMinute {
+                venue: source.venue.to_string(),
+                symbol: source.symbol.to_string(),
+                time: WallTime(open_us / 1000),
+            }
+        }));
+    }
+    summary
+}
+
+fn files_without_ids(ids: Option<&IdSet>) -> Vec<Range<u64>> {
+    let timed =
+        ids.into_iter().flat_map(|ids| ids.ranges().rev().take_while(|it| is_timed(it.first)));
+    let mut files: Vec<_> = timed.map(|ids| time_of(ids.first)..time_of(ids.last) + 1).collect();
+    files.reverse();
+    files
+}

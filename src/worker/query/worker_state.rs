@@ -1,0 +1,60 @@
+//! The parts of a running worker that queries, the API and the metrics read.
+
+use crate::query::service_levels::ServiceLevels;
+use crate::replication::access::Access;
+use crate::replication::peers::Regions;
+use crate::storage::event_log::EventLog;
+use crate::tiers::coverage::Coverage;
+use crate::tiers::handle::{Rows, ScopeHandle};
+use crate::tiers::hot::Hot;
+use cryptorun_client::session::client::SessionClient;
+use cryptorun_client::session::state::SessionState;
+use cryptorun_core::model::scope::ScopeId;
+use cryptorun_core::types::region::RegionName;
+use cryptorun_core::types::time::Millis;
+use cryptorun_platform::Platform;
+use cryptorun_platform::metrics::Metrics;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+/// The parts of a worker that the API and the metrics page read. Clones share them.
+#[derive(Clone)]
+pub struct Shared {
+    pub region: RegionName,
+    pub platform: Platform,
+    pub session: Arc<SessionState>,
+    pub client: Arc<SessionClient>,
+    pub access: Arc<Access>,
+    pub regions: Arc<Regions>,
+    pub log: EventLog,
+    pub hot: Arc<Hot>,
+    pub coverage: Arc<Coverage>,
+    pub service_levels: Arc<ServiceLevels>,
+    pub handles: Arc<BTreeMap<ScopeId, ScopeHandle>>,
+    pub metrics: Metrics,
+    /// The delivery delays above which an active-active and an active-passive link are lagging.
+    pub lag_thresholds: (Millis, Millis),
+}
+
+impl Shared {
+    /// Writes what is under way and closes the logs.
+    pub async fn close(&self) {
+        for handle in self.handles.values() {
+            if let Err(error) = handle.sink.close().await {
+                tracing::warn!(scope = %handle.sink.scope(), %error, "a scope's log did not close cleanly");
+            }
+        }
+        if let Err(error) = self.log.close().await {
+            tracing::warn!(%error, "the event log did not close cleanly");
+        }
+    }
+
+    /// Ends every wait for a bucket.
+    pub fn close_tables(&self) {
+        for handle in self.handles.values() {
+            if let Rows::Tables(replica) = &handle.rows {
+                replica.copier.folder.close();
+            }
+        }
+    }
+}

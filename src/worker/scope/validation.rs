@@ -1,0 +1,356 @@
+//! Validation of a scope's copy: when checks run, and their latest results.
+//!
+//! A tier's [`Validator`] checks recent data at the start, when a promotion asks for it, after a partition and on a
+//! schedule, and more often while a check fails. Its scrub covers older data at a bounded share of a core.
+
+mod enhanced;
+#[cfg(test)]
+mod tests;
+
+use crate::replication::peers::Regions;
+use crate::replication::protocol::COMPARE_ROWS;
+use crate::storage::codec::{decode, encode};
+use crate::storage::fenced_log::fence::Sink;
+use crate::storage::findings::Findings;
+use async_trait::async_trait;
+use bytes::Bytes;
+use cryptorun_client::session::state::SessionState;
+use cryptorun_core::model::checks::{Check, CheckResult, STORAGE_CHECKS_SINCE, Validated};
+use cryptorun_core::model::report::ScopeReport;
+use cryptorun_core::model::scope::ScopeId;
+use cryptorun_core::types::position::Position;
+use cryptorun_core::types::region::RegionName;
+use cryptorun_core::types::time::{Millis, WallTime};
+use cryptorun_platform::boxed;
+use cryptorun_platform::metrics::Metrics;
+use enhanced::EnhancedAlerting;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+use tokio::time::{Instant, sleep_until};
+use tokio_util::sync::CancellationToken;
+
+/// The interval while a check of integrity fails, and after a partition until the copy is verified.
+const RETRY_INTERVAL: Duration = Duration::from_secs(2);
+/// A fault that a minute of retries has not cleared is retried this often.
+const RETRY_INTERVAL_MAX: Duration = Duration::from_secs(30);
+const QUICK_RETRIES: u32 = 30;
+/// A worker that starts this soon after a merge takes part in the enhanced alerting.
+const RECENT_MERGE: Millis = Millis::mins(5);
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The checks of one tier's copy.
+#[async_trait]
+pub trait Validator: Send + Sync + 'static {
+    /// Checks recent data and unresolved findings, repairs what it can, and records the results. Returns false
+    /// if a reachable region could not be compared with yet.
+    async fn validate(&self) -> bool;
+
+    /// Checks all stored data once, resting with [`rest_after`].
+    async fn scrub(&self);
+
+    /// Restores damaged rows of the store from the tier's other files; returns whether there were any.
+    async fn restore_rows(&self) -> bool {
+        false
+    }
+
+    /// Returns once a read or a scan has met damage.
+    async fn damage_found(&self);
+
+    /// Answers another region's [`Others::ask`].
+    async fn answer(&self, request: &[u8]) -> Result<Bytes, String>;
+
+    /// Adds what only the tier knows to a report.
+    async fn amend(&self, report: &mut ScopeReport);
+}
+
+/// The latest results of one scope's checks.
+pub struct CheckResults {
+    scope: ScopeId,
+    region: RegionName,
+    metrics: Metrics,
+    state: Mutex<Results>,
+}
+
+#[derive(Default)]
+struct Results {
+    latest: BTreeMap<Check, CheckResult>,
+    /// Failures that no report has carried yet. One that is repaired at once must still reach the audit.
+    unreported: BTreeMap<Check, CheckResult>,
+    validated: Option<Validated>,
+    /// The checks that fail while there is unrepaired damage.
+    watched: Vec<(Check, Findings)>,
+    enhanced: Option<EnhancedAlerting>,
+}
+
+impl CheckResults {
+    pub fn new(scope: ScopeId, region: RegionName, metrics: Metrics) -> Arc<Self> {
+        // A counter that first appears at 1 shows no increase.
+        for label in Check::ALL.into_iter().filter_map(error_label) {
+            metrics.data_consistency_errors_total.add([label], 0);
+        }
+        Arc::new(Self { scope, region, metrics, state: Mutex::default() })
+    }
+
+    /// Records a result; logs and counts the beginning of a failure.
+    pub fn set(&self, check: Check, result: CheckResult) {
+        let (scope, fails) = (&self.scope, result.is_failure());
+        let mut state = self.state();
+        let failed = state.latest.insert(check, result.clone()).is_some_and(|it| it.is_failure());
+        if fails && !failed {
+            tracing::warn!(%scope, %check, cause = result.cause(), "check failed");
+            error_label(check)
+                .inspect(|label| self.metrics.data_consistency_errors_total.inc([label]));
+            state.unreported.insert(check, result);
+        } else if failed && !fails {
+            tracing::info!(%scope, %check, "check no longer fails");
+        }
+        let labels =
+            [scope.tier.as_str(), scope.group.as_str(), self.region.as_str(), check.as_str()];
+        self.metrics.check_failing.set(labels, f64::from(u8::from(fails)));
+    }
+
+    /// Has a check fail for these findings.
+    pub fn watch(&self, check: Check, findings: &Findings) {
+        self.state().watched.push((check, findings.clone()));
+    }
+
+    /// Updates the checks of [`CheckResults::watch`].
+    pub fn refresh(&self) {
+        let watched = self.state().watched.clone();
+        watched.iter().for_each(|(check, findings)| self.set(*check, findings.take_result()));
+    }
+
+    pub fn latest(&self) -> BTreeMap<Check, CheckResult> {
+        self.refresh();
+        self.state().latest.clone()
+    }
+
+    /// Writes the results into a report. Nodes of different releases must draw the same conclusions from it, so it has
+    /// only the checks that the cluster's version knows.
+    pub fn report(&self, report: &mut ScopeReport, session: &SessionState) {
+        self.refresh();
+        let mut state = self.state();
+        let mut results = std::mem::take(&mut state.unreported);
+        for (check, result) in &state.latest {
+            if result.is_failure() || !results.contains_key(check) {
+                results.insert(*check, result.clone());
+            }
+        }
+        results.retain(|check, _| session.has_cluster_version(check.since()));
+        results.iter().for_each(|(check, result)| report.set_check(*check, result));
+        if session.has_cluster_version(STORAGE_CHECKS_SINCE)
+            && state.enhanced.is_some_and(EnhancedAlerting::is_escalated)
+        {
+            report.set_escalated();
+        }
+        state.validated.inspect(|validated| report.set_validated(*validated));
+    }
+
+    fn set_enhanced(&self, enhanced: Option<EnhancedAlerting>) {
+        let (scope, before) =
+            (&self.scope, std::mem::replace(&mut self.state().enhanced, enhanced));
+        match (before, enhanced) {
+            (None, Some(_)) => {
+                tracing::info!(%scope, "enhanced alerting begins after a rejoin or a merge")
+            }
+            (Some(_), None) => tracing::info!(%scope, "enhanced alerting ends"),
+            _ => {}
+        }
+        let labels = [scope.tier.as_str(), scope.group.as_str(), self.region.as_str()];
+        self.metrics.enhanced_alerting.set(labels, f64::from(u8::from(enhanced.is_some())));
+    }
+
+    /// Counts a validation towards the end of enhanced alerting.
+    fn count_validation(&self, is_compared: bool) {
+        let is_failing =
+            self.latest().iter().any(|(check, it)| check.is_about_integrity() && it.is_failure());
+        let enhanced = self.state().enhanced;
+        self.set_enhanced(enhanced.and_then(|it| it.after(is_compared, is_failing)));
+    }
+
+    fn has_damage(&self) -> bool {
+        let is_own = |check: &Check| {
+            check.is_about_integrity() && !matches!(check, Check::Coverage | Check::EventLog)
+        };
+        self.state().latest.iter().any(|(check, result)| is_own(check) && result.is_failure())
+    }
+
+    fn state(&self) -> MutexGuard<'_, Results> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Returns the `check` label under which failures are counted.
+fn error_label(check: Check) -> Option<&'static str> {
+    match check {
+        Check::Writable => None,
+        Check::Structure | Check::Files | Check::Storage | Check::EventLog => Some("corrupt"),
+        other => Some(other.as_str()),
+    }
+}
+
+/// Runs a validator until told to stop.
+pub struct Schedule {
+    pub sink: Sink,
+    pub validator: Arc<dyn Validator>,
+    pub results: Arc<CheckResults>,
+    pub session: Arc<SessionState>,
+    pub validate_every: Duration,
+    /// From the start of one scrub to the start of the next, if it takes less.
+    pub scrub_every: Duration,
+}
+
+impl Schedule {
+    #[boxed]
+    pub async fn run(self, stop: CancellationToken) {
+        self.results.state().validated = Some(Validated::default());
+        let scrub = async {
+            loop {
+                let next = Instant::now() + self.scrub_every;
+                self.validator.scrub().await;
+                sleep_until(next).await;
+            }
+        };
+        stop.run_until_cancelled(async { tokio::join!(self.keep_validating(), scrub) }).await;
+    }
+
+    async fn keep_validating(&self) {
+        let (mut validated, mut retries) = (Validated::default(), 0);
+        let mut directives = self.session.watch_directives();
+        let asked =
+            || self.session.directive(&self.results.scope).and_then(|it| it.validate).unwrap_or(0);
+        let mut divergence = Divergence::of(&self.sink);
+        loop {
+            let round = asked().max(validated.round);
+            let is_compared = self.validator.validate().await;
+            let is_current = !self.session.is_cut_off() && (validated.is_current || is_compared);
+            let before = std::mem::replace(&mut validated, Validated { round, is_current });
+            self.results.state().validated = Some(validated);
+            self.results.count_validation(is_current && is_compared);
+            if validated != before {
+                self.session.renew_now();
+            }
+            retries = if is_current && !self.results.has_damage() { 0 } else { retries + 1 };
+            let due = Instant::now() + self.interval(retries);
+            while asked() <= round && Instant::now() < due {
+                tokio::select! {
+                    _ = directives.changed() => {}
+                    () = sleep_until(due.min(Instant::now() + RETRY_INTERVAL)) => {}
+                    () = self.validator.damage_found() => break,
+                }
+                if divergence.has_ended(&self.sink, &self.session) {
+                    self.results.set_enhanced(Some(EnhancedAlerting::default()));
+                    break;
+                }
+                // The first report after a partition must not claim that the copy is verified.
+                if self.session.is_cut_off() {
+                    (validated.is_current, retries) = (false, 0);
+                    self.results.state().validated = Some(validated);
+                } else if !validated.is_current && retries == 0 {
+                    break;
+                }
+            }
+        }
+    }
+
+    fn interval(&self, retries: u32) -> Duration {
+        let enhanced = self.results.state().enhanced.map_or(Duration::MAX, |_| enhanced::INTERVAL);
+        self.validate_every.min(enhanced).min(match retries {
+            0 => Duration::MAX,
+            1..=QUICK_RETRIES => RETRY_INTERVAL,
+            _ => RETRY_INTERVAL_MAX,
+        })
+    }
+}
+
+/// The events after which a copy may differ from the others.
+struct Divergence {
+    was_cut_off: bool,
+    fork_bytes: u64,
+    merged_at: Option<WallTime>,
+}
+
+impl Divergence {
+    fn of(sink: &Sink) -> Self {
+        let fork_bytes = sink.view().forks.iter().map(|fork| fork.bytes).sum();
+        Self { was_cut_off: false, fork_bytes, merged_at: None }
+    }
+
+    /// Returns whether the region has rejoined, cut off a fork or learnt of a merge since the last call.
+    fn has_ended(&mut self, sink: &Sink, session: &SessionState) -> bool {
+        if session.is_cut_off() {
+            // A worker that is starting has not been answered yet.
+            self.was_cut_off |= session.answered_ago().is_some();
+            return false;
+        }
+        let merged_at =
+            session.directive(sink.scope()).and_then(|it| it.merged_at).max(self.merged_at);
+        let before = std::mem::replace(self, Self { merged_at, ..Self::of(sink) });
+        let is_recent =
+            |at| before.merged_at.is_some() || session.cluster_time().since(at) < RECENT_MERGE;
+        before.was_cut_off
+            || before.fork_bytes != self.fork_bytes
+            || before.merged_at != merged_at && merged_at.is_some_and(is_recent)
+    }
+}
+
+/// The other regions that keep a scope.
+pub struct Others {
+    pub scope: ScopeId,
+    pub region: RegionName,
+    pub regions: Arc<Regions>,
+    pub session: Arc<SessionState>,
+}
+
+/// Another region's answer about its rows.
+pub enum Answer<T> {
+    /// It stands at the same record, so its rows should be equal.
+    Comparable(T),
+    OtherPosition,
+    Silent,
+}
+
+impl Others {
+    /// Returns the regions that answer at present, nearest first.
+    pub fn reachable(&self) -> Vec<RegionName> {
+        let mut regions = self.regions.nearest(&self.scope);
+        regions
+            .retain(|region| *region != self.region && self.regions.reaches(&self.scope, region));
+        regions
+    }
+
+    /// Returns how many other regions keep the scope, or `None` before the cluster has said so.
+    pub fn count(&self) -> Option<usize> {
+        let directive = self.session.directive(&self.scope)?;
+        Some(directive.members.len().saturating_sub(1).max(directive.peers.len()))
+    }
+
+    /// Returns the result of a comparison that no region took part in.
+    pub fn inconclusive(&self, is_catching_up: bool) -> CheckResult {
+        CheckResult::Inconclusive(String::from(match self.count() {
+            Some(0) => "no other region keeps this scope",
+            _ if is_catching_up => "no other region is at the same record",
+            _ => "no other region answers",
+        }))
+    }
+
+    /// Asks a region's [`Validator::answer`], which returns its position and a `T`.
+    pub async fn ask<T: DeserializeOwned>(
+        &self,
+        region: &RegionName,
+        request: &impl Serialize,
+        at: Position,
+    ) -> Answer<T> {
+        let body = encode(&(&self.scope, encode(request).to_vec()));
+        let answer =
+            self.regions.ask(&self.scope, region, COMPARE_ROWS, body, ANSWER_TIMEOUT).await;
+        match answer.ok().and_then(|body| decode::<(Position, T)>(&body).ok()) {
+            Some((position, answer)) if position == at => Answer::Comparable(answer),
+            Some(_) => Answer::OtherPosition,
+            None => Answer::Silent,
+        }
+    }
+}

@@ -1,0 +1,70 @@
+//! Damage to whole workers: each case must be repaired, counted, and leave the data equal to the venue's list.
+
+mod logs;
+mod split_brain;
+mod stores;
+mod table_logs;
+
+use crate::app::assembly::testkit::{EAST, EU, Lab, REGIONS, WEST, cold, source, warm};
+use crate::storage::findings::StoredPart;
+use cryptorun_core::model::checks::{Check, CheckResult};
+use cryptorun_core::model::scope::ScopeId;
+use cryptorun_platform::disk::{self, Disk, SimDisk};
+use std::path::{Path, PathBuf};
+
+const BTC: &str = "BTC/USD";
+
+/// Starts workers whose stores are files; the first one holds both scopes. Short batches shorten the warm log soon.
+fn on_files(regions: &[&'static str], seal_every: &'static str) -> Lab {
+    let lab = Lab::new();
+    lab.state().data = Some(tempfile::tempdir().unwrap());
+    lab.state().members = Some(regions.to_vec());
+    lab.state().seal_every = Some(seal_every);
+    regions.iter().for_each(|region| lab.start(region, BTC));
+    [warm(), cold()].iter().for_each(|scope| lab.grant(scope, regions[0]));
+    lab
+}
+
+/// Returns a region's count of repairs, as the metrics page shows it.
+fn repairs(lab: &Lab, region: &str, scope: &ScopeId, part: StoredPart) -> u64 {
+    let metrics = lab.site(region).shared.metrics;
+    metrics.render();
+    metrics.repairs_total.get([region, &scope.to_string(), part.as_str()])
+}
+
+/// Lets the last candle close, then compares every copy with the venue and requires that no damage is left.
+async fn assert_recovered(lab: &Lab) {
+    lab.run(70, &[]).await;
+    lab.assert_whole(BTC).await;
+    let sites = lab.state().sites.clone();
+    for (region, site) in sites {
+        for handle in site.shared.handles.values() {
+            handle.results.refresh();
+            handle.refresh_checks(&site.shared.session, site.shared.platform.clock.boot());
+            let mut failed = handle.results.latest();
+            failed.retain(|check, result| check.is_about_integrity() && result.is_failure());
+            assert!(failed.is_empty(), "{region} {}: {failed:?}", handle.sink.scope());
+        }
+    }
+}
+
+fn flip(disk: &SimDisk, path: impl AsRef<Path>, at: usize) {
+    disk.corrupt(path.as_ref(), |bytes| bytes[at] ^= 4).unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn healthy_workers_repair_nothing_across_restarts_and_promotions() {
+    let lab = on_files(&REGIONS, "2s");
+    lab.run(170, &[BTC]).await;
+    lab.restart(WEST, BTC, |_| {}).await;
+    lab.run(15, &[BTC]).await;
+    [warm(), cold()].iter().for_each(|scope| lab.grant(scope, WEST));
+    lab.run(15, &[BTC]).await;
+    assert_recovered(&lab).await;
+    for region in REGIONS {
+        let page = lab.site(region).shared.metrics.render();
+        let counted: Vec<&str> =
+            page.lines().filter(|it| it.starts_with("cryptorun_repairs_total")).collect();
+        assert!(!counted.is_empty() && counted.iter().all(|it| it.ends_with(" 0")), "{counted:#?}");
+    }
+}

@@ -1,0 +1,114 @@
+//! Forks of a cold scope, their merge, and the enhanced alerting that follows.
+
+use super::*;
+use crate::replication::forks;
+use crate::tiers::cold::import::{Reply, Work};
+use crate::tiers::cold::tests::imports::{batch, note, numbered};
+use cryptorun_archive::version::ImportNote;
+use cryptorun_client::session::client::Reporter as _;
+use cryptorun_core::model::reconcile::{End, Forks, Order, digest};
+use cryptorun_core::model::report::ScopeReport;
+
+async fn report(lab: &Lab, region: &str) -> ScopeReport {
+    lab.site(region).reporter.report().await.scopes.remove(&cold()).unwrap()
+}
+
+/// Has the holder do a job, without waiting for a second copy.
+async fn work(lab: &Lab, region: &str, work: Work) -> Reply {
+    let (answer, reply) = tokio::sync::oneshot::channel();
+    lab.site(region).tables().copier.imports.add(work, answer).unwrap();
+    lab.run(12, &[]).await;
+    reply.await.unwrap().unwrap()
+}
+
+/// Returns the number of trades in a region's table, and the number that its candles count.
+async fn counts(lab: &Lab, region: &str) -> (u64, u64) {
+    use cryptorun_archive::{intervals::Interval, scan::Scanner, scan::Selection};
+    let copier = lab.site(region).tables().copier.clone();
+    let files = |table| copier.versions.with(|store| store.live_files(table)).unwrap().into_iter();
+    let candles = files("candles").flat_map(|kept| {
+        let mut file =
+            Scanner::open(copier.folder.open_file("candles", &kept.file).unwrap()).unwrap();
+        file.candles(Interval::Minute, &Selection::everything()).unwrap()
+    });
+    (files("trades").map(|kept| kept.file.rows).sum(), candles.map(|it| it.trades).sum())
+}
+
+fn is_enhanced(lab: &Lab, region: &str) -> bool {
+    lab.site(region).shared.metrics.enhanced_alerting.get(["cold", "global", region]) == Some(1.0)
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_import_that_was_cut_off_is_merged_with_its_candles_and_can_be_reverted() {
+    let lab = on_files(&REGIONS, "2s");
+    lab.run(8, &[]).await;
+    lab.state().cut_off.insert(EAST);
+    for ids in [1..31, 31..51] {
+        work(&lab, EAST, Work::Batch(batch(1, numbered(ids)))).await;
+    }
+    let east = lab.state().sites.remove(EAST).unwrap();
+    lab.grant(&cold(), WEST);
+    lab.state().sites.insert(EAST, east);
+    lab.state().cut_off.clear();
+    lab.run(80, &[]).await;
+    assert_eq!(counts(&lab, EAST).await, (0, 0));
+
+    // The cluster, the plan and the holder must name the same forks.
+    let reported = Forks::from([(EAST.into(), report(&lab, EAST).await.forks)]);
+    assert_eq!(report(&lab, WEST).await.forks, []);
+    let west = lab.site(WEST);
+    let planned =
+        forks::gather(&west.handle(&cold()).sink, &west.shared.regions, &[EAST.into()]).await;
+    assert_eq!(
+        (&planned.forks, reported.values().flatten().map(|it| it.rows).sum::<u64>()),
+        (&reported, 50)
+    );
+
+    // A fork's file is scrubbed like any other.
+    let (disk, folder) = (lab.site(EAST).disk, Path::new("cold-global/forks"));
+    flip(&disk, folder.join(&disk.list(folder).unwrap()[0]), 100);
+    lab.run(12, &[]).await;
+    assert_eq!(repairs(&lab, EAST, &cold(), StoredPart::Fork), 1);
+    lab.restart(EAST, BTC, |_| {}).await;
+    lab.run(3, &[]).await;
+
+    for (id, gained) in [(1, 50), (2, 0)] {
+        lab.state().reconcile = Some((cold(), Order { id, forks: digest(&reported) }));
+        lab.run(15, &[]).await;
+        let end = report(&lab, WEST).await.carried.unwrap().end;
+        assert!(matches!(end, End::Settled { trades, .. } if trades == gained), "{end}");
+        for region in REGIONS {
+            assert_eq!(counts(&lab, region).await, (50, 50), "{region}");
+        }
+    }
+    assert!(
+        !work(&lab, WEST, Work::Revert(ImportNote { reverts: true, ..note(1) })).await.has_more
+    );
+    assert_eq!(counts(&lab, EU).await, (0, 0));
+
+    // A later merge does not bring back what was reverted.
+    lab.state().reconcile = Some((cold(), Order { id: 3, forks: digest(&reported) }));
+    lab.run(15, &[]).await;
+    assert_eq!(counts(&lab, EU).await, (0, 0));
+}
+
+#[tokio::test(start_paused = true)]
+async fn after_a_merge_a_lasting_failure_is_escalated_until_the_checks_have_passed() {
+    let lab = Lab::three([BTC; 3]);
+    lab.run(12, &[BTC]).await;
+    let west = lab.site(WEST).disk;
+    flip(&west, "cold-global/trades/_delta_log/00000000000000000000.json", 300);
+    west.set_capacity(Some(0));
+    lab.run(60, &[]).await;
+    assert!(!is_enhanced(&lab, WEST) && !report(&lab, WEST).await.is_escalated());
+
+    lab.state().merged_at = Some(lab.now());
+    lab.run(5, &[]).await;
+    assert!(REGIONS.iter().all(|region| is_enhanced(&lab, region)));
+    assert!(!report(&lab, WEST).await.is_escalated());
+    lab.run(60, &[]).await;
+    assert!(report(&lab, WEST).await.is_escalated() && !is_enhanced(&lab, EU));
+    west.set_capacity(None);
+    lab.run(90, &[]).await;
+    assert!(!is_enhanced(&lab, WEST) && !report(&lab, WEST).await.is_escalated());
+}

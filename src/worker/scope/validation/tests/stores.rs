@@ -1,0 +1,199 @@
+//! Damage to the SQLite stores, made through a connection or a file handle of the test's own.
+
+use super::*;
+use cryptorun_core::model::report::DiskState;
+use rusqlite::Connection;
+use std::os::unix::fs::FileExt;
+
+const PAGE_BYTES: u64 = 4096;
+
+fn store(lab: &Lab, region: &str, scope: &ScopeId) -> PathBuf {
+    let name =
+        if *scope == warm() { "warm-global/candles.sqlite" } else { "cold-global/versions.sqlite" };
+    lab.state().data.as_ref().unwrap().path().join(region).join(name)
+}
+
+fn edit(path: &Path, sql: &str) {
+    let db = Connection::open(path).unwrap();
+    db.execute_batch(sql).unwrap();
+    assert!(db.total_changes() > 0 || !sql.contains("WHERE"), "nothing matches: {sql}");
+}
+
+/// Overwrites the first page of a table or an index, or the file's header.
+fn destroy_page(path: &Path, of: Option<&str>) {
+    let db = Connection::open(path).unwrap();
+    db.execute_batch("PRAGMA wal_checkpoint(TRUNCATE)").unwrap();
+    let root = "SELECT rootpage FROM sqlite_schema WHERE name = ?1";
+    let page: u32 = of.map_or(1, |name| db.query_row(root, [name], |row| row.get(0)).unwrap());
+    drop(db);
+    let file = std::fs::OpenOptions::new().write(true).open(path).unwrap();
+    file.write_all_at(&[0x5a; 200], u64::from(page - 1) * PAGE_BYTES).unwrap();
+}
+
+/// Trades ten times a second for 130 s, so that there are more records than the log keeps.
+async fn shorten_warm_log(lab: &Lab, region: &str) {
+    let trade = async {
+        for _ in 0..1290 {
+            tokio::time::sleep(std::time::Duration::from_millis(100)).await;
+            let (at_us, mut state) = (lab.now().0 * 1000, lab.state());
+            let trade = [state.issue(source(BTC), at_us)];
+            state.sites.keys().for_each(|region| state.deliver(region, &trade));
+        }
+    };
+    tokio::join!(lab.run(130, &[]), trade);
+    assert!(lab.site(region).disk.exists(Path::new("warm-global/log.start")).unwrap());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_holder_does_not_trust_damaged_ids() {
+    let lab = on_files(&REGIONS, "2s");
+    lab.run(20, &[BTC]).await;
+    let claims_all =
+        "UPDATE ids SET ids = x'6500000000000000ffffff0000000000' WHERE name = 'trades'";
+    let path = store(&lab, EAST, &cold());
+    lab.restart(EAST, BTC, |_| edit(&path, claims_all)).await;
+    lab.run(20, &[BTC]).await;
+    assert_recovered(&lab).await;
+    assert_eq!(repairs(&lab, EAST, &cold(), StoredPart::Store), 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn damage_to_any_table_of_a_running_store_is_repaired() {
+    let lab = on_files(&REGIONS, "2s");
+    lab.run(130, &[BTC]).await;
+    let bent_entry = "UPDATE version SET entry = CAST(replace(entry, '\"size\":', '\"size\":1') AS BLOB) WHERE number = 2";
+    let edits = [
+        (cold(), "DELETE FROM ids WHERE seq = (SELECT min(seq) FROM ids)"),
+        (cold(), "UPDATE file SET until = 5 WHERE name = 'trades'"),
+        (cold(), "UPDATE settings SET keep_s = 1 WHERE name = 'trades'"),
+        (cold(), "UPDATE region SET name = 'x' || name WHERE true"),
+        (cold(), "UPDATE batch SET bytes = CAST(bytes || x'00' AS BLOB) WHERE seq = 3"),
+        (cold(), bent_entry),
+        (cold(), "DELETE FROM version WHERE name = 'trades' AND number = 1"),
+        (cold(), "DROP TABLE settings"),
+        (warm(), "UPDATE ids SET ids = x'00' WHERE true"),
+        (warm(), "UPDATE candle SET revision = revision + 7 WHERE true"),
+        (warm(), "UPDATE candle SET venue = 77 WHERE open_us = (SELECT min(open_us) FROM candle)"),
+        (warm(), "DELETE FROM batch WHERE seq = 9"),
+        (warm(), "UPDATE undo SET old = NULL WHERE true"),
+    ];
+    for (scope, sql) in edits {
+        let before = [EAST, WEST].map(|region| repairs(&lab, region, &scope, StoredPart::Store));
+        [EAST, WEST].iter().for_each(|region| edit(&store(&lab, region, &scope), sql));
+        lab.run(14, &[BTC]).await;
+        for (region, before) in [EAST, WEST].into_iter().zip(before) {
+            let sink = lab.site(region).handle(&scope).sink.clone();
+            assert_eq!(sink.examine_store().await.unwrap(), None, "{region}: {sql}");
+            // The cleaner writes the table `region` anew, and the checksum must still show the edit.
+            assert!(repairs(&lab, region, &scope, StoredPart::Store) > before, "{region}: {sql}");
+        }
+    }
+    assert_recovered(&lab).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_damaged_record_or_version_is_never_sent_to_another_region() {
+    let lab = on_files(&REGIONS, "2s");
+    lab.run(20, &[BTC]).await;
+    let path = store(&lab, EAST, &cold());
+    edit(
+        &path,
+        "UPDATE version SET entry = CAST(replace(entry, '\"size\":', '\"size\":1') AS BLOB) WHERE true",
+    );
+    edit(&path, "UPDATE batch SET bytes = CAST(bytes || x'00' AS BLOB) WHERE seq = 2");
+    let (page, records) = lab.site(EAST).tables().copier.versions.with(|store| {
+        use crate::storage::fenced_log::store::Store as _;
+        (store.rows().unwrap().page(None, usize::MAX).err(), store.records(0, 2, usize::MAX).err())
+    });
+    assert!(page.unwrap().is_damage() && records.unwrap().is_damage());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_store_that_sqlite_cannot_read_is_rebuilt_from_the_log_or_another_region() {
+    let lab = on_files(&REGIONS, "100ms");
+    shorten_warm_log(&lab, EAST).await;
+    for (region, page) in [(EAST, None), (WEST, Some("ids"))] {
+        let paths = [warm(), cold()].map(|scope| store(&lab, region, &scope));
+        lab.restart(region, BTC, |_| paths.iter().for_each(|path| destroy_page(path, page))).await;
+        lab.run(15, &[BTC]).await;
+        for (scope, path) in [warm(), cold()].iter().zip(paths) {
+            assert_eq!(repairs(&lab, region, scope, StoredPart::Store), 1, "{region} {scope}");
+            assert!(path.with_extension("sqlite.damaged").exists());
+        }
+    }
+    assert_recovered(&lab).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_store_without_a_source_serves_nothing_and_fails_its_check_until_one_is_back() {
+    let lab = on_files(&REGIONS, "100ms");
+    shorten_warm_log(&lab, WEST).await;
+    lab.state().cut_off.insert(WEST);
+    let path = store(&lab, WEST, &warm());
+    lab.restart(WEST, BTC, |_| std::fs::remove_file(&path).unwrap()).await;
+    lab.run(10, &[BTC]).await;
+    assert!(lab.site(WEST).candles().latest(&source(BTC), 0..u64::MAX, 9).await.is_err());
+    for _ in 0..2 {
+        assert!(lab.check(WEST, &warm(), Check::Storage).is_failure());
+    }
+    lab.state().cut_off.clear();
+    assert_recovered(&lab).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_only_copy_is_rebuilt_from_its_readable_rows_and_from_trades() {
+    let lab = on_files(&[EU], "100ms");
+    shorten_warm_log(&lab, EU).await;
+    for page in ["undo", "candle"] {
+        let path = store(&lab, EU, &warm());
+        lab.restart(EU, BTC, |_| destroy_page(&path, Some(page))).await;
+        lab.run(15, &[BTC]).await;
+        assert_eq!(repairs(&lab, EU, &warm(), StoredPart::Store), 1, "{page}");
+    }
+    assert_recovered(&lab).await;
+    assert_eq!(lab.read(EU, BTC).await.0.len(), 3);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_holder_whose_store_rejects_records_is_degraded_until_it_accepts_them() {
+    let lab = on_files(&REGIONS, "2s");
+    lab.run(12, &[BTC]).await;
+    let east = lab.site(EAST);
+    let authority = |scope| east.shared.facts(east.handle(&scope)).authority;
+    let reject =
+        "CREATE TRIGGER fault BEFORE INSERT ON batch BEGIN SELECT RAISE(ABORT, 'injected'); END";
+    [warm(), cold()].iter().for_each(|scope| edit(&store(&lab, EAST, scope), reject));
+    lab.run(20, &[BTC]).await;
+    for scope in [warm(), cold()] {
+        let cause = east.handle(&scope).read_only(east.shared.platform.clock.boot());
+        assert!(cause.unwrap().contains("injected"));
+        edit(&store(&lab, EAST, &scope), "DROP TRIGGER fault");
+        assert_eq!(authority(scope), "degraded");
+    }
+    lab.run(3, &[BTC]).await;
+    assert_eq!([warm(), cold()].map(authority), ["primary"; 2]);
+    assert_recovered(&lab).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn no_space_for_a_store_or_a_table_is_reported_as_a_full_disk() {
+    let lab = Lab::three([BTC; 3]);
+    lab.run(12, &[BTC]).await;
+    let disk = async |region| lab.site(region).reporter.report().await.disk;
+    use cryptorun_client::session::client::Reporter as _;
+    let limit = |pages: u32| {
+        let limit = format!("PRAGMA max_page_count = {pages}");
+        lab.site(EAST).candles().with(|store| store.connection().execute_batch(&limit).unwrap());
+    };
+    limit(1);
+    lab.site(WEST).disk.set_capacity(Some(0));
+    lab.run(60, &[BTC]).await;
+    assert_eq!(
+        [disk(EAST).await, disk(WEST).await, disk(EU).await],
+        [DiskState::Full, DiskState::Full, DiskState::Ok]
+    );
+    limit(1 << 30);
+    lab.site(WEST).disk.set_capacity(None);
+    assert_recovered(&lab).await;
+    assert_eq!([disk(EAST).await, disk(WEST).await], [DiskState::Ok; 2]);
+}

@@ -1,0 +1,9 @@
+//! The worker's durable logs, and the damage that is found in stored data.
+
+pub(crate) mod codec;
+pub mod event_log;
+pub mod fenced_log;
+pub mod findings;
+pub mod removed_scopes;
+pub mod scrub_pace;
+pub(crate) mod watchdog;

@@ -1,0 +1,119 @@
+//! A reader of the event log with a durable position.
+
+use super::unconfirmed::Unconfirmed;
+use super::{EventLog, EventLogError, LoggedEvent, codec, event_in, lock};
+use crate::ingest::ids::SourceIds;
+use crate::ingest::model::Trade;
+use cryptorun_platform::boxed;
+use cryptorun_platform::segments::LogOffset;
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// Between two reads of one consumer that keeps up. Each opens a file and wakes a scope; whoever is about to write
+/// reads what there is first.
+const READ_EVERY: Duration = Duration::from_millis(250);
+
+/// Reads in order, from what it acknowledged last.
+pub struct Consumer {
+    queue: EventLog,
+    name: String,
+    at: LogOffset,
+    /// When it is to wait for events no longer.
+    due: Instant,
+    /// While another region writes what is made of these events.
+    unconfirmed: Unconfirmed,
+}
+
+impl Consumer {
+    pub(super) fn new(queue: EventLog, name: &str, at: LogOffset) -> Self {
+        let (name, unconfirmed) = (name.to_owned(), Unconfirmed::default());
+        Self { queue, name, at, due: Instant::now(), unconfirmed }
+    }
+
+    /// What has come, about `max_bytes` of it; waits when there is nothing.
+    #[boxed]
+    pub async fn next(&mut self, max_bytes: usize) -> Result<Vec<LoggedEvent>, EventLogError> {
+        let inner = self.queue.inner.clone();
+        loop {
+            tokio::time::sleep_until(self.due).await;
+            let grown = inner.grown.notified();
+            let begun = self.at;
+            let found = self.poll(max_bytes)?;
+            if !found.is_empty() {
+                let is_behind = self.at.segment > begun.segment
+                    || self.at.offset - begun.offset >= max_bytes as u64;
+                self.due = Instant::now() + if is_behind { Duration::ZERO } else { READ_EVERY };
+                return Ok(found);
+            }
+            grown.await;
+        }
+    }
+
+    /// As [`Consumer::next`], without waiting. Blocks for a read from the disk.
+    pub fn poll(&mut self, max_bytes: usize) -> Result<Vec<LoggedEvent>, EventLogError> {
+        loop {
+            let kept = lock(&self.queue.inner.summary).acknowledged.get(&self.name).copied();
+            self.at = self.at.max(kept.unwrap_or_default()); // It may have been passed over.
+            let records = self.queue.inner.read(self.at, max_bytes)?;
+            let Some(last) = records.last() else { return Ok(Vec::new()) };
+            self.at = last.next;
+            let mut events = Vec::new();
+            for record in &records {
+                events.extend(
+                    event_in(record)?.map(|event| LoggedEvent { event, next: record.next }),
+                );
+            }
+            if !events.is_empty() {
+                return Ok(events);
+            }
+        }
+    }
+
+    /// Everything before `next` is safe elsewhere. Written with the next sync: after a crash the
+    /// last few may have to be acknowledged again.
+    pub fn acknowledge(&self, next: LogOffset) {
+        let inner = &self.queue.inner;
+        {
+            let mut summary = lock(&inner.summary);
+            let Some(at) = summary.acknowledged.get_mut(&self.name) else { return };
+            if *at >= next {
+                return;
+            }
+            *at = next;
+        }
+        let fill = |to: &mut Vec<u8>| codec::write_acknowledged(&self.name, next, to);
+        inner.log().append(codec::ACKNOWLEDGED, fill, None);
+        inner.delete_acknowledged(inner.settings.keep);
+        inner.say_level();
+    }
+
+    /// Remembers the trades that were just read and that another region is expected to write.
+    pub fn await_trades<'a>(&mut self, trades: impl Iterator<Item = &'a Trade>) {
+        self.unconfirmed.add(self.at, trades);
+    }
+
+    /// Acknowledges the events whose trades are all among the `stored` ids.
+    pub fn confirm(&mut self, stored: &SourceIds) {
+        if let Some(position) = self.unconfirmed.confirm(stored) {
+            self.acknowledge(position);
+        }
+        // Trades that no holder writes must not fill the log and stop the feeds. They remain a hole.
+        let inner = &self.queue.inner;
+        let is_too_old = |at| inner.bytes_from(at, &inner.log()) > inner.settings.bytes_max / 2;
+        if let Some(position) = self.unconfirmed.give_up(is_too_old) {
+            inner.record_skip(&self.name, position);
+            self.acknowledge(position);
+        }
+    }
+
+    /// Back to what was acknowledged: after a takeover everything else is read again.
+    pub fn rewind(&mut self) {
+        self.unconfirmed = Unconfirmed::default();
+        let summary = lock(&self.queue.inner.summary);
+        self.at = summary.acknowledged.get(&self.name).copied().unwrap_or_default();
+    }
+
+    pub fn position(&self) -> LogOffset {
+        self.at
+    }
+}

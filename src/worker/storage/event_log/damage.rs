@@ -1,0 +1,81 @@
+//! Repairs the event log. A reader that finds a damaged segment has it mended and continues. The scrub then removes
+//! the lost trades from the coverage record, so that gap repair fetches them from other regions or the venue.
+
+use super::{EventLog, EventLogError, Inner, codec};
+use crate::storage::findings::{Findings, StoredPart};
+use cryptorun_platform::segments::{LogOffset, ReadError, Record};
+use std::ops::RangeInclusive;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+/// Stands where events were lost. Every release skips this kind, whatever its body.
+pub(super) const FILLER: u8 = codec::PROOF;
+
+impl EventLog {
+    /// Returns the damage to the event log and the coverage record, and its repairs.
+    pub fn findings(&self) -> &Findings {
+        &self.inner.findings
+    }
+
+    /// Returns the numbers of the segments that exist.
+    pub(crate) fn segment_numbers(&self) -> RangeInclusive<u64> {
+        self.first_segment()..=self.inner.log().current_segment()
+    }
+
+    /// Returns the flag that is set whenever mending a segment has lost events.
+    pub(crate) fn has_lost_events(&self) -> &AtomicBool {
+        &self.inner.has_lost_events
+    }
+
+    /// Verifies one segment, and mends it if it is damaged. Blocks.
+    pub(crate) fn scrub_segment(&self, number: u64) -> Result<(), EventLogError> {
+        let log = self.inner.log();
+        let Err(error) = log.verify(number) else { return Ok(()) };
+        if self.inner.mend(&error)? {
+            return Ok(());
+        }
+        // A reader may have mended it, or it may have been deleted.
+        Ok(log
+            .verify(number)
+            .inspect_err(|it| self.inner.findings.found(StoredPart::EventLog, it))?)
+    }
+}
+
+impl Inner {
+    /// Reads records from `from` on, past any damage. Blocks.
+    pub(super) fn read(
+        &self,
+        from: LogOffset,
+        max_bytes: usize,
+    ) -> Result<Vec<Record>, EventLogError> {
+        let (log, mut at, mut is_retry) = (self.log(), from, false);
+        loop {
+            match log.read(at, max_bytes) {
+                Ok(mut records) => match records.last() {
+                    Some(last) if last.at < from => at = last.next,
+                    _ => {
+                        records.retain(|record| record.at >= from);
+                        return Ok(records);
+                    }
+                },
+                Err(error) if self.mend(&error)? => {}
+                // Another reader has mended it, and `from` may be the offset of a record that is filler now.
+                Err(ReadError::Corrupt { .. }) if !is_retry => (at.offset, is_retry) = (0, true),
+                Err(error) => return Err(error.into()),
+            }
+        }
+    }
+
+    /// Returns whether the error was damage that has been mended.
+    fn mend(&self, error: &ReadError) -> Result<bool, EventLogError> {
+        let ReadError::Corrupt { segment, path, .. } = error else { return Ok(false) };
+        let mended = self.log().mend(*segment, FILLER).map_err(|source| {
+            self.findings.found(StoredPart::EventLog, error);
+            ReadError::Io { path: path.clone(), source }
+        })?;
+        if let Some(mended) = &mended {
+            self.has_lost_events.store(true, Ordering::Relaxed);
+            self.findings.found(StoredPart::EventLog, mended);
+        }
+        Ok(mended.is_some())
+    }
+}

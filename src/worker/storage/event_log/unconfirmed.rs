@@ -1,0 +1,75 @@
+//! Trades that a replica has read from its event log and that its copy of the scope does not hold yet.
+//!
+//! A replica keeps these events so that it can write them if it becomes the holder.
+
+use crate::ingest::ids::SourceIds;
+use crate::ingest::model::Trade;
+use cryptorun_platform::segments::LogOffset;
+use std::collections::VecDeque;
+
+/// Beyond this, the newest run keeps growing.
+const RUNS_MAX: usize = 10_000;
+
+/// Runs of events, oldest first: where each ends, and its trades that are not stored yet.
+#[derive(Default)]
+pub struct Unconfirmed {
+    runs: VecDeque<(LogOffset, SourceIds)>,
+    /// Whether the newest run still takes events.
+    is_open: bool,
+}
+
+impl Unconfirmed {
+    pub fn add<'a>(&mut self, end: LogOffset, trades: impl Iterator<Item = &'a Trade>) {
+        if self.runs.is_empty() || !self.is_open && self.runs.len() < RUNS_MAX {
+            self.runs.push_back((end, SourceIds::new()));
+        }
+        self.is_open = true;
+        let Some((position, ids)) = self.runs.back_mut() else { return };
+        *position = end;
+        for trade in trades {
+            ids.entry(trade.source.clone()).or_default().insert(trade.id);
+        }
+    }
+
+    /// Returns the position before which every trade is among the `stored` ids, if it has moved.
+    pub fn confirm(&mut self, stored: &SourceIds) -> Option<LogOffset> {
+        self.is_open = false;
+        for (_, run) in &mut self.runs {
+            run.retain(|source, ids| {
+                *ids = stored.get(source).map_or(ids.clone(), |stored| ids.without(stored));
+                !ids.is_empty()
+            });
+        }
+        std::iter::from_fn(|| self.runs.pop_front_if(|(_, ids)| ids.is_empty()))
+            .last()
+            .map(|it| it.0)
+    }
+
+    /// Drops the oldest runs, and returns where the last of them ends.
+    pub fn give_up(&mut self, is_too_old: impl Fn(LogOffset) -> bool) -> Option<LogOffset> {
+        std::iter::from_fn(|| self.runs.pop_front_if(|(end, _)| is_too_old(*end)))
+            .last()
+            .map(|it| it.0)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::ingest::ids::IdSet;
+    use crate::ingest::test_util::trade;
+
+    #[test]
+    fn events_are_confirmed_only_up_to_the_first_trade_that_is_not_stored() {
+        let at = |offset| LogOffset { segment: 0, offset };
+        let stored = |ids: IdSet| SourceIds::from([(trade(0).source, ids)]);
+        let mut unconfirmed = Unconfirmed::default();
+        for id in 1..=3 {
+            unconfirmed.add(at(id * 10), [trade(id)].iter());
+            assert_eq!(unconfirmed.confirm(&SourceIds::new()), None);
+        }
+        let without_second = IdSet::span(1, 3).without(&IdSet::span(2, 2));
+        assert_eq!(unconfirmed.confirm(&stored(without_second)), Some(at(10)));
+        assert_eq!(unconfirmed.confirm(&stored(IdSet::span(2, 2))), Some(at(30)));
+    }
+}

@@ -1,0 +1,60 @@
+//! Brings a store to the end of its log.
+
+use super::SinkError;
+use crate::storage::fenced_log::log::{RecordLog, ReplayedRecord};
+use crate::storage::fenced_log::store::{Store, StoreError};
+
+/// Brings a store to the end of the log. One that the log cannot lead there is withheld until it is rebuilt.
+pub(super) fn catch_up(store: &mut dyn Store, log: &RecordLog) -> Result<(), SinkError> {
+    use StoreError::{Diverged, Gap, TooFarBack, Unfollowed};
+    // A copy of another region's rows was on its way: the log says whether it goes on behind it.
+    if store.staged_at()?.is_some_and(|at| log.position_at(at.seq) == Some(at)) {
+        store.take_staged(true)?;
+    }
+    store.ensure_readable()?;
+    roll_and_replay(store, log).inspect_err(|error| {
+        if let SinkError::Store(
+            Diverged { .. } | Gap { .. } | TooFarBack { .. } | Unfollowed { .. },
+        ) = error
+        {
+            store.withhold(&error.to_string());
+        }
+    })
+}
+
+/// Goes back to where store and log agree, then forward.
+fn roll_and_replay(store: &mut dyn Store, log: &RecordLog) -> Result<(), SinkError> {
+    let mut at = store.position().seq.min(log.end().seq);
+    while at > 0
+        && let Some(position) = log.position_at(at)
+        && store.hash_at(at)? != Some(position.hash)
+    {
+        at -= 1;
+    }
+    store.roll_back(at)?;
+    if let Some(entries) = log.since(at) {
+        for entry in entries {
+            store.apply(&entry.bytes, entry.position.hash)?;
+        }
+        return Ok(());
+    }
+    // More than memory has: as it happened, from the first record that follows what is stored.
+    let mut follows = false;
+    log.replay(|past| -> Result<(), SinkError> {
+        match past {
+            ReplayedRecord::Record(bytes, hash, header) => {
+                follows |= header.prev == store.position();
+                if follows {
+                    store.apply(&bytes, hash)?;
+                }
+            }
+            ReplayedRecord::Cut(to) if follows => store.roll_back(to)?,
+            ReplayedRecord::Cut(_) => {}
+        }
+        Ok(())
+    })?;
+    match store.position() == log.end() {
+        true => Ok(()),
+        false => Err(StoreError::Unfollowed { at: store.position().seq }.into()),
+    }
+}

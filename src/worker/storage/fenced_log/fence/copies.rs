@@ -1,0 +1,112 @@
+//! Rows as they stand at one record: given to another region that is further behind than records are
+//! kept, and taken from one.
+
+use super::{Inner, Sink, SinkError};
+use crate::storage::fenced_log::fork;
+use crate::storage::fenced_log::log::{ChainError, LogError};
+use crate::storage::fenced_log::record::Header;
+use crate::storage::fenced_log::store::{Page, Rows, StoreError};
+use bytes::Bytes;
+use cryptorun_core::model::scope::Epoch;
+use cryptorun_core::types::position::Position;
+use cryptorun_core::types::token::Token;
+use cryptorun_platform::boxed;
+use std::sync::{Arc, Mutex, PoisonError};
+
+/// The rows of a sink at one record, for another that is further behind than records are kept.
+#[derive(Clone)]
+pub struct RowsCopy {
+    pub at: Position,
+    pub last: Header,
+    /// In the chain up to there.
+    pub count: u64,
+    rows: Arc<Mutex<Box<dyn Rows>>>,
+}
+
+impl Sink {
+    /// The rows as they stand now, to be read while the chain goes on.
+    #[boxed]
+    pub async fn copy_rows(&self) -> Result<RowsCopy, SinkError> {
+        self.run(|inner| async move {
+            let _gate = inner.enter().await?;
+            let rows = inner.with_store(|store| store.rows()).await??;
+            let (at, end) = (rows.at(), inner.log.end());
+            let last = inner.log.last().filter(|_| at == end);
+            let last = last.ok_or(StoreError::Gap { at: at.seq, offered: end.seq })?;
+            let rows = Arc::new(Mutex::new(rows));
+            Ok(RowsCopy { at, last, count: inner.log.rows(), rows })
+        })
+        .await
+    }
+
+    /// Rows of a copy behind a cursor, about `bytes_max` of them.
+    #[boxed]
+    pub async fn page(
+        &self,
+        copy: &RowsCopy,
+        after: Option<String>,
+        bytes_max: usize,
+    ) -> Result<Page, SinkError> {
+        let rows = Arc::clone(&copy.rows);
+        let read = move || {
+            let rows = rows.lock().unwrap_or_else(PoisonError::into_inner);
+            rows.page(after.as_deref(), bytes_max)
+        };
+        Ok(self.0.blocking(read).await??)
+    }
+
+    /// Keeps rows of another region's copy beside the own ones; `anew` begins another copy.
+    #[boxed]
+    pub async fn stage(&self, rows: Vec<Bytes>, anew: bool) -> Result<(), SinkError> {
+        Ok(self.0.with_store(move |store| store.stage(&rows, anew)).await??)
+    }
+
+    /// Goes on behind `at` with the rows that were staged, all of those that stood there.
+    #[boxed]
+    pub async fn take_staged(
+        &self,
+        at: Position,
+        last: Header,
+        count: u64,
+        epochs: Vec<Epoch>,
+    ) -> Result<(), SinkError> {
+        self.run(|inner| async move {
+            let _gate = inner.enter().await?;
+            inner.take_staged(at, last, count, &epochs).await
+        })
+        .await
+    }
+}
+
+impl Inner {
+    /// A crash on the way leaves the old chain with the old rows, or what [`catch_up`] brings to an end.
+    async fn take_staged(
+        &self,
+        at: Position,
+        last: Header,
+        count: u64,
+        epochs: &[Epoch],
+    ) -> Result<(), SinkError> {
+        let (newest, current) = (epochs.last().map_or(Token::NONE, |e| e.token), self.log.fence());
+        if newest < current {
+            return Err(SinkError::Sealed { token: current });
+        }
+        if fork::committed_end(epochs, last.token).is_some_and(|end| at.seq > end) {
+            return Err(SinkError::Fenced { presented: last.token, current });
+        }
+        if last.token > newest {
+            return Err(SinkError::NotGranted { presented: last.token, current: newest });
+        }
+        let end = self.log.end().seq;
+        if at.seq <= end || last.seq() != at.seq {
+            return Err(ChainError::Gap { end, offered: at.seq }.into());
+        }
+        self.has_space()?;
+        self.with_store(move |store| store.staged(at)).await??;
+        let start = self.log.start_behind(at, last, count).await?;
+        let path = self.start.lock().await;
+        start.write(self.platform.disk.as_ref(), &path).map_err(LogError::from)?;
+        self.log.resume_from(start);
+        self.catch_up().await
+    }
+}

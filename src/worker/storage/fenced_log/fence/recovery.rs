@@ -1,0 +1,209 @@
+//! What a sink does about a store that rejects records, and about damage to its files. `scope/scrubber.rs` decides when.
+
+use super::catch_up::catch_up;
+use super::{Inner, Sink, SinkError, proofs_in};
+use crate::lock;
+use crate::storage::fenced_log::log::LogError;
+use crate::storage::fenced_log::start::LogStart;
+use crate::storage::fenced_log::store::{Store, StoreError, StoreFault};
+use crate::storage::findings::{Findings, StoredPart};
+use bytes::Bytes;
+use cryptorun_core::types::position::Position;
+use cryptorun_platform::boxed;
+use std::sync::{Arc, Mutex};
+
+/// A new store that is being filled while the old one stays in use.
+pub struct Replacement {
+    sink: Sink,
+    store: Arc<Mutex<dyn Store>>,
+}
+
+impl Sink {
+    /// Returns the damage to this copy of the scope, and its repairs.
+    pub fn findings(&self) -> &Findings {
+        &self.0.findings
+    }
+
+    /// Returns why the store lacks the end of the chain, if it does.
+    pub fn store_failure(&self) -> Option<String> {
+        self.0.behind()
+    }
+
+    /// Offers the store the records that it has rejected.
+    ///
+    /// # Errors
+    /// It still lacks them, so nothing may be derived from its rows.
+    #[boxed]
+    pub async fn ensure_stored(&self) -> Result<(), SinkError> {
+        if self.0.behind().is_none() {
+            return Ok(());
+        }
+        self.run(|inner| async move {
+            let _gate = inner.enter().await?;
+            inner.catch_up().await
+        })
+        .await
+    }
+
+    /// Reads the whole store, without holding up writes.
+    #[boxed]
+    pub async fn examine_store(&self) -> Result<Option<StoreFault>, SinkError> {
+        let examination = self.0.with_store(|store| store.examination()).await?;
+        Ok(self.0.blocking(examination).await??)
+    }
+
+    /// Repairs the store from its own rows.
+    #[boxed]
+    pub async fn repair_store(&self, fault: StoreFault) -> Result<(), SinkError> {
+        let how = match fault {
+            StoreFault::Records { .. } => "discarded old records, whose rows are kept",
+            _ => "computed the derived tables again",
+        };
+        // Under the store's lock, so that no read of the damaged rows reports them afterwards.
+        let repair = move |store: &mut dyn Store| {
+            store.repair(&fault).map(|()| store.findings().repaired(StoredPart::Store, how))
+        };
+        Ok(self.0.with_store(repair).await??)
+    }
+
+    /// Begins an empty replacement for the store.
+    #[boxed]
+    pub async fn replace_store(&self) -> Result<Replacement, SinkError> {
+        let store = self.0.with_store(|store| store.begin_replacement()).await??;
+        Ok(Replacement { sink: self.clone(), store })
+    }
+
+    /// Gives back the room of a replacement that was not finished.
+    #[boxed]
+    pub async fn drop_replacement(&self) {
+        drop(self.0.with_store(|store| store.drop_replacement()).await);
+    }
+
+    /// Verifies the log's segments and start and the forks, and writes damaged ones again from memory.
+    #[boxed]
+    pub async fn scrub_log(&self) -> Result<(), SinkError> {
+        let log = Arc::clone(&self.0.log);
+        let damage = self.0.blocking(move || log.scrub()).await?;
+        let damage = damage.unwrap_or_else(|error| Some(error.to_string()));
+        damage.inspect(|cause| self.0.findings.found(StoredPart::BatchLog, cause));
+        self.run(|inner| async move {
+            let (gate, disk) = (inner.enter().await?, inner.platform.disk.as_ref());
+            gate.forks.scrub(disk, &inner.findings).map_err(SinkError::Fork)?;
+            let path = inner.start.lock().await;
+            let start = LogStart::read(disk, &path).map_err(|error| error.to_string());
+            let is_missing = |start| start == LogStart::default() && inner.log.is_shortened();
+            let missing = || format!("{} is missing", disk.show(&path).display());
+            if let Some(cause) = start.map_or_else(Some, |it| is_missing(it).then(missing)) {
+                inner.findings.found(StoredPart::BatchLog, cause);
+            }
+            if inner.findings.damage(StoredPart::BatchLog).is_none() {
+                return Ok(());
+            }
+            // The store must have the records that the log begins after. A reader may hold that up.
+            let settle = |store: &mut dyn Store| {
+                Ok::<_, StoreError>(store.ensure_readable().is_err() || store.settle()?)
+            };
+            if inner.with_store(settle).await?? {
+                inner.has_space()?;
+                let start = inner.log.rewrite().await?;
+                start.write(disk, &path).map_err(LogError::from)?;
+                inner.log.rewritten(&start);
+                inner.log.shorten(&start).map_err(LogError::from)?;
+                inner.findings.repaired(StoredPart::BatchLog, "wrote its records again");
+            }
+            Ok(())
+        })
+        .await
+    }
+}
+
+impl Replacement {
+    /// Adds a page of another region's rows.
+    #[boxed]
+    pub async fn stage(&self, rows: Vec<Bytes>, is_first: bool) -> Result<(), SinkError> {
+        let store = Arc::clone(&self.store);
+        Ok(self.sink.0.blocking(move || lock(&store).stage(&rows, is_first)).await??)
+    }
+
+    /// Takes the staged rows, which are all that stood at `at`.
+    #[boxed]
+    pub async fn take_staged(&self, at: Position) -> Result<(), SinkError> {
+        let store = Arc::clone(&self.store);
+        let take = move || {
+            let mut store = lock(&store);
+            store.staged(at).and_then(|()| store.take_staged(true))
+        };
+        Ok(self.sink.0.blocking(take).await??)
+    }
+
+    /// Takes the rows that can still be read from the old store.
+    #[boxed]
+    pub async fn salvage(&self) -> Result<(), SinkError> {
+        let base = self.sink.0.log.base();
+        Ok(self.sink.0.with_store(move |store| store.salvage(base)).await??)
+    }
+
+    /// Applies the log's records that it lacks, and puts it in the old store's place.
+    ///
+    /// # Errors
+    /// Its rows are not those of a record that the log continues.
+    #[boxed]
+    pub async fn finish(self, how: String) -> Result<(), SinkError> {
+        let Self { sink, store: new } = self;
+        sink.run(|inner| async move {
+            let (_gate, log) = (inner.enter().await?, Arc::clone(&inner.log));
+            inner.blocking(move || catch_up(&mut *lock(&new), &log)).await??;
+            let take = move |store: &mut dyn Store| {
+                store.take_replacement()?;
+                store.findings().repaired(StoredPart::Store, &how);
+                Ok(())
+            };
+            inner.change_store(take).await
+        })
+        .await
+    }
+}
+
+impl Inner {
+    /// Brings the store to the end of the chain. The caller holds the gate.
+    pub(super) async fn catch_up(&self) -> Result<(), SinkError> {
+        let log = Arc::clone(&self.log);
+        self.change_store(move |store| catch_up(store, &log)).await
+    }
+
+    /// Runs a change that should leave the store at the end of the chain, and shows the result.
+    pub(super) async fn change_store(
+        &self,
+        change: impl FnOnce(&mut dyn Store) -> Result<(), SinkError> + Send + 'static,
+    ) -> Result<(), SinkError> {
+        let (result, proofs) = self.with_store(|store| (change(store), proofs_in(store))).await?;
+        self.set_proofs(proofs);
+        let result = self.note_stored(result);
+        self.show(None);
+        result
+    }
+
+    /// Records whether the store has the end of the chain, and passes the result on.
+    pub(super) fn note_stored(&self, result: Result<(), SinkError>) -> Result<(), SinkError> {
+        let now = result.as_ref().err().map(ToString::to_string);
+        let is_full = matches!(result, Err(SinkError::Store(StoreError::Full { .. })));
+        let before = std::mem::replace(&mut *lock(&self.behind), now.clone());
+        match (&before, &now) {
+            (None, Some(error)) => {
+                tracing::warn!(scope = %self.scope, error, "the store rejects records")
+            }
+            (Some(_), None) => {
+                tracing::info!(scope = %self.scope, "the store has all records again")
+            }
+            _ => {}
+        }
+        self.view.send_if_modified(|view| {
+            let is_other_cause = now.is_none() && view.degraded != before;
+            let degraded = if is_other_cause { view.degraded.clone() } else { now };
+            let is_changed = (&view.degraded, view.is_store_full) != (&degraded, is_full);
+            (view.degraded, view.is_store_full) = (degraded, is_full);
+            is_changed
+        });
+        result
+    }
+}

@@ -1,0 +1,394 @@
+//! Forks: records of an older token beyond where the next epoch starts. Kept, counted, never served.
+//!
+//! A fork is a file for each token, named for scope, token and region, and goes on in further ones
+//! where it is long: keeping one more record writes the last of them anew, and no other. It is on the
+//! disk before its records leave the chain, so a crash in between leaves both, and cutting again
+//! writes the same file. Records that were written but never became visible go into the same file. What a region wrote
+//! without any lease (`isolated_writer.rs`) is one more, under no token, and a chain of its own.
+//!
+//! Next: `reconcile.rs` for taking one back in, which leaves it here.
+
+use crate::storage::fenced_log::record::{self, FieldReader, Kind, RecordError};
+use crate::storage::findings::{Findings, StoredPart};
+use bytes::Bytes;
+use cryptorun_core::model::report::Fork;
+use cryptorun_core::model::scope::{Epoch, ScopeId};
+use cryptorun_core::types::position::Position;
+use cryptorun_core::types::region::RegionName;
+use cryptorun_core::types::token::Token;
+use cryptorun_platform::disk::{self, Disk};
+use std::collections::BTreeMap;
+use std::io;
+use std::ops::Range;
+use std::path::{Path, PathBuf};
+
+const MAGIC: &[u8; 8] = b"crfork 2";
+/// Without a checksum.
+const MAGIC_1: &[u8; 8] = b"crfork 1";
+
+/// A file that has this much is done; the next record begins another.
+const PART_BYTES: usize = 256 << 10;
+
+/// The forks a sink keeps.
+pub struct Forks {
+    dir: PathBuf,
+    scope: ScopeId,
+    region: RegionName,
+    kept: BTreeMap<Token, Kept>,
+    /// The token and the records of each file.
+    files: BTreeMap<PathBuf, (Token, Range<usize>)>,
+}
+
+/// Counts the rows of a record as its tier's users do.
+pub type RowCounter = fn(&[u8]) -> u64;
+
+struct Kept {
+    summary: Fork,
+    /// Each record once, in the order it was cut.
+    records: Vec<Bytes>,
+    /// Files that are done, and how many of the records are in them.
+    done: usize,
+    in_done: usize,
+}
+
+impl Forks {
+    /// Reads what earlier lives left. A damaged file has no other copy, and is set aside.
+    pub fn open(
+        disk: &dyn Disk,
+        dir: &Path,
+        scope: &ScopeId,
+        region: &RegionName,
+        findings: &Findings,
+    ) -> io::Result<Self> {
+        disk.create_dir_all(dir)?;
+        let (scope, region) = (scope.clone(), region.clone());
+        let mut parts = BTreeMap::new();
+        for name in disk.list(dir)?.iter().filter_map(|name| name.strip_suffix(".fork")) {
+            let path = dir.join(format!("{name}.fork"));
+            let (token, records) = match read(&disk.read(&path)?) {
+                Ok(read) => read,
+                Err(error) => {
+                    let shown = disk.show(&path);
+                    findings.found(StoredPart::Fork, format!("{}: {error}", shown.display()));
+                    disk.rename(&path, &path.with_extension("fork.damaged"))?;
+                    findings.repaired(StoredPart::Fork, "set aside; its records cannot be merged");
+                    continue;
+                }
+            };
+            let part = name.rsplit_once('+').and_then(|(_, part)| part.parse().ok()).unwrap_or(0);
+            parts.insert((token, part), (path, records));
+        }
+        let (kept, files) = Default::default();
+        let mut forks = Self { dir: dir.to_owned(), scope, region, kept, files };
+        for ((token, part), (path, records)) in parts {
+            let new = forks.summary(token, &records);
+            let kept = forks.kept.entry(token).or_insert_with(|| Kept::new(&new));
+            (kept.done, kept.in_done) = (part, kept.records.len());
+            kept.add(new, records);
+            forks.files.insert(path, (token, kept.in_done..kept.records.len()));
+        }
+        Ok(forks)
+    }
+
+    /// Keeps `records`, all written under `token`. On the disk on return.
+    pub fn keep(&mut self, disk: &dyn Disk, token: Token, records: &[Bytes]) -> io::Result<Fork> {
+        let kept = self.kept.get(&token);
+        let had = kept.map_or(&[][..], |kept| &kept.records);
+        let new: Vec<Bytes> =
+            records.iter().filter(|record| !had.contains(record)).cloned().collect();
+        let summary = self.summary(token, &new);
+        let (mut done, mut in_done) = kept.map_or((0, 0), |kept| (kept.done, kept.in_done));
+        if had[in_done..].iter().map(Bytes::len).sum::<usize>() >= PART_BYTES {
+            (done, in_done) = (done + 1, had.len());
+        }
+        let last: Vec<Bytes> = had[in_done..].iter().chain(&new).cloned().collect();
+        let name = match done {
+            0 => format!("{}.fork", summary.name),
+            part => format!("{}+{part}.fork", summary.name),
+        };
+        if !new.is_empty() || kept.is_none() {
+            let path = self.dir.join(name);
+            disk::replace(disk, &path, &write(token, &last))?;
+            self.files.insert(path, (token, in_done..in_done + last.len()));
+        }
+        let kept = self.kept.entry(token).or_insert_with(|| Kept::new(&summary));
+        (kept.done, kept.in_done) = (done, in_done);
+        kept.add(summary, new);
+        Ok(kept.summary.clone())
+    }
+
+    /// Writes every file again that no longer has the records in memory.
+    pub fn scrub(&self, disk: &dyn Disk, findings: &Findings) -> io::Result<()> {
+        for (path, (token, range)) in &self.files {
+            let records = self.kept.get(token).and_then(|kept| kept.records.get(range.clone()));
+            let records = records.unwrap_or_default();
+            let stored = disk.read(path).ok().and_then(|bytes| read(&bytes).ok());
+            if stored.is_none_or(|stored| stored.0 != *token || stored.1 != records) {
+                let cause = format!("{} is damaged or missing", disk.show(path).display());
+                findings.found(StoredPart::Fork, cause);
+                disk::replace(disk, path, &write(*token, records))?;
+                findings.repaired(StoredPart::Fork, "written again from memory");
+            }
+        }
+        findings.dismiss(StoredPart::Fork);
+        Ok(())
+    }
+
+    /// Returns [`Forks::list`] with the rows as `count` counts them, if it is given.
+    pub fn counted(&self, count: Option<&RowCounter>) -> Vec<Fork> {
+        let counted = |kept: &Kept| recounted(kept.summary.clone(), &kept.records, count);
+        self.kept.values().map(counted).collect()
+    }
+
+    /// Where the chain that was written in isolation ends, and whether whoever wrote it meant to go on.
+    pub fn isolated(&self) -> (Position, bool) {
+        let last = self.kept.get(&Token::NONE).and_then(|kept| kept.records.last());
+        let header = last.and_then(|last| Some((last, record::decode_header(last).ok()?)));
+        header.map_or((Position::START, false), |(last, header)| {
+            (record::position_after(header.prev, last), header.kind != Kind::Barrier)
+        })
+    }
+
+    /// What is kept, by token.
+    pub fn list(&self) -> Vec<Fork> {
+        self.kept.values().map(|kept| kept.summary.clone()).collect()
+    }
+
+    /// Every record that was cut off, by token and in the order in which it was.
+    pub fn records(&self) -> Vec<Bytes> {
+        self.kept.values().flat_map(|kept| kept.records.iter().cloned()).collect()
+    }
+
+    fn summary(&self, token: Token, records: &[Bytes]) -> Fork {
+        summary(&self.scope, &self.region, token, records)
+    }
+}
+
+impl Kept {
+    /// Nothing yet, under the name that `of` has.
+    fn new(of: &Fork) -> Self {
+        let summary = Fork { from_seq: 0, to_seq: 0, rows: 0, bytes: 0, ..of.clone() };
+        Self { summary, records: Vec::new(), done: 0, in_done: 0 }
+    }
+
+    fn add(&mut self, new: Fork, records: Vec<Bytes>) {
+        if records.is_empty() {
+            return;
+        }
+        let sum = &mut self.summary;
+        let first = if self.records.is_empty() { new.from_seq } else { sum.from_seq };
+        sum.from_seq = first.min(new.from_seq);
+        sum.to_seq = sum.to_seq.max(new.to_seq);
+        sum.rows += new.rows;
+        sum.bytes += new.bytes;
+        self.records.extend(records);
+    }
+}
+
+/// What a region says of records that it keeps, all written under `token`.
+pub fn summary(scope: &ScopeId, region: &RegionName, token: Token, records: &[Bytes]) -> Fork {
+    let headers = || records.iter().filter_map(|bytes| record::decode_header(bytes).ok());
+    let whose = if token == Token::NONE { "apart".to_owned() } else { token.to_string() };
+    Fork {
+        name: format!("{}-{}-{whose}-{region}", scope.tier, scope.group),
+        token,
+        from_seq: headers().map(|h| h.seq()).min().unwrap_or(0),
+        to_seq: headers().map(|h| h.seq()).max().unwrap_or(0),
+        rows: headers().map(|h| u64::from(h.rows)).sum(),
+        bytes: records.iter().map(|bytes| bytes.len() as u64).sum(),
+    }
+}
+
+/// Returns a fork's summary with the rows as `count` counts them, if it is given.
+pub fn recounted(fork: Fork, records: &[Bytes], count: Option<&RowCounter>) -> Fork {
+    let rows = count.map_or(fork.rows, |count| records.iter().map(|record| count(record)).sum());
+    Fork { rows, ..fork }
+}
+
+/// The number behind which a chain must be cut: every record of an older token beyond the start
+/// of a later epoch goes. `tokens` yields (seq, token) of the chain's records, in any order.
+pub fn cut_behind(epochs: &[Epoch], tokens: impl Iterator<Item = (u64, Token)>) -> Option<u64> {
+    tokens
+        .filter_map(|(seq, token)| {
+            let start = committed_end(epochs, token)?;
+            (seq > start).then_some(start)
+        })
+        .min()
+}
+
+/// Where the range of `token` ends, if a later epoch has begun: at the lowest start among them.
+pub fn committed_end(epochs: &[Epoch], token: Token) -> Option<u64> {
+    epochs.iter().filter(|epoch| epoch.token > token).map(|epoch| epoch.start.seq).min()
+}
+
+/// Layout 2: layout 1 and a checksum of everything before it.
+fn write(token: Token, records: &[Bytes]) -> Vec<u8> {
+    let mut out = MAGIC.to_vec();
+    record::put_token(&mut out, token);
+    for record in records {
+        out.extend(u32::try_from(record.len()).unwrap_or(u32::MAX).to_le_bytes());
+        out.extend(record.iter());
+    }
+    let crc = crc32c::crc32c(&out);
+    out.extend(crc.to_le_bytes());
+    out
+}
+
+/// Why a file is no fork.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum ForkError {
+    #[error("it has an invalid header")]
+    Magic,
+    #[error("its checksum is wrong")]
+    Checksum,
+    #[error(transparent)]
+    Record(#[from] RecordError),
+}
+
+pub(crate) fn read(bytes: &[u8]) -> Result<(Token, Vec<Bytes>), ForkError> {
+    let bytes = match bytes.split_first_chunk() {
+        Some((MAGIC, _)) => {
+            let (bytes, crc) = bytes.split_last_chunk().ok_or(ForkError::Checksum)?;
+            if crc32c::crc32c(bytes) != u32::from_le_bytes(*crc) {
+                return Err(ForkError::Checksum);
+            }
+            bytes
+        }
+        Some((MAGIC_1, _)) => bytes,
+        _ => return Err(ForkError::Magic),
+    };
+    let mut take = FieldReader { bytes, at: MAGIC.len() };
+    let token = take.token()?;
+    let mut records = Vec::new();
+    while take.at < bytes.len() {
+        let len = take.u32("record length")? as usize;
+        records.push(Bytes::copy_from_slice(take.slice(len, "record")?));
+    }
+    Ok((token, records))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::tiers::warm::batch::tests::{batch, row};
+    use cryptorun_core::model::scope::Tier;
+    use cryptorun_core::types::time::Stamp;
+    use cryptorun_platform::disk::SimDisk;
+
+    fn token(epoch: u64) -> Token {
+        Token { incarnation: 0, epoch }
+    }
+
+    fn epoch(epoch: u64, start: u64) -> Epoch {
+        Epoch {
+            token: token(epoch),
+            region: RegionName::from("us-east-1"),
+            start: Position { seq: start, ..Position::START },
+            at: Stamp::default(),
+            promotion: None,
+        }
+    }
+
+    #[test]
+    fn records_beyond_the_next_reigns_start_are_cut_however_many_reigns_passed() {
+        let epochs = [epoch(1, 0), epoch(2, 8), epoch(3, 20)];
+        let chain = |last: u64| (1..=last).map(|seq| (seq, token(1)));
+        assert_eq!(cut_behind(&epochs, chain(8)), None);
+        assert_eq!(cut_behind(&epochs, chain(10)), Some(8));
+        // Epoch 2's own records end where epoch 3 starts.
+        let mixed = (1..=8).map(|s| (s, token(1))).chain((9..=22).map(|s| (s, token(2))));
+        assert_eq!(cut_behind(&epochs, mixed), Some(20));
+        // Nothing later than epoch 3 is known: its records stay.
+        assert_eq!(cut_behind(&epochs, (21..=30).map(|s| (s, token(3)))), None);
+    }
+
+    #[test]
+    fn a_fork_is_listed_with_its_counts_after_a_restart_and_cutting_twice_adds_nothing() {
+        let disk = SimDisk::new();
+        let scope = ScopeId::new(Tier::Warm, "global");
+        let region = RegionName::from("us-west-2");
+        let open = || {
+            Forks::open(&disk, Path::new("forks"), &scope, &region, &Findings::default()).unwrap()
+        };
+        let rows = vec![row("BTC/USD", 1, 2), row("ETH/USD", 1, 2)];
+        let record = Bytes::from(batch(token(3), Position::START, Kind::Data, rows).encode());
+        let mut forks = open();
+        forks.keep(&disk, token(3), std::slice::from_ref(&record)).unwrap();
+        forks.keep(&disk, token(3), std::slice::from_ref(&record)).unwrap();
+        let kept = open().list();
+        assert_eq!(kept, forks.list());
+        assert_eq!(kept[0].name, "warm-global-0.3-us-west-2");
+        assert_eq!((kept[0].from_seq, kept[0].to_seq, kept[0].rows), (1, 1, 2));
+    }
+
+    #[test]
+    fn keeping_one_more_record_leaves_what_a_long_fork_has_on_the_disk_as_it_is() {
+        let disk = SimDisk::new();
+        let scope = ScopeId::new(Tier::Warm, "global");
+        let region = RegionName::from("us-west-2");
+        let open = || {
+            Forks::open(&disk, Path::new("forks"), &scope, &region, &Findings::default()).unwrap()
+        };
+        let mut forks = open();
+        let rows: Vec<_> = (0..300).map(|minute| row("BTC/USD", minute, 1)).collect();
+        let keep = |forks: &mut Forks| {
+            let record = batch(Token::NONE, forks.isolated().0, Kind::Data, rows.clone()).encode();
+            forks.keep(&disk, Token::NONE, &[Bytes::from(record)]).unwrap();
+        };
+        (0..40).for_each(|_| keep(&mut forks));
+        let files = || -> BTreeMap<String, Vec<u8>> {
+            let read = |name: String| {
+                let bytes = disk.read(&Path::new("forks").join(&name)).unwrap();
+                (name, bytes)
+            };
+            disk.list(Path::new("forks")).unwrap().into_iter().map(read).collect()
+        };
+        let before = files();
+        keep(&mut forks);
+        let changed = files().into_iter().filter(|(name, now)| before.get(name) != Some(now));
+        let written: usize = changed.map(|(_, now)| now.len()).sum();
+        assert!(written < 2 * PART_BYTES, "{written} bytes of {}", forks.list()[0].bytes);
+        let mut again = open();
+        assert_eq!(again.list(), forks.list());
+        assert_eq!(again.records(), forks.records());
+        keep(&mut again);
+        assert_eq!((open().list()[0].to_seq, open().isolated()), (42, again.isolated()));
+    }
+
+    #[test]
+    fn what_is_written_in_isolation_is_one_chain_however_often_a_region_was_cut_off() {
+        let disk = SimDisk::new();
+        let scope = ScopeId::new(Tier::Warm, "global");
+        let region = RegionName::from("us-west-2");
+        let open = || {
+            Forks::open(&disk, Path::new("forks"), &scope, &region, &Findings::default()).unwrap()
+        };
+        let mut forks = open();
+        assert_eq!(forks.isolated(), (Position::START, false));
+        for (turn, kind) in (1..).zip([Kind::EpochStart, Kind::Barrier, Kind::EpochStart]) {
+            let (end, _) = forks.isolated();
+            let record = Bytes::from(batch(Token::NONE, end, kind, vec![]).encode());
+            forks.keep(&disk, Token::NONE, &[record]).unwrap();
+            assert_eq!(open().isolated(), forks.isolated());
+            assert_eq!((forks.isolated().0.seq, forks.isolated().1), (turn, kind != Kind::Barrier));
+        }
+        let [fork] = &open().list()[..] else { panic!("one file") };
+        assert_eq!((fork.name.as_str(), fork.is_isolated()), ("warm-global-apart-us-west-2", true));
+    }
+
+    #[test]
+    fn a_fork_is_refused_at_any_changed_or_missing_byte_and_layout_1_still_reads() {
+        let record = Bytes::from(batch(token(3), Position::START, Kind::Data, vec![]).encode());
+        let written = write(token(3), std::slice::from_ref(&record));
+        assert_eq!(read(&written), Ok((token(3), vec![record.clone()])));
+        for at in 0..written.len() {
+            let mut changed = written.clone();
+            changed[at] ^= 0x10;
+            assert!(read(&changed).is_err(), "byte {at} changed");
+            assert!(read(&written[..at]).is_err(), "cut at {at}");
+        }
+        let mut first = written[..written.len() - 4].to_vec();
+        first[..8].copy_from_slice(MAGIC_1);
+        assert_eq!(read(&first), Ok((token(3), vec![record])));
+    }
+}

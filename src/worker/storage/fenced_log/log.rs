@@ -1,0 +1,676 @@
+//! The log of one scope: a hash-chained run of records, synced before anyone may see them.
+//!
+//! Four kinds of entry share one segmented log and thereby one order: a record of the chain, a cut
+//! (the chain ends there again; what followed is a fork), a fence (the highest token this sink
+//! saw), and a note for the journal. Opening the log replays them.
+//!
+//! What always holds:
+//!  1. [`RecordLog::append`] returns after the sync; only [`RecordLog::publish`] shows a record;
+//!  2. numbers are dense, each record names its predecessor, tokens never fall;
+//!  3. a token's first record opens it (`EpochStart`), and behind its barrier comes a `Reopen` of
+//!     the same token, or a higher one, or nothing.
+//!
+//! Memory and the log's folder hold the end of the chain, as much as a cut may need; what is older is
+//! in the store alone. `start.rs` says where the log begins once its oldest segments are gone.
+//!
+//! Deliberately absent: leases, tokens' meaning, concurrency of writers; `fence.rs` has them.
+
+mod recovery;
+
+pub use recovery::StoredRecords;
+
+use crate::storage::fenced_log::journal::{Journal, JournalEntry, Timestamp};
+use crate::storage::fenced_log::record::{self, FieldReader, Header, Kind, RecordError};
+use crate::storage::fenced_log::start::LogStart;
+use bytes::Bytes;
+use cryptorun_core::types::position::{Hash, Position};
+use cryptorun_core::types::time::WallTime;
+use cryptorun_core::types::token::Token;
+use cryptorun_core::wire::Fate;
+use cryptorun_platform::segments::{self, Log};
+use std::collections::VecDeque;
+use std::io;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use tokio::sync::oneshot;
+
+const RECORD: u8 = 1;
+const CUT: u8 = 2;
+const FENCE: u8 = 3;
+const NOTE: u8 = 4;
+/// Stands where entries were lost to damage.
+pub(super) const FILLER: u8 = 5;
+
+/// What a cut may still need, whatever it weighs.
+const MEMORY_RECORDS_MIN: usize = 512;
+/// Read from the disk at once.
+const READ_BYTES: usize = 4 << 20;
+
+/// How a record came here.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Origin {
+    /// Written as holder.
+    Own,
+    /// Applied from another sink.
+    Followed,
+    /// Taken from a sealed sink under a reserved token.
+    Adopted,
+}
+
+impl Origin {
+    fn code(self) -> u8 {
+        match self {
+            Self::Own => 1,
+            Self::Followed => 2,
+            Self::Adopted => 3,
+        }
+    }
+
+    fn from_code(code: u8) -> Option<Self> {
+        [Self::Own, Self::Followed, Self::Adopted].into_iter().find(|o| o.code() == code)
+    }
+
+    pub fn fate(self) -> Fate {
+        match self {
+            Self::Own => Fate::Visible,
+            Self::Followed | Self::Adopted => Fate::Replicated,
+        }
+    }
+}
+
+/// A record of the chain with how it came here.
+#[derive(Clone, Debug)]
+pub struct Entry {
+    pub position: Position,
+    pub header: Header,
+    /// What is hashed.
+    pub bytes: Bytes,
+    pub origin: Origin,
+    /// The token that was shown when it was written here. An adopted record shows the reserved
+    /// one; the one it was adopted from is its header's.
+    pub shown: Token,
+    /// Read before it was written here.
+    pub at: Timestamp,
+    /// Rows in the chain up to and with this record.
+    pub rows: u64,
+    /// Where it is on the disk: here, or not far behind.
+    pub behind: segments::LogOffset,
+}
+
+/// Why a record cannot follow another.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum ChainError {
+    #[error("a record is unreadable: {0}")]
+    Unreadable(#[from] RecordError),
+    #[error("record {offered} does not follow record {end}")]
+    Gap { end: u64, offered: u64 },
+    #[error("record {seq} names another predecessor: histories differ")]
+    Diverged { seq: u64 },
+    #[error("record {seq} has token {token}, below its predecessor's {last}")]
+    TokenFell { seq: u64, token: Token, last: Token },
+    #[error("token {token} does not begin with an epoch start at record {seq}")]
+    NotOpened { seq: u64, token: Token },
+    #[error("token {token} ended with the barrier before record {seq}")]
+    BehindBarrier { seq: u64, token: Token },
+}
+
+#[derive(Debug, thiserror::Error)]
+pub enum LogError {
+    #[error(transparent)]
+    Open(#[from] segments::OpenError),
+    #[error("log entry {number} is damaged: {source}")]
+    Damaged { number: u64, source: RecordError },
+    #[error("log: {0}")]
+    Chain(#[from] ChainError),
+    #[error("the log cannot be written: {0}")]
+    Io(#[from] io::Error),
+    #[error("the log has no readable start: {0}")]
+    Start(io::Error),
+    #[error("the log cannot be read: {0}")]
+    Read(#[from] segments::ReadError),
+    #[error("the log was cut at record {to}, and its oldest is {oldest}")]
+    CutTooDeep { to: u64, oldest: u64 },
+}
+
+pub struct RecordLog {
+    log: Log,
+    memory: Mutex<Memory>,
+}
+
+#[derive(Debug, Default)]
+struct Memory {
+    entries: VecDeque<Entry>,
+    bytes: usize,
+    /// Kept for those who follow closely; older records come from the store.
+    bytes_max: usize,
+    /// What the disk has before these is no part of it.
+    from: segments::LogOffset,
+    noted: segments::LogOffset,
+    /// The record before the first in `entries`.
+    base: Position,
+    base_rows: u64,
+    base_last: Option<Header>,
+    fence: Token,
+    journal: Journal,
+    /// Entries after `from` are lost, so records need not follow each other.
+    is_incomplete: bool,
+    /// The last change of the chain was a cut, which the store may not have seen.
+    ends_with_cut: bool,
+}
+
+/// What the disk tells of the chain, in the order in which it happened.
+pub enum ReplayedRecord {
+    /// A record, its hash and its header.
+    Record(Bytes, Hash, Header),
+    /// The chain ends there again.
+    Cut(u64),
+}
+
+/// A record about to be appended.
+pub struct Draft {
+    pub bytes: Bytes,
+    pub origin: Origin,
+    pub shown: Token,
+    pub at: Timestamp,
+}
+
+impl RecordLog {
+    /// Opens the log behind `open`, which hands each of its records to the visitor. `bytes_max` of
+    /// its end stay in memory. `start` is `None` if it is unreadable.
+    pub fn open(
+        start: Option<LogStart>,
+        bytes_max: usize,
+        stored: StoredRecords<'_>,
+        open: impl FnOnce(&mut dyn FnMut(segments::Record)) -> Result<Log, segments::OpenError>,
+    ) -> Result<Self, LogError> {
+        let (is_incomplete, start) = (start.is_none(), start.unwrap_or_default());
+        let new = |bytes_max| Memory { is_incomplete, ..Memory::new(start.clone(), bytes_max) };
+        let (mut memory, mut number, mut wrong) = (new(bytes_max), 0, None);
+        let log = open(&mut |record| {
+            number += 1;
+            if wrong.is_none() {
+                wrong = memory.replay(number, &record, stored).err();
+            }
+        })?;
+        match wrong {
+            None => {}
+            // Programs that had the whole log in memory could cut deeper than `bytes_max`.
+            Some(LogError::CutTooDeep { .. }) => {
+                memory = new(usize::MAX);
+                read_all(&log, |number, record| memory.replay(number, &record, stored))?;
+                memory.bytes_max = bytes_max;
+                memory.trim();
+            }
+            Some(error) => return Err(error),
+        }
+        // The log is synced before the store is written, so a store that is ahead shows that the log lost its end.
+        memory.is_incomplete |= log.current_segment() < start.from.segment;
+        if memory.is_incomplete || !memory.ends_with_cut {
+            memory.is_incomplete |= memory.fill(stored, u64::MAX, log.end());
+        }
+        if memory.is_incomplete {
+            log.append(FILLER, |_| {}, None);
+        }
+        memory.note_again();
+        Ok(Self { log, memory: Mutex::new(memory) })
+    }
+
+    /// Returns the position before the oldest record in memory.
+    pub fn base(&self) -> Position {
+        self.memory().base
+    }
+
+    /// Returns whether segments have been deleted.
+    pub fn is_shortened(&self) -> bool {
+        self.log.first_segment() > 0
+    }
+
+    /// Whether the disk has whole segments from before what memory has.
+    pub fn is_longer_than_needed(&self) -> bool {
+        let needed = self.memory().entries.front().map(|first| first.behind.segment);
+        needed.is_some_and(|needed| needed > self.log.first_segment())
+    }
+
+    /// How the log may start from now on: with the oldest record in memory.
+    pub async fn next_start(&self) -> Result<LogStart, LogError> {
+        let (replay, told) = oneshot::channel();
+        let start = {
+            let memory = self.memory();
+            let placed: segments::OnDurableAt = Box::new(move |placed| drop(replay.send(placed)));
+            // Says nothing new: its place parts the notes that `start` has from those to come.
+            self.log.append_placed(FENCE, |out| record::put_token(out, memory.fence), placed);
+            memory.start()
+        };
+        let noted = told.await.unwrap_or_else(|_| Err(io::ErrorKind::Interrupted.into()))?;
+        Ok(LogStart { noted, ..start })
+    }
+
+    /// How the log starts that goes on behind `base`, with none of the records before it.
+    pub async fn start_behind(
+        &self,
+        base: Position,
+        last: Header,
+        rows: u64,
+    ) -> Result<LogStart, LogError> {
+        let start = self.next_start().await?;
+        Ok(LogStart { from: start.noted, base, last: Some(last), rows, ..start })
+    }
+
+    /// Goes on from a start that is on the disk.
+    pub fn resume_from(&self, start: LogStart) {
+        let mut memory = self.memory();
+        let journal = std::mem::take(&mut memory.journal);
+        *memory = Memory { journal, ..Memory::new(start, memory.bytes_max) };
+    }
+
+    /// Deletes the segments that end before `start`, which is on the disk.
+    pub fn shorten(&self, start: &LogStart) -> io::Result<u64> {
+        self.log.remove_segments_below(start.from.segment)
+    }
+
+    /// Tells all that the disk has of the chain, for a store that lacks more than memory has. Blocks.
+    pub fn replay<E: From<LogError>>(
+        &self,
+        mut replay: impl FnMut(ReplayedRecord) -> Result<(), E>,
+    ) -> Result<(), E> {
+        let from = self.memory().from;
+        read_all(&self.log, |number, record| {
+            let damaged = |source| LogError::Damaged { number, source };
+            match record.kind {
+                _ if record.at < from => Ok(()),
+                RECORD => {
+                    let (.., bytes) = take_entry(&record.body).map_err(damaged)?;
+                    let header = record::decode_header(&bytes).map_err(damaged)?;
+                    let hash = record::position_after(header.prev, &bytes).hash;
+                    replay(ReplayedRecord::Record(bytes, hash, header))
+                }
+                CUT => replay(ReplayedRecord::Cut(
+                    FieldReader { bytes: &record.body, at: 0 }.u64("cut").map_err(damaged)?,
+                )),
+                _ => Ok(()),
+            }
+        })
+    }
+
+    /// Writes records that follow each other and the chain's end. Synced on return and not yet
+    /// part of the chain: [`RecordLog::publish`] makes them so.
+    pub async fn append(&self, drafts: Vec<Draft>) -> Result<Vec<Entry>, LogError> {
+        let (mut end, mut last, mut rows) = {
+            let memory = self.memory();
+            (memory.end(), memory.last(), memory.rows())
+        };
+        let behind = self.log.end();
+        let mut entries = Vec::with_capacity(drafts.len());
+        for draft in drafts {
+            let (header, position) = follows(end, last.as_ref(), &draft.bytes)?;
+            rows += u64::from(header.rows);
+            let Draft { bytes, origin, shown, at } = draft;
+            entries.push(Entry { position, header, bytes, origin, shown, at, rows, behind });
+            (end, last) = (position, Some(header));
+        }
+        let Some((final_one, before)) = entries.split_last() else { return Ok(entries) };
+        for entry in before {
+            self.log.append(RECORD, |out| put_entry(out, entry), None);
+        }
+        let mut body = Vec::new();
+        put_entry(&mut body, final_one);
+        self.log.append_durable(RECORD, &body).await?;
+        Ok(entries)
+    }
+
+    /// Makes appended records the chain's end, and notes them.
+    pub fn publish(&self, entries: &[Entry], at: Timestamp) {
+        let mut memory = self.memory();
+        for entry in entries {
+            let note = JournalEntry {
+                token: entry.header.token,
+                fate: entry.origin.fate(),
+                from_seq: entry.position.seq,
+                to_seq: entry.position.seq,
+                rows: u64::from(entry.header.rows),
+                at,
+            };
+            self.log.append(NOTE, |out| out.extend(note.encode()), None);
+            memory.journal.note(note);
+            memory.push(entry.clone());
+        }
+        memory.trim();
+    }
+
+    /// Ends the chain at `to` again, on the disk on return. What followed must be kept already.
+    pub async fn cut(&self, to: u64) -> Result<(), LogError> {
+        self.log.append_durable(CUT, &to.to_le_bytes()).await?;
+        self.memory().cut(to);
+        Ok(())
+    }
+
+    /// Stores the highest token seen, on the disk on return. A lower one changes nothing.
+    pub async fn raise_fence(&self, token: Token) -> Result<(), LogError> {
+        if token <= self.fence() {
+            return Ok(());
+        }
+        let mut body = Vec::new();
+        record::put_token(&mut body, token);
+        self.log.append_durable(FENCE, &body).await?;
+        let mut memory = self.memory();
+        memory.fence = memory.fence.max(token);
+        Ok(())
+    }
+
+    /// Notes what is no record of the chain: a write turned away, a fork.
+    pub fn note(&self, note: JournalEntry) {
+        let mut memory = self.memory();
+        self.log.append(NOTE, |out| out.extend(note.encode()), None);
+        memory.journal.note(note);
+    }
+
+    pub fn fence(&self) -> Token {
+        self.memory().fence
+    }
+
+    pub fn end(&self) -> Position {
+        self.memory().end()
+    }
+
+    pub fn last(&self) -> Option<Header> {
+        self.memory().last()
+    }
+
+    /// Rows in the chain.
+    pub fn rows(&self) -> u64 {
+        self.memory().rows()
+    }
+
+    pub fn with_journal<T>(&self, read: impl FnOnce(&Journal) -> T) -> T {
+        read(&self.memory().journal)
+    }
+
+    /// Entries behind `after` that are in memory, or none when some of them are not.
+    pub fn since(&self, after: u64) -> Option<Vec<Entry>> {
+        let memory = self.memory();
+        (after >= memory.base.seq).then(|| memory.behind(after).cloned().collect())
+    }
+
+    /// (number, token) of each record in memory.
+    pub fn tokens(&self) -> Vec<(u64, Token)> {
+        self.memory().entries.iter().map(|e| (e.position.seq, e.header.token)).collect()
+    }
+
+    /// The position of a record in memory, or of the one before the first.
+    pub fn position_at(&self, seq: u64) -> Option<Position> {
+        self.memory().position_at(seq)
+    }
+
+    /// Why there is no room for the log's next segment, while there is none.
+    pub fn no_space(&self) -> Option<segments::NoSpace> {
+        self.log.no_space()
+    }
+
+    /// Returns when the disk has failed the log.
+    pub async fn failed(&self) -> segments::Failure {
+        self.log.failed().await
+    }
+
+    pub async fn close(&self) -> io::Result<()> {
+        self.log.close().await
+    }
+
+    fn memory(&self) -> MutexGuard<'_, Memory> {
+        self.memory.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Memory {
+    fn new(start: LogStart, bytes_max: usize) -> Self {
+        let LogStart { from, noted, base, rows, last, fence, journal } = start;
+        Self {
+            bytes_max,
+            from,
+            noted,
+            base,
+            base_rows: rows,
+            base_last: last,
+            fence,
+            journal,
+            ..Self::default()
+        }
+    }
+
+    fn position_at(&self, seq: u64) -> Option<Position> {
+        match seq.checked_sub(self.base.seq)? {
+            0 => Some(self.base),
+            count => self.entries.get(usize::try_from(count - 1).ok()?).map(|entry| entry.position),
+        }
+    }
+
+    /// All that the disk need not say any more, once `noted` is known.
+    fn start(&self) -> LogStart {
+        LogStart {
+            from: self.entries.front().map_or(self.from, |first| first.behind),
+            noted: self.noted,
+            base: self.base,
+            rows: self.base_rows,
+            last: self.base_last,
+            fence: self.fence,
+            journal: self.journal.clone(),
+        }
+    }
+
+    fn end(&self) -> Position {
+        self.entries.back().map_or(self.base, |entry| entry.position)
+    }
+
+    fn last(&self) -> Option<Header> {
+        self.entries.back().map(|entry| entry.header).or(self.base_last)
+    }
+
+    fn rows(&self) -> u64 {
+        self.entries.back().map_or(self.base_rows, |entry| entry.rows)
+    }
+
+    fn behind(&self, after: u64) -> impl Iterator<Item = &Entry> {
+        self.entries.iter().filter(move |entry| entry.position.seq > after)
+    }
+
+    fn push(&mut self, entry: Entry) {
+        self.bytes += entry.bytes.len();
+        self.entries.push_back(entry);
+    }
+
+    fn trim(&mut self) {
+        while self.bytes > self.bytes_max && self.entries.len() > MEMORY_RECORDS_MIN {
+            let Some(oldest) = self.entries.pop_front() else { return };
+            self.bytes -= oldest.bytes.len();
+            (self.base, self.base_rows) = (oldest.position, oldest.rows);
+            self.base_last = Some(oldest.header);
+        }
+    }
+
+    fn cut(&mut self, to: u64) {
+        while self.entries.back().is_some_and(|entry| entry.position.seq > to) {
+            let gone = self.entries.pop_back();
+            self.bytes -= gone.map_or(0, |entry| entry.bytes.len());
+        }
+    }
+
+    fn replay(
+        &mut self,
+        number: u64,
+        record: &segments::Record,
+        stored: StoredRecords<'_>,
+    ) -> Result<(), LogError> {
+        let damaged = |source| LogError::Damaged { number, source };
+        let body = &record.body;
+        let mut take = FieldReader { bytes: body, at: 0 };
+        self.is_incomplete |= number == 1 && record.at.segment > self.from.segment;
+        if matches!(record.kind, RECORD | CUT) && record.at >= self.from {
+            self.ends_with_cut = record.kind == CUT;
+        }
+        match record.kind {
+            RECORD | CUT | FILLER if record.at < self.from => {}
+            NOTE if record.at < self.noted => {}
+            FILLER => self.is_incomplete = true,
+            RECORD if self.is_incomplete => {
+                let (origin, shown, at, bytes) = take_entry(body).map_err(damaged)?;
+                let header = record::decode_header(&bytes).map_err(damaged)?;
+                let (position, behind) = (record::position_after(header.prev, &bytes), record.at);
+                self.fill(stored, header.prev.seq, behind);
+                self.join(Entry { position, header, bytes, origin, shown, at, rows: 0, behind });
+            }
+            RECORD => {
+                let (origin, shown, at, bytes) = take_entry(body).map_err(damaged)?;
+                // A record that was appended and never published was cut at once, or the process
+                // ended in between: then it is synced, follows, and nobody saw it. It stays.
+                let (header, position) = follows(self.end(), self.last().as_ref(), &bytes)?;
+                let (rows, behind) = (self.rows() + u64::from(header.rows), record.at);
+                self.push(Entry { position, header, bytes, origin, shown, at, rows, behind });
+                self.trim();
+            }
+            CUT => match take.u64("cut").map_err(damaged)? {
+                to if to < self.base.seq && self.is_incomplete => {
+                    self.cut(0);
+                    (self.base, self.base_rows, self.base_last) = (Position::START, 0, None);
+                    self.fill(stored, to, record.at);
+                }
+                to if to < self.base.seq => {
+                    return Err(LogError::CutTooDeep { to, oldest: self.base.seq });
+                }
+                to => self.cut(to),
+            },
+            FENCE => self.fence = self.fence.max(take.token().map_err(damaged)?),
+            NOTE => self.journal.note(JournalEntry::decode(body).map_err(damaged)?),
+            value => return Err(damaged(RecordError::Unknown { field: "entry kind", value })),
+        }
+        Ok(())
+    }
+
+    /// Notes that a crash took while their records stayed.
+    fn note_again(&mut self) {
+        for entry in &self.entries {
+            let (token, seq) = (entry.header.token, entry.position.seq);
+            if !self.journal.has_accepted(token, seq) {
+                let rows = u64::from(entry.header.rows);
+                let fate = entry.origin.fate();
+                self.journal.note(JournalEntry {
+                    token,
+                    fate,
+                    from_seq: seq,
+                    to_seq: seq,
+                    rows,
+                    at: entry.at,
+                });
+            }
+        }
+    }
+}
+
+/// Replays entries that nobody wrote. See [`crate::app::decoders`].
+pub(crate) fn replay_any(entries: &[(u8, Bytes)]) {
+    let mut memory = Memory::default();
+    for (number, (kind, body)) in (1..).zip(entries) {
+        let (at, body) = (segments::LogOffset { segment: 0, offset: number }, body.clone());
+        let record = segments::Record { at, next: at, kind: *kind, version: 1, body };
+        let _ = memory.replay(number, &record, &|_| Vec::new());
+    }
+    memory.note_again();
+}
+
+/// Reads a log from its first record to its last, some of it at a time. Blocks.
+fn read_all<E: From<LogError>>(
+    log: &Log,
+    mut visit: impl FnMut(u64, segments::Record) -> Result<(), E>,
+) -> Result<(), E> {
+    let (mut at, mut number) = (segments::LogOffset::default(), 0);
+    loop {
+        let records = log.read(at, READ_BYTES).map_err(LogError::from)?;
+        let Some(last) = records.last() else { return Ok(()) };
+        at = last.next;
+        for record in records {
+            number += 1;
+            visit(number, record)?;
+        }
+    }
+}
+
+/// Whether `bytes` may come behind `last`, which stands at `end`; where the chain stands then.
+pub fn follows(
+    end: Position,
+    last: Option<&Header>,
+    bytes: &Bytes,
+) -> Result<(Header, Position), ChainError> {
+    let header = record::decode_header(bytes)?;
+    let (seq, token) = (header.seq(), header.token);
+    if header.prev.seq != end.seq {
+        return Err(ChainError::Gap { end: end.seq, offered: seq });
+    }
+    if header.prev.hash != end.hash {
+        return Err(ChainError::Diverged { seq });
+    }
+    let last_token = last.map_or(Token::NONE, |last| last.token);
+    if token < last_token {
+        return Err(ChainError::TokenFell { seq, token, last: last_token });
+    }
+    if (token > last_token) != (header.kind == Kind::EpochStart) {
+        return Err(ChainError::NotOpened { seq, token });
+    }
+    let behind_barrier = last.is_some_and(|last| last.kind == Kind::Barrier && last.token == token);
+    if behind_barrier != (header.kind == Kind::Reopen) {
+        return Err(ChainError::BehindBarrier { seq, token });
+    }
+    Ok((header, record::position_after(end, bytes)))
+}
+
+fn put_entry(out: &mut Vec<u8>, entry: &Entry) {
+    out.push(entry.origin.code());
+    record::put_token(out, entry.shown);
+    out.extend(entry.at.wall.0.to_le_bytes());
+    out.extend(entry.at.boot_ns.to_le_bytes());
+    out.extend_from_slice(&entry.bytes);
+}
+
+fn take_entry(body: &Bytes) -> Result<(Origin, Token, Timestamp, Bytes), RecordError> {
+    let mut take = FieldReader { bytes: body, at: 0 };
+    let code = take.u8("origin")?;
+    let origin =
+        Origin::from_code(code).ok_or(RecordError::Unknown { field: "origin", value: code })?;
+    let shown = take.token()?;
+    let at = Timestamp { wall: WallTime(take.u64("stamp")?), boot_ns: take.u64("stamp")? };
+    Ok((origin, shown, at, body.slice(take.at..)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::tiers::warm::batch::tests::batch;
+    use cryptorun_platform::disk::SimDisk;
+    use cryptorun_platform::segments::{Driver, Owner, Settings};
+    use cryptorun_platform::spawn::TokioSpawn;
+    use std::sync::Arc;
+    use std::time::Duration;
+
+    fn open(disk: &SimDisk, bytes_max: usize) -> RecordLog {
+        let (disk, settings) = (Arc::new(disk.clone()), Settings::new(Owner([7; 16])));
+        let sync_delay: segments::SyncDelay = Arc::new(|| Duration::ZERO);
+        let driver = Driver::Task { spawn: Arc::new(TokioSpawn), sync_delay };
+        let open = |visit: &mut dyn FnMut(_)| Log::open_with(disk, "log", settings, driver, visit);
+        RecordLog::open(Some(LogStart::default()), bytes_max, &|_| Vec::new(), open).unwrap()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_cut_deeper_than_memory_by_a_program_that_had_all_of_it_is_replayed() {
+        let (disk, at) = (SimDisk::new(), Timestamp::default());
+        let log = open(&disk, usize::MAX);
+        for seq in 1..=600 {
+            let kind = if seq == 1 { Kind::EpochStart } else { Kind::Heartbeat };
+            let token = Token { incarnation: 0, epoch: 1 };
+            let bytes = Bytes::from(batch(token, log.end(), kind, vec![]).encode());
+            let draft = Draft { bytes, origin: Origin::Own, shown: token, at };
+            let entries = log.append(vec![draft]).await.unwrap();
+            log.publish(&entries, at);
+        }
+        log.cut(10).await.unwrap();
+        let end = log.end();
+        log.close().await.unwrap();
+        let again = open(&disk, 0);
+        assert_eq!((again.end(), end.seq), (end, 10));
+    }
+}

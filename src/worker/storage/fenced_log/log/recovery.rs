@@ -1,0 +1,104 @@
+//! Opens a log that has lost entries to damage, and writes it anew from memory.
+//!
+//! Lost records come from the store, which verifies them against the hash chain. A sink that loses more is no worse
+//! off than one that lost its disk: it follows the others, and the cluster's directives restore its fence and cuts.
+
+use super::{Entry, FILLER, LogError, Memory, Origin, RECORD, RecordLog, put_entry};
+use crate::storage::fenced_log::journal::Timestamp;
+use crate::storage::fenced_log::record::{decode_header, position_after};
+use crate::storage::fenced_log::start::LogStart;
+use bytes::Bytes;
+use cryptorun_platform::segments::{LogOffset, ReadError};
+
+/// Returns some of the store's intact records after a number, oldest first.
+pub type StoredRecords<'a> = &'a dyn Fn(u64) -> Vec<Vec<u8>>;
+
+impl RecordLog {
+    /// Returns whether the disk lacked entries when the log was opened.
+    pub fn was_incomplete(&self) -> bool {
+        self.memory().is_incomplete
+    }
+
+    /// Verifies every segment and mends the damaged ones. Returns the first damage. Blocks.
+    pub fn scrub(&self) -> Result<Option<String>, LogError> {
+        let mut damage = None;
+        for number in self.log.first_segment()..=self.log.current_segment() {
+            match self.log.verify(number) {
+                Err(error @ ReadError::Corrupt { segment, .. }) => {
+                    // It may have been deleted meanwhile.
+                    if segment >= self.log.first_segment() {
+                        damage.get_or_insert(error.to_string());
+                        self.log.mend(segment, FILLER)?;
+                    }
+                }
+                verified => verified?,
+            }
+        }
+        Ok(damage)
+    }
+
+    /// Appends all that memory has once more, and returns the start from which the log is whole. No other record may
+    /// be appended meanwhile.
+    pub async fn rewrite(&self) -> Result<LogStart, LogError> {
+        // After a crash before the start is written, this lets the replay skip the repeated records.
+        self.log.append(FILLER, |_| {}, None);
+        let start = self.next_start().await?;
+        let entries = self.memory().entries.clone();
+        for entry in &entries {
+            self.log.wait_for_capacity().await;
+            self.log.append(RECORD, |out| put_entry(out, entry), None);
+        }
+        self.log.flush().await?;
+        Ok(LogStart { from: start.noted, ..start })
+    }
+
+    /// Takes note that the start which [`RecordLog::rewrite`] returned is on the disk.
+    pub fn rewritten(&self, start: &LogStart) {
+        let mut memory = self.memory();
+        (memory.from, memory.noted, memory.is_incomplete) = (start.from, start.noted, false);
+        memory.entries.iter_mut().for_each(|entry| entry.behind = start.from);
+    }
+}
+
+impl Memory {
+    /// Takes a record although entries before it may be lost or repeated.
+    pub(super) fn join(&mut self, mut entry: Entry) {
+        let Entry { position, header, .. } = entry;
+        if position.seq <= self.base.seq || self.position_at(position.seq) == Some(position) {
+            return;
+        }
+        self.fence = self.fence.max(header.token);
+        let follows = self.position_at(header.prev.seq) == Some(header.prev);
+        self.cut(header.prev.seq);
+        entry.rows = self.rows() + u64::from(header.rows);
+        if follows {
+            self.push(entry);
+            self.trim();
+        } else {
+            self.cut(0);
+            (self.base, self.base_rows, self.base_last) = (position, entry.rows, Some(header));
+        }
+    }
+
+    /// Takes the store's records that come after the end, up to number `to`. Returns whether there were any.
+    pub(super) fn fill(&mut self, stored: StoredRecords<'_>, to: u64, behind: LogOffset) -> bool {
+        let before = self.end();
+        while self.end().seq < to {
+            let end = self.end();
+            for bytes in stored(end.seq).into_iter().map(Bytes::from) {
+                let Ok(header) = decode_header(&bytes) else { break };
+                let is_fork = header.prev.seq == self.end().seq && header.prev != self.end();
+                if is_fork || header.seq() > to {
+                    break;
+                }
+                let (position, shown) = (position_after(header.prev, &bytes), header.token);
+                let (origin, at) = (Origin::Followed, Timestamp::default());
+                self.join(Entry { position, header, bytes, origin, shown, at, rows: 0, behind });
+            }
+            if self.end() == end {
+                break;
+            }
+        }
+        self.end() != before
+    }
+}

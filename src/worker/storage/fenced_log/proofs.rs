@@ -1,0 +1,146 @@
+//! The part of a record that says up to when each source is proven in the chain that ends with it.
+//!
+//! Every record restates all sources, so the last record of a copy tells that copy's age, and a cut takes the proofs
+//! back with the rows. `quality.rs` computes them.
+
+use super::record::{RecordError, split_proofs};
+use super::store::{Store, StoreError};
+use crate::ingest::model::Source;
+use crate::storage::codec::{decode, encode};
+use cryptorun_core::types::time::WallTime;
+use std::collections::BTreeMap;
+
+/// How far one source is known.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Proof {
+    /// Every id up to this one is held, lost or not issued. `None` before the first trade.
+    pub last_id: Option<u64>,
+    /// No trade before this time has a higher id. It never goes back once there is a `last_id`.
+    pub proven_to: WallTime,
+    /// The source's own watermark, by which its candles close.
+    pub watermark: WallTime,
+    /// The venue does not trade the pair.
+    pub is_halted: bool,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Proofs {
+    /// The sources that the writer followed. `None` in a record below cluster version 5.
+    sources: Option<BTreeMap<Source, Proof>>,
+    /// The latest time of any proof; without proofs, the record's watermark.
+    newest: WallTime,
+    /// The scope's retention has been applied to the time before this. Zero if it never was.
+    expired_before: WallTime,
+}
+
+/// A base time, and each source's times as milliseconds before it, which keeps them short.
+type Encoded = (u64, Vec<(Source, Option<u64>, u64, u64, bool)>);
+
+impl Proofs {
+    pub fn new(sources: BTreeMap<Source, Proof>) -> Self {
+        let newest = sources.values().map(|it| it.proven_to).max().unwrap_or_default();
+        Self { sources: Some(sources), newest, expired_before: WallTime(0) }
+    }
+
+    #[must_use]
+    pub fn with_expired_before(self, expired_before: WallTime) -> Self {
+        Self { expired_before, ..self }
+    }
+
+    pub fn expired_before(&self) -> WallTime {
+        self.expired_before
+    }
+
+    pub fn of_record(record: &[u8]) -> Result<Self, RecordError> {
+        let (header, bytes) = split_proofs(record)?;
+        if bytes.is_empty() {
+            return Ok(Self { newest: header.watermark, ..Self::default() });
+        }
+        let ((base, sources), expired_before): (Encoded, u64) = decode(bytes)
+            .map(|encoded| (encoded, 0))
+            .or_else(|_| decode(bytes))
+            .map_err(|_| RecordError::Malformed { field: "proofs" })?;
+        let at = |before: u64| WallTime(base.saturating_sub(before));
+        let proof = |(source, last_id, proven_to, watermark, is_halted)| {
+            (
+                source,
+                Proof { last_id, proven_to: at(proven_to), watermark: at(watermark), is_halted },
+            )
+        };
+        Ok(Self::new(sources.into_iter().map(proof).collect())
+            .with_expired_before(WallTime(expired_before)))
+    }
+
+    /// Returns the proofs of a stored record; none if the store lacks it or cannot decode it. Blocks.
+    pub fn stored(store: &dyn Store, seq: u64) -> Result<Self, StoreError> {
+        let record = store.records(seq.saturating_sub(1), seq, 1)?.pop();
+        Ok(record.and_then(|record| Self::of_record(&record).ok()).unwrap_or_default())
+    }
+
+    pub fn encode(&self) -> Vec<u8> {
+        let Some(sources) = &self.sources else { return Vec::new() };
+        let base = sources.values().map(|it| it.watermark).fold(self.newest, WallTime::max).0;
+        let entry = |(source, it): (&Source, &Proof)| {
+            (source.clone(), it.last_id, base - it.proven_to.0, base - it.watermark.0, it.is_halted)
+        };
+        let encoded: Encoded = (base, sources.iter().map(entry).collect());
+        match self.expired_before.0 {
+            0 => encode(&encoded).into(),
+            expired_before => encode(&(encoded, expired_before)).into(),
+        }
+    }
+
+    /// Returns a source's proof, or `None` if the writer did not follow it. An older record has only its watermark.
+    pub fn get(&self, source: &Source) -> Option<Proof> {
+        match &self.sources {
+            Some(sources) => sources.get(source).copied(),
+            None => {
+                Some(Proof { proven_to: self.newest, watermark: self.newest, ..Proof::default() })
+            }
+        }
+    }
+
+    pub fn sources(&self) -> impl Iterator<Item = (&Source, &Proof)> {
+        self.sources.iter().flatten()
+    }
+
+    /// Returns the latest time up to which any source is proven, if the record has proofs.
+    pub fn newest(&self) -> Option<WallTime> {
+        self.sources().next().map(|_| self.newest)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::storage::fenced_log::record::Kind;
+    use crate::tiers::warm::batch::Batch;
+    use crate::tiers::warm::batch::tests::{batch, row};
+    use cryptorun_core::types::position::Position;
+    use cryptorun_core::types::token::Token;
+
+    #[test]
+    fn proofs_keep_their_bytes_and_an_older_record_has_its_watermark() {
+        let rows = vec![row("BTC/USD", 3, 7)];
+        let (source, old) =
+            (rows[0].source.clone(), batch(Token::NONE, Position::START, Kind::Data, rows));
+        let proof = Proof {
+            last_id: Some(300),
+            proven_to: WallTime(1_000),
+            watermark: WallTime(1_020),
+            is_halted: true,
+        };
+        let proofs = Proofs::new([(source.clone(), proof)].into());
+        assert_eq!(proofs.encode(), b"\xfb\xfc\x03\x01\x00\x07BTC/USD\x01\xfb\x2c\x01\x14\x00\x01");
+        let new = Batch { proofs: proofs.encode(), ..old.clone() };
+        assert_eq!(
+            (Proofs::of_record(&new.encode()), Batch::decode(&new.encode())),
+            (Ok(proofs), Ok(new))
+        );
+        let older = Proofs::of_record(&old.encode()).unwrap();
+        assert_eq!(
+            (older.newest(), older.get(&source).unwrap().proven_to),
+            (None, old.header.watermark)
+        );
+    }
+}

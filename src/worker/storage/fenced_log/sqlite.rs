@@ -1,0 +1,683 @@
+//! A store in SQLite: the records that are kept, and what a tier makes of their rows in tables of its own.
+//!
+//! A record, the position behind it and its rows commit together; that one transaction is what makes
+//! applying exactly-once.
+//!
+//! What always holds:
+//!  1. the rows are those of the chain up to [`Store::position`], no more and no less;
+//!  2. a record is applied only at `position + 1` and only on the hash it names as its predecessor; the same
+//!     number with another hash is a divergence and changes nothing.
+//!
+//! Blocking. Next: [`SharedStore`] for those who ask from the runtime, `sqlite/recovery.rs` for damage.
+
+mod checksums;
+mod recovery;
+
+pub use checksums::Checksummed;
+
+use crate::storage::fenced_log::record::{Header, RecordError, decode_header, position_after};
+use crate::storage::fenced_log::store::{Applied, Page, Recovery, Rows, Store, StoreError};
+use crate::storage::findings::{Findings, StoredPart};
+use bytes::Bytes;
+use cryptorun_core::types::position::{Hash, Position};
+use cryptorun_core::types::time::WallTime;
+use cryptorun_core::types::token::Token;
+use cryptorun_platform::disk::private;
+use cryptorun_platform::spawn::Spawn;
+use rusqlite::config::DbConfig;
+use rusqlite::{Connection, ErrorCode, OpenFlags, OptionalExtension, Transaction, params};
+use std::io;
+use std::marker::PhantomData;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+use tokio::sync::oneshot;
+
+/// Another process (a backup, a person with `sqlite3`) may hold the file this long.
+const BUSY_FOR: Duration = Duration::from_secs(5);
+/// Records that can be taken back: a day at one in ten seconds. A fork is cut within minutes of the epoch
+/// that ends it.
+pub const UNDO_KEPT: u64 = 8_640;
+/// A region that was away for so long catches up record by record. Who was away for longer, or is new, gets
+/// the rows as they stand.
+pub const RECORDS_KEPT: Duration = Duration::from_secs(7 * 24 * 60 * 60);
+/// Old records are looked for whenever so many new ones came, and at most twice as many go at once.
+const PRUNE_EVERY: u64 = 64;
+
+const IN_MEMORY: &str = ":memory:";
+
+const SCHEMA: &str = "
+CREATE TABLE IF NOT EXISTS position (one INTEGER PRIMARY KEY CHECK (one = 1), seq INTEGER NOT NULL, hash BLOB NOT NULL);
+CREATE TABLE IF NOT EXISTS batch (seq INTEGER PRIMARY KEY, hash BLOB NOT NULL, bytes BLOB NOT NULL);
+CREATE TABLE IF NOT EXISTS staged_position (seq INTEGER NOT NULL, hash BLOB NOT NULL);
+";
+
+/// What a tier makes of the rows of records, as SQL and what fills it.
+pub trait Table: Send + 'static {
+    type Row;
+    /// Who is told of each change, under the store's lock.
+    type Observer: RowObserver<Self::Row>;
+
+    /// Its tables, made if they are missing.
+    const SCHEMA: &'static str;
+    /// Empty tables beside them, for another region's rows; their end; and how they take the others' place.
+    const STAGE: &'static str;
+    const DROP_STAGED: &'static str;
+    const TAKE_STAGED: &'static str;
+    /// The tables whose rows have no verification of their own.
+    const CHECKSUMMED: &'static [Checksummed] = &[];
+
+    /// Makes what `SCHEMA` alone cannot: of rows that an earlier program stored.
+    fn set_up(_: &mut Connection) -> rusqlite::Result<()> {
+        Ok(())
+    }
+
+    /// The rows behind a record's header.
+    fn rows(record: &[u8]) -> Result<Vec<Self::Row>, RecordError>;
+
+    /// One that another region's [`Table::page`] gave.
+    fn row(bytes: &[u8]) -> Result<Self::Row, RecordError>;
+
+    /// Puts a row of record `seq` in its place, and keeps what it takes to undo that.
+    fn put(tx: &Transaction<'_>, seq: u64, row: &Self::Row) -> rusqlite::Result<()>;
+
+    fn put_staged(tx: &Transaction<'_>, row: &Self::Row) -> rusqlite::Result<()>;
+
+    /// Removes the rows that record `seq` declares expired, as undoably as [`Table::put`]. Returns whether there were any.
+    fn expire(_: &Transaction<'_>, _seq: u64, _record: &[u8]) -> rusqlite::Result<bool> {
+        Ok(false)
+    }
+
+    /// Takes back what records behind `to` did.
+    fn undo(tx: &Transaction<'_>, to: u64) -> rusqlite::Result<()>;
+
+    /// Nothing up to `seq` will be taken back any more.
+    fn settle(tx: &Transaction<'_>, seq: u64) -> rusqlite::Result<()>;
+
+    /// Notes the store's new position, in the same transaction.
+    fn positioned(_: &Transaction<'_>, _: Position) -> rusqlite::Result<()> {
+        Ok(())
+    }
+
+    /// All rows behind a cursor, about `bytes_max` of them.
+    fn page(db: &Connection, after: Option<&str>, bytes_max: usize) -> rusqlite::Result<Page>;
+
+    /// Returns damage that [`Table::reindex`] repairs and no checksum reveals.
+    fn examine(_: &Connection) -> rusqlite::Result<Option<String>> {
+        Ok(None)
+    }
+
+    /// Computes the derived tables from the rows; fails with [`corrupt`] if those do not allow it. `damaged` names the
+    /// tables that do not match their checksums.
+    fn reindex(_: &Transaction<'_>, _damaged: &[&str]) -> rusqlite::Result<()> {
+        Ok(())
+    }
+
+    /// Fails with [`corrupt`] unless the staged rows are consistent with each other.
+    fn verify_staged(_: &Connection) -> rusqlite::Result<()> {
+        Ok(())
+    }
+
+    /// Passes on the intact rows of a damaged file, and returns the position from which the log's records must be
+    /// applied to them. The log has the records after `base`.
+    fn salvage(
+        _: &Connection,
+        base: Position,
+        _keep: &mut dyn FnMut(&Self::Row) -> rusqlite::Result<()>,
+    ) -> rusqlite::Result<Position> {
+        Ok(base)
+    }
+}
+
+/// Keeps something of the rows beside the store. Clones share it.
+pub trait RowObserver<Row>: Clone + Default + Send + Sync + 'static {
+    /// A record's rows are in their place.
+    fn applied(&self, rows: &[Row], at: Position, token: Token);
+
+    /// Any row may be another one now.
+    fn replaced(&self);
+}
+
+/// Nobody.
+impl<Row> RowObserver<Row> for () {
+    fn applied(&self, _: &[Row], _: Position, _: Token) {}
+
+    fn replaced(&self) {}
+}
+
+pub struct SqliteStore<T: Table> {
+    db: Connection,
+    path: PathBuf,
+    position: Position,
+    watch: T::Observer,
+    findings: Findings,
+    is_withheld: bool,
+    replacement: Option<Arc<Mutex<Self>>>,
+}
+
+impl<T: Table> SqliteStore<T> {
+    /// Opens or creates a store. A damaged file is set aside, and the store is then empty.
+    pub fn open(path: &Path) -> Result<Self, StoreError> {
+        match connect(path, OpenFlags::default()).and_then(|db| Self::set_up(db, path)) {
+            Ok(store) => Ok(store),
+            Err(error) if is_environmental(&error) => Err(at(path, error)),
+            Err(error) => Self::open_anew(path, &error),
+        }
+    }
+
+    /// One that is gone with the value; for tests.
+    pub fn in_memory() -> Result<Self, StoreError> {
+        let path = Path::new(IN_MEMORY);
+        let opened = connect(path, OpenFlags::default()).and_then(|db| Self::set_up(db, path));
+        opened.map_err(|source| at(path, source))
+    }
+
+    fn set_up(mut db: Connection, path: &Path) -> rusqlite::Result<Self> {
+        // Else each new value of a parameter has its statement planned anew: a third of a write's time.
+        db.set_db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_QPSG, true)?;
+        // NORMAL: a power cut may take the last transactions, never the file's soundness.
+        db.execute_batch("PRAGMA journal_mode = WAL; PRAGMA synchronous = NORMAL;")?;
+        // Else the checksums would miss a row that `INSERT OR REPLACE` deletes.
+        db.execute_batch("PRAGMA recursive_triggers = ON")?;
+        [SCHEMA, checksums::SCHEMA, T::SCHEMA].iter().try_for_each(|sql| db.execute_batch(sql))?;
+        T::set_up(&mut db)?;
+        let (position, tx) = (position(&db)?, db.transaction()?);
+        match checksums::are_current(&tx, position)? {
+            true => T::CHECKSUMMED.iter().try_for_each(|table| table.track(&tx))?,
+            false => recovery::reindex::<T>(&tx, &[])?,
+        }
+        tx.commit()?;
+        let (watch, findings) = Default::default();
+        let path = path.to_owned();
+        Ok(Self { db, path, position, watch, findings, is_withheld: false, replacement: None })
+    }
+
+    /// For questions about its tier's own tables.
+    pub(crate) fn connection(&self) -> &Connection {
+        &self.db
+    }
+
+    pub(crate) fn watch(&self) -> &T::Observer {
+        &self.watch
+    }
+
+    /// Where to read without waiting for whoever writes; none for a store in memory.
+    pub fn file(&self) -> Option<&Path> {
+        (self.path != Path::new(IN_MEMORY)).then_some(&self.path)
+    }
+
+    /// Describes an error, and has the store repaired if it is damage.
+    pub(crate) fn failed(&self, source: rusqlite::Error) -> StoreError {
+        let error = at(&self.path, source);
+        if error.is_damage() {
+            self.findings.found(StoredPart::Store, &error);
+        }
+        error
+    }
+
+    pub(crate) fn damaged(&self, source: RecordError) -> StoreError {
+        StoreError::Damaged { path: self.path.clone(), source }
+    }
+}
+
+impl<T: Table> Store for SqliteStore<T> {
+    fn position(&self) -> Position {
+        self.position
+    }
+
+    fn apply(&mut self, bytes: &[u8], hash: Hash) -> Result<Applied, StoreError> {
+        let header = decode_header(bytes).map_err(|source| self.damaged(source))?;
+        if header.seq() <= self.position.seq {
+            let Some(stored) = self.hash_at(header.seq())? else { return Ok(Applied::Duplicate) };
+            return match stored == hash {
+                true => Ok(Applied::Duplicate),
+                false => Err(diverged(header.seq(), stored, hash)),
+            };
+        }
+        if header.seq() != self.position.seq + 1 {
+            return Err(StoreError::Gap { at: self.position.seq, offered: header.seq() });
+        }
+        if header.prev.hash != self.position.hash {
+            return Err(diverged(self.position.seq, self.position.hash, header.prev.hash));
+        }
+        let rows = T::rows(bytes).map_err(|source| self.damaged(source))?;
+        let end = Position { seq: header.seq(), hash };
+        let commit = |db: &mut Connection| -> rusqlite::Result<bool> {
+            let tx = db.transaction()?;
+            for row in &rows {
+                T::put(&tx, end.seq, row)?;
+            }
+            let has_expired = T::expire(&tx, end.seq, bytes)?;
+            tx.prepare_cached("INSERT INTO batch (seq, hash, bytes) VALUES (?1, ?2, ?3)")?
+                .execute(params![end.seq.cast_signed(), end.hash.0, bytes])?;
+            T::settle(&tx, end.seq.saturating_sub(UNDO_KEPT))?;
+            if end.seq.is_multiple_of(PRUNE_EVERY) {
+                prune(&tx, header.sealed_at)?;
+            }
+            set_position::<T>(&tx, end)?;
+            tx.commit().map(|()| has_expired)
+        };
+        if commit(&mut self.db).map_err(|source| self.failed(source))? {
+            self.watch.replaced();
+        }
+        self.position = end;
+        self.watch.applied(&rows, end, header.token);
+        Ok(Applied::New)
+    }
+
+    fn roll_back(&mut self, to: u64) -> Result<(), StoreError> {
+        if to >= self.position.seq {
+            return Ok(());
+        }
+        let hash = match to {
+            0 => Hash::ZERO,
+            _ => self.hash_at(to)?.unwrap_or_default(),
+        };
+        let oldest = self.oldest()?.max((self.position.seq + 1).saturating_sub(UNDO_KEPT));
+        if to + 1 < oldest {
+            return Err(StoreError::TooFarBack { to, oldest });
+        }
+        let end = Position { seq: to, hash };
+        let commit = |db: &mut Connection| -> rusqlite::Result<()> {
+            let tx = db.transaction()?;
+            T::undo(&tx, to)?;
+            tx.execute("DELETE FROM batch WHERE seq > ?1", [to.cast_signed()])?;
+            set_position::<T>(&tx, end)?;
+            tx.commit()
+        };
+        commit(&mut self.db).map_err(|source| self.failed(source))?;
+        self.position = end;
+        self.watch.replaced();
+        Ok(())
+    }
+
+    fn hash_at(&self, seq: u64) -> Result<Option<Hash>, StoreError> {
+        if seq == self.position.seq {
+            return Ok(Some(self.position.hash));
+        }
+        let own = self
+            .db
+            .prepare_cached("SELECT hash FROM batch WHERE seq = ?1")
+            .and_then(|mut q| q.query_row([seq.cast_signed()], |r| r.get(0)).optional())
+            .map_err(|source| self.failed(source))?;
+        if own.is_some() {
+            return Ok(own.map(Hash));
+        }
+        let next = self.records(seq, seq + 1, 1)?.pop();
+        Ok(next.and_then(|next| decode_header(&next).ok()).map(|header| header.prev.hash))
+    }
+
+    fn oldest(&self) -> Result<u64, StoreError> {
+        let first: rusqlite::Result<Option<i64>> =
+            self.db.query_row("SELECT min(seq) FROM batch", [], |row| row.get(0));
+        let first = first.map_err(|source| self.failed(source))?;
+        Ok(first.map_or(self.position.seq + 1, i64::cast_unsigned))
+    }
+
+    fn records(&self, after: u64, to: u64, bytes_max: usize) -> Result<Vec<Vec<u8>>, StoreError> {
+        let read = || -> rusqlite::Result<Vec<Vec<u8>>> {
+            let mut query = self.db.prepare_cached(
+                "SELECT seq, hash, bytes FROM batch WHERE seq > ?1 AND seq <= ?2 ORDER BY seq",
+            )?;
+            let mut rows = query.query([after.cast_signed(), to.cast_signed()])?;
+            let (mut found, mut size) = (Vec::<Vec<u8>>::new(), 0);
+            while let Some(row) = rows.next()? {
+                if verified_record(row)?.is_none() {
+                    let seq: i64 = row.get(0)?;
+                    return Err(corrupt(format!("record {seq} does not match its hash")));
+                }
+                let bytes: Vec<u8> = row.get(2)?;
+                size += bytes.len();
+                if size > bytes_max && !found.is_empty() {
+                    break;
+                }
+                found.push(bytes);
+            }
+            Ok(found)
+        };
+        read().map_err(|source| self.failed(source))
+    }
+
+    fn settle(&self) -> Result<bool, StoreError> {
+        let read = |row: &rusqlite::Row<'_>| Ok((row.get(0)?, row.get(1)?, row.get(2)?));
+        // Waits for nobody, and syncs the file once it has every page.
+        let done: rusqlite::Result<(i64, i64, i64)> =
+            self.db.query_row("PRAGMA wal_checkpoint(PASSIVE)", [], read);
+        let (busy, pages, settled) = done.map_err(|source| self.failed(source))?;
+        Ok(busy == 0 && pages >= 0 && pages == settled)
+    }
+
+    fn rows(&self) -> Result<Box<dyn Rows>, StoreError> {
+        self.ensure_readable()?;
+        let rows = || -> rusqlite::Result<Box<dyn Rows>> {
+            Ok(match self.file() {
+                Some(path) => {
+                    Box::new(RowsOf::<T> { snapshot: Snapshot::of(path)?, table: PhantomData })
+                }
+                None => Box::new(Loaded(self.position, T::page(&self.db, None, usize::MAX)?.rows)),
+            })
+        };
+        rows().map_err(|source| self.failed(source))
+    }
+
+    fn stage(&mut self, rows: &[Bytes], anew: bool) -> Result<(), StoreError> {
+        let rows: Result<Vec<T::Row>, RecordError> = rows.iter().map(|row| T::row(row)).collect();
+        let rows = rows.map_err(|source| self.damaged(source))?;
+        let commit = |db: &mut Connection| -> rusqlite::Result<()> {
+            let tx = db.transaction()?;
+            if anew {
+                drop_staged::<T>(&tx)?;
+                tx.execute_batch(T::STAGE)?;
+            }
+            for row in &rows {
+                T::put_staged(&tx, row)?;
+            }
+            tx.commit()
+        };
+        commit(&mut self.db).map_err(|source| self.failed(source))
+    }
+
+    fn staged(&mut self, to: Position) -> Result<(), StoreError> {
+        T::verify_staged(&self.db).map_err(|source| at(&self.path, source))?;
+        let commit = |db: &Connection| -> rusqlite::Result<()> {
+            // Synced, with all that was staged before: the log forgets what it had on the strength of it.
+            db.execute_batch("PRAGMA synchronous = FULL")?;
+            let stands = "INSERT INTO staged_position (seq, hash) VALUES (?1, ?2)";
+            let done = db.execute(stands, params![to.seq.cast_signed(), to.hash.0]);
+            db.execute_batch("PRAGMA synchronous = NORMAL")?;
+            done.map(drop)
+        };
+        commit(&self.db).map_err(|source| self.failed(source))
+    }
+
+    fn staged_at(&self) -> Result<Option<Position>, StoreError> {
+        position_by(&self.db, "SELECT seq, hash FROM staged_position")
+            .map_err(|source| self.failed(source))
+    }
+
+    fn take_staged(&mut self, take: bool) -> Result<(), StoreError> {
+        let stands = self.staged_at()?.filter(|_| take);
+        let commit = |db: &mut Connection| -> rusqlite::Result<()> {
+            let tx = db.transaction()?;
+            match stands {
+                Some(stands) => {
+                    T::CHECKSUMMED.iter().try_for_each(|table| table.untrack(&tx))?;
+                    tx.execute_batch(T::TAKE_STAGED)?;
+                    tx.execute_batch("DELETE FROM batch; DELETE FROM staged_position;")?;
+                    set_position::<T>(&tx, stands)?;
+                    recovery::reset_checksums::<T>(&tx)?;
+                }
+                None => drop_staged::<T>(&tx)?,
+            }
+            tx.commit()
+        };
+        commit(&mut self.db).map_err(|source| self.failed(source))?;
+        if let Some(stands) = stands {
+            if std::mem::take(&mut self.is_withheld) {
+                self.findings.repaired(StoredPart::Store, "copied from another region");
+            }
+            self.position = stands;
+            self.watch.replaced();
+        }
+        Ok(())
+    }
+}
+
+fn drop_staged<T: Table>(tx: &Transaction<'_>) -> rusqlite::Result<()> {
+    tx.execute_batch(T::DROP_STAGED)?;
+    tx.execute_batch("DELETE FROM staged_position;")
+}
+
+/// Lets records go that nobody asks for any more; `now` is the newest one's time.
+fn prune(tx: &Transaction<'_>, now: WallTime) -> rusqlite::Result<()> {
+    let before = now.0.saturating_sub(u64::try_from(RECORDS_KEPT.as_millis()).unwrap_or(u64::MAX));
+    // The header alone: rows may be megabytes.
+    let mut query =
+        tx.prepare_cached("SELECT seq, substr(bytes, 1, 128) FROM batch ORDER BY seq LIMIT ?1")?;
+    let mut found = query.query([(2 * PRUNE_EVERY).cast_signed()])?;
+    let mut last = None;
+    while let Some(row) = found.next()? {
+        let is_old =
+            decode_header(row.get_ref(1)?.as_blob()?).is_ok_and(|h| h.sealed_at.0 < before);
+        if !is_old {
+            break;
+        }
+        last = Some(row.get::<_, i64>(0)?);
+    }
+    match last {
+        Some(last) => {
+            tx.prepare_cached("DELETE FROM batch WHERE seq <= ?1")?.execute([last]).map(drop)
+        }
+        None => Ok(()),
+    }
+}
+
+fn set_position<T: Table>(tx: &Transaction<'_>, end: Position) -> rusqlite::Result<()> {
+    tx.prepare_cached("INSERT OR REPLACE INTO position (one, seq, hash) VALUES (1, ?1, ?2)")?
+        .execute(params![end.seq.cast_signed(), end.hash.0])?;
+    checksums::set_position(tx, end)?;
+    T::positioned(tx, end)
+}
+
+pub(crate) fn position(db: &Connection) -> rusqlite::Result<Position> {
+    Ok(position_by(db, "SELECT seq, hash FROM position")?.unwrap_or_default())
+}
+
+fn position_by(db: &Connection, query: &str) -> rusqlite::Result<Option<Position>> {
+    let read = |row: &rusqlite::Row<'_>| {
+        Ok(Position { seq: row.get::<_, i64>(0)?.cast_unsigned(), hash: Hash(row.get(1)?) })
+    };
+    db.query_row(query, [], read).optional()
+}
+
+pub(crate) fn at(path: &Path, source: rusqlite::Error) -> StoreError {
+    use rusqlite::Error::{
+        FromSqlConversionFailure, IntegralValueOutOfRange, InvalidColumnType, Utf8Error,
+    };
+    let path = path.to_owned();
+    match (source.sqlite_error_code(), &source) {
+        (Some(ErrorCode::DiskFull), _) => StoreError::Full { path },
+        (Some(ErrorCode::DatabaseCorrupt | ErrorCode::NotADatabase), _)
+        | (_, FromSqlConversionFailure(..) | InvalidColumnType(..))
+        | (_, IntegralValueOutOfRange(..) | Utf8Error(..)) => {
+            StoreError::Corrupt { path, cause: source.to_string() }
+        }
+        _ => StoreError::Unusable { path, source: Box::new(source) },
+    }
+}
+
+/// Returns the error for damage that SQLite itself does not notice.
+pub(crate) fn corrupt(cause: String) -> rusqlite::Error {
+    let code = rusqlite::ffi::Error::new(rusqlite::ffi::SQLITE_CORRUPT);
+    rusqlite::Error::SqliteFailure(code, Some(cause))
+}
+
+/// Returns whether an error is the host's, and says nothing about the file's contents.
+fn is_environmental(error: &rusqlite::Error) -> bool {
+    use ErrorCode::{
+        CannotOpen, DatabaseBusy, DatabaseLocked, DiskFull, FileLockingProtocolFailed, OutOfMemory,
+        PermissionDenied, ReadOnly, SystemIoFailure,
+    };
+    matches!(
+        error.sqlite_error_code(),
+        Some(
+            CannotOpen
+                | DatabaseBusy
+                | DatabaseLocked
+                | DiskFull
+                | FileLockingProtocolFailed
+                | OutOfMemory
+                | PermissionDenied
+                | ReadOnly
+                | SystemIoFailure
+        )
+    )
+}
+
+fn connect(path: &Path, flags: OpenFlags) -> rusqlite::Result<Connection> {
+    let db = Connection::open_with_flags(path, flags)?;
+    db.busy_timeout(BUSY_FOR)?;
+    checksums::define(&db)?;
+    Ok(db)
+}
+
+/// Returns the header and position of a row of `batch` (`seq, hash, bytes`), unless they disagree.
+fn verified_record(row: &rusqlite::Row<'_>) -> rusqlite::Result<Option<(Header, Position)>> {
+    let (seq, hash) = (row.get::<_, i64>(0)?.cast_unsigned(), row.get_ref(1)?.as_blob().ok());
+    let bytes = row.get_ref(2)?.as_blob().unwrap_or_default();
+    let found = decode_header(bytes).ok().map(|it| (it, position_after(it.prev, bytes)));
+    Ok(found.filter(|(_, at)| at.seq == seq && Some(&at.hash.0[..]) == hash))
+}
+
+fn diverged(seq: u64, stored: Hash, offered: Hash) -> StoreError {
+    StoreError::Diverged { seq, stored: stored.short(), offered: offered.short() }
+}
+
+/// A store of one moment: a transaction that only reads, over a connection of its own.
+pub(crate) struct Snapshot {
+    pub db: Connection,
+    path: PathBuf,
+    at: Position,
+}
+
+impl Snapshot {
+    pub fn of(path: &Path) -> rusqlite::Result<Self> {
+        let db = connect(path, OpenFlags::SQLITE_OPEN_READ_ONLY)?;
+        db.execute_batch("BEGIN")?;
+        let at = position(&db)?; // The first read is the moment.
+        Ok(Self { db, path: path.to_owned(), at })
+    }
+}
+
+struct RowsOf<T> {
+    snapshot: Snapshot,
+    table: PhantomData<T>,
+}
+
+impl<T: Table> Rows for RowsOf<T> {
+    fn at(&self) -> Position {
+        self.snapshot.at
+    }
+
+    fn page(&self, after: Option<&str>, bytes_max: usize) -> Result<Page, StoreError> {
+        let Snapshot { db, path, .. } = &self.snapshot;
+        T::page(db, after, bytes_max).map_err(|source| at(path, source))
+    }
+}
+
+/// The same of a store in memory, which nobody else can open.
+struct Loaded(Position, Vec<Vec<u8>>);
+
+impl Rows for Loaded {
+    fn at(&self) -> Position {
+        self.0
+    }
+
+    fn page(&self, after: Option<&str>, bytes_max: usize) -> Result<Page, StoreError> {
+        let from: usize = after.and_then(|after| after.parse().ok()).unwrap_or(0);
+        let (mut rows, mut size) = (Vec::new(), 0);
+        for row in self.1.iter().skip(from) {
+            if size >= bytes_max {
+                break;
+            }
+            size += row.len();
+            rows.push(row.clone());
+        }
+        let to = from + rows.len();
+        Ok(Page { rows, next: (to < self.1.len()).then(|| to.to_string()) })
+    }
+}
+
+/// A database in this folder, closed to others before SQLite opens it: what SQLite puts beside it gets the
+/// same mode.
+///
+/// # Errors
+/// The folder cannot be written to.
+pub fn prepare(folder: &Path, name: &str) -> io::Result<PathBuf> {
+    let database = folder.join(name);
+    private::prepare(&database)?;
+    for beside in ["-wal", "-shm"] {
+        private::narrow(&folder.join(format!("{name}{beside}")));
+    }
+    Ok(database)
+}
+
+/// A store for everybody on the runtime who reads it. Its sink alone writes it.
+pub struct SharedStore<T: Table> {
+    store: Arc<Mutex<SqliteStore<T>>>,
+    watch: T::Observer,
+    spawn: Arc<dyn Spawn>,
+}
+
+impl<T: Table> Clone for SharedStore<T> {
+    fn clone(&self) -> Self {
+        let (store, spawn) = (Arc::clone(&self.store), Arc::clone(&self.spawn));
+        Self { store, watch: self.watch.clone(), spawn }
+    }
+}
+
+impl<T: Table> SharedStore<T> {
+    /// That in SQLite's `file`; without one it is gone with the value.
+    pub fn open(spawn: &Arc<dyn Spawn>, file: Option<&Path>) -> Result<Self, StoreError> {
+        let store: SqliteStore<T> = match file {
+            Some(file) => SqliteStore::open(file)?,
+            None => SqliteStore::in_memory()?,
+        };
+        let watch = store.watch.clone();
+        Ok(Self { store: Arc::new(Mutex::new(store)), watch, spawn: Arc::clone(spawn) })
+    }
+
+    /// Who is told of each change; to ask it waits for nobody who writes.
+    pub fn watch(&self) -> &T::Observer {
+        &self.watch
+    }
+
+    /// For the sink that writes it.
+    pub fn store(&self) -> Arc<Mutex<dyn Store>> {
+        Arc::clone(&self.store) as Arc<Mutex<dyn Store>>
+    }
+
+    /// Runs a question on a thread of its own.
+    pub async fn ask<A: Send + 'static>(
+        &self,
+        ask: impl FnOnce(&mut SqliteStore<T>) -> Result<A, StoreError> + Send + 'static,
+    ) -> Result<A, StoreError> {
+        let store = Arc::clone(&self.store);
+        let ask = move || {
+            let mut store = store.lock().unwrap_or_else(PoisonError::into_inner);
+            store.ensure_readable()?;
+            ask(&mut store)
+        };
+        self.run(ask).await.unwrap_or(Err(StoreError::Stopped))
+    }
+
+    /// Runs a question on this thread, which must be a blocking one.
+    pub fn with<A>(&self, ask: impl FnOnce(&mut SqliteStore<T>) -> A) -> A {
+        ask(&mut self.store.lock().unwrap_or_else(PoisonError::into_inner))
+    }
+
+    /// Begins work on a thread of its own, and says what came of it once it is done.
+    pub fn begin<A: Send + 'static>(
+        &self,
+        name: &'static str,
+        work: impl FnOnce() -> A + Send + 'static,
+    ) -> oneshot::Receiver<A> {
+        let (reply, answer) = oneshot::channel();
+        let done = self.spawn.blocking(Box::new(move || drop(reply.send(work()))));
+        let done = async move {
+            done.await;
+        };
+        drop(self.spawn.spawn(name, Box::pin(done)));
+        answer
+    }
+
+    /// Runs work on a thread of its own; none where the worker stops before it ends.
+    pub async fn run<A: Send + 'static>(
+        &self,
+        work: impl FnOnce() -> A + Send + 'static,
+    ) -> Option<A> {
+        let (reply, answer) = oneshot::channel();
+        self.spawn.blocking(Box::new(move || drop(reply.send(work())))).await;
+        answer.await.ok()
+    }
+}

@@ -1,0 +1,232 @@
+//! Examines a store's file, repairs what its own rows allow, and exchanges the file for a rebuilt one.
+
+use super::{
+    Snapshot, SqliteStore, Table, at, connect, corrupt, is_environmental, position, verified_record,
+};
+use crate::lock;
+use crate::storage::fenced_log::sqlite::RowObserver;
+use crate::storage::fenced_log::store::{Examination, Recovery, Store, StoreError, StoreFault};
+use crate::storage::findings::{Findings, StoredPart};
+use cryptorun_core::types::position::Position;
+use cryptorun_platform::disk::private;
+use rusqlite::{Connection, Transaction};
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex};
+use std::{fs, io};
+
+const DAMAGED: &str = ".damaged";
+const REBUILT: &str = ".rebuilt";
+
+impl<T: Table> Recovery for SqliteStore<T> {
+    fn findings(&self) -> Findings {
+        self.findings.clone()
+    }
+
+    fn withhold(&mut self, cause: &str) {
+        self.findings.found(StoredPart::Store, format!("{}: {cause}", self.path.display()));
+        self.is_withheld = true;
+        self.watch.replaced();
+    }
+
+    fn ensure_readable(&self) -> Result<(), StoreError> {
+        match self.is_withheld {
+            true => Err(StoreError::Withheld { path: self.path.clone() }),
+            false => Ok(()),
+        }
+    }
+
+    fn examination(&self) -> Examination {
+        let path = self.path.clone();
+        let judge = move |found: rusqlite::Result<Option<StoreFault>>| match found {
+            Err(error) if is_environmental(&error) => Err(at(&path, error)),
+            Err(error) => Ok(Some(StoreFault::File(format!("{}: {error}", path.display())))),
+            found => Ok(found.ok().flatten()),
+        };
+        let path = self.path.clone();
+        if self.file().is_none() {
+            let found = examine::<T>(&self.db, &path);
+            return Box::new(move || judge(found));
+        }
+        Box::new(move || match path.try_exists() {
+            Ok(false) => judge(Err(corrupt("the file is missing".to_owned()))),
+            _ => judge(Snapshot::of(&path).and_then(|it| examine::<T>(&it.db, &path))),
+        })
+    }
+
+    fn repair(&mut self, fault: &StoreFault) -> Result<(), StoreError> {
+        self.ensure_readable()?;
+        let repair = |db: &mut Connection| {
+            let tx = db.transaction()?;
+            match fault {
+                StoreFault::File(cause) => return Err(corrupt(cause.clone())),
+                StoreFault::Records { to, .. } => {
+                    tx.execute("DELETE FROM batch WHERE seq <= ?1", [to])?;
+                }
+                StoreFault::Tables(_) => {
+                    let mut damaged = Vec::new();
+                    for table in T::CHECKSUMMED {
+                        damaged.extend((!table.is_intact(&tx, None)?).then_some(table.table));
+                    }
+                    reindex::<T>(&tx, &damaged)?;
+                }
+            }
+            tx.commit()
+        };
+        repair(&mut self.db).map_err(|source| self.failed(source))?;
+        self.watch.replaced();
+        Ok(())
+    }
+
+    fn begin_replacement(&mut self) -> Result<Arc<Mutex<dyn Store>>, StoreError> {
+        self.drop_replacement();
+        let empty = match self.file() {
+            Some(path) => Self::create(&with_suffix(path, REBUILT))?,
+            None => Self::in_memory()?,
+        };
+        Ok(self.replacement.insert(Arc::new(Mutex::new(empty))).clone())
+    }
+
+    fn salvage(&mut self, base: Position) -> Result<(), StoreError> {
+        let mut new = lock(self.replacement.as_ref().ok_or(StoreError::Stopped)?);
+        // A file that did not open has been set aside already.
+        let aside = self.file().map(|path| with_suffix(path, DAMAGED));
+        let aside = aside.filter(|path| self.position == Position::START && path.exists());
+        let aside = aside.and_then(|path| connect(&path, Default::default()).ok());
+        new.stage(&[], true)?;
+        let copy = || {
+            let tx = new.db.unchecked_transaction()?;
+            let old = aside.as_ref().unwrap_or(&self.db);
+            let at = T::salvage(old, base, &mut |row| T::put_staged(&tx, row))?;
+            tx.commit().map(|()| at)
+        };
+        let at = copy().map_err(|source| self.failed(source))?;
+        new.staged(at)?;
+        new.take_staged(true)
+    }
+
+    fn take_replacement(&mut self) -> Result<(), StoreError> {
+        let new = self.replacement.take().ok_or(StoreError::Stopped)?;
+        let new = std::mem::replace(&mut *lock(&new), Self::in_memory()?);
+        let new = match self.file().map(Path::to_owned) {
+            Some(path) => {
+                let rebuilt = new.path.clone();
+                if !new.settle()? {
+                    return Err(at(&rebuilt, corrupt("it cannot be synced".to_owned())));
+                }
+                drop(new);
+                self.is_withheld = true;
+                self.db = Self::in_memory()?.db;
+                // An empty file only stood in for the damaged one, which is kept.
+                let aside = match self.position == Position::START {
+                    true => remove(&path),
+                    false => set_aside(&path),
+                };
+                let renamed = aside.and_then(|()| fs::rename(&rebuilt, &path));
+                let folder = path.parent().unwrap_or(Path::new("."));
+                let synced = renamed.and_then(|()| fs::File::open(folder)?.sync_all());
+                synced.map_err(|source| StoreError::of_file(&path, source))?;
+                Self::open_intact(&path)?
+            }
+            None => new,
+        };
+        (self.db, self.position, self.is_withheld) = (new.db, new.position, false);
+        self.watch.replaced();
+        Ok(())
+    }
+
+    fn drop_replacement(&mut self) {
+        self.replacement = None;
+        // A leftover only takes room, and the next replacement removes it.
+        drop(self.file().map(|path| remove(&with_suffix(path, REBUILT))));
+    }
+}
+
+impl<T: Table> SqliteStore<T> {
+    /// Sets aside a file that does not open, and returns an empty store in its place.
+    pub(super) fn open_anew(path: &Path, cause: &rusqlite::Error) -> Result<Self, StoreError> {
+        set_aside(path).map_err(|source| StoreError::of_file(path, source))?;
+        let store = Self::create(path)?;
+        store.findings.found(StoredPart::Store, format!("{}: {cause}", path.display()));
+        Ok(store)
+    }
+
+    fn create(path: &Path) -> Result<Self, StoreError> {
+        let made = remove(path).and_then(|()| private::prepare(path));
+        made.map_err(|source| StoreError::of_file(path, source))?;
+        Self::open_intact(path)
+    }
+
+    fn open_intact(path: &Path) -> Result<Self, StoreError> {
+        let opened = connect(path, Default::default()).and_then(|db| Self::set_up(db, path));
+        opened.map_err(|source| at(path, source))
+    }
+}
+
+/// Computes the derived tables again, and takes all tables as intact from now on.
+pub(super) fn reindex<T: Table>(tx: &Transaction<'_>, damaged: &[&str]) -> rusqlite::Result<()> {
+    T::CHECKSUMMED.iter().try_for_each(|table| table.untrack(tx))?;
+    T::reindex(tx, damaged)?;
+    reset_checksums::<T>(tx)
+}
+
+pub(super) fn reset_checksums<T: Table>(tx: &Transaction<'_>) -> rusqlite::Result<()> {
+    T::CHECKSUMMED.iter().try_for_each(|table| table.reset(tx).and_then(|()| table.track(tx)))?;
+    super::checksums::set_position(tx, position(tx)?)
+}
+
+/// Reads every page, record and row.
+fn examine<T: Table>(db: &Connection, path: &Path) -> rusqlite::Result<Option<StoreFault>> {
+    let verdict: String = db.query_row("PRAGMA main.integrity_check(1)", [], |row| row.get(0))?;
+    if verdict != "ok" {
+        return Err(corrupt(verdict));
+    }
+    let path = path.display();
+    if let Some(to) = last_damaged_record(db)? {
+        let cause = format!("{path}: record {to} does not match the hash chain");
+        return Ok(Some(StoreFault::Records { to, cause }));
+    }
+    let mut cause = T::examine(db)?;
+    for table in T::CHECKSUMMED {
+        cause = cause.or((!table.is_intact(db, None)?).then(|| table.mismatch()));
+    }
+    Ok(cause.map(|cause| StoreFault::Tables(format!("{path}: {cause}"))))
+}
+
+/// Follows the hash chain back from the store's position.
+fn last_damaged_record(db: &Connection) -> rusqlite::Result<Option<i64>> {
+    let mut expected = position(db)?;
+    let mut query = db.prepare("SELECT seq, hash, bytes FROM batch ORDER BY seq DESC")?;
+    let mut rows = query.query([])?;
+    while let Some(row) = rows.next()? {
+        match verified_record(row)? {
+            Some((header, at)) if at == expected => expected = header.prev,
+            _ => return row.get(0).map(Some),
+        }
+    }
+    Ok(None)
+}
+
+fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
+    let mut name = path.as_os_str().to_owned();
+    name.push(suffix);
+    name.into()
+}
+
+fn unless_missing(done: io::Result<()>) -> io::Result<()> {
+    done.or_else(|error| if error.kind() == io::ErrorKind::NotFound { Ok(()) } else { Err(error) })
+}
+
+fn remove(path: &Path) -> io::Result<()> {
+    let remove = |suffix| unless_missing(fs::remove_file(with_suffix(path, suffix)));
+    ["-wal", "-shm", ""].into_iter().try_for_each(remove)
+}
+
+/// The WAL goes first: beside another database it would corrupt that one.
+fn set_aside(path: &Path) -> io::Result<()> {
+    let aside = with_suffix(path, DAMAGED);
+    remove(&aside)?;
+    for suffix in ["-wal", ""] {
+        unless_missing(fs::rename(with_suffix(path, suffix), with_suffix(&aside, suffix)))?;
+    }
+    remove(path)
+}

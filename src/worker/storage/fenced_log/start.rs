@@ -1,0 +1,143 @@
+//! Where a batch log starts, once its oldest segments are gone.
+//!
+//! The store has the records that were in them. What else opening the log would have learnt from
+//! them is here, in a file beside the log that is replaced whole before a segment goes: a crash in
+//! between leaves segments that are passed over.
+
+use crate::storage::fenced_log::journal::Journal;
+use crate::storage::fenced_log::record::{self, FieldReader, Header, Record, RecordError};
+use cryptorun_core::types::position::Position;
+use cryptorun_core::types::token::Token;
+use cryptorun_platform::disk::{self, Disk};
+use cryptorun_platform::segments;
+use std::io;
+use std::path::Path;
+
+const MAGIC: &[u8; 8] = b"crstart1";
+
+/// The default is a log that has all its segments.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct LogStart {
+    /// Records and cuts before this place are done with.
+    pub from: segments::LogOffset,
+    /// Notes before this place are in `journal`.
+    pub noted: segments::LogOffset,
+    /// The record before the first behind `from`, its header, and the rows up to and with it.
+    pub base: Position,
+    pub last: Option<Header>,
+    pub rows: u64,
+    /// The highest token seen.
+    pub fence: Token,
+    pub journal: Journal,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum StartError {
+    #[error("it has an invalid header")]
+    Magic,
+    #[error("its checksum is wrong")]
+    Checksum,
+    #[error(transparent)]
+    Record(#[from] RecordError),
+}
+
+impl LogStart {
+    /// What the file says; the default where there is none.
+    pub fn read(disk: &dyn Disk, path: &Path) -> io::Result<Self> {
+        if !disk.exists(path)? {
+            return Ok(Self::default());
+        }
+        Self::decode(&disk.read(path)?).map_err(|error| {
+            let text = format!("{} is damaged: {error}", disk.show(path).display());
+            io::Error::new(io::ErrorKind::InvalidData, text)
+        })
+    }
+
+    /// On the disk on return.
+    pub fn write(&self, disk: &dyn Disk, path: &Path) -> io::Result<()> {
+        disk::replace(disk, path, &self.encode())
+    }
+
+    fn encode(&self) -> Vec<u8> {
+        let mut out = MAGIC.to_vec();
+        for place in [self.from, self.noted] {
+            out.extend(place.segment.to_le_bytes());
+            out.extend(place.offset.to_le_bytes());
+        }
+        out.extend(self.base.seq.to_le_bytes());
+        out.extend(self.base.hash.0);
+        out.extend(self.rows.to_le_bytes());
+        record::put_token(&mut out, self.fence);
+        let header = self
+            .last
+            .map(|header| Record { header, proofs: Vec::new(), rows: Vec::new() }.encode());
+        let header = header.unwrap_or_default();
+        out.extend(u32::try_from(header.len()).unwrap_or(u32::MAX).to_le_bytes());
+        out.extend(header);
+        self.journal.encode(&mut out);
+        let crc = crc32c::crc32c(&out);
+        out.extend(crc.to_le_bytes());
+        out
+    }
+
+    pub(crate) fn decode(bytes: &[u8]) -> Result<Self, StartError> {
+        let Some((MAGIC, _)) = bytes.split_first_chunk() else { return Err(StartError::Magic) };
+        let (bytes, crc) = bytes.split_last_chunk().ok_or(StartError::Checksum)?;
+        if crc32c::crc32c(bytes) != u32::from_le_bytes(*crc) {
+            return Err(StartError::Checksum);
+        }
+        let mut take = FieldReader { bytes, at: MAGIC.len() };
+        let mut place = || -> Result<_, RecordError> {
+            Ok(segments::LogOffset { segment: take.u64("place")?, offset: take.u64("place")? })
+        };
+        let (from, noted) = (place()?, place()?);
+        let (base, rows, fence) = (take.position()?, take.u64("rows")?, take.token()?);
+        let header = match take.u32("header")? as usize {
+            0 => None,
+            len => Some(record::decode_header(take.slice(len, "header")?)?),
+        };
+        let journal = Journal::decode(&mut take)?;
+        take.end()?;
+        Ok(Self { from, noted, base, last: header, rows, fence, journal })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::storage::fenced_log::journal::{JournalEntry, Timestamp};
+    use crate::storage::fenced_log::record::Kind;
+    use crate::tiers::warm::batch::tests::batch;
+    use cryptorun_core::types::position::Hash;
+    use cryptorun_core::types::time::WallTime;
+    use cryptorun_core::wire::Fate;
+
+    #[test]
+    fn a_start_reads_back_and_is_refused_at_any_changed_or_missing_byte() {
+        let token = Token { incarnation: 2, epoch: 7 };
+        let mut journal = Journal::default();
+        let at = Timestamp { wall: WallTime(5), boot_ns: 6 };
+        for fate in [Fate::Visible, Fate::Forked] {
+            journal.note(JournalEntry { token, fate, from_seq: 1, to_seq: 3, rows: 9, at });
+        }
+        let base = Position { seq: 41, hash: Hash::of(b"41") };
+        let start = LogStart {
+            from: segments::LogOffset { segment: 3, offset: 4096 },
+            noted: segments::LogOffset { segment: 4, offset: 64 },
+            base,
+            last: Some(batch(token, base, Kind::Barrier, vec![]).header),
+            rows: 12_000,
+            fence: token,
+            journal,
+        };
+        let written = start.encode();
+        assert_eq!(LogStart::decode(&written), Ok(start));
+        assert_eq!(LogStart::decode(&LogStart::default().encode()), Ok(LogStart::default()));
+        for at in 0..written.len() {
+            let mut changed = written.clone();
+            changed[at] ^= 0x10;
+            assert!(LogStart::decode(&changed).is_err(), "byte {at} changed");
+            assert!(LogStart::decode(&written[..at]).is_err(), "cut at {at}");
+        }
+    }
+}

@@ -1,0 +1,102 @@
+//! Scopes that left `worker.yaml`: nobody reads the queue for them any more, so they must not hold it.
+//!
+//! One exception: a scope that was writing in isolation (`isolated_writer.rs`) when it left. What it told this region's
+//! readers last is in the queue alone, so it is kept, and said.
+
+use crate::storage::event_log::EventLog;
+use crate::storage::fenced_log::fork::Forks;
+use cryptorun_core::model::scope::ScopeId;
+use cryptorun_core::types::region::RegionName;
+use cryptorun_platform::disk::Disk;
+use std::io;
+use std::path::{Path, PathBuf};
+
+/// Where a scope's sink is, in the data folder.
+pub fn folder(scope: &ScopeId) -> PathBuf {
+    PathBuf::from(format!("{}-{}", scope.tier, scope.group))
+}
+
+/// Dismisses all consumers that are not `configured`.
+pub fn dismiss(
+    queue: &EventLog,
+    disk: &dyn Disk,
+    region: &RegionName,
+    configured: impl Fn(&str) -> bool,
+) -> io::Result<()> {
+    for (name, bytes) in queue.needs() {
+        if configured(&name) {
+            continue;
+        }
+        if let Ok(scope) = name.parse::<ScopeId>()
+            && is_isolated(disk, region, &scope)?
+        {
+            tracing::warn!(
+                %scope,
+                bytes,
+                "the event log holds isolated writes of a scope that is no longer served; serve it again \
+                 until it has rejoined"
+            );
+            continue;
+        }
+        queue.dismiss(&name);
+        tracing::info!(name, bytes, "consumer removed from the event log: no longer configured");
+    }
+    Ok(())
+}
+
+fn is_isolated(disk: &dyn Disk, region: &RegionName, scope: &ScopeId) -> io::Result<bool> {
+    let forks = folder(scope).join("forks");
+    Ok(disk.exists(Path::new(&forks))?
+        && Forks::open(disk, &forks, scope, region, &Default::default())?.isolated().1)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::storage::event_log::EventLogSettings;
+    use crate::storage::fenced_log::record::Kind;
+    use crate::tiers::warm::batch::tests::batch;
+    use bytes::Bytes;
+    use cryptorun_core::types::position::Position;
+    use cryptorun_core::types::time::WallTime;
+    use cryptorun_core::types::token::Token;
+    use cryptorun_platform::clock::ManualClock;
+    use cryptorun_platform::disk::SimDisk;
+    use cryptorun_platform::segments::{Driver, Owner};
+    use cryptorun_platform::spawn::TokioSpawn;
+    use std::sync::Arc;
+    use std::time::Duration;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_scope_that_left_the_settings_holds_the_queue_only_while_it_was_writing_in_isolation()
+    {
+        let disk = SimDisk::new();
+        let driver = || Driver::Task {
+            spawn: Arc::new(TokioSpawn),
+            sync_delay: Arc::new(|| Duration::ZERO),
+        };
+        let (clock, region) = (Arc::new(ManualClock::new(WallTime(0))), RegionName::from("eu"));
+        let settings = EventLogSettings::new("queue", Owner([7; 16]));
+        let queue =
+            EventLog::open(clock, Arc::new(disk.clone()), settings, Arc::new(driver)).unwrap();
+        for name in ["warm/apart", "warm/ended", "warm/global", "warm/old"] {
+            queue.consumer(name).unwrap();
+        }
+        for (name, kinds) in [
+            ("warm/apart", &[Kind::EpochStart][..]),
+            ("warm/ended", &[Kind::EpochStart, Kind::Barrier]),
+        ] {
+            let scope = name.parse().unwrap();
+            let dir = folder(&scope).join("forks");
+            let mut forks = Forks::open(&disk, &dir, &scope, &region, &Default::default()).unwrap();
+            let mut end = Position::START;
+            for kind in kinds {
+                let record = Bytes::from(batch(Token::NONE, end, *kind, vec![]).encode());
+                forks.keep(&disk, Token::NONE, &[record]).unwrap();
+                end = forks.isolated().0;
+            }
+        }
+        dismiss(&queue, &disk, &region, |name| name == "warm/global").unwrap();
+        assert_eq!(queue.needs().into_keys().collect::<Vec<_>>(), ["warm/apart", "warm/global"]);
+    }
+}

@@ -1,0 +1,13 @@
+//! The hot, warm and cold tiers, and the coverage and quality of their data.
+
+pub mod cold;
+pub(crate) mod context;
+pub mod coverage;
+pub mod fanout;
+pub mod handle;
+pub mod hot;
+pub mod quality;
+pub mod store;
+pub mod symbol_map;
+pub mod venues;
+pub mod warm;

@@ -1,0 +1,141 @@
+//! The constructor of a cold scope.
+
+use super::closed::ClosedCandles;
+use super::copier::Copier;
+use super::folder::Folder;
+use super::quotes::RecentQuotes;
+use super::replica::TableReplica;
+use super::validator::TableValidator;
+use super::versions::Versions;
+use super::writer::TableWriter;
+use crate::scope::job::job;
+use crate::storage::event_log::EventLogError;
+use crate::storage::fenced_log::fence::Sink;
+use crate::tiers::context::{AssembledScope, ScopeContext, scope_job};
+use crate::tiers::coverage::{CoveredScope, REFILLS_MAX};
+use crate::tiers::handle::Rows;
+use crate::tiers::store::TierStore;
+use cryptorun_client::session::state::SessionState;
+use cryptorun_core::machine::diagnose::CLOCK_QUARANTINE_MS;
+use cryptorun_core::model::scope::{ScopeId, Tier};
+use cryptorun_core::model::slo::Objective;
+use cryptorun_core::types::time::WallTime;
+use cryptorun_platform::clock::{BootTime, Clock};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::mpsc;
+
+/// Assembles a cold scope. `opened` has the warm scope whose closed candles it keeps, if there is one.
+pub(crate) fn assemble(
+    context: &ScopeContext<'_>,
+    versions: &Versions,
+    folder: &Arc<Folder>,
+    opened: &BTreeMap<ScopeId, (Sink, TierStore)>,
+) -> Result<AssembledScope, EventLogError> {
+    let ScopeContext { settings, id, sources, session, sink, hot, .. } = *context;
+    let host = Arc::clone(&context.platform.clock);
+    let clock: Arc<dyn Clock> = Arc::new(TableClock { host, session: Arc::clone(session) });
+    let copier =
+        Copier::new(id.clone(), Arc::clone(folder), versions.clone(), Arc::clone(context.regions));
+    let copier = Arc::new(copier.at_most(settings.copy_rate).unless(bucket_veto(context)));
+    let replica = TableReplica::new(
+        sink.clone(),
+        Arc::clone(&copier),
+        Arc::clone(session),
+        Arc::clone(&clock),
+        settings.sync_every,
+    );
+    let replica = Arc::new(replica);
+    let closed = match opened.get(&ScopeId::new(Tier::Warm, id.group.as_str())) {
+        Some((sink, TierStore::Candles(candles))) => Some(ClosedCandles::new(
+            sink.clone(),
+            candles.clone(),
+            Arc::clone(session),
+            sources.clone(),
+        )),
+        _ => None,
+    };
+    let (consumer, (refills, refilled)) =
+        (context.log.consumer(&id.to_string())?, mpsc::channel(REFILLS_MAX));
+    let mut writer = TableWriter::new(
+        consumer,
+        sources.clone(),
+        Arc::clone(&copier),
+        Arc::clone(&clock),
+        closed,
+        settings.keep,
+    )
+    .with_repairs(refilled, Arc::clone(session))
+    .with_proofs(context.prover());
+    if settings.csv {
+        // With the default interval, compaction comes first.
+        writer = writer.with_csv(settings.commit_every * 30);
+    }
+    let shown = Arc::clone(&replica);
+    let mut jobs = vec![job("tables", |stop| shown.run(stop))];
+    if settings.scopes.get(id).is_some_and(|own| own.quotes) {
+        let (recent, hot, clock) =
+            (Arc::new(RecentQuotes::new(sources.clone())), Arc::clone(hot), Arc::clone(&clock));
+        writer = writer.with_quotes(Arc::clone(&recent));
+        jobs.push(job("quotes", |stop| recent.watch(hot, clock, stop)));
+    }
+    let results = Arc::clone(&context.results);
+    let validator = TableValidator {
+        sink: sink.clone(),
+        replica: Arc::clone(&replica),
+        others: context.others(),
+        results: Arc::clone(&results),
+        clock,
+    };
+    let grace = context.grace(settings.commit_every, Objective::ColdLag);
+    Ok(AssembledScope {
+        scope: scope_job(context.parts(settings.commit_every, Some(copier)), writer),
+        rows: Rows::Tables(replica),
+        validator: Some(Arc::new(validator)),
+        coverage: Some(CoveredScope {
+            sources: sources.clone(),
+            store: Arc::new(versions.clone()),
+            sink: sink.clone(),
+            refills,
+            grace,
+            results,
+        }),
+        jobs,
+    })
+}
+
+/// Keeps a resident scope's tables out of a bucket in another region.
+fn bucket_veto(context: &ScopeContext<'_>) -> impl Fn() -> Option<String> + Send + Sync + use<> {
+    let (session, id) = (Arc::clone(context.session), context.id.clone());
+    let bucket = context.settings.bucket.as_ref().map(|bucket| bucket.region.clone());
+    move || {
+        let bucket = bucket.as_ref()?;
+        let home = session.directive(&id)?.residency.filter(|home| home.as_str() != bucket)?;
+        Some(format!(
+            "{id} must stay in {home}, and cold.s3.region is {bucket}: use a bucket in {home}"
+        ))
+    }
+}
+
+/// Dates versions and quotes by the cluster's time, and never far ahead of the venues' time. A version dated in the
+/// future would push every later one there too, because their times only grow.
+struct TableClock {
+    host: Arc<dyn Clock>,
+    session: Arc<SessionState>,
+}
+
+impl Clock for TableClock {
+    fn wall(&self) -> WallTime {
+        let latest = self.session.venue_time().map(|at| WallTime(at.0 + CLOCK_QUARANTINE_MS));
+        self.session.cluster_time().min(latest.unwrap_or(WallTime(u64::MAX)))
+    }
+
+    fn boot(&self) -> BootTime {
+        self.host.boot()
+    }
+
+    fn raw(&self) -> Duration {
+        self.host.raw()
+    }
+}

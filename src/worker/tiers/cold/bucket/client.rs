@@ -1,0 +1,478 @@
+//! What is asked of the store.
+//!
+//! What always holds:
+//!  1. every question ends within a time that is named here, or when the worker stops;
+//!  2. a name that something has is written again only where that is asked for;
+//!  3. nothing else is asked before the store has shown that it refuses to.
+//!
+//! Questions run on a thread of their own: what is signed and encrypted for them holds up no lease.
+
+use super::{BucketSettings, Credentials};
+use crate::tiers::cold::storage::{ObjectInfo, PART_BYTES, Storage, found};
+use async_trait::async_trait;
+use cryptorun_core::types::time::WallTime;
+use cryptorun_platform::segments::Owner;
+use futures_util::TryStreamExt;
+use object_store::aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey, AwsCredential};
+use object_store::path::Path as Key;
+use object_store::{
+    BackoffConfig, Certificate, ClientOptions, CredentialProvider, Error, GetOptions, GetRange,
+    ObjectMeta, ObjectStore, ObjectStoreExt, PutMode, RetryConfig,
+};
+use std::fs::{self, File};
+use std::io::{self, Read};
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, mpsc};
+use std::time::Duration;
+use tokio::runtime::{Builder, Runtime};
+use tokio_util::sync::CancellationToken;
+use tracing::instrument::WithSubscriber;
+use tracing::subscriber::NoSubscriber;
+
+const CONNECT_WITHIN: Duration = Duration::from_secs(3);
+/// The slowest link that uploads still succeed on, about 0.5 Mbit/s. The client reports no upload progress.
+const MIN_UPLOAD_BYTES_PER_SECOND: u64 = 64 << 10;
+/// What is worth another try is tried again so long.
+const RETRY_WITHIN: Duration = Duration::from_secs(5);
+const RETRIES_MAX: usize = 3;
+/// A question with all its tries.
+const ANSWER_WITHIN: Duration = Duration::from_secs(20);
+/// A list comes by the thousand.
+const LIST_WITHIN: Duration = Duration::from_secs(120);
+/// The worker waits so long when it starts: other tiers do not need the store.
+const START_WITHIN: Duration = Duration::from_secs(3);
+
+/// Names the worker that writes in a folder; nobody else may.
+const OWNER: &str = "owner";
+/// Names that worker's region. A separate object, because older versions compare `owner` byte for byte.
+const OWNER_REGION: &str = "owner-region";
+
+pub struct Bucket {
+    store: AmazonS3,
+    address: String,
+    /// What the names of a scope's objects begin with.
+    root: String,
+    owner: String,
+    owner_region: String,
+    is_proven: AtomicBool,
+    /// None while it is dropped.
+    runtime: Option<Runtime>,
+    stop: CancellationToken,
+}
+
+impl Drop for Bucket {
+    fn drop(&mut self) {
+        // Whoever drops it may be a task, which must not wait.
+        if let Some(runtime) = self.runtime.take() {
+            runtime.shutdown_background();
+        }
+    }
+}
+
+impl Bucket {
+    pub fn open(settings: &BucketSettings, folder: &Path, owner: Owner) -> io::Result<Self> {
+        let address = settings.address(folder);
+        let bucket = Self {
+            store: client(settings)?,
+            root: address.splitn(4, '/').nth(3).unwrap_or_default().to_owned(),
+            address,
+            owner: format!("{:032x}\n", u128::from_be_bytes(owner.0)),
+            owner_region: format!("{}\n", settings.worker_region),
+            is_proven: AtomicBool::new(false),
+            runtime: Some(
+                Builder::new_multi_thread()
+                    .worker_threads(1)
+                    .thread_name("s3")
+                    .enable_all()
+                    .build()?,
+            ),
+            stop: CancellationToken::new(),
+        };
+        match bucket.prove(START_WITHIN) {
+            Err(error) if is_final(&error) => return Err(error),
+            Err(error) => {
+                tracing::error!(address = bucket.address, %error, "cannot reach the bucket yet");
+            }
+            Ok(()) => {}
+        }
+        Ok(bucket)
+    }
+
+    /// Whether the store keeps what is there when somebody else writes, and nobody else writes here.
+    fn prove(&self, within: Duration) -> io::Result<()> {
+        if self.is_proven.load(Ordering::Relaxed) {
+            return Ok(());
+        }
+        // The same bytes twice: nothing is lost where the second are taken.
+        for _ in 0..2 {
+            if self.put(self.owner.clone().into(), OWNER, PutMode::Create, within)? {
+                continue;
+            }
+            self.verify_claim(OWNER, &self.owner, within)?;
+            if !self.put(self.owner_region.clone().into(), OWNER_REGION, PutMode::Create, within)? {
+                self.verify_claim(OWNER_REGION, &self.owner_region, within)?;
+            }
+            self.is_proven.store(true, Ordering::Relaxed);
+            return Ok(());
+        }
+        let text = "the object store ignores `If-None-Match: *`, so two writers could overwrite each other's \
+         history; use a store that supports it";
+        Err(io::Error::new(io::ErrorKind::Unsupported, text))
+    }
+
+    fn verify_claim(&self, name: &str, expected: &str, within: Duration) -> io::Result<()> {
+        if self.get(name, None, within)? == expected.as_bytes() {
+            return Ok(());
+        }
+        let text = format!(
+            "another worker writes to {}: give each worker its own `prefix`, or delete the objects `{OWNER}` and \
+             `{OWNER_REGION}` there if that worker is gone for good",
+            self.address
+        );
+        Err(io::Error::new(io::ErrorKind::ResourceBusy, text))
+    }
+
+    /// What is asked for a name, once nothing speaks against this store.
+    fn object(&self, name: &str) -> io::Result<(AmazonS3, Key)> {
+        self.prove(ANSWER_WITHIN)?;
+        Ok((self.store.clone(), self.key(name)))
+    }
+
+    fn key(&self, name: &str) -> Key {
+        Key::from(format!("{}/{name}", self.root))
+    }
+
+    /// Waits for an answer, from wherever it is asked.
+    fn ask<T: Send + 'static>(
+        &self,
+        within: Duration,
+        question: impl Future<Output = object_store::Result<T>> + Send + 'static,
+    ) -> io::Result<T> {
+        let ((tell, told), stop) = (mpsc::channel(), self.stop.clone());
+        let bounded = async move {
+            let answer = async { tokio::time::timeout(within, question).await };
+            let _ = tell.send(stop.run_until_cancelled(answer).await);
+        };
+        // Each try would be a line; what comes of them is said by whoever asked.
+        let bounded = bounded.with_subscriber(NoSubscriber::default());
+        if let Some(runtime) = &self.runtime {
+            runtime.spawn(bounded);
+        }
+        match told.recv() {
+            Ok(Some(Ok(answer))) => Ok(answer?),
+            Ok(Some(Err(_))) => {
+                let text = format!("{} did not respond within {within:?}", self.address);
+                Err(io::Error::new(io::ErrorKind::TimedOut, text))
+            }
+            Ok(None) | Err(_) => Err(io::Error::other("the worker is stopping")),
+        }
+    }
+
+    /// False where something has that name and was to stay.
+    fn put(&self, bytes: Vec<u8>, name: &str, mode: PutMode, within: Duration) -> io::Result<bool> {
+        let (store, key) = (self.store.clone(), self.key(name));
+        self.ask(within + upload_time(bytes.len()), async move {
+            match store.put_opts(&key, bytes.into(), mode.into()).await {
+                Err(Error::AlreadyExists { .. }) => Ok(false),
+                put => put.map(|_| true),
+            }
+        })
+    }
+
+    fn get(&self, name: &str, range: Option<GetRange>, within: Duration) -> io::Result<Vec<u8>> {
+        let (store, key) = (self.store.clone(), self.key(name));
+        let how = GetOptions { range, ..GetOptions::default() };
+        let mut body =
+            self.ask(within, async move { store.get_opts(&key, how).await })?.into_stream();
+        // The deadline applies to each chunk, so that a slow link is not mistaken for a stalled one.
+        let mut bytes = Vec::new();
+        loop {
+            let next = async move { Ok((body.try_next().await?, body)) };
+            let (Some(chunk), rest) = self.ask(within, next)? else { return Ok(bytes) };
+            bytes.extend_from_slice(&chunk);
+            body = rest;
+        }
+    }
+
+    fn upload(&self, staged: &Path, name: &str, mode: PutMode) -> io::Result<bool> {
+        self.prove(ANSWER_WITHIN)?;
+        let is_done = if staged.metadata()?.len() <= PART_BYTES as u64 {
+            self.put(fs::read(staged)?, name, mode, ANSWER_WITHIN)?
+        } else if mode == PutMode::Create && self.len(name)?.is_some() {
+            false
+        } else {
+            // In parts there is no such condition. Files of that size are named by their hash, and nobody else
+            // writes here.
+            self.upload_parts(File::open(staged)?, name)?;
+            true
+        };
+        if is_done {
+            fs::remove_file(staged)?;
+        }
+        Ok(is_done)
+    }
+
+    fn upload_parts(&self, staged: File, name: &str) -> io::Result<()> {
+        let (store, key) = self.object(name)?;
+        let begun = async move { store.put_multipart(&key).await };
+        let mut upload = self.ask(ANSWER_WITHIN, begun)?;
+        let mut send = || loop {
+            let mut part = Vec::with_capacity(PART_BYTES);
+            (&staged).take(PART_BYTES as u64).read_to_end(&mut part)?;
+            if part.is_empty() {
+                return Ok(());
+            }
+            self.ask(ANSWER_WITHIN + upload_time(part.len()), upload.put_part(part.into()))?;
+        };
+        let sent: io::Result<()> = send();
+        let ended = self.ask(ANSWER_WITHIN, async move {
+            let ended = match sent.is_ok() {
+                true => upload.complete().await.map(drop),
+                false => Ok(()),
+            };
+            // Parts that belong to nothing are paid for.
+            if sent.is_err() || ended.is_err() {
+                let _ = upload.abort().await;
+            }
+            ended.map(|()| sent)
+        });
+        ended?
+    }
+}
+
+impl Storage for Bucket {
+    fn address(&self, name: &str) -> String {
+        format!("{}/{name}", self.address)
+    }
+
+    fn path(&self, _: &str) -> Option<PathBuf> {
+        None
+    }
+
+    fn len(&self, name: &str) -> io::Result<Option<u64>> {
+        let (store, key) = self.object(name)?;
+        let head = self.ask(ANSWER_WITHIN, async move { store.head(&key).await });
+        Ok(found(head)?.map(|object| object.size))
+    }
+
+    fn read(&self, name: &str, from: u64, max: usize) -> io::Result<Vec<u8>> {
+        self.prove(ANSWER_WITHIN)?;
+        let range = GetRange::Bounded(from..from.saturating_add(max as u64));
+        match self.get(name, Some(range), ANSWER_WITHIN) {
+            // A range that begins behind the end is refused.
+            Err(error) if error.kind() == io::ErrorKind::Other => match self.len(name)? {
+                Some(len) if len <= from => Ok(Vec::new()),
+                _ => Err(error),
+            },
+            read => read,
+        }
+    }
+
+    fn list(&self, folder: &str) -> io::Result<Vec<ObjectInfo>> {
+        let (store, key) = self.object(folder)?;
+        let list = async move { store.list(Some(&key)).try_collect::<Vec<ObjectMeta>>().await };
+        let listed = self.ask(LIST_WITHIN, list)?.into_iter().filter_map(|object| {
+            let name = object.location.as_ref().strip_prefix(&self.root)?.strip_prefix('/')?;
+            let at = u64::try_from(object.last_modified.timestamp_millis()).unwrap_or_default();
+            Some(ObjectInfo { name: name.to_owned(), bytes: object.size, at: WallTime(at) })
+        });
+        Ok(listed.collect())
+    }
+
+    fn create(&self, staged: &Path, name: &str) -> io::Result<bool> {
+        self.upload(staged, name, PutMode::Create)
+    }
+
+    fn replace(&self, staged: &Path, name: &str) -> io::Result<()> {
+        self.upload(staged, name, PutMode::Overwrite).map(drop)
+    }
+
+    fn remove(&self, name: &str) -> io::Result<()> {
+        let (store, key) = self.object(name)?;
+        found(self.ask(ANSWER_WITHIN, async move { store.delete(&key).await })).map(drop)
+    }
+
+    fn close(&self) {
+        self.stop.cancel();
+    }
+}
+
+/// Lists the top of the worker's prefix, which needs valid keys and writes nothing.
+pub async fn check(settings: &BucketSettings) -> io::Result<()> {
+    let (store, prefix) = (client(settings)?, Key::from(settings.prefix.as_str()));
+    tokio::time::timeout(START_WITHIN, store.list_with_delimiter(Some(&prefix))).await??;
+    Ok(())
+}
+
+fn upload_time(bytes: usize) -> Duration {
+    Duration::from_secs(bytes as u64 / MIN_UPLOAD_BYTES_PER_SECOND)
+}
+
+/// Whether it stays like that until somebody changes a setting, or the store.
+fn is_final(error: &io::Error) -> bool {
+    matches!(error.kind(), io::ErrorKind::Unsupported | io::ErrorKind::ResourceBusy)
+}
+
+fn client(settings: &BucketSettings) -> io::Result<AmazonS3> {
+    // Refused where somebody chose one before, which is as good.
+    let _ = rustls::crypto::ring::default_provider().install_default();
+    let endpoint = endpoint(settings, |name| std::env::var(name).ok());
+    let is_plain = endpoint.as_ref().is_some_and(|it| it.url.starts_with("http://"));
+    let mut options = ClientOptions::new()
+        .with_allow_http(is_plain)
+        .with_connect_timeout(CONNECT_WITHIN)
+        // `Bucket::ask` bounds each request according to its size.
+        .with_timeout_disabled();
+    if let Some(path) = &settings.ca {
+        let read = fs::read(path).map_err(|error| named(path, error))?;
+        for authority in Certificate::from_pem_bundle(&read)? {
+            options = options.with_root_certificate(authority);
+        }
+    }
+    let backoff = BackoffConfig { max_backoff: Duration::from_secs(1), ..BackoffConfig::default() };
+    // Keys first: without any, the library asks the cloud for this machine's.
+    let with_keys = match &settings.credentials {
+        Credentials::Instance => AmazonS3Builder::from_env(),
+        Credentials::Environment => {
+            let keys = keys_of(|name| std::env::var(name.to_uppercase()).ok()).ok_or_else(|| {
+                io::Error::other(
+                    "there are no keys: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or name a file that has \
+                     them as `cold.s3.credentials`",
+                )
+            })?;
+            let keys = object_store::StaticCredentialProvider::new(keys);
+            AmazonS3Builder::new().with_credentials(Arc::new(keys))
+        }
+        Credentials::File(path) => {
+            let file = KeyFile(path.clone());
+            file.read()?;
+            AmazonS3Builder::new().with_credentials(Arc::new(file))
+        }
+    };
+    let mut builder = with_keys
+        .with_bucket_name(&settings.bucket)
+        .with_region(&settings.region)
+        .with_client_options(options)
+        .with_retry(RetryConfig { backoff, max_retries: RETRIES_MAX, retry_timeout: RETRY_WITHIN })
+        // Not every store can delete many at once.
+        .with_disable_bulk_delete(true);
+    if let Some(key) = &settings.kms_key {
+        builder = builder.with_sse_kms_encryption(key);
+    }
+    builder = match endpoint {
+        // This key takes precedence over whatever `from_env` has read.
+        Some(Endpoint { url, has_bucket }) => builder
+            .with_config(AmazonS3ConfigKey::S3Endpoint, url)
+            .with_virtual_hosted_style_request(has_bucket),
+        // No certificate is for names with another dot.
+        None => builder.with_virtual_hosted_style_request(!settings.bucket.contains('.')),
+    };
+    Ok(builder.build()?)
+}
+
+/// A store other than Amazon's default for the region.
+#[derive(Debug, PartialEq, Eq)]
+struct Endpoint {
+    url: String,
+    /// The host name begins with the bucket, so paths must not.
+    has_bucket: bool,
+}
+
+/// Returns the configured endpoint. Only `credentials: instance` falls back to the environment's, as the AWS SDKs do.
+fn endpoint(
+    settings: &BucketSettings,
+    variable: impl Fn(&str) -> Option<String>,
+) -> Option<Endpoint> {
+    if let Some(url) = settings.endpoint.clone() {
+        return Some(Endpoint { url, has_bucket: false });
+    }
+    let names = ["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL", "AWS_ENDPOINT"];
+    let url = names.into_iter().filter_map(variable).find(|url| !url.is_empty());
+    let url = url.filter(|_| matches!(settings.credentials, Credentials::Instance))?;
+    Some(Endpoint { has_bucket: url.contains(&format!("://{}.", settings.bucket)), url })
+}
+
+/// A file with keys, whose content may change.
+#[derive(Debug)]
+struct KeyFile(PathBuf);
+
+impl KeyFile {
+    fn read(&self) -> io::Result<AwsCredential> {
+        let text = fs::read_to_string(&self.0).map_err(|error| named(&self.0, error))?;
+        let profile = text.lines().map(str::trim).skip_while(|line| *line != "[default]").skip(1);
+        let lines: Vec<(&str, &str)> = profile
+            .take_while(|line| !line.starts_with('['))
+            .filter_map(|line| line.split_once('='))
+            .map(|(name, value)| (name.trim(), value.trim()))
+            .collect();
+        let of = |asked: &str| {
+            let line = lines.iter().find(|(name, _)| *name == asked);
+            line.map(|(_, value)| (*value).to_owned())
+        };
+        keys_of(of).ok_or_else(|| {
+            let text = format!(
+                "{} has no aws_access_key_id and aws_secret_access_key below [default]",
+                self.0.display()
+            );
+            io::Error::new(io::ErrorKind::InvalidData, text)
+        })
+    }
+}
+
+#[async_trait]
+impl CredentialProvider for KeyFile {
+    type Credential = AwsCredential;
+
+    async fn get_credential(&self) -> object_store::Result<Arc<AwsCredential>> {
+        let read = self.read().map(Arc::new);
+        read.map_err(|source| Error::Generic { store: "S3", source: source.into() })
+    }
+}
+
+/// None where a name that is needed has no value.
+fn keys_of(value: impl Fn(&str) -> Option<String>) -> Option<AwsCredential> {
+    let value = |name: &str| value(name).filter(|value| !value.is_empty());
+    Some(AwsCredential {
+        key_id: value("aws_access_key_id")?,
+        secret_key: value("aws_secret_access_key")?,
+        token: value("aws_session_token"),
+    })
+}
+
+fn named(path: &Path, error: io::Error) -> io::Error {
+    io::Error::new(error.kind(), format!("{}: {error}", path.display()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_endpoint_from_the_environment_gets_the_bucket_in_its_paths() {
+        let instance = BucketSettings {
+            bucket: "history".to_owned(),
+            prefix: "east".to_owned(),
+            region: "us-east-1".to_owned(),
+            endpoint: None,
+            ca: None,
+            credentials: Credentials::Instance,
+            kms_key: None,
+            worker_region: "us-east-1".into(),
+        };
+        let with = |settings: &BucketSettings, url: &str| {
+            endpoint(settings, |name| (name == "AWS_ENDPOINT_URL").then(|| url.to_owned()))
+        };
+        let at = |url: &str, has_bucket| Some(Endpoint { url: url.to_owned(), has_bucket });
+        assert_eq!(with(&instance, "https://s3.example"), at("https://s3.example", false));
+        assert_eq!(
+            with(&instance, "https://history.s3.example"),
+            at("https://history.s3.example", true)
+        );
+        let configured =
+            BucketSettings { endpoint: Some("https://own.example".to_owned()), ..instance.clone() };
+        assert_eq!(with(&configured, "https://s3.example"), at("https://own.example", false));
+        let with_keys = BucketSettings { credentials: Credentials::Environment, ..instance };
+        assert_eq!(with(&with_keys, "https://s3.example"), None);
+    }
+}

@@ -1,0 +1,204 @@
+//! Tests against a fake store and against `moto_server`, which must be on the PATH.
+
+mod fake_store;
+
+use super::{BucketSettings, Credentials};
+use crate::tiers::cold::folder::Folder;
+use crate::tiers::cold::storage::PART_BYTES;
+use cryptorun_archive::version::DataFile;
+use cryptorun_core::types::position::Hash;
+use cryptorun_platform::segments::Owner;
+use fake_store::{Behaviour, FakeStore};
+use std::io::{self, BufRead, BufReader, Write};
+use std::net::{TcpListener, TcpStream};
+use std::path::Path;
+use std::process::{Child, Command, Stdio};
+use std::thread;
+use std::time::Duration;
+use tempfile::TempDir;
+
+const BUCKET: &str = "history";
+const OWN: Owner = Owner([7; 16]);
+
+pub struct Server {
+    child: Child,
+    port: u16,
+}
+
+impl Drop for Server {
+    fn drop(&mut self) {
+        drop((self.child.kill(), self.child.wait()));
+    }
+}
+
+/// Starts a server with an empty bucket.
+fn serve() -> Server {
+    let port = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
+    let mut command = Command::new("moto_server");
+    command.args(["--host", "127.0.0.1", "--port", &port.to_string()]);
+    let child = command
+        .stdout(Stdio::null())
+        .stderr(Stdio::null())
+        .spawn()
+        .expect("moto_server is on the PATH");
+    let mut server = Server { child, port };
+    let mut stream = loop {
+        match TcpStream::connect(("127.0.0.1", port)) {
+            Ok(stream) => break stream,
+            Err(_) => assert!(server.child.try_wait().unwrap().is_none(), "it ended"),
+        }
+        thread::sleep(Duration::from_millis(20));
+    };
+    write!(stream, "PUT /{BUCKET} HTTP/1.1\r\nhost: 127.0.0.1\r\ncontent-length: 0\r\n\r\n")
+        .unwrap();
+    let mut said = String::new();
+    BufReader::new(stream).read_line(&mut said).unwrap();
+    assert!(said.contains(" 200 "), "{said}");
+    server
+}
+
+/// Keys that are no secret, and a store on this host: nothing else is ever asked.
+fn settings(dir: &Path, port: u16) -> BucketSettings {
+    let keys = dir.join("keys");
+    let text = "[other]\naws_access_key_id = x\n[default]\naws_access_key_id = trial\n\
+                aws_secret_access_key = trial\n";
+    std::fs::write(&keys, text).unwrap();
+    BucketSettings {
+        bucket: BUCKET.to_owned(),
+        prefix: "trial/east".to_owned(),
+        region: "us-east-1".to_owned(),
+        endpoint: Some(format!("http://127.0.0.1:{port}")),
+        ca: None,
+        credentials: Credentials::File(keys),
+        kms_key: None,
+        worker_region: "us-east-1".into(),
+    }
+}
+
+fn open(dir: &TempDir, port: u16, owner: Owner) -> io::Result<Folder> {
+    let storage = settings(dir.path(), port).open(Path::new("cold-global"), owner)?;
+    Folder::over(dir.path(), storage)
+}
+
+/// An empty folder in a bucket, for tests that hold wherever tables lie.
+pub fn with_folder(test: impl Fn(&Folder)) {
+    let server = serve();
+    let dir = tempfile::tempdir().unwrap();
+    test(&open(&dir, server.port, OWN).unwrap());
+}
+
+#[test]
+#[ignore = "needs moto_server on the PATH"]
+fn files_of_many_parts_come_and_go_whole_and_nobody_else_writes_beside_them() {
+    let server = serve();
+    let dir = tempfile::tempdir().unwrap();
+    let folder = open(&dir, server.port, OWN).unwrap();
+    assert_eq!(folder.table("trades"), "s3://history/trial/east/cold-global/trades");
+    // Two parts and a bit, and two parts to the byte.
+    for len in [(16 << 20) + 5, 16 << 20] {
+        let bytes: Vec<u8> = (0..len).map(|at: u32| (at / 3) as u8).collect();
+        let file = DataFile {
+            date: "2026-01-10".to_owned(),
+            hash: Hash::of(&bytes),
+            bytes: bytes.len() as u64,
+            rows: 1,
+            first_us: 1,
+            last_us: 2,
+            ..DataFile::default()
+        };
+        folder.put("trades", &file, &bytes).unwrap();
+        assert!(
+            folder.has("trades", &file).unwrap() && folder.verify_file("trades", &file).unwrap()
+        );
+        folder.put("trades", &file, &bytes).unwrap();
+        let end = folder.read("trades", &file.path(), file.bytes - 2, 9).unwrap();
+        assert_eq!(end, bytes[bytes.len() - 2..]);
+        assert_eq!(folder.read("trades", &file.path(), file.bytes, 9).unwrap(), b"");
+    }
+    drop(folder);
+    open(&dir, server.port, OWN).unwrap();
+    let other = open(&dir, server.port, Owner([8; 16])).err().unwrap().to_string();
+    assert!(other.contains("another worker"), "{other}");
+}
+
+#[test]
+fn a_store_that_overwrites_what_is_there_is_refused_by_its_cause() {
+    let dir = tempfile::tempdir().unwrap();
+    let refused =
+        open(&dir, FakeStore::start(Behaviour::Overwrites).port, OWN).err().unwrap().to_string();
+    assert!(refused.contains("If-None-Match"), "{refused}");
+}
+
+#[test]
+fn no_answer_is_no_word_that_a_file_is_gone_and_holds_up_no_end() {
+    let dir = tempfile::tempdir().unwrap();
+    // Connections wait there for ever.
+    let silent = TcpListener::bind("127.0.0.1:0").unwrap();
+    let folder = open(&dir, silent.local_addr().unwrap().port(), OWN).unwrap();
+    let (date, hash) = ("2026-01-10".to_owned(), Hash::of(b"x"));
+    let file =
+        DataFile { date, hash, bytes: 1, rows: 1, first_us: 1, last_us: 2, ..DataFile::default() };
+    thread::scope(|scope| {
+        let asked = scope.spawn(|| folder.has("trades", &file));
+        folder.close();
+        assert!(asked.join().unwrap().is_err());
+    });
+    assert!(folder.missing("trades", vec![file]).is_err());
+}
+
+#[test]
+fn keys_that_are_not_there_are_named_at_the_start() {
+    let dir = tempfile::tempdir().unwrap();
+    let settings = settings(dir.path(), 9);
+    std::fs::write(dir.path().join("keys"), "[default]\naws_access_key_id = half\n").unwrap();
+    let said = settings.open(Path::new("cold-global"), OWN).err().unwrap().to_string();
+    assert!(said.contains("keys has no aws_access_key_id"), "{said}");
+}
+
+#[test]
+fn a_worker_with_the_same_name_in_another_region_is_refused() {
+    let (dir, store) = (tempfile::tempdir().unwrap(), FakeStore::start(Behaviour::Correct));
+    // The claim of a version that did not record the region.
+    let (owner, claim) =
+        ("/history/trial/east/cold-global/owner", format!("{}\n", "07".repeat(16)));
+    store.objects.lock().unwrap().entry(owner.to_owned()).or_default().body = claim.clone().into();
+    open(&dir, store.port, OWN).unwrap();
+
+    let namesake =
+        BucketSettings { worker_region: "us-west-2".into(), ..settings(dir.path(), store.port) };
+    let error = namesake.open(Path::new("cold-global"), OWN).err().unwrap().to_string();
+    assert!(error.contains("another worker"), "{error}");
+    open(&dir, store.port, OWN).unwrap();
+    assert_eq!(
+        store.objects.lock().unwrap()[owner].body,
+        claim.as_bytes(),
+        "a rollback still opens it"
+    );
+}
+
+#[test]
+fn objects_are_encrypted_with_the_configured_kms_key() {
+    let (dir, store) = (tempfile::tempdir().unwrap(), FakeStore::start(Behaviour::Correct));
+    let kms_key = Some("alias/history".to_owned());
+    let settings = BucketSettings { kms_key, ..settings(dir.path(), store.port) };
+    let staged = dir.path().join("staged");
+    std::fs::write(&staged, "rows").unwrap();
+    assert!(settings.open(Path::new("cold-global"), OWN).unwrap().create(&staged, "file").unwrap());
+    let headers = &store.objects.lock().unwrap()["/history/trial/east/cold-global/file"].headers;
+    assert_eq!(headers["x-amz-server-side-encryption"], "aws:kms");
+    assert_eq!(headers["x-amz-server-side-encryption-aws-kms-key-id"], "alias/history");
+}
+
+#[test]
+fn transfers_on_a_slow_link_outlast_the_request_timeout() {
+    let (dir, store) = (tempfile::tempdir().unwrap(), FakeStore::start(Behaviour::Slow));
+    let storage = settings(dir.path(), store.port).open(Path::new("cold-global"), OWN).unwrap();
+    let (bytes, staged) = (vec![7; PART_BYTES], dir.path().join("staged"));
+    std::fs::write(&staged, &bytes).unwrap();
+    let existing = "/history/trial/east/cold-global/old".to_owned();
+    store.objects.lock().unwrap().entry(existing).or_default().body = bytes.clone();
+    thread::scope(|scope| {
+        scope.spawn(|| assert!(storage.create(&staged, "new").unwrap()));
+        assert!(storage.read("old", 0, PART_BYTES).unwrap() == bytes);
+    });
+}

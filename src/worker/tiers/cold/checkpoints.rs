@@ -1,0 +1,151 @@
+//! Checkpoints of this region's tables: readers begin at the last one instead of at the first version.
+//!
+//! Made of what the chain says here and never copied, so a damaged one is nobody else's. The file comes first
+//! and `_last_checkpoint`, which names it, last. Some older ones stay for readers who go back.
+//!
+//! Blocking, as `folder.rs`.
+
+use crate::tiers::cold::folder::{Folder, entry_name, log_name, numbered};
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+
+/// Versions between two checkpoints: a reader opens at most so many entries.
+pub const EVERY: u64 = 32;
+/// Between two of those that stay: one a day or so.
+pub const KEPT_EVERY: u64 = 16 * EVERY;
+
+const POINTER: &str = "_last_checkpoint";
+const ENDING: &str = ".checkpoint.parquet";
+
+/// The version of the last checkpoint that a table with `count` versions should have.
+pub fn last(count: u64) -> Option<u64> {
+    let last = count.checked_sub(1)?;
+    Some(last - last % EVERY).filter(|last| *last > 0)
+}
+
+/// Those that should be there, where the table's log begins at `first`.
+pub fn wanted(first: u64, count: u64) -> BTreeSet<u64> {
+    let kept = first.next_multiple_of(KEPT_EVERY)..count;
+    let kept = kept.step_by(usize::try_from(KEPT_EVERY).unwrap_or(usize::MAX));
+    kept.filter(|number| *number > 0).chain(last(count)).collect()
+}
+
+/// The files in a table's log that readers interpret.
+#[derive(Clone, Debug, Default)]
+pub struct LogListing {
+    table: String,
+    /// The lengths of the entries, by version.
+    pub entries: BTreeMap<u64, u64>,
+    pub checkpoints: BTreeSet<u64>,
+    has_pointer: bool,
+    /// Entries and checkpoints under names that cryptorun never writes.
+    foreign: Vec<String>,
+}
+
+impl LogListing {
+    /// Returns the names that do not belong in the log of a table with `count` versions.
+    pub fn strays(&self, count: u64) -> impl Iterator<Item = String> {
+        let entries =
+            self.entries.range(count..).map(|(number, _)| entry_name(&self.table, *number));
+        let checkpoints =
+            self.checkpoints.range(count..).map(|it| checkpoint_name(&self.table, *it));
+        let pointer =
+            (self.has_pointer && last(count).is_none()).then(|| pointer_name(&self.table));
+        pointer.into_iter().chain(checkpoints).chain(entries).chain(self.foreign.iter().cloned())
+    }
+}
+
+impl Folder {
+    pub fn list_log(&self, table: &str) -> io::Result<LogListing> {
+        let mut log = LogListing { table: table.to_owned(), ..LogListing::default() };
+        for found in self.storage.list(&log_name(table))? {
+            let file = found.name.rsplit('/').next().unwrap_or_default();
+            let is_read = file.starts_with(|it: char| it.is_ascii_digit())
+                && (file.ends_with(".json") || file.contains(".checkpoint."));
+            match (numbered(file, ".json"), numbered(file, ENDING)) {
+                (Some(number), _) if found.name == entry_name(table, number) => {
+                    log.entries.insert(number, found.bytes);
+                }
+                (_, Some(number))
+                    if last(number.saturating_add(1)) == Some(number)
+                        && found.name == checkpoint_name(table, number) =>
+                {
+                    log.checkpoints.insert(number);
+                }
+                _ if is_read => log.foreign.push(found.name),
+                _ => log.has_pointer |= file == POINTER,
+            }
+        }
+        Ok(log)
+    }
+
+    pub fn checkpoint(&self, table: &str, number: u64) -> io::Result<Option<Vec<u8>>> {
+        self.find(&checkpoint_name(table, number))
+    }
+
+    pub fn pointer(&self, table: &str) -> io::Result<Option<Vec<u8>>> {
+        self.find(&pointer_name(table))
+    }
+
+    /// Whether readers find the checkpoint of a version, and it is what was written.
+    #[cfg(test)]
+    pub fn has_checkpoint(&self, table: &str, number: u64) -> bool {
+        let named = self
+            .pointer(table)
+            .unwrap()
+            .and_then(|it| cryptorun_archive::checkpoint::parse_pointer(&it));
+        let found = self.checkpoint(table, number).unwrap();
+        named.is_some()
+            && named == found.map(|it| (number, cryptorun_core::types::position::Hash::of(&it)))
+    }
+
+    /// Writes the checkpoint of a version.
+    pub fn put_checkpoint(&self, table: &str, number: u64, bytes: &[u8]) -> io::Result<()> {
+        let name = checkpoint_name(table, number);
+        let staged = self.stage.join(format!("{table}.{number}{ENDING}"));
+        self.write_staged(&staged, bytes)?;
+        self.storage.replace(&staged, &name)
+    }
+
+    /// Says that this is the last one, and lets go of the one before the one before it.
+    pub fn point_to(&self, table: &str, number: u64, pointer: &[u8]) -> io::Result<()> {
+        let staged = self.stage.join(format!("{table}{POINTER}"));
+        self.write_staged(&staged, pointer)?;
+        self.storage.replace(&staged, &pointer_name(table))?;
+        match number.checked_sub(2 * EVERY).filter(|old| !old.is_multiple_of(KEPT_EVERY)) {
+            Some(old) => self.storage.remove(&checkpoint_name(table, old)),
+            None => Ok(()),
+        }
+    }
+
+    /// Takes a checkpoint away whose version is to go.
+    pub(super) fn drop_checkpoint(&self, table: &str, number: u64) -> io::Result<()> {
+        let name = checkpoint_name(table, number);
+        if self.storage.len(&name)?.is_none() {
+            return Ok(());
+        }
+        self.storage.remove(&pointer_name(table))?;
+        self.storage.remove(&name)
+    }
+
+    /// Removes what a table's log has of versions before `first`. Its checkpoint is there.
+    pub fn cut_log(&self, table: &str, first: u64) -> io::Result<usize> {
+        let mut removed = 0;
+        for found in self.storage.list(&log_name(table))? {
+            let number = numbered(&found.name, ".json").or_else(|| numbered(&found.name, ENDING));
+            if number.is_some_and(|number| number < first) {
+                self.storage.remove(&found.name)?;
+                removed += 1;
+            }
+        }
+        Ok(removed)
+    }
+}
+
+pub(super) fn checkpoint_name(table: &str, number: u64) -> String {
+    format!("{}/{number:020}{ENDING}", log_name(table))
+}
+
+pub(super) fn pointer_name(table: &str) -> String {
+    format!("{}/{POINTER}", log_name(table))
+}

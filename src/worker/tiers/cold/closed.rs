@@ -1,0 +1,266 @@
+//! Closed candles of the warm scope beside it, for the table `candles`.
+//!
+//! They come as that scope's records brought them, once no promotion takes the records back. The table says
+//! which ones it has, by number and token: after a cut a number may come again, but never under its old token.
+
+use crate::ingest::ids::IdSet;
+use crate::ingest::model::{Source, Symbol};
+use crate::storage::fenced_log::fence::Sink;
+use crate::storage::fenced_log::proofs::Proofs;
+use crate::storage::fenced_log::record::decode_header;
+use crate::storage::fenced_log::store::{Store as _, StoreError};
+use crate::tiers::cold::{in_tables, settled};
+use crate::tiers::warm::batch::Batch;
+use crate::tiers::warm::candle::{Candle, CandleSettings, CandleState};
+use crate::tiers::warm::candles::Candles;
+use crate::tiers::warm::store::CandleStore;
+use cryptorun_archive::candles;
+use cryptorun_client::session::state::{ClockState, SessionState};
+use cryptorun_core::model::scope::{ScopeId, Tier};
+use cryptorun_core::types::time::WallTime;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Read at once; what is more comes with the next version.
+const RECORDS_BYTES: usize = 8 << 20;
+
+/// Numbers of records by their token.
+pub type Records = BTreeMap<String, IdSet>;
+
+/// What closed since the last version, or changed after that.
+pub struct Closed {
+    pub rows: Vec<candles::TableCandle>,
+    /// The records that said so.
+    pub records: Records,
+    pub reach: ChainEnd,
+}
+
+/// How far records bring their chain.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ChainEnd {
+    /// Whether nothing is missing between them and those that the table has.
+    pub follows: bool,
+    pub proofs: Proofs,
+}
+
+impl ChainEnd {
+    /// Returns the minute, since 1970, before which a pair's minutes have closed and no further one can appear.
+    pub fn settled_to(&self, pair: &str) -> u64 {
+        let source = pair.split_once(':').and_then(|(venue, symbol)| {
+            Some(Source { venue: venue.parse().ok()?, symbol: Symbol::exact(symbol).ok()? })
+        });
+        let proof = source.and_then(|source| self.proofs.get(&source)).unwrap_or_default();
+        closed_to(proof.watermark).min(proof.proven_to.0 / 60_000)
+    }
+}
+
+pub struct ClosedCandles {
+    sink: Sink,
+    candles: Candles,
+    session: Arc<SessionState>,
+    sources: BTreeSet<Source>,
+    /// In the table, or about to be.
+    known: Records,
+    /// Read since the last version.
+    read: Records,
+    /// Whether all records behind those that are known were there.
+    follows: bool,
+}
+
+impl ClosedCandles {
+    pub fn new(
+        sink: Sink,
+        candles: Candles,
+        session: Arc<SessionState>,
+        sources: BTreeSet<Source>,
+    ) -> Self {
+        let (known, read) = Default::default();
+        Self { sink, candles, session, sources, known, read, follows: true }
+    }
+
+    /// Goes on behind the records that the table has.
+    pub fn begin(&mut self, known: Records) {
+        (self.known, self.follows) = (known, true);
+        self.read.clear();
+    }
+
+    /// None where nothing closed or changed.
+    pub async fn take(&mut self) -> Result<Option<Closed>, StoreError> {
+        let (known, upto) = (self.known.clone(), settled(&self.sink, &self.session));
+        let read = move |store: &mut CandleStore| {
+            let after = last_known(store, &known)?;
+            // The table would sum the minutes around a quarantined one as if that had no trade.
+            let upto = if store.quarantined(1)?.is_empty() { upto } else { after };
+            let batches = batches(store, after, upto)?;
+            let last =
+                batches.last().map(|it| Proofs::stored(&*store, it.header.seq())).transpose()?;
+            Ok((after, batches, last))
+        };
+        let (after, batches, proofs) = self.candles.ask(read).await?;
+        let (Some(first), Some(proofs)) = (batches.first(), proofs) else { return Ok(None) };
+        self.follows &= first.header.seq() == after + 1;
+        let keeps_all = self.keeps_every_symbol();
+        let mut closed: BTreeMap<(Source, u64), Candle> = BTreeMap::new();
+        for Batch { header, rows, .. } in batches {
+            for records in [&mut self.known, &mut self.read] {
+                records.entry(header.token.to_string()).or_default().insert(header.seq());
+            }
+            let rows = rows
+                .into_iter()
+                .filter(|row| row.clock != ClockState::Quarantined)
+                .filter(|row| row.state != CandleState::Open)
+                .filter(|row| keeps_all || self.sources.contains(&row.source));
+            closed.extend(rows.map(|row| ((row.source.clone(), row.open_us), row)));
+        }
+        let rows: Vec<_> = closed.values().map(row).collect();
+        Ok((!rows.is_empty()).then(|| {
+            let records = std::mem::take(&mut self.read);
+            let reach = ChainEnd { follows: std::mem::replace(&mut self.follows, true), proofs };
+            Closed { rows, records, reach }
+        }))
+    }
+
+    /// Records are read once, so a symbol that this worker's cold scope omits would be missing for good. It is
+    /// left out only where keeping it could take it out of its region.
+    fn keeps_every_symbol(&self) -> bool {
+        let warm = self.sink.scope();
+        let cold = ScopeId::new(Tier::Cold, warm.group.as_str());
+        let directives = self.session.directive(warm).zip(self.session.directive(&cold));
+        directives.is_some_and(|(warm, cold)| {
+            warm.residency.is_none() || warm.residency == cold.residency
+        })
+    }
+}
+
+/// The minutes that closed before a watermark.
+pub(crate) fn closed_to(watermark: WallTime) -> u64 {
+    let CandleSettings { interval, lateness, .. } = CandleSettings::default();
+    let closed = Duration::from_millis(watermark.0).saturating_sub(lateness);
+    closed.as_secs() / interval.as_secs()
+}
+
+/// The last record of the chain that is known; earlier than the last number where some were cut off.
+fn last_known(store: &CandleStore, known: &Records) -> Result<u64, StoreError> {
+    let last = known.values().filter_map(IdSet::last).max().unwrap_or(0);
+    let mut seq = last.min(store.position().seq);
+    while let Some(record) = store.records(seq.saturating_sub(1), seq, 1)?.pop() {
+        let header = decode_header(&record).map_err(|error| store.damaged(error))?;
+        let token = header.token.to_string();
+        if known.get(&token).is_some_and(|records| records.contains(seq)) {
+            break;
+        }
+        seq -= 1;
+    }
+    Ok(seq)
+}
+
+/// Returns the first of the warm scope's records that are not among the `known`, and whether those are all.
+pub(crate) fn unrecorded(
+    store: &CandleStore,
+    known: &Records,
+) -> Result<(Vec<Batch>, bool), StoreError> {
+    let (after, end) = (last_known(store, known)?, store.position().seq);
+    let batches = batches(store, after, end)?;
+    let is_all = after + batches.len() as u64 == end;
+    Ok((batches, is_all))
+}
+
+fn batches(store: &CandleStore, after: u64, upto: u64) -> Result<Vec<Batch>, StoreError> {
+    let records = store.records(after, upto, RECORDS_BYTES)?;
+    records
+        .iter()
+        .map(|record| Batch::decode(record).map_err(|error| store.damaged(error)))
+        .collect()
+}
+
+pub(crate) fn row(candle: &Candle) -> candles::TableCandle {
+    let Candle { price_scale, qty_scale, .. } = *candle;
+    let price = |mantissa: i64| in_tables(mantissa.into(), price_scale);
+    candles::TableCandle {
+        venue: candle.source.venue.as_str().into(),
+        symbol: candle.source.symbol.clone(),
+        open_us: candle.open_us,
+        open: price(candle.open),
+        high: price(candle.high),
+        low: price(candle.low),
+        close: price(candle.close),
+        volume: in_tables(candle.volume, qty_scale),
+        quote_volume: in_tables(candle.quote_volume, price_scale.saturating_add(qty_scale)),
+        trades: candle.trades,
+        complete: candle.complete,
+        revision: candle.revision,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::replication::access::tests::session;
+    use crate::storage::fenced_log::fence::tests::{Host, Kept, begin, epoch_of, token};
+    use crate::storage::fenced_log::record::Kind;
+    use crate::tiers::warm::batch::tests::{batch, row};
+    use cryptorun_core::types::position::Position;
+
+    /// A record with one minute, and the next one open.
+    async fn write(sink: &Sink, epoch: u64, minute: u64, revision: u32) -> Position {
+        let state = if revision == 0 { CandleState::Closed } else { CandleState::Revised };
+        let closed = Candle { state, revision, ..row("BTC/USD", minute, 7) };
+        let rows = vec![closed, row("BTC/USD", minute + 1, 9), row("XRP/USD", minute, 1)];
+        let make = move |prev| batch(token(epoch), prev, Kind::Data, rows);
+        sink.write(token(epoch), make, Arc::new(|| true)).await.unwrap();
+        sink.view().end
+    }
+
+    #[test]
+    fn no_scale_that_a_record_may_have_is_too_much() {
+        let scaled = |price_scale, qty_scale| {
+            let candle = Candle { price_scale, qty_scale, ..row("BTC/USD", 1, 7) };
+            super::row(&candle)
+        };
+        assert_eq!(scaled(1, 8).close, 7 * 10_i128.pow(17));
+        assert_eq!(scaled(18, 18).quote_volume, 0, "cut");
+        assert_eq!(scaled(u8::MAX, u8::MAX).close, 0);
+    }
+
+    fn of(minute: u64, revision: u32) -> (u64, u32) {
+        (minute * 60_000_000, revision)
+    }
+
+    #[tokio::test]
+    async fn each_closed_minute_comes_once_and_again_when_it_changed() {
+        let Kept { sink, candles } = Host::new("us-east-1").open().unwrap();
+        let sources = [row("BTC/USD", 0, 0).source].into();
+        let mut closed = ClosedCandles::new(sink.clone(), candles, session(), sources);
+        let mut known = Records::new();
+        let mut take = async |closed: &mut ClosedCandles| {
+            let Some(found) = closed.take().await.unwrap() else { return Vec::new() };
+            let Closed { rows, records, .. } = found;
+            for (token, more) in records {
+                let of = known.entry(token).or_default();
+                more.ranges().for_each(|range| of.insert_range(range));
+            }
+            // As another writer would.
+            closed.begin(known.clone());
+            rows.iter().map(|row| (row.open_us, row.revision)).collect()
+        };
+        begin(&sink, 1, "us-east-1").await;
+        let first = write(&sink, 1, 1, 0).await;
+        assert_eq!(take(&mut closed).await, [], "a promotion may still take it back");
+        sink.is_elsewhere(first);
+        assert_eq!(take(&mut closed).await, [of(1, 0)]);
+        assert_eq!(take(&mut closed).await, []);
+        write(&sink, 1, 2, 0).await;
+        sink.is_elsewhere(write(&sink, 1, 1, 1).await);
+        assert_eq!(take(&mut closed).await, [of(1, 1), of(2, 0)]);
+
+        // Both are cut off all the same, and come again under the next token.
+        sink.seal(token(2)).await.unwrap();
+        sink.acknowledge(vec![epoch_of(2, "us-east-1", first)]).await.unwrap();
+        let make = |prev| batch(token(2), prev, Kind::EpochStart, Vec::new());
+        sink.write(token(2), make, Arc::new(|| true)).await.unwrap();
+        let last = write(&sink, 2, 2, 0).await;
+        sink.is_elsewhere(last);
+        assert_eq!(take(&mut closed).await, [of(2, 0)]);
+    }
+}

@@ -1,0 +1,446 @@
+//! Brings files from other regions: before the records that name them, and whenever some are missing here.
+//!
+//! A file goes on where it stopped, across restarts and from any region, because its name is its hash. All that
+//! is missing comes in one stream from the nearest region, and what that one lacks from the next.
+
+use crate::replication::follower::Blobs;
+use crate::replication::peers::Regions;
+use crate::replication::protocol;
+use crate::tiers::cold::claims::Claims;
+use crate::tiers::cold::folder::Folder;
+use crate::tiers::cold::import::Imports;
+use crate::tiers::cold::incoming::Incoming;
+use crate::tiers::cold::lost::PendingLosses;
+use crate::tiers::cold::progress::{CopyGuard, CopyProgress};
+use crate::tiers::cold::throttle::Throttle;
+use crate::tiers::cold::transfer::{
+    ASKED_TOGETHER, FILES, FilesRequest, PART_BYTES, Part, READ_BYTES, WantedFile,
+};
+use crate::tiers::cold::versions::{Versions, entries, is_table};
+use async_trait::async_trait;
+use bytes::Bytes;
+use cryptorun_archive::trades::{self, Trade};
+use cryptorun_archive::version::DataFile;
+use cryptorun_core::model::scope::ScopeId;
+use cryptorun_core::types::position::Hash;
+use cryptorun_core::types::region::RegionName;
+use cryptorun_platform::net::{CallError, Duplex};
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::mpsc;
+
+/// Between two parts of a file, across an ocean and beside everything else.
+const PART_WITHIN: Duration = Duration::from_secs(10);
+
+/// Bytes of small files that the disk is waited for once.
+const WRITTEN_TOGETHER: usize = 8 << 20;
+
+/// A file that is not here.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct MissingFile {
+    pub table: String,
+    pub file: DataFile,
+    /// What each region said that was asked for it.
+    pub said: Vec<String>,
+}
+
+impl MissingFile {
+    pub fn new(table: &str, file: DataFile) -> Self {
+        Self { table: table.to_owned(), file, said: Vec::new() }
+    }
+
+    pub fn why(&self) -> String {
+        let said = match self.said.is_empty() {
+            true => "no other region is reachable".to_owned(),
+            false => self.said.join("; "),
+        };
+        format!("cannot fetch {} ({said})", self.file.path())
+    }
+}
+
+/// Files that nobody gave, one at least.
+#[derive(Debug, thiserror::Error)]
+#[error("{}", .0.first().map(MissingFile::why).unwrap_or_default())]
+pub struct CopyError(pub Vec<MissingFile>);
+
+/// Why a file did not come.
+enum Failed {
+    /// The next one may.
+    This(String),
+    /// Nothing more comes from there.
+    All(String),
+}
+
+/// What is there of a file by now: whoever writes it is asked once for all of that.
+struct Came {
+    parts: Vec<Bytes>,
+    then: Then,
+}
+
+#[derive(PartialEq)]
+enum Then {
+    More,
+    Over,
+    /// Something else than bytes.
+    Said(Option<Part>),
+}
+
+impl Came {
+    /// Waits for the next part, and takes those that came meanwhile.
+    async fn next(rx: &mut mpsc::Receiver<Bytes>) -> Result<Self, Failed> {
+        let next = tokio::time::timeout(PART_WITHIN, rx.recv()).await;
+        let next = next.map_err(|_| Failed::All("the transfer timed out".to_owned()))?;
+        let mut next = next.ok_or_else(|| Failed::All("the transfer ended early".to_owned()))?;
+        let (mut parts, mut size) = (Vec::new(), 0);
+        let then = loop {
+            match Part::decode(&next) {
+                Some(Part::More(bytes)) => {
+                    size += bytes.len();
+                    parts.push(bytes);
+                }
+                Some(Part::Last(bytes)) => {
+                    parts.push(bytes);
+                    break Then::Over;
+                }
+                said => break Then::Said(said),
+            }
+            match (size < WRITTEN_TOGETHER).then(|| rx.try_recv().ok()).flatten() {
+                Some(more) => next = more,
+                None => break Then::More,
+            }
+        };
+        Ok(Self { parts, then })
+    }
+}
+
+pub struct Copier {
+    pub scope: ScopeId,
+    pub folder: Arc<Folder>,
+    /// Whose threads disks are waited for on.
+    pub versions: Versions,
+    pub regions: Arc<Regions>,
+    pub given_up: PendingLosses,
+    pub progress: CopyProgress,
+    pub imports: Imports,
+    claims: Claims,
+    throttle: Throttle,
+    /// Returns why the tables may not lie where they do.
+    veto: Box<dyn Fn() -> Option<String> + Send + Sync>,
+}
+
+#[async_trait]
+impl Blobs for Copier {
+    async fn copy(&self, records: &[Bytes], from: &RegionName) -> Result<(), String> {
+        let mut files = Vec::new();
+        for record in records {
+            let (_, entries) = entries(record).map_err(|error| error.to_string())?;
+            for entry in entries {
+                let of_entry = entry.version.files.into_iter();
+                files.extend(of_entry.map(|file| MissingFile::new(&entry.table, file)));
+            }
+        }
+        self.fetch_missing(files, Some(from)).await.map_err(|error| error.to_string())
+    }
+}
+
+impl Copier {
+    pub fn new(
+        scope: ScopeId,
+        folder: Arc<Folder>,
+        versions: Versions,
+        regions: Arc<Regions>,
+    ) -> Self {
+        let (given_up, progress, imports, claims, throttle) = Default::default();
+        Self {
+            scope,
+            folder,
+            versions,
+            regions,
+            given_up,
+            progress,
+            imports,
+            claims,
+            throttle,
+            veto: Box::new(|| None),
+        }
+    }
+
+    /// Leaves the tables untouched while `veto` returns a reason.
+    pub fn unless(self, veto: impl Fn() -> Option<String> + Send + Sync + 'static) -> Self {
+        Self { veto: Box::new(veto), ..self }
+    }
+
+    /// # Errors
+    /// Why the tables may not lie where they do.
+    pub fn ensure_allowed(&self) -> io::Result<()> {
+        (self.veto)()
+            .map_or(Ok(()), |why| Err(io::Error::new(io::ErrorKind::PermissionDenied, why)))
+    }
+
+    /// With so many bytes a second at most, if any.
+    pub fn at_most(self, rate: Option<u64>) -> Self {
+        Self { throttle: Throttle::new(rate), ..self }
+    }
+
+    /// Brings those of these files that are not here from `first`, or else from the nearest region that has them;
+    /// none that merging replaced and that was cleaned up since.
+    ///
+    /// # Errors
+    /// Nobody gave some of them, or the disk does not take them.
+    pub async fn fetch_missing(
+        &self,
+        files: Vec<MissingFile>,
+        first: Option<&RegionName>,
+    ) -> Result<(), CopyError> {
+        let others = self.regions.nearest(&self.scope).into_iter();
+        let others = others.filter(|region| Some(region) != first);
+        let regions: Vec<RegionName> = first.cloned().into_iter().chain(others).collect();
+        let _claim = self.claims.claim(files.iter().map(|it| it.file.hash).collect()).await;
+        let mut missing = self.not_here(files).await?;
+        for region in regions {
+            if missing.is_empty() {
+                return Ok(());
+            }
+            missing = self.fetch(missing, &region).await;
+        }
+        if missing.is_empty() { Ok(()) } else { Err(CopyError(missing)) }
+    }
+
+    async fn not_here(&self, files: Vec<MissingFile>) -> Result<Vec<MissingFile>, CopyError> {
+        if files.is_empty() {
+            return Ok(files);
+        }
+        let asked = files.clone();
+        let here = self
+            .in_folder(move |folder| folder.without(files, |it| folder.has(&it.table, &it.file)));
+        here.await.map_err(|error| CopyError(failed(asked, &error.to_string())))
+    }
+
+    /// Takes what a region has of these files; what is left did not come.
+    async fn fetch(&self, mut wanted: Vec<MissingFile>, from: &RegionName) -> Vec<MissingFile> {
+        let stream = self.regions.bulk(&self.scope, from, FILES).await;
+        let Duplex { tx, mut rx } = match stream {
+            Ok(duplex) => duplex,
+            Err(error) => return failed(wanted, &format!("{from}: {error}")),
+        };
+        let files = wanted.clone();
+        let arrived = self.in_folder(move |folder| {
+            Ok(files.iter().map(|it| folder.arrived(&it.file)).collect::<Vec<_>>())
+        });
+        let arrived = match arrived.await {
+            Ok(arrived) => arrived,
+            Err(error) => return failed(wanted, &error.to_string()),
+        };
+        let mut copying = self.progress.begin();
+        for (MissingFile { table, file, .. }, has) in wanted.iter().zip(&arrived) {
+            copying.asked(table, file.bytes.saturating_sub(*has));
+        }
+        let asked = wanted.iter().zip(&arrived).map(|(it, from)| WantedFile {
+            table: it.table.clone(),
+            file: it.file.path(),
+            from: *from,
+        });
+        let asked: Vec<WantedFile> = asked.collect();
+        let ask = async {
+            for files in asked.chunks(ASKED_TOGETHER) {
+                let (scope, files) = (self.scope.clone(), files.to_vec());
+                // Who is gone answers nothing either.
+                drop(tx.send(protocol::ask(&FilesRequest { scope, files })).await);
+            }
+        };
+        let take = async {
+            let (mut left, mut small, mut size) = (Vec::new(), Vec::new(), 0);
+            let mut turns = wanted.drain(..).zip(arrived);
+            while let Some((mut missing, has)) = turns.next() {
+                let taken = self.take(&missing, has, &mut rx, &mut copying).await;
+                copying.done(&missing.table);
+                match taken {
+                    Ok(None) => {}
+                    Ok(Some(bytes)) => {
+                        size += bytes.len();
+                        small.push((missing, bytes));
+                        if size >= WRITTEN_TOGETHER {
+                            left.extend(self.write(std::mem::take(&mut small)).await);
+                            size = 0;
+                        }
+                    }
+                    Err(Failed::This(why)) => {
+                        missing.said.push(format!("{from}: {why}"));
+                        left.push(missing);
+                    }
+                    Err(Failed::All(why)) => {
+                        let rest = turns.by_ref().map(|(missing, _)| missing);
+                        let rest = std::iter::once(missing).chain(rest).collect();
+                        left.extend(failed(rest, &format!("{from}: {why}")));
+                    }
+                }
+            }
+            left.extend(self.write(small).await);
+            left
+        };
+        // Both at once: who is asked for many files sends the first ones meanwhile.
+        tokio::join!(ask, take).1
+    }
+
+    /// Writes files that came whole; none is left unless the disk does not take them.
+    async fn write(&self, files: Vec<(MissingFile, Bytes)>) -> Vec<MissingFile> {
+        if files.is_empty() {
+            return Vec::new();
+        }
+        let missing: Vec<MissingFile> = files.iter().map(|(missing, _)| missing.clone()).collect();
+        let files =
+            files.into_iter().map(|(MissingFile { table, file, .. }, it)| (table, file, it));
+        let files: Vec<_> = files.collect();
+        let written = self.in_folder(move |folder| folder.put_all(&files)).await;
+        written.map_or_else(|error| failed(missing, &error.to_string()), |()| Vec::new())
+    }
+
+    /// Takes the file whose turn it is, of which the first `has` bytes are here. One that comes in a single part is
+    /// the caller's to write.
+    async fn take(
+        &self,
+        MissingFile { table, file, .. }: &MissingFile,
+        mut has: u64,
+        rx: &mut mpsc::Receiver<Bytes>,
+        copying: &mut CopyGuard<'_>,
+    ) -> Result<Option<Bytes>, Failed> {
+        let mut incoming: Option<Incoming> = None;
+        loop {
+            let Came { parts, then } = Came::next(rx).await?;
+            let (is_last, size) = (then == Then::Over, parts.iter().map(Bytes::len).sum());
+            copying.record_bytes(table, size as u64);
+            self.throttle.consume(size).await;
+            if let [whole] = &parts[..]
+                && has == 0
+                && is_last
+                && Hash::of(whole) == file.hash
+            {
+                return Ok(Some(whole.clone()));
+            }
+            has += size as u64;
+            if has > file.bytes {
+                return Err(Failed::All(format!("it sent more than the size of {}", file.path())));
+            }
+            if !parts.is_empty() {
+                let (table, file, before) = (table.clone(), file.clone(), incoming.take());
+                let written = self.in_folder(move |folder| {
+                    let mut incoming = before.map_or_else(|| folder.incoming(&file), Ok)?;
+                    parts.iter().try_for_each(|bytes| incoming.add(bytes))?;
+                    if !is_last {
+                        return Ok(Some(incoming));
+                    }
+                    folder.take(&table, &file, incoming).map(|()| None)
+                });
+                incoming = written.await.map_err(|error| match is_last {
+                    true => Failed::This(error.to_string()),
+                    // What else comes of it has nowhere to go.
+                    false => Failed::All(error.to_string()),
+                })?;
+            }
+            match then {
+                Then::More => {}
+                Then::Over | Then::Said(Some(Part::Cleaned)) => return Ok(None),
+                Then::Said(Some(Part::Refused(why))) => return Err(Failed::This(why)),
+                Then::Said(Some(_)) => {
+                    return Err(Failed::This("it lacks the file too".to_owned()));
+                }
+                Then::Said(None) => {
+                    return Err(Failed::All("its response is unreadable".to_owned()));
+                }
+            }
+        }
+    }
+
+    /// Sends another region a file from there on; false once nobody listens.
+    pub async fn send(&self, wanted: WantedFile, to: &mpsc::Sender<Bytes>) -> bool {
+        let WantedFile { table, file, mut from } = wanted;
+        loop {
+            let mut rest = match self.read(&table, &file, from).await {
+                Ok(bytes) => Bytes::from(bytes),
+                Err(part) => return to.send(part.encode()).await.is_ok(),
+            };
+            from += rest.len() as u64;
+            let is_last = rest.len() < READ_BYTES;
+            while rest.len() > PART_BYTES {
+                let part = Part::More(rest.split_to(PART_BYTES));
+                if to.send(part.encode()).await.is_err() {
+                    return false;
+                }
+            }
+            let part = if is_last { Part::Last(rest) } else { Part::More(rest) };
+            if to.send(part.encode()).await.is_err() {
+                return false;
+            }
+            if is_last {
+                return true;
+            }
+        }
+    }
+
+    /// The next bytes of a file, fewer than [`READ_BYTES`] at its end, or what there is to say instead.
+    async fn read(&self, table: &str, named: &str, from: u64) -> Result<Vec<u8>, Part> {
+        let Some(file) = DataFile::named(named).filter(|_| is_table(table)) else {
+            return Err(Part::Refused(format!("{table} has no file {named}")));
+        };
+        let (of, path) = (table.to_owned(), file.path());
+        match self.in_folder(move |folder| folder.read(&of, &path, from, READ_BYTES)).await {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {
+                let table = table.to_owned();
+                let is_over = self.versions.ask(move |store| store.is_over(&table, &file)).await;
+                let is_over = is_over.is_ok_and(|is_over| is_over);
+                Err(if is_over { Part::Cleaned } else { Part::Lacking })
+            }
+            read => read.map_err(|error| Part::Refused(error.to_string())),
+        }
+    }
+
+    /// What a region says when it is asked for a file's last byte.
+    ///
+    /// # Errors
+    /// It does not answer.
+    pub async fn probe(
+        &self,
+        table: &str,
+        file: &DataFile,
+        region: &RegionName,
+    ) -> Result<Part, CallError> {
+        let Duplex { tx, mut rx } = self.regions.bulk(&self.scope, region, FILES).await?;
+        let from = file.bytes.saturating_sub(1);
+        let wanted = WantedFile { table: table.to_owned(), file: file.path(), from };
+        let asked = FilesRequest { scope: self.scope.clone(), files: vec![wanted] };
+        drop(tx.send(protocol::ask(&asked)).await);
+        let answer = tokio::time::timeout(PART_WITHIN, rx.recv()).await.ok().flatten();
+        answer.and_then(|part| Part::decode(&part)).ok_or(CallError::TimedOut)
+    }
+
+    /// What is in a file that is here.
+    ///
+    /// # Errors
+    /// It cannot be read.
+    pub async fn trades(&self, table: &str, file: &DataFile) -> io::Result<Vec<Trade>> {
+        let max = usize::try_from(file.bytes).unwrap_or(usize::MAX);
+        let (table, file) = (table.to_owned(), file.clone());
+        let read = self.in_folder(move |folder| {
+            let bytes = folder.read(&table, &file.path(), 0, max)?;
+            trades::read(bytes.into(), file.hash).map_err(io::Error::other)
+        });
+        read.await
+    }
+
+    /// Does something in the tables' folder, on a thread of its own.
+    pub async fn in_folder<T: Send + 'static>(
+        &self,
+        act: impl FnOnce(&Folder) -> io::Result<T> + Send + 'static,
+    ) -> io::Result<T> {
+        self.ensure_allowed()?;
+        let folder = Arc::clone(&self.folder);
+        let done = self.versions.run(move || act(&folder)).await;
+        done.unwrap_or_else(|| Err(io::Error::other("the worker is stopping")))
+    }
+}
+
+fn failed(mut files: Vec<MissingFile>, why: &str) -> Vec<MissingFile> {
+    files.iter_mut().for_each(|missing| missing.said.push(why.to_owned()));
+    files
+}

@@ -1,0 +1,735 @@
+//! The folder that readers open: a table's files, and the log that names them.
+//!
+//! Files and entries are made on this host's disk, under `.stage`, and get their names once they are whole.
+//! `storage.rs` says where those are.
+//!
+//! Blocking. A store that gives no answer is an error, and never means that a file is gone.
+
+use crate::tiers::cold::storage::{
+    ChunkReader, DiskStorage, Storage, found, host_disk, side_by_side,
+};
+use crate::tiers::cold::versions::Entry;
+use crate::tiers::cold::{TRADES, TRADES_CSV};
+use bytes::Bytes;
+use cryptorun_archive::export::{Encoder, Format};
+use cryptorun_archive::file::FileError;
+use cryptorun_archive::merge::{self, InputFile};
+use cryptorun_archive::scan::{Scanner, Selection};
+use cryptorun_archive::version::DataFile;
+use cryptorun_core::types::position::Hash;
+use cryptorun_core::types::time::WallTime;
+use cryptorun_platform::disk::{self, Disk, FileStream, Open};
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::{self, Read};
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
+
+const LOG: &str = "_delta_log";
+const STAGE: &str = ".stage";
+const MERGING: &str = "merging";
+
+/// A scope's tables in this region.
+pub struct Folder {
+    pub(super) storage: Box<dyn Storage>,
+    /// Holds `stage`, and the tables unless they are remote.
+    pub(super) disk: Arc<dyn Disk>,
+    pub(super) stage: PathBuf,
+    /// Of this life: one that was called off may still be writing when the next one begins.
+    merges: AtomicU64,
+}
+
+impl Folder {
+    /// Opens tables in a folder of the host's file system.
+    ///
+    /// # Errors
+    /// The folder cannot be created.
+    pub fn open(root: PathBuf) -> io::Result<Self> {
+        Self::on_disk(host_disk(), root)
+    }
+
+    /// Opens tables in the folder `root` of `disk`.
+    ///
+    /// # Errors
+    /// The folder cannot be created.
+    pub fn on_disk(disk: Arc<dyn Disk>, root: PathBuf) -> io::Result<Self> {
+        let stage = root.join(STAGE);
+        Self::new(disk.clone(), stage, Box::new(DiskStorage::new(disk, root)))
+    }
+
+    /// As [`Folder::on_disk`], with tables that a Unix group may read.
+    ///
+    /// # Errors
+    /// The group is unknown, or the worker's user is not in it.
+    pub fn shared(disk: Arc<dyn Disk>, root: PathBuf, group: &str) -> io::Result<Self> {
+        disk.create_dir_all(&root)?;
+        Self::new(
+            disk.clone(),
+            root.join(STAGE),
+            Box::new(DiskStorage::new(disk, root).shared_with(group)?),
+        )
+    }
+
+    /// Opens tables in `storage`, staging files below `root` in the host's file system.
+    ///
+    /// # Errors
+    /// The folder cannot be created.
+    pub fn over(root: &Path, storage: Box<dyn Storage>) -> io::Result<Self> {
+        Self::new(host_disk(), root.join(STAGE), storage)
+    }
+
+    fn new(disk: Arc<dyn Disk>, stage: PathBuf, storage: Box<dyn Storage>) -> io::Result<Self> {
+        disk.create_dir_all(&stage)?;
+        for left in disk.list(&stage)? {
+            let left = stage.join(left);
+            if left.extension().is_some_and(|it| it == MERGING) {
+                disk.remove(&left)?;
+            }
+        }
+        Ok(Self { storage, disk, stage, merges: AtomicU64::new(0) })
+    }
+
+    /// Writes staged files through `disk`, which must show the host's file system.
+    #[must_use]
+    pub fn staging_on(self, disk: Arc<dyn Disk>) -> Self {
+        Self { disk, ..self }
+    }
+
+    /// What a reader opens.
+    pub fn table(&self, table: &str) -> String {
+        self.storage.address(table)
+    }
+
+    /// Nobody waits for a store any more: the worker ends.
+    pub fn close(&self) {
+        self.storage.close();
+    }
+
+    /// Whether a file is there in its full length.
+    pub fn has(&self, table: &str, file: &DataFile) -> io::Result<bool> {
+        Ok(self.storage.len(&name(table, file))? == Some(file.bytes))
+    }
+
+    /// Those of many files that are not there in their full length.
+    pub fn missing(&self, table: &str, mut files: Vec<DataFile>) -> io::Result<Vec<DataFile>> {
+        // A bucket takes as much for one file as for the thousand of a list.
+        let days: BTreeSet<&str> = files.iter().map(|file| file.date.as_str()).collect();
+        let mut there = BTreeMap::new();
+        for day in days {
+            let found = self.storage.list(&format!("{table}/date={day}"))?;
+            there.extend(found.into_iter().map(|found| (found.name, found.bytes)));
+        }
+        files.retain(|file| there.get(&name(table, file)) != Some(&file.bytes));
+        Ok(files)
+    }
+
+    /// Those of some files that are missing or not what was written: each is read to its end.
+    pub fn damaged(&self, table: &str, files: Vec<DataFile>) -> io::Result<Vec<DataFile>> {
+        self.without(files, |file| self.verify_file(table, file))
+    }
+
+    /// Writes a file of the own making.
+    pub fn put(&self, table: &str, file: &DataFile, bytes: &[u8]) -> io::Result<()> {
+        let staged = self.staged(file);
+        self.write_staged(&staged, bytes)?;
+        self.place(&staged, table, file)
+    }
+
+    /// The same for many, of any tables: they are waited for together.
+    pub fn put_all(&self, files: &[(String, DataFile, Bytes)]) -> io::Result<()> {
+        // Once each: a staged file is gone when it has its name.
+        let mut named = BTreeSet::new();
+        let files = files.iter().filter(|(table, file, _)| named.insert(name(table, file)));
+        let files: Vec<_> = files.collect();
+        let mut staged = Vec::with_capacity(files.len());
+        for (table, file, bytes) in &files {
+            let path = self.staged(file);
+            self.write_staged(&path, bytes)?;
+            staged.push((path, name(table, file)));
+        }
+        let created = self.storage.create_all(&staged)?;
+        for (((table, file, _), (staged, _)), created) in files.iter().zip(&staged).zip(created) {
+            if !created {
+                self.place(staged, table, file)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Makes one file of many, all of one day; they stay. Nothing is left where `is_off` calls it off.
+    pub fn merge(
+        &self,
+        table: &str,
+        files: &[DataFile],
+        is_off: &dyn Fn() -> bool,
+    ) -> Result<DataFile, FileError> {
+        let parts = self.open_verified(table, files)?;
+        let staged = self.new_merging();
+        let done = || -> Result<DataFile, FileError> {
+            let rows = merge::merge(table, parts, self.create_staged(&staged)?, is_off)?;
+            let (hash, bytes) = hash(self.open_input(&staged)?)?;
+            let merged = DataFile {
+                date: files.first().map(|file| file.date.clone()).unwrap_or_default(),
+                hash,
+                bytes,
+                rows,
+                first_us: files.iter().map(|file| file.first_us).min().unwrap_or(0),
+                last_us: files.iter().map(|file| file.last_us).max().unwrap_or(0),
+                symbols: files
+                    .iter()
+                    .map(|file| file.symbols.clone())
+                    .reduce(|all, more| {
+                        all.zip(more).map(|(all, more)| (all.0.min(more.0), all.1.max(more.1)))
+                    })
+                    .flatten(),
+                csv_of: None,
+            };
+            if rows != files.iter().map(|file| file.rows).sum::<u64>() {
+                return Err(FileError::Ragged);
+            }
+            self.place(&staged, table, &merged)?;
+            Ok(merged)
+        };
+        done().inspect_err(|_| drop(self.disk.remove(&staged)))
+    }
+
+    /// Writes the rows of a file of trades as a CSV file.
+    pub fn copy_as_csv(&self, original: &DataFile) -> Result<DataFile, FileError> {
+        let (mut scanner, staged) =
+            (Scanner::open(self.open_file(TRADES, original)?)?, self.new_merging());
+        let mut done = || -> Result<DataFile, FileError> {
+            let (mut out, mut encoder) =
+                (self.create_staged(&staged)?, Encoder::new(Format::Csv, "")?);
+            while let Some(trades) = scanner.trades(&Selection::everything())? {
+                io::Write::write_all(&mut out, &encoder.encode(&trades)?)?;
+            }
+            io::Write::flush(&mut out)?;
+            let (hash, bytes) = hash(self.open_input(&staged)?)?;
+            let copy = DataFile { hash, bytes, csv_of: Some(original.hash), ..original.clone() };
+            self.place(&staged, TRADES_CSV, &copy)?;
+            Ok(copy)
+        };
+        done().inspect_err(|_| drop(self.disk.remove(&staged)))
+    }
+
+    /// Opens files for reading, after verifying the hash of each.
+    pub fn open_verified(
+        &self,
+        table: &str,
+        files: &[DataFile],
+    ) -> Result<Vec<InputFile>, FileError> {
+        let opened = self.each(files, |file| self.open_whole(table, file))?;
+        let whole = opened.into_iter().zip(files);
+        whole.map(|(part, file)| part.ok_or(FileError::Damaged { hash: file.hash })).collect()
+    }
+
+    /// Opens one file for reading, after verifying its hash.
+    pub fn open_file(&self, table: &str, file: &DataFile) -> Result<InputFile, FileError> {
+        self.open_whole(table, file)?.ok_or(FileError::Damaged { hash: file.hash })
+    }
+
+    /// Some bytes of a file that another region asks for; none behind its end.
+    pub fn read(&self, table: &str, file: &str, from: u64, max: usize) -> io::Result<Vec<u8>> {
+        self.storage.read(&format!("{table}/{file}"), from, max)
+    }
+
+    /// Reads all of a file. One that is not what it was is moved out of readers' way.
+    pub fn verify_file(&self, table: &str, file: &DataFile) -> io::Result<bool> {
+        let name = name(table, file);
+        self.judge(&name, file, hash(self.parts(&name)))
+    }
+
+    /// Shows a version to readers, whose files are all there.
+    ///
+    /// # Errors
+    /// Readers see another one under its number, which stays.
+    pub fn show(&self, entry: &Entry) -> io::Result<()> {
+        let (staged, name) =
+            (self.stage_entry(entry)?, entry_name(&entry.table, entry.version.number));
+        if self.storage.create(&staged, &name)? {
+            return Ok(());
+        }
+        self.disk.remove(&staged)?;
+        match self.shows(entry)? {
+            true => Ok(()),
+            false => Err(self.others_write(&name)),
+        }
+    }
+
+    /// Writes a version's entry over whatever has its name.
+    pub fn republish(&self, entry: &Entry) -> io::Result<()> {
+        let name = entry_name(&entry.table, entry.version.number);
+        self.storage.replace(&self.stage_entry(entry)?, &name)
+    }
+
+    /// Returns the bytes that readers find for a version.
+    pub fn read_entry(&self, table: &str, number: u64) -> io::Result<Option<Vec<u8>>> {
+        self.find(&entry_name(table, number))
+    }
+
+    pub fn entry_address(&self, entry: &Entry) -> String {
+        self.storage.address(&entry_name(&entry.table, entry.version.number))
+    }
+
+    /// Takes a file that does not belong in a table's log from readers. It stays under `.stage`.
+    pub fn set_stray_aside(&self, name: &str) -> io::Result<()> {
+        self.set_aside(name, &format!("{}.stray", name.replace('/', ".")))
+    }
+
+    /// Returns whether the tables are on this host's disk.
+    pub fn is_local(&self) -> bool {
+        self.storage.path("").is_some()
+    }
+
+    /// How many versions of a table readers see, of some `count`. They are shown in their order, so the last one
+    /// is looked for from there on, however many there are before it.
+    pub fn shown(&self, table: &str, count: u64) -> io::Result<u64> {
+        let is_shown =
+            |number| Ok::<_, io::Error>(self.storage.len(&entry_name(table, number))?.is_some());
+        let mut shown = count;
+        while is_shown(shown)? {
+            shown += 1;
+        }
+        if shown == 0 || is_shown(shown - 1)? {
+            return Ok(shown);
+        }
+        Ok(self.entries(table)?.range(..shown).next_back().map_or(0, |(last, _)| last + 1))
+    }
+
+    /// Files of a table that are not among `needed` and were written before that moment.
+    pub fn others(
+        &self,
+        table: &str,
+        needed: &BTreeSet<String>,
+        before: WallTime,
+    ) -> io::Result<Vec<DataFile>> {
+        let found = self.storage.list(table)?.into_iter().filter(|found| found.at < before);
+        let files = found.filter_map(|found| {
+            DataFile::named(found.name.strip_prefix(table)?.strip_prefix('/')?)
+        });
+        Ok(files.filter(|file| !needed.contains(&file.path())).collect())
+    }
+
+    pub fn remove(&self, table: &str, file: &DataFile) -> io::Result<()> {
+        self.storage.remove(&name(table, file))
+    }
+
+    /// The versions whose entries are there, with their lengths.
+    pub fn entries(&self, table: &str) -> io::Result<BTreeMap<u64, u64>> {
+        Ok(self.list_log(table)?.entries)
+    }
+
+    /// Takes a version from readers: it is no part of the chain any more. It stays under `.stage`.
+    pub fn hide(&self, table: &str, number: u64) -> io::Result<()> {
+        self.drop_checkpoint(table, number)?;
+        self.set_aside(&entry_name(table, number), &format!("{table}.{number}.cut"))
+    }
+
+    /// Where an entry lies on this host's disk.
+    #[cfg(test)]
+    pub(super) fn entry(&self, table: &str, number: u64) -> PathBuf {
+        self.storage.path(&entry_name(table, number)).unwrap()
+    }
+
+    /// A file of any length as a stream.
+    pub(super) fn parts<'a>(&'a self, name: &'a str) -> ChunkReader<'a> {
+        ChunkReader::of(&*self.storage, name)
+    }
+
+    /// A small file as a whole; none where there is none.
+    pub(super) fn find(&self, name: &str) -> io::Result<Option<Vec<u8>>> {
+        let mut bytes = Vec::new();
+        let read = self.parts(name).read_to_end(&mut bytes);
+        Ok(found(read)?.map(|_| bytes))
+    }
+
+    /// Whether readers see a version, byte for byte.
+    pub(super) fn shows(&self, entry: &Entry) -> io::Result<bool> {
+        let found = self.read_entry(&entry.table, entry.version.number)?;
+        Ok(found.is_some_and(|found| found == entry.bytes))
+    }
+
+    pub(super) fn staged(&self, file: &DataFile) -> PathBuf {
+        self.stage.join(file.hash.to_string())
+    }
+
+    fn stage_entry(&self, entry: &Entry) -> io::Result<PathBuf> {
+        let staged = self.stage.join(format!("{}.{}", entry.table, entry.version.number));
+        self.write_staged(&staged, &entry.bytes)?;
+        // Some readers go by the file's time where they are asked for a moment.
+        self.disk.set_modified(&staged, entry.version.at)?;
+        Ok(staged)
+    }
+
+    fn new_merging(&self) -> PathBuf {
+        let number = self.merges.fetch_add(1, Ordering::Relaxed);
+        self.stage.join(format!("{number}.{MERGING}"))
+    }
+
+    /// Gives a whole file its name. One that is there and whole stays; a damaged one makes way.
+    pub(super) fn place(&self, staged: &Path, table: &str, file: &DataFile) -> io::Result<()> {
+        let name = name(table, file);
+        for _ in 0..2 {
+            if self.storage.create(staged, &name)? {
+                return Ok(());
+            }
+            if self.verify_file(table, file)? {
+                return self.disk.remove(staged);
+            }
+        }
+        Err(self.others_write(&name))
+    }
+
+    fn others_write(&self, name: &str) -> io::Error {
+        let text = format!(
+            "{} exists with different content and was kept; check for another writer",
+            self.storage.address(name)
+        );
+        io::Error::new(io::ErrorKind::AlreadyExists, text)
+    }
+
+    /// Opens a file that is what was written; none as [`Folder::verify_file`] says.
+    fn open_whole(&self, table: &str, file: &DataFile) -> io::Result<Option<InputFile>> {
+        let name = name(table, file);
+        let (read, opened) = match self.open_here(&name) {
+            Ok(opened) => (hash(opened.clone()), Some(opened)),
+            Err(error) => (Err(error), None),
+        };
+        let is_whole = self.judge(&name, file, read)?;
+        Ok(opened.filter(|_| is_whole))
+    }
+
+    /// Opens a local file, or an unnamed copy of a remote one.
+    fn open_here(&self, name: &str) -> io::Result<InputFile> {
+        if let Some(path) = self.storage.path(name) {
+            return self.open_input(&path);
+        }
+        let copy = self.new_merging();
+        let copied = io::copy(&mut self.parts(name), &mut self.create_staged(&copy)?);
+        let opened = copied.and_then(|_| self.open_input(&copy));
+        self.disk.remove(&copy)?;
+        opened
+    }
+
+    fn open_input(&self, path: &Path) -> io::Result<InputFile> {
+        let file = self.disk.open(path, Open::Read)?;
+        let (len, file) = (file.len()?, Mutex::new(file));
+        Ok(InputFile::new(len, move |buf, offset| {
+            file.lock().unwrap_or_else(PoisonError::into_inner).read_at(buf, offset)
+        }))
+    }
+
+    fn create_staged(&self, path: &Path) -> io::Result<FileStream> {
+        disk::overwrite(&*self.disk, path).map(FileStream::new)
+    }
+
+    /// Writes a whole file without syncing it: the storage syncs it when it gets its name.
+    pub(super) fn write_staged(&self, path: &Path, bytes: &[u8]) -> io::Result<()> {
+        disk::overwrite(&*self.disk, path)?.write_at(bytes, 0)
+    }
+
+    /// Whether that is what was written, as it was read of a file. If not, it goes out of readers' way.
+    fn judge(
+        &self,
+        name: &str,
+        file: &DataFile,
+        read: io::Result<(Hash, u64)>,
+    ) -> io::Result<bool> {
+        match found(read)? {
+            Some(read) if read == (file.hash, file.bytes) => Ok(true),
+            Some(_) => self.set_aside(name, &format!("{}.damaged", file.hash)).map(|()| false),
+            None => Ok(false),
+        }
+    }
+
+    /// Takes a file from readers and keeps it under `.stage`.
+    fn set_aside(&self, name: &str, to: &str) -> io::Result<()> {
+        let to = self.stage.join(to);
+        if let Some(path) = self.storage.path(name) {
+            self.disk.rename(&path, &to)?;
+            return path.parent().map_or(Ok(()), |folder| self.disk.sync_dir(folder));
+        }
+        io::copy(&mut self.parts(name), &mut self.create_staged(&to)?)?;
+        self.storage.remove(name)
+    }
+
+    /// What is left of many where those are left out that `is_so` is true of.
+    pub(super) fn without<T: Sync>(
+        &self,
+        mut of: Vec<T>,
+        is_so: impl Fn(&T) -> io::Result<bool> + Sync,
+    ) -> io::Result<Vec<T>> {
+        let mut answers = self.each(&of, is_so)?.into_iter();
+        of.retain(|_| answers.next() == Some(false));
+        Ok(of)
+    }
+
+    /// Does the same for many, some of them side by side where the tables lie elsewhere.
+    fn each<T: Sync, A: Send>(
+        &self,
+        of: &[T],
+        act: impl Fn(&T) -> io::Result<A> + Sync,
+    ) -> io::Result<Vec<A>> {
+        match self.storage.path("") {
+            Some(_) => of.iter().map(act).collect(),
+            None => side_by_side(of, act),
+        }
+    }
+}
+
+fn name(table: &str, file: &DataFile) -> String {
+    format!("{table}/{}", file.path())
+}
+
+pub(super) fn log_name(table: &str) -> String {
+    format!("{table}/{LOG}")
+}
+
+pub(super) fn entry_name(table: &str, number: u64) -> String {
+    format!("{table}/{LOG}/{number:020}.json")
+}
+
+/// The version that a file of a log is named by.
+pub(super) fn numbered(name: &str, ending: &str) -> Option<u64> {
+    name.rsplit('/').next()?.strip_suffix(ending)?.parse().ok()
+}
+
+/// Of all that is read, with its length.
+pub(super) fn hash(of: impl Read) -> io::Result<(Hash, u64)> {
+    let mut hasher = blake3::Hasher::new();
+    hasher.update_reader(of)?;
+    Ok((Hash(*hasher.finalize().as_bytes()), hasher.count()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::tiers::cold::checkpoints::KEPT_EVERY;
+    use cryptorun_archive::checkpoint;
+    use cryptorun_archive::trades::{self, Taker, Trade};
+    use cryptorun_archive::version::Version;
+    use cryptorun_core::types::token::Token;
+    use cryptorun_platform::clock::SystemClock;
+    use cryptorun_platform::disk::{Fault, Keep, SimDisk};
+
+    /// On both disks, and in a bucket where this program was built for one.
+    fn everywhere(test: impl Fn(&Folder)) {
+        let dir = tempfile::tempdir().unwrap();
+        test(&Folder::open(dir.path().join("cold-global")).unwrap());
+        let simulated = SimDisk::new();
+        simulated.set_clock(Arc::new(SystemClock));
+        test(&Folder::on_disk(Arc::new(simulated), "cold-global".into()).unwrap());
+        #[cfg(feature = "s3")]
+        crate::tiers::cold::bucket::tests::with_folder(test);
+    }
+
+    /// Past everything that looks after what is there.
+    fn write(folder: &Folder, name: &str, bytes: &[u8]) {
+        let staged = folder.stage.join("written");
+        folder.write_staged(&staged, bytes).unwrap();
+        folder.storage.replace(&staged, name).unwrap();
+    }
+
+    fn file(bytes: &[u8]) -> DataFile {
+        DataFile {
+            date: "2026-01-10".to_owned(),
+            hash: Hash::of(bytes),
+            bytes: bytes.len() as u64,
+            rows: 1,
+            first_us: 1,
+            last_us: 2,
+            ..DataFile::default()
+        }
+    }
+
+    fn entry(number: u64, at: u64) -> Entry {
+        let (previous, ids) = (Hash::ZERO, BTreeMap::new());
+        let (settings, files, replaced) = (None, vec![file(b"x")], Vec::new());
+        let (at, token) = (WallTime(at), Token { incarnation: 0, epoch: 1 });
+        Entry::new(
+            "trades",
+            Version {
+                notes: Default::default(),
+                number,
+                at,
+                token,
+                previous,
+                settings,
+                files,
+                replaced,
+                ids,
+            },
+        )
+    }
+
+    #[test]
+    fn a_file_that_came_in_pieces_is_there_once_it_is_whole() {
+        everywhere(|folder| {
+            let (good, sent) = (file(b"one two"), b"one two");
+            folder.incoming(&good).unwrap().add(&sent[..4]).unwrap();
+            assert_eq!((folder.arrived(&good), folder.has("trades", &good).unwrap()), (4, false));
+            let mut rest = folder.incoming(&good).unwrap();
+            rest.add(&sent[4..]).unwrap();
+            folder.take("trades", &good, rest).unwrap();
+            assert_eq!((folder.arrived(&good), folder.has("trades", &good).unwrap()), (0, true));
+            assert!(folder.verify_file("trades", &good).unwrap());
+            assert_eq!(folder.read("trades", &good.path(), 4, 2).unwrap(), b"tw");
+            assert_eq!(folder.read("trades", &good.path(), 7, 2).unwrap(), b"");
+
+            let other = file(b"three");
+            let mut bent = folder.incoming(&other).unwrap();
+            bent.add(b"threx").unwrap();
+            assert!(folder.take("trades", &other, bent).is_err());
+            assert_eq!((folder.arrived(&other), folder.has("trades", &other).unwrap()), (0, false));
+        });
+    }
+
+    #[test]
+    fn many_files_are_there_at_once_and_a_whole_one_among_them_stays() {
+        everywhere(|folder| {
+            let of = |text: &'static str| {
+                ("trades".to_owned(), file(text.as_bytes()), Bytes::from_static(text.as_bytes()))
+            };
+            folder.put("trades", &file(b"two"), b"two").unwrap();
+            folder.put("trades", &file(b"three"), b"three").unwrap();
+            // Of the same length, and not what was written.
+            folder.write_staged(&folder.stage.join("bent"), b"thrxx").unwrap();
+            let bent = format!("trades/{}", file(b"three").path());
+            folder.storage.replace(&folder.stage.join("bent"), &bent).unwrap();
+            folder.put_all(&["one", "two", "three", "one"].map(of)).unwrap();
+            for text in ["one", "two", "three"] {
+                assert!(folder.verify_file("trades", &file(text.as_bytes())).unwrap(), "{text}");
+            }
+        });
+    }
+
+    #[test]
+    fn a_file_that_is_stored_after_a_failed_attempt_survives_a_power_cut() {
+        let (one, mut failures) = (file(b"one"), 0);
+        for changes in 0..12 {
+            let disk = Arc::new(SimDisk::new());
+            let folder = Folder::on_disk(disk.clone(), "cold-global".into()).unwrap();
+            disk.fail_after(changes, Fault::Full);
+            failures += usize::from(folder.put("trades", &one, b"one").is_err());
+            disk.heal();
+            if !folder.has("trades", &one).unwrap() {
+                folder.put("trades", &one, b"one").unwrap();
+            }
+            disk.crash(Keep::Nothing);
+            let folder = Folder::on_disk(Arc::new(disk.restarted()), "cold-global".into()).unwrap();
+            assert!(folder.verify_file("trades", &one).unwrap(), "failed after {changes} changes");
+        }
+        assert!((3..12).contains(&failures), "{failures} attempts failed");
+    }
+
+    #[test]
+    fn a_damaged_file_is_out_of_readers_way_and_makes_way_for_a_whole_one() {
+        everywhere(|folder| {
+            let (good, short, gone) = (file(b"one two"), file(b"three"), file(b"four"));
+            for (file, bytes) in [(&good, &b"one two"[..]), (&short, b"three")] {
+                folder.put("trades", file, bytes).unwrap();
+            }
+            let all = vec![good.clone(), short.clone(), gone.clone()];
+            assert_eq!(folder.missing("trades", all.clone()).unwrap(), all[2..]);
+            write(folder, &name("trades", &good), b"one twx");
+            write(folder, &name("trades", &short), b"thr");
+            let missing = folder.missing("trades", all.clone()).unwrap();
+            assert_eq!(missing, [short.clone(), gone.clone()], "a length tells not all");
+            folder.put("trades", &short, b"three").unwrap();
+            assert_eq!(folder.damaged("trades", all).unwrap(), [good.clone(), gone]);
+            assert!(!folder.has("trades", &good).unwrap());
+            assert!(!folder.verify_file("trades", &good).unwrap(), "missing is not whole either");
+            let kept =
+                folder.disk.read(&folder.stage.join(format!("{}.damaged", good.hash))).unwrap();
+            assert_eq!(kept, b"one twx");
+
+            let (of, later) = (BTreeSet::new(), WallTime(u64::MAX));
+            assert_eq!(folder.others("trades", &of, later).unwrap()[0].hash, short.hash);
+            assert!(folder.others("trades", &of, WallTime(1)).unwrap().is_empty());
+            let needed = BTreeSet::from([short.path()]);
+            assert!(folder.others("trades", &needed, later).unwrap().is_empty());
+            folder.remove("trades", &short).unwrap();
+            assert!(!folder.has("trades", &short).unwrap());
+        });
+    }
+
+    #[test]
+    fn a_version_that_readers_see_is_not_written_over_by_another_one() {
+        everywhere(|folder| {
+            assert_eq!(folder.shown("trades", 3).unwrap(), 0);
+            let versions = [0, 1, 2].map(|number| entry(number, 1_000 + number));
+            versions.iter().for_each(|entry| folder.show(entry).unwrap());
+            folder.show(&versions[2]).unwrap();
+            assert!(folder.show(&entry(2, 5_000)).is_err());
+            assert!(folder.shows(&versions[2]).unwrap());
+            assert_eq!([1, 3, 9].map(|count| folder.shown("trades", count).unwrap()), [3; 3]);
+
+            let lengths = folder.entries("trades").unwrap();
+            write(folder, &entry_name("trades", 1), b"{}");
+            folder.storage.remove(&entry_name("trades", 0)).unwrap();
+            assert_ne!(folder.entries("trades").unwrap(), lengths);
+            versions.iter().for_each(|entry| folder.republish(entry).unwrap());
+            assert_eq!(folder.entries("trades").unwrap(), lengths);
+            assert!(versions.iter().all(|entry| folder.shows(entry).unwrap()));
+
+            folder.hide("trades", 2).unwrap();
+            assert_eq!(folder.shown("trades", 3).unwrap(), 2);
+            folder.show(&entry(2, 5_000)).unwrap();
+            assert_eq!(folder.cut_log("trades", 2).unwrap(), 2);
+            assert!(folder.entries("trades").unwrap().into_keys().eq([2]));
+        });
+    }
+
+    #[test]
+    fn readers_are_led_to_a_checkpoint_that_is_what_was_written() {
+        everywhere(|folder| {
+            let number = KEPT_EVERY;
+            let point = |bytes: &[u8]| {
+                folder.put_checkpoint("trades", number, bytes).unwrap();
+                folder
+                    .point_to("trades", number, &checkpoint::pointer(number, bytes, 1, 0))
+                    .unwrap();
+            };
+            assert!(!folder.has_checkpoint("trades", number));
+            for bytes in [&b"before"[..], b"after it"] {
+                point(bytes);
+                assert!(folder.has_checkpoint("trades", number));
+            }
+            let name = format!("{}/{number:020}.checkpoint.parquet", log_name("trades"));
+            write(folder, &name, b"damaged!");
+            assert!(!folder.has_checkpoint("trades", number));
+            point(b"after it");
+            assert_eq!(folder.find(&name).unwrap().unwrap(), b"after it");
+            folder.show(&entry(number, 1)).unwrap();
+            folder.hide("trades", number).unwrap();
+            assert_eq!(folder.find(&name).unwrap(), None);
+        });
+    }
+
+    #[test]
+    fn files_are_merged_wherever_they_lie_and_damaged_ones_never() {
+        everywhere(|folder| {
+            let made = |id| {
+                let (price, quantity) = (1, 2);
+                let (venue, symbol) = ("kraken".into(), "BTC/USD".parse().unwrap());
+                let trade =
+                    Trade { venue, symbol, id, at_us: id, price, quantity, taker: Taker::Buy };
+                let bytes = trades::write(&[trade]).unwrap();
+                let file = DataFile { first_us: id, last_us: id, ..file(&bytes) };
+                folder.put("trades", &file, &bytes).unwrap();
+                file
+            };
+            let files = [3, 1, 2].map(made);
+            let merged = folder.merge("trades", &files, &|| false).unwrap();
+            assert_eq!((merged.rows, merged.first_us, merged.last_us), (3, 1, 3));
+            let bytes = folder.read("trades", &merged.path(), 0, usize::MAX).unwrap();
+            let rows = trades::read(bytes.into(), merged.hash).unwrap();
+            assert!(rows.iter().map(|trade| trade.id).eq(1..4));
+            write(folder, &name("trades", &files[1]), b"PAR1");
+            let damaged = folder.merge("trades", &files, &|| false);
+            assert!(matches!(damaged, Err(FileError::Damaged { hash }) if hash == files[1].hash));
+            let left = folder.disk.list(&folder.stage).unwrap();
+            assert!(!left.iter().any(|name| name.ends_with(MERGING)), "{left:?}");
+        });
+    }
+}

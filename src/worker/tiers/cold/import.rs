@@ -1,0 +1,190 @@
+//! Hands imports and reverts from the API to the table's writer, and waits until two regions have the result.
+//!
+//! `writer/imported.rs` does the work.
+
+use crate::lock;
+use crate::storage::fenced_log::fence::Sink;
+use crate::tiers::cold::copier::Copier;
+use crate::tiers::cold::settled;
+use crate::tiers::cold::writer::WriterError;
+use cryptorun_archive::import::batch::Group;
+use cryptorun_archive::version::ImportNote;
+use cryptorun_client::session::state::SessionState;
+use cryptorun_core::controller::directive::DirectivePeer;
+use cryptorun_core::wire::ImportedRows;
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+use tokio::sync::{Notify, oneshot};
+use tokio::time::{Instant, timeout};
+
+/// Jobs that may wait for the writer.
+const WAITING_MAX: usize = 4;
+/// Acts that are remembered as audited.
+const AUDITED_MAX: usize = 64;
+/// A lease may expire without a notification.
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// Within the time that the API allows a request.
+const SECOND_COPY_WITHIN: Duration = Duration::from_secs(90);
+
+/// The reason why a job is not done. It is safe to repeat.
+#[derive(Debug, thiserror::Error)]
+pub enum BatchImportError {
+    #[error("other imports are in progress")]
+    Busy,
+    #[error("nothing was changed, because the audit entry could not be written: {0}")]
+    Unaudited(String),
+    #[error(
+        "no second region has confirmed these rows, so a failover could lose them: bring another region's worker \
+         back and import again; rows that are stored are not stored twice"
+    )]
+    OneCopy,
+    #[error("the scope has another holder now")]
+    NotWriter,
+    #[error(
+        "{source_name}: {why}. Check --source, or revert the earlier import; --without-ids identifies trades by \
+         time, and --skip-conflicts keeps the stored trades"
+    )]
+    OtherTrade { source_name: String, why: String },
+    #[error(
+        "the new rows of {0} alternate too often with stored ones: import the file in smaller parts"
+    )]
+    Interleaved(String),
+    #[error("there is no import {0}; list them with: cryptorun cold imports")]
+    NoImport(String),
+    #[error(transparent)]
+    Failed(#[from] WriterError),
+}
+
+pub enum Work {
+    Batch(ImportBatch),
+    /// One step of removing an import's rows.
+    Revert(ImportNote),
+    /// One step of rebuilding the candles of imported trades.
+    Rebuild,
+}
+
+#[derive(Default)]
+pub struct ImportBatch {
+    pub groups: Vec<Group>,
+    /// `None` until the cluster's version lets every worker track imports.
+    pub note: Option<ImportNote>,
+    pub is_dry: bool,
+    pub skips_conflicts: bool,
+    /// By source, the time from which the live feed supplies the trades.
+    pub live_from_us: BTreeMap<String, u64>,
+}
+
+#[derive(Debug, Default)]
+pub struct Reply {
+    pub rows: Vec<ImportedRows>,
+    /// Whether the job needs another step.
+    pub has_more: bool,
+}
+
+pub type Answer = oneshot::Sender<Result<Reply, BatchImportError>>;
+
+#[derive(Default)]
+pub struct Imports {
+    waiting: Mutex<VecDeque<(Work, Answer)>>,
+    /// Wakes the writer.
+    pub come: Arc<Notify>,
+    audited: Mutex<VecDeque<(String, String, bool)>>,
+}
+
+impl Imports {
+    pub(crate) fn add(&self, work: Work, answer: Answer) -> Result<(), BatchImportError> {
+        let mut waiting = lock(&self.waiting);
+        if waiting.len() >= WAITING_MAX {
+            return Err(BatchImportError::Busy);
+        }
+        waiting.push_back((work, answer));
+        self.come.notify_one();
+        Ok(())
+    }
+
+    pub fn next(&self) -> Option<(Work, Answer)> {
+        let mut waiting = lock(&self.waiting);
+        let next = waiting.pop_front();
+        if !waiting.is_empty() {
+            self.come.notify_one();
+        }
+        next
+    }
+
+    /// Drops the waiting jobs, whose clients then ask the next writer.
+    pub fn clear(&self) {
+        lock(&self.waiting).clear();
+    }
+
+    /// Runs `audit` unless this user's import or revert has its entry already.
+    async fn audit_once(
+        &self,
+        note: Option<&ImportNote>,
+        audit: impl AsyncFnOnce() -> Result<(), String>,
+    ) -> Result<(), BatchImportError> {
+        let act = note.map(|note| (note.id.clone(), note.by.clone(), note.reverts));
+        if act.as_ref().is_some_and(|act| lock(&self.audited).contains(act)) {
+            return Ok(());
+        }
+        audit().await.map_err(BatchImportError::Unaudited)?;
+        let mut audited = lock(&self.audited);
+        audited.truncate(AUDITED_MAX);
+        act.into_iter().for_each(|act| audited.push_front(act));
+        Ok(())
+    }
+}
+
+impl Copier {
+    /// Has the writer do a job, and returns once a second region has the result. `audit` runs before any change.
+    pub async fn submit(
+        &self,
+        sink: &Sink,
+        session: &SessionState,
+        work: Work,
+        audit: impl AsyncFnOnce() -> Result<(), String>,
+    ) -> Result<Reply, BatchImportError> {
+        let token = session.holds(&self.scope).map(|held| held.token);
+        let writes =
+            || token.is_some() && session.holds(&self.scope).map(|held| held.token) == token;
+        let is_dry = matches!(&work, Work::Batch(batch) if batch.is_dry);
+        let (own, directive) = (sink.region(), session.directive(&self.scope));
+        let reaches = |peer: &DirectivePeer| {
+            peer.region != *own && self.regions.reaches(&self.scope, &peer.region)
+        };
+        if !is_dry
+            && directive
+                .is_some_and(|it| it.has_other_members(own) && !it.peers.iter().any(reaches))
+        {
+            return Err(BatchImportError::OneCopy);
+        }
+        match &work {
+            Work::Batch(batch) if !is_dry => {
+                self.imports.audit_once(batch.note.as_ref(), audit).await?
+            }
+            Work::Revert(note) => self.imports.audit_once(Some(note), audit).await?,
+            Work::Batch(_) | Work::Rebuild => {}
+        }
+        let (answer, mut answered) = oneshot::channel();
+        self.imports.add(work, answer)?;
+        let reply = loop {
+            match timeout(POLL_INTERVAL, &mut answered).await {
+                Ok(reply) => break reply.map_err(|_| BatchImportError::NotWriter)??,
+                Err(_) if writes() => {}
+                Err(_) => return Err(BatchImportError::NotWriter),
+            }
+        };
+        let (end, mut views) = (sink.view().end.seq, sink.watch());
+        let deadline = Instant::now() + SECOND_COPY_WITHIN;
+        while !is_dry && settled(sink, session) < end {
+            if Instant::now() > deadline {
+                return Err(BatchImportError::OneCopy);
+            }
+            if !writes() {
+                return Err(BatchImportError::NotWriter);
+            }
+            let _ = timeout(POLL_INTERVAL, views.changed()).await;
+        }
+        Ok(reply)
+    }
+}

@@ -1,0 +1,210 @@
+//! Few files instead of many: what a cold scope's holder makes of a day's small ones.
+//!
+//! A day that goes on has its small files merged whenever there are some dozens, and once more when it is over.
+//! So each row is written about three times, and a reader opens some dozens of files of today and one or a few
+//! of each day before.
+//!
+//! Merging goes on beside everything else. What comes of it is a version like any other, under the holder's
+//! token; until that is written, nothing is replaced, and a merge that was cut off is done again.
+
+use crate::storage::fenced_log::store::StoreError;
+use crate::tiers::cold::copier::Copier;
+use crate::tiers::cold::folder::Folder;
+use crate::tiers::cold::versions::TableFile;
+use crate::tiers::cold::{PARQUET_TABLES, day};
+use cryptorun_archive::file::FileError;
+use cryptorun_archive::version::DataFile;
+use cryptorun_core::types::time::WallTime;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::oneshot;
+use tokio_util::sync::{CancellationToken, DropGuard};
+
+/// Small files of a day that are merged at once: an hour and a half of them.
+const MANY: usize = 32;
+/// Read side by side.
+const FILES_MAX: usize = 48;
+/// What one version may bring of merged rows. Other regions copy it before they take what comes behind it, and
+/// readers like files of that size.
+const BYTES_MAX: u64 = 64 << 20;
+/// Files that one version may bring: each names those that it replaces, and a version is one record.
+const MERGED_MAX: usize = 20;
+/// A day that is over may get trades that a venue's history brings later.
+const QUIET: Duration = Duration::from_secs(60 * 60);
+
+/// Files of one day, and the one that has their rows.
+#[derive(Debug, PartialEq, Eq)]
+pub struct Merged {
+    pub replaced: Vec<DataFile>,
+    pub file: DataFile,
+}
+
+/// Merges one table after the other while a lease is held here.
+pub struct Merger {
+    copier: Arc<Copier>,
+    /// Of `PARQUET_TABLES`.
+    table: usize,
+    running: Option<Running>,
+}
+
+struct Running {
+    done: oneshot::Receiver<Result<Vec<Merged>, FileError>>,
+    /// Calls it off once nobody waits for it.
+    _stop: DropGuard,
+}
+
+impl Merger {
+    pub fn new(copier: Arc<Copier>) -> Self {
+        Self { copier, table: 0, running: None }
+    }
+
+    pub fn stop(&mut self) {
+        self.running = None;
+    }
+
+    /// What was merged since the last time, and of which table. Begins with the next one.
+    pub async fn next(&mut self, now: WallTime) -> Result<(&'static str, Vec<Merged>), StoreError> {
+        let (table, mut merged) = (PARQUET_TABLES[self.table], Vec::new());
+        if let Some(running) = &mut self.running {
+            match running.done.try_recv() {
+                Err(oneshot::error::TryRecvError::Empty) => return Ok((table, merged)),
+                Ok(Ok(done)) => merged = done,
+                Ok(Err(error)) => tracing::warn!(table, %error, "compaction failed"),
+                Err(oneshot::error::TryRecvError::Closed) => {}
+            }
+            self.table = (self.table + 1) % PARQUET_TABLES.len();
+        }
+        let (next, stop) = (PARQUET_TABLES[self.table], CancellationToken::new());
+        let files = self.copier.versions.ask(move |store| store.live_files(next)).await?;
+        let (folder, is_off) = (Arc::clone(&self.copier.folder), stop.clone());
+        let merge = move || merge(&folder, next, files, now, &|| is_off.is_cancelled());
+        let done = self.copier.versions.begin("merge", merge);
+        self.running = Some(Running { done, _stop: stop.drop_guard() });
+        Ok((table, merged))
+    }
+}
+
+/// Merges files of a table, the most urgent first, as many as one version may bring.
+fn merge(
+    folder: &Folder,
+    table: &str,
+    mut files: Vec<TableFile>,
+    now: WallTime,
+    is_off: &dyn Fn() -> bool,
+) -> Result<Vec<Merged>, FileError> {
+    let (mut merged, mut room) = (Vec::new(), BYTES_MAX);
+    while merged.len() < MERGED_MAX
+        && let Some(replaced) = plan(&files, now, room)
+    {
+        files.retain(|kept| !replaced.contains(&kept.file));
+        match folder.merge(table, &replaced, is_off) {
+            Ok(file) => {
+                room = room.saturating_sub(file.bytes);
+                merged.push(Merged { replaced, file });
+            }
+            Err(FileError::CalledOff) => return Err(FileError::CalledOff),
+            // One that is damaged comes back from another region. Other days do not wait for it.
+            Err(error) => tracing::warn!(table, %error, "compaction failed"),
+        }
+    }
+    Ok(merged)
+}
+
+/// Files of one day that are to become one, with at most `room` bytes; none where readers have few already.
+/// `files` are in the order of their days, and of their rows' time.
+fn plan(files: &[TableFile], now: WallTime, room: u64) -> Option<Vec<DataFile>> {
+    let (today, quiet) = (day(now), now.0.saturating_sub(QUIET.as_millis() as u64));
+    files.chunk_by(|a, b| a.file.date == b.file.date).find_map(|day| {
+        let small = || day.iter().filter(|kept| kept.file.bytes < BYTES_MAX / 2);
+        let is_over = day.iter().all(|kept| kept.file.date < today && kept.since.0 <= quiet);
+        let some = |files: Vec<&TableFile>, from: usize| {
+            let mut bytes = 0;
+            let fits = |kept: &&TableFile| {
+                bytes += kept.file.bytes;
+                bytes <= room
+            };
+            let fit = files.iter().copied().take(FILES_MAX).take_while(fits);
+            let fit: Vec<DataFile> = fit.map(|kept| kept.file.clone()).collect();
+            (files.len() >= from && fit.len() > 1).then_some(fit)
+        };
+        let of = |merged: bool| small().filter(|kept| kept.merged == merged).collect::<Vec<_>>();
+        let many = some(of(false), MANY).or_else(|| some(of(true), MANY));
+        many.or_else(|| some(small().collect(), 2).filter(|_| is_over))
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use cryptorun_core::types::position::Hash;
+
+    const NOON: u64 = 1_768_046_400_000; // 2026-01-10
+    const MINUTE: u64 = 60_000;
+
+    fn file(date: &str, at: u64, bytes: u64, merged: bool) -> TableFile {
+        let hash = Hash::of(format!("{date} {at}").as_bytes());
+        let (first_us, last_us) = (at * 1_000, at * 1_000 + 9);
+        let file = DataFile {
+            date: date.to_owned(),
+            hash,
+            bytes,
+            rows: 1,
+            first_us,
+            last_us,
+            ..DataFile::default()
+        };
+        TableFile { file, since: WallTime(at), merged, until: None }
+    }
+
+    /// Days of commits every three minutes, merged as planned; the most files that any day had at once.
+    fn days(count: u64, bytes: u64) -> (Vec<TableFile>, usize, u64) {
+        let (mut files, mut most, mut written) = (Vec::<TableFile>::new(), 0, 0);
+        let begin = NOON - 12 * 60 * MINUTE;
+        for at in (begin..begin + count * 24 * 60 * MINUTE).step_by(3 * MINUTE as usize) {
+            let date = day(WallTime(at));
+            files.push(file(&date, at, bytes, false));
+            if let Some(replaced) = plan(&files, WallTime(at), BYTES_MAX) {
+                let sum = replaced.iter().map(|file| file.bytes).sum();
+                files.retain(|kept| !replaced.contains(&kept.file));
+                let at = replaced[0].first_us / 1_000;
+                files.push(TableFile {
+                    since: WallTime(at),
+                    ..file(&replaced[0].date, at, sum, true)
+                });
+                files.sort_by(|a, b| {
+                    (&a.file.date, a.file.first_us).cmp(&(&b.file.date, b.file.first_us))
+                });
+                written += sum;
+            }
+            let of_day = |day: &[TableFile]| day.len();
+            most = most
+                .max(files.chunk_by(|a, b| a.file.date == b.file.date).map(of_day).max().unwrap());
+        }
+        (files, most, written)
+    }
+
+    #[test]
+    fn a_day_becomes_one_file_and_never_has_hundreds() {
+        let (files, most, written) = days(3, 50_000);
+        let of = |date: &str| files.iter().filter(|kept| kept.file.date == date).count();
+        assert_eq!((of("2026-01-10"), of("2026-01-11")), (1, 1));
+        assert!(most < 50, "{most} files in one day");
+        assert!(written <= 2 * 3 * 480 * 50_000, "each row is written twice more at most");
+    }
+
+    #[test]
+    fn a_busy_day_ends_in_few_large_files_that_are_left_alone() {
+        let (mut files, _, _) = days(2, 500_000); // 240 MB a day.
+        files.retain(|kept| kept.file.date == "2026-01-10");
+        assert!(files.len() < 9 && files.iter().all(|kept| kept.file.bytes <= BYTES_MAX));
+        assert_eq!(plan(&files, WallTime(NOON + 90 * 24 * 60 * MINUTE), BYTES_MAX), None);
+    }
+
+    #[test]
+    fn trades_that_come_late_to_a_day_that_is_over_wait_for_others() {
+        let late = NOON + 24 * 60 * MINUTE;
+        let files = [file("2026-01-10", NOON, 9_000, true), file("2026-01-10", late, 90, false)];
+        assert_eq!(plan(&files, WallTime(late + 59 * MINUTE), BYTES_MAX), None);
+        assert_eq!(plan(&files, WallTime(late + 61 * MINUTE), BYTES_MAX).unwrap().len(), 2);
+    }
+}

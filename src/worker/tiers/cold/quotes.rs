@@ -1,0 +1,221 @@
+//! Best bids and asks for the table `quotes`: one for each second and pair.
+//!
+//! Venues say a price once, and the event log does not keep it. So every worker of the scope remembers the last half
+//! hour, and whoever writes goes on behind the last second that the table has of a pair. A second in which that worker
+//! knew no price that it would show has no row.
+
+use crate::ingest::ids::IdSet;
+use crate::ingest::model::{IdRange, Level, Quote, Source};
+use crate::tiers::cold::in_tables;
+use crate::tiers::hot::Hot;
+use cryptorun_archive::quotes;
+use cryptorun_platform::clock::Clock;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+use tokio_util::sync::CancellationToken;
+
+/// In seconds: long enough for people to be called and to move the scope.
+const KEPT: u64 = 30 * 60;
+/// Seconds of a pair in one version; the next ones bring the others.
+const SECONDS_MAX: u64 = 10 * 60;
+
+/// By pair, the seconds that a table has.
+pub type Seconds = BTreeMap<String, IdSet>;
+
+/// What this worker knew of late.
+pub struct RecentQuotes {
+    sources: BTreeSet<Source>,
+    stretches: Mutex<BTreeMap<Source, VecDeque<Stretch>>>,
+}
+
+/// Seconds in a row with the same prices.
+struct Stretch {
+    seconds: IdRange,
+    quote: Quote,
+}
+
+impl RecentQuotes {
+    pub fn new(sources: BTreeSet<Source>) -> Self {
+        Self { sources, stretches: Mutex::default() }
+    }
+
+    /// Looks once a second.
+    pub async fn watch(
+        self: Arc<Self>,
+        hot: Arc<Hot>,
+        clock: Arc<dyn Clock>,
+        stop: CancellationToken,
+    ) {
+        let mut last = 0;
+        loop {
+            let next = Duration::from_millis(1_000 - clock.wall().0 % 1_000);
+            if stop.run_until_cancelled(tokio::time::sleep(next)).await.is_none() {
+                return;
+            }
+            let second = clock.wall().0 / 1_000;
+            if second > last {
+                last = second;
+                self.remember(second, |source| {
+                    hot.offer(source).filter(|offer| offer.stale.is_none()).map(|it| it.quote)
+                });
+            }
+        }
+    }
+
+    fn remember(&self, second: u64, quote: impl Fn(&Source) -> Option<Quote>) {
+        for source in &self.sources {
+            // When the book last changed matters to nobody here.
+            let quote = quote(source).map(|quote| Quote { at_us: 0, ..quote });
+            let mut all = self.stretches();
+            let stretches = all.entry(source.clone()).or_default();
+            while stretches.front().is_some_and(|first| first.seconds.last + KEPT <= second) {
+                stretches.pop_front();
+            }
+            match (stretches.back_mut(), quote) {
+                (_, None) => {}
+                (Some(Stretch { seconds, quote }), Some(now))
+                    if *quote == now && seconds.last + 1 == second =>
+                {
+                    seconds.last = second;
+                }
+                (_, Some(quote)) => {
+                    let seconds = IdRange { first: second, last: second };
+                    stretches.push_back(Stretch { seconds, quote });
+                }
+            }
+        }
+    }
+
+    /// Of a pair, behind that second.
+    fn behind(&self, source: &Source, after: u64) -> Vec<(u64, Quote)> {
+        let all = self.stretches();
+        let seconds =
+            all.get(source).into_iter().flatten().flat_map(|Stretch { seconds, quote }| {
+                (seconds.first.max(after + 1)..=seconds.last).map(|second| (second, *quote))
+            });
+        let mut seconds = seconds.peekable();
+        let first = seconds.peek().map_or(0, |(second, _)| *second);
+        seconds.take_while(|(second, _)| *second < first + SECONDS_MAX).collect()
+    }
+
+    fn stretches(&self) -> MutexGuard<'_, BTreeMap<Source, VecDeque<Stretch>>> {
+        self.stretches.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// What the table lacks, while this worker writes it.
+pub struct NewQuotes {
+    recent: Arc<RecentQuotes>,
+    /// By pair, the last second that the table has.
+    last: BTreeMap<String, u64>,
+}
+
+impl NewQuotes {
+    pub fn new(recent: Arc<RecentQuotes>) -> Self {
+        Self { recent, last: BTreeMap::new() }
+    }
+
+    pub fn begin(&mut self, known: &Seconds) {
+        let last = known.iter().filter_map(|(pair, known)| Some((pair.clone(), known.last()?)));
+        self.last = last.collect();
+    }
+
+    /// Rows in the table's order, and up to which second it has each pair with them.
+    pub fn take(&mut self) -> Option<(Vec<quotes::Quote>, Seconds)> {
+        let (mut rows, mut gained) = (Vec::new(), Seconds::new());
+        for source in &self.recent.sources {
+            let pair = source.to_string();
+            let before = self.last.get(&pair).copied();
+            let new = self.recent.behind(source, before.unwrap_or(0));
+            let (Some((first, _)), Some((last, _))) = (new.first(), new.last()) else { continue };
+            // One run, however often there was no price: the table never goes back.
+            let seconds = IdRange { first: before.unwrap_or(*first), last: *last };
+            gained.entry(pair.clone()).or_default().insert_range(seconds);
+            self.last.insert(pair, *last);
+            rows.extend(new.into_iter().map(|(second, quote)| row(source, second, quote)));
+        }
+        rows.sort_by(|a, b| (&a.venue, &a.symbol, a.at_us).cmp(&(&b.venue, &b.symbol, b.at_us)));
+        (!rows.is_empty()).then_some((rows, gained))
+    }
+}
+
+fn row(source: &Source, second: u64, quote: Quote) -> quotes::Quote {
+    let price = |level: Level| in_tables(level.price.into(), quote.price_scale);
+    let quantity = |level: Level| in_tables(level.qty.into(), quote.qty_scale);
+    quotes::Quote {
+        venue: source.venue.as_str().into(),
+        symbol: source.symbol.clone(),
+        at_us: second * 1_000_000,
+        bid: price(quote.bid),
+        bid_quantity: quantity(quote.bid),
+        ask: price(quote.ask),
+        ask_quantity: quantity(quote.ask),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::ingest::model::VenueId;
+
+    fn source() -> Source {
+        Source { venue: VenueId::Kraken, symbol: "BTC/USD".parse().unwrap() }
+    }
+
+    fn at(bid: i64) -> Quote {
+        let level = |price| Level { price, qty: 3 };
+        Quote { bid: level(bid), ask: level(bid + 1), price_scale: 1, qty_scale: 8, at_us: 7 }
+    }
+
+    /// Seconds and bids of the next version.
+    fn next(new: &mut NewQuotes) -> Vec<(u64, i128)> {
+        let rows = new.take().map(|(rows, _)| rows).unwrap_or_default();
+        rows.iter().map(|row| (row.at_us / 1_000_000, row.bid / 10_i128.pow(17))).collect()
+    }
+
+    #[test]
+    fn a_new_writer_goes_on_where_the_table_ends_and_invents_nothing() {
+        let [east, west] = [(); 2].map(|()| Arc::new(RecentQuotes::new([source()].into())));
+        let mut table = Seconds::new();
+        let hear = |second, bid: Option<i64>| {
+            [&east, &west].iter().for_each(|it| it.remember(second, |_| bid.map(at)));
+        };
+        for second in 100..110 {
+            hear(second, (second != 104).then_some(second as i64 / 3));
+        }
+        let mut first = NewQuotes::new(east.clone());
+        let (rows, gained) = first.take().unwrap();
+        let found = rows.iter().map(|row| row.at_us / 1_000_000);
+        assert!(found.eq((100..110).filter(|second| *second != 104)));
+        assert_eq!(rows[0].bid, 33 * 10_i128.pow(17));
+        table.extend(gained);
+        assert_eq!(table["kraken:BTC/USD"].span_count(), 1);
+        assert_eq!(first.take(), None, "each second once");
+
+        // What the first one took and could not write, the next one has.
+        hear(110, Some(40));
+        assert_eq!(next(&mut first), [(110, 40)]);
+        hear(111, None);
+        hear(112, Some(41));
+        let mut second = NewQuotes::new(west);
+        second.begin(&table);
+        assert_eq!(next(&mut second), [(110, 40), (112, 41)]);
+    }
+
+    #[test]
+    fn what_is_remembered_and_what_one_version_brings_have_bounds() {
+        let recent = Arc::new(RecentQuotes::new([source()].into()));
+        for second in 0..3 * KEPT {
+            recent.remember(second + 1, |_| Some(at(second as i64)));
+        }
+        assert_eq!(recent.stretches()[&source()].len() as u64, KEPT);
+        let mut new = NewQuotes::new(recent);
+        let (mut versions, mut last) = (0, 0);
+        while let [(first, _), .., (end, _)] = next(&mut new)[..] {
+            assert!(end - first < SECONDS_MAX && (last == 0 || first == last + 1));
+            (versions, last) = (versions + 1, end);
+        }
+        assert_eq!((versions, last), (KEPT / SECONDS_MAX, 3 * KEPT));
+    }
+}

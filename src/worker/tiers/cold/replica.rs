@@ -1,0 +1,450 @@
+//! Shows versions to readers once they may see them, and keeps every file of the table here.
+//!
+//! A version may be seen when a second region has it, with its files: of three sealed sinks any two then have
+//! one that knows it, so nothing that readers saw is taken back by a promotion. Where a scope has one region
+//! there is nobody to wait for.
+//!
+//! Every file is looked for at the start, at intervals, and when somebody asks. One that is missing or cut short
+//! comes from another region; what nobody has is named, and stays named until it is there. Files that merging
+//! replaced are looked for as long as readers may go back to them, and counted no more.
+//!
+//! Next: `replica/publish.rs` for what readers see of it, `replica/log_scrub.rs` for keeping that intact,
+//! `replica/cleaner.rs` for what is deleted and when.
+
+mod cleaner;
+pub mod damage;
+mod log_scrub;
+mod publish;
+
+pub use log_scrub::LogDepth;
+
+use crate::lock;
+use crate::storage::fenced_log::fence::Sink;
+use crate::storage::fenced_log::store::StoreError;
+use crate::storage::findings::StoredPart;
+use crate::tiers::cold::copier::{Copier, CopyError, MissingFile};
+use crate::tiers::cold::folder::Folder;
+use crate::tiers::cold::storage::AT_ONCE;
+use crate::tiers::cold::versions::{Entry, RetainedRange, TableFile};
+use cryptorun_archive::file::FileError;
+use cryptorun_archive::version::DataFile;
+use cryptorun_client::session::state::SessionState;
+use cryptorun_core::types::position::Hash;
+use cryptorun_core::types::time::WallTime;
+use cryptorun_platform::clock::Clock;
+use damage::DamageLog;
+use publish::WrittenCheckpoint;
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
+
+/// Versions looked at in one go.
+const PAGE: usize = 256;
+/// Before what nobody gave is asked for again: at the start nobody is known yet.
+const AGAIN: Duration = Duration::from_secs(30);
+/// Bytes of missing files that are asked for at once: a look that is to end soon does not wait for a year of them.
+const TOGETHER: u64 = 64 << 20;
+/// A part takes so long, and to the end of a day: well within the time of an answer.
+const PART: Duration = Duration::from_secs(20);
+/// Files that are named one by one; the others are counted.
+const NAMED_MAX: usize = 20;
+
+#[derive(Debug, thiserror::Error)]
+pub enum ReplicaError {
+    #[error(transparent)]
+    Store(#[from] StoreError),
+    #[error("a table's folder: {0}")]
+    Folder(#[from] io::Error),
+    #[error("a table's checkpoint: {0}")]
+    Checkpoint(#[from] FileError),
+    #[error(transparent)]
+    Missing(#[from] CopyError),
+}
+
+/// How tables are looked at. Plain data.
+#[derive(Clone, Debug, Default)]
+pub struct ScanOptions {
+    /// Each file to its end.
+    pub read: bool,
+    /// Without versions after that moment.
+    pub until: Option<WallTime>,
+    /// For a while alone, from a table and a day on; both empty at first.
+    pub from: Option<(String, String)>,
+}
+
+/// What there is of a table, as it was last looked at.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Inventory {
+    /// Shown to readers.
+    pub versions: u64,
+    pub head: Hash,
+    pub at: WallTime,
+    pub files: u64,
+    pub rows: u64,
+    pub bytes: u64,
+    /// Files of an earlier version that merged ones have replaced for good since.
+    pub cleaned: u64,
+    /// The day to go on with, where only a part was looked at.
+    pub next: Option<String>,
+    /// Files that came back when it was looked at.
+    pub fetched: u64,
+    /// Not here, and nobody gave them.
+    pub missing: u64,
+    /// Recently found damaged or gone, whether or not they are repaired.
+    pub damaged: u64,
+    /// Readers see this many versions beyond those that this worker's state knows.
+    pub ahead: u64,
+    pub named: Vec<String>,
+    /// The first version that does not follow from the one before it.
+    pub breaks_at: Option<u64>,
+    /// How many versions were followed, and the head behind them.
+    followed: Option<(u64, Hash)>,
+}
+
+impl Inventory {
+    fn add(&mut self, file: &DataFile) {
+        self.files += 1;
+        self.rows += file.rows;
+        self.bytes += file.bytes;
+    }
+
+    fn lacks(&mut self, file: String) {
+        self.missing += 1;
+        if self.named.len() < NAMED_MAX {
+            self.named.push(file);
+        }
+    }
+}
+
+pub struct TableReplica {
+    sink: Sink,
+    pub copier: Arc<Copier>,
+    session: Arc<SessionState>,
+    clock: Arc<dyn Clock>,
+    /// Between two looks at all files.
+    every: Duration,
+    seen: Mutex<BTreeMap<String, Inventory>>,
+    /// One at a time shows versions, and one looks for files: new versions do not wait for a long look.
+    /// The flag says whether the folder has been searched for tables that the state does not know.
+    showing: tokio::sync::Mutex<bool>,
+    looking: tokio::sync::Mutex<()>,
+    /// By table and version, the checkpoints that this process has written or verified.
+    checkpoints: Mutex<BTreeMap<(String, u64), WrittenCheckpoint>>,
+    /// By table, the version before which entries were left out in order to show the newest first.
+    skipped: Mutex<BTreeMap<String, u64>>,
+    pub damage: DamageLog,
+}
+
+impl TableReplica {
+    pub fn new(
+        sink: Sink,
+        copier: Arc<Copier>,
+        session: Arc<SessionState>,
+        clock: Arc<dyn Clock>,
+        every: Duration,
+    ) -> Self {
+        let (showing, looking) = Default::default();
+        let damage = DamageLog::new(sink.scope().clone(), Arc::clone(&clock), every);
+        Self {
+            sink,
+            copier,
+            session,
+            clock,
+            every,
+            seen: Mutex::default(),
+            showing,
+            looking,
+            checkpoints: Mutex::default(),
+            skipped: Mutex::default(),
+            damage,
+        }
+    }
+
+    pub async fn run(self: Arc<Self>, stop: CancellationToken) {
+        tokio::join!(
+            self.keep_showing(&stop),
+            stop.run_until_cancelled(self.keep_scrubbing_logs())
+        );
+    }
+
+    async fn keep_showing(&self, stop: &CancellationToken) {
+        let mut changes = self.sink.watch();
+        let mut next = Instant::now();
+        loop {
+            changes.borrow_and_update();
+            let done = tokio::select! {
+                () = tokio::time::sleep_until(next) => {
+                    let found = self.scan(ScanOptions::default()).await;
+                    let lacks = self.inventory().values().any(|table| table.missing + table.ahead > 0);
+                    next = Instant::now() + if lacks { self.every.min(AGAIN) } else { self.every };
+                    match found {
+                        Ok(_) if !lacks => self.clean().await,
+                        found => found.map(drop),
+                    }
+                }
+                () = self.damage.rescan_wanted() => {
+                    next = Instant::now();
+                    Ok(())
+                }
+                _ = changes.changed() => self.show().await.map(|has_gaps| {
+                    if has_gaps {
+                        next = Instant::now();
+                    }
+                }),
+                () = stop.cancelled() => return,
+            };
+            if let Err(error) = done {
+                tracing::warn!(scope = %self.sink.scope(), %error, "cannot publish all table versions");
+            }
+        }
+    }
+
+    /// What there was when it was last looked at, by table.
+    pub fn inventory(&self) -> BTreeMap<String, Inventory> {
+        let mut tables = self.seen().clone();
+        for (table, inventory) in &mut tables {
+            inventory.damaged = self.damage.recent(table);
+        }
+        tables
+    }
+
+    /// Looks for every file, and brings what is missing.
+    pub async fn scan(
+        &self,
+        look: ScanOptions,
+    ) -> Result<BTreeMap<String, Inventory>, ReplicaError> {
+        let ScanOptions { read, until, .. } = look;
+        // A version whose files are not there is not shown, nor are later ones.
+        let held_up = match self.show().await {
+            Err(ReplicaError::Missing(CopyError(files))) => files,
+            shown => shown.map(|_| Vec::new())?,
+        };
+        let _one = self.looking.lock().await;
+        let (shown, mut found, begun) = (self.inventory(), BTreeMap::new(), Instant::now());
+        for table in self.copier.versions.ask(|store| store.tables()).await? {
+            let (first, day) = look.from.clone().unwrap_or_default();
+            if table < first {
+                continue;
+            }
+            let day = if table == first { day } else { String::new() };
+            let seen = shown.get(&table).cloned().unwrap_or_default();
+            let (of, at) = (table.clone(), until.unwrap_or(WallTime(u64::MAX)));
+            let stands = self.copier.versions.ask(move |store| {
+                let (now, last) = (store.last_at(&of, seen.versions, at)?, store.last(&of)?);
+                let Some((now, last)) = now.zip(last) else { return Ok(None) };
+                let reach = store.reach(&last, last.version.at)?;
+                store.verify_files(&of)?;
+                let files = store.files(&of, now.version.at.min(reach.since))?;
+                Ok(Some((now, reach, files)))
+            });
+            // Named once, however many parts are looked at.
+            let is_first = day.is_empty();
+            let held_up = held_up.iter().filter(|it| is_first && it.table == table);
+            let held_up = held_up.map(|it| it.file.path());
+            let Some((last, reach, files)) = stands.await? else {
+                let mut none = Inventory::default();
+                held_up.for_each(|file| none.lacks(file));
+                if until.is_none() {
+                    self.keep_found(&table, &none);
+                }
+                found.insert(table, none);
+                continue;
+            };
+            let mut now = Inventory {
+                versions: last.version.number + 1,
+                head: last.head(),
+                at: last.version.at,
+                ..Inventory::default()
+            };
+            (now.followed, now.breaks_at) = match read {
+                true => (Some((0, Hash::ZERO)), None),
+                false => (seen.followed.filter(|(next, _)| *next >= reach.first), seen.breaks_at),
+            };
+            if is_first {
+                self.follow_chain(&table, reach, &mut now).await?;
+                self.scrub_log(&table, if read { LogDepth::All } else { LogDepth::Newest }).await?;
+            }
+            let ends = look.from.as_ref().map(|_| begun + PART);
+            self.look_at_files(&table, reach, files, &look, (day, ends), &mut now).await?;
+            for file in held_up {
+                if !now.named.contains(&file) {
+                    now.lacks(file);
+                }
+            }
+            if now.missing > 0 {
+                let (scope, missing) = (self.sink.scope(), now.missing);
+                tracing::error!(%scope, table, missing, files = ?now.named, "files are missing in every region");
+            }
+            now.damaged = self.damage.recent(&table);
+            now.ahead = self.seen().get(&table).map_or(0, |seen| seen.ahead);
+            let is_part = now.next.is_some();
+            if until.is_none() && is_first && !is_part {
+                self.keep_found(&table, &now);
+            }
+            found.insert(table, now);
+            if is_part {
+                break;
+            }
+        }
+        Ok(found)
+    }
+
+    /// Keeps what came of looking for all files. How many versions are shown says who shows them.
+    fn keep_found(&self, table: &str, now: &Inventory) {
+        let mut seen = self.seen();
+        let seen = seen.entry(table.to_owned()).or_default();
+        (seen.fetched, seen.missing) = (now.fetched, now.missing);
+        (seen.breaks_at, seen.followed) = (now.breaks_at, now.followed);
+        seen.named.clone_from(&now.named);
+    }
+
+    /// Follows the chain of entries, of those that nobody has followed yet or of all.
+    async fn follow_chain(
+        &self,
+        table: &str,
+        reach: RetainedRange,
+        now: &mut Inventory,
+    ) -> Result<(), ReplicaError> {
+        let (mut next, mut head) = match now.followed {
+            Some((next, head)) => (next, Some(head)),
+            None => (reach.first, None),
+        };
+        while next < now.versions {
+            let page = self.page(table, next, u64::MAX).await?;
+            let page: Vec<Entry> =
+                page.into_iter().take_while(|it| it.version.number < now.versions).collect();
+            if page.is_empty() {
+                break;
+            }
+            for entry in &page {
+                if head.is_some_and(|head| head != entry.version.previous) {
+                    now.breaks_at.get_or_insert(entry.version.number);
+                }
+                (next, head) = (entry.version.number + 1, Some(entry.head()));
+            }
+        }
+        now.followed = head.map(|head| (next, head));
+        Ok(())
+    }
+
+    /// Looks for all files that readers may ask for, or for those alone that an earlier version is made of.
+    async fn look_at_files(
+        &self,
+        table: &str,
+        RetainedRange { since, .. }: RetainedRange,
+        files: Vec<TableFile>,
+        &ScanOptions { read, until, .. }: &ScanOptions,
+        (from, ends): (String, Option<Instant>),
+        now: &mut Inventory,
+    ) -> Result<(), ReplicaError> {
+        let mut needed = Vec::new();
+        for kept in files {
+            let is_in = kept.is_in(now.at);
+            let is_over = kept.until.is_some_and(|until| until <= since);
+            match (is_in, is_over) {
+                (true, true) => now.cleaned += 1,
+                (true, false) => now.add(&kept.file),
+                (false, _) => {}
+            }
+            if kept.file.date >= from
+                && !is_over
+                && (is_in || until.is_none() && kept.since <= now.at)
+            {
+                needed.push(kept.file);
+            }
+        }
+        let (mut day, mut missing) = (None, Vec::new());
+        // Read side by side, or looked for by the hundred.
+        for page in needed.chunks(if read { AT_ONCE } else { PAGE }) {
+            let next = page.first().map(|file| file.date.clone());
+            if day.is_some() && day != next && ends.is_some_and(|ends| Instant::now() >= ends) {
+                now.next = next;
+                break;
+            }
+            day = next;
+            let (of, page) = (table.to_owned(), page.to_vec());
+            let lacks = move |folder: &Folder| match read {
+                true => folder.damaged(&of, page),
+                false => folder.missing(&of, page),
+            };
+            missing.extend(self.copier.in_folder(lacks).await?);
+            if missing.len() >= PAGE
+                || missing.iter().map(|file| file.bytes).sum::<u64>() >= TOGETHER
+            {
+                self.bring(table, std::mem::take(&mut missing), now).await;
+            }
+        }
+        self.bring(table, missing, now).await;
+        Ok(())
+    }
+
+    /// Brings files that are missing here, and counts what came of it.
+    async fn bring(&self, table: &str, files: Vec<DataFile>, now: &mut Inventory) {
+        let (asked, missing) = (files.len(), self.repair(table, files).await);
+        now.fetched += (asked - missing.len()) as u64;
+        missing.into_iter().for_each(|file| now.lacks(file.path()));
+    }
+
+    /// Fetches files that readers could see and that are gone or were set aside; returns those that nobody gave.
+    pub async fn repair(&self, table: &str, files: Vec<DataFile>) -> Vec<DataFile> {
+        if files.is_empty() {
+            return files;
+        }
+        // A replaced file may never have been here: a region that was far behind fetches those last.
+        let of = table.to_owned();
+        let live =
+            self.copier.versions.ask(move |store| store.live_files(&of)).await.unwrap_or_default();
+        let live: BTreeSet<DataFile> = live.into_iter().map(|kept| kept.file).collect();
+        files
+            .iter()
+            .filter(|file| live.contains(file))
+            .for_each(|file| self.damage.found(table, file));
+        let wanted = files.iter().map(|file| MissingFile::new(table, file.clone())).collect();
+        let missing = self
+            .copier
+            .fetch_missing(wanted, None)
+            .await
+            .err()
+            .map(|CopyError(it)| it)
+            .unwrap_or_default();
+        for missing in &missing {
+            tracing::warn!(scope = %self.sink.scope(), why = missing.why(), "a file is missing");
+        }
+        let missing: Vec<DataFile> = missing.into_iter().map(|it| it.file).collect();
+        files
+            .iter()
+            .filter(|file| !missing.contains(file))
+            .filter(|file| self.damage.repaired(table, file))
+            .for_each(|_| self.sink.findings().count(StoredPart::TableFile, 1));
+        missing
+    }
+
+    async fn page(&self, table: &str, from: u64, upto: u64) -> Result<Vec<Entry>, ReplicaError> {
+        let table = table.to_owned();
+        Ok(self.copier.versions.ask(move |store| store.versions(&table, from, upto, PAGE)).await?)
+    }
+
+    async fn version(&self, table: &str, number: u64) -> Result<Option<Entry>, ReplicaError> {
+        let table = table.to_owned();
+        let found = self
+            .copier
+            .versions
+            .ask(move |store| Ok(store.versions(&table, number, u64::MAX, 1)?.pop()));
+        Ok(found.await?.filter(|entry| entry.version.number == number))
+    }
+
+    fn checkpoints(&self) -> MutexGuard<'_, BTreeMap<(String, u64), WrittenCheckpoint>> {
+        lock(&self.checkpoints)
+    }
+
+    fn skipped(&self) -> MutexGuard<'_, BTreeMap<String, u64>> {
+        lock(&self.skipped)
+    }
+
+    fn seen(&self) -> MutexGuard<'_, BTreeMap<String, Inventory>> {
+        self.seen.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}

@@ -1,0 +1,245 @@
+//! Keeps each table's `_delta_log` equal to the versions in the store: entries, checkpoints and `_last_checkpoint`.
+//!
+//! Everything is restored from the store, which verifies each version that it returns. A log that continues beyond the
+//! store's last version is newer than this worker's state, and is left alone.
+
+use super::{ReplicaError, TableReplica};
+use crate::storage::findings::StoredPart;
+use crate::storage::scrub_pace::rest_after;
+use crate::tiers::cold::checkpoints::{self, LogListing};
+use crate::tiers::cold::folder::Folder;
+use crate::tiers::cold::versions::Entry;
+use cryptorun_archive::version::Version;
+use cryptorun_core::types::position::Hash;
+use cryptorun_core::types::time::WallTime;
+use std::collections::BTreeSet;
+use std::io;
+use std::time::Duration;
+
+/// Between two scrubs of the newest entries in a folder. A bucket charges for requests, and uses `cold.sync_every`.
+const FOLDER_INTERVAL: Duration = Duration::from_secs(20);
+/// Unknown entries that are read to decide whether they continue the log.
+const UNKNOWN_READ_MAX: usize = 8;
+
+/// How much of a log is read. Names and lengths are always compared for all of it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum LogDepth {
+    /// The last checkpoint and the entries after it, which a reader of the newest version opens.
+    Newest,
+    All,
+    /// All of it, at the scrub's pace.
+    Paced,
+}
+
+impl TableReplica {
+    pub(super) async fn keep_scrubbing_logs(&self) {
+        let parts = [StoredPart::TableLog, StoredPart::Checkpoint];
+        let is_local = self.copier.folder.is_local();
+        loop {
+            tokio::time::sleep(if is_local { FOLDER_INTERVAL.min(self.every) } else { self.every })
+                .await;
+            let is_damaged = parts.iter().any(|part| self.sink.findings().damage(*part).is_some());
+            if !is_local && !is_damaged {
+                continue; // The periodic scan has done it.
+            }
+            match self.scrub_logs(if is_damaged { LogDepth::All } else { LogDepth::Newest }).await {
+                Ok(()) if is_damaged => {
+                    parts.iter().for_each(|part| self.sink.findings().dismiss(*part))
+                }
+                Ok(()) => {}
+                Err(error) => {
+                    tracing::warn!(scope = %self.sink.scope(), %error, "cannot scrub the tables' logs")
+                }
+            }
+        }
+    }
+
+    /// Verifies and repairs the logs of all tables.
+    pub async fn scrub_logs(&self, depth: LogDepth) -> Result<(), ReplicaError> {
+        let tables: Vec<String> = self.seen().keys().cloned().collect();
+        for table in tables {
+            self.scrub_log(&table, depth).await?;
+        }
+        Ok(())
+    }
+
+    pub(super) async fn scrub_log(&self, table: &str, depth: LogDepth) -> Result<(), ReplicaError> {
+        let (listing, shown) = {
+            let _one = self.showing.lock().await;
+            let of = table.to_owned();
+            let listing = self.copier.in_folder(move |folder| folder.list_log(&of)).await?;
+            let Some(shown) = self.remove_strays(table, &listing).await? else { return Ok(()) };
+            (listing, shown)
+        };
+        let (of, first) = (table.to_owned(), self.retained(table, shown).await?.start);
+        let lengths =
+            self.copier.versions.ask(move |store| store.lengths(&of, first, shown)).await?;
+        let compared_from = match depth {
+            LogDepth::Newest => checkpoints::last(shown).unwrap_or(0),
+            LogDepth::All | LogDepth::Paced => first,
+        };
+        let is_suspect = |(number, len): &(u64, u64)| {
+            *number >= compared_from || listing.entries.get(number) != Some(len)
+        };
+        let suspects: Vec<u64> = lengths.into_iter().filter(is_suspect).map(|it| it.0).collect();
+        // Newest first, and in parts that do not hold up new versions for long.
+        for numbers in suspects.rchunks(checkpoints::EVERY as usize) {
+            self.paced(depth, self.restore_entries(table, numbers, shown)).await?;
+        }
+        self.skipped().remove(table);
+
+        let mut numbers: BTreeSet<u64> = checkpoints::last(shown).into_iter().collect();
+        if depth != LogDepth::Newest {
+            numbers.extend(checkpoints::wanted(first, shown));
+            numbers.extend(listing.checkpoints.range(first..shown.max(first)));
+            let is_kept = |(of, number): &(String, u64)| {
+                of != table || *number >= shown || numbers.contains(number)
+            };
+            self.checkpoints().retain(|key, _| is_kept(key));
+        }
+        for number in numbers.into_iter().rev() {
+            self.paced(depth, self.restore_checkpoint(table, number, shown)).await?;
+        }
+        Ok(())
+    }
+
+    async fn paced(
+        &self,
+        depth: LogDepth,
+        step: impl Future<Output = Result<(), ReplicaError>>,
+    ) -> Result<(), ReplicaError> {
+        let one = self.showing.lock().await;
+        let begun = self.clock.boot();
+        step.await?;
+        drop(one);
+        if depth == LogDepth::Paced {
+            rest_after(self.clock.boot() - begun).await;
+        }
+        Ok(())
+    }
+
+    /// Returns the versions below `shown` whose entries readers must find now.
+    async fn retained(
+        &self,
+        table: &str,
+        shown: u64,
+    ) -> Result<std::ops::Range<u64>, ReplicaError> {
+        let of = table.to_owned();
+        let first = self.copier.versions.ask(move |store| match store.last(&of)? {
+            Some(last) => Ok(store.reach(&last, last.version.at)?.first),
+            None => Ok(0),
+        });
+        Ok(first.await?..shown.min(self.seen().get(table).map_or(0, |seen| seen.versions)))
+    }
+
+    async fn restore_entries(
+        &self,
+        table: &str,
+        numbers: &[u64],
+        shown: u64,
+    ) -> Result<(), ReplicaError> {
+        let (retained, mut entries) = (self.retained(table, shown).await?, Vec::new());
+        for number in numbers.iter().filter(|number| retained.contains(number)) {
+            entries.extend(self.version(table, *number).await?);
+        }
+        let (findings, skipped) =
+            (self.sink.findings().clone(), self.skipped().get(table).copied().unwrap_or(0));
+        let restore = move |folder: &Folder| {
+            for entry in folder.without(entries, |entry| folder.shows(entry))? {
+                // A region that was far behind shows the newest versions first, and the others here.
+                let is_damage = entry.version.number >= skipped;
+                if is_damage {
+                    let cause = format!("{} is damaged or missing", folder.entry_address(&entry));
+                    findings.found(StoredPart::TableLog, cause);
+                }
+                folder.republish(&entry)?;
+                if is_damage {
+                    findings.repaired(StoredPart::TableLog, "written again from the store");
+                }
+            }
+            Ok(())
+        };
+        Ok(self.copier.in_folder(restore).await?)
+    }
+
+    async fn restore_checkpoint(
+        &self,
+        table: &str,
+        number: u64,
+        shown: u64,
+    ) -> Result<(), ReplicaError> {
+        let retained = self.retained(table, shown).await?;
+        let shown = self.seen().get(table).map_or(0, |seen| seen.versions);
+        // One that nothing requires may have been removed since it was listed.
+        let (of, is_wanted) =
+            (table.to_owned(), checkpoints::wanted(retained.start, shown).contains(&number));
+        let exists =
+            move |folder: &Folder| Ok(is_wanted || folder.checkpoint(&of, number)?.is_some());
+        if retained.contains(&number) && self.copier.in_folder(exists).await? {
+            self.ensure_checkpoint(table, number, checkpoints::last(shown) == Some(number)).await?;
+        }
+        Ok(())
+    }
+
+    /// Sets aside the files that belong to no version. Returns how many versions readers see then, or `None` if the log
+    /// continues beyond them.
+    async fn remove_strays(
+        &self,
+        table: &str,
+        listing: &LogListing,
+    ) -> Result<Option<u64>, ReplicaError> {
+        let of = table.to_owned();
+        let last = self.copier.versions.ask(move |store| store.last(&of)).await?;
+        let Some(seen) = self.seen().get(table).map(|seen| seen.versions) else { return Ok(None) };
+        let shown = seen.min(last.map_or(0, |last| last.version.number + 1));
+        let before = match shown.checked_sub(1) {
+            Some(number) => self.version(table, number).await?,
+            None => None,
+        };
+        let has_strays = listing.strays(shown).next().is_some();
+        let (of, listing, findings) =
+            (table.to_owned(), listing.clone(), self.sink.findings().clone());
+        let remove = move |folder: &Folder| {
+            for (number, _) in listing.entries.range(shown..).take(UNKNOWN_READ_MAX) {
+                if continues_log(folder, &of, *number, before.as_ref())? {
+                    return Ok(false);
+                }
+            }
+            for name in listing.strays(shown) {
+                let cause = format!("{} belongs to no version of the table", folder.table(&name));
+                findings.found(StoredPart::TableLog, cause);
+                folder.set_stray_aside(&name)?;
+                findings.repaired(StoredPart::TableLog, "moved to .stage");
+            }
+            Ok(true)
+        };
+        if !self.copier.in_folder(remove).await? {
+            return Ok(None);
+        }
+        if let Some(seen) = self.seen().get_mut(table).filter(|seen| seen.versions > shown) {
+            (seen.versions, seen.ahead, seen.at) = (shown, 0, WallTime::default());
+        }
+        // A stray entry may have kept a version from being shown.
+        if has_strays {
+            self.damage.rescan();
+        }
+        Ok(Some(shown))
+    }
+}
+
+/// Returns whether an entry in the folder names the head of the entry before it, in the folder or in the store.
+fn continues_log(
+    folder: &Folder,
+    table: &str,
+    number: u64,
+    known: Option<&Entry>,
+) -> io::Result<bool> {
+    let read = |number| {
+        let parsed = |bytes: Vec<u8>| Some((Version::parse(number, &bytes).ok()?, bytes));
+        folder.read_entry(table, number).map(|bytes| bytes.and_then(parsed))
+    };
+    let Some((Version { previous, .. }, _)) = read(number)? else { return Ok(false) };
+    let Some(before) = number.checked_sub(1) else { return Ok(previous == Hash::ZERO) };
+    Ok(known.is_some_and(|known| known.version.number == before && known.head() == previous)
+        || read(before)?.is_some_and(|(version, bytes)| version.head(&bytes) == previous))
+}

@@ -1,0 +1,327 @@
+//! What readers see of a table: its versions in their order, and checkpoints, so that opening a table takes as
+//! long after years as on its first day.
+
+use super::{Inventory, ReplicaError, TOGETHER, TableReplica};
+use crate::storage::findings::StoredPart;
+use crate::tiers::cold::checkpoints::{self, checkpoint_name, pointer_name};
+use crate::tiers::cold::copier::{CopyError, MissingFile};
+use crate::tiers::cold::folder::Folder;
+use crate::tiers::cold::versions::{Entry, entries};
+use crate::tiers::cold::{TABLES, settled};
+use bytes::Bytes;
+use cryptorun_archive::checkpoint;
+use cryptorun_archive::version::DataFile;
+use cryptorun_core::types::position::Hash;
+use cryptorun_core::types::time::WallTime;
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+
+/// A checkpoint as this process knows it to be right.
+#[derive(Clone)]
+pub(super) struct WrittenCheckpoint {
+    hash: Hash,
+    /// The `_last_checkpoint` that names it, once that has been written.
+    pointer: Option<Vec<u8>>,
+}
+
+impl TableReplica {
+    /// Shows what may be seen now and is not yet; takes away what left the chain. Whether versions in between
+    /// are still to be shown, which [`TableReplica::scan`] does.
+    pub(super) async fn show(&self) -> Result<bool, ReplicaError> {
+        let mut has_read_folder = self.showing.lock().await;
+        let (upto, mut has_gaps) = (settled(&self.sink, &self.session), false);
+        // A fork can take every version of a table from the state, while readers still see them.
+        let mut tables: BTreeSet<String> = self.seen().keys().cloned().collect();
+        tables.extend(self.copier.versions.ask(|store| store.tables()).await?);
+        if !*has_read_folder {
+            tables.extend(self.versions_ahead().await?.into_keys().map(str::to_owned));
+        }
+        for table in tables {
+            let of = table.clone();
+            let ends = self.copier.versions.ask(move |store| {
+                Ok((store.last(&of)?, store.last_of(&of, upto)?.map(|last| last.version.number)))
+            });
+            let (last, settled) = ends.await?;
+            let count = last.map_or(0, |last| last.version.number + 1);
+            let (known, of) = (self.seen().get(&table).map(|seen| seen.versions), table.clone());
+            let mut shown = match known {
+                Some(shown) => shown,
+                None => self.copier.in_folder(move |folder| folder.shown(&of, count)).await?,
+            };
+            while shown > count && self.was_cut(&table, shown - 1).await {
+                let (of, number) = (table.clone(), shown - 1);
+                self.copier.in_folder(move |folder| folder.hide(&of, number)).await?;
+                tracing::warn!(scope = %self.sink.scope(), table, number, "a table version was rolled back");
+                shown = number;
+                self.checkpoints().retain(|(of, _), _| *of != table);
+                self.seen().entry(table.clone()).or_default().followed = None;
+            }
+            self.set_ahead(&table, shown.saturating_sub(count));
+            let done = match settled.filter(|last| *last >= shown) {
+                Some(last) => self.show_new(&table, &mut shown, last, upto).await,
+                None => Ok(false),
+            };
+            let is_uncounted =
+                self.seen().get(&table).is_some_and(|seen| seen.at == WallTime::default());
+            if known != Some(shown) || is_uncounted {
+                self.count(&table, shown).await?;
+            }
+            has_gaps |= done?;
+            if let Some(number) = checkpoints::last(shown) {
+                let known = self.checkpoints().get(&(table.clone(), number)).cloned();
+                if known.is_none_or(|known| known.pointer.is_none()) {
+                    self.ensure_checkpoint(&table, number, true).await?;
+                }
+            }
+        }
+        *has_read_folder = true;
+        Ok(has_gaps)
+    }
+
+    /// Returns whether a version left the chain as part of a fork. Any other version that this worker's state does
+    /// not know is newer than that state, and stays.
+    async fn was_cut(&self, table: &str, number: u64) -> bool {
+        let forked =
+            self.sink.cut_off().await.into_iter().filter_map(|record| entries(&record).ok());
+        forked
+            .flat_map(|(_, entries)| entries)
+            .any(|it| it.table == table && it.version.number == number)
+    }
+
+    fn set_ahead(&self, table: &str, versions: u64) {
+        let mut seen = self.seen();
+        if versions > 0 || seen.contains_key(table) {
+            let before =
+                std::mem::replace(&mut seen.entry(table.to_owned()).or_default().ahead, versions);
+            if before == 0 && versions > 0 {
+                let scope = self.sink.scope();
+                tracing::warn!(%scope, table, versions, "the table is newer than this worker's state and is left unchanged");
+            }
+        }
+    }
+
+    /// Returns, by table, the versions that readers see beyond those that this worker's state knows.
+    pub async fn versions_ahead(&self) -> Result<BTreeMap<&'static str, Range<u64>>, ReplicaError> {
+        let mut ahead = BTreeMap::new();
+        for table in TABLES {
+            let last = self.copier.versions.ask(move |store| store.last(table)).await?;
+            let known = last.map_or(0, |last| last.version.number + 1);
+            let shown = self.copier.in_folder(move |folder| folder.shown(table, known)).await?;
+            ahead.extend((shown > known).then_some((table, known..shown)));
+        }
+        Ok(ahead)
+    }
+
+    /// Takes those versions from readers. Their entries are kept under `.stage`.
+    pub async fn roll_back(&self) -> Result<(), ReplicaError> {
+        let one = self.showing.lock().await;
+        for (table, versions) in self.versions_ahead().await? {
+            let hide = move |folder: &Folder| {
+                versions.rev().try_for_each(|number| folder.hide(table, number))
+            };
+            self.copier.in_folder(hide).await?;
+            self.seen().remove(table);
+            self.checkpoints().retain(|(of, _), _| of != table);
+        }
+        drop(one);
+        self.show().await.map(drop)
+    }
+
+    async fn show_new(
+        &self,
+        table: &str,
+        shown: &mut u64,
+        last: u64,
+        upto: u64,
+    ) -> Result<bool, ReplicaError> {
+        let mut has_gaps = false;
+        // Far behind: readers get the newest versions first, for which a checkpoint is enough.
+        let begins = checkpoints::last(last + 1).filter(|it| *it >= *shown + checkpoints::EVERY);
+        if let Some(number) = begins
+            && let Some(entry) = self.version(table, number).await?
+        {
+            let files = self.files_of(&entry).await?.into_iter();
+            let files = files.map(|(file, _)| MissingFile::new(table, file)).collect();
+            self.copier.fetch_missing(files, None).await?;
+            self.ensure_checkpoint(table, number, true).await?;
+            self.skipped().insert(table.to_owned(), number);
+            self.copier.in_folder(move |folder| folder.show(&entry)).await?;
+            (*shown, has_gaps) = (number + 1, true);
+        }
+        loop {
+            let page = self.page(table, *shown, upto).await?;
+            if page.is_empty() {
+                return Ok(has_gaps);
+            }
+            let (mut ready, mut files, mut bytes) = (Vec::new(), Vec::new(), 0);
+            for entry in page {
+                let (entry, needed) = self
+                    .copier
+                    .versions
+                    .ask(move |store| store.needed(&entry).map(|files| (entry, files)))
+                    .await?;
+                bytes += needed.iter().map(|file| file.bytes).sum::<u64>();
+                files.extend(needed.into_iter().map(|file| MissingFile::new(table, file)));
+                ready.push(entry);
+                if bytes >= TOGETHER {
+                    let ready = std::mem::take(&mut ready);
+                    self.show_whole(shown, ready, std::mem::take(&mut files)).await?;
+                    bytes = 0;
+                }
+            }
+            self.show_whole(shown, ready, files).await?;
+        }
+    }
+
+    /// Brings what versions name that are next, and shows them up to the first one that lacks something.
+    async fn show_whole(
+        &self,
+        shown: &mut u64,
+        entries: Vec<Entry>,
+        files: Vec<MissingFile>,
+    ) -> Result<(), ReplicaError> {
+        let missing = self.copier.fetch_missing(files, None).await.err();
+        let lacks = |entry: &Entry| {
+            let lacking = missing.iter().flat_map(|CopyError(missing)| missing);
+            lacking.into_iter().any(|it| entry.version.files.contains(&it.file))
+        };
+        for entry in entries.into_iter().take_while(|entry| !lacks(entry)) {
+            let number = entry.version.number;
+            self.copier.in_folder(move |folder| folder.show(&entry)).await?;
+            *shown = number + 1;
+        }
+        missing.map_or(Ok(()), |missing| Err(missing.into()))
+    }
+
+    /// Counts what a table has now that so many versions are shown.
+    async fn count(&self, table: &str, shown: u64) -> Result<(), ReplicaError> {
+        let mut now = Inventory { versions: shown, ..Inventory::default() };
+        if let Some(number) = shown.checked_sub(1)
+            && let Some(last) = self.version(table, number).await?
+        {
+            (now.head, now.at) = (last.head(), last.version.at);
+            self.files_of(&last).await?.iter().for_each(|(file, _)| now.add(file));
+        }
+        let mut seen = self.seen();
+        let seen = seen.entry(table.to_owned()).or_default();
+        let Inventory { versions, head, at, files, rows, bytes, .. } = now;
+        (seen.versions, seen.head, seen.at) = (versions, head, at);
+        (seen.files, seen.rows, seen.bytes) = (files, rows, bytes);
+        Ok(())
+    }
+
+    /// What a version is made of, each file with the time that it came.
+    async fn files_of(&self, entry: &Entry) -> Result<Vec<(DataFile, WallTime)>, ReplicaError> {
+        let (table, at) = (entry.table.clone(), entry.version.at);
+        let files = self.copier.versions.ask(move |store| store.files(&table, at)).await?;
+        let files = files.into_iter().filter(|kept| kept.is_in(at));
+        Ok(files.map(|kept| (kept.file, kept.since)).collect())
+    }
+
+    /// Makes the checkpoint of a version as it should be, and leads readers to it where it is the last one.
+    pub(super) async fn ensure_checkpoint(
+        &self,
+        table: &str,
+        number: u64,
+        is_last: bool,
+    ) -> Result<(), ReplicaError> {
+        let (key, of) = ((table.to_owned(), number), table.to_owned());
+        let read = move |folder: &Folder| {
+            Ok((folder.checkpoint(&of, number)?, if is_last { folder.pointer(&of)? } else { None }))
+        };
+        let (found, found_pointer) = self.copier.in_folder(read).await?;
+        let (known, found) = (self.checkpoints().get(&key).cloned(), found.map(Bytes::from));
+        let is_intact = |known: &WrittenCheckpoint| {
+            found.as_ref().is_some_and(|found| Hash::of(found) == known.hash)
+                && (!is_last || known.pointer.is_some() && known.pointer == found_pointer)
+        };
+        if known.as_ref().is_some_and(is_intact) {
+            return Ok(());
+        }
+        let Some((bytes, pointer)) = self.render_checkpoint(table, number).await? else {
+            return Ok(());
+        };
+        let is_equal = found.as_ref().is_some_and(|found| *found == bytes);
+        let is_damaged = match (&known, found) {
+            (Some(known), found) => found.is_none_or(|found| Hash::of(&found) != known.hash),
+            (None, Some(found)) => !is_equal && !self.is_outdated(table, found).await?,
+            (None, None) => false,
+        };
+        // A crash may have come before the pointer was moved.
+        let is_pointer_damaged = is_last
+            && match known.and_then(|known| known.pointer) {
+                Some(written) => Some(written) != found_pointer,
+                None => {
+                    is_equal
+                        && found_pointer.as_ref().is_some_and(|found| {
+                            *found != pointer
+                                && checkpoint::parse_pointer(found)
+                                    .is_none_or(|(of, _)| of >= number)
+                        })
+                }
+            };
+        let damaged = is_damaged.then(|| checkpoint_name(table, number));
+        let damaged = damaged.or(is_pointer_damaged.then(|| pointer_name(table)));
+        if let Some(name) = &damaged {
+            let cause = format!("{} is damaged or missing", self.copier.folder.table(name));
+            self.sink.findings().found(StoredPart::Checkpoint, cause);
+        }
+        let written =
+            WrittenCheckpoint { hash: Hash::of(&bytes), pointer: is_last.then(|| pointer.clone()) };
+        let of = table.to_owned();
+        let write = move |folder: &Folder| {
+            if !is_equal {
+                folder.put_checkpoint(&of, number, &bytes)?;
+            }
+            match is_last && found_pointer.is_none_or(|found| found != pointer) {
+                true => folder.point_to(&of, number, &pointer),
+                false => Ok(()),
+            }
+        };
+        self.copier.in_folder(write).await?;
+        self.checkpoints().insert(key, written);
+        if damaged.is_some() {
+            self.sink.findings().repaired(StoredPart::Checkpoint, "written again from the store");
+        }
+        Ok(())
+    }
+
+    /// Returns whether a checkpoint was right when it was written: by another release, or before a file was lost.
+    async fn is_outdated(&self, table: &str, found: Bytes) -> Result<bool, ReplicaError> {
+        if checkpoint::is_of_other_release(found.clone()) {
+            return Ok(true);
+        }
+        let (of, files) = (table.to_owned(), checkpoint::files(found).unwrap_or_default());
+        Ok(self.copier.versions.ask(move |store| store.is_any_lost(&of, &files)).await?)
+    }
+
+    /// Returns the checkpoint of a version and the pointer to it.
+    async fn render_checkpoint(
+        &self,
+        table: &str,
+        number: u64,
+    ) -> Result<Option<(Vec<u8>, Vec<u8>)>, ReplicaError> {
+        let Some(entry) = self.version(table, number).await? else { return Ok(None) };
+        let of = table.to_owned();
+        self.copier.versions.ask(move |store| store.verify_files(&of)).await?;
+        let (files, at, of) = (self.files_of(&entry).await?, entry.version.at, table.to_owned());
+        let told = self
+            .copier
+            .versions
+            .ask(move |store| Ok(store.settings(&of, at)?.zip(store.schema(&of, at)?)));
+        let Some((settings, schema)) = told.await? else { return Ok(None) };
+        let (of, since) =
+            (table.to_owned(), WallTime(at.0.saturating_sub(settings.keep_s.saturating_mul(1000))));
+        let kept = self.copier.versions.ask(move |store| store.files(&of, since)).await?;
+        let live: BTreeSet<&DataFile> = files.iter().map(|(file, _)| file).collect();
+        let removed = kept
+            .into_iter()
+            .filter_map(|it| Some((it.file, it.until.filter(|until| *until <= at)?)));
+        let removed: BTreeMap<DataFile, WallTime> =
+            removed.filter(|(file, _)| !live.contains(file)).collect();
+        let removed: Vec<_> = removed.into_iter().collect();
+        let bytes = checkpoint::write(table, settings, &schema, &files, &removed)?;
+        let pointer = checkpoint::pointer(number, &bytes, files.len(), removed.len());
+        Ok(Some((bytes, pointer)))
+    }
+}

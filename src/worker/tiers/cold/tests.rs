@@ -1,0 +1,649 @@
+//! Two regions with a table, without a network between them.
+
+mod assembled;
+mod datasets;
+pub(crate) mod imports;
+mod steps;
+
+use super::copier::{Copier, MissingFile};
+use super::folder::Folder;
+use super::lost::MarkLostError;
+use super::replica::{ScanOptions, TableReplica};
+use super::storage::LocalStorage;
+use super::transfer::Part;
+use super::versions::{self, Entry, Versions};
+use super::writer::TableWriter;
+use super::*;
+use crate::ingest::feed::{FeedEvent, Via};
+use crate::ingest::model::{Side, Source, Trade, VenueId};
+use crate::replication::access::Access;
+use crate::replication::access::tests::{directive, session};
+use crate::replication::follower::{Blobs, Follower, Step};
+use crate::replication::peers::Regions;
+use crate::replication::peers::tests::peer;
+use crate::replication::server::DataService;
+use crate::scope::tier::{EventReader as _, PendingWrite, Tier as _, Upkeep as _};
+use crate::storage::event_log::{EventLog, EventLogSettings};
+use crate::storage::fenced_log::fence::tests::{epoch_of, token};
+use crate::storage::fenced_log::fence::{Sink, SinkLocation};
+use crate::storage::fenced_log::record::{Header, Kind, Record};
+use async_trait::async_trait;
+use bytes::Bytes;
+use cryptorun_archive::version::{TableSettings, Version};
+use cryptorun_client::session::state::SessionState;
+use cryptorun_core::controller::directive::{Directive, DirectivePeer};
+use cryptorun_core::model::scope::{ScopeId, Tier};
+use cryptorun_core::model::session::WorkerAddresses;
+use cryptorun_core::types::position::{Hash, Position};
+use cryptorun_core::types::time::WallTime;
+use cryptorun_core::types::token::Token;
+use cryptorun_platform::Platform;
+use cryptorun_platform::clock::{Clock as _, ManualClock};
+use cryptorun_platform::disk::SimDisk;
+use cryptorun_platform::identity::{Class, SpiffeId};
+use cryptorun_platform::net::{CallError, Duplex, Peer, Peers, Service};
+use cryptorun_platform::random::SeededRandom;
+use cryptorun_platform::segments::{Driver, Owner};
+use cryptorun_platform::spawn::TokioSpawn;
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, OnceLock};
+use std::time::Duration;
+use steps::Ending;
+use tempfile::TempDir;
+
+const KEEP: Duration = Duration::from_secs(30 * 24 * 60 * 60);
+const EAST: &str = "us-east-1";
+const NOBODY: &str = "nobody";
+const WEST: &str = "us-west-2";
+
+/// Calls go straight to the other region's service, once there is one.
+struct Other {
+    from: &'static str,
+    service: OnceLock<Arc<DataService>>,
+    /// Bytes of files that came from there.
+    sent: Arc<AtomicUsize>,
+    /// Everything that did.
+    wire: Arc<Mutex<Vec<u8>>>,
+}
+
+#[async_trait]
+impl Peers for Other {
+    async fn call(&self, _: u64, kind: u8, body: Bytes, _: Duration) -> Result<Bytes, CallError> {
+        let service = self.service.get().ok_or(CallError::Unreachable)?;
+        let answer = service.call(&self.peer(), kind, body).await;
+        if let Ok(answer) = &answer {
+            self.wire.lock().unwrap().extend(answer);
+        }
+        answer.map_err(|error| CallError::Refused(error.0))
+    }
+
+    async fn stream(&self, _: u64, kind: u8) -> Result<Duplex, CallError> {
+        let service = Arc::clone(self.service.get().ok_or(CallError::Unreachable)?);
+        let ((own, mut near), (mut far, other)) = (Duplex::pair(4), Duplex::pair(4));
+        let (from, sent, wire) = (self.peer(), Arc::clone(&self.sent), Arc::clone(&self.wire));
+        tokio::spawn(async move { service.stream(&from, kind, other).await });
+        tokio::spawn(async move {
+            while let Some(asked) = near.rx.recv().await {
+                let _ = far.tx.send(asked).await;
+            }
+        });
+        tokio::spawn(async move {
+            while let Some(part) = far.rx.recv().await {
+                wire.lock().unwrap().extend(&part);
+                if let Some(Part::More(bytes) | Part::Last(bytes)) = Part::decode(&part) {
+                    sent.fetch_add(bytes.len(), Ordering::Relaxed);
+                }
+                let _ = near.tx.send(part).await;
+            }
+        });
+        Ok(own)
+    }
+}
+
+impl Other {
+    fn peer(&self) -> Peer {
+        let from = SpiffeId::new("test.example", "trial", Class::Worker, self.from, "w").unwrap();
+        Peer::named(([127, 0, 0, 1], 1).into(), from)
+    }
+}
+
+struct Site {
+    folder: TempDir,
+    clock: Arc<ManualClock>,
+    platform: Platform,
+    sink: Sink,
+    copier: Arc<Copier>,
+    replica: Arc<TableReplica>,
+    session: Arc<SessionState>,
+    queue: EventLog,
+    other: Arc<Other>,
+    /// That its folder still takes.
+    steps: Arc<AtomicUsize>,
+}
+
+fn cold() -> ScopeId {
+    ScopeId::new(Tier::Cold, "global")
+}
+
+fn told(by: &str) -> Directive {
+    let addresses = WorkerAddresses::default();
+    let peer = DirectivePeer { region: by.into(), worker: "w".to_owned(), addresses };
+    let peers = if by == NOBODY { Vec::new() } else { vec![peer] };
+    let epochs = vec![epoch_of(1, EAST, Position::START)];
+    Directive { scope: cold(), peers, epochs, ..directive(None) }
+}
+
+fn site(region: &'static str, other: &'static str) -> Site {
+    let folder = tempfile::tempdir().unwrap();
+    let clock = Arc::new(ManualClock::new(WallTime(1_766_000_000_000)));
+    let platform = Platform {
+        clock: clock.clone(),
+        random: Arc::new(SeededRandom::new(1)),
+        spawn: Arc::new(TokioSpawn),
+        disk: Arc::new(SimDisk::new()),
+    };
+    let driver =
+        || Driver::Task { spawn: Arc::new(TokioSpawn), sync_delay: Arc::new(|| Duration::ZERO) };
+    let versions = Versions::open(&platform.spawn, None).unwrap();
+    let place = SinkLocation {
+        dir: Path::new("cold-global"),
+        store: versions.store(),
+        check: versions::check,
+        owner: Owner([7; 16]),
+        segment_bytes: 64 << 10,
+    };
+    let sink = Sink::open(&platform, place, &cold(), &region.into(), driver()).unwrap();
+    let known = session();
+    known.direct(vec![told(other)]);
+    let (service, sent, wire) = Default::default();
+    let way = Arc::new(Other { from: region, service, sent, wire });
+    let locate = Box::new(|_, _| {});
+    let regions = Regions::new(way.clone(), clock.clone(), BTreeMap::new(), locate);
+    let own_clock = clock.clone();
+    regions.know(&cold(), &peer(other));
+    let steps = Arc::new(AtomicUsize::new(usize::MAX));
+    let disk = Ending { disk: LocalStorage(folder.path().to_owned()), left: steps.clone() };
+    let tables = Arc::new(Folder::over(folder.path(), Box::new(disk)).unwrap());
+    let copier = Arc::new(Copier::new(cold(), tables, versions, regions));
+    let replica = replica(&sink, &copier, &known, &own_clock);
+    let usual = EventLogSettings::new("queue", Owner([7; 16]));
+    let settings = EventLogSettings { segment_bytes: 64 << 10, ..usual };
+    let queue = EventLog::open(clock, platform.disk.clone(), settings, Arc::new(driver)).unwrap();
+    let (clock, session, other) = (own_clock, known, way);
+    Site { folder, clock, platform, sink, copier, replica, session, queue, other, steps }
+}
+
+fn replica(
+    sink: &Sink,
+    copier: &Arc<Copier>,
+    session: &Arc<SessionState>,
+    clock: &Arc<ManualClock>,
+) -> Arc<TableReplica> {
+    let every = Duration::from_secs(300);
+    Arc::new(TableReplica::new(sink.clone(), copier.clone(), session.clone(), clock.clone(), every))
+}
+
+impl TableReplica {
+    /// As the API does, without the audit entry in between.
+    async fn give_up(
+        &self,
+        path: &str,
+    ) -> Result<(String, cryptorun_archive::version::DataFile), super::lost::MarkLostError> {
+        let (table, file) = self.confirm_lost(path).await?;
+        self.copier.given_up.add(&table, file.clone());
+        Ok((table, file))
+    }
+}
+
+impl Site {
+    /// As after a restart.
+    fn new_replica(&self) -> Arc<TableReplica> {
+        replica(&self.sink, &self.copier, &self.session, &self.clock)
+    }
+
+    /// What another region reaches.
+    fn service(&self, other: &str) -> Arc<DataService> {
+        self.service_as(told(other))
+    }
+
+    fn service_as(&self, directive: Directive) -> Arc<DataService> {
+        let known = session();
+        known.direct(vec![directive]);
+        let access = Access::new(known.clone(), self.sink.region().clone(), BTreeMap::new());
+        let sinks = BTreeMap::from([(cold(), self.sink.clone())]);
+        let service = DataService::new(sinks, known, access, self.platform.clock.clone());
+        Arc::new(service.with_files(BTreeMap::from([(cold(), self.copier.clone())])))
+    }
+
+    async fn hear(&self, ids: std::ops::Range<u64>) {
+        let (price_scale, qty_scale, taker) = (1, 8, Side::Buy);
+        let trade = |id| Trade {
+            source: source(),
+            id,
+            price: 452_811,
+            qty: 5_100,
+            price_scale,
+            qty_scale,
+            taker,
+            at_us: 1_766_015_990_000_000 + id * 1_000_000,
+        };
+        let events: Vec<_> = ids.map(|id| FeedEvent::Trade(trade(id), Via::Feed)).collect();
+        self.queue.append(&events).await.unwrap();
+    }
+
+    /// Writes what has come; says how many versions that made.
+    async fn commit(&self, writer: &mut TableWriter) -> u32 {
+        writer.drain_input().await.unwrap();
+        let ready = writer.drain(WallTime(0), token(1)).await.unwrap();
+        self.write(ready).await
+    }
+
+    async fn write(&self, ready: PendingWrite) -> u32 {
+        self.write_as(token(1), ready).await
+    }
+
+    async fn write_as(&self, token: Token, ready: PendingWrite) -> u32 {
+        let begun = self.sink.view().last.is_some_and(|last| last.token == token);
+        let (count, kind) = (ready.count, if begun { Kind::Data } else { Kind::EpochStart });
+        let sealed_at = self.clock.wall();
+        let make = move |prev| {
+            let opened_at = WallTime(1);
+            let (watermark, rows) = (ready.watermark, ready.count);
+            let header = Header { token, prev, kind, opened_at, sealed_at, watermark, rows };
+            Record { header, proofs: Vec::new(), rows: ready.rows }
+        };
+        self.sink.write(token, make, Arc::new(|| true)).await.unwrap();
+        count
+    }
+
+    /// Writes the next version that only merges.
+    async fn merge(&self, writer: &mut TableWriter) {
+        loop {
+            let ready = writer.tidy(token(1)).await.unwrap();
+            if ready.count > 0 {
+                self.write(ready).await;
+                return;
+            }
+            tokio::time::sleep(Duration::from_millis(1)).await;
+        }
+    }
+
+    /// How many files readers of the last version open.
+    async fn live(&self) -> u64 {
+        self.copier.versions.ask(|store| store.live_files(TRADES)).await.unwrap().len() as u64
+    }
+
+    /// The ids of all trades of the last version.
+    async fn ids(&self) -> Vec<u64> {
+        let mut ids = Vec::new();
+        for kept in self.copier.versions.ask(|store| store.live_files(TRADES)).await.unwrap() {
+            let trades = self.copier.trades(TRADES, &kept.file).await.unwrap();
+            ids.extend(trades.iter().map(|trade| trade.id));
+        }
+        ids
+    }
+
+    fn files(&self) -> Vec<PathBuf> {
+        let mut files = Vec::new();
+        let folders = self.folder.path().join(TRADES).read_dir().unwrap().map(Result::unwrap);
+        for day in folders.filter(|it| it.file_name() != "_delta_log") {
+            let files_of = day.path().read_dir().unwrap().map(|file| file.unwrap().path());
+            files
+                .extend(files_of.filter(|file| file.extension().is_some_and(|it| it == "parquet")));
+        }
+        files.sort();
+        files
+    }
+
+    /// Versions that readers see, and the files that came and are missing.
+    async fn look(&self, read: bool) -> (u64, u64, u64) {
+        let found = self
+            .replica
+            .scan(ScanOptions { read, ..ScanOptions::default() })
+            .await
+            .unwrap()
+            .remove(TRADES)
+            .unwrap_or_default();
+        assert_eq!(found.breaks_at, None);
+        (found.versions, found.fetched, found.missing)
+    }
+}
+
+fn source() -> Source {
+    Source { venue: VenueId::Kraken, symbol: "BTC/USD".parse().unwrap() }
+}
+
+/// Two regions, the writer in the first one, and what brings its records to the second.
+async fn pair() -> (Site, Site, TableWriter, Follower) {
+    pair_where(None).await
+}
+
+/// The same where the first one's tables may not leave a region.
+async fn pair_where(home: Option<&str>) -> (Site, Site, TableWriter, Follower) {
+    let (east, west) = (site(EAST, WEST), site(WEST, EAST));
+    east.other.service.set(west.service(EAST)).ok().unwrap();
+    let directive = Directive { residency: home.map(Into::into), ..told(WEST) };
+    west.other.service.set(east.service_as(directive)).ok().unwrap();
+    let epochs = vec![epoch_of(1, EAST, Position::START)];
+    for site in [&east, &west] {
+        site.sink.acknowledge(epochs.clone()).await.unwrap();
+    }
+    let consumer = east.queue.consumer("cold/global").unwrap();
+    let clock = east.platform.clock.clone();
+    let mut writer =
+        TableWriter::new(consumer, [source()].into(), east.copier.clone(), clock, None, KEEP);
+    writer.begin().await.unwrap();
+    let blobs = Some(west.copier.clone() as Arc<dyn Blobs>);
+    let follower = Follower::new(west.sink.clone(), west.copier.regions.clone(), blobs);
+    (east, west, writer, follower)
+}
+
+/// Until both regions have all records, and know it.
+async fn level(follower: &mut Follower) {
+    while follower.step(&told(EAST), Some(&EAST.into())).await != Step::Level {}
+}
+
+#[tokio::test]
+async fn a_version_is_seen_once_two_regions_have_it_and_lost_files_come_back() {
+    let (east, west, mut writer, mut follower) = pair().await;
+    east.hear(1..20).await; // Over midnight: two files.
+    assert_eq!(east.commit(&mut writer).await, 1);
+    assert_eq!(east.look(false).await, (0, 0, 0), "nobody else has it");
+
+    let directive = told(EAST);
+    let step = follower.step(&directive, Some(&EAST.into())).await;
+    assert_eq!(step, Step::Applied { count: 1, turning: true });
+    assert_eq!(west.look(false).await, (1, 0, 0));
+    assert_eq!(east.look(false).await, (0, 0, 0), "it has not heard yet that the west has it");
+    follower.step(&directive, Some(&EAST.into())).await;
+    assert_eq!(east.look(false).await, (1, 0, 0));
+
+    // Read again, as after a takeover: nothing is new.
+    writer.end();
+    writer.begin().await.unwrap();
+    assert_eq!(east.commit(&mut writer).await, 0);
+    east.hear(15..25).await;
+    assert_eq!(east.commit(&mut writer).await, 1);
+    follower.step(&directive, Some(&EAST.into())).await;
+    follower.step(&directive, Some(&EAST.into())).await;
+    assert_eq!(west.ids().await, (1..25).collect::<Vec<_>>());
+
+    assert_eq!(west.look(false).await, (2, 0, 0));
+    let files = west.files();
+    assert_eq!(files.len(), 3);
+    std::fs::remove_file(&files[0]).unwrap();
+    std::fs::write(&files[1], b"cut short").unwrap();
+    assert_eq!(west.look(false).await, (2, 2, 0));
+    let mut bent = std::fs::read(&files[2]).unwrap();
+    bent[9] ^= 1;
+    std::fs::write(&files[2], bent).unwrap();
+    assert_eq!(west.look(false).await, (2, 0, 0), "its length is right");
+    assert_eq!(west.look(true).await, (2, 1, 0));
+    files.iter().for_each(|file| std::fs::remove_file(file).unwrap());
+    let from = Some((TRADES.to_owned(), "2025-12-18".to_owned()));
+    let part = west.replica.scan(ScanOptions { from, ..ScanOptions::default() }).await.unwrap();
+    assert_eq!(part[TRADES].fetched, 2, "from midnight on");
+    assert_eq!(west.look(false).await, (2, 1, 0));
+    for site in [&east, &west] {
+        std::fs::remove_file(&site.files()[0]).unwrap();
+    }
+    assert_eq!(west.look(false).await, (2, 0, 1), "nobody has it");
+    assert_eq!(west.replica.inventory()[TRADES].named.len(), 1);
+}
+
+#[tokio::test]
+async fn a_file_that_two_tasks_want_is_fetched_once() {
+    let (east, west, mut writer, _) = pair().await;
+    east.hear(1..20).await;
+    east.commit(&mut writer).await;
+    let files = east.copier.versions.ask(|store| store.live_files(TRADES)).await.unwrap();
+    let bytes: u64 = files.iter().map(|kept| kept.file.bytes).sum();
+    let files: Vec<_> = files.into_iter().map(|kept| MissingFile::new(TRADES, kept.file)).collect();
+    let fetch = || west.copier.fetch_missing(files.clone(), None);
+    let (first, second) = tokio::join!(fetch(), fetch());
+    first.unwrap();
+    second.unwrap();
+    assert_eq!(west.files().len(), 2);
+    assert_eq!(west.other.sent.load(Ordering::Relaxed) as u64, bytes);
+}
+
+#[tokio::test]
+async fn history_that_stays_in_its_region_is_on_no_wire() {
+    for home in [None, Some(EAST)] {
+        let (east, west, mut writer, mut follower) = pair_where(home).await;
+        east.hear(1..20).await;
+        east.commit(&mut writer).await;
+        let files = east.copier.versions.ask(|store| store.live_files(TRADES)).await.unwrap();
+        let files = files.into_iter().map(|kept| MissingFile::new(TRADES, kept.file)).collect();
+        assert_eq!(west.copier.fetch_missing(files, None).await.is_ok(), home.is_none());
+        let step = follower.step(&told(EAST), Some(&EAST.into())).await;
+        assert_eq!(matches!(step, Step::Applied { .. }), home.is_none(), "{step:?}");
+        let wire = west.other.wire.lock().unwrap();
+        let has_rows = wire.windows(7).any(|part| part == b"BTC/USD");
+        assert_eq!(has_rows, home.is_none(), "{} bytes came", wire.len());
+    }
+}
+
+#[tokio::test]
+async fn a_file_that_nobody_has_is_left_out_once_somebody_says_so() {
+    let (east, west, mut writer, mut follower) = pair().await;
+    east.hear(1..20).await; // Over midnight: two files.
+    east.commit(&mut writer).await;
+    level(&mut follower).await;
+    assert_eq!(east.look(false).await, (1, 0, 0));
+    let [first, _] = &east.files()[..] else { panic!("{:?}", east.files()) };
+    let of = |site: &Site| {
+        site.folder
+            .path()
+            .join(TRADES)
+            .join(first.strip_prefix(east.folder.path().join(TRADES)).unwrap())
+    };
+    let path =
+        of(&east).strip_prefix(east.folder.path().join(TRADES)).unwrap().display().to_string();
+    assert!(matches!(east.replica.give_up("x").await, Err(MarkLostError::Unknown(_))));
+    assert!(matches!(east.replica.give_up(&path).await, Err(MarkLostError::Here)));
+    std::fs::remove_file(of(&east)).unwrap();
+    assert!(matches!(east.replica.give_up(&path).await, Err(MarkLostError::There(_))));
+    std::fs::remove_file(of(&west)).unwrap();
+    assert_eq!(east.look(false).await, (1, 0, 1));
+    assert_eq!(west.look(false).await, (0, 0, 1), "no reader there has seen the version yet");
+
+    let (table, file) = east.replica.give_up(&path).await.unwrap();
+    assert_eq!((table.as_str(), file.path()), (TRADES, path));
+    // Looking at a time before the table changes nothing of what is known of it.
+    let before = ScanOptions { until: Some(WallTime(1)), ..ScanOptions::default() };
+    assert_eq!(east.replica.scan(before).await.unwrap()[TRADES].versions, 0);
+    let known = east.replica.inventory()[TRADES].clone();
+    assert_eq!((known.versions, known.missing), (1, 1));
+    let ready = writer.tidy(token(1)).await.unwrap();
+    assert_eq!(east.write(ready).await, 1);
+    level(&mut follower).await;
+    let rest = 20 - 1 - file.rows;
+    for site in [&east, &west] {
+        assert_eq!(site.look(false).await, (2, 0, 0));
+        assert_eq!(site.ids().await.len() as u64, rest);
+    }
+    // Who lacks the versions before gets them without it.
+    let new = site(WEST, EAST);
+    new.other.service.set(east.service(WEST)).ok().unwrap();
+    new.sink.acknowledge(vec![epoch_of(1, EAST, Position::START)]).await.unwrap();
+    let blobs = Some(new.copier.clone() as Arc<dyn Blobs>);
+    level(&mut Follower::new(new.sink.clone(), new.copier.regions.clone(), blobs)).await;
+    assert_eq!((new.look(true).await, new.ids().await.len() as u64), ((2, 0, 0), rest));
+    // The next version has it no more either, and nothing is left to be said.
+    east.hear(20..22).await;
+    east.commit(&mut writer).await;
+    assert_eq!(writer.tidy(token(1)).await.unwrap().count, 0);
+    assert_eq!(east.ids().await.len() as u64, rest + 2);
+}
+
+#[tokio::test(start_paused = true)]
+async fn merged_files_take_the_place_of_many_and_those_go_once_nobody_needs_them() {
+    let (east, west, mut writer, mut follower) = pair().await;
+    let sites = [&east, &west];
+    let versions = checkpoints::EVERY;
+    for id in 0..versions {
+        east.hear(100 + id..101 + id).await; // After midnight.
+        assert_eq!(east.commit(&mut writer).await, 1);
+        east.clock.advance(Duration::from_secs(180));
+    }
+    // Called off: nothing is replaced, and the next one does it again.
+    assert_eq!(writer.tidy(token(1)).await.unwrap().count, 0);
+    writer.end();
+    writer.begin().await.unwrap();
+    east.merge(&mut writer).await;
+    level(&mut follower).await;
+    for site in sites {
+        assert_eq!(site.ids().await, (100..100 + versions).collect::<Vec<_>>());
+        assert_eq!(site.look(false).await, (versions + 1, 0, 0));
+        let found = site.replica.inventory()[TRADES].clone();
+        assert_eq!((found.files, found.rows), (1, versions));
+        assert_eq!(site.files().len() as u64, versions + 1, "readers may go back");
+        assert!(site.copier.folder.has_checkpoint(TRADES, versions));
+    }
+
+    // A checkpoint that is damaged or lost is made again, the same in each region.
+    let checkpoint = |site: &Site| {
+        let name = format!("_delta_log/{versions:020}.checkpoint.parquet");
+        site.folder.path().join(TRADES).join(name)
+    };
+    let whole = std::fs::read(checkpoint(&east)).unwrap();
+    assert_eq!(whole, std::fs::read(checkpoint(&west)).unwrap());
+    std::fs::write(checkpoint(&east), b"PAR1").unwrap();
+    std::fs::remove_file(checkpoint(&west)).unwrap();
+    for site in sites {
+        site.look(false).await;
+        assert_eq!(std::fs::read(checkpoint(site)).unwrap(), whole);
+    }
+
+    // A crash left a file that no version names, and the time that readers were promised passes.
+    let replaced = east.files();
+    std::fs::copy(&replaced[0], replaced[0].with_file_name(format!("{}.parquet", "a".repeat(64))))
+        .unwrap();
+    for site in sites {
+        for file in site.files() {
+            std::fs::File::open(file).unwrap().set_modified(std::time::UNIX_EPOCH).unwrap();
+        }
+        site.replica.clean().await.unwrap();
+    }
+    assert_eq!((east.files().len(), west.files().len()), (replaced.len(), replaced.len()));
+    east.clock.advance(KEEP);
+    east.hear(300..301).await;
+    east.commit(&mut writer).await;
+    east.look(false).await;
+    east.replica.clean().await.unwrap();
+    assert_eq!(east.files().len(), replaced.len() + 1, "the other region lacks that version");
+    level(&mut follower).await;
+    west.look(false).await;
+    west.replica.clean().await.unwrap();
+    assert_eq!(west.files().len(), replaced.len() + 1, "its own clock says that it is too early");
+    west.clock.set_wall(east.clock.wall());
+    for site in sites {
+        site.look(false).await;
+        site.replica.clean().await.unwrap();
+        assert_eq!(site.files().len(), 2);
+        assert_eq!(site.look(true).await, (versions + 2, 0, 0));
+        assert_eq!(site.ids().await.len() as u64, versions + 1);
+    }
+    let entries = east.copier.versions.ask(|store| store.versions(TRADES, 0, u64::MAX, 99)).await;
+    let told = entries.unwrap().into_iter().filter(|entry| entry.version.settings.is_some());
+    assert_eq!(told.count(), 1, "the table is described once");
+    let [a, b] = sites.map(|site| site.replica.inventory()[TRADES].clone());
+    assert_eq!(a, b);
+    // As it stood before the merge: what was cleaned up is neither missing nor fetched.
+    let before = WallTime(1_766_000_000_000 + (versions - 1) * 180_000);
+    let then = west
+        .replica
+        .scan(ScanOptions { until: Some(before), ..ScanOptions::default() })
+        .await
+        .unwrap()
+        .remove(TRADES)
+        .unwrap();
+    assert_eq!((then.versions, then.cleaned, then.missing), (versions, versions, 0));
+
+    // Who lost everything takes every record again, also those whose files are gone.
+    let new = site(WEST, EAST);
+    new.other.service.set(east.service(WEST)).ok().unwrap();
+    new.sink.acknowledge(vec![epoch_of(1, EAST, Position::START)]).await.unwrap();
+    let blobs = Some(new.copier.clone() as Arc<dyn Blobs>);
+    level(&mut Follower::new(new.sink.clone(), new.copier.regions.clone(), blobs)).await;
+    assert_eq!(new.look(true).await, (versions + 2, 0, 0));
+    assert_eq!((new.files().len(), new.ids().await), (2, east.ids().await));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_merge_that_a_promotion_cuts_off_has_replaced_nothing() {
+    let (east, west, mut writer, mut follower) = pair().await;
+    for id in 100..132 {
+        east.hear(id..id + 1).await;
+        east.commit(&mut writer).await;
+    }
+    level(&mut follower).await;
+    let known = east.sink.view().end;
+    east.merge(&mut writer).await;
+    assert_eq!(east.copier.versions.ask(|it| it.live_files(TRADES)).await.unwrap().len(), 1);
+    // The other region goes on without having heard of it.
+    for site in [&east, &west] {
+        site.sink.seal(token(2)).await.unwrap();
+        site.sink.acknowledge(vec![epoch_of(2, WEST, known)]).await.unwrap();
+        assert_eq!(site.ids().await, (100..132).collect::<Vec<_>>());
+    }
+    // What it wrote is a fork's, and stays as long as that.
+    let merged = east.files().len();
+    east.files().iter().for_each(|file| {
+        std::fs::File::open(file).unwrap().set_modified(std::time::UNIX_EPOCH).unwrap();
+    });
+    east.replica.clean().await.unwrap();
+    assert_eq!((merged, east.files().len()), (33, 33));
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_old_table_is_whole_after_one_look_and_shows_what_may_still_be_read() {
+    let site = site(EAST, NOBODY);
+    site.sink.acknowledge(vec![epoch_of(1, EAST, Position::START)]).await.unwrap();
+    let mut previous = Hash::ZERO;
+    let mut entry = |number: u64, at: WallTime| {
+        let (files, replaced, ids, token) = (Vec::new(), Vec::new(), BTreeMap::new(), token(1));
+        let settings = TableSettings { created: at, keep_s: KEEP.as_secs() };
+        let settings = (number == 0).then_some(settings);
+        let version = Version {
+            notes: Default::default(),
+            number,
+            at,
+            token,
+            previous,
+            settings,
+            files,
+            replaced,
+            ids,
+        };
+        let entry = Entry::new(TRADES, version);
+        previous = entry.head();
+        entry
+    };
+    let count = checkpoints::KEPT_EVERY + 40;
+    let begun = site.clock.wall();
+    for first in (0..count).step_by(40) {
+        let numbers = first..count.min(first + 40);
+        let rows = numbers.clone().map(|number| entry(number, WallTime(begun.0 + number)).encode());
+        let (rows, count) = (rows.flatten().collect(), numbers.count() as u32);
+        site.write(PendingWrite { rows, count, ..PendingWrite::default() }).await;
+    }
+    let log = || site.copier.folder.entries(TRADES).unwrap();
+    assert_eq!(site.look(false).await, (count, 0, 0));
+    assert!(log().into_keys().eq(0..count));
+
+    site.clock.advance(KEEP + KEEP);
+    let rows = entry(count, site.clock.wall()).encode();
+    site.write(PendingWrite { rows, count: 1, ..PendingWrite::default() }).await;
+    for read in [false, true] {
+        assert_eq!(site.look(read).await, (count + 1, 0, 0));
+        site.replica.clean().await.unwrap();
+        assert!(log().into_keys().eq(checkpoints::KEPT_EVERY..=count));
+    }
+    std::fs::remove_file(site.copier.folder.entry(TRADES, count)).unwrap();
+    assert_eq!(site.look(false).await, (count + 1, 0, 0));
+    assert!(log().contains_key(&count), "an entry that was lost is back");
+}

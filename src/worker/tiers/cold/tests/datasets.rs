@@ -1,0 +1,364 @@
+//! Longer candles beside the minutes that they are made of, from seeds; tables of other programs.
+
+use super::*;
+use crate::storage::fenced_log::fence::tests::{Host, Kept};
+use crate::storage::fenced_log::store::Store as _;
+use crate::tiers::cold::closed::ClosedCandles;
+use crate::tiers::warm::batch::tests::{batch, row};
+use crate::tiers::warm::candle::{Candle, CandleState};
+use cryptorun_platform::random::Random as _;
+use parquet::file::reader::{FileReader as _, SerializedFileReader};
+use parquet::record::Field;
+use std::collections::BTreeSet;
+
+const SYMBOLS: [&str; 2] = ["BTC/USD", "XRP/USD"];
+/// By name, in minutes.
+const INTERVALS_OF: [(&str, u64); 5] =
+    [("5m", 5), ("15m", 15), ("1h", 60), ("4h", 240), ("1d", 1440)];
+/// Two hours before midnight.
+const BEGIN: u64 = 29_433_600 - 120;
+
+/// By symbol and minute.
+type Minutes = BTreeMap<(&'static str, u64), Candle>;
+
+/// The warm scope, as somebody may have written it.
+struct Market {
+    random: SeededRandom,
+    warm: Kept,
+    epoch: u64,
+    now: u64,
+    minutes: Minutes,
+    /// What it was behind earlier records.
+    before: Vec<(Position, u64, Minutes)>,
+    /// Some pair is never heard.
+    has_watermark: bool,
+}
+
+impl Market {
+    async fn new(seed: u64) -> Self {
+        let warm = Host::new(EAST).open().unwrap();
+        let start = Position::START;
+        warm.acknowledge(vec![epoch_of(1, EAST, start)]).await.unwrap();
+        let (random, minutes, before) = (SeededRandom::new(seed), BTreeMap::new(), Vec::new());
+        let has_watermark = seed.is_multiple_of(2);
+        Self { random, warm, epoch: 1, now: BEGIN, minutes, before, has_watermark }
+    }
+
+    fn candle(&self, symbol: &str, minute: u64, revision: u32) -> Candle {
+        let state = if revision == 0 { CandleState::Closed } else { CandleState::Revised };
+        let [open, close, up, down] = [(); 4].map(|()| self.random.below(1_000) as i64 + 5_000);
+        let (high, low) = (open.max(close) + up, open.min(close) - down);
+        let complete = self.random.below(50) > 0;
+        let (volume, trades) = (self.random.below(9_999).into(), self.random.below(99) + 1);
+        let numbers = Candle {
+            open,
+            high,
+            low,
+            volume,
+            quote_volume: volume * 7,
+            trades,
+            ..row(symbol, minute, 0)
+        };
+        Candle { close, complete, state, revision, ..numbers }
+    }
+
+    async fn write(&mut self, rows: Vec<Candle>) {
+        let token = token(self.epoch);
+        let is_new = self.warm.view().last.is_none_or(|last| last.token != token);
+        let kind = if is_new { Kind::EpochStart } else { Kind::Data };
+        let closed = if self.has_watermark { self.now * 60_000 + 5_000 } else { 0 };
+        let make = move |prev| {
+            let mut made = batch(token, prev, kind, rows);
+            made.header.watermark = WallTime(closed);
+            made
+        };
+        self.warm.sink.write(token, make, Arc::new(|| true)).await.unwrap();
+        self.before.push((self.warm.view().end, self.now, self.minutes.clone()));
+    }
+
+    /// Each minute up to that one has trades of one pair.
+    async fn trade_until(&mut self, minute: u64) {
+        let candle = |minute| Candle { complete: true, ..self.candle(SYMBOLS[0], minute, 0) };
+        let rows = (self.now..minute).map(candle).collect();
+        self.now = minute;
+        self.write(rows).await;
+        self.warm.is_elsewhere(self.warm.view().end);
+    }
+
+    /// What makes history of it.
+    fn writer(&self, site: &Site) -> TableWriter {
+        let sources = SYMBOLS.map(|symbol| row(symbol, 0, 0).source).into();
+        let Kept { sink, candles } = &self.warm;
+        let minutes = ClosedCandles::new(sink.clone(), candles.clone(), session(), sources);
+        let consumer = site.queue.consumer("cold/global").unwrap();
+        let (copier, clock) = (site.copier.clone(), site.platform.clock.clone());
+        TableWriter::new(consumer, [source()].into(), copier, clock, Some(minutes), KEEP)
+    }
+
+    /// Some minutes pass, a late trade changes one, or another region goes on from before.
+    async fn go_on(&mut self) {
+        let mut rows = Vec::new();
+        match self.random.below(20) {
+            0 if self.before.len() > 6 => {
+                let back = 1 + self.random.below(5) as usize;
+                self.before.truncate(self.before.len() - back);
+                let (end, now, minutes) = self.before.last().cloned().unwrap();
+                (self.epoch, self.now, self.minutes) = (self.epoch + 1, now, minutes);
+                self.warm.seal(token(self.epoch)).await.unwrap();
+                let epochs = vec![epoch_of(self.epoch, EAST, end)];
+                self.warm.acknowledge(epochs).await.unwrap();
+            }
+            1..5 if self.now > BEGIN => {
+                let symbol = SYMBOLS[self.random.below(2) as usize];
+                let minute = self.now - 1 - self.random.below((self.now - BEGIN).min(1_800));
+                let old = self.minutes.get(&(symbol, minute));
+                let candle = self.candle(symbol, minute, old.map_or(1, |old| old.revision + 1));
+                rows.push(candle);
+            }
+            _ => {
+                for _ in 0..=self.random.below(90) {
+                    let traded = [
+                        self.now == BEGIN || self.random.below(20) > 0,
+                        self.random.below(40) == 0,
+                    ];
+                    let traded = SYMBOLS.iter().zip(traded).filter(|(_, traded)| *traded);
+                    rows.extend(traded.map(|(symbol, _)| self.candle(symbol, self.now, 0)));
+                    self.now += 1;
+                }
+            }
+        }
+        for candle in &rows {
+            let symbol = SYMBOLS.iter().find(|it| **it == candle.source.symbol.as_str()).unwrap();
+            self.minutes.insert((symbol, candle.open_us / 60_000_000), candle.clone());
+        }
+        self.write(rows).await;
+        if self.random.below(4) > 0 {
+            self.warm.is_elsewhere(self.warm.view().end);
+        }
+    }
+}
+
+/// A row of a candle as any reader sees it: open, high, low, close, volume, what was paid, trades, complete.
+type Numbers = ([i128; 6], i64, bool);
+/// By symbol, interval and first minute, the row that counts.
+type Rows = BTreeMap<(String, String, u64), (i32, Numbers)>;
+
+impl Site {
+    async fn rows(&self, table: &'static str) -> Rows {
+        let mut rows = Rows::new();
+        for kept in self.copier.versions.ask(move |store| store.live_files(table)).await.unwrap() {
+            let path = self.folder.path().join(table).join(kept.file.path());
+            let file = SerializedFileReader::new(std::fs::File::open(path).unwrap()).unwrap();
+            for row in file.get_row_iter(None).unwrap().map(Result::unwrap) {
+                let columns: BTreeMap<&str, &Field> =
+                    row.get_column_iter().map(|(name, field)| (name.as_str(), field)).collect();
+                let text = |name: &str| match columns.get(name) {
+                    Some(Field::Str(text)) => text.clone(),
+                    _ => String::new(),
+                };
+                let number = |name: &str| match columns[name] {
+                    Field::Decimal(of) => i128::from_be_bytes(of.data().try_into().unwrap()),
+                    other => panic!("{name} is {other}"),
+                };
+                let others = ["time", "trades", "complete", "revision"].map(|name| columns[name]);
+                let [
+                    Field::TimestampMicros(at),
+                    Field::Long(trades),
+                    Field::Bool(complete),
+                    Field::Int(revision),
+                ] = others
+                else {
+                    panic!("{columns:?}");
+                };
+                let numbers =
+                    ["open", "high", "low", "close", "volume", "quote_volume"].map(number);
+                let new = (*revision, (numbers, *trades, *complete));
+                let key = (text("symbol"), text("interval"), at.cast_unsigned() / 60_000_000);
+                match rows.get(&key) {
+                    Some(old) if old.0 == new.0 => assert_eq!(*old, new, "{key:?}: which counts?"),
+                    Some(old) if old.0 > new.0 => {}
+                    _ => drop(rows.insert(key, new)),
+                }
+            }
+        }
+        rows
+    }
+
+    /// Holds every longer candle against the minutes in its time. `closed` is up to when everything has closed by the
+    /// last version, and was at most. How many candles there were.
+    async fn compare(&self, closed: (u64, u64)) -> usize {
+        let (all, mut longer) = (self.rows(CANDLES).await, self.rows(INTERVALS).await);
+        let mut found = 0;
+        for symbol in SYMBOLS {
+            let minutes: BTreeMap<u64, Numbers> = all
+                .iter()
+                .filter(|((of, ..), _)| of == symbol)
+                .map(|((.., minute), (_, numbers))| (*minute, *numbers))
+                .collect();
+            let Some((first, last)) = minutes.keys().next().zip(minutes.keys().last()) else {
+                continue;
+            };
+            for (interval, span) in INTERVALS_OF {
+                let begins: BTreeSet<u64> = minutes.keys().map(|it| it - it % span).collect();
+                for begin in begins {
+                    let name = format!("{symbol} {interval} {begin}");
+                    let row = longer.remove(&(symbol.to_owned(), interval.to_owned(), begin));
+                    let Some((_, (numbers, trades, complete))) = row else {
+                        assert!(begin + span > closed.0.max(last + 1), "{name} is missing");
+                        continue;
+                    };
+                    assert!(begin + span <= closed.1.max(last + 1), "{name} is not over");
+                    let parts: Vec<&Numbers> =
+                        minutes.range(begin..begin + span).map(|(_, part)| part).collect();
+                    let column = |at: usize| parts.iter().map(move |part| part.0[at]);
+                    let sums = [
+                        parts[0].0[0],
+                        column(1).max().unwrap(),
+                        column(2).min().unwrap(),
+                        parts[parts.len() - 1].0[3],
+                        column(4).sum(),
+                        column(5).sum(),
+                    ];
+                    assert_eq!(
+                        (numbers, trades),
+                        (sums, parts.iter().map(|it| it.1).sum()),
+                        "{name}"
+                    );
+                    let whole = parts.iter().all(|part| part.2) && begin >= *first;
+                    // The first minute of a pair that is seldom traded may have come after others.
+                    assert!(complete == whole || !complete && symbol != SYMBOLS[0], "{name}");
+                    found += 1;
+                }
+            }
+        }
+        assert!(longer.is_empty(), "without minutes: {longer:?}");
+        found
+    }
+}
+
+#[tokio::test]
+async fn longer_candles_are_the_sum_of_their_minutes_whoever_wrote_them() {
+    for seed in 0..4 {
+        println!("seed {seed}");
+        let (site, mut market) = (site(EAST, NOBODY), Market::new(seed).await);
+        let (mut epoch, mut closed, mut found) = (1, (0, 0), 0);
+        site.sink.acknowledge(vec![epoch_of(1, EAST, Position::START)]).await.unwrap();
+        let mut writer = market.writer(&site);
+        writer.begin().await.unwrap();
+        for step in 0..40 {
+            market.go_on().await;
+            let ready = writer.drain(WallTime(0), token(epoch)).await.unwrap();
+            if site.write_as(token(epoch), ready).await > 0 {
+                let known = market.warm.view().replicated;
+                let read = market.before.iter().rev().find(|(end, ..)| end.seq <= known);
+                let now = read.filter(|_| market.has_watermark).map_or(0, |(_, now, _)| *now);
+                closed = (now, closed.1.max(now));
+            }
+            let ready = writer.tidy(token(epoch)).await.unwrap();
+            site.write_as(token(epoch), ready).await;
+            if step % 5 == 4 {
+                found = site.compare(closed).await;
+            }
+            site.clock.advance(Duration::from_secs(180));
+            if market.random.below(12) == 0 {
+                // Another holder, which may lack what the last records brought.
+                let seq = site.sink.view().end.seq.saturating_sub(market.random.below(5));
+                let hash = site.copier.versions.ask(move |store| store.hash_at(seq)).await;
+                let start = Position { seq, hash: hash.unwrap().unwrap() };
+                epoch += 1;
+                site.sink.seal(token(epoch)).await.unwrap();
+                site.sink.acknowledge(vec![epoch_of(epoch, EAST, start)]).await.unwrap();
+                writer = market.writer(&site);
+                writer.begin().await.unwrap();
+                closed.0 = 0;
+            }
+        }
+        assert!(found > 100, "{found} candles");
+    }
+}
+
+#[tokio::test]
+async fn candles_wait_for_a_lost_file_until_it_is_given_up_and_say_that_minutes_are_missing() {
+    for is_lost in [false, true] {
+        let (site, mut market) = (site(EAST, NOBODY), Market::new(0).await);
+        site.sink.acknowledge(vec![epoch_of(1, EAST, Position::START)]).await.unwrap();
+        let mut writer = market.writer(&site);
+        writer.begin().await.unwrap();
+        market.trade_until(BEGIN + 3).await;
+        assert_eq!(site.commit(&mut writer).await, 1);
+        market.trade_until(BEGIN + 5).await;
+        if is_lost {
+            let files = site.copier.versions.ask(|store| store.live_files(CANDLES)).await.unwrap();
+            let path = files[0].file.path();
+            std::fs::remove_file(site.folder.path().join(CANDLES).join(&path)).unwrap();
+            assert_eq!(site.commit(&mut writer).await, 0, "they wait");
+            site.replica.give_up(&path).await.unwrap();
+            let ready = writer.tidy(token(1)).await.unwrap();
+            assert_eq!(site.write(ready).await, 1);
+        }
+        assert_eq!(site.commit(&mut writer).await, 2, "minutes, and one candle of five");
+        let rows = site.rows(INTERVALS).await;
+        let (_, (.., is_complete)) = rows.values().next().unwrap();
+        assert_eq!((rows.len(), *is_complete), (1, !is_lost));
+    }
+}
+
+/// Writes two versions after another program's first one, and asserts that the first of them states the settings.
+async fn continue_table(first: impl FnOnce(Version) -> Entry) -> (Site, WallTime) {
+    let site = site(EAST, NOBODY);
+    site.sink.acknowledge(vec![epoch_of(1, EAST, Position::START)]).await.unwrap();
+    let at = site.clock.wall();
+    let settings = Some(TableSettings { created: at, keep_s: KEEP.as_secs() });
+    let (files, replaced, ids) = Default::default();
+    let (token, previous) = (token(1), Hash::ZERO);
+    let version = Version {
+        notes: Default::default(),
+        number: 0,
+        at,
+        token,
+        previous,
+        settings,
+        files,
+        replaced,
+        ids,
+    };
+    let rows = first(version).encode();
+    site.write(PendingWrite { rows, count: 1, ..PendingWrite::default() }).await;
+
+    let consumer = site.queue.consumer("cold/global").unwrap();
+    let (copier, clock) = (site.copier.clone(), site.platform.clock.clone());
+    let mut writer = TableWriter::new(consumer, [source()].into(), copier, clock, None, KEEP);
+    writer.begin().await.unwrap();
+    for first in [1, 10] {
+        site.hear(first..first + 9).await;
+        assert_eq!(site.commit(&mut writer).await, 1);
+    }
+    let entries = site.copier.versions.ask(|store| store.versions(TRADES, 0, u64::MAX, 9)).await;
+    let told = entries.unwrap().into_iter().map(|entry| entry.version.settings.is_some());
+    assert_eq!(told.collect::<Vec<_>>(), [true, true, false], "said once");
+    (site, at)
+}
+
+#[tokio::test]
+async fn a_table_of_another_program_keeps_its_columns_and_gets_those_that_it_lacks() {
+    let field = |name| format!(r#"{{"name":"{name}","type":"string","metadata":{{}}}}"#);
+    let old = format!(r#"{{"fields":[{},{}]}}"#, field("venue"), field("fee"));
+    let (site, at) = continue_table(|version| Entry::with_schema(TRADES, version, &old)).await;
+    let said = |at| site.copier.versions.ask(move |store| store.schema(TRADES, at));
+    assert_eq!(said(at).await.unwrap(), Some(old), "checkpoints say what the log said then");
+    let now = said(WallTime(u64::MAX)).await.unwrap().unwrap();
+    assert!(["venue", "fee", "price", "comment"].iter().all(|word| now.contains(word)), "{now}");
+}
+
+#[tokio::test]
+async fn a_table_of_an_earlier_release_gets_the_list_of_columns_with_statistics() {
+    const SETTING: &str = r#""delta.dataSkippingStatsColumns":"symbol,time","#;
+    let (site, _) = continue_table(|version| {
+        let entry = Entry::new(TRADES, version);
+        let bytes = String::from_utf8_lossy(&entry.bytes).replace(SETTING, "").into_bytes();
+        Entry { bytes, ..entry }
+    })
+    .await;
+    let stated = site.copier.versions.ask(|store| store.settings_entry(TRADES, WallTime(u64::MAX)));
+    assert!(String::from_utf8_lossy(&stated.await.unwrap().unwrap().bytes).contains(SETTING));
+}

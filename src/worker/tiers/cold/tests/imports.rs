@@ -1,0 +1,295 @@
+//! Imports and reverts, while live trades are written.
+
+use super::*;
+use crate::query::history::History;
+use crate::tiers::cold::import::{BatchImportError, ImportBatch, Reply, Work};
+use crate::tiers::cold::in_tables;
+use cryptorun_archive::import::batch::{Group, by_time, import_id};
+use cryptorun_archive::intervals::Interval;
+use cryptorun_archive::scan::Selection;
+use cryptorun_archive::trades::{Taker, Trade as Row};
+use cryptorun_archive::version::ImportNote;
+use cryptorun_core::wire::IdSpan;
+use cryptorun_platform::segments;
+use proptest::prelude::*;
+use tokio::sync::oneshot;
+
+/// The trades that `Site::hear` brings, as a download has them.
+pub(crate) fn numbered(ids: impl IntoIterator<Item = u64>) -> Group {
+    let row = |id: u64| Row {
+        venue: "kraken".into(),
+        symbol: source().symbol,
+        id,
+        at_us: 1_766_015_990_000_000 + id * 1_000_000,
+        price: in_tables(452_811, 1),
+        quantity: in_tables(5_100, 8),
+        taker: Taker::Buy,
+    };
+    let (venue, symbol) = ("kraken".parse().unwrap(), source().symbol);
+    Group { venue, symbol, covers: Vec::new(), trades: ids.into_iter().map(row).collect() }
+}
+
+/// The same in a download without ids.
+fn timed(ids: impl IntoIterator<Item = u64>) -> Group {
+    let mut group = numbered(ids);
+    group
+        .trades
+        .iter_mut()
+        .for_each(|row| (row.id, row.taker) = (by_time(row.at_us), Taker::Unknown));
+    group.covers = vec![IdSpan { first: by_time(0), last: u64::MAX }];
+    group
+}
+
+pub(crate) fn note(import: u64) -> ImportNote {
+    ImportNote { id: import_id(import << 24), by: "ana".to_owned(), ..ImportNote::default() }
+}
+
+pub(crate) fn batch(import: u64, group: Group) -> ImportBatch {
+    ImportBatch { groups: vec![group], note: Some(note(import)), ..ImportBatch::default() }
+}
+
+/// A writer in its epoch.
+struct Holder<'a> {
+    site: &'a Site,
+    writer: TableWriter,
+    token: Token,
+}
+
+impl Holder<'_> {
+    async fn work(&mut self, work: Work) -> Result<Reply, BatchImportError> {
+        let (answer, mut answered) = oneshot::channel();
+        self.site.copier.imports.add(work, answer).unwrap();
+        let ready = self.writer.import(self.token).await.unwrap();
+        if ready.count > 0 {
+            assert!(answered.try_recv().is_err(), "nothing is acknowledged before it is written");
+            self.site.write_as(self.token, ready).await;
+            self.writer.written(segments::LogOffset::default());
+        }
+        answered.await.unwrap()
+    }
+
+    /// Returns the numbers of new, known and skipped rows.
+    async fn import(&mut self, import: u64, group: Group) -> (u64, u64, u64) {
+        let reply = self
+            .work(Work::Batch(ImportBatch { skips_conflicts: true, ..batch(import, group) }))
+            .await;
+        let it = reply.unwrap().rows.remove(0);
+        while self.work(Work::Rebuild).await.unwrap().has_more {}
+        (it.new, it.known, it.overlapping + it.conflicting)
+    }
+
+    async fn revert(&mut self, import: u64) {
+        while self
+            .work(Work::Revert(ImportNote { reverts: true, ..note(import) }))
+            .await
+            .unwrap()
+            .has_more
+        {}
+        while self.work(Work::Rebuild).await.unwrap().has_more {}
+    }
+}
+
+fn history(site: &Site) -> History {
+    History::open(site.copier.clone(), Arc::default(), u64::MAX, None).unwrap()
+}
+
+/// Returns the table's trades, after checking that every interval's candles count exactly the imported ones.
+fn trades(site: &Site, live: u64) -> Vec<Row> {
+    let (history, mut rows) = (history(site), Vec::new());
+    let mut chunks = history.trades(Selection::everything()).unwrap();
+    while let Some(chunk) = chunks.next_chunk().unwrap() {
+        rows.extend(chunk);
+    }
+    for interval in [Interval::Minute].into_iter().chain(Interval::LONGER) {
+        let candles = history.candles(interval, &Selection::everything()).unwrap();
+        assert_eq!(
+            candles.iter().map(|it| it.trades).sum::<u64>() + live,
+            rows.len() as u64,
+            "{interval:?}"
+        );
+    }
+    rows.sort_by_key(|it| it.id);
+    rows
+}
+
+#[tokio::test]
+async fn each_trade_is_stored_once_whoever_brings_it_and_whoever_writes() {
+    let (east, west, writer, mut follower) = pair().await;
+    let mut holder = Holder { site: &east, writer, token: token(1) };
+    east.hear(100..120).await;
+    holder.writer.drain_input().await.unwrap();
+    let as_heard = |ids| {
+        let mut group = numbered(ids);
+        group.trades.iter_mut().for_each(|it| it.taker = Taker::Unknown);
+        group
+    };
+    assert_eq!(holder.import(1, as_heard(90..110)).await, (10, 10, 0));
+    assert_eq!(east.commit(&mut holder.writer).await, 1, "live trades come in their own version");
+    assert_eq!(holder.import(1, as_heard(90..110)).await, (0, 20, 0));
+    assert_eq!(holder.import(2, timed(40..60)).await, (20, 0, 0));
+    level(&mut follower).await;
+
+    // These are on one disk alone when the other region takes over, so they were never acknowledged.
+    assert_eq!(holder.import(3, numbered(80..90)).await, (10, 0, 0));
+    assert_eq!(holder.import(4, timed(50..70)).await, (10, 10, 0));
+    let known = west.sink.view().end;
+    for site in [&east, &west] {
+        site.sink.seal(token(2)).await.unwrap();
+        site.sink.acknowledge(vec![epoch_of(2, WEST, known)]).await.unwrap();
+    }
+    holder.writer.end();
+    let (consumer, clock) =
+        (west.queue.consumer("cold/global").unwrap(), west.platform.clock.clone());
+    let writer =
+        TableWriter::new(consumer, [source()].into(), west.copier.clone(), clock, None, KEEP);
+    let mut holder = Holder { site: &west, writer, token: token(2) };
+    holder.writer.begin().await.unwrap();
+    assert_eq!(holder.import(3, numbered(80..90)).await, (10, 0, 0));
+    assert_eq!(holder.import(4, timed(50..70)).await, (10, 10, 0));
+    holder.revert(2).await;
+
+    let mut ids = west.ids().await;
+    ids.sort_unstable();
+    assert_eq!(
+        ids,
+        (80..120).chain(timed(60..70).trades.iter().map(|it| it.id)).collect::<Vec<_>>()
+    );
+    let imports = west.copier.versions.with(|store| store.imports()).unwrap();
+    let states: Vec<_> = imports.iter().map(|it| (it.state.as_str(), it.removed)).collect();
+    assert_eq!(states, [("stored", 0), ("stored", 0), ("reverted", 20), ("stored", 0)]);
+}
+
+#[tokio::test]
+async fn a_row_that_differs_is_refused_and_a_dry_run_writes_nothing() {
+    let (east, _, writer, _) = pair().await;
+    let mut holder = Holder { site: &east, writer, token: token(1) };
+    holder.import(1, numbered(30..40)).await;
+    let mut other = numbered(25..45);
+    other.trades[8].price += 1;
+    let refused = holder.work(Work::Batch(batch(2, other))).await.unwrap_err();
+    assert!(refused.to_string().contains("id 33 differs"), "{refused}");
+    let dry =
+        holder.work(Work::Batch(ImportBatch { is_dry: true, ..batch(2, numbered(25..45)) })).await;
+    assert_eq!((dry.unwrap().rows[0].new, trades(&east, 0).len()), (10, 10));
+}
+
+#[tokio::test]
+async fn a_live_trade_replaces_an_imported_row_and_outlasts_the_revert() {
+    let (east, _, writer, _) = pair().await;
+    let mut holder = Holder { site: &east, writer, token: token(1) };
+    let mut old = numbered(95..110);
+    old.trades
+        .iter_mut()
+        .for_each(|it| (it.at_us, it.price) = (it.at_us - 400 * 86_400_000_000, 1));
+    holder.import(1, old).await;
+    east.hear(100..120).await;
+    east.commit(&mut holder.writer).await;
+    let displaced = holder.writer.import(token(1)).await.unwrap();
+    east.write(displaced).await;
+    east.commit(&mut holder.writer).await;
+    holder.work(Work::Rebuild).await.unwrap();
+    let is_live: Vec<(u64, bool)> =
+        trades(&east, 20).iter().map(|it| (it.id, it.price != 1)).collect();
+    assert_eq!(is_live, (95..120).map(|id| (id, id >= 100)).collect::<Vec<_>>());
+    holder.revert(1).await;
+    assert!(trades(&east, 20).iter().map(|it| it.id).eq(100..120));
+}
+
+#[tokio::test]
+async fn a_day_that_is_rebuilt_in_parts_never_has_a_partial_candle_marked_complete() {
+    let (east, _west, writer, _follower) = pair().await;
+    let mut holder = Holder { site: &east, writer, token: token(1) };
+    let five_minutes = || {
+        let candles = history(&east).candles(Interval::FiveMinutes, &Selection::everything());
+        candles.unwrap().iter().map(|it| (it.trades, it.complete)).collect::<Vec<_>>()
+    };
+    east.clock.advance(Duration::from_secs(24 * 60 * 60));
+    // Id 10 opens a day. The second import fills a hole, so its last part changes no minute.
+    let first = vec![numbered((5..200).chain(210..250)), numbered(250..500), numbered(500..750)];
+    for (import, groups) in [(1, first), (2, vec![numbered(200..210)])] {
+        for group in groups {
+            holder.work(Work::Batch(batch(import, group))).await.unwrap();
+        }
+        let mut parts = 1;
+        while holder.work(Work::Rebuild).await.unwrap().has_more {
+            parts += 1;
+            let candles = five_minutes();
+            assert!(candles.iter().all(|it| !it.1 || it.0 == 300), "{candles:?}");
+        }
+        assert!(parts > 2, "{parts} parts");
+    }
+    assert_eq!(five_minutes(), [(5, false), (300, true), (300, true), (140, false)]);
+}
+
+#[tokio::test]
+async fn a_revert_finds_its_rows_after_compaction() {
+    let (east, _, writer, _) = pair().await;
+    let mut holder = Holder { site: &east, writer, token: token(1) };
+    for id in 20..60 {
+        holder.work(Work::Batch(batch(id % 2, numbered([id])))).await.unwrap();
+    }
+    east.merge(&mut holder.writer).await;
+    holder.revert(1).await;
+    assert!(trades(&east, 0).iter().map(|it| it.id).eq((20..60).step_by(2)));
+}
+
+#[tokio::test]
+async fn csv_copies_follow_the_trades_into_every_region() {
+    let (east, west, writer, mut follower) = pair().await;
+    let mut holder =
+        Holder { site: &east, writer: writer.with_csv(Duration::ZERO), token: token(1) };
+    let mut old = numbered(20..23);
+    old.trades.iter_mut().for_each(|it| it.at_us -= 4_000 * 86_400_000_000);
+    holder.import(1, old).await;
+    east.write(holder.writer.tidy(token(1)).await.unwrap()).await;
+    level(&mut follower).await;
+    let copies =
+        |site: &Site| site.copier.versions.with(|store| store.live_files("trades_csv")).unwrap();
+    let [copy] = &copies(&west)[..] else { panic!("one copy") };
+    let text = String::from_utf8(
+        west.copier.folder.read("trades_csv", &copy.file.path(), 0, 999).unwrap(),
+    )
+    .unwrap();
+    assert!(
+        copy.file.path().ends_with(".csv")
+            && copy.file.symbols == Some(("BTC/USD".into(), "BTC/USD".into()))
+    );
+    assert_eq!(
+        text.lines().nth(3),
+        Some("kraken,BTC/USD,22,2015-01-05T00:00:12.000000Z,45281.1,0.000051,buy")
+    );
+    holder.revert(1).await;
+    east.write(holder.writer.tidy(token(1)).await.unwrap()).await;
+    assert_eq!(copies(&east), []);
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig { rng_seed: prop::test_runner::RngSeed::Fixed(1), ..ProptestConfig::with_cases(24) })]
+
+    /// The rows span two days, overlap, and sometimes contradict each other.
+    #[test]
+    fn every_row_is_accounted_for_and_a_revert_restores_the_earlier_rows(
+        files in prop::collection::vec((prop::collection::btree_set(0_u64..150, 1..40), any::<bool>(), 0_i128..2), 1..5),
+    ) {
+        tokio::runtime::Runtime::new().unwrap().block_on(async {
+            let (east, _, writer, _) = pair().await;
+            let (mut holder, mut before) = (Holder { site: &east, writer, token: token(1) }, Vec::new());
+            for (import, (ids, has_ids, error)) in (1..).zip(files) {
+                let mut group = if has_ids { numbered(ids) } else { timed(ids) };
+                group.trades[0].price += error;
+                let (read, earlier) = (group.trades.clone(), trades(&east, 0));
+                let (new, known, skipped) = holder.import(import, group.clone()).await;
+                let now = trades(&east, 0);
+                assert_eq!((new + known + skipped, now.len() as u64), (read.len() as u64, earlier.len() as u64 + new));
+                let is_stored = |row: &&Row| now.iter().any(|it| (it.at_us, it.price) == (row.at_us, row.price));
+                assert_eq!(read.iter().filter(is_stored).count() as u64, new + known);
+                assert_eq!(holder.import(import, group).await.0, 0, "the same file again");
+                before.extend((new > 0).then_some((import, earlier)));
+            }
+            for (import, earlier) in before.into_iter().rev() {
+                holder.revert(import).await;
+                assert_eq!(trades(&east, 0), earlier);
+            }
+        });
+    }
+}

@@ -1,0 +1,174 @@
+//! A disk that is full, or a worker that is killed, after any number of steps: readers never see a version without
+//! its files, and no file is sent twice.
+
+use super::*;
+use crate::tiers::cold::storage::{LocalStorage, ObjectInfo, Storage};
+use std::io;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+/// A folder that takes so many more changes.
+pub(super) struct Ending {
+    pub disk: LocalStorage,
+    pub left: Arc<AtomicUsize>,
+}
+
+impl Ending {
+    fn step(&self) -> io::Result<()> {
+        let left = self.left.load(Ordering::Relaxed);
+        self.left.store(left.saturating_sub(1), Ordering::Relaxed);
+        if left == 0 { Err(io::ErrorKind::StorageFull.into()) } else { Ok(()) }
+    }
+}
+
+impl Storage for Ending {
+    fn address(&self, name: &str) -> String {
+        self.disk.open().address(name)
+    }
+
+    fn path(&self, name: &str) -> Option<PathBuf> {
+        self.disk.open().path(name)
+    }
+
+    fn len(&self, name: &str) -> io::Result<Option<u64>> {
+        self.disk.open().len(name)
+    }
+
+    fn read(&self, name: &str, from: u64, max: usize) -> io::Result<Vec<u8>> {
+        self.disk.open().read(name, from, max)
+    }
+
+    fn list(&self, folder: &str) -> io::Result<Vec<ObjectInfo>> {
+        self.disk.open().list(folder)
+    }
+
+    fn create(&self, staged: &Path, name: &str) -> io::Result<bool> {
+        self.step()?;
+        self.disk.open().create(staged, name)
+    }
+
+    fn create_all(&self, files: &[(PathBuf, String)]) -> io::Result<Vec<bool>> {
+        files.iter().map(|(staged, name)| self.create(staged, name)).collect()
+    }
+
+    fn replace(&self, staged: &Path, name: &str) -> io::Result<()> {
+        self.step()?;
+        self.disk.open().replace(staged, name)
+    }
+
+    fn remove(&self, name: &str) -> io::Result<()> {
+        self.step()?;
+        self.disk.open().remove(name)
+    }
+
+    fn close(&self) {}
+}
+
+/// What readers find: each version has its files.
+fn is_whole(site: &Site) {
+    let table = site.folder.path().join(TRADES);
+    for entry in table.join("_delta_log").read_dir().into_iter().flatten() {
+        let entry = std::fs::read(entry.unwrap().path()).unwrap();
+        for file in Version::parse(0, &entry).unwrap().files {
+            assert_eq!(table.join(file.path()).metadata().unwrap().len(), file.bytes);
+        }
+    }
+}
+
+/// Before files are merged.
+const VERSIONS: u64 = 3;
+const DAYS: u64 = 2;
+
+/// Makes one file of each day, once all are over; false where the disk takes none.
+async fn merge(site: &Site, writer: &mut TableWriter) -> bool {
+    site.clock.advance(Duration::from_secs(DAYS * 24 * 60 * 60));
+    while site.live().await > DAYS {
+        let Ok(ready) = writer.tidy(token(1)).await else { return false };
+        if ready.count > 0 {
+            site.write(ready).await;
+        } else if site.steps.load(Ordering::Relaxed) == 0 {
+            return false;
+        }
+        tokio::time::sleep(Duration::from_millis(1)).await;
+    }
+    true
+}
+
+/// Writes, copies and shows versions of two days each and merges them, as far as the disks take it.
+async fn work(
+    sites: [&Site; 2],
+    writer: &mut TableWriter,
+    follower: &mut Follower,
+    heard: &mut u64,
+) -> bool {
+    loop {
+        writer.drain_input().await.unwrap();
+        let Ok(ready) = writer.drain(WallTime(0), token(1)).await else { return false };
+        if ready.count > 0 {
+            sites[0].write(ready).await;
+        }
+        if *heard == VERSIONS && !merge(sites[0], writer).await {
+            return false;
+        }
+        loop {
+            match follower.step(&told(EAST), Some(&EAST.into())).await {
+                Step::Level => break,
+                Step::Failed(_) => return false,
+                _ => {}
+            }
+        }
+        for site in sites {
+            match site.replica.scan(ScanOptions::default()).await {
+                Ok(found) if found.values().all(|table| table.missing == 0) => {}
+                _ => return false,
+            }
+        }
+        if *heard == VERSIONS {
+            return true;
+        }
+        // Midnight is at 10.
+        sites[0].hear(8 - *heard..9 - *heard).await;
+        sites[0].hear(20 + *heard..21 + *heard).await;
+        *heard += 1;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn whatever_step_a_disk_ends_at_readers_see_whole_versions_and_no_file_comes_twice() {
+    for ends in [0, 1] {
+        for steps in 0.. {
+            let (mut east, mut west, mut writer, mut follower) = pair().await;
+            let left = [&east, &west][ends].steps.clone();
+            left.store(steps, Ordering::Relaxed);
+            let (mut heard, mut has_ended) = (0, false);
+            while !work([&east, &west], &mut writer, &mut follower, &mut heard).await {
+                assert!(!has_ended, "it has room again");
+                has_ended = true;
+                left.store(usize::MAX, Ordering::Relaxed);
+                for site in [&mut east, &mut west] {
+                    is_whole(site);
+                    site.replica = site.new_replica();
+                    site.clock.advance(Duration::from_secs(60));
+                }
+                writer.end();
+                writer.begin().await.unwrap();
+            }
+            let mut size = 0;
+            for site in [&east, &west] {
+                is_whole(site);
+                let (versions, fetched, missing) = site.look(true).await;
+                assert!(versions > VERSIONS, "merging makes one");
+                assert_eq!((fetched, missing), (0, 0), "ended after {steps}");
+                assert_eq!(site.live().await, DAYS);
+                let mut ids = site.ids().await;
+                ids.sort_unstable();
+                assert_eq!(ids, [6, 7, 8, 20, 21, 22]);
+                size = site.files().iter().map(|file| file.metadata().unwrap().len()).sum();
+            }
+            assert_eq!(west.other.sent.load(Ordering::Relaxed) as u64, size, "after {steps}");
+            if !has_ended {
+                assert!(steps as u64 >= 3 * VERSIONS, "each version has two files and an entry");
+                break;
+            }
+        }
+    }
+}

@@ -1,0 +1,247 @@
+//! The validation checks of a cold scope's copy, and the scrub of its files.
+
+use crate::scope::validation::{Answer, CheckResults, Others, Validator};
+use crate::storage::codec::encode;
+use crate::storage::fenced_log::fence::Sink;
+use crate::storage::fenced_log::store::{Store, StoreError};
+use crate::storage::findings::StoredPart;
+use crate::storage::scrub_pace::rest_after;
+use crate::tiers::cold::TRADES;
+use crate::tiers::cold::replica::{LogDepth, ReplicaError, TableReplica};
+use crate::tiers::cold::versions::{Entry, VersionStore, entries, is_table};
+use async_trait::async_trait;
+use bytes::Bytes;
+use cryptorun_archive::version::DataFile;
+use cryptorun_core::model::checks::{CHECKS_SINCE, Check, CheckResult};
+use cryptorun_core::model::decision::Verdict;
+use cryptorun_core::model::report::ScopeReport;
+use cryptorun_core::types::position::{Hash, Position};
+use cryptorun_platform::clock::Clock;
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::timeout;
+
+/// The newest files of each table that every validation reads; the scrub reads the others.
+const RECENT_FILES_MAX: usize = 8;
+const RECENT_FILE_BYTES_MAX: u64 = 4 << 20;
+/// A renewal does not wait longer for the store.
+const REPORT_WAIT: Duration = Duration::from_millis(200);
+/// With more damaged versions than this, the store is rebuilt.
+const RESTORED_VERSIONS_MAX: u32 = 1_000;
+
+/// By table, the number and the head of its last version.
+type Heads = BTreeMap<String, (u64, Hash)>;
+
+pub struct TableValidator {
+    pub sink: Sink,
+    pub replica: Arc<TableReplica>,
+    pub others: Others,
+    pub results: Arc<CheckResults>,
+    pub clock: Arc<dyn Clock>,
+}
+
+impl TableValidator {
+    /// Returns the files that readers see of each table, newest first.
+    async fn shown_files(&self) -> Result<Vec<(String, Vec<DataFile>)>, StoreError> {
+        let mut tables = Vec::new();
+        for (table, shown) in self.replica.inventory() {
+            let of = table.clone();
+            let mut files = self
+                .replica
+                .copier
+                .versions
+                .ask(move |store| store.verify_files(&of).and_then(|()| store.live_files(&of)))
+                .await?;
+            files.retain(|kept| kept.since <= shown.at);
+            files.sort_by_key(|kept| Reverse(kept.since));
+            tables.push((table, files.into_iter().map(|kept| kept.file).collect()));
+        }
+        Ok(tables)
+    }
+
+    /// Reads files to their end, and fetches the damaged ones again. Returns whether all are here now.
+    async fn verify(&self, table: &str, files: Vec<DataFile>) -> Result<bool, ReplicaError> {
+        let of = table.to_owned();
+        let damaged =
+            self.replica.copier.in_folder(move |folder| folder.damaged(&of, files)).await?;
+        let is_whole = self.replica.repair(table, damaged).await.is_empty();
+        if !is_whole {
+            self.replica.damage.rescan();
+        }
+        Ok(is_whole)
+    }
+
+    async fn check_files(&self) -> Result<(), ReplicaError> {
+        self.replica.copier.ensure_allowed()?;
+        let mut schema = CheckResult::Inconclusive("no small file of trades is here".to_owned());
+        let mut lacking = None;
+        for (table, mut files) in self.shown_files().await? {
+            files.truncate(RECENT_FILES_MAX);
+            files.retain(|file| file.bytes <= RECENT_FILE_BYTES_MAX);
+            let newest = files.first().cloned().filter(|_| table == TRADES);
+            if !self.verify(&table, files).await? {
+                lacking = Some(table);
+            } else if let Some(file) = newest {
+                schema = match self.replica.copier.trades(TRADES, &file).await {
+                    Ok(rows) if rows.len() as u64 == file.rows => CheckResult::Pass,
+                    Ok(rows) => CheckResult::Fail(format!(
+                        "{} has {} rows, not {}",
+                        file.path(),
+                        rows.len(),
+                        file.rows
+                    )),
+                    Err(error) => CheckResult::Fail(format!("{}: {error}", file.path())),
+                };
+            }
+        }
+        self.results.set(Check::Schema, schema);
+        if let Some(cause) = self.replica.damage.take_unreported() {
+            self.results.set(Check::Files, CheckResult::Fail(cause));
+        }
+        let tables = self.replica.inventory();
+        let lacking = lacking
+            .or(tables.iter().find(|(_, it)| it.missing > 0).map(|(table, _)| table.clone()));
+        let lacking = lacking
+            .map(|table| format!("table {table} lacks files that no other region has supplied"));
+        self.results.set(Check::Files, lacking.map_or(CheckResult::Pass, CheckResult::Fail));
+        let broken = tables.iter().find_map(|(table, it)| match (it.breaks_at, it.ahead) {
+            (Some(version), _) => {
+                Some(format!("version {version} of table {table} does not follow the one before"))
+            }
+            (None, 1..) => Some(format!("table {table} is newer than this worker's state")),
+            (None, 0) => None,
+        });
+        self.results.set(Check::Structure, broken.map_or(CheckResult::Pass, CheckResult::Fail));
+        Ok(())
+    }
+
+    /// Returns the result, and whether a region answered from another position instead.
+    async fn compare_heads(&self) -> Result<(CheckResult, bool), StoreError> {
+        let (at, own) = self.replica.copier.versions.ask(|store| heads(store)).await?;
+        let (mut differs, mut is_catching_up) = (None, false);
+        for region in self.others.reachable() {
+            match self.others.ask::<Heads>(&region, &(), at).await {
+                Answer::Comparable(other) if other == own => return Ok((CheckResult::Pass, false)),
+                Answer::Comparable(other) => {
+                    if differs
+                        .replace((region, other.clone()))
+                        .is_some_and(|(_, first)| first == other)
+                    {
+                        let cause = "two other regions agree on other table versions";
+                        self.sink.findings().found(StoredPart::Store, cause);
+                    }
+                }
+                Answer::OtherPosition => is_catching_up = true,
+                Answer::Silent => {}
+            }
+        }
+        Ok(match differs {
+            Some((region, _)) => (
+                CheckResult::Fail(format!("the tables' versions differ from those in {region}")),
+                false,
+            ),
+            None => (self.others.inconclusive(is_catching_up), is_catching_up),
+        })
+    }
+}
+
+#[async_trait]
+impl Validator for TableValidator {
+    async fn validate(&self) -> bool {
+        let (files, heads) = tokio::join!(self.check_files(), self.compare_heads());
+        match files {
+            Err(ReplicaError::Folder(error))
+                if error.kind() != std::io::ErrorKind::PermissionDenied =>
+            {
+                self.results.set(Check::Files, CheckResult::Inconclusive(error.to_string()));
+            }
+            Err(error) => self.results.set(Check::Files, CheckResult::Fail(error.to_string())),
+            Ok(()) => {}
+        }
+        let (digest, is_catching_up) =
+            heads.unwrap_or_else(|error| (CheckResult::Fail(error.to_string()), false));
+        self.results.set(Check::Digest, digest);
+        !is_catching_up
+    }
+
+    async fn scrub(&self) {
+        // The inventory is empty until the first look at the tables has ended.
+        tokio::time::sleep(Duration::from_secs(2)).await;
+        if let Err(error) = self.replica.scrub_logs(LogDepth::Paced).await {
+            tracing::warn!(scope = %self.others.scope, %error, "cannot scrub the tables' logs");
+        }
+        for (table, files) in self.shown_files().await.unwrap_or_default() {
+            for file in files {
+                let begun = self.clock.boot();
+                if let Err(error) = self.verify(&table, vec![file]).await {
+                    tracing::warn!(scope = %self.others.scope, table, %error, "the scrub cannot read a file");
+                    break;
+                }
+                rest_after(self.clock.boot() - begun).await;
+            }
+        }
+    }
+
+    /// A version's entry is in the table's log as well.
+    async fn restore_rows(&self) -> bool {
+        let (copier, mut is_restored) = (&self.replica.copier, false);
+        let damaged =
+            copier.versions.ask(|store| store.damaged_versions(RESTORED_VERSIONS_MAX)).await;
+        for (table, number) in damaged.unwrap_or_default().into_iter().filter(|it| is_table(&it.0))
+        {
+            let of = table.clone();
+            let read = copier.in_folder(move |folder| folder.read_entry(&of, number)).await;
+            let Ok(Some(entry)) = read else { continue };
+            let restored =
+                copier.versions.ask(move |store| store.restore_version(&table, number, &entry));
+            is_restored |= restored.await.unwrap_or(false);
+        }
+        is_restored
+    }
+
+    async fn damage_found(&self) {
+        self.replica.damage.changed().await;
+    }
+
+    async fn answer(&self, _: &[u8]) -> Result<Bytes, String> {
+        let heads = self.replica.copier.versions.ask(|store| heads(store)).await;
+        heads.map(|heads| encode(&heads)).map_err(|error| error.to_string())
+    }
+
+    /// A chain's rows are versions, and users count trades.
+    async fn amend(&self, report: &mut ScopeReport) {
+        if !self.others.session.has_cluster_version(CHECKS_SINCE) {
+            if self.replica.inventory().values().any(|table| table.missing > 0) {
+                report.checks.insert(Check::Files.to_string(), Verdict::Inconclusive);
+            }
+            return;
+        }
+        let versions = &self.replica.copier.versions;
+        report.rows = match versions.watch().added() {
+            Some(added) => added,
+            // Too few is safe: the possible loss of a move to this region is then overstated.
+            None => timeout(REPORT_WAIT, versions.ask(|it| it.trades_added()))
+                .await
+                .ok()
+                .and_then(Result::ok)
+                .unwrap_or(0),
+        };
+        // The plan and the merge name the forks by a digest of these numbers, and take them from the sink too.
+        drop(timeout(REPORT_WAIT, self.sink.count_fork_rows_with(trades_in)).await);
+        report.forks = self.sink.view().forks;
+    }
+}
+
+fn trades_in(record: &[u8]) -> u64 {
+    entries(record).map_or(0, |(_, entries)| entries.iter().map(Entry::new_trades).sum())
+}
+
+fn heads(store: &VersionStore) -> Result<(Position, Heads), StoreError> {
+    let mut heads = Heads::new();
+    for table in store.tables()? {
+        heads.extend(store.last(&table)?.map(|last| (table, (last.version.number, last.head()))));
+    }
+    Ok((store.position(), heads))
+}

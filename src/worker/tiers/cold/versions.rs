@@ -1,0 +1,577 @@
+//! Versions of a scope's tables as its chain has them, the files that they are made of, and the ids of the
+//! trades that are in them.
+//!
+//! Next: `versions/files.rs` for the files, `fenced_log/sqlite.rs` for the store beneath.
+
+mod files;
+mod ids;
+mod imports;
+mod recovery;
+mod regions;
+
+pub use files::{RetainedRange, TableFile};
+pub use imports::{IMPORTED_MINUTES, IdsBySource, STALE_MINUTES};
+
+use crate::ingest::ids::IdSet;
+use crate::ingest::model::IdRange;
+use crate::storage::fenced_log::record::{FieldReader, Header, RecordError, take_header};
+use crate::storage::fenced_log::sqlite::{
+    self, Checksummed, SharedStore, SqliteStore, Table, corrupt,
+};
+use crate::storage::fenced_log::store::{Page, StoreError};
+use cryptorun_archive::version::Version;
+use cryptorun_core::types::position::{Hash, Position};
+use cryptorun_core::types::time::WallTime;
+use files::{files, files_by_end};
+use regions::regions;
+use rusqlite::{Connection, OptionalExtension, Transaction, params};
+use std::collections::BTreeMap;
+
+/// Longer names are nobody's.
+const NAME_MAX: usize = 64;
+/// Before a source's name in the table `ids`: the record released these ids. It sorts before any name.
+const RELEASED: char = '-';
+
+/// A version with the bytes of its entry, which are the same everywhere.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Entry {
+    pub table: String,
+    pub version: Version,
+    pub bytes: Vec<u8>,
+}
+
+impl Entry {
+    pub fn new(table: &str, version: Version) -> Self {
+        let bytes = version.render(table);
+        Self { table: table.to_owned(), version, bytes }
+    }
+
+    /// The same of a table whose log is to say these columns, where the version says them.
+    pub fn with_schema(table: &str, version: Version, schema: &str) -> Self {
+        let bytes = version.render_with(table, schema);
+        Self { table: table.to_owned(), version, bytes }
+    }
+
+    /// The head of its table's log behind it.
+    pub fn head(&self) -> Hash {
+        self.version.head(&self.bytes)
+    }
+
+    /// A row of a record.
+    pub fn encode(&self) -> Vec<u8> {
+        let mut out = Vec::with_capacity(self.bytes.len() + self.table.len() + 16);
+        out.push(u8::try_from(self.table.len()).unwrap_or(0)); // At most `NAME_MAX`.
+        out.extend(self.table.as_bytes());
+        out.extend(self.version.number.to_le_bytes());
+        out.extend(u32::try_from(self.bytes.len()).unwrap_or(u32::MAX).to_le_bytes());
+        out.extend(&self.bytes);
+        out
+    }
+
+    fn take(take: &mut FieldReader<'_>) -> Result<Self, RecordError> {
+        let len = usize::from(take.u8("table")?);
+        let name = std::str::from_utf8(take.slice(len, "table")?).ok();
+        let table =
+            name.filter(|name| is_table(name)).ok_or(RecordError::Malformed { field: "table" })?;
+        let number = take.u64("version")?;
+        let len = take.u32("entry")? as usize;
+        let bytes = take.slice(len, "entry")?.to_vec();
+        let version = Version::parse(number, &bytes)
+            .map_err(|_| RecordError::Malformed { field: "entry" })?;
+        Ok(Self { table: table.to_owned(), version, bytes })
+    }
+}
+
+/// Whether a table may be called that: it becomes the name of a folder.
+pub fn is_table(name: &str) -> bool {
+    let plain = |byte: u8| byte.is_ascii_lowercase() || byte == b'_';
+    !name.is_empty() && name.len() <= NAME_MAX && name.bytes().all(plain)
+}
+
+/// The versions in a record, with its header.
+pub fn entries(record: &[u8]) -> Result<(Header, Vec<Entry>), RecordError> {
+    let mut take = FieldReader { bytes: record, at: 0 };
+    let header = take_header(&mut take)?;
+    let entries: Result<Vec<Entry>, _> = (0..header.rows).map(|_| Entry::take(&mut take)).collect();
+    let entries = entries?;
+    take.end()?;
+    Ok((header, entries))
+}
+
+/// Whether a record's rows are versions of tables.
+pub fn check(record: &[u8]) -> Result<(), RecordError> {
+    entries(record).map(drop)
+}
+
+pub struct VersionTable;
+
+pub type VersionStore = SqliteStore<VersionTable>;
+pub type Versions = SharedStore<VersionTable>;
+
+/// Versions by table and number, and the ids of their trades: what each record brought, and in row 0 all that
+/// cannot be taken back any more.
+macro_rules! tables {
+    ($before:literal) => {
+        concat!(
+            "CREATE TABLE IF NOT EXISTS ",
+            $before,
+            "version (name TEXT NOT NULL, number INTEGER NOT NULL, seq INTEGER NOT NULL, entry BLOB NOT NULL,
+               sum INTEGER, PRIMARY KEY (name, number)) WITHOUT ROWID;
+             CREATE TABLE IF NOT EXISTS ",
+            $before,
+            "ids (seq INTEGER NOT NULL, name TEXT NOT NULL, source TEXT NOT NULL, ids BLOB NOT NULL,
+               PRIMARY KEY (seq, name, source)) WITHOUT ROWID;"
+        )
+    };
+}
+
+/// The columns that [`entry`] reads. A version that an earlier program has just staged has no checksum.
+macro_rules! selected {
+    () => {
+        "SELECT name, number, entry, coalesce(sum = checksum(name, number, seq, entry), 1)"
+    };
+}
+use selected;
+
+impl Table for VersionTable {
+    type Row = Entry;
+    type Observer = ids::TradeTotals;
+
+    const SCHEMA: &'static str = concat!(tables!(""), regions!());
+    const STAGE: &'static str = concat!(tables!("staged_"), files!("staged_"));
+    const DROP_STAGED: &'static str = "DROP TABLE IF EXISTS staged_version;
+        DROP TABLE IF EXISTS staged_ids; DROP TABLE IF EXISTS staged_file;
+        DROP TABLE IF EXISTS staged_settings;";
+    const TAKE_STAGED: &'static str = concat!(
+        "DROP TABLE version; DROP TABLE ids; DROP TABLE file; DROP TABLE settings;
+         ALTER TABLE staged_version RENAME TO version; ALTER TABLE staged_ids RENAME TO ids;
+         ALTER TABLE staged_file RENAME TO file; ALTER TABLE staged_settings RENAME TO settings;",
+        files_by_end!()
+    );
+
+    const CHECKSUMMED: &'static [Checksummed] = recovery::CHECKSUMMED;
+
+    fn set_up(db: &mut Connection) -> rusqlite::Result<()> {
+        for table in ["version", "staged_version"] {
+            if db.table_exists(None, table)? && !db.column_exists(None, table, "sum")? {
+                db.execute_batch(&format!("ALTER TABLE {table} ADD COLUMN sum INTEGER"))?;
+            }
+        }
+        files::set_up(db)
+    }
+
+    fn reindex(tx: &Transaction<'_>, damaged: &[&str]) -> rusqlite::Result<()> {
+        recovery::reindex(tx, damaged)
+    }
+
+    fn verify_staged(db: &Connection) -> rusqlite::Result<()> {
+        recovery::walk(db, "staged_", |_, _| Ok(()))
+    }
+
+    /// All versions or none: a table with a gap would lose track of files that readers need.
+    fn salvage(
+        db: &Connection,
+        _: Position,
+        keep: &mut dyn FnMut(&Entry) -> rusqlite::Result<()>,
+    ) -> rusqlite::Result<Position> {
+        recovery::walk(db, "", |_, entry| keep(entry))?;
+        sqlite::position(db)
+    }
+
+    fn rows(record: &[u8]) -> Result<Vec<Entry>, RecordError> {
+        Ok(entries(record)?.1)
+    }
+
+    fn row(bytes: &[u8]) -> Result<Entry, RecordError> {
+        let mut take = FieldReader { bytes, at: 0 };
+        let entry = Entry::take(&mut take)?;
+        take.end()?;
+        Ok(entry)
+    }
+
+    fn put(tx: &Transaction<'_>, seq: u64, row: &Entry) -> rusqlite::Result<()> {
+        put(tx, "", seq, row)
+    }
+
+    fn put_staged(tx: &Transaction<'_>, row: &Entry) -> rusqlite::Result<()> {
+        put(tx, "staged_", 0, row)
+    }
+
+    fn undo(tx: &Transaction<'_>, to: u64) -> rusqlite::Result<()> {
+        files::undo(tx, to)?;
+        tx.execute("DELETE FROM version WHERE seq > ?1", [to.cast_signed()])?;
+        tx.execute("DELETE FROM ids WHERE seq > ?1", [to.cast_signed()])?;
+        Ok(())
+    }
+
+    fn settle(tx: &Transaction<'_>, seq: u64) -> rusqlite::Result<()> {
+        let mut old = tx.prepare_cached(
+            "SELECT name, source, ids FROM ids WHERE seq > 0 AND seq <= ?1 ORDER BY seq, source",
+        )?;
+        let row = |row: &rusqlite::Row<'_>| Ok((row.get(0)?, row.get(1)?, row.get(2)?));
+        let old: rusqlite::Result<Vec<(String, String, Vec<u8>)>> =
+            old.query_map([seq.cast_signed()], row)?.collect();
+        for (name, source, ids) in old? {
+            add_ids(tx, "", 0, (&name, &source), decode_ids(&ids))?;
+        }
+        tx.prepare_cached("DELETE FROM ids WHERE seq > 0 AND seq <= ?1")?
+            .execute([seq.cast_signed()])?;
+        Ok(())
+    }
+
+    /// A cursor is the last row's key, such as `trades 17`.
+    fn page(db: &Connection, after: Option<&str>, bytes_max: usize) -> rusqlite::Result<Page> {
+        let (name, number) = after.and_then(|key| key.split_once(' ')).unwrap_or_default();
+        let number: i64 = number.parse().unwrap_or(-1);
+        let mut query = db.prepare_cached(concat!(
+            selected!(),
+            " FROM version WHERE (name, number) > (?1, ?2) ORDER BY name, number"
+        ))?;
+        let mut found = query.query(params![name, number])?;
+        let (mut rows, mut size, mut last) = (Vec::<Vec<u8>>::new(), 0, None);
+        while let Some(row) = found.next()? {
+            if size >= bytes_max {
+                return Ok(Page { rows, next: last });
+            }
+            let entry = entry(row)?;
+            last = Some(format!("{} {}", entry.table, entry.version.number));
+            let bytes = entry.encode();
+            size += bytes.len();
+            rows.push(bytes);
+        }
+        Ok(Page { rows, next: None })
+    }
+}
+
+/// Reads a row of [`selected`].
+fn entry(row: &rusqlite::Row<'_>) -> rusqlite::Result<Entry> {
+    let (table, number, bytes): (String, i64, Vec<u8>) = (row.get(0)?, row.get(1)?, row.get(2)?);
+    match Version::parse(number.cast_unsigned(), &bytes) {
+        Ok(version) if row.get(3)? => Ok(Entry { table, version, bytes }),
+        _ => Err(corrupt(format!("version {number} of {table} does not match its checksum"))),
+    }
+}
+
+fn put(tx: &Transaction<'_>, before: &str, seq: u64, row: &Entry) -> rusqlite::Result<()> {
+    let Entry { table, version, bytes } = row;
+    tx.prepare_cached(&format!(
+        "INSERT INTO {before}version (name, number, seq, entry, sum)
+         VALUES (?1, ?2, ?3, ?4, checksum(?1, ?2, ?3, ?4))"
+    ))?
+    .execute(params![table, version.number.cast_signed(), seq.cast_signed(), bytes])?;
+    put_derived(tx, before, seq, row)
+}
+
+fn put_derived(tx: &Transaction<'_>, before: &str, seq: u64, row: &Entry) -> rusqlite::Result<()> {
+    let Entry { table, version, .. } = row;
+    files::put(tx, before, row)?;
+    imports::put(tx, before, seq, row)?;
+    let released =
+        version.notes.released.iter().map(|(source, ids)| (format!("{RELEASED}{source}"), ids));
+    for (source, ids) in
+        released.chain(version.ids.iter().map(|(source, ids)| (source.clone(), ids)))
+    {
+        add_ids(tx, before, seq, (table, &source), ids::ranges(ids))?;
+    }
+    Ok(())
+}
+
+fn add_ids(
+    tx: &Transaction<'_>,
+    before: &str,
+    seq: u64,
+    (name, source): (&str, &str),
+    more: impl Iterator<Item = IdRange>,
+) -> rusqlite::Result<()> {
+    // Row 0 has the sum of all that is settled, so released ids leave it.
+    let released = source.strip_prefix(RELEASED).filter(|_| seq == 0);
+    let source = released.unwrap_or(source);
+    let known: Option<Vec<u8>> = tx
+        .prepare_cached(&format!(
+            "SELECT ids FROM {before}ids WHERE seq = ?1 AND name = ?2 AND source = ?3"
+        ))?
+        .query_row(params![seq.cast_signed(), name, source], |row| row.get(0))
+        .optional()?;
+    let mut ids: IdSet = decode_ids(&known.unwrap_or_default()).collect();
+    more.for_each(|range| {
+        if released.is_some() { ids.remove_range(range) } else { ids.insert_range(range) }
+    });
+    let bytes: Vec<u8> =
+        ids.ranges().flat_map(|ids| [ids.first, ids.last]).flat_map(u64::to_le_bytes).collect();
+    tx.prepare_cached(&format!(
+        "INSERT OR REPLACE INTO {before}ids (seq, name, source, ids) VALUES (?1, ?2, ?3, ?4)"
+    ))?
+    .execute(params![seq.cast_signed(), name, source, bytes])?;
+    Ok(())
+}
+
+fn decode_ids(bytes: &[u8]) -> impl Iterator<Item = IdRange> + '_ {
+    let number = |bytes: &[u8]| bytes.try_into().map(u64::from_le_bytes).unwrap_or_default();
+    bytes
+        .chunks_exact(16)
+        .map(move |pair| IdRange { first: number(&pair[..8]), last: number(&pair[8..]) })
+}
+
+impl SqliteStore<VersionTable> {
+    /// Versions of a table from a number on, of records up to `seq`, at most `limit`.
+    pub fn versions(
+        &self,
+        table: &str,
+        from: u64,
+        seq: u64,
+        limit: usize,
+    ) -> Result<Vec<Entry>, StoreError> {
+        let limit = i64::try_from(limit).unwrap_or(i64::MAX);
+        self.select(
+            concat!(selected!(), " FROM version WHERE name = ?1 AND number >= ?2 AND seq <= ?3 ORDER BY number LIMIT ?4"),
+            params![table, from.cast_signed(), i64::try_from(seq).unwrap_or(i64::MAX), limit],
+        )
+    }
+
+    pub fn last(&self, table: &str) -> Result<Option<Entry>, StoreError> {
+        self.last_of(table, u64::MAX)
+    }
+
+    /// The last version of records up to `seq`.
+    pub fn last_of(&self, table: &str, seq: u64) -> Result<Option<Entry>, StoreError> {
+        let last = self.select(
+            concat!(
+                selected!(),
+                " FROM version WHERE name = ?1 AND seq <= ?2 ORDER BY number DESC LIMIT 1"
+            ),
+            params![table, i64::try_from(seq).unwrap_or(i64::MAX)],
+        );
+        Ok(last?.pop())
+    }
+
+    /// The last version of the first `count` that was there at a moment: versions never go back in time.
+    pub fn last_at(
+        &self,
+        table: &str,
+        count: u64,
+        at: WallTime,
+    ) -> Result<Option<Entry>, StoreError> {
+        let (mut found, mut from, mut to) = (None, 0, count);
+        while from < to {
+            let middle = from + (to - from) / 2;
+            match self.versions(table, middle, u64::MAX, 1)?.pop() {
+                Some(entry) if entry.version.at <= at => {
+                    from = entry.version.number + 1;
+                    found = Some(entry);
+                }
+                _ => to = middle,
+            }
+        }
+        Ok(found)
+    }
+
+    /// The lengths of entries, by version, from `from` on and before `to`.
+    pub fn lengths(
+        &self,
+        table: &str,
+        from: u64,
+        to: u64,
+    ) -> Result<BTreeMap<u64, u64>, StoreError> {
+        let read = || -> rusqlite::Result<_> {
+            let mut query = self.connection().prepare_cached(
+                "SELECT number, length(entry) FROM version
+                 WHERE name = ?1 AND number >= ?2 AND number < ?3",
+            )?;
+            let number =
+                |row: &rusqlite::Row<'_>, at| row.get::<_, i64>(at).map(i64::cast_unsigned);
+            query
+                .query_map(params![table, from.cast_signed(), to.cast_signed()], |row| {
+                    Ok((number(row, 0)?, number(row, 1)?))
+                })?
+                .collect()
+        };
+        read().map_err(|source| self.failed(source))
+    }
+
+    pub fn tables(&self) -> Result<Vec<String>, StoreError> {
+        // A seek each, however many versions there are.
+        let read = || -> rusqlite::Result<Vec<String>> {
+            let next = "SELECT min(name) FROM version WHERE name > ?1";
+            let (mut query, mut names) = (self.connection().prepare_cached(next)?, Vec::new());
+            loop {
+                let last = names.last().map_or("", String::as_str);
+                match query.query_row([last], |row| row.get(0))? {
+                    Some(name) => names.push(name),
+                    None => return Ok(names),
+                }
+            }
+        };
+        read().map_err(|source| self.failed(source))
+    }
+
+    fn select(&self, sql: &str, with: impl rusqlite::Params) -> Result<Vec<Entry>, StoreError> {
+        let read = || -> rusqlite::Result<Vec<Entry>> {
+            self.connection().prepare_cached(sql)?.query_map(with, entry)?.collect()
+        };
+        read().map_err(|source| self.failed(source))
+    }
+}
+
+#[cfg(test)]
+pub(crate) mod tests {
+    use super::*;
+    use crate::storage::fenced_log::record::{Kind, Record, position_after};
+    use crate::storage::fenced_log::store::Store as _;
+    use cryptorun_archive::version::{DataFile, TableSettings};
+    use cryptorun_core::types::time::WallTime;
+    use cryptorun_core::types::token::Token;
+    use cryptorun_core::wire::IdSpan;
+
+    const TOKEN: Token = Token { incarnation: 0, epoch: 1 };
+
+    fn version(number: u64, previous: Hash, first: u64, last: u64) -> Entry {
+        let ids = BTreeMap::from([("kraken:BTC/USD".to_owned(), vec![IdSpan { first, last }])]);
+        let file = |of: u64| DataFile {
+            date: "2026-01-10".to_owned(),
+            hash: Hash::of(&of.to_le_bytes()),
+            bytes: 9,
+            rows: 10,
+            first_us: of,
+            last_us: of,
+            ..DataFile::default()
+        };
+        let (at, files) = (WallTime(number + 1), vec![file(number)]);
+        // Each tenth one merges.
+        let replaced = if number % 10 == 9 { number - 9..number } else { 0..0 };
+        let replaced = replaced.map(file).collect();
+        let settings = (number == 0).then_some(TableSettings { created: at, keep_s: 9 });
+        let token = TOKEN;
+        let version = Version {
+            notes: Default::default(),
+            number,
+            at,
+            token,
+            previous,
+            settings,
+            files,
+            replaced,
+            ids,
+        };
+        Entry::new("trades", version)
+    }
+
+    /// A chain with a version a record, each with ten trades.
+    fn chain(len: u64) -> Vec<(Vec<u8>, Position)> {
+        let (mut end, mut head) = (Position::START, Hash::ZERO);
+        (0..len)
+            .map(|number| {
+                let entry = version(number, head, number * 10, number * 10 + 9);
+                head = entry.head();
+                let header = Header {
+                    token: TOKEN,
+                    prev: end,
+                    kind: Kind::Data,
+                    opened_at: WallTime(1),
+                    sealed_at: WallTime(2),
+                    watermark: WallTime(1),
+                    rows: 1,
+                };
+                let bytes = Record { header, proofs: Vec::new(), rows: entry.encode() }.encode();
+                end = position_after(end, &bytes);
+                (bytes, end)
+            })
+            .collect()
+    }
+
+    /// Every file that a table had, since when and until when.
+    fn files(store: &VersionStore) -> Vec<TableFile> {
+        store.files("trades", WallTime(0)).unwrap()
+    }
+
+    fn with(records: &[(Vec<u8>, Position)]) -> VersionStore {
+        let mut store = VersionStore::in_memory().unwrap();
+        for (bytes, end) in records {
+            store.apply(bytes, end.hash).unwrap();
+        }
+        store
+    }
+
+    #[test]
+    fn files_are_known_by_their_time_whatever_was_taken_back_or_stored_before() {
+        let chain = chain(70);
+        let mut store = with(&chain);
+        let all = files(&store);
+        assert_eq!((all.len(), store.live_files("trades").unwrap().len()), (70, 7));
+        assert_eq!(all.iter().filter(|kept| kept.is_in(WallTime(68))).count(), 6 + 8);
+        for to in [65, 60, 59] {
+            store.roll_back(to).unwrap();
+            assert_eq!(files(&store), files(&with(&chain[..to as usize])), "{to}");
+        }
+
+        let folder = tempfile::tempdir().unwrap();
+        let file = folder.path().join("versions.sqlite");
+        let mut old = VersionStore::open(&file).unwrap();
+        for (bytes, end) in &chain {
+            old.apply(bytes, end.hash).unwrap();
+        }
+        old.connection().execute_batch("DROP TABLE file; DROP TABLE settings;").unwrap();
+        drop(old);
+        assert_eq!(files(&VersionStore::open(&file).unwrap()), all, "an earlier program's");
+    }
+
+    fn spans(store: &VersionStore) -> Vec<IdRange> {
+        store.ids("trades").unwrap().remove("kraken:BTC/USD").unwrap_or_default().ranges().collect()
+    }
+
+    #[test]
+    fn ids_follow_the_versions_that_are_there_however_old() {
+        let mut store = VersionStore::in_memory().unwrap();
+        for (bytes, end) in &chain(70) {
+            store.apply(bytes, end.hash).unwrap();
+        }
+        assert_eq!(spans(&store), [IdRange { first: 0, last: 699 }]);
+        // What cannot be taken back any more is kept together.
+        let tx = store.connection().unchecked_transaction().unwrap();
+        VersionTable::settle(&tx, 50).unwrap();
+        let count = |seq: &str| -> i64 {
+            tx.query_row(&format!("SELECT count(*) FROM ids WHERE seq {seq}"), [], |row| row.get(0))
+                .unwrap()
+        };
+        assert_eq!((count("= 0"), count("> 0")), (1, 20));
+        tx.commit().unwrap();
+        store.roll_back(60).unwrap();
+        assert_eq!(spans(&store), [IdRange { first: 0, last: 599 }]);
+        assert_eq!(store.last("trades").unwrap().unwrap().version.number, 59);
+        assert_eq!(store.versions("trades", 10, 12, 9).unwrap().len(), 2, "10 and 11");
+    }
+
+    #[test]
+    fn another_regions_versions_take_the_place_of_the_own_ones_whole() {
+        let (mut full, mut new) =
+            (VersionStore::in_memory().unwrap(), VersionStore::in_memory().unwrap());
+        for (bytes, end) in chain(50) {
+            full.apply(&bytes, end.hash).unwrap();
+        }
+        let rows = full.rows().unwrap();
+        let (mut after, mut anew) = (None, true);
+        loop {
+            let page = rows.page(after.as_deref(), 900).unwrap();
+            let staged: Vec<_> = page.rows.into_iter().map(bytes::Bytes::from).collect();
+            new.stage(&staged, std::mem::replace(&mut anew, false)).unwrap();
+            after = page.next;
+            if after.is_none() {
+                break;
+            }
+        }
+        new.staged(full.position()).unwrap();
+        new.take_staged(true).unwrap();
+        assert_eq!((new.position(), spans(&new)), (full.position(), spans(&full)));
+        assert_eq!(new.last("trades").unwrap(), full.last("trades").unwrap());
+        assert_eq!(files(&new), files(&full));
+    }
+
+    #[test]
+    fn a_table_is_named_like_a_folder_of_its_own() {
+        let entry = version(0, Hash::ZERO, 1, 1);
+        for name in ["", "../x", "Trades", "a/b"] {
+            let bent = Entry { table: name.to_owned(), ..entry.clone() }.encode();
+            assert!(VersionTable::row(&bent).is_err(), "{name:?}");
+        }
+        assert_eq!(VersionTable::row(&entry.encode()), Ok(entry));
+    }
+}

@@ -1,0 +1,157 @@
+//! Which rows belong to which import, and which candles must be rebuilt from them.
+//!
+//! These are sets of numbers in the table `ids`, under names that no history table has. So they are undone,
+//! settled and copied with the versions that changed them.
+
+use super::{Entry, RELEASED, VersionStore, add_ids, ids::ranges};
+use crate::ingest::ids::IdSet;
+use crate::ingest::model::IdRange;
+use crate::storage::fenced_log::store::StoreError;
+use crate::tiers::cold::TRADES;
+use cryptorun_archive::responses::ImportStatus;
+use cryptorun_archive::version::VersionNotes;
+use rusqlite::Transaction;
+use std::collections::BTreeMap;
+
+/// The trade ids that an import owns, under `ID SOURCE`.
+const OWNED: &str = "import.ids";
+/// The table versions of an import, under its id.
+const VERSIONS: &str = "import.versions";
+/// By source, the minutes whose candles must be rebuilt.
+pub const STALE_MINUTES: &str = "import.stale";
+/// By source, a superset of the minutes with imported trades.
+pub const IMPORTED_MINUTES: &str = "import.minutes";
+
+pub type IdsBySource = BTreeMap<String, IdSet>;
+
+/// The trade ids that each import owns.
+#[derive(Clone, Default)]
+pub struct Ownership(IdsBySource);
+
+impl Ownership {
+    /// Returns the ids of one import, or of all.
+    pub fn of(&self, import: Option<&str>) -> IdsBySource {
+        let mut all = IdsBySource::new();
+        for (_, source, ids) in self.parts().filter(|(id, ..)| import.is_none_or(|it| it == *id)) {
+            all.entry(source.to_owned()).or_default().insert_all(ids);
+        }
+        all
+    }
+
+    /// Returns the owned part of some ids, under `ID SOURCE`.
+    pub fn within(&self, ids: &IdsBySource) -> IdsBySource {
+        let shared = |(import, source, owned): (&str, &str, &IdSet)| {
+            let shared = owned.within(ids.get(source)?);
+            (!shared.is_empty()).then(|| (format!("{import} {source}"), shared))
+        };
+        self.parts().filter_map(shared).collect()
+    }
+
+    /// Returns the imports that own some of these ids.
+    pub fn owners(&self, ids: &IdsBySource) -> Vec<String> {
+        self.within(ids).keys().filter_map(|key| Some(key.split_once(' ')?.0.to_owned())).collect()
+    }
+
+    fn parts(&self) -> impl Iterator<Item = (&str, &str, &IdSet)> {
+        let owned = self.0.iter().filter(|(_, ids)| !ids.is_empty());
+        owned.filter_map(|(key, ids)| {
+            key.split_once(' ').map(|(import, source)| (import, source, ids))
+        })
+    }
+}
+
+pub(super) fn put(
+    tx: &Transaction<'_>,
+    before: &str,
+    seq: u64,
+    entry: &Entry,
+) -> rusqlite::Result<()> {
+    let VersionNotes { import, disowned, stale, rebuilt, .. } = &entry.version.notes;
+    for (name, released) in [(OWNED, disowned), (STALE_MINUTES, rebuilt)] {
+        for (key, ids) in released {
+            add_ids(tx, before, seq, (name, &format!("{RELEASED}{key}")), ranges(ids))?;
+        }
+    }
+    for (source, minutes) in stale {
+        add_ids(tx, before, seq, (STALE_MINUTES, source), ranges(minutes))?;
+        add_ids(tx, before, seq, (IMPORTED_MINUTES, source), ranges(minutes))?;
+    }
+    let Some(import) = import else { return Ok(()) };
+    for (source, ids) in &entry.version.ids {
+        add_ids(tx, before, seq, (OWNED, &format!("{} {source}", import.id)), ranges(ids))?;
+    }
+    let number = entry.version.number;
+    add_ids(
+        tx,
+        before,
+        seq,
+        (VERSIONS, &import.id),
+        [IdRange { first: number, last: number }].into_iter(),
+    )
+}
+
+impl VersionStore {
+    pub fn ownership(&self) -> Result<Ownership, StoreError> {
+        self.ids(OWNED).map(Ownership)
+    }
+
+    /// Returns the stale minutes, with those that the `latest` versions have rebuilt.
+    pub fn stale_before(&self, latest: &[Entry]) -> Result<IdsBySource, StoreError> {
+        let mut stale = self.ids(STALE_MINUTES)?;
+        for (source, rebuilt) in latest.iter().flat_map(|it| &it.version.notes.rebuilt) {
+            let minutes = stale.entry(source.clone()).or_default();
+            ranges(rebuilt).for_each(|range| minutes.insert_range(range));
+        }
+        Ok(stale)
+    }
+
+    /// Returns the versions that added or removed an import's rows.
+    pub fn versions_of_import(&self, id: &str) -> Result<Vec<Entry>, StoreError> {
+        self.numbered(&self.ids(VERSIONS)?.remove(id).unwrap_or_default())
+    }
+
+    /// Returns all imports, newest first.
+    pub fn imports(&self) -> Result<Vec<ImportStatus>, StoreError> {
+        let (ownership, mut all) = (self.ownership()?, Vec::new());
+        for (id, numbers) in self.ids(VERSIONS)? {
+            let mut status: Option<ImportStatus> = None;
+            for Entry { version, .. } in self.numbered(&numbers)? {
+                let Some(note) = version.notes.import else { continue };
+                let status = status.get_or_insert_with(|| ImportStatus {
+                    id: id.clone(),
+                    by: note.by.clone(),
+                    at: version.at,
+                    name: note.name,
+                    rows: BTreeMap::new(),
+                    removed: 0,
+                    state: "stored".to_owned(),
+                    reverted_by: None,
+                });
+                if note.reverts {
+                    status.removed += note.rows.values().sum::<u64>();
+                    status.reverted_by = Some(note.by);
+                } else {
+                    note.rows
+                        .into_iter()
+                        .for_each(|(source, rows)| *status.rows.entry(source).or_default() += rows);
+                }
+            }
+            if let Some(status) = status.as_mut().filter(|it| it.reverted_by.is_some()) {
+                status.state =
+                    if ownership.of(Some(&id)).is_empty() { "reverted" } else { "reverting" }
+                        .to_owned();
+            }
+            all.extend(status);
+        }
+        all.sort_by_key(|it| std::cmp::Reverse(it.at));
+        Ok(all)
+    }
+
+    fn numbered(&self, numbers: &IdSet) -> Result<Vec<Entry>, StoreError> {
+        let mut entries = Vec::new();
+        for range in numbers.ranges() {
+            entries.extend(self.versions(TRADES, range.first, u64::MAX, range.count() as usize)?);
+        }
+        Ok(entries)
+    }
+}

@@ -1,0 +1,92 @@
+//! Verifies the stored versions against their hash chain, and computes the other tables from them.
+
+use super::{Entry, VersionStore, entry, put_derived, selected};
+use crate::storage::fenced_log::sqlite::{self, Checksummed, UNDO_KEPT, corrupt};
+use crate::storage::fenced_log::store::StoreError;
+use cryptorun_core::types::position::Hash;
+use rusqlite::{Connection, Transaction, params};
+
+const VERSION: Checksummed = Checksummed { table: "version", partition: None };
+pub(super) const IDS: Checksummed = Checksummed { table: "ids", partition: Some("name") };
+pub(super) const FILE: Checksummed = Checksummed { table: "file", partition: Some("name") };
+pub(super) const SETTINGS: Checksummed = Checksummed { table: "settings", partition: None };
+const REGION: Checksummed = Checksummed { table: "region", partition: None };
+pub(super) const CHECKSUMMED: &[Checksummed] = &[VERSION, IDS, FILE, SETTINGS, REGION];
+
+/// Passes on every version with the number of its record; fails unless each follows the one before it.
+pub(super) fn walk(
+    db: &Connection,
+    prefix: &str,
+    mut visit: impl FnMut(u64, &Entry) -> rusqlite::Result<()>,
+) -> rusqlite::Result<()> {
+    let all = format!("{}, seq FROM {prefix}version ORDER BY name, number", selected!());
+    let mut query = db.prepare(&all)?;
+    let (mut rows, mut last) = (query.query([])?, None::<(String, u64, Hash)>);
+    while let Some(row) = rows.next()? {
+        let entry = entry(row)?;
+        let (table, number) = (&entry.table, entry.version.number);
+        let before = last.filter(|(name, ..)| name == table);
+        let expected = before.map_or((0, Hash::ZERO), |(_, number, head)| (number + 1, head));
+        if (number, entry.version.previous) != expected {
+            return Err(corrupt(format!(
+                "version {number} of {table} does not follow the one before"
+            )));
+        }
+        visit(row.get::<_, i64>(4)?.cast_unsigned(), &entry)?;
+        last = Some((table.clone(), number, entry.head()));
+    }
+    Ok(())
+}
+
+pub(super) fn reindex(tx: &Transaction<'_>, damaged: &[&str]) -> rusqlite::Result<()> {
+    if damaged.contains(&VERSION.table) {
+        return Err(corrupt("a version is damaged or missing".to_owned()));
+    }
+    if damaged.contains(&REGION.table) {
+        tx.execute_batch("DELETE FROM region")?;
+    }
+    tx.execute_batch("DELETE FROM ids; DELETE FROM file; DELETE FROM settings;")?;
+    let settled = sqlite::position(tx)?.seq.saturating_sub(UNDO_KEPT);
+    walk(tx, "", |seq, entry| put_derived(tx, "", if seq <= settled { 0 } else { seq }, entry))?;
+    tx.execute_batch(
+        "UPDATE version SET sum = checksum(name, number, seq, entry) WHERE sum IS NULL",
+    )
+}
+
+impl VersionStore {
+    /// Fails unless the list of a table's files is intact. Call it before acting on the list for good.
+    pub fn verify_files(&self, table: &str) -> Result<(), StoreError> {
+        FILE.verify(self.connection(), Some(table)).map_err(|source| self.failed(source))
+    }
+
+    /// Returns the tables and numbers of some versions that do not match their checksums.
+    pub fn damaged_versions(&self, limit: u32) -> Result<Vec<(String, u64)>, StoreError> {
+        let read = || -> rusqlite::Result<_> {
+            let damaged = "SELECT name, number FROM version WHERE sum != checksum(name, number, seq, entry) LIMIT ?1";
+            let key =
+                |row: &rusqlite::Row<'_>| Ok((row.get(0)?, row.get::<_, i64>(1)?.cast_unsigned()));
+            self.connection().prepare(damaged)?.query_map([limit], key)?.collect()
+        };
+        read().map_err(|source| self.failed(source))
+    }
+
+    /// Puts an entry back if it matches the version's checksum; returns whether it did.
+    pub fn restore_version(
+        &self,
+        table: &str,
+        number: u64,
+        entry: &[u8],
+    ) -> Result<bool, StoreError> {
+        let restore = || {
+            let tx = self.connection().unchecked_transaction()?;
+            // The running checksum still counts the row as it was written.
+            VERSION.untrack(&tx)?;
+            let put = "UPDATE version SET entry = ?3
+                       WHERE name = ?1 AND number = ?2 AND sum = checksum(name, number, seq, ?3)";
+            let restored = tx.execute(put, params![table, number.cast_signed(), entry])?;
+            VERSION.track(&tx)?;
+            tx.commit().map(|()| restored > 0)
+        };
+        restore().map_err(|source| self.failed(source))
+    }
+}

@@ -1,0 +1,41 @@
+//! The regions that keep this scope as well, beside the chain: one that is away must be known after a restart
+//! too, or what it still needs would be cleaned up.
+
+use super::VersionTable;
+use crate::storage::fenced_log::sqlite::SqliteStore;
+use crate::storage::fenced_log::store::StoreError;
+use cryptorun_core::types::region::RegionName;
+use cryptorun_core::types::time::WallTime;
+use rusqlite::params;
+
+macro_rules! regions {
+    () => {
+        "CREATE TABLE IF NOT EXISTS region (name TEXT PRIMARY KEY, heard INTEGER NOT NULL) WITHOUT ROWID;"
+    };
+}
+
+pub(super) use regions;
+
+impl SqliteStore<VersionTable> {
+    /// These regions keep the scope, as of now.
+    pub fn heard_of(&self, regions: &[RegionName], now: WallTime) -> Result<(), StoreError> {
+        let put = "INSERT OR REPLACE INTO region (name, heard) VALUES (?1, ?2)";
+        let put = |region: &RegionName| {
+            let with = params![region.as_str(), now.0.cast_signed()];
+            self.connection().prepare_cached(put)?.execute(with)
+        };
+        let done = regions.iter().try_for_each(|region| put(region).map(drop));
+        done.map_err(|source| self.failed(source))
+    }
+
+    /// Regions that kept the scope at some time after that.
+    pub fn heard_since(&self, at: WallTime) -> Result<Vec<RegionName>, StoreError> {
+        let read = || -> rusqlite::Result<Vec<RegionName>> {
+            let mut query =
+                self.connection().prepare_cached("SELECT name FROM region WHERE heard > ?1")?;
+            let name = |row: &rusqlite::Row<'_>| Ok(row.get::<_, String>(0)?.into());
+            query.query_map([at.0.cast_signed()], name)?.collect()
+        };
+        read().map_err(|source| self.failed(source))
+    }
+}

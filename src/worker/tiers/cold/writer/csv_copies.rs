@@ -1,0 +1,84 @@
+//! Keeps a CSV copy of each file of trades, for the days that are over.
+//!
+//! The copies are the files of a table of their own, so they are replicated, verified and repaired like any other.
+
+use super::{TableWriter, WriterError};
+use crate::tiers::cold::versions::{Entry, IdsBySource, TableFile};
+use crate::tiers::cold::{TRADES, TRADES_CSV, day};
+use cryptorun_archive::version::{DataFile, VersionNotes};
+use cryptorun_core::model::checks::CHECKS_SINCE;
+use cryptorun_core::types::time::WallTime;
+use cryptorun_core::types::token::Token;
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+/// A replaced copy is deleted soon, because readers of CSV take every file in a folder.
+pub(super) const KEEP: Duration = Duration::from_secs(60);
+/// Live trades wait while copies are written.
+const ROWS_PER_STEP: u64 = 1_000_000;
+const FILES_PER_STEP: usize = 100;
+
+impl TableWriter {
+    /// Keeps CSV copies of the days that have not changed for `quiet`.
+    #[must_use]
+    pub fn with_csv(self, quiet: Duration) -> Self {
+        Self { csv_after: Some(quiet), ..self }
+    }
+
+    /// Returns the version that adds missing copies and removes outdated ones.
+    pub(super) async fn csv_copies(&self, token: Token) -> Result<Option<Entry>, WriterError> {
+        let is_supported =
+            self.session.as_ref().is_none_or(|it| it.has_cluster_version(CHECKS_SINCE));
+        let Some(quiet) = self.csv_after.filter(|_| is_supported) else { return Ok(None) };
+        let files = self
+            .versions()
+            .ask(|store| Ok((store.live_files(TRADES)?, store.live_files(TRADES_CSV)?)));
+        let (originals, copies) = files.await?;
+        let (missing, outdated) = plan(&originals, copies, self.clock.wall(), quiet);
+        if missing.is_empty() && outdated.is_empty() {
+            return Ok(None);
+        }
+        let written = self.copier.in_folder(move |folder| {
+            missing
+                .iter()
+                .map(|file| folder.copy_as_csv(file).map_err(std::io::Error::other))
+                .collect::<Result<Vec<_>, _>>()
+        });
+        let files = match written.await {
+            Ok(files) => files,
+            Err(error) => {
+                tracing::warn!(scope = %self.copier.scope, %error, "cannot write CSV copies; retrying");
+                return Ok(None);
+            }
+        };
+        let notes = VersionNotes { corrects: !outdated.is_empty(), ..VersionNotes::default() };
+        self.make_noted(TRADES_CSV, token, (IdsBySource::new(), notes), outdated, |_| Ok(files))
+            .await
+            .map(Some)
+    }
+}
+
+/// Returns the next files to copy, and the copies whose original is gone.
+fn plan(
+    originals: &[TableFile],
+    copies: Vec<TableFile>,
+    now: WallTime,
+    quiet: Duration,
+) -> (Vec<DataFile>, Vec<DataFile>) {
+    let live: BTreeSet<_> = originals.iter().map(|it| Some(it.file.hash)).collect();
+    let copied: BTreeSet<_> = copies.iter().map(|it| it.file.csv_of).collect();
+    let (today, mut rows) = (day(now), 0);
+    let is_over = |day: &&[TableFile]| {
+        day.iter().all(|it| it.file.date < today && now.since(it.since).to_duration() >= quiet)
+    };
+    let over = originals.chunk_by(|a, b| a.file.date == b.file.date).filter(is_over).flatten();
+    let missing = over
+        .filter(|it| !copied.contains(&Some(it.file.hash)))
+        .take(FILES_PER_STEP)
+        .take_while(|it| {
+            rows += it.file.rows;
+            rows - it.file.rows < ROWS_PER_STEP
+        });
+    let outdated = copies.into_iter().map(|it| it.file).filter(|it| !live.contains(&it.csv_of));
+    (missing.map(|it| it.file.clone()).collect(), outdated.take(FILES_PER_STEP * 10).collect())
+}

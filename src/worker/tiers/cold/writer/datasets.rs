@@ -1,0 +1,105 @@
+//! Versions of the tables beside that of trades: candles of all intervals, and quotes.
+
+use super::{TableWriter, WriterError, days};
+use crate::tiers::cold::closed::Closed;
+use crate::tiers::cold::folder::Folder;
+use crate::tiers::cold::quotes::{NewQuotes, RecentQuotes};
+use crate::tiers::cold::rollup::RollupOutput;
+use crate::tiers::cold::versions::{Entry, IMPORTED_MINUTES, IdsBySource};
+use crate::tiers::cold::{CANDLES, INTERVALS, QUOTES};
+use cryptorun_archive::candles::TableCandle;
+use cryptorun_archive::intervals::Interval;
+use cryptorun_archive::{candles, intervals, quotes};
+use cryptorun_core::types::token::Token;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+impl TableWriter {
+    /// Keeps quotes as well.
+    #[must_use]
+    pub fn with_quotes(mut self, recent: Arc<RecentQuotes>) -> Self {
+        self.quotes = Some(NewQuotes::new(recent));
+        self
+    }
+
+    /// Goes on behind what these tables have.
+    pub(super) async fn begin_datasets(&mut self) -> Result<(), WriterError> {
+        self.begin_candles().await?;
+        if let Some(quotes) = &mut self.quotes {
+            quotes.begin(&self.copier.versions.ask(|store| store.ids(QUOTES)).await?);
+        }
+        Ok(())
+    }
+
+    async fn begin_candles(&mut self) -> Result<(), WriterError> {
+        let Some(closed) = &mut self.closed else { return Ok(()) };
+        let known = self.copier.versions.ask(|store| store.ids(CANDLES)).await?;
+        let is_token = |name: &String| name.parse::<Token>().is_ok();
+        let (records, whole) = known.into_iter().partition(|(name, _)| is_token(name));
+        closed.begin(records);
+        self.longer.begin(whole);
+        Ok(())
+    }
+
+    /// What these tables have to have beside new trades.
+    pub(super) async fn datasets(&mut self, token: Token) -> Result<Vec<Entry>, WriterError> {
+        let mut made = self.candles(token).await?;
+        made.extend(self.quotes(token).await?);
+        Ok(made)
+    }
+
+    async fn candles(&mut self, token: Token) -> Result<Vec<Entry>, WriterError> {
+        let Some(closed) = &mut self.closed else { return Ok(Vec::new()) };
+        let Some(Closed { rows, records, reach }) = closed.take().await? else {
+            return Ok(Vec::new());
+        };
+        let imported = self.copier.versions.ask(|store| store.ids(IMPORTED_MINUTES)).await?;
+        let summed = match self.longer.take(rows, reach, &imported, &self.copier).await {
+            Ok(summed) => summed,
+            // Other tables go on. The warm scope keeps what closed, for a week.
+            Err(
+                error @ (WriterError::Missing(_) | WriterError::File(_) | WriterError::Folder(_)),
+            ) => {
+                let scope = &self.copier.scope;
+                tracing::warn!(%scope, %error, "candles are waiting for a missing file of their table");
+                self.begin_candles().await?;
+                return Ok(Vec::new());
+            }
+            Err(error) => return Err(error),
+        };
+        let RollupOutput { minutes, longer, whole } = summed;
+        self.note_seams(&minutes, &imported);
+        let ids = records.into_iter().chain(whole).collect();
+        let write = move |folder: &Folder| {
+            days(folder, CANDLES, minutes, |candle| candle.open_us, candles::write)
+        };
+        let mut made = vec![self.make(CANDLES, token, ids, Vec::new(), write).await?];
+        if !longer.is_empty() {
+            let write = move |folder: &Folder| {
+                days(folder, INTERVALS, longer, |(_, candle)| candle.open_us, intervals::write)
+            };
+            made.push(self.make(INTERVALS, token, BTreeMap::new(), Vec::new(), write).await?);
+        }
+        Ok(made)
+    }
+
+    /// Has the incomplete minutes near imported trades rebuilt, because the warm tier does not know those trades.
+    fn note_seams(&mut self, minutes: &[TableCandle], imported: &IdsBySource) {
+        let Some(writing) = &mut self.writing else { return };
+        for candle in minutes.iter().filter(|it| !it.complete) {
+            let (source, minute) = (candle.source(), candle.open_us / Interval::Minute.micros());
+            if imported.get(&source).is_some_and(|minutes| minutes.contains(minute)) {
+                writing.seams.entry(source).or_default().insert(minute);
+            }
+        }
+    }
+
+    async fn quotes(&mut self, token: Token) -> Result<Option<Entry>, WriterError> {
+        let Some((rows, seconds)) = self.quotes.as_mut().and_then(NewQuotes::take) else {
+            return Ok(None);
+        };
+        let write =
+            move |folder: &Folder| days(folder, QUOTES, rows, |quote| quote.at_us, quotes::write);
+        self.make(QUOTES, token, seconds, Vec::new(), write).await.map(Some)
+    }
+}

@@ -1,0 +1,78 @@
+//! Removes the days that are older than the scope's retention from the tables.
+//!
+//! A record states the limit before any version applies it, so coverage never takes the removed trades for a hole.
+
+use super::{TableWriter, WriterError, spans};
+use crate::ingest::ids::IdSet;
+use crate::tiers::cold::versions::{Entry, IdsBySource};
+use crate::tiers::cold::{CANDLES, PARQUET_TABLES, TRADES, day};
+use cryptorun_archive::intervals::Interval;
+use cryptorun_archive::version::{DataFile, VersionNotes};
+use cryptorun_core::types::time::WallTime;
+use cryptorun_core::types::token::Token;
+
+/// Live trades wait while the ids of these days are collected.
+const DAYS_PER_STEP: usize = 7;
+
+impl TableWriter {
+    /// Has the next record state the first day that is kept.
+    pub(super) fn advance_expiry(&mut self) {
+        if let Some((first_day, prover)) = self.first_retained_day().zip(self.prover.as_mut()) {
+            prover.expire_before(first_day);
+        }
+    }
+
+    /// Returns the version that removes a table's oldest expired days. Their ids are released, so that they can be
+    /// imported again under a longer retention.
+    pub(super) async fn without_expired(
+        &mut self,
+        token: Token,
+    ) -> Result<Option<Entry>, WriterError> {
+        let stated = self.prover.as_ref().map(|it| it.proofs().expired_before());
+        let Some(before) = self.first_retained_day().min(stated) else { return Ok(None) };
+        for table in PARQUET_TABLES {
+            let times = 0..before.0 * 1000;
+            let old = self
+                .versions()
+                .ask(move |store| store.files_during(table, WallTime(u64::MAX), &times));
+            let old = old.await?;
+            let files = old.chunk_by(|a, b| a.date == b.date).take(DAYS_PER_STEP).flatten();
+            let files: Vec<DataFile> = files.cloned().collect();
+            let Some(last_us) = files.iter().map(|it| it.last_us).max() else { continue };
+            let released = match table {
+                TRADES => self.ids_only_in(&files).await?,
+                CANDLES => self.minutes_up_to(last_us).await?,
+                _ => IdsBySource::new(),
+            };
+            if let Some(writing) = self.writing.as_mut().filter(|_| table == TRADES) {
+                writing.release(&released);
+                writing.removal = None;
+            }
+            let through = day(WallTime(last_us / 1000));
+            tracing::info!(scope = %self.copier.scope, table, through, "removing days past the retention");
+            let notes = VersionNotes {
+                released: spans(released),
+                corrects: true,
+                ..VersionNotes::default()
+            };
+            let made = self
+                .make_noted(table, token, (IdsBySource::new(), notes), files, |_| Ok(Vec::new()));
+            return made.await.map(Some);
+        }
+        Ok(None)
+    }
+
+    fn first_retained_day(&self) -> Option<WallTime> {
+        let from = self.prover.as_ref()?.retained_from()?;
+        Some(WallTime(Interval::Day.floor(from.0 * 1000) / 1000))
+    }
+
+    /// Returns, by source, the minutes that the warm tier has supplied up to the end of a time's day.
+    async fn minutes_up_to(&self, at_us: u64) -> Result<IdsBySource, WriterError> {
+        let end = Interval::Day.floor(at_us) / Interval::Minute.micros() + Interval::Day.minutes();
+        let mut all = self.versions().ask(|store| store.ids(CANDLES)).await?;
+        all.retain(|name, _| name.parse::<Token>().is_err());
+        all.values_mut().for_each(|minutes| *minutes = minutes.within(&IdSet::span(0, end - 1)));
+        Ok(all)
+    }
+}

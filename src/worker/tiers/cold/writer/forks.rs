@@ -1,0 +1,178 @@
+//! Merges the trades of versions that were cut off. An import stays an import, so that its candles are rebuilt and it
+//! can be reverted. Candles of live trades come from the warm scope's own forks.
+
+use super::imported::stale_minutes;
+use super::{TableWriter, WriterError, Writing, spans, write_trades};
+use crate::ingest::ids::IdSet;
+use crate::replication::forks;
+use crate::scope::ScopeParts;
+use crate::scope::tier::{ForkMergeResult, ForkMerger, TierError};
+use crate::tiers::cold::TRADES;
+use crate::tiers::cold::copier::MissingFile;
+use crate::tiers::cold::folder::Folder;
+use crate::tiers::cold::versions::{Entry, IdsBySource, entries};
+use async_trait::async_trait;
+use bytes::Bytes;
+use cryptorun_archive::trades::Trade;
+use cryptorun_archive::version::{ImportNote, VersionNotes};
+use cryptorun_core::types::position::Hash;
+use cryptorun_core::types::region::RegionName;
+use cryptorun_core::types::token::Token;
+use futures_util::future::BoxFuture;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+/// A version that was cut off.
+#[derive(Clone)]
+pub struct ForkedVersion {
+    /// Empty if the table has them all.
+    trades: Vec<Trade>,
+    ids: IdsBySource,
+    import: Option<ImportNote>,
+}
+
+#[async_trait]
+impl ForkMerger<Vec<ForkedVersion>> for TableWriter {
+    fn gather(
+        &self,
+        parts: &ScopeParts,
+        others: Vec<RegionName>,
+        looked_at: Hash,
+    ) -> BoxFuture<'static, Result<Vec<ForkedVersion>, String>> {
+        let (sink, copier) = (parts.sink.clone(), Arc::clone(&self.copier));
+        let known = self.writing.as_ref().map(|writing| writing.ids.clone()).unwrap_or_default();
+        Box::pin(async move {
+            let records = forks::gather(&sink, &copier.regions, &others).await.of(looked_at)?;
+            let imports = copier.versions.ask(|store| store.imports()).await;
+            let imports = imports.map_err(|error| error.to_string())?.into_iter();
+            let reverted = imports.filter(|it| it.reverted_by.is_some()).map(|it| it.id).collect();
+            let mut found = Vec::new();
+            for (region, entry, lacking) in lacking_trades(&known, reverted, &records) {
+                let (files, mut trades) =
+                    (entry.version.files.iter().filter(|_| lacking > 0), Vec::new());
+                let wanted =
+                    files.clone().map(|file| MissingFile::new(TRADES, file.clone())).collect();
+                copier.fetch_missing(wanted, Some(region)).await.map_err(|it| it.to_string())?;
+                for file in files {
+                    trades.extend(copier.trades(TRADES, file).await.map_err(|it| it.to_string())?);
+                }
+                let ids = entry.ids().map(|(source, ids)| (source.clone(), ids)).collect();
+                found.push(ForkedVersion {
+                    trades,
+                    ids,
+                    import: entry.version.notes.import.clone(),
+                });
+            }
+            Ok(found)
+        })
+    }
+
+    async fn merge_fork(
+        &mut self,
+        forked: &Vec<ForkedVersion>,
+    ) -> Result<ForkMergeResult, TierError> {
+        let Some(writing) = &mut self.writing else { return Ok(ForkMergeResult::default()) };
+        let mut taken = ForkMergeResult::default();
+        for version in forked {
+            taken.add(match version.import {
+                Some(_) => writing.merge_import(version.clone()),
+                None => writing.merge_trades(&version.trades),
+            });
+        }
+        Ok(taken)
+    }
+}
+
+impl Writing {
+    /// Returns how many trades were new.
+    fn merge_trades(&mut self, trades: &[Trade]) -> u64 {
+        let gained = trades.iter().filter(|it| self.add(&it.source(), (*it).clone())).count();
+        if gained > 0 {
+            self.cover(trades);
+        }
+        gained as u64
+    }
+
+    fn merge_import(&mut self, mut version: ForkedVersion) -> u64 {
+        let is_known =
+            |it: &Trade| self.ids.get(&it.source()).is_some_and(|ids| ids.contains(it.id));
+        version.trades.retain(|trade| !is_known(trade));
+        let gained = version.trades.len() as u64;
+        if gained > 0 {
+            for (source, ids) in &mut version.ids {
+                let known = self.ids.entry(source.clone()).or_default();
+                *ids = ids.without(known);
+                known.insert_all(ids);
+                self.imported.entry(source.clone()).or_default().insert_all(ids);
+            }
+            self.removal = None;
+            self.merged_imports.get_or_insert_default().push_back(version);
+        }
+        gained
+    }
+}
+
+impl TableWriter {
+    /// Returns the version for the next merged batch of an import. Each is a record of its own.
+    pub(super) async fn merged_import(
+        &mut self,
+        token: Token,
+    ) -> Result<Option<Entry>, WriterError> {
+        let Some(writing) = &mut self.writing else { return Ok(None) };
+        let Some(ForkedVersion { trades, ids, import }) =
+            writing.merged_imports.as_mut().and_then(|it| it.pop_front())
+        else {
+            writing.merged_imports = None;
+            return Ok(None);
+        };
+        let mut times: BTreeMap<String, Vec<u64>> = BTreeMap::new();
+        for run in trades.chunk_by(Trade::has_source_of) {
+            times.entry(run[0].source()).or_default().extend(run.iter().map(|it| it.at_us));
+        }
+        let rows = times.iter().map(|(source, it)| (source.clone(), it.len() as u64)).collect();
+        let stale = times.into_iter().map(|(source, it)| (source, stale_minutes(it.into_iter())));
+        let (import, stale) =
+            (import.map(|note| ImportNote { rows, ..note }), spans(stale.collect()));
+        let notes = VersionNotes { import, stale, ..VersionNotes::default() };
+        let write = move |folder: &Folder| write_trades(folder, trades);
+        self.copier.imports.come.notify_one(); // Its candles follow.
+        self.make_noted(TRADES, token, (ids, notes), Vec::new(), write).await.map(Some)
+    }
+}
+
+/// Returns what merging these records would give.
+pub fn compare(known: &IdsBySource, records: &[(RegionName, Bytes)]) -> ForkMergeResult {
+    let mut taken = ForkMergeResult::default();
+    lacking_trades(known, BTreeSet::new(), records)
+        .iter()
+        .for_each(|(.., lacking)| taken.add(*lacking));
+    taken
+}
+
+/// Returns each version of the trades with the number of its trades that are not `known`. Those of an import that is
+/// `reverted`, or that the fork itself reverts, do not count.
+fn lacking_trades<'a>(
+    known: &IdsBySource,
+    mut reverted: BTreeSet<String>,
+    records: &'a [(RegionName, Bytes)],
+) -> Vec<(&'a RegionName, Entry, u64)> {
+    let mut versions = Vec::new();
+    for (region, record) in records {
+        let entries = entries(record).map(|(_, entries)| entries).unwrap_or_default();
+        versions.extend(entries.into_iter().filter(|it| it.table == TRADES).map(|it| (region, it)));
+    }
+    let notes = versions.iter().filter_map(|(_, entry)| entry.version.notes.import.as_ref());
+    reverted.extend(notes.filter(|note| note.reverts).map(|note| note.id.clone()));
+    let (none, count) =
+        (IdSet::new(), |ids: IdSet| ids.ranges().map(|it| it.count()).fold(0, u64::saturating_add));
+    let counted = |(region, entry): (&'a RegionName, Entry)| {
+        let is_reverted =
+            entry.version.notes.import.as_ref().is_some_and(|it| reverted.contains(&it.id));
+        let ids =
+            entry.ids().map(|(source, ids)| count(ids.without(known.get(source).unwrap_or(&none))));
+        // Ids that stand for times are more than there are rows.
+        let lacking = ids.fold(0, u64::saturating_add).min(entry.new_trades());
+        (region, entry, if is_reverted { 0 } else { lacking })
+    };
+    versions.into_iter().map(counted).collect()
+}

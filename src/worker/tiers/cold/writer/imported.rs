@@ -1,0 +1,248 @@
+//! Turns a batch of imported rows into a table version, and runs the other jobs of imports.
+//!
+//! Rows are compared and encoded on a blocking thread. A failed job changes nothing and does not stop the writer.
+
+use super::{TableWriter, WriterError, spans, write_trades};
+use crate::ingest::ids::IdSet;
+use crate::ingest::model::IdRange;
+use crate::scope::tier::PendingWrite;
+use crate::tiers::cold::TRADES;
+use crate::tiers::cold::folder::Folder;
+use crate::tiers::cold::import::{BatchImportError, ImportBatch, Reply, Work};
+use crate::tiers::cold::versions::{Entry, IdsBySource};
+use cryptorun_archive::import::batch::Group;
+use cryptorun_archive::import::compare::{Compared, MARGIN_US, Nearby, TableIds, compare};
+use cryptorun_archive::intervals::Interval;
+use cryptorun_archive::scan::{Scanner, Selection};
+use cryptorun_archive::trades::Trade;
+use cryptorun_archive::version::{DataFile, ImportNote, VersionNotes};
+use cryptorun_core::types::time::WallTime;
+use cryptorun_core::types::token::Token;
+use cryptorun_core::wire::ImportedRows;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// A step of longer work takes on no more after this time, because live trades and the lease wait for it.
+pub(super) const STEP_TIME: Duration = Duration::from_millis(250);
+/// A version lists every run of ids that it adds.
+const RUNS_MAX: usize = 20_000;
+/// Minutes this close to a changed trade count as changed too, which keeps the ranges of sparse trades few.
+const MARGIN_MINUTES: u64 = 60;
+
+/// What a batch adds to the table.
+#[derive(Default)]
+struct Additions {
+    trades: Vec<Trade>,
+    ids: IdsBySource,
+    stale: IdsBySource,
+    counts: Vec<ImportedRows>,
+}
+
+impl TableWriter {
+    /// Does the next waiting job, or else a step of background work.
+    pub(super) async fn import_next(&mut self, token: Token) -> Result<PendingWrite, WriterError> {
+        if self.writing.is_none() {
+            return Ok(PendingWrite::default());
+        }
+        let made = match self.copier.imports.next() {
+            None => self.background_step(token).await,
+            Some((work, answer)) => {
+                let done = match work {
+                    Work::Batch(batch) => self.import_batch(batch, token).await,
+                    Work::Revert(note) => self.revert_step(note, token).await,
+                    Work::Rebuild => self.rebuild_step(token).await.map_err(Into::into),
+                };
+                match done {
+                    Ok((made, reply)) if !made.is_empty() => {
+                        self.asked = Some((answer, reply));
+                        made
+                    }
+                    // A client that has gone asks again.
+                    unchanged => answer
+                        .send(unchanged.map(|(_, reply)| reply))
+                        .map(|()| Vec::new())
+                        .unwrap_or_default(),
+                }
+            }
+        };
+        let rows = made.iter().flat_map(Entry::encode).collect();
+        Ok(PendingWrite { rows, count: made.len() as u32, ..PendingWrite::default() })
+    }
+
+    pub(super) fn reply_to_import(&mut self) {
+        if let Some((answer, reply)) = self.asked.take() {
+            let _ = answer.send(Ok(reply));
+        }
+    }
+
+    /// Makes room for live trades, and finishes the candles of an import whose client has gone.
+    async fn background_step(&mut self, token: Token) -> Vec<Entry> {
+        let step = match &self.writing {
+            Some(writing) if !writing.displacing.is_empty() => self.displace_step(token).await,
+            Some(writing) if !writing.is_importing => self.rebuild_step(token).await,
+            _ => return Vec::new(),
+        };
+        let (made, reply) = step.unwrap_or_else(|error| {
+            tracing::warn!(scope = %self.copier.scope, %error, "cannot update imported rows; retrying");
+            Default::default()
+        });
+        if reply.has_more {
+            self.copier.imports.come.notify_one();
+        }
+        made
+    }
+
+    async fn import_batch(
+        &mut self,
+        mut batch: ImportBatch,
+        token: Token,
+    ) -> Result<(Vec<Entry>, Reply), BatchImportError> {
+        let Some(writing) = &mut self.writing else { return Err(BatchImportError::NotWriter) };
+        writing.is_importing = true;
+        let (is_dry, note, selection) =
+            (batch.is_dry, batch.note.take(), selection_of(&batch.groups));
+        let stored_ids =
+            batch.groups.iter().map(Group::source).filter_map(|it| writing.ids.get_key_value(&it));
+        let stored_ids: IdsBySource =
+            stored_ids.map(|(source, ids)| (source.clone(), ids.clone())).collect();
+        let is_selected = |it: &&Trade| {
+            selection.times.contains(&it.at_us) && selection.has_source(&it.venue, &it.symbol)
+        };
+        let unwritten: Vec<Trade> = writing.new.iter().filter(is_selected).cloned().collect();
+        let times = selection.times.clone();
+        let read = self.versions().ask(move |store| {
+            Ok((store.files_during(TRADES, WallTime(u64::MAX), &times)?, store.ownership()?))
+        });
+        let (files, ownership) = read.await.map_err(WriterError::from)?;
+        let own = note.as_ref().map(|note| ownership.of(Some(&note.id))).unwrap_or_default();
+        let folder = Arc::clone(&self.copier.folder);
+        let sift = move || {
+            // Without an id of these sources the table has none of their rows.
+            let files = if stored_ids.is_empty() { &[] } else { &files[..] };
+            let nearby = read_nearby(&folder, files, &selection, &batch.groups, unwritten)?;
+            additions(batch, nearby, &stored_ids, &own)
+        };
+        let Additions { trades, ids, mut stale, counts } =
+            self.versions().run(sift).await.ok_or(WriterError::Stopped)??;
+        let added =
+            counts.iter().filter(|it| it.new > 0).map(|it| (it.source.clone(), it.new)).collect();
+        let reply = Reply { rows: counts, has_more: false };
+        if is_dry || trades.is_empty() {
+            return Ok((Vec::new(), reply));
+        }
+        let (is_tracked, import) =
+            (note.is_some(), note.map(|note| ImportNote { rows: added, ..note }));
+        self.add_neighbours(&ids, &mut stale).await?;
+        let lasts = trades.chunk_by(Trade::has_source_of).filter_map(<[Trade]>::last);
+        let lasts: Vec<_> = lasts.map(|it| (it.source(), (it.id, it.at_us))).collect();
+        let stale = if is_tracked { spans(stale) } else { BTreeMap::new() };
+        let notes = VersionNotes { import, stale, ..VersionNotes::default() };
+        let write = move |folder: &Folder| write_trades(folder, trades);
+        let made = self.make_noted(TRADES, token, (ids.clone(), notes), Vec::new(), write).await?;
+        if let Some(writing) = &mut self.writing {
+            writing.removal = None;
+            writing.last_imported.extend(lasts);
+            for (source, ids) in ids {
+                if is_tracked {
+                    writing.imported.entry(source.clone()).or_default().insert_all(&ids);
+                }
+                writing.ids.entry(source).or_default().insert_all(&ids);
+            }
+        }
+        Ok((vec![made], reply))
+    }
+}
+
+fn selection_of(groups: &[Group]) -> Selection {
+    let times = || groups.iter().flat_map(|group| &group.trades).map(|trade| trade.at_us);
+    Selection {
+        venues: groups.iter().map(|group| group.venue.to_string()).collect(),
+        symbols: groups.iter().map(|group| group.symbol.clone()).collect(),
+        times: times().min().unwrap_or(0).saturating_sub(MARGIN_US)
+            ..times().max().unwrap_or(0) + MARGIN_US,
+    }
+}
+
+/// Returns, by source, the stored trades that the groups must be compared with.
+fn read_nearby(
+    folder: &Folder,
+    files: &[DataFile],
+    selection: &Selection,
+    groups: &[Group],
+    unwritten: Vec<Trade>,
+) -> Result<BTreeMap<String, Nearby>, WriterError> {
+    let mut nearby: BTreeMap<String, Nearby> =
+        groups.iter().map(|it| (it.source(), Nearby::new(&it.trades))).collect();
+    let offer = |nearby: &mut BTreeMap<String, Nearby>, trades: &[Trade]| {
+        for run in trades.chunk_by(Trade::has_source_of) {
+            if let Some(nearby) = nearby.get_mut(&run[0].source()) {
+                run.iter().for_each(|trade| nearby.offer(trade.clone()));
+                nearby.end_of_file();
+            }
+        }
+    };
+    for file in files.iter().filter(|file| selection.may_be_in_file(file)) {
+        let mut scanner = Scanner::open(folder.open_file(TRADES, file)?)?;
+        while let Some(trades) = scanner.trades(selection)? {
+            offer(&mut nearby, &trades);
+        }
+    }
+    offer(&mut nearby, &unwritten);
+    Ok(nearby)
+}
+
+fn additions(
+    batch: ImportBatch,
+    mut nearby: BTreeMap<String, Nearby>,
+    stored_ids: &IdsBySource,
+    own: &IdsBySource,
+) -> Result<Additions, BatchImportError> {
+    let (mut all, mut runs) = (Additions::default(), 0);
+    for group in batch.groups {
+        let source = group.source();
+        let (stored, own) = (stored_ids.get(&source), own.get(&source));
+        let table = TableIds {
+            is_stored: &|id| stored.is_some_and(|ids| ids.contains(id)),
+            is_own: &|id| own.is_some_and(|ids| ids.contains(id)),
+            live_from_us: batch.live_from_us.get(&source).copied(),
+        };
+        let nearby = nearby.remove(&source).map(Nearby::finish).unwrap_or_default();
+        let Compared { mut new, ids, counts, conflict } =
+            compare(source.clone(), group.trades, nearby, &table);
+        if let Some(why) = conflict.filter(|_| !batch.skips_conflicts) {
+            return Err(BatchImportError::OtherTrade { source_name: source, why });
+        }
+        runs += ids.len();
+        if runs > RUNS_MAX {
+            return Err(BatchImportError::Interleaved(source));
+        }
+        if !new.is_empty() {
+            all.stale.insert(source.clone(), stale_minutes(new.iter().map(|it| it.at_us)));
+            all.ids.insert(
+                source,
+                ids.iter().map(|it| IdRange { first: it.first, last: it.last }).collect(),
+            );
+        }
+        if all.trades.is_empty() {
+            std::mem::swap(&mut all.trades, &mut new);
+        }
+        all.trades.append(&mut new);
+        all.counts.push(counts);
+    }
+    Ok(all)
+}
+
+/// Returns the minutes of trades at these times, and some around them.
+pub(super) fn stale_minutes(times_us: impl Iterator<Item = u64>) -> IdSet {
+    let (mut minutes, mut previous) = (IdSet::new(), None);
+    for minute in times_us.map(|at_us| at_us / Interval::Minute.micros()) {
+        if previous.replace(minute) != Some(minute) {
+            minutes.insert_range(IdRange {
+                first: minute.saturating_sub(MARGIN_MINUTES),
+                last: minute + MARGIN_MINUTES,
+            });
+        }
+    }
+    minutes
+}

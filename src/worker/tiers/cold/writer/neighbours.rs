@@ -1,0 +1,103 @@
+//! Finds the trades on either side of those that an import adds or a revert removes.
+//!
+//! A candle is complete only with the trades before and after it, and those may be any time away.
+
+use super::{TableWriter, WriterError};
+use crate::ingest::ids::IdSet;
+use crate::tiers::cold::TRADES;
+use crate::tiers::cold::folder::Folder;
+use crate::tiers::cold::versions::{IdsBySource, VersionStore};
+use cryptorun_archive::import::batch::is_timed;
+use cryptorun_archive::intervals::Interval;
+use cryptorun_archive::scan::{Scanner, Selection};
+use cryptorun_archive::trades::Trade;
+use cryptorun_archive::version::DataFile;
+use cryptorun_core::types::time::WallTime;
+use std::sync::Arc;
+
+impl TableWriter {
+    /// Adds to `stale`, the minutes of the `changed` trades, those of the stored trades whose ids are next to them.
+    pub(super) async fn add_neighbours(
+        &self,
+        changed: &IdsBySource,
+        stale: &mut IdsBySource,
+    ) -> Result<(), WriterError> {
+        let (stored, mut wanted) =
+            (self.versions().ask(|store| store.ids(TRADES)).await?, IdsBySource::new());
+        for (source, changed) in changed {
+            let beside = changed
+                .ranges()
+                .filter(|ids| !is_timed(ids.last))
+                .flat_map(|ids| [ids.first.wrapping_sub(1), ids.last + 1]);
+            let beside = beside.filter(|id| {
+                !is_timed(*id) && stored.get(source).is_some_and(|ids| ids.contains(*id))
+            });
+            let known = self.writing.as_ref().and_then(|it| it.last_imported.get(source));
+            for id in beside {
+                match known.filter(|(known, _)| *known == id) {
+                    Some((_, at_us)) => {
+                        stale.entry(source.clone()).or_default().insert(minute(*at_us))
+                    }
+                    None => wanted.entry(source.clone()).or_default().insert(id),
+                };
+            }
+        }
+        let minutes = || wanted.keys().filter_map(|source| stale.get(source));
+        let Some((first, last)) =
+            minutes().filter_map(IdSet::first).min().zip(minutes().filter_map(IdSet::last).max())
+        else {
+            return Ok(());
+        };
+        let all = |store: &mut VersionStore| {
+            store.files_during(TRADES, WallTime(u64::MAX), &(0..u64::MAX))
+        };
+        let mut files = self.versions().ask(all).await?;
+        files.sort_by_key(|file| {
+            first
+                .saturating_sub(minute(file.last_us))
+                .max(minute(file.first_us).saturating_sub(last))
+        });
+        let folder = Arc::clone(&self.copier.folder);
+        let found = self
+            .versions()
+            .run(move || find(&folder, &files, wanted))
+            .await
+            .ok_or(WriterError::Stopped)??;
+        found
+            .into_iter()
+            .for_each(|(source, minutes)| stale.entry(source).or_default().insert_all(&minutes));
+        Ok(())
+    }
+}
+
+/// Returns the minutes of the wanted trades. Reads the files in their order until it has them all.
+fn find(
+    folder: &Folder,
+    files: &[DataFile],
+    mut wanted: IdsBySource,
+) -> Result<IdsBySource, WriterError> {
+    let mut minutes = IdsBySource::new();
+    for file in files {
+        wanted.retain(|_, ids| !ids.is_empty());
+        let selection = Selection::of_sources(wanted.keys());
+        if wanted.is_empty() {
+            break;
+        } else if !selection.may_be_in_file(file) {
+            continue;
+        }
+        let mut scanner = Scanner::open(folder.open_file(TRADES, file)?)?;
+        while let Some(trades) = scanner.trades(&selection)? {
+            for run in trades.chunk_by(Trade::has_source_of) {
+                let Some(ids) = wanted.get_mut(&run[0].source()) else { continue };
+                for trade in run.iter().filter(|trade| ids.remove(trade.id)) {
+                    minutes.entry(trade.source()).or_default().insert(minute(trade.at_us));
+                }
+            }
+        }
+    }
+    Ok(minutes)
+}
+
+fn minute(at_us: u64) -> u64 {
+    at_us / Interval::Minute.micros()
+}

@@ -1,0 +1,431 @@
+//! Keeps the candle tables equal to the imported trades, after an import or a revert.
+//!
+//! Minutes with live trades come from the warm tier. They are rebuilt only where imported trades join them, and only
+//! once the table is proven to have all of their live trades.
+
+use super::imported::STEP_TIME;
+use super::{TableWriter, WriterError, days, spans};
+use crate::ingest::ids::IdSet;
+use crate::ingest::model::{IdRange, Source};
+use crate::storage::fenced_log::proofs::Proof;
+use crate::storage::fenced_log::store::StoreError;
+use crate::tiers::cold::folder::Folder;
+use crate::tiers::cold::import::Reply;
+use crate::tiers::cold::versions::{Entry, IdsBySource, STALE_MINUTES, VersionStore};
+use crate::tiers::cold::{CANDLES, INTERVALS, TRADES};
+use crate::tiers::quality;
+use cryptorun_archive::candles::{self, TableCandle};
+use cryptorun_archive::intervals::{self, Interval};
+use cryptorun_archive::scan::{Scanner, Selection};
+use cryptorun_archive::series::{self, MinuteSum};
+use cryptorun_archive::trades::Trade;
+use cryptorun_archive::version::{DataFile, VersionNotes};
+use cryptorun_core::types::time::WallTime;
+use cryptorun_core::types::token::Token;
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::Instant;
+
+/// A day with more trades is rebuilt in parts.
+const ROWS_PER_STEP: u64 = if cfg!(test) { 200 } else { 2_000_000 };
+const DAYS_PER_STEP: usize = 100;
+const MINUTE_US: u64 = 60_000_000;
+
+/// An interval, a source and an open time.
+type IntervalKey = (Interval, String, u64);
+
+/// The stale minutes of one day, or of a part of it.
+struct Day {
+    stale: IdsBySource,
+    /// The stale minutes of the day's later parts.
+    postponed: IdsBySource,
+    times: Range<u64>,
+    trades: Vec<DataFile>,
+    minutes: Vec<DataFile>,
+    longer: Vec<DataFile>,
+}
+
+struct Step {
+    days: Vec<Day>,
+    has_more: bool,
+    stored: IdsBySource,
+    imported: IdsBySource,
+    /// The minutes that the warm tier has supplied.
+    live: IdsBySource,
+    /// For each source that is followed live: how far the table is proven, and the ids that were not issued.
+    proofs: BTreeMap<String, (WallTime, IdSet)>,
+    now_us: u64,
+}
+
+/// A minute as the table's trades make it.
+struct Summed {
+    sum: MinuteSum,
+    has_live: bool,
+    has_imported: bool,
+}
+
+enum Joined {
+    Ready(Box<TableCandle>),
+    Waiting,
+}
+
+#[derive(Default)]
+struct Change {
+    files: Vec<DataFile>,
+    replaced: Vec<DataFile>,
+}
+
+impl TableWriter {
+    pub(super) async fn rebuild_step(
+        &mut self,
+        token: Token,
+    ) -> Result<(Vec<Entry>, Reply), WriterError> {
+        let now_us = self.clock.wall().0 * 1000;
+        let seams =
+            self.writing.as_mut().map(|it| std::mem::take(&mut it.seams)).unwrap_or_default();
+        let proofs = self.prover.iter().flat_map(|prover| {
+            let proof = |(source, proof): (&Source, &Proof)| {
+                (source.to_string(), (proof.proven_to, prover.ledger().not_issued(source)))
+            };
+            prover.proofs().sources().map(proof).collect::<Vec<_>>()
+        });
+        let (proofs, again) = (proofs.collect(), seams.clone());
+        let Some(step) =
+            self.versions().ask(move |store| Step::plan(store, again, proofs, now_us)).await?
+        else {
+            return Ok(Default::default());
+        };
+        let folder = Arc::clone(&self.copier.folder);
+        let run = self.versions().run(move || step.run(&folder)).await;
+        let (changes, rebuilt, has_more) = run.ok_or(WriterError::Stopped)??;
+        if let Some(writing) = &mut self.writing {
+            let left = seams.into_iter().map(|(source, it)| {
+                (rebuilt.get(&source).map_or(it.clone(), |done| it.without(done)), source)
+            });
+            writing.seams.extend(
+                left.filter(|(minutes, _)| !minutes.is_empty())
+                    .map(|(minutes, source)| (source, minutes)),
+            );
+        }
+        let mut made = Vec::new();
+        if rebuilt.values().all(IdSet::is_empty) {
+            return Ok((made, Reply::default()));
+        }
+        for (table, Change { files, replaced }) in [CANDLES, INTERVALS].into_iter().zip(changes) {
+            if !files.is_empty() || !replaced.is_empty() {
+                let notes =
+                    VersionNotes { corrects: !replaced.is_empty(), ..VersionNotes::default() };
+                made.push(
+                    self.make_noted(table, token, (IdsBySource::new(), notes), replaced, |_| {
+                        Ok(files)
+                    })
+                    .await?,
+                );
+            }
+        }
+        // In the table of trades, so that it keeps its order with the versions that made minutes stale.
+        let notes = VersionNotes { rebuilt: spans(rebuilt), ..VersionNotes::default() };
+        made.push(
+            self.make_noted(TRADES, token, (IdsBySource::new(), notes), Vec::new(), |_| {
+                Ok(Vec::new())
+            })
+            .await?,
+        );
+        Ok((made, Reply { rows: Vec::new(), has_more }))
+    }
+}
+
+impl Step {
+    fn plan(
+        store: &VersionStore,
+        seams: IdsBySource,
+        proofs: BTreeMap<String, (WallTime, IdSet)>,
+        now_us: u64,
+    ) -> Result<Option<Self>, StoreError> {
+        let (mut stale, latest) = (store.ids(STALE_MINUTES)?, WallTime(u64::MAX));
+        seams
+            .into_iter()
+            .for_each(|(source, minutes)| stale.entry(source).or_default().insert_all(&minutes));
+        let first_from = |minute: u64| {
+            stale.values().filter_map(|it| it.within(&IdSet::span(minute, u64::MAX)).first()).min()
+        };
+        let (mut days, mut rows, mut next) = (Vec::new(), 0, first_from(0));
+        while let Some(first) = next.filter(|_| rows < ROWS_PER_STEP && days.len() < DAYS_PER_STEP)
+        {
+            let start = Interval::Day.floor(first * MINUTE_US);
+            let day = start..start + Interval::Day.micros();
+            let mut times = first * MINUTE_US..day.end;
+            let mut trades = store.files_during(TRADES, latest, &times)?;
+            for file in &trades {
+                if rows >= ROWS_PER_STEP {
+                    times.end = times
+                        .end
+                        .min(Interval::Minute.floor(file.first_us).max(times.start + MINUTE_US));
+                }
+                rows += file.rows;
+            }
+            trades.retain(|file| file.first_us < times.end);
+            let stale_in = |minutes: Range<u64>| {
+                let span = IdSet::span(minutes.start, minutes.end - 1);
+                let within = stale.iter().map(|(source, it)| (source.clone(), it.within(&span)));
+                within.filter(|(_, minutes)| !minutes.is_empty()).collect()
+            };
+            let end = times.end / MINUTE_US;
+            next = first_from(end);
+            days.push(Day {
+                stale: stale_in(first..end),
+                postponed: stale_in(end..day.end / MINUTE_US),
+                times,
+                trades,
+                minutes: store.files_during(CANDLES, latest, &day)?,
+                longer: store.files_during(INTERVALS, latest, &day)?,
+            });
+        }
+        if days.is_empty() {
+            return Ok(None);
+        }
+        let (stored, imported, live) =
+            (store.ids(TRADES)?, store.ownership()?.of(None), store.ids(CANDLES)?);
+        Ok(Some(Self { days, has_more: next.is_some(), stored, imported, live, proofs, now_us }))
+    }
+
+    /// Rebuilds days until its time is up. Returns the changes, the rebuilt minutes and whether any are left.
+    fn run(&self, folder: &Folder) -> Result<([Change; 2], IdsBySource, bool), WriterError> {
+        let (mut changes, mut rebuilt, begun) =
+            (Default::default(), IdsBySource::new(), Instant::now());
+        for day in &self.days {
+            if rebuilt.values().any(|it| !it.is_empty()) && begun.elapsed() > STEP_TIME {
+                return Ok((changes, rebuilt, true));
+            }
+            let waiting = self.rebuild(folder, day, &mut changes)?;
+            for (source, minutes) in &day.stale {
+                let done = waiting.get(source).map_or(minutes.clone(), |it| minutes.without(it));
+                rebuilt.entry(source.clone()).or_default().insert_all(&done);
+            }
+        }
+        Ok((changes, rebuilt, self.has_more))
+    }
+
+    /// Returns the minutes that must wait until the table is proven to have their live trades.
+    fn rebuild(
+        &self,
+        folder: &Folder,
+        day: &Day,
+        [minutes, longer]: &mut [Change; 2],
+    ) -> Result<IdsBySource, WriterError> {
+        let selection = Selection::of_sources(day.stale.keys());
+        let mut files = Vec::new();
+        for file in &day.minutes {
+            files.push((
+                file,
+                Scanner::open(folder.open_file(CANDLES, file)?)?
+                    .candles(Interval::Minute, &selection)?,
+            ));
+        }
+        let mut stored: Vec<TableCandle> =
+            files.iter().flat_map(|(_, rows)| rows.iter().cloned()).collect();
+        series::keep_latest(&mut stored);
+        let (mut new, mut waiting) = (Vec::new(), IdsBySource::new());
+        // Of the minutes that the warm tier supplies, only those that are joined here are replaced.
+        let (mut with_live, mut joined) = (IdsBySource::new(), IdsBySource::new());
+        for ((source, minute), summed) in
+            self.sum_trades(folder, day, &selection.during(day.times.clone()))?
+        {
+            if !summed.has_live {
+                new.push(summed.sum.finish(|id| has(&self.stored, &source, id)));
+                continue;
+            }
+            with_live.entry(source.clone()).or_default().insert(minute);
+            match self.join(&source, summed, &stored).filter(|_| has(&day.stale, &source, minute)) {
+                Some(Joined::Ready(candle)) => {
+                    joined.entry(source).or_default().insert(minute);
+                    new.push(*candle);
+                }
+                Some(Joined::Waiting) => _ = waiting.entry(source).or_default().insert(minute),
+                None => {}
+            }
+        }
+        let is_rebuilt = |candle: &TableCandle| {
+            let (source, minute) = (candle.source(), candle.open_us / MINUTE_US);
+            has(&joined, &source, minute)
+                || [&day.stale, &self.live, &with_live].map(|it| has(it, &source, minute))
+                    == [true, false, false]
+        };
+        new.retain(is_rebuilt);
+        series::keep_latest(&mut new);
+        let affected =
+            files.iter().filter(|(_, rows)| rows.iter().any(is_rebuilt)).map(|(file, _)| *file);
+        let (old, mut kept): (Vec<_>, Vec<_>) = stored.into_iter().partition(is_rebuilt);
+        kept.extend(new.iter().cloned());
+        series::keep_latest(&mut kept);
+        let mut changed = BTreeSet::new();
+        if old != new {
+            for candle in old.iter().chain(&new) {
+                changed.extend(Interval::LONGER.map(|it| key(it, candle)));
+            }
+            for file in affected {
+                let rows = read_all(folder, file, Interval::Minute)?;
+                new.extend(rows.into_iter().filter(|it| !is_rebuilt(it)));
+                minutes.replaced.push(file.clone());
+            }
+            new.sort_by(|a, b| (a.key(), a.revision).cmp(&(b.key(), b.revision)));
+            minutes.files.extend(days(folder, CANDLES, new, |it| it.open_us, candles::write)?);
+        }
+        self.rebuild_longer(folder, day, &kept, changed, longer)?;
+        Ok(waiting)
+    }
+
+    /// Rewrites the longer candles whose minutes have `changed`, and those that an earlier part left unfinished.
+    fn rebuild_longer(
+        &self,
+        folder: &Folder,
+        day: &Day,
+        minutes: &[TableCandle],
+        mut changed: BTreeSet<IntervalKey>,
+        longer: &mut Change,
+    ) -> Result<(), WriterError> {
+        let mut files = Vec::new();
+        for file in &day.longer {
+            let mut stored = Vec::new();
+            for interval in Interval::LONGER {
+                stored
+                    .extend(read_all(folder, file, interval)?.into_iter().map(|it| (interval, it)));
+            }
+            files.push((file, stored));
+        }
+        let mut latest = BTreeMap::<IntervalKey, &TableCandle>::new();
+        for (interval, candle) in files.iter().flat_map(|(_, rows)| rows) {
+            let known = latest.entry(key(*interval, candle)).or_insert(candle);
+            *known = std::cmp::max_by_key(*known, candle, |it| it.revision);
+        }
+        let mut rows = Vec::new();
+        for interval in Interval::LONGER {
+            for sum in series::roll_up(interval, minutes) {
+                // The finished candle must have a higher revision, even if no minute is added.
+                let unfinished =
+                    TableCandle { complete: false, revision: sum.revision - 1, ..sum.clone() };
+                let (key, is_finished) =
+                    (key(interval, &sum), self.is_finished(day, interval, &sum));
+                if changed.contains(&key) || is_finished && latest.get(&key) == Some(&&unfinished) {
+                    changed.insert(key);
+                    rows.push((interval, if is_finished { sum } else { unfinished }));
+                }
+            }
+        }
+        let is_changed = |(interval, candle): &(Interval, TableCandle)| {
+            changed.contains(&key(*interval, candle))
+        };
+        for (file, stored) in files {
+            if stored.iter().any(is_changed) {
+                rows.extend(stored.into_iter().filter(|it| !is_changed(it)));
+                longer.replaced.push(file.clone());
+            }
+        }
+        rows.sort_by(|(a, one), (b, other)| {
+            (a.as_str(), one.key(), one.revision).cmp(&(b.as_str(), other.key(), other.revision))
+        });
+        longer.files.extend(days(folder, INTERVALS, rows, |(_, it)| it.open_us, intervals::write)?);
+        Ok(())
+    }
+
+    /// Returns whether a longer candle's time is over and none of its minutes is left to a later part.
+    fn is_finished(&self, day: &Day, interval: Interval, sum: &TableCandle) -> bool {
+        let (source, first) = (sum.source(), sum.open_us / MINUTE_US);
+        let minutes = IdRange { first, last: first + interval.minutes() - 1 };
+        let last = self.live.get(&source).and_then(IdSet::last);
+        last.map_or(self.now_us / MINUTE_US, |it| it + 1) > minutes.last
+            && !day.postponed.get(&source).is_some_and(|it| it.contains_any(minutes))
+    }
+
+    /// Decides about a minute with live trades; `None` if imports neither touch it nor have touched it.
+    fn join(
+        &self,
+        source: &str,
+        Summed { sum, has_imported, .. }: Summed,
+        stored: &[TableCandle],
+    ) -> Option<Joined> {
+        let ids = sum.id_range().map(|(first, last)| IdRange { first, last });
+        let candle = sum.finish(|_| false);
+        let old =
+            stored.binary_search_by(|it| it.key().cmp(&candle.key())).ok().map(|at| &stored[at]);
+        let beside =
+            ids.iter().flat_map(|ids| [ids.first.wrapping_sub(1), ids.last.wrapping_add(1)]);
+        let is_touched = has_imported
+            || old.is_some() && beside.clone().any(|id| has(&self.imported, source, id));
+        let was_touched = old.is_some_and(|old| {
+            old.trades > candle.trades
+                || old.complete
+                    && ids.is_some_and(|it| !has(&self.stored, source, it.first.wrapping_sub(1)))
+        });
+        let (end_us, none) = (candle.open_us + MINUTE_US, IdSet::new());
+        let (proven_to, not_issued) =
+            self.proofs.get(source).map_or((WallTime(0), &none), |(to, ids)| (*to, ids));
+        if self.proofs.contains_key(source) && proven_to.0 * 1000 < end_us {
+            return is_touched.then_some(Joined::Waiting);
+        }
+        let held = self
+            .stored
+            .get(source)
+            .unwrap_or(&none)
+            .within(&IdSet::span(0, i64::MAX.cast_unsigned()));
+        let complete =
+            ids.is_some_and(|ids| quality::is_complete(ids, end_us, &held, not_issued, proven_to));
+        let candle = TableCandle { complete, revision: old.map_or(0, |it| it.revision), ..candle };
+        let revision = candle.revision + u32::from(old.is_some_and(|old| *old != candle));
+        (is_touched || was_touched)
+            .then(|| Joined::Ready(Box::new(TableCandle { revision, ..candle })))
+    }
+
+    /// Sums the selected trades by source and minute.
+    fn sum_trades(
+        &self,
+        folder: &Folder,
+        day: &Day,
+        selection: &Selection,
+    ) -> Result<BTreeMap<(String, u64), Summed>, WriterError> {
+        let mut sums = BTreeMap::<(String, u64), Summed>::new();
+        let together =
+            |a: &Trade, b: &Trade| a.at_us / MINUTE_US == b.at_us / MINUTE_US && a.has_source_of(b);
+        for file in day.trades.iter().filter(|file| selection.may_be_in_file(file)) {
+            let mut scanner = Scanner::open(folder.open_file(TRADES, file)?)?;
+            while let Some(trades) = scanner.trades(selection)? {
+                for run in trades.chunk_by(together) {
+                    let (source, minute) = (run[0].source(), run[0].at_us / MINUTE_US);
+                    let imported = self.imported.get(&source);
+                    let count = imported
+                        .map_or(0, |ids| run.iter().filter(|it| ids.contains(it.id)).count());
+                    let summed = sums.entry((source, minute)).and_modify(|it| it.sum.add(&run[0]));
+                    let summed = summed.or_insert_with(|| Summed {
+                        sum: MinuteSum::new(&run[0]),
+                        has_live: false,
+                        has_imported: false,
+                    });
+                    run[1..].iter().for_each(|trade| summed.sum.add(trade));
+                    summed.has_live |= count < run.len();
+                    summed.has_imported |= count > 0;
+                }
+            }
+        }
+        Ok(sums)
+    }
+}
+
+/// Returns the key of the longer candle that holds a candle's open time.
+fn key(interval: Interval, candle: &TableCandle) -> IntervalKey {
+    (interval, candle.source(), interval.floor(candle.open_us))
+}
+
+fn has(sets: &IdsBySource, source: &str, number: u64) -> bool {
+    sets.get(source).is_some_and(|set| set.contains(number))
+}
+
+fn read_all(
+    folder: &Folder,
+    file: &DataFile,
+    interval: Interval,
+) -> Result<Vec<TableCandle>, WriterError> {
+    let mut scanner = Scanner::open(folder.open_file(interval.table(), file)?)?;
+    scanner.ensure_known_columns(interval.table())?;
+    Ok(scanner.candles(interval, &Selection::everything())?)
+}

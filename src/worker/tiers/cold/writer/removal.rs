@@ -1,0 +1,207 @@
+//! Removes imported rows from the table: all rows of a reverted import, and those whose ids live trades claim.
+//!
+//! The work is done in steps of bounded size. Each step is one version, so another writer can continue it.
+
+use super::imported::{STEP_TIME, stale_minutes};
+use super::{TableWriter, WriterError, spans};
+use crate::tiers::cold::TRADES;
+use crate::tiers::cold::folder::Folder;
+use crate::tiers::cold::import::{BatchImportError, Reply};
+use crate::tiers::cold::versions::{Entry, IdsBySource};
+use cryptorun_archive::import::batch::is_timed;
+use cryptorun_archive::scan::{Scanner, Selection};
+use cryptorun_archive::trades::{self, Trade};
+use cryptorun_archive::version::{DataFile, ImportNote, VersionNotes};
+use cryptorun_core::types::position::Hash;
+use cryptorun_core::types::token::Token;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Instant;
+
+/// A removal in progress.
+pub(super) struct Removal {
+    /// The import that is reverted; `None` if live trades displace the rows.
+    import: Option<String>,
+    ids: IdsBySource,
+    /// Files that have none of these rows.
+    checked: BTreeSet<Hash>,
+}
+
+#[derive(Default)]
+struct Removed {
+    replaced: Vec<DataFile>,
+    files: Vec<DataFile>,
+    rows: BTreeMap<String, u64>,
+    ids: IdsBySource,
+    stale: IdsBySource,
+    checked: Vec<Hash>,
+    has_more: bool,
+}
+
+impl TableWriter {
+    pub(super) async fn revert_step(
+        &mut self,
+        note: ImportNote,
+        token: Token,
+    ) -> Result<(Vec<Entry>, Reply), BatchImportError> {
+        let id = note.id.clone();
+        let read = self.versions().ask(move |store| {
+            Ok((store.versions_of_import(&id)?.pop(), store.ownership()?.of(Some(&id))))
+        });
+        let (last, ids) = read.await.map_err(WriterError::from)?;
+        let last = last
+            .and_then(|it| it.version.notes.import)
+            .ok_or_else(|| BatchImportError::NoImport(note.id.clone()))?;
+        if last.reverts && ids.is_empty() {
+            return Ok(Default::default());
+        }
+        let import = Some(note.id.clone());
+        let checked = self.take_removal(import.as_deref()).map(|it| it.checked).unwrap_or_default();
+        Ok(self.remove(Removal { import, ids, checked }, Some(note), token).await?)
+    }
+
+    pub(super) async fn displace_step(
+        &mut self,
+        token: Token,
+    ) -> Result<(Vec<Entry>, Reply), WriterError> {
+        let removal = self.take_removal(None).unwrap_or_else(|| {
+            let mut ids = IdsBySource::new();
+            for (source, id) in self.writing.iter().flat_map(|it| it.displacing.keys()) {
+                ids.entry(source.clone()).or_default().insert(*id);
+            }
+            Removal { import: None, ids, checked: BTreeSet::new() }
+        });
+        self.remove(removal, None, token).await
+    }
+
+    fn take_removal(&mut self, import: Option<&str>) -> Option<Removal> {
+        self.writing.as_mut()?.removal.take().filter(|it| it.import.as_deref() == import)
+    }
+
+    async fn remove(
+        &mut self,
+        mut removal: Removal,
+        note: Option<ImportNote>,
+        token: Token,
+    ) -> Result<(Vec<Entry>, Reply), WriterError> {
+        let ids = removal.ids.clone();
+        let candidates = self.versions().ask(move |store| {
+            let (mut days, mut files) = (BTreeSet::new(), Vec::new());
+            for import in BTreeSet::from_iter(store.ownership()?.owners(&ids)) {
+                let versions = store.versions_of_import(&import)?;
+                days.extend(
+                    versions.into_iter().flat_map(|it| it.version.files).map(|file| file.date),
+                );
+            }
+            for day in days {
+                files.extend(store.live_files_of(TRADES, &day)?.into_iter().map(|kept| kept.file));
+            }
+            Ok(files)
+        });
+        let mut candidates = candidates.await?;
+        let selection = Selection::of_sources(removal.ids.keys());
+        candidates
+            .retain(|file| selection.may_be_in_file(file) && !removal.checked.contains(&file.hash));
+        let (folder, ids) = (Arc::clone(&self.copier.folder), removal.ids.clone());
+        let run = self.versions().run(move || Removed::from_files(&folder, candidates, &ids)).await;
+        let Removed { replaced, files, rows, ids, mut stale, checked, has_more } =
+            run.ok_or(WriterError::Stopped)??;
+        removal.checked.extend(checked.into_iter().chain(files.iter().map(|file| file.hash)));
+        if note.is_none() && !rows.is_empty() {
+            tracing::warn!(scope = %self.copier.scope, ?rows, "live trades replace imported rows with the same ids");
+        }
+        self.writing.iter_mut().for_each(|writing| writing.last_imported.clear());
+        self.add_neighbours(&ids, &mut stale).await?;
+        let released = if has_more { ids } else { removal.ids.clone() };
+        let notes = VersionNotes {
+            released: spans(released.clone()),
+            corrects: true,
+            import: note.map(|note| ImportNote { rows, ..note }),
+            stale: spans(stale),
+            ..VersionNotes::default()
+        };
+        let made = self
+            .make_noted(TRADES, token, (IdsBySource::new(), notes), replaced, |_| Ok(files))
+            .await?;
+        if let Some(writing) = &mut self.writing {
+            writing.release(&released);
+            // A live trade may have taken a released id's place by the next step.
+            removal.ids.iter_mut().for_each(|(source, ids)| {
+                *ids = released.get(source).map_or(ids.clone(), |it| ids.without(it))
+            });
+            writing.removal = has_more.then_some(removal);
+        }
+        Ok((vec![made], Reply { rows: Vec::new(), has_more }))
+    }
+}
+
+impl Removed {
+    /// Rewrites files until its time is up.
+    fn from_files(
+        folder: &Folder,
+        files: Vec<DataFile>,
+        ids: &IdsBySource,
+    ) -> Result<Self, WriterError> {
+        let (mut removed, begun) = (Self::default(), Instant::now());
+        for file in files {
+            if !removed.checked.is_empty() && begun.elapsed() > STEP_TIME {
+                return Ok(Self { has_more: true, ..removed });
+            }
+            removed.checked.push(file.hash);
+            removed.take_from(folder, file, ids)?;
+        }
+        Ok(removed)
+    }
+
+    /// Rewrites a file without the rows that have these ids, if it has any.
+    fn take_from(
+        &mut self,
+        folder: &Folder,
+        file: DataFile,
+        ids: &IdsBySource,
+    ) -> Result<(), WriterError> {
+        let (input, mut count) = (folder.open_file(TRADES, &file)?, 0);
+        let (mut scanner, selection) =
+            (Scanner::open(input.clone())?, Selection::of_sources(ids.keys()));
+        while let Some(trades) = scanner.trades(&selection)? {
+            for run in trades.chunk_by(Trade::has_source_of) {
+                let source = run[0].source();
+                let found =
+                    run.iter().filter(|it| ids.get(&source).is_some_and(|ids| ids.contains(it.id)));
+                let found: Vec<&Trade> = found.collect();
+                if found.is_empty() {
+                    continue;
+                }
+                count += found.len() as u64;
+                *self.rows.entry(source.clone()).or_default() += found.len() as u64;
+                self.stale
+                    .entry(source.clone())
+                    .or_default()
+                    .insert_all(&stale_minutes(found.iter().map(|it| it.at_us)));
+                // Ids that stand for times are released as whole ranges, by the last step.
+                let released = self.ids.entry(source).or_default();
+                found
+                    .iter()
+                    .filter(|it| !is_timed(it.id))
+                    .for_each(|it| _ = released.insert(it.id));
+            }
+        }
+        if count > 0 && count < file.rows {
+            let is_removed = |it: &Trade| {
+                selection.has_source(&it.venue, &it.symbol)
+                    && ids.get(&it.source()).is_some_and(|ids| ids.contains(it.id))
+            };
+            let (bytes, rows) = trades::filter(input, |it| !is_removed(it))?;
+            let rest = DataFile {
+                hash: Hash::of(&bytes),
+                bytes: bytes.len() as u64,
+                rows,
+                ..file.clone()
+            };
+            folder.put(TRADES, &rest, &bytes)?;
+            self.files.push(rest);
+        }
+        self.replaced.extend((count > 0).then_some(file));
+        Ok(())
+    }
+}

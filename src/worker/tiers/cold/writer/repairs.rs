@@ -1,0 +1,179 @@
+//! Versions that change rows which the table has: lost files are left out, and corrected trades are replaced.
+
+use super::{TableWriter, WriterError, days, row, spans};
+use crate::ingest::ids::IdSet;
+use crate::ingest::model::IdRange;
+use crate::scope::conflict::Conflict;
+use crate::tiers::cold::folder::Folder;
+use crate::tiers::cold::versions::{Entry, TableFile};
+use crate::tiers::cold::{TABLES, TRADES, day};
+use bytes::Bytes;
+use cryptorun_archive::file::FileError;
+use cryptorun_archive::import::batch::is_timed;
+use cryptorun_archive::trades::{self, Trade};
+use cryptorun_archive::version::{DataFile, VersionNotes};
+use cryptorun_core::model::checks::CHECKS_SINCE;
+use cryptorun_core::types::position::Hash;
+use cryptorun_core::types::time::WallTime;
+use cryptorun_core::types::token::Token;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+type Ids = BTreeMap<String, IdSet>;
+
+impl TableWriter {
+    /// Returns the version that leaves out the files that were marked lost, and releases their trades' ids.
+    pub(super) async fn without_lost(
+        &mut self,
+        token: Token,
+    ) -> Result<Option<Entry>, WriterError> {
+        for table in TABLES {
+            let lost = self.copier.lost(table).await?;
+            if lost.is_empty() {
+                continue;
+            }
+            // Older programs would go on counting released ids.
+            let releases = table == TRADES
+                && self.session.as_ref().is_none_or(|it| it.has_cluster_version(CHECKS_SINCE));
+            let released = if releases { self.ids_only_in(&lost).await? } else { Ids::new() };
+            self.writing.iter_mut().for_each(|writing| writing.release(&released));
+            let notes = VersionNotes { released: spans(released), ..VersionNotes::default() };
+            return self
+                .make_noted(table, token, (Ids::new(), notes), lost, |_| Ok(Vec::new()))
+                .await
+                .map(Some);
+        }
+        Ok(None)
+    }
+
+    /// Returns the ids that the versions of these files' days added and that no remaining file holds.
+    pub(super) async fn ids_only_in(&self, lost: &[DataFile]) -> Result<Ids, WriterError> {
+        let lost: BTreeSet<DataFile> = lost.iter().cloned().collect();
+        let read = self.versions().ask(move |store| {
+            let (mut writers, mut remaining) = (Vec::new(), Vec::new());
+            for date in lost.iter().map(|file| &file.date).collect::<BTreeSet<_>>() {
+                writers.extend(store.writers_of(date)?);
+            }
+            let files = writers.iter().flat_map(|entry| &entry.version.files);
+            for date in files.map(|file| &file.date).collect::<BTreeSet<_>>() {
+                remaining
+                    .extend(store.live_files_of(TRADES, date)?.into_iter().map(|kept| kept.file));
+            }
+            remaining.retain(|file| !lost.contains(file));
+            Ok((writers, remaining))
+        });
+        let ((writers, remaining), folder) = (read.await?, Arc::clone(&self.copier.folder));
+        let subtract = move || {
+            let mut ids = ids_of(writers.iter());
+            for file in remaining {
+                // A file that is missing as well may hold any id of the versions around its time.
+                let overlaps =
+                    |it: &DataFile| it.first_us <= file.last_us && file.first_us <= it.last_us;
+                let held = ids_in(&folder, &file).unwrap_or_else(|_| {
+                    ids_of(writers.iter().filter(|it| it.version.files.iter().any(overlaps)))
+                });
+                for (source, held) in held {
+                    ids.entry(source).and_modify(|ids| *ids = ids.without(&held));
+                }
+            }
+            ids.retain(|_, ids| !ids.is_empty());
+            ids
+        };
+        self.versions().run(subtract).await.ok_or(WriterError::Stopped)
+    }
+
+    /// Returns the version that replaces the next row whose payload lost a conflict.
+    pub(super) async fn corrected(&mut self, token: Token) -> Result<Option<Entry>, WriterError> {
+        while let Some(Conflict { kept, other, .. }) = self.corrections.last().cloned() {
+            let times = [kept.at_us, other.at_us];
+            let files = self.versions().ask(move |store| {
+                let mut files = Vec::new();
+                for date in BTreeSet::from(times.map(|at_us| day(WallTime(at_us / 1000)))) {
+                    files.extend(store.live_files_of(TRADES, &date)?);
+                }
+                Ok(files)
+            });
+            let spans = |it: &TableFile| {
+                times.iter().any(|at_us| (it.file.first_us..=it.file.last_us).contains(at_us))
+            };
+            let files: Vec<DataFile> =
+                files.await?.into_iter().filter(spans).map(|kept| kept.file).collect();
+            let (right, folder) = (row(&kept), Arc::clone(&self.copier.folder));
+            let rewrite = move || {
+                files
+                    .into_iter()
+                    .find_map(|it| rewrite(&folder, it, &right).transpose())
+                    .transpose()
+            };
+            match self.versions().run(rewrite).await.ok_or(WriterError::Stopped)? {
+                Ok(None) => drop(self.corrections.pop()),
+                Ok(Some((wrong, files))) => {
+                    tracing::info!(source = %kept.source, id = kept.id, "trade corrected in its table");
+                    let notes = VersionNotes { corrects: true, ..VersionNotes::default() };
+                    // It stays on the list until a comparison finds the table right.
+                    return self
+                        .make_noted(TRADES, token, (Ids::new(), notes), vec![wrong], |_| Ok(files))
+                        .await
+                        .map(Some);
+                }
+                Err(error) => {
+                    tracing::warn!(source = %kept.source, id = kept.id, %error, "a correction waits for its file");
+                    break;
+                }
+            }
+        }
+        Ok(None)
+    }
+}
+
+/// If `file` holds another payload under the id of `right`, writes the files that replace it.
+fn rewrite(
+    folder: &Folder,
+    file: DataFile,
+    right: &Trade,
+) -> Result<Option<(DataFile, Vec<DataFile>)>, WriterError> {
+    let is_wrong = |it: &Trade| {
+        (it.id, &it.symbol, &it.venue) == (right.id, &right.symbol, &right.venue) && it != right
+    };
+    let (bytes, rows) = trades::filter(folder.open_file(TRADES, &file)?, |trade| !is_wrong(trade))?;
+    if rows == file.rows {
+        return Ok(None);
+    }
+    let mut files = days(folder, TRADES, vec![right.clone()], |trade| trade.at_us, trades::write)?;
+    if rows > 0 {
+        let rest =
+            DataFile { hash: Hash::of(&bytes), bytes: bytes.len() as u64, rows, ..file.clone() };
+        folder.put(TRADES, &rest, &bytes)?;
+        files.push(rest);
+    }
+    Ok(Some((file, files)))
+}
+
+fn read(folder: &Folder, file: &DataFile) -> Result<Bytes, FileError> {
+    Ok(folder
+        .read(TRADES, &file.path(), 0, usize::try_from(file.bytes).unwrap_or(usize::MAX))?
+        .into())
+}
+
+fn ids_of<'a>(entries: impl Iterator<Item = &'a Entry>) -> Ids {
+    let mut all = Ids::new();
+    for (source, ids) in entries.flat_map(Entry::ids) {
+        all.entry(source.clone()).or_default().insert_all(&ids);
+    }
+    all
+}
+
+/// Imported rows without ids stand for the whole time from the first to the last.
+fn ids_in(folder: &Folder, file: &DataFile) -> Result<Ids, FileError> {
+    let mut all = Ids::new();
+    trades::read_in_parts(read(folder, file)?, file.hash, |trades| {
+        for trade in trades {
+            let ids = all.entry(trade.source()).or_default();
+            let near =
+                ids.last().filter(|last| is_timed(*last) && is_timed(trade.id)).unwrap_or(trade.id);
+            ids.insert_range(IdRange { first: near.min(trade.id), last: near.max(trade.id) });
+        }
+        Ok(())
+    })?;
+    Ok(all)
+}

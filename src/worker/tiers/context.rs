@@ -1,0 +1,96 @@
+//! What a tier's constructor gets, and what it returns.
+
+use crate::app::settings::WorkerSettings;
+use crate::ingest::history::History;
+use crate::ingest::model::Source;
+use crate::replication::follower::Blobs;
+use crate::replication::peers::Regions;
+use crate::scope::job::Job;
+use crate::scope::tier::Tier;
+use crate::scope::validation::{CheckResults, Others, Validator};
+use crate::scope::{ScopeParts, ScopeWorker, Status};
+use crate::storage::event_log::EventLog;
+use crate::storage::fenced_log::fence::Sink;
+use crate::tiers::coverage::CoveredScope;
+use crate::tiers::handle::Rows;
+use crate::tiers::hot::Hot;
+use crate::tiers::quality::Prover;
+use cryptorun_client::session::client::SessionClient;
+use cryptorun_client::session::state::SessionState;
+use cryptorun_core::model::scope::ScopeId;
+use cryptorun_core::model::slo::Objective;
+use cryptorun_platform::Platform;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::watch;
+
+/// A trade is overdue in a tier after this many of its write intervals, plus [`GRACE_MIN`].
+const GRACE_INTERVALS: u32 = 3;
+/// Covers a regrant and the way between two regions.
+const GRACE_MIN: Duration = Duration::from_secs(5);
+
+pub(crate) struct ScopeContext<'a> {
+    pub settings: &'a WorkerSettings,
+    pub platform: &'a Platform,
+    pub id: &'a ScopeId,
+    pub sources: &'a BTreeSet<Source>,
+    pub sink: &'a Sink,
+    pub session: &'a Arc<SessionState>,
+    pub client: &'a Arc<SessionClient>,
+    pub regions: &'a Arc<Regions>,
+    pub log: &'a EventLog,
+    pub hot: &'a Arc<Hot>,
+    pub history: &'a Arc<dyn History>,
+    pub status: watch::Sender<Status>,
+    pub results: Arc<CheckResults>,
+}
+
+pub(crate) struct AssembledScope {
+    /// Follows the scope's directives.
+    pub scope: Job,
+    pub rows: Rows,
+    pub validator: Option<Arc<dyn Validator>>,
+    pub coverage: Option<CoveredScope>,
+    pub jobs: Vec<(&'static str, Job)>,
+}
+
+impl ScopeContext<'_> {
+    /// Returns what computes the scope's proofs while this worker writes it.
+    pub fn prover(&self) -> Prover {
+        Prover::new(Arc::clone(self.hot.ledger()), Arc::clone(self.session), self.sink.clone())
+    }
+
+    pub fn parts(&self, seal_every: Duration, blobs: Option<Arc<dyn Blobs>>) -> ScopeParts {
+        ScopeParts {
+            platform: self.platform.clone(),
+            sink: self.sink.clone(),
+            session: Arc::clone(self.session),
+            client: Arc::clone(self.client),
+            regions: Arc::clone(self.regions),
+            status: self.status.clone(),
+            seal_every,
+            blobs,
+        }
+    }
+
+    /// Returns whether the scope's symbols come from the cluster.
+    pub fn has_replicated_symbols(&self) -> bool {
+        self.settings.scopes.get(self.id).is_some_and(|scope| scope.is_replicated)
+    }
+
+    pub fn others(&self) -> Others {
+        let (regions, session) = (Arc::clone(self.regions), Arc::clone(self.session));
+        Others { scope: self.id.clone(), region: self.settings.region.clone(), regions, session }
+    }
+
+    /// Returns how long a trade may take into a tier that writes every `interval`: at most its lag target.
+    pub fn grace(&self, interval: Duration, lag: Objective) -> Duration {
+        let target = Duration::from_millis(lag.thresholds().target).max(interval + GRACE_MIN);
+        (interval * GRACE_INTERVALS + GRACE_MIN).min(target)
+    }
+}
+
+pub(crate) fn scope_job<T: Tier>(parts: ScopeParts, tier: T) -> Job {
+    Box::new(|stop| ScopeWorker::new(parts, tier).run(stop))
+}

@@ -1,0 +1,379 @@
+//! The coverage record: which trades each tier of this region holds, by trade-id interval.
+//!
+//! ```text
+//! ids the venue issued  ⊇  ids in the event log  ⊇  ids in candles, ids in tables
+//! ```
+//!
+//! A difference that outlasts the tier's grace period is a hole. `repair.rs` fills holes from the local event
+//! log, then from other regions, then from the venue; what none of them has is recorded as lost.
+//!
+//! Next: `ledger.rs` for what is remembered, `exchange.rs` and `facts.rs` for what regions tell each other.
+
+mod checksum;
+pub mod exchange;
+mod facts;
+mod ledger;
+pub mod log_scrubber;
+mod repair;
+#[cfg(test)]
+mod tests;
+
+pub use ledger::Ledger;
+
+use crate::ingest::feed::FeedEvent;
+use crate::ingest::history::History;
+use crate::ingest::ids::IdSet;
+use crate::ingest::ids::SourceIds;
+use crate::ingest::model::{IdRange, Source};
+use crate::lock;
+use crate::replication::peers::Regions;
+use crate::scope::conflict::Conflict;
+use crate::scope::refill::Refill;
+use crate::scope::validation::CheckResults;
+use crate::storage::fenced_log::fence::Sink;
+use crate::storage::fenced_log::store::StoreError;
+use crate::tiers::hot::Hot;
+use async_trait::async_trait;
+use cryptorun_client::session::state::SessionState;
+use cryptorun_core::model::checks::{Check, CheckResult};
+use cryptorun_core::model::loss::rows_of;
+use cryptorun_core::model::scope::{ScopeId, Tier};
+use cryptorun_core::types::quality::Quality;
+use cryptorun_core::types::region::RegionName;
+use cryptorun_core::types::time::{Millis, WallTime};
+use cryptorun_core::wire::{CoverageState, IdSpan, MissingTrades, SourceCoverage};
+use cryptorun_platform::Platform;
+use cryptorun_platform::boxed;
+use cryptorun_platform::clock::BootTime;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+use tokio::sync::{Notify, mpsc, watch};
+use tokio::time::{Instant, sleep};
+use tokio_util::sync::CancellationToken;
+
+/// Refills that wait for a tier's writer.
+pub const REFILLS_MAX: usize = 4;
+
+/// How long a trade that some region has may be absent from the event log.
+const HOT_GRACE: Duration = Duration::from_secs(2);
+/// The longest time between two evaluations of the `coverage` check.
+const CHECK_INTERVAL_MAX: Duration = Duration::from_secs(5);
+/// A crash loses at most this much of the ledger, which the newest segments of the log restore.
+const SAVE_INTERVAL: Duration = Duration::from_secs(30);
+const QUIET_AFTER: Millis = Millis::mins(5);
+
+/// The trade ids that a tier's store holds.
+#[async_trait]
+pub trait StoredIds: Send + Sync + 'static {
+    /// Returns the ids of every source.
+    async fn stored_ids(&self) -> Result<SourceIds, StoreError>;
+
+    /// Returns the other trades that the tier needs to apply a correction, or `None` if it cannot yet.
+    async fn needed_to_correct(&self, _: &Conflict) -> Result<Option<IdSet>, StoreError> {
+        Ok(Some(IdSet::new()))
+    }
+}
+
+/// A warm or cold scope, as the coverage record sees it.
+pub struct CoveredScope {
+    pub sources: BTreeSet<Source>,
+    pub store: Arc<dyn StoredIds>,
+    pub sink: Sink,
+    pub refills: mpsc::Sender<Refill>,
+    /// How long a trade may take from the event log into this region's copy.
+    pub grace: Duration,
+    pub results: Arc<CheckResults>,
+}
+
+pub struct CoverageParts {
+    pub region: RegionName,
+    /// This worker's id.
+    pub worker: String,
+    pub platform: Platform,
+    pub session: Arc<SessionState>,
+    pub regions: Arc<Regions>,
+    pub hot: Arc<Hot>,
+    pub history: Arc<dyn History>,
+    /// The way into the event log.
+    pub events: mpsc::Sender<FeedEvent>,
+    pub scopes: BTreeMap<ScopeId, CoveredScope>,
+}
+
+pub struct Coverage {
+    parts: CoverageParts,
+    ledger: Arc<Ledger>,
+    due: Mutex<BTreeMap<ScopeId, DueIds>>,
+    /// When summaries were last exchanged with each worker.
+    exchanged: Mutex<BTreeMap<(RegionName, u64), BootTime>>,
+    /// Asks for an exchange with every other worker now.
+    exchange_now: Notify,
+    started: Instant,
+    /// Whether another region has sent its facts.
+    is_briefed: watch::Sender<bool>,
+}
+
+/// The ids of each source that a scope should hold by now.
+#[derive(Default)]
+struct DueIds {
+    due: BTreeMap<Source, IdRange>,
+    /// The ids known at an earlier moment, which become due after the grace period.
+    next: Option<(BootTime, BTreeMap<Source, IdRange>)>,
+}
+
+/// One source in one scope.
+struct Standing {
+    source: Source,
+    expected: Option<IdRange>,
+    holes: IdSet,
+    lost: IdSet,
+}
+
+impl Coverage {
+    pub fn new(parts: CoverageParts) -> Arc<Self> {
+        let ledger = Arc::clone(parts.hot.ledger());
+        let (due, exchanged, exchange_now, is_briefed) = Default::default();
+        Arc::new(Self {
+            parts,
+            ledger,
+            due,
+            exchanged,
+            exchange_now,
+            started: Instant::now(),
+            is_briefed,
+        })
+    }
+
+    /// Evaluates, exchanges, repairs and saves until told to stop.
+    #[boxed]
+    pub async fn run(self: Arc<Self>, stop: CancellationToken) {
+        let all = async {
+            tokio::join!(
+                self.keep_checking(),
+                self.keep_exchanging(),
+                self.keep_exchanging_facts(),
+                self.keep_repairing(),
+                self.keep_saving()
+            )
+        };
+        stop.run_until_cancelled(all).await;
+        self.save().await;
+    }
+
+    /// Returns the scope that stands for this region's event log.
+    pub fn hot_scope(&self) -> ScopeId {
+        ScopeId::new(Tier::Hot, self.parts.region.as_str())
+    }
+
+    /// Returns the coverage of every source in every scope.
+    ///
+    /// # Errors
+    /// A tier's store cannot be read.
+    pub async fn report(&self) -> Result<Vec<(Source, SourceCoverage)>, StoreError> {
+        let mut rows = Vec::new();
+        let hot = self.hot_scope();
+        rows.extend(self.log_standings().into_iter().map(|it| self.describe(&hot, it)));
+        for (id, scope) in &self.parts.scopes {
+            let standings = self.tier_standings(id, scope).await?;
+            rows.extend(standings.into_iter().map(|it| self.describe(id, it)));
+        }
+        Ok(rows)
+    }
+
+    /// Returns the trades for which two regions had different payloads.
+    pub fn conflicts(&self) -> Vec<Conflict> {
+        self.ledger.conflicts()
+    }
+
+    async fn keep_checking(&self) {
+        let graces = self.parts.scopes.values().map(|scope| scope.grace / 2);
+        let interval = graces.fold(CHECK_INTERVAL_MAX, Duration::min);
+        let (mut checked, mut starts) = (None, BTreeMap::new());
+        loop {
+            // Regions push each other only later trades. Earlier ones must reach the holder within a tier's grace.
+            let current = self.ledger.first_received();
+            if current != starts {
+                starts = current;
+                self.exchange_now.notify_one();
+            }
+            let now = self.parts.platform.clock.boot();
+            let known = self.ledger.advance(now);
+            self.advance(&self.hot_scope(), HOT_GRACE, now, &known);
+            for (id, scope) in &self.parts.scopes {
+                self.advance(id, scope.grace, now, &known);
+            }
+            if checked.is_none_or(|at| now - at >= interval) {
+                checked = Some(now);
+                for (id, scope) in &self.parts.scopes {
+                    scope.results.set(Check::Coverage, self.check(id, scope).await);
+                }
+            }
+            sleep(interval.min(HOT_GRACE)).await;
+        }
+    }
+
+    fn advance(
+        &self,
+        id: &ScopeId,
+        grace: Duration,
+        now: BootTime,
+        known: &BTreeMap<Source, IdRange>,
+    ) {
+        let mut all = lock(&self.due);
+        let ids = all.entry(id.clone()).or_default();
+        if let Some((_, due)) = ids.next.take_if(|(at, _)| now - *at >= grace) {
+            ids.due = due;
+        }
+        ids.next.get_or_insert_with(|| (now, known.clone()));
+    }
+
+    /// Holes that the event log shares are the hot tier's to report.
+    async fn check(&self, id: &ScopeId, scope: &CoveredScope) -> CheckResult {
+        let standings = match self.tier_standings(id, scope).await {
+            Ok(standings) => standings,
+            Err(error) => return CheckResult::Inconclusive(error.to_string()),
+        };
+        let own = |it: &Standing| it.holes.without(&self.ledger.missing(&it.source)).count();
+        let holes: Vec<(u64, &Source)> = standings.iter().map(|it| (own(it), &it.source)).collect();
+        match holes.iter().max() {
+            Some((1.., worst)) => {
+                let trades = rows_of(Tier::Hot, holes.iter().map(|(count, _)| count).sum());
+                CheckResult::Fail(format!("{trades} missing, most of {worst}"))
+            }
+            _ if standings.iter().any(|it| it.expected.is_some()) => CheckResult::Pass,
+            _ => CheckResult::Inconclusive("no trade is due yet".to_owned()),
+        }
+    }
+
+    fn due_ids(&self, id: &ScopeId, source: &Source) -> Option<IdRange> {
+        lock(&self.due).get(id)?.due.get(source).copied()
+    }
+
+    fn log_standings(&self) -> Vec<Standing> {
+        let scope = self.hot_scope();
+        let standing = |source: &Source| {
+            let first = self.ledger.first_in_log(source);
+            let last = self.due_ids(&scope, source).map(|due| due.last);
+            self.standing(source, first.zip(last), &self.ledger.received(source))
+        };
+        self.parts.hot.sources().iter().map(standing).collect()
+    }
+
+    async fn tier_standings(
+        &self,
+        id: &ScopeId,
+        scope: &CoveredScope,
+    ) -> Result<Vec<Standing>, StoreError> {
+        let (stored, none) = (scope.store.stored_ids().await?, IdSet::new());
+        let expired_before = scope.sink.view().proofs.expired_before();
+        let standing = |source: &Source| {
+            let stored = stored.get(source).unwrap_or(&none);
+            let expected = self.due_ids(id, source).and_then(|due| {
+                let first = self.ledger.first_in_tier(id, source, stored, due.first)?;
+                let expired = self.ledger.last_expired(source, stored, expired_before);
+                Some((expired.map_or(first, |last| first.max(last + 1)), due.last))
+            });
+            self.standing(source, expected, stored)
+        };
+        Ok(scope.sources.iter().map(standing).collect())
+    }
+
+    fn standing(&self, source: &Source, expected: Option<(u64, u64)>, stored: &IdSet) -> Standing {
+        let expected = expected.filter(|(first, due)| first <= due);
+        let expected =
+            expected.map(|(first, due)| IdRange { first, last: self.settled(source, due, stored) });
+        let missing: IdSet = expected.into_iter().flat_map(|it| stored.missing_in(it)).collect();
+        let (missing, lost) = match missing.is_empty() {
+            true => Default::default(),
+            false => (
+                missing.without(&self.ledger.not_issued(source)),
+                missing.within(&self.ledger.lost(source)),
+            ),
+        };
+        Standing { source: source.clone(), expected, holes: missing.without(&lost), lost }
+    }
+
+    /// Returns the id before the first hole after `due`, so that trades count as soon as they are stored.
+    fn settled(&self, source: &Source, due: u64, stored: &IdSet) -> u64 {
+        let Some(last) = stored.last().filter(|last| *last > due) else { return due };
+        let missing: IdSet =
+            stored.missing_in(IdRange { first: due + 1, last }).into_iter().collect();
+        let holes =
+            missing.without(&self.ledger.not_issued(source)).without(&self.ledger.lost(source));
+        holes.first().map_or(last, |hole| hole - 1)
+    }
+
+    fn describe(&self, scope: &ScopeId, standing: Standing) -> (Source, SourceCoverage) {
+        let Standing { source, expected, holes, lost } = standing;
+        let now = self.parts.session.reader_time();
+        let last_trade =
+            WallTime(self.ledger.last_trade(&source).map_or(0, |(_, at_us)| at_us / 1000));
+        let in_log = self.parts.hot.proof(&source).proven_to;
+        let allowed = self.parts.hot.overdue_after(source.venue);
+        // A scope that has not written this source yet has nothing to be late with.
+        let in_tier = self.parts.scopes.get(scope).and_then(|tier| {
+            let view = tier.sink.view();
+            let proof = view.proofs.newest().and_then(|_| view.proofs.get(&source))?;
+            Some((proof.proven_to, Millis(allowed.0 + Millis::from(tier.grace).0)))
+        });
+        let (confirmed_to, allowed) = in_tier.unwrap_or((in_log, allowed));
+        let state = match () {
+            () if !holes.is_empty() => CoverageState::Repairing,
+            () if now.since(confirmed_to) > allowed
+                || self.parts.hot.is_overdue(&source, in_log) =>
+            {
+                CoverageState::Unknown
+            }
+            () if !lost.is_empty() => CoverageState::Lost,
+            () if now.since(last_trade) > QUIET_AFTER => CoverageState::Quiet,
+            () => CoverageState::Complete,
+        };
+        let quality = match state {
+            _ if !lost.is_empty() => Quality::Lost,
+            CoverageState::Complete | CoverageState::Quiet => Quality::Proven,
+            CoverageState::Repairing | CoverageState::Unknown | CoverageState::Lost => {
+                Quality::Unknown
+            }
+        };
+        let missing = |ids: IdRange| {
+            let times = self.ledger.times_around(&source, ids);
+            let to = WallTime(times.end().div_ceil(1000)).min(now);
+            MissingTrades { ids: span(ids), from: WallTime(times.start() / 1000), to }
+        };
+        let coverage = SourceCoverage {
+            region: self.parts.region.clone(),
+            scope: scope.clone(),
+            venue: source.venue.to_string(),
+            symbol: source.symbol.to_string(),
+            state,
+            expected: expected.map(span),
+            holes: holes.ranges().map(missing).collect(),
+            lost: lost.ranges().map(missing).collect(),
+            confirmed_to,
+            staleness: Some(now.since(confirmed_to)),
+            quality: Some(quality),
+        };
+        (source, coverage)
+    }
+
+    async fn keep_saving(&self) {
+        loop {
+            sleep(SAVE_INTERVAL).await;
+            self.save().await;
+        }
+    }
+
+    async fn save(&self) {
+        let (ledger, disk) = (Arc::clone(&self.ledger), Arc::clone(&self.parts.platform.disk));
+        let save = move || {
+            if let Err(error) = ledger.save(disk.as_ref()) {
+                tracing::warn!(%error, "cannot save the coverage record; retrying");
+            }
+        };
+        self.parts.platform.spawn.blocking(Box::new(save)).await;
+    }
+}
+
+fn span(ids: IdRange) -> IdSpan {
+    IdSpan { first: ids.first, last: ids.last }
+}

@@ -1,0 +1,181 @@
+//! What workers tell each other about coverage over the data port: summaries, and trades by id.
+//!
+//! Messages are bincode, so fields are only ever added under a new call number.
+
+use super::{Coverage, lock};
+use crate::ingest::ids::IdSet;
+use crate::ingest::ids::SourceIds;
+use crate::ingest::model::{Source, Trade};
+use crate::replication::protocol::{COVERAGE, FACTS, TRADES};
+use crate::scope::conflict::Conflict;
+use crate::storage::codec::{decode, encode};
+use bytes::Bytes;
+use cryptorun_core::types::position::Hash;
+use cryptorun_core::types::region::RegionName;
+use cryptorun_platform::segments::LogOffset;
+use serde::{Deserialize, Serialize};
+use std::time::Duration;
+use tokio::time::timeout;
+
+/// Live trades travel on their own links; a summary only reveals older holes.
+const EXCHANGE_INTERVAL: Duration = Duration::from_secs(120);
+/// For a worker that has not answered, and for one that has not been asked yet.
+const EXCHANGE_RETRY: Duration = Duration::from_secs(2);
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// What one worker follows and holds.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Summary {
+    pub(super) worker: String,
+    pub(super) sources: Vec<SourceSummary>,
+    pub(super) conflicts: Vec<Conflict>,
+    /// Hashes of the names of sources that must stay in a region, so that other regions refuse to import them.
+    pub(super) resident: Vec<(Hash, RegionName)>,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct SourceSummary {
+    pub source: Source,
+    /// The ids in its event log.
+    pub available: IdSet,
+    pub lost: IdSet,
+    /// Id and time of the first and the last trade that it knows of.
+    pub ends: Option<((u64, u64), (u64, u64))>,
+}
+
+/// Asks for a part of a search through an event log.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct TradesRequest {
+    pub(super) wanted: SourceIds,
+    /// Segment and offset to continue at.
+    pub(super) cursor: Option<(u64, u64)>,
+}
+
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub struct TradesPage {
+    pub(super) trades: Vec<Trade>,
+    /// `None` once the search has ended.
+    pub(super) cursor: Option<(u64, u64)>,
+}
+
+impl Coverage {
+    /// Answers another region's call.
+    ///
+    /// # Errors
+    /// The request is malformed, or the event log cannot be read.
+    pub async fn answer(
+        &self,
+        region: &RegionName,
+        kind: u8,
+        body: &Bytes,
+    ) -> Result<Bytes, String> {
+        if kind == FACTS {
+            return self.answer_facts(region, body);
+        }
+        if kind == COVERAGE {
+            self.ledger.learn(region, decode(body)?, self.parts.session.cluster_time());
+            return Ok(encode(&self.summary_for(region)));
+        }
+        let mut request: TradesRequest = decode(body)?;
+        request.wanted.retain(|source, _| self.parts.hot.shares(source, region));
+        Ok(encode(&self.search_log(request).await?))
+    }
+
+    pub(super) async fn keep_exchanging(&self) {
+        loop {
+            self.refresh_retention().await;
+            for partner in self.parts.hot.partners() {
+                let (last, now) = (
+                    lock(&self.exchanged).get(&partner).copied(),
+                    self.parts.platform.clock.boot(),
+                );
+                if !self.parts.regions.is_up(&partner.0) {
+                    // What either side missed is compared as soon as the link is back.
+                    lock(&self.exchanged).remove(&partner);
+                } else if last.is_none_or(|at| now - at >= EXCHANGE_INTERVAL) {
+                    self.exchange(partner).await;
+                }
+            }
+            let wanted = async {
+                tokio::select! {
+                    () = self.exchange_now.notified() => {}
+                    () = self.parts.hot.conflict_found() => {}
+                }
+            };
+            if timeout(EXCHANGE_RETRY, wanted).await.is_ok() {
+                lock(&self.exchanged).clear();
+            }
+        }
+    }
+
+    /// Sends this worker's summary and takes the other's; returns whether it answered.
+    pub(super) async fn exchange(&self, (region, number): (RegionName, u64)) -> bool {
+        // Until the cluster has said where data may go, a summary would wrongly list nothing.
+        if !self.parts.hot.knows_residencies() {
+            return false;
+        }
+        let own = encode(&self.summary_for(&region));
+        let answer = self.parts.regions.peers.call(number, COVERAGE, own, ANSWER_TIMEOUT).await;
+        match answer.map_err(|error| error.to_string()).and_then(|body| decode(&body)) {
+            Ok(summary) => {
+                self.ledger.learn(&region, summary, self.parts.session.cluster_time());
+                lock(&self.exchanged).insert((region, number), self.parts.platform.clock.boot());
+                true
+            }
+            Err(why) => {
+                tracing::debug!(%region, why, "no coverage summary");
+                false
+            }
+        }
+    }
+
+    pub(super) async fn search_peer(
+        &self,
+        number: u64,
+        request: &TradesRequest,
+    ) -> Result<TradesPage, String> {
+        let answer =
+            self.parts.regions.peers.call(number, TRADES, encode(request), ANSWER_TIMEOUT).await;
+        decode(&answer.map_err(|error| error.to_string())?)
+    }
+
+    /// Reads the next part of the event log for the wanted trades that it holds.
+    pub(super) async fn search_log(&self, request: TradesRequest) -> Result<TradesPage, String> {
+        let held = |(source, ids): (Source, IdSet)| {
+            let ids = ids.within(&self.ledger.retained(&source));
+            (!ids.is_empty()).then_some((source, ids))
+        };
+        let mut wanted: SourceIds = request.wanted.into_iter().filter_map(held).collect();
+        let from = request.cursor.map(|(segment, offset)| LogOffset { segment, offset });
+        let found = self.parts.hot.search_log(&wanted, from).await;
+        let (mut trades, next) = found.ok_or("the event log cannot be read")?;
+        trades
+            .retain(|trade| wanted.get_mut(&trade.source).is_some_and(|ids| ids.remove(trade.id)));
+        wanted.retain(|_, ids| !ids.is_empty());
+        self.ledger.correct(&mut trades);
+        let cursor = next.filter(|_| !wanted.is_empty()).map(|at| (at.segment, at.offset));
+        Ok(TradesPage { trades, cursor })
+    }
+
+    async fn refresh_retention(&self) {
+        if let Some(deleted_to) = self.parts.hot.newly_deleted().await {
+            self.ledger.set_deleted(deleted_to);
+        }
+    }
+
+    fn summary_for(&self, region: &RegionName) -> Summary {
+        let hot = &self.parts.hot;
+        let (shared, kept): (Vec<&Source>, Vec<&Source>) =
+            hot.sources().iter().partition(|source| hot.shares(source, region));
+        let resident =
+            |source: &Source| Some((Hash::of(source.to_string().as_bytes()), hot.home_of(source)?));
+        let mut conflicts = self.ledger.conflicts();
+        conflicts.retain(|conflict| hot.shares(&conflict.kept.source, region));
+        Summary {
+            worker: self.parts.worker.clone(),
+            sources: shared.into_iter().map(|source| self.ledger.summary_of(source)).collect(),
+            conflicts,
+            resident: kept.into_iter().filter_map(resident).collect(),
+        }
+    }
+}

@@ -1,0 +1,177 @@
+//! The venues' own answers about each source, and their exchange between regions.
+//!
+//! Sharing them proves quiet pairs in a region that cannot reach the venue, and divides the requests among regions.
+
+use super::Coverage;
+use crate::ingest::feed::{Fact, Latest};
+use crate::ingest::ids::IdSet;
+use crate::ingest::model::{Source, Trade};
+use crate::ingest::sequence::TradeMark;
+use crate::ingest::series;
+use crate::replication::protocol::FACTS;
+use crate::storage::codec::{decode, encode};
+use bytes::Bytes;
+use cryptorun_core::types::region::RegionName;
+use futures_util::future::join_all;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::time::Duration;
+use tokio::time::{Instant, sleep};
+
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
+/// Until the first region has answered, because a worker with an empty log waits for that.
+const FIRST_POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// All facts are requested this often, in case the other worker has restarted and counts its changes anew.
+const FULL_INTERVAL: Duration = Duration::from_secs(60);
+
+/// One source's facts. A change's number lets another region ask only for later ones.
+#[derive(Clone, Default, Serialize, Deserialize)]
+pub(super) struct SourceFacts {
+    pub not_issued: IdSet,
+    /// The first trade of the newest series, unless that is the first series.
+    pub series: Option<TradeMark>,
+    #[serde(skip)]
+    pub latest: Option<Latest>,
+    #[serde(skip)]
+    numbering_change: u64,
+    #[serde(skip)]
+    latest_change: u64,
+}
+
+/// The response to [`FACTS`], whose request is the `change` of the previous response, or 0.
+#[derive(Serialize, Deserialize)]
+pub(super) struct FactsPage {
+    pub change: u64,
+    pub facts: Vec<(Source, Fact)>,
+}
+
+impl SourceFacts {
+    /// Takes a fact as change number `change`; returns whether it was new.
+    pub fn take(&mut self, fact: Fact, change: u64) -> bool {
+        match fact {
+            Fact::Latest(latest) if Some(latest) > self.latest => {
+                (self.latest, self.latest_change) = (Some(latest), change);
+                return true;
+            }
+            Fact::NotIssued(ids) if ids.first <= ids.last && !self.not_issued.contains_all(ids) => {
+                self.not_issued.insert_range(ids);
+            }
+            // Of two starts of one series, the earlier is the true one.
+            Fact::SeriesBegan(first)
+                if self.series.is_none_or(|known| rank(first) > rank(known)) =>
+            {
+                self.series = Some(first);
+            }
+            _ => return false,
+        }
+        self.numbering_change = change;
+        true
+    }
+
+    /// Returns the facts that changed after `change`; all for 0.
+    pub fn since(&self, change: u64) -> impl Iterator<Item = Fact> {
+        let numbering =
+            self.not_issued.ranges().map(Fact::NotIssued).chain(self.series.map(Fact::SeriesBegan));
+        let latest = self.latest.filter(|_| self.latest_change > change).map(Fact::Latest);
+        numbering.filter(move |_| change == 0 || self.numbering_change > change).chain(latest)
+    }
+
+    /// Returns whether a trade has an id of a series that had ended by its time. A worker that starts with an empty
+    /// log and reaches no other region cannot know the series.
+    pub fn is_misnumbered(&self, trade: TradeMark) -> bool {
+        self.series
+            .is_some_and(|first| trade.id < series::offset(first.id) && trade.at_us >= first.at_us)
+    }
+
+    /// Returns the facts that follow from a stored trade of a later series, should a crash have lost the venue's.
+    /// The id after `last` stays a hole until a region or the venue settles it.
+    pub fn implied_by(&self, last: Option<u64>, trade: &Trade) -> Vec<Fact> {
+        let known = self.series.map(|first| first.id).max(last).map(series::offset);
+        match last.filter(|_| Some(series::offset(trade.id)) > known) {
+            Some(last) => {
+                let unused = IdSet::span(last + 2, trade.id - 1);
+                unused
+                    .ranges()
+                    .map(Fact::NotIssued)
+                    .chain([Fact::SeriesBegan(trade.mark())])
+                    .collect()
+            }
+            None => Vec::new(),
+        }
+    }
+}
+
+fn rank(first: TradeMark) -> impl Ord {
+    (series::offset(first.id), std::cmp::Reverse(first.id))
+}
+
+impl Coverage {
+    /// Returns once another region has sent its facts and the feeds have them.
+    pub async fn briefed(&self) {
+        drop(self.is_briefed.subscribe().wait_for(|is_briefed| *is_briefed).await);
+    }
+
+    pub(super) fn answer_facts(&self, region: &RegionName, body: &Bytes) -> Result<Bytes, String> {
+        if !self.parts.hot.knows_residencies() {
+            return Err("this worker does not know yet where its data may go".to_owned());
+        }
+        let mut page = self.ledger.facts_since(decode(body)?);
+        page.facts.retain(|(source, _)| self.parts.hot.shares(source, region));
+        Ok(encode(&page))
+    }
+
+    pub(super) async fn keep_exchanging_facts(&self) {
+        let (mut changes, mut next_full) = (BTreeMap::<u64, u64>::new(), Instant::now());
+        loop {
+            if Instant::now() >= next_full {
+                (changes, next_full) = (BTreeMap::new(), Instant::now() + FULL_INTERVAL);
+            }
+            let partners = self.parts.hot.partners().into_iter();
+            let reachable = partners.filter(|(region, _)| {
+                !*self.is_briefed.borrow() || self.parts.regions.is_up(region)
+            });
+            let known = std::mem::take(&mut changes);
+            let requests = reachable
+                .map(|(_, number)| self.request_facts(number, known.get(&number).copied()));
+            let pages: Vec<_> = join_all(requests).await.into_iter().flatten().collect();
+            let has_answer = !pages.is_empty();
+            for (number, FactsPage { change, facts }) in pages {
+                changes.insert(number, change);
+                for (source, fact) in facts {
+                    if self.parts.hot.take_fact(&source, fact) && matches!(fact, Fact::Latest(_)) {
+                        self.parts.hot.tell_feed(source, fact).await;
+                    }
+                }
+            }
+            self.tell_feeds_of_numbering().await;
+            self.is_briefed
+                .send_if_modified(|is_briefed| has_answer && !std::mem::replace(is_briefed, true));
+            let is_starting =
+                !*self.is_briefed.borrow() && self.started.elapsed() < POLL_INTERVAL * 2;
+            sleep(if is_starting { FIRST_POLL_INTERVAL } else { POLL_INTERVAL }).await;
+        }
+    }
+
+    async fn request_facts(&self, number: u64, after: Option<u64>) -> Option<(u64, FactsPage)> {
+        let request = encode(&after.unwrap_or(0));
+        let body =
+            self.parts.regions.peers.call(number, FACTS, request, POLL_INTERVAL).await.ok()?;
+        Some((number, decode(&body).ok()?))
+    }
+
+    /// Ends the feeds' wait for ids that do not exist, and has them follow a series that they have not seen begin.
+    async fn tell_feeds_of_numbering(&self) {
+        let numbered = self.ledger.numberings();
+        let resume =
+            if numbered.is_empty() { BTreeMap::new() } else { self.parts.hot.resume_points() };
+        for (source, facts) in numbered {
+            let resume = resume.get(&source);
+            let gaps: IdSet = resume.iter().flat_map(|it| &it.missing).map(|it| it.ids).collect();
+            let series = facts.series.filter(|first| resume.is_none_or(|it| it.last.id < first.id));
+            let skipped = gaps.within(&facts.not_issued);
+            for fact in skipped.ranges().map(Fact::NotIssued).chain(series.map(Fact::SeriesBegan)) {
+                self.parts.hot.tell_feed(source.clone(), fact).await;
+            }
+        }
+    }
+}

@@ -1,0 +1,619 @@
+//! What a worker remembers about trade ids: those that its event log received, those that are lost, what the
+//! venues have answered, and what other regions hold.
+//!
+//! Invariant: an id is recorded as received only after its trade is on the disk, so the saved ledger never
+//! claims more than the log had. The file is derived state: without it, coverage begins at the oldest event.
+
+use super::exchange::{SourceSummary, Summary};
+use super::facts::{FactsPage, SourceFacts};
+use super::{checksum, lock};
+use crate::ingest::feed::{Fact, FeedEvent};
+use crate::ingest::ids::IdSet;
+use crate::ingest::ids::SourceIds;
+use crate::ingest::model::{IdRange, Source, Trade};
+use crate::ingest::sequence::TradeMark;
+use crate::ingest::series;
+use crate::scope::conflict::Conflict;
+use crate::storage::event_log::{EventLog, EventLogError, LoggedEvent};
+use crate::storage::findings::StoredPart;
+use crate::tiers::quality::Evidence;
+use cryptorun_core::model::scope::ScopeId;
+use cryptorun_core::types::position::Hash;
+use cryptorun_core::types::region::RegionName;
+use cryptorun_core::types::time::{Millis, WallTime};
+use cryptorun_platform::clock::BootTime;
+use cryptorun_platform::disk::{self, Disk};
+use cryptorun_platform::segments::LogOffset;
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::ops::RangeInclusive;
+use std::path::Path;
+use std::sync::Mutex;
+use std::time::Duration;
+
+/// In the data folder.
+const FILE: &str = "coverage.json";
+/// Every summary carries the conflicts, so only the newest are kept; the audit has all.
+const CONFLICTS_MAX: usize = 256;
+/// A worker that has been silent for this long has left the cluster.
+const PEER_KEPT: Millis = Millis::days(7);
+/// How long a region may take to fetch trades from before its own first one. Regions subscribe at different
+/// moments, so one of them always has earlier trades than the others.
+const BACKFILL_GRACE: Duration = Duration::from_secs(15);
+
+#[derive(Default)]
+pub struct Ledger(Mutex<State>);
+
+#[derive(Default)]
+struct State {
+    sources: BTreeMap<Source, SourceRecord>,
+    peers: Vec<PeerRecord>,
+    conflicts: Vec<Conflict>,
+    /// Counts the facts that were new to this process.
+    changes: u64,
+}
+
+/// [`State`] as JSON has it, whose keys are text.
+#[derive(Serialize, Deserialize)]
+struct Saved {
+    sources: Vec<(Source, SourceRecord)>,
+    peers: Vec<PeerRecord>,
+    conflicts: Vec<Conflict>,
+}
+
+#[derive(Clone, Default, Serialize, Deserialize)]
+struct SourceRecord {
+    received: IdSet,
+    /// Ids that neither a region nor the venue had when they were asked.
+    lost: IdSet,
+    /// The times of some trades by id: the first that any region received, and the ends of each interval.
+    times_us: BTreeMap<u64, u64>,
+    /// The lowest live id that each scope has ever held.
+    tier_starts: BTreeMap<ScopeId, u64>,
+    /// The log has deleted the segments with ids up to this one.
+    #[serde(skip)]
+    deleted_to: Option<u64>,
+    #[serde(default)]
+    facts: SourceFacts,
+    /// The first id that the log should have by now.
+    #[serde(skip)]
+    due_from: Option<u64>,
+    /// An earlier id, and when it became known.
+    #[serde(skip)]
+    due_next: Option<(BootTime, u64)>,
+}
+
+#[derive(Clone, Serialize, Deserialize)]
+struct PeerRecord {
+    region: RegionName,
+    worker: String,
+    heard_at: WallTime,
+    follows: BTreeSet<Source>,
+    resident: Vec<(Hash, RegionName)>,
+    /// The ids in its event log; unknown after a restart until it answers.
+    #[serde(skip)]
+    available: SourceIds,
+}
+
+impl Ledger {
+    /// Reads the saved ledger, or derives one from the log. The caller adds the log's newest events. Blocks.
+    pub fn open(disk: &dyn Disk, log: &EventLog) -> Result<Self, EventLogError> {
+        let saved = read(disk).unwrap_or_else(|error| {
+            log.findings().found(StoredPart::Coverage, format!("{FILE}: {error}"));
+            log.findings().repaired(StoredPart::Coverage, "derived from the event log");
+            None
+        });
+        // The log's resume points lack the holes that the repair left, so they count only without a saved ledger.
+        let is_derived = saved.is_none();
+        let mut state = saved.unwrap_or_default();
+        let resume = log.resume_all();
+        for (source, record) in &mut state.sources {
+            // The log may have been replaced by an older one, or by none.
+            let reached = resume.get(source).map(|it| IdSet::span(0, it.last.id));
+            record.received = record.received.within(&reached.unwrap_or_default());
+        }
+        if is_derived {
+            let oldest = oldest_trades(log, resume.keys().cloned().collect())?;
+            for (source, resume) in resume {
+                let record = state.sources.entry(source.clone()).or_default();
+                let (first, first_us) =
+                    oldest.get(&source).copied().unwrap_or((resume.last.id, resume.last.at_us));
+                let gaps = resume.missing.iter().map(|it| it.ids).collect();
+                record.received = IdSet::span(first, resume.last.id).without(&gaps);
+                record.times_us.extend([(first, first_us), (resume.last.id, resume.last.at_us)]);
+            }
+        }
+        let ledger = Self(Mutex::new(state));
+        ledger.set_deleted(log.complete_after()?);
+        if is_derived && let Err(error) = ledger.save(disk) {
+            tracing::warn!(%error, "cannot save the coverage record; retrying");
+        }
+        Ok(ledger)
+    }
+
+    /// Writes the ledger. Blocks.
+    pub fn save(&self, disk: &dyn Disk) -> io::Result<()> {
+        let saved = {
+            let state = lock(&self.0);
+            let sources = state.sources.clone().into_iter().collect();
+            Saved { sources, peers: state.peers.clone(), conflicts: state.conflicts.clone() }
+        };
+        disk::replace(disk, Path::new(FILE), &checksum::add(&serde_json::to_vec(&saved)?))
+    }
+
+    /// Takes events that are on the disk.
+    pub fn take(&self, events: &[FeedEvent]) {
+        let mut state = lock(&self.0);
+        for event in events {
+            match event {
+                FeedEvent::Trade(trade, _) => {
+                    let record = state.record(&trade.source);
+                    for fact in record.facts.implied_by(record.received.last(), trade) {
+                        state.take_fact(&trade.source, fact);
+                    }
+                    state.record(&trade.source).receive(trade);
+                }
+                FeedEvent::GapLost { source, ids } => state.record(source).lost.insert_range(*ids),
+                FeedEvent::Watermark { .. }
+                | FeedEvent::GapOpened { .. }
+                | FeedEvent::GapClosed { .. }
+                | FeedEvent::Evidence { .. } => {}
+            }
+        }
+    }
+
+    /// Takes a venue's answer; returns whether it was new.
+    pub fn take_fact(&self, source: &Source, fact: Fact) -> bool {
+        lock(&self.0).take_fact(source, fact)
+    }
+
+    /// Returns what proves the spans of a source.
+    pub fn evidence(&self, source: &Source) -> Evidence {
+        let (not_issued, lost) = (self.not_issued(source), self.lost(source));
+        let state = lock(&self.0);
+        let Some(record) = state.sources.get(source) else { return Evidence::default() };
+        Evidence {
+            not_issued,
+            lost,
+            latest: record.facts.latest,
+            times_us: record.times_us.clone(),
+        }
+    }
+
+    /// Returns the ids that the venue skipped. An id that some event log holds was issued, whatever the venue lists.
+    pub fn not_issued(&self, source: &Source) -> IdSet {
+        let state = lock(&self.0);
+        let skipped =
+            state.sources.get(source).map(|it| &it.facts.not_issued).filter(|it| !it.is_empty());
+        skipped.map(|skipped| skipped.without(&state.available(source))).unwrap_or_default()
+    }
+
+    /// Returns whether a later series of ids has replaced that of `id`.
+    pub fn has_series_ended(&self, source: &Source, id: u64) -> bool {
+        let first = lock(&self.0).sources.get(source).and_then(|it| it.facts.series);
+        first.is_some_and(|first| id < series::offset(first.id))
+    }
+
+    /// Removes the trades that were stored under a series that had ended. The repair fetches them under their true ids.
+    pub fn remove_misnumbered(&self, events: &mut Vec<LoggedEvent>) {
+        let state = lock(&self.0);
+        events.retain(|logged| match &logged.event {
+            FeedEvent::Trade(trade, _) => !state
+                .sources
+                .get(&trade.source)
+                .is_some_and(|it| it.facts.is_misnumbered(trade.mark())),
+            _ => true,
+        });
+    }
+
+    pub(super) fn facts_since(&self, change: u64) -> FactsPage {
+        let state = lock(&self.0);
+        let change = if change > state.changes { 0 } else { change };
+        let sources = state.sources.iter();
+        let facts = sources
+            .flat_map(|(source, it)| it.facts.since(change).map(|fact| (source.clone(), fact)));
+        FactsPage { change: state.changes, facts: facts.collect() }
+    }
+
+    /// Returns the facts of the sources whose ids are not consecutive.
+    pub(super) fn numberings(&self) -> Vec<(Source, SourceFacts)> {
+        let state = lock(&self.0);
+        let sources = state
+            .sources
+            .iter()
+            .filter(|(_, it)| !it.facts.not_issued.is_empty() || it.facts.series.is_some());
+        sources.map(|(source, it)| (source.clone(), it.facts.clone())).collect()
+    }
+
+    /// Records, by source, the last id in segments that the log has deleted.
+    pub fn set_deleted(&self, deleted_to: BTreeMap<Source, u64>) {
+        let mut state = lock(&self.0);
+        for (source, id) in deleted_to {
+            state.record(&source).deleted_to = Some(id);
+        }
+    }
+
+    /// Withdraws the claim to ids that a search of the log did not find.
+    pub fn forget(&self, absent: &SourceIds) {
+        let mut state = lock(&self.0);
+        for (source, ids) in absent {
+            let record = state.record(source);
+            record.received = record.received.without(ids);
+        }
+    }
+
+    pub fn mark_lost(&self, source: &Source, ids: &IdSet) {
+        lock(&self.0).record(source).lost.insert_all(ids);
+    }
+
+    /// Returns the ids that the log has ever received.
+    pub fn received(&self, source: &Source) -> IdSet {
+        lock(&self.0).sources.get(source).map(|it| it.received.clone()).unwrap_or_default()
+    }
+
+    /// Returns the lowest id that the log has ever received of each source.
+    pub fn first_received(&self) -> BTreeMap<Source, u64> {
+        let state = lock(&self.0);
+        let first = |(source, record): (&Source, &SourceRecord)| {
+            Some((source.clone(), record.received.first()?))
+        };
+        state.sources.iter().filter_map(first).collect()
+    }
+
+    /// Returns the ids that the log still holds.
+    pub fn retained(&self, source: &Source) -> IdSet {
+        lock(&self.0).sources.get(source).map(SourceRecord::retained).unwrap_or_default()
+    }
+
+    /// Returns the ids below the last received one that the log should have and lacks, lost ones included.
+    pub fn missing(&self, source: &Source) -> IdSet {
+        self.missing_from(source, self.first_in_log(source))
+    }
+
+    /// Returns the missing ids, except earlier trades that a backfill still has time to fetch.
+    pub fn overdue(&self, source: &Source) -> IdSet {
+        let first = lock(&self.0).sources.get(source).and_then(SourceRecord::first_due);
+        self.missing_from(source, first.max(self.first_in_log(source)))
+    }
+
+    fn missing_from(&self, source: &Source, first: Option<u64>) -> IdSet {
+        let received = self.received(source);
+        let expected = first.zip(received.last()).map(|(first, last)| IdSet::span(first, last));
+        expected.unwrap_or_default().without(&received).without(&self.not_issued(source))
+    }
+
+    /// Returns the ids that are given up. An id that some event log holds is not.
+    pub fn lost(&self, source: &Source) -> IdSet {
+        let state = lock(&self.0);
+        let record = state.sources.get(source).filter(|it| !it.lost.is_empty());
+        record
+            .map(|it| it.lost.without(&it.facts.not_issued).without(&state.available(source)))
+            .unwrap_or_default()
+    }
+
+    /// Returns the ids that a region's event logs hold, as last reported.
+    pub fn available_in(&self, region: &RegionName, source: &Source) -> IdSet {
+        let state = lock(&self.0);
+        let peers = state.peers.iter().filter(|peer| peer.region == *region);
+        peers.filter_map(|peer| peer.available.get(source)).flat_map(IdSet::ranges).collect()
+    }
+
+    /// Returns the first id that the log should have: its own first, or an earlier one that another log holds.
+    pub fn first_in_log(&self, source: &Source) -> Option<u64> {
+        lock(&self.0).first_in_log(source)
+    }
+
+    /// Returns the first id that a scope should have: the first live trade that it ever held, or an earlier one
+    /// that some event log holds, if that is not below `due_from`. Imported history before the first live trade is
+    /// not expected to be contiguous.
+    pub fn first_in_tier(
+        &self,
+        scope: &ScopeId,
+        source: &Source,
+        stored: &IdSet,
+        due_from: u64,
+    ) -> Option<u64> {
+        let mut state = lock(&self.0);
+        let available = state.available(source).first().map(|first| first.max(due_from));
+        let record = state.sources.get_mut(source)?;
+        let live = IdSet::span(*record.times_us.first_key_value()?.0, u64::MAX);
+        let known = record.tier_starts.get(scope).copied();
+        let first = [known, stored.within(&live).first(), available].into_iter().flatten().min()?;
+        record.tier_starts.insert(scope.clone(), first);
+        Some(first)
+    }
+
+    /// Returns the highest live id that a tier no longer has because it has removed what is older than `before`.
+    pub fn last_expired(&self, source: &Source, stored: &IdSet, before: WallTime) -> Option<u64> {
+        let before_us = Some(before.0.saturating_mul(1000)).filter(|it| *it > 0)?;
+        let state = lock(&self.0);
+        let times_us = &state.sources.get(source)?.times_us;
+        let (first, _) = times_us.first_key_value().filter(|(_, at_us)| **at_us < before_us)?;
+        match stored.within(&IdSet::span(*first, i64::MAX.cast_unsigned())).first() {
+            Some(kept) => kept.checked_sub(1),
+            None => times_us.iter().rfind(|(_, at_us)| **at_us < before_us).map(|(id, _)| *id),
+        }
+    }
+
+    /// Returns, by source, the first id that is due in the log and the highest that any region has received.
+    /// Earlier ids become due only through this call.
+    pub fn advance(&self, now: BootTime) -> BTreeMap<Source, IdRange> {
+        let mut state = lock(&self.0);
+        let mut known = BTreeMap::new();
+        for source in state.sources.keys().cloned().collect::<Vec<_>>() {
+            let Some(lowest) = state.first_in_log(&source) else { continue };
+            let others = state.peers.iter().filter_map(|peer| peer.available.get(&source)?.last());
+            let others = others.max();
+            let record = state.record(&source);
+            let first = record.advance_start(lowest, now);
+            // Ids of a series whose start is not known yet would make the whole jump a hole.
+            let series =
+                record.received.last().max(record.facts.series.map(|it| it.id)).map(series::offset);
+            let others =
+                others.filter(|id| series.is_none_or(|known| series::offset(*id) <= known));
+            let last = others.max(record.received.last());
+            known.extend(last.map(|last| (source, IdRange { first: first.min(last), last })));
+        }
+        known
+    }
+
+    /// Returns times between which these trades must have happened.
+    pub fn times_around(&self, source: &Source, ids: IdRange) -> RangeInclusive<u64> {
+        let state = lock(&self.0);
+        let times = state.sources.get(source).map(|it| &it.times_us);
+        let from = times.and_then(|it| it.range(..=ids.first).next_back());
+        let to = times.and_then(|it| it.range(ids.last..).next());
+        from.map_or(0, |it| *it.1)..=to.map_or(u64::MAX, |it| *it.1)
+    }
+
+    /// Returns why trades with these ids and times cannot belong to the live sequence, if they cannot.
+    pub fn contradiction(
+        &self,
+        source: &Source,
+        mut trades: impl Iterator<Item = (u64, u64)>,
+    ) -> Option<String> {
+        /// Files may round times, and a venue's times may step back a little.
+        const TOLERANCE_US: u64 = 60_000_000;
+        let times = lock(&self.0).sources.get(source)?.times_us.clone();
+        let newest = *times.last_key_value()?.0;
+        trades.find_map(|(id, at_us)| {
+            let Some((_, after_us)) = times.range(id..).next() else {
+                return Some(format!("id {id} is above the newest live trade, {newest}"));
+            };
+            let before_us = times.range(..=id).next_back().map_or(0, |(_, at_us)| *at_us);
+            let fits = before_us.saturating_sub(TOLERANCE_US) <= at_us
+                && at_us <= after_us.saturating_add(TOLERANCE_US);
+            (!fits).then(|| {
+                format!(
+                    "id {id} at {} is out of order with the live trades",
+                    WallTime(at_us / 1000)
+                )
+            })
+        })
+    }
+
+    /// Returns the time of the first trade that any region has received live.
+    pub fn first_time_us(&self, source: &Source) -> Option<u64> {
+        lock(&self.0).sources.get(source)?.times_us.first_key_value().map(|it| *it.1)
+    }
+
+    /// Returns the newest trade of a source that any region has reported, as id and time.
+    pub fn last_trade(&self, source: &Source) -> Option<(u64, u64)> {
+        let state = lock(&self.0);
+        state.sources.get(source)?.times_us.last_key_value().map(|(id, at_us)| (*id, *at_us))
+    }
+
+    /// Returns the sources that a region's workers follow and may share with this region.
+    pub fn followed_in(&self, region: &RegionName) -> BTreeSet<Source> {
+        let state = lock(&self.0);
+        let peers = state.peers.iter().filter(|peer| peer.region == *region);
+        peers.flat_map(|peer| peer.follows.iter().cloned()).collect()
+    }
+
+    /// Returns the region that another worker keeps a source in, by the source's name.
+    pub fn resident_elsewhere(&self, source: &str) -> Option<RegionName> {
+        let (state, hash) = (lock(&self.0), Hash::of(source.as_bytes()));
+        let mut resident = state.peers.iter().flat_map(|peer| &peer.resident);
+        resident.find(|(known, _)| *known == hash).map(|(_, home)| home.clone())
+    }
+
+    pub(super) fn summary_of(&self, source: &Source) -> SourceSummary {
+        let record = lock(&self.0).sources.get(source).cloned().unwrap_or_default();
+        let mark = |(id, at_us): (&u64, &u64)| (*id, *at_us);
+        let (first, last) = (record.times_us.first_key_value(), record.times_us.last_key_value());
+        let ends = first.map(mark).zip(last.map(mark));
+        SourceSummary {
+            source: source.clone(),
+            available: record.retained(),
+            lost: record.lost,
+            ends,
+        }
+    }
+
+    /// Takes another worker's summary.
+    pub(super) fn learn(&self, region: &RegionName, summary: Summary, now: WallTime) {
+        let Summary { worker, sources, conflicts, resident } = summary;
+        conflicts.into_iter().for_each(|conflict| self.add_conflict(conflict));
+        let mut state = lock(&self.0);
+        let (mut follows, mut available) = (BTreeSet::new(), SourceIds::new());
+        for SourceSummary { source, available: ids, lost, ends } in sources {
+            let record = state.record(&source);
+            record.lost.insert_all(&lost);
+            if let Some((first, last)) = ends {
+                record.extend_times(first, last);
+            }
+            follows.insert(source.clone());
+            available.insert(source, ids);
+        }
+        state.peers.retain(|peer| {
+            (&peer.region, &peer.worker) != (region, &worker)
+                && now.since(peer.heard_at) < PEER_KEPT
+        });
+        let region = region.clone();
+        state.peers.push(PeerRecord {
+            region,
+            worker,
+            heard_at: now,
+            follows,
+            resident,
+            available,
+        });
+    }
+
+    /// Records a conflict, unless a better decision about the same trade is known.
+    pub fn add_conflict(&self, conflict: Conflict) {
+        let conflicts = &mut lock(&self.0).conflicts;
+        let rank = |it: &Conflict| (it.decided_by, it.found_at);
+        match conflicts.iter_mut().find(|known| is_same_id(&known.kept, &conflict.kept)) {
+            Some(known) if rank(known) < rank(&conflict) => *known = conflict,
+            Some(_) => {}
+            None => conflicts.push(conflict),
+        }
+        conflicts.sort_by_key(|it| std::cmp::Reverse(it.found_at));
+        conflicts.truncate(CONFLICTS_MAX);
+    }
+
+    pub fn conflicts(&self) -> Vec<Conflict> {
+        lock(&self.0).conflicts.clone()
+    }
+
+    /// Replaces each payload that lost a conflict: a search of the log finds the first one stored.
+    pub fn correct(&self, trades: &mut [Trade]) {
+        for conflict in lock(&self.0).conflicts.iter().filter(|it| it.is_decided()) {
+            let wrong = trades.iter_mut().filter(|trade| is_same_id(trade, &conflict.kept));
+            wrong.for_each(|trade| trade.clone_from(&conflict.kept));
+        }
+    }
+}
+
+impl State {
+    fn record(&mut self, source: &Source) -> &mut SourceRecord {
+        self.sources.entry(source.clone()).or_default()
+    }
+
+    fn take_fact(&mut self, source: &Source, fact: Fact) -> bool {
+        let change = self.changes + 1;
+        let record = self.record(source);
+        if !record.facts.take(fact, change) {
+            return false;
+        }
+        if matches!(fact, Fact::SeriesBegan(_)) {
+            record.forget_misnumbered();
+        }
+        self.changes = change;
+        true
+    }
+
+    fn first_in_log(&self, source: &Source) -> Option<u64> {
+        let own = self.sources.get(source).and_then(|it| it.received.first());
+        let others = self.peers.iter().filter_map(|peer| peer.available.get(source)?.first());
+        others.chain(own).min()
+    }
+
+    /// Returns the ids that this or another event log holds.
+    fn available(&self, source: &Source) -> IdSet {
+        let mut ids = self.sources.get(source).map(SourceRecord::retained).unwrap_or_default();
+        self.peers
+            .iter()
+            .filter_map(|peer| peer.available.get(source))
+            .for_each(|it| ids.insert_all(it));
+        ids
+    }
+}
+
+impl SourceRecord {
+    fn receive(&mut self, trade: &Trade) {
+        if self.facts.is_misnumbered(trade.mark()) || !self.received.insert(trade.id) {
+            return;
+        }
+        self.facts.not_issued.remove(trade.id);
+        self.times_us.insert(trade.id, trade.at_us);
+        for id in trade.id.saturating_sub(1).max(1)..=trade.id.saturating_add(1) {
+            if self.received.contains_all(IdRange { first: id - 1, last: id.saturating_add(1) }) {
+                self.times_us.remove(&id);
+            }
+        }
+    }
+
+    fn forget_misnumbered(&mut self) {
+        let is_wrong = |id: &u64, at_us: &mut u64| {
+            self.facts.is_misnumbered(TradeMark { id: *id, at_us: *at_us })
+        };
+        for (id, _) in self.times_us.extract_if(.., is_wrong).collect::<Vec<_>>() {
+            self.received.run_of(id).inspect(|run| self.received.remove_range(*run));
+            (self.due_from, self.due_next) = (None, None);
+            self.tier_starts.clear();
+        }
+    }
+
+    fn first_due(&self) -> Option<u64> {
+        self.due_from.or(self.received.first())
+    }
+
+    /// Makes `lowest` the first due id once it has been known for the grace period; returns the first due id.
+    fn advance_start(&mut self, lowest: u64, now: BootTime) -> u64 {
+        let aged = self.due_next.take_if(|(since, _)| now - *since >= BACKFILL_GRACE);
+        self.due_from = self.first_due().into_iter().chain(aged.map(|(_, id)| id)).min();
+        if self.due_from.is_none_or(|first| lowest < first) {
+            self.due_next.get_or_insert((now, lowest));
+        }
+        self.due_from.unwrap_or(lowest)
+    }
+
+    fn retained(&self) -> IdSet {
+        self.received.without(&self.deleted_to.map(|id| IdSet::span(0, id)).unwrap_or_default())
+    }
+
+    /// Takes the first and the last trade that another region knows of.
+    fn extend_times(&mut self, first: (u64, u64), last: (u64, u64)) {
+        if self.times_us.first_key_value().is_none_or(|(id, _)| first.0 < *id) {
+            self.times_us.insert(first.0, first.1);
+        }
+        let known = self.times_us.last_key_value().map(|(id, _)| *id);
+        if known.is_none_or(|id| id < last.0) {
+            // Keep one such mark, not one for every summary.
+            if self.times_us.len() > 1 && known.is_some_and(|id| !self.received.contains(id)) {
+                self.times_us.pop_last();
+            }
+            self.times_us.insert(last.0, last.1);
+        }
+    }
+}
+
+fn is_same_id(a: &Trade, b: &Trade) -> bool {
+    a.id == b.id && a.source == b.source
+}
+
+fn read(disk: &dyn Disk) -> io::Result<Option<State>> {
+    if !disk.exists(Path::new(FILE))? {
+        return Ok(None);
+    }
+    let Saved { sources, peers, conflicts } =
+        serde_json::from_slice(checksum::verify(&disk.read(Path::new(FILE))?)?)?;
+    Ok(Some(State { sources: sources.into_iter().collect(), peers, conflicts, changes: 0 }))
+}
+
+/// Returns the id and time of the oldest trade that the log holds of each source.
+fn oldest_trades(
+    log: &EventLog,
+    mut sources: BTreeSet<Source>,
+) -> Result<BTreeMap<Source, (u64, u64)>, EventLogError> {
+    let (mut found, mut at) = (BTreeMap::new(), LogOffset::default());
+    while let Some(start) = sources.iter().map(|source| log.holding(source, 0)).min() {
+        let from = at.max(start);
+        let (events, next) = log.read(from)?;
+        for event in events {
+            if let FeedEvent::Trade(trade, _) = event
+                && sources.remove(&trade.source)
+            {
+                found.insert(trade.source, (trade.id, trade.at_us));
+            }
+        }
+        if next == from {
+            break;
+        }
+        at = next;
+    }
+    Ok(found)
+}

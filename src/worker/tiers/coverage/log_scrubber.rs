@@ -1,0 +1,125 @@
+//! Scrubs the event log, and fetches the trades again that damage has removed.
+
+use crate::ingest::feed::FeedEvent;
+use crate::ingest::ids::IdSet;
+use crate::ingest::ids::SourceIds;
+use crate::storage::event_log::{EventLog, EventLogError};
+use crate::storage::findings::StoredPart;
+use crate::storage::scrub_pace::{LOCAL_SCRUB_EVERY, rest_after};
+use crate::tiers::coverage::Ledger;
+use cryptorun_platform::Platform;
+use cryptorun_platform::boxed;
+use cryptorun_platform::segments::LogOffset;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+use tokio::sync::oneshot;
+use tokio::time::{Instant, sleep, sleep_until};
+use tokio_util::sync::CancellationToken;
+
+/// Verifies the event log in the background, and has the trades that damage took fetched again.
+pub struct EventLogScrubber {
+    pub log: EventLog,
+    pub ledger: Arc<Ledger>,
+    pub platform: Platform,
+    pub scrub_every: Duration,
+}
+
+impl EventLogScrubber {
+    #[boxed]
+    pub async fn run(self, stop: CancellationToken) {
+        stop.run_until_cancelled(async {
+            tokio::join!(self.keep_scrubbing(), self.keep_refilling())
+        })
+        .await;
+    }
+
+    async fn keep_scrubbing(&self) {
+        loop {
+            let next = Instant::now() + self.scrub_every.min(LOCAL_SCRUB_EVERY);
+            for number in self.log.segment_numbers().rev() {
+                let begun = self.platform.clock.boot();
+                if let Err(error) = self.blocking(move |log| log.scrub_segment(number)).await {
+                    tracing::warn!(
+                        error = &error as &dyn std::error::Error,
+                        "cannot scrub the event log"
+                    );
+                }
+                rest_after(self.platform.clock.boot() - begun).await;
+            }
+            sleep_until(next).await;
+        }
+    }
+
+    async fn keep_refilling(&self) {
+        let (findings, has_lost) = (self.log.findings(), self.log.has_lost_events());
+        let (mut lost, mut is_listed) = (SourceIds::new(), false);
+        loop {
+            let is_damaged = findings.damage(StoredPart::EventLog).is_some();
+            if has_lost.swap(false, Ordering::Relaxed) || is_damaged && !is_listed {
+                let Ok(absent) = self.absent_trades().await else {
+                    has_lost.store(true, Ordering::Relaxed);
+                    sleep(30 * RETRY_INTERVAL).await; // The scrub logs the cause.
+                    continue;
+                };
+                self.ledger.forget(&absent);
+                absent
+                    .into_iter()
+                    .for_each(|(source, ids)| lost.entry(source).or_default().insert_all(&ids));
+                is_listed = is_damaged;
+            }
+            lost.retain(|source, ids| {
+                *ids = ids.within(&self.ledger.missing(source)).without(&self.ledger.lost(source));
+                !ids.is_empty()
+            });
+            if !is_damaged {
+                findings.changed().await;
+            } else if lost.is_empty() && !has_lost.load(Ordering::Relaxed) {
+                findings
+                    .repaired(StoredPart::EventLog, "set the damage aside and refilled its trades");
+                is_listed = false;
+            } else {
+                sleep(RETRY_INTERVAL).await;
+            }
+        }
+    }
+
+    /// Returns the ids that the coverage record claims and the log does not have.
+    async fn absent_trades(&self) -> Result<SourceIds, EventLogError> {
+        let sources = self.ledger.first_received().into_keys();
+        let mut absent: SourceIds =
+            sources.map(|it| (it.clone(), self.ledger.retained(&it))).collect();
+        let (mut at, end) = (LogOffset::default(), self.log.status().end);
+        while at < end {
+            let from = at.max(LogOffset { segment: self.log.first_segment(), offset: 0 });
+            let (events, next) = self.blocking(move |log| log.read(from)).await?;
+            for event in events {
+                if let FeedEvent::Trade(trade, _) = event {
+                    absent.get_mut(&trade.source).map(|ids| ids.remove(trade.id));
+                }
+            }
+            at = if next == from { end } else { next };
+            sleep(READ_PAUSE).await;
+        }
+        for (source, last) in self.blocking(EventLog::complete_after).await? {
+            absent.entry(source).and_modify(|ids| *ids = ids.without(&IdSet::span(0, last)));
+        }
+        Ok(absent)
+    }
+
+    async fn blocking<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&EventLog) -> Result<T, EventLogError> + Send + 'static,
+    ) -> Result<T, EventLogError> {
+        let (log, (done, result)) = (self.log.clone(), oneshot::channel());
+        self.platform.spawn.blocking(Box::new(move || drop(done.send(work(&log))))).await;
+        result
+            .await
+            .unwrap_or_else(|_| Err(EventLogError::Failed(std::io::ErrorKind::Interrupted.into())))
+    }
+}
+
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Between two reads of a megabyte while lost trades are looked for: live trades come first.
+const READ_PAUSE: Duration = Duration::from_millis(10);

@@ -1,0 +1,337 @@
+//! Fills holes from the local event log, then from other regions, then from the venue.
+//!
+//! Every region repairs its own event log. A warm or cold scope is repaired by its holder, and the result
+//! reaches the replicas through the scope's chain.
+
+use super::exchange::TradesRequest;
+use super::{Coverage, CoveredScope, Standing};
+use crate::ingest::feed::{Fact, FeedEvent, Via};
+use crate::ingest::ids::IdSet;
+use crate::ingest::ids::SourceIds;
+use crate::ingest::model::{Source, Trade};
+use crate::ingest::pace::doubled;
+use crate::scope::conflict::Conflict;
+use crate::scope::refill::Refill;
+use cryptorun_core::model::scope::ScopeId;
+use cryptorun_core::types::region::RegionName;
+use cryptorun_core::types::token::Token;
+use cryptorun_platform::clock::BootTime;
+use std::collections::BTreeMap;
+use std::time::Duration;
+use tokio::time::{sleep, timeout};
+
+const REPAIR_INTERVAL: Duration = Duration::from_secs(1);
+/// A new holder writes what its event log has at once, so holes that remain after this time need a repair.
+const BACKLOG_WRITTEN_WITHIN: Duration = Duration::from_secs(10);
+const RETRY_MAX: Duration = Duration::from_secs(30);
+/// Between two reads of an event log, of a megabyte each: live trades come first.
+const READ_PAUSE: Duration = Duration::from_millis(25);
+/// Pages of a venue's history for one source in one pass, so that a long hole does not starve the others.
+const VENUE_PAGES_MAX: usize = 20;
+/// The venue must answer this often without a trade before the trade counts as lost.
+const ABSENT_ANSWERS: u32 = 3;
+
+/// Where recovered trades go.
+enum Destination<'a> {
+    EventLog,
+    Tier(&'a CoveredScope),
+    Memory(&'a mut Vec<Trade>),
+}
+
+/// The destination takes no more trades for now.
+struct Blocked;
+
+/// Ids that every region and the venue say they lack, or that the venue skipped.
+struct Absent {
+    ids: IdSet,
+    skipped: IdSet,
+}
+
+/// What one scope's repairs remember between passes.
+#[derive(Default)]
+struct Progress {
+    next_pass: BootTime,
+    fruitless_passes: u32,
+    /// Ids that the venue did not list, and in how many passes in a row.
+    absent: BTreeMap<Source, (IdSet, u32)>,
+    /// Corrections that the writer under a token has been given.
+    corrected: (Token, Vec<Conflict>),
+}
+
+impl Coverage {
+    pub(super) async fn keep_repairing(&self) {
+        // Each scope has a loop of its own: a long backfill of one must not delay the others.
+        let tiers = self.parts.scopes.iter().map(|(id, scope)| self.keep_repairing_tier(id, scope));
+        tokio::join!(self.keep_repairing_log(), futures_util::future::join_all(tiers));
+    }
+
+    async fn keep_repairing_log(&self) {
+        let (scope, mut progress) = (self.hot_scope(), Progress::default());
+        loop {
+            sleep(REPAIR_INTERVAL).await;
+            if self.parts.platform.clock.boot() >= progress.next_pass {
+                let holes = holes(self.log_standings());
+                self.pass(&scope, holes, Destination::EventLog, &mut progress).await;
+            }
+        }
+    }
+
+    async fn keep_repairing_tier(&self, id: &ScopeId, scope: &CoveredScope) {
+        let mut progress = Progress::default();
+        loop {
+            sleep(scope.grace.min(5 * REPAIR_INTERVAL)).await;
+            let Some(lease) = self.parts.session.holds(id) else { continue };
+            if progress.corrected.0 != lease.token {
+                let next_pass =
+                    self.parts.platform.clock.boot() + scope.grace.min(BACKLOG_WRITTEN_WITHIN);
+                progress = Progress {
+                    corrected: (lease.token, Vec::new()),
+                    next_pass,
+                    ..Progress::default()
+                };
+            }
+            if self.parts.platform.clock.boot() < progress.next_pass {
+                continue;
+            }
+            let Ok(standings) = self.tier_standings(id, scope).await else { continue };
+            let mut holes = holes(standings);
+            // What the log lacks as well reaches the tier through the log.
+            holes
+                .iter_mut()
+                .for_each(|(source, ids)| *ids = ids.without(&self.ledger.missing(source)));
+            if self.pass(id, holes, Destination::Tier(scope), &mut progress).await {
+                progress.next_pass = self.parts.platform.clock.boot() + scope.grace;
+            }
+            self.correct(scope, &mut progress.corrected.1).await;
+        }
+    }
+
+    /// Tries every source of trades once; returns whether any trade was recovered.
+    async fn pass(
+        &self,
+        scope: &ScopeId,
+        mut holes: SourceIds,
+        mut to: Destination<'_>,
+        progress: &mut Progress,
+    ) -> bool {
+        let before = count(&holes);
+        if before == 0 {
+            (progress.fruitless_passes, progress.absent) = Default::default();
+            return false;
+        }
+        let absent = self.fetch(&mut holes, &mut to).await.unwrap_or_default();
+        self.give_up(scope, absent, progress);
+        let (recovered, missing) = (before - count(&holes), count(&holes));
+        if recovered > 0 {
+            tracing::info!(%scope, recovered, missing, "holes refilled");
+            progress.fruitless_passes = 0;
+        } else {
+            let wait = doubled(REPAIR_INTERVAL, progress.fruitless_passes, RETRY_MAX);
+            progress.next_pass = self.parts.platform.clock.boot() + wait;
+            progress.fruitless_passes = progress.fruitless_passes.saturating_add(1);
+        }
+        recovered > 0
+    }
+
+    /// Removes from `wanted` what it delivers, and returns what cannot be had.
+    async fn fetch(
+        &self,
+        wanted: &mut SourceIds,
+        to: &mut Destination<'_>,
+    ) -> Result<BTreeMap<Source, Absent>, Blocked> {
+        if !matches!(to, Destination::EventLog) {
+            let held = part(wanted, |source| self.ledger.retained(source));
+            if let Some(not_found) = self.search(None, held, wanted, to).await? {
+                self.ledger.forget(&not_found);
+            }
+        }
+        let mut have_all_answered = self.parts.hot.are_all_members_known();
+        for partner in self.parts.hot.partners() {
+            if count(wanted) == 0 {
+                break;
+            }
+            let has_answered =
+                self.parts.regions.is_up(&partner.0) && self.exchange(partner.clone()).await;
+            let held = part(wanted, |source| self.ledger.available_in(&partner.0, source));
+            have_all_answered &=
+                has_answered && self.search(Some(&partner), held, wanted, to).await?.is_some();
+        }
+        let mut absent = BTreeMap::new();
+        for source in wanted.keys().cloned().collect::<Vec<_>>() {
+            let (ids, skipped) = self.ask_venue(&source, wanted, to).await?;
+            let ids = if have_all_answered { ids } else { skipped.clone() };
+            absent.extend((!ids.is_empty()).then_some((source, Absent { ids, skipped })));
+        }
+        Ok(absent)
+    }
+
+    /// Searches this or another worker's log. Returns what it did not find, or `None` if the search failed.
+    async fn search(
+        &self,
+        peer: Option<&(RegionName, u64)>,
+        held: SourceIds,
+        wanted: &mut SourceIds,
+        to: &mut Destination<'_>,
+    ) -> Result<Option<SourceIds>, Blocked> {
+        let mut request = TradesRequest { wanted: held, cursor: None };
+        while count(&request.wanted) > 0 {
+            let (page, via) = match peer {
+                Some((region, number)) => {
+                    (self.search_peer(*number, &request).await, Via::Region(region.clone()))
+                }
+                None => {
+                    let request = TradesRequest { wanted: request.wanted.clone(), ..request };
+                    (self.search_log(request).await, Via::Log)
+                }
+            };
+            let Ok(page) = page else { return Ok(None) };
+            for trade in &page.trades {
+                request.wanted.get_mut(&trade.source).map(|ids| ids.remove(trade.id));
+            }
+            self.deliver(page.trades, &via, wanted, to).await?;
+            request.cursor = page.cursor;
+            if request.cursor.is_none() {
+                break;
+            }
+            sleep(READ_PAUSE).await;
+        }
+        Ok(Some(request.wanted))
+    }
+
+    /// Returns the ids that the venue's history passes over, and those of them that it shows as skipped.
+    async fn ask_venue(
+        &self,
+        source: &Source,
+        wanted: &mut SourceIds,
+        to: &mut Destination<'_>,
+    ) -> Result<(IdSet, IdSet), Blocked> {
+        // The feed fetches the gaps that it has seen by itself.
+        let mut open = wanted[source].without(&self.parts.hot.gaps_of_feed(source));
+        let (mut answered, mut skipped) = (IdSet::new(), IdSet::new());
+        let now_us = self.parts.session.cluster_time().0.saturating_mul(1000);
+        for _ in 0..VENUE_PAGES_MAX {
+            let Some(ids) = open.ranges().next() else { break };
+            let times = self.ledger.times_around(source, ids);
+            let times = *times.start()..=now_us.min(*times.end());
+            match self.parts.history.trades_by_id(source, ids, times).await {
+                Ok(listed) if listed.answered.is_empty() => {
+                    // The list has not reached these ids yet, and never will if their series has ended.
+                    if self.ledger.has_series_ended(source, ids.first) {
+                        answered.insert_range(ids);
+                    }
+                    open.remove_range(ids);
+                }
+                Ok(listed) => {
+                    answered.insert_all(&listed.answered);
+                    skipped.insert_all(&listed.skipped);
+                    open = open.without(&answered);
+                    self.deliver(listed.trades, &Via::History, wanted, to).await?;
+                }
+                Err(why) => {
+                    tracing::debug!(%source, %ids, why, "the venue did not supply missing trades");
+                    open.remove_range(ids);
+                }
+            }
+        }
+        Ok((wanted[source].within(&answered), skipped))
+    }
+
+    async fn deliver(
+        &self,
+        mut trades: Vec<Trade>,
+        via: &Via,
+        wanted: &mut SourceIds,
+        to: &mut Destination<'_>,
+    ) -> Result<(), Blocked> {
+        trades
+            .retain(|trade| wanted.get_mut(&trade.source).is_some_and(|ids| ids.remove(trade.id)));
+        match to {
+            _ if trades.is_empty() => {}
+            Destination::Memory(all) => all.extend(trades),
+            Destination::Tier(scope) => send(scope, Refill::Missing(trades)).await?,
+            Destination::EventLog => {
+                for trade in trades
+                    .into_iter()
+                    .filter(|it| !self.ledger.received(&it.source).contains(it.id))
+                {
+                    self.parts
+                        .events
+                        .send(FeedEvent::Trade(trade, via.clone()))
+                        .await
+                        .map_err(|_| Blocked)?;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn give_up(&self, scope: &ScopeId, absent: BTreeMap<Source, Absent>, progress: &mut Progress) {
+        let before = std::mem::take(&mut progress.absent);
+        for (source, Absent { ids, skipped }) in absent {
+            let again = before.get(&source).map(|(known, passes)| (ids.within(known), passes + 1));
+            let (ids, passes) = again.filter(|(ids, _)| !ids.is_empty()).unwrap_or((ids, 1));
+            if passes < ABSENT_ANSWERS {
+                progress.absent.insert(source, (ids, passes));
+                continue;
+            }
+            for not_issued in ids.within(&skipped).ranges() {
+                self.ledger.take_fact(&source, Fact::NotIssued(not_issued));
+            }
+            let ids = ids.without(&skipped);
+            if ids.is_empty() {
+                continue;
+            }
+            let (trades, first, last) = (ids.count(), ids.first(), ids.last());
+            tracing::error!(%scope, %source, trades, first, last, "trades are lost: no region and no venue has them");
+            self.ledger.mark_lost(&source, &ids);
+            self.parts.hot.count_lost(source.venue, trades);
+            self.exchange_now.notify_one();
+        }
+    }
+
+    /// Gives the writer each decided conflict once, after the tier has stored that trade.
+    async fn correct(&self, scope: &CoveredScope, done: &mut Vec<Conflict>) {
+        let mut conflicts = self.ledger.conflicts();
+        done.retain(|conflict| conflicts.contains(conflict));
+        conflicts.retain(|it| {
+            it.is_decided() && scope.sources.contains(&it.kept.source) && !done.contains(it)
+        });
+        for conflict in conflicts {
+            let Trade { source, id, .. } = &conflict.kept;
+            let stored = scope.store.stored_ids().await.unwrap_or_default();
+            if !stored.get(source).is_some_and(|ids| ids.contains(*id)) {
+                continue;
+            }
+            let Ok(Some(mut needed)) = scope.store.needed_to_correct(&conflict).await else {
+                continue;
+            };
+            needed.remove(*id);
+            let (mut wanted, mut neighbours) =
+                (SourceIds::from([(source.clone(), needed)]), Vec::new());
+            let fetched = self.fetch(&mut wanted, &mut Destination::Memory(&mut neighbours)).await;
+            if fetched.is_ok() && count(&wanted) == 0 {
+                self.ledger.correct(&mut neighbours);
+                let refill = Refill::Corrected { conflict: Box::new(conflict.clone()), neighbours };
+                done.extend(send(scope, refill).await.ok().map(|()| conflict));
+            }
+        }
+    }
+}
+
+/// A writer takes refills between two batches, or has stopped being the holder.
+async fn send(scope: &CoveredScope, refill: Refill) -> Result<(), Blocked> {
+    timeout(scope.grace, scope.refills.send(refill)).await.ok().and_then(Result::ok).ok_or(Blocked)
+}
+
+fn holes(standings: Vec<Standing>) -> SourceIds {
+    let with_holes = standings.into_iter().filter(|it| !it.holes.is_empty());
+    with_holes.map(|it| (it.source, it.holes)).collect()
+}
+
+fn part(wanted: &SourceIds, held: impl Fn(&Source) -> IdSet) -> SourceIds {
+    wanted.iter().map(|(source, ids)| (source.clone(), ids.within(&held(source)))).collect()
+}
+
+fn count(ids: &SourceIds) -> u64 {
+    ids.values().map(IdSet::count).sum()
+}

@@ -1,0 +1,279 @@
+use super::*;
+use crate::app::assembly::testkit::{EAST, EU, Lab, REGIONS, WEST, cold, source, warm};
+use crate::ingest::feed::Via;
+use crate::ingest::model::Trade;
+use crate::scope::conflict::Decider;
+use cryptorun_platform::disk::Disk;
+
+const BTC: &str = "BTC/USD";
+const ETH: &str = "ETH/USD";
+const BOTH: &str = "BTC/USD, ETH/USD";
+
+async fn coverage(lab: &Lab, region: &str, scope: &ScopeId, symbol: &str) -> SourceCoverage {
+    let rows =
+        lab.site(region).shared.coverage.report().await.unwrap().into_iter().map(|(_, row)| row);
+    rows.into_iter().find(|row| row.scope == *scope && row.symbol == symbol).unwrap()
+}
+
+fn hot(region: &str) -> ScopeId {
+    ScopeId::new(Tier::Hot, region)
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_holder_that_returns_with_an_empty_disk_refills_from_other_regions() {
+    let lab = Lab::three([BTC; 3]);
+    lab.state().is_history_down = true;
+    lab.run(90, &[BTC]).await;
+    lab.kill(EAST);
+    lab.run(50, &[BTC]).await;
+    lab.start(EAST, BTC);
+    [warm(), cold()].iter().for_each(|scope| lab.grant(scope, EAST));
+    for _ in 0..20 {
+        lab.run(3, &[BTC]).await;
+        lab.incomplete_candles(WEST, BTC).await;
+    }
+    // Only the venue can prove the last candle. It lists no trade that the regions lack.
+    lab.run(20, &[]).await;
+    assert_eq!(coverage(&lab, EAST, &warm(), BTC).await.holes, []);
+    lab.state().is_history_down = false;
+    lab.run(60, &[]).await;
+    lab.assert_whole(BTC).await;
+    assert_eq!(coverage(&lab, EAST, &hot(EAST), BTC).await.state, CoverageState::Complete);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_backfill_of_earlier_trades_is_no_gap_of_the_feed() {
+    let lab = Lab::three([BTC; 3]);
+    lab.run(60, &[BTC]).await;
+    lab.start(EU, BTC);
+    let watch = async {
+        let mut was_behind = false;
+        for _ in 0..3_000 {
+            let hot = lab.site(EU).shared.hot;
+            was_behind |= !hot.ledger().missing(&source(BTC)).is_empty();
+            assert_eq!(hot.read(&source(BTC), None, 1).unwrap().missing, []);
+            sleep(Duration::from_millis(10)).await;
+        }
+        was_behind
+    };
+    assert!(tokio::join!(watch, lab.run(30, &[BTC])).0, "no backfill was needed");
+    assert_eq!(lab.site(EU).shared.hot.ledger().received(&source(BTC)).count(), 90);
+}
+
+#[tokio::test(start_paused = true)]
+async fn earlier_trades_of_a_quiet_pair_reach_the_holder_before_they_are_due() {
+    let lab = Lab::three(["BTC/USD, ETH/USD"; 3]);
+    lab.run(5, &[BTC]).await;
+    let long_ago_us = lab.now().0 * 1000 - 3_600_000_000;
+    let trades: Vec<Trade> =
+        (0..5).map(|n| lab.state().issue(source(ETH), long_ago_us + n)).collect();
+    REGIONS.iter().for_each(|region| lab.state().deliver(region, &trades[4..]));
+    lab.run(5, &[BTC]).await;
+    lab.state().deliver(EU, &trades[..4]);
+    lab.run(10, &[BTC]).await;
+    assert_eq!(lab.site(EAST).shared.hot.ledger().received(&source(ETH)).count(), 5);
+    lab.run(200, &[BTC]).await;
+    assert_eq!(REGIONS.map(|region| lab.errors(region, "coverage")), [0; 3]);
+    lab.assert_whole(ETH).await;
+}
+
+#[test]
+fn earlier_trades_that_no_backfill_brings_become_overdue() {
+    let (ledger, btc) = (Ledger::default(), source(BTC));
+    let trade =
+        Trade { id: 50, ..crate::app::assembly::testkit::State::default().issue(btc.clone(), 1) };
+    ledger.take(&[FeedEvent::Trade(trade, Via::Feed)]);
+    let theirs = exchange::SourceSummary {
+        source: btc.clone(),
+        available: IdSet::span(10, 50),
+        lost: IdSet::new(),
+        ends: None,
+    };
+    let (worker, conflicts, resident) = Default::default();
+    let summary = exchange::Summary { worker, sources: vec![theirs], conflicts, resident };
+    ledger.learn(&WEST.into(), summary, WallTime(0));
+    let at = |seconds| ledger.advance(BootTime(0) + Duration::from_secs(seconds))[&btc].first;
+    assert_eq!((at(0), at(14), ledger.overdue(&btc).count()), (50, 50, 0));
+    assert_eq!((at(15), ledger.overdue(&btc)), (10, IdSet::span(10, 49)));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_symbol_that_the_holder_leaves_out_is_a_hole_and_is_not_acknowledged() {
+    let lab = Lab::three([BTC, BOTH, BOTH]);
+    lab.run(400, &[BTC, ETH]).await;
+    for scope in [warm(), cold()] {
+        let found = coverage(&lab, WEST, &scope, ETH).await;
+        assert_eq!((found.state, found.holes[0].ids.first), (CoverageState::Repairing, 101));
+        assert_eq!(coverage(&lab, WEST, &scope, BTC).await.state, CoverageState::Complete);
+        assert!(
+            lab.check(WEST, &scope, Check::Coverage).cause().ends_with("most of kraken:ETH/USD")
+        );
+    }
+    let waiting = lab.site(WEST).shared.log.needs()["cold/global"];
+    [warm(), cold()].iter().for_each(|scope| lab.grant(scope, WEST));
+    lab.run(80, &[]).await;
+    lab.assert_whole(ETH).await;
+    assert_eq!(lab.check(EU, &cold(), Check::Coverage), CheckResult::Pass);
+    assert!(lab.site(EU).shared.log.needs()["cold/global"] < waiting / 2);
+}
+
+#[tokio::test(start_paused = true)]
+async fn trades_that_no_region_heard_come_from_the_venue_or_are_recorded_as_lost() {
+    let lab = Lab::three([BTC; 3]);
+    lab.run(70, &[BTC]).await;
+    lab.state().cut_off = REGIONS.into();
+    lab.run(40, &[BTC]).await;
+    assert_eq!(coverage(&lab, WEST, &hot(WEST), BTC).await.state, CoverageState::Unknown);
+    assert!(lab.site(WEST).shared.hot.lag(&source(BTC)) > Duration::from_secs(30));
+    lab.state().listed.retain(|trade| !(180..=184).contains(&trade.id));
+    lab.state().cut_off.clear();
+    lab.state().is_history_down = true;
+    lab.run(120, &[BTC]).await;
+    assert_eq!(lab.site(WEST).shared.hot.lag(&source(BTC)), Duration::ZERO);
+    let found = coverage(&lab, WEST, &hot(WEST), BTC).await;
+    assert_eq!(
+        (found.state, found.holes[0].ids),
+        (CoverageState::Repairing, IdSpan { first: 171, last: 210 })
+    );
+    assert_eq!(lab.incomplete_candles(EU, BTC).await, 1);
+
+    lab.state().is_history_down = false;
+    lab.run(150, &[]).await;
+    for scope in [hot(EU), warm(), cold()] {
+        let found = coverage(&lab, EU, &scope, BTC).await;
+        assert_eq!((found.state, found.holes.len()), (CoverageState::Lost, 0), "{found:?}");
+        let MissingTrades { ids, from, to } = found.lost[0];
+        assert_eq!((ids, to.since(from)), (IdSpan { first: 180, last: 184 }, Millis::secs(6)));
+    }
+    assert_eq!(lab.incomplete_candles(EU, BTC).await, 1, "the candle with the lost trades says so");
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_trades_of_a_file_that_was_marked_lost_are_stored_again() {
+    let lab = Lab::three([BOTH; 3]);
+    lab.run(30, &[BTC, ETH]).await;
+    let east = lab.site(EAST);
+    let file = east
+        .tables()
+        .copier
+        .versions
+        .ask(|store| store.live_files("trades"))
+        .await
+        .unwrap()
+        .remove(1)
+        .file;
+    for region in REGIONS {
+        lab.site(region)
+            .disk
+            .remove(format!("cold-global/trades/{}", file.path()).as_ref())
+            .unwrap();
+    }
+    let (table, file) = east.tables().confirm_lost(&file.path()).await.unwrap();
+    east.tables().copier.given_up.add(&table, file);
+    lab.run(100, &[]).await;
+    lab.assert_whole(BTC).await;
+    lab.assert_whole(ETH).await;
+}
+
+/// The east has stored trade 170 with another price than the venue lists.
+async fn with_a_wrong_trade(lab: &Lab) {
+    lab.state().scrub_every = Some("1h");
+    REGIONS.iter().for_each(|region| lab.start(region, BTC));
+    [warm(), cold()].iter().for_each(|scope| lab.grant(scope, EAST));
+    lab.run(69, &[BTC]).await;
+    let wrong = Trade {
+        id: 170,
+        price: 99_999,
+        at_us: lab.now().0 * 1000,
+        ..lab.state().listed[0].clone()
+    };
+    let (east, wrong) = (lab.site(EAST).shared, [FeedEvent::Trade(wrong, Via::Feed)]);
+    lab.state().cut_off.insert(EAST);
+    east.log.append(&wrong).await.unwrap();
+    east.hot.on_stored(&wrong);
+    lab.run(1, &[BTC]).await;
+    lab.state().cut_off.clear();
+    lab.run(70, &[BTC]).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_correction_reaches_the_candles_and_tables_of_every_region() {
+    let lab = Lab::new();
+    with_a_wrong_trade(&lab).await;
+    lab.run(120, &[]).await;
+    assert_eq!(
+        lab.errors(WEST, "recompute"),
+        1,
+        "the replica noticed it and had the trades compared"
+    );
+    lab.assert_whole(BTC).await;
+    assert_eq!(lab.check(WEST, &warm(), Check::Recompute), CheckResult::Pass);
+    let [conflict] = &lab.site(EU).shared.coverage.conflicts()[..] else { panic!("one conflict") };
+    assert_eq!((conflict.decided_by, conflict.other.price), (Decider::Venue, 99_999));
+}
+
+#[tokio::test(start_paused = true)]
+async fn conflict_resolution_decides_where_the_venue_cannot() {
+    for (rule, decider, is_kept) in [
+        ("timestamp_wins", Decider::Timestamp, true),
+        ("primary_region_wins, primary_region: us-west-2", Decider::PrimaryRegion, false),
+        ("manual_review", Decider::ManualReview, true),
+    ] {
+        let (lab, file) = (Lab::new(), tempfile::NamedTempFile::new().unwrap());
+        std::fs::write(
+            &file,
+            format!("cold: {{ streaming: {{ replication: {{ conflict_resolution: {rule} }} }} }}"),
+        )
+        .unwrap();
+        lab.state().yaml = format!("data_sources: {}", file.path().display());
+        lab.state().is_history_down = true;
+        with_a_wrong_trade(&lab).await;
+        lab.run(120, &[]).await;
+        assert_eq!(lab.site(EU).shared.coverage.conflicts()[0].decided_by, decider);
+        assert_eq!(lab.read(WEST, BTC).await.0[1].high == 99_999, is_kept, "{rule}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_region_that_stands_in_follows_the_symbols_that_only_the_lost_region_had() {
+    let lab = Lab::new();
+    lab.state().yaml = "  hot/us-east-1: {}".to_owned();
+    [(EAST, "BTC/USD, ETH/USD, SOL/USD"), (WEST, BTC), (EU, BOTH)]
+        .iter()
+        .for_each(|(region, it)| lab.start(region, it));
+    [warm(), cold(), hot(EAST)].iter().for_each(|scope| lab.grant(scope, EAST));
+    lab.run(10, &[BTC, ETH, "SOL/USD"]).await;
+    lab.kill(EAST);
+    lab.grant(&hot(EAST), WEST);
+    lab.run(10, &[BTC, ETH, "SOL/USD"]).await;
+    let west = lab.site(WEST).shared.hot;
+    assert_eq!(west.read(&source("SOL/USD"), None, 1).unwrap().last, Some(120));
+    assert!(west.read(&source(ETH), None, 1).is_none(), "the third region still has it");
+    lab.grant(&hot(EAST), EU);
+    lab.run(15, &[]).await;
+    assert!(west.read(&source("SOL/USD"), None, 1).is_none());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_saved_ledger_keeps_lost_trades_and_claims_no_more_than_its_log() {
+    let lab = Lab::three([BTC; 3]);
+    lab.run(10, &[BTC]).await;
+    let east = lab.site(EAST);
+    east.shared.hot.ledger().mark_lost(&source(BTC), &IdSet::span(50, 60));
+    let unsaved = Ledger::open(&east.disk, &east.shared.log).unwrap();
+    assert!(unsaved.received(&source(BTC)).is_empty(), "a saved ledger is never guessed at");
+    east.disk.remove("coverage.json".as_ref()).unwrap();
+    let derived = Ledger::open(&east.disk, &east.shared.log).unwrap();
+    assert_eq!(
+        derived.received(&source(BTC)),
+        IdSet::span(101, 110),
+        "without a file, from the log"
+    );
+    east.shared.hot.ledger().save(&east.disk).unwrap();
+    assert_eq!(
+        Ledger::open(&east.disk, &east.shared.log).unwrap().lost(&source(BTC)),
+        IdSet::span(50, 60)
+    );
+    let empty_log = Lab::new().open(EAST, BTC).shared.log;
+    assert!(Ledger::open(&east.disk, &empty_log).unwrap().received(&source(BTC)).is_empty());
+}

@@ -1,0 +1,247 @@
+//! Publishes the event log's trades to a message broker.
+//!
+//! Invariant: a trade is acknowledged in the event log only after the broker has stored it, or after the cluster has
+//! said that it may not leave for the broker's region. Until then the log keeps it, and no other consumer waits.
+
+#[cfg(test)]
+mod tests;
+
+use crate::ingest::feed::{FeedEvent, Via};
+use crate::ingest::model::{Source, Symbol, Trade};
+use crate::replication::access::Denied;
+use crate::storage::event_log::{Consumer, EventLogError, LoggedEvent};
+use crate::tiers::hot::{self, Hot};
+use async_trait::async_trait;
+use cryptorun_core::types::region::RegionName;
+use cryptorun_core::types::token::Token;
+use cryptorun_core::wire::HotTrade;
+use cryptorun_fanout::{Broker, Message, Target};
+use cryptorun_platform::metrics::Metrics;
+use serde::Serialize;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep};
+use tokio_util::sync::CancellationToken;
+
+/// A few hundred trades.
+const READ_BYTES: usize = 64 << 10;
+/// A batch is extended by another read while it has fewer events than this.
+const BATCH_EVENTS: usize = 500;
+
+const MIN_BACKOFF: Duration = Duration::from_secs(1);
+const MAX_BACKOFF: Duration = Duration::from_secs(30);
+/// Time between two log lines about the same outage.
+const REMINDER_INTERVAL: Duration = Duration::from_secs(300);
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Fanout {
+    /// Its name is the reader's in the event log.
+    pub to: Target,
+    /// Where the broker stands: what may not be shown there is not sent.
+    pub region: RegionName,
+}
+
+impl Fanout {
+    /// Publishes trades until `stop` is cancelled or the log cannot be read.
+    pub async fn run(
+        self,
+        log: Consumer,
+        hot: Arc<Hot>,
+        metrics: Metrics,
+        stop: CancellationToken,
+    ) {
+        let publisher = Publisher::new(&self.to, &self.region, &*hot, &metrics);
+        stop.run_until_cancelled(publisher.run(log)).await;
+    }
+}
+
+/// Creates the clients of one broker.
+#[async_trait]
+trait Connector: Sync {
+    fn name(&self) -> &'static str;
+    async fn connect(&self) -> Result<Arc<dyn Broker>, String>;
+}
+
+#[async_trait]
+impl Connector for Target {
+    fn name(&self) -> &'static str {
+        Target::name(self)
+    }
+
+    async fn connect(&self) -> Result<Arc<dyn Broker>, String> {
+        Target::connect(self).await
+    }
+}
+
+/// The region that sends the trades.
+trait Origin: Sync {
+    fn region(&self) -> &RegionName;
+    fn token(&self) -> Option<Token>;
+    fn leaves(&self, source: &Source, to: &str) -> Result<(), Denied>;
+}
+
+impl Origin for Hot {
+    fn region(&self) -> &RegionName {
+        Hot::region(self)
+    }
+
+    fn token(&self) -> Option<Token> {
+        Hot::token(self)
+    }
+
+    fn leaves(&self, source: &Source, to: &str) -> Result<(), Denied> {
+        Hot::leaves(self, source, to)
+    }
+}
+
+struct Publisher<'a> {
+    connector: &'a dyn Connector,
+    broker_region: &'a RegionName,
+    origin: &'a dyn Origin,
+    client: Option<Arc<dyn Broker>>,
+    /// When the oldest unpublished trade was read; `None` while the broker is caught up.
+    behind_since: watch::Sender<Option<Instant>>,
+    /// The broker's warnings that were logged last.
+    warnings: Vec<String>,
+}
+
+impl<'a> Publisher<'a> {
+    fn new(
+        connector: &'a dyn Connector,
+        broker_region: &'a RegionName,
+        origin: &'a dyn Origin,
+        metrics: &Metrics,
+    ) -> Self {
+        let (behind_since, since) = watch::channel(None::<Instant>);
+        let (region, broker) = (origin.region().clone(), connector.name());
+        // Computed at each scrape, so that the lag also grows while a request hangs.
+        metrics.on_render(move |metrics| {
+            let lag = since.borrow().map_or(0.0, |since| since.elapsed().as_secs_f64());
+            metrics.fanout_lag_seconds.set([region.as_str(), broker], lag);
+        });
+        Self { connector, broker_region, origin, client: None, behind_since, warnings: Vec::new() }
+    }
+
+    async fn run(mut self, mut log: Consumer) {
+        let error = loop {
+            if let Err(error) = self.catch_up(&mut log).await {
+                break error;
+            }
+        };
+        self.start_lag();
+        let (broker, error) = (self.connector.name(), &error as &dyn std::error::Error);
+        tracing::error!(broker, error, "publishing stopped: cannot read the event log");
+    }
+
+    /// Waits for events, then publishes until it reaches the end of the log.
+    async fn catch_up(&mut self, log: &mut Consumer) -> Result<(), EventLogError> {
+        let mut events = log.next(READ_BYTES).await?;
+        self.start_lag();
+        let mut is_at_end = false;
+        while !is_at_end {
+            // The end is detected before publishing: on a busy feed, new trades have always arrived afterwards.
+            while !is_at_end && events.len() < BATCH_EVENTS {
+                let more = log.poll(READ_BYTES)?;
+                is_at_end = more.is_empty();
+                events.extend(more);
+            }
+            if let Some(end) = events.last().map(|last| last.next) {
+                self.deliver(&events).await;
+                log.acknowledge(end);
+                events.clear();
+            }
+        }
+        self.behind_since.send_replace(None);
+        Ok(())
+    }
+
+    fn start_lag(&self) {
+        self.behind_since.send_modify(|since| *since = since.or(Some(Instant::now())));
+    }
+
+    /// Retries until the broker has stored every trade that may go there.
+    async fn deliver(&mut self, events: &[LoggedEvent]) {
+        let broker = self.connector.name();
+        let (mut backoff, mut logged_at) = (MIN_BACKOFF, None::<Instant>);
+        while let Err(error) = self.publish(events).await {
+            if logged_at.is_none_or(|at| at.elapsed() >= REMINDER_INTERVAL) {
+                tracing::warn!(broker, error, "cannot publish trades; retrying");
+                logged_at = Some(Instant::now());
+            }
+            sleep(backoff).await;
+            backoff = (backoff * 2).min(MAX_BACKOFF);
+        }
+        if logged_at.is_some() {
+            tracing::info!(broker, "publishing resumed");
+        }
+    }
+
+    async fn publish(&mut self, events: &[LoggedEvent]) -> Result<(), String> {
+        let messages = self.messages(events).map_err(|denied| denied.to_string())?;
+        let client = match self.client.take() {
+            Some(client) => client,
+            None => self.connect().await?,
+        };
+        let published = client.publish(&messages).await;
+        match published {
+            Ok(()) => self.client = Some(client),
+            // Only a new client recovers from a fatal producer error, a deleted stream or rotated credentials.
+            // Closing a Kafka client blocks.
+            Err(_) => drop(tokio::task::spawn_blocking(move || drop(client)).await),
+        }
+        published
+    }
+
+    async fn connect(&mut self) -> Result<Arc<dyn Broker>, String> {
+        let client = self.connector.connect().await?;
+        let (broker, warnings) = (self.connector.name(), client.warnings());
+        for warning in warnings.iter().filter(|warning| !self.warnings.contains(warning)) {
+            tracing::warn!(broker, warning, "broker settings weaken delivery guarantees");
+        }
+        self.warnings = warnings;
+        Ok(client)
+    }
+
+    /// Builds the messages of the trades that may go to the broker's region.
+    ///
+    /// # Errors
+    /// The residency of a trade is not known yet, so it can be neither sent nor skipped.
+    fn messages(&self, events: &[LoggedEvent]) -> Result<Vec<Message>, Denied> {
+        let (region, token) = (self.origin.region(), self.origin.token());
+        let mut messages = Vec::with_capacity(events.len());
+        for logged in events {
+            let FeedEvent::Trade(trade, via) = &logged.event else { continue };
+            match self.origin.leaves(&trade.source, self.broker_region.as_str()) {
+                Ok(()) => messages.push(message(trade, via, region, token)),
+                Err(Denied::Stays { .. }) => {}
+                Err(unknown) => return Err(unknown),
+            }
+        }
+        Ok(messages)
+    }
+}
+
+/// The body of a message.
+#[derive(Serialize)]
+struct Published<'a> {
+    venue: &'a str,
+    symbol: &'a Symbol,
+    #[serde(flatten)]
+    trade: HotTrade,
+}
+
+fn message(trade: &Trade, via: &Via, region: &RegionName, token: Option<Token>) -> Message {
+    let Source { venue, symbol } = &trade.source;
+    let mut headers =
+        vec![("Cryptorun-Region", region.to_string()), ("Cryptorun-Via", via.to_string())];
+    headers.extend(token.map(|token| ("Cryptorun-Token", token.to_string())));
+    let (id, subject) = (
+        format!("{venue}:{symbol}:{}", trade.id),
+        format!("{venue}.{}-{}", symbol.base(), symbol.quote()),
+    );
+    let trade = hot::shown(trade, via);
+    // Nothing in it can fail to be written.
+    let body = serde_json::to_vec(&Published { venue: venue.as_str(), symbol, trade });
+    Message { id, subject, headers, body: body.unwrap_or_default().into() }
+}

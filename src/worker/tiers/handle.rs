@@ -1,0 +1,85 @@
+//! One scope as reports, the API and the metrics page see it.
+
+use crate::scope::Status;
+use crate::scope::validation::{CheckResults, Validator};
+use crate::storage::fenced_log::fence::Sink;
+use crate::tiers::cold::replica::TableReplica;
+use crate::tiers::warm::candles::Candles;
+use cryptorun_client::session::state::SessionState;
+use cryptorun_core::model::checks::{Check, CheckResult};
+use cryptorun_core::model::scope::Tier;
+use cryptorun_core::model::slo::Objective;
+use cryptorun_core::types::time::Millis;
+use cryptorun_platform::clock::BootTime;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::watch;
+
+/// Writes must have failed for this long before a holder calls itself read-only; the cluster acts on it at once.
+const READ_ONLY_AFTER: Duration = Duration::from_secs(3);
+
+#[derive(Clone)]
+pub struct ScopeHandle {
+    pub sink: Sink,
+    pub rows: Rows,
+    pub status: watch::Receiver<Status>,
+    pub results: Arc<CheckResults>,
+    pub validator: Option<Arc<dyn Validator>>,
+}
+
+/// What readers get of a scope.
+#[derive(Clone)]
+pub enum Rows {
+    Candles(Candles),
+    Tables(Arc<TableReplica>),
+    None,
+}
+
+impl ScopeHandle {
+    /// Returns why the holder cannot write, if it cannot.
+    pub fn read_only(&self, now: BootTime) -> Option<String> {
+        let (since, why) = self.status.borrow().failing.clone()?;
+        (now - since >= READ_ONLY_AFTER).then_some(why)
+    }
+
+    /// Returns how far this copy is behind the market: the age of its most recently proven source. A quiet or
+    /// unreachable source does not make the copy late; readers get the age of the sources that they select.
+    pub fn staleness(&self, session: &SessionState) -> Millis {
+        match self.sink.view().proofs.newest() {
+            Some(proven_to) => session.reader_time().since(proven_to),
+            None => self.record_age(session),
+        }
+    }
+
+    /// Returns the age of the newest record. The venue's time counts where the writer's clock is in quarantine.
+    fn record_age(&self, session: &SessionState) -> Millis {
+        let stamp = self.sink.view().last.map(|last| {
+            match session.is_misdated(self.sink.scope(), last.token) {
+                true => last.watermark,
+                false => last.sealed_at,
+            }
+        });
+        session.reader_time().since(stamp.unwrap_or_default())
+    }
+
+    /// Updates the checks that follow from the sink's state alone.
+    pub fn refresh_checks(&self, session: &SessionState, now: BootTime) {
+        let view = self.sink.view();
+        self.results.set(Check::Chain, view.degraded.map_or(CheckResult::Pass, CheckResult::Fail));
+        self.results
+            .set(Check::Writable, self.read_only(now).map_or(CheckResult::Pass, CheckResult::Fail));
+        let limit = match self.sink.scope().tier {
+            Tier::Hot | Tier::App => return,
+            Tier::Warm => Millis(Objective::WarmLag.thresholds().warning),
+            Tier::Cold => Millis(Objective::ColdLag.thresholds().warning),
+        };
+        let result = match view.last {
+            None => CheckResult::Inconclusive("nothing is written yet".to_owned()),
+            Some(_) if self.record_age(session) > limit => {
+                CheckResult::Fail(format!("the newest record is older than {limit}"))
+            }
+            Some(_) => CheckResult::Pass,
+        };
+        self.results.set(Check::Staleness, result);
+    }
+}

@@ -1,0 +1,149 @@
+//! Trades that are at hand no longer: read from the event log, for readers and for a region that was away.
+
+use super::Hot;
+use super::recent::ReceivedTrade;
+use crate::ingest::feed::{FeedEvent, Via};
+use crate::ingest::ids::IdSet;
+use crate::ingest::ids::SourceIds;
+use crate::ingest::model::{IdRange, Source, Trade};
+use crate::storage::event_log::{EventLog, EventLogError};
+use cryptorun_platform::segments::LogOffset;
+use std::collections::BTreeMap;
+use std::sync::atomic::Ordering;
+
+/// Events read beyond a full page, for trades that came late and stand further on.
+const LOOK_AHEAD: usize = 100_000;
+
+/// A way through the event log for a region that lacks much.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct CatchUpCursor {
+    at: LogOffset,
+    /// What came later is at hand.
+    until: LogOffset,
+}
+
+impl Hot {
+    /// From the oldest of these trades on.
+    pub(super) fn catch_up_cursor(&self, lacking: &[(Source, u64)]) -> Option<CatchUpCursor> {
+        let log = self.log.as_ref()?;
+        let at = lacking.iter().map(|(source, id)| log.holding(source, *id)).min()?;
+        Some(CatchUpCursor { at, until: log.status().end })
+    }
+
+    /// The next trades on the way, and the rest of it; None where they cannot be read.
+    pub(super) async fn pass(
+        &self,
+        through: CatchUpCursor,
+    ) -> Option<(Vec<Trade>, Option<CatchUpCursor>)> {
+        let (events, next) = self.with_log(move |log| log.read(through.at)).await?;
+        let trade = |event| match event {
+            FeedEvent::Trade(trade, _) => Some(trade),
+            _ => None,
+        };
+        let rest = next > through.at && next < through.until;
+        let rest = rest.then_some(CatchUpCursor { at: next, ..through });
+        Some((events.into_iter().filter_map(trade).collect(), rest))
+    }
+
+    /// Trades of a source behind an id that are not at hand, in the order of their ids.
+    pub(super) async fn past(
+        &self,
+        source: &Source,
+        after: u64,
+        limit: usize,
+    ) -> Vec<ReceivedTrade> {
+        let ids = self.recent().evicted_after(source, after).filter(|_| limit > 0);
+        let Some(ids) = ids else { return Vec::new() };
+        let (source, now) = (source.clone(), self.now());
+        let found = self.with_log(move |log| find(log, &source, &ids, limit)).await;
+        let heard = |(trade, via)| ReceivedTrade { trade, via, at: now };
+        found.unwrap_or_default().into_iter().map(heard).collect()
+    }
+
+    /// Reads the next part of the log that may hold `wanted` trades. Returns all its trades and the position to
+    /// continue at, or `None` if the log cannot be read.
+    pub(crate) async fn search_log(
+        &self,
+        wanted: &SourceIds,
+        from: Option<LogOffset>,
+    ) -> Option<(Vec<Trade>, Option<LogOffset>)> {
+        let first = |(source, ids): (&Source, &IdSet)| Some((source.clone(), ids.first()?));
+        let lacking: Vec<_> = wanted.iter().filter_map(first).collect();
+        let Some(start) = self.catch_up_cursor(&lacking) else { return Some((Vec::new(), None)) };
+        let (trades, rest) = self
+            .pass(CatchUpCursor { at: start.at.max(from.unwrap_or_default()), ..start })
+            .await?;
+        Some((trades, rest.map(|rest| rest.at)))
+    }
+
+    /// Returns, by source, the last id in deleted segments, if segments were deleted since the last call.
+    pub(crate) async fn newly_deleted(&self) -> Option<BTreeMap<Source, u64>> {
+        let first = self.log.as_ref()?.first_segment();
+        if self.first_segment.swap(first, Ordering::Relaxed) == first {
+            return None;
+        }
+        self.with_log(|log| log.complete_after()).await
+    }
+
+    /// Returns the ids that the feed knows to be missing and fetches by itself.
+    pub(crate) fn gaps_of_feed(&self, source: &Source) -> IdSet {
+        let resume =
+            self.log.as_ref().and_then(|log| log.resume(source.venue).remove(&source.symbol));
+        resume.into_iter().flat_map(|resume| resume.missing).map(|missing| missing.ids).collect()
+    }
+
+    pub(super) async fn with_log<T: Send + 'static>(
+        &self,
+        read: impl FnOnce(&EventLog) -> Result<T, EventLogError> + Send + 'static,
+    ) -> Option<T> {
+        let log = self.log.clone()?;
+        let (done, found) = tokio::sync::oneshot::channel();
+        let work = Box::new(move || drop(done.send(read(&log))));
+        self.parts.platform.spawn.blocking(work).await;
+        match found.await.ok()? {
+            Ok(found) => Some(found),
+            Err(error) => {
+                tracing::warn!(
+                    error = &error as &dyn std::error::Error,
+                    "cannot read trades from the event log"
+                );
+                None
+            }
+        }
+    }
+}
+
+/// The first of these trades.
+fn find(
+    log: &EventLog,
+    source: &Source,
+    ids: &IdSet,
+    limit: usize,
+) -> Result<Vec<(Trade, Via)>, EventLogError> {
+    let Some(first) = ids.first() else { return Ok(Vec::new()) };
+    let (mut at, mut found, mut read) = (log.holding(source, first), BTreeMap::new(), 0);
+    while read < LOOK_AHEAD {
+        let (events, next) = log.read(at)?;
+        if next == at {
+            break;
+        }
+        let is_full = found.len() >= limit || ids.last().is_some_and(|id| found.contains_key(&id));
+        (at, read) = (next, if is_full { read + events.len() } else { 0 });
+        for event in events {
+            if let FeedEvent::Trade(trade, via) = event
+                && trade.source == *source
+                && ids.contains(trade.id)
+            {
+                found.insert(trade.id, (trade, via));
+            }
+        }
+        if let Some(last) = found.keys().nth(limit - 1) {
+            let page = IdRange { first, last: *last };
+            let absent: u64 = ids.missing_in(page).iter().map(IdRange::count).sum();
+            if page.count() - absent == limit as u64 {
+                break;
+            }
+        }
+    }
+    Ok(found.into_values().take(limit).collect())
+}

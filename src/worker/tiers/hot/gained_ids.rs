@@ -1,0 +1,135 @@
+//! Ids that a region has gained, told by how they go on from those told before: a byte for a source that lacks
+//! nothing, whatever its ids are.
+
+use super::message::State;
+use crate::ingest::model::IdRange;
+
+/// By the place of their source in the last state, in order.
+pub type GainedIds = Vec<(u16, Vec<IdRange>)>;
+/// Small numbers, which take a byte each on the way. Of each source first its place behind the one before, times four,
+/// and so many ids beyond the next one, if that is all and they are few; else [`MORE`], how many ranges there are, and
+/// of each how far its first id is from the next one, and how many follow the first.
+pub type IdDeltas = Vec<u64>;
+
+const MORE: u64 = 3;
+
+/// The last ids that were told, by place: the same at both ends of a conversation.
+#[derive(Default)]
+pub struct LastIds(Vec<u64>);
+
+impl LastIds {
+    pub fn of(state: &State) -> Self {
+        let last = |ids: &[IdRange]| ids.last().map_or(0, |range| range.last);
+        Self(state.sources.iter().map(|held| last(&held.ids)).collect())
+    }
+
+    pub fn steps(&mut self, gains: GainedIds) -> IdDeltas {
+        let (mut steps, mut behind) = (IdDeltas::new(), 0);
+        for (place, ranges) in gains {
+            let Some(end) = self.0.get_mut(usize::from(place)) else { continue };
+            let header = 4 * (u64::from(place) - behind);
+            behind = u64::from(place) + 1;
+            if let [IdRange { first, last }] = &ranges[..]
+                && end.checked_add(1) == Some(*first)
+                && last - first < MORE
+            {
+                steps.push(header + last - first);
+                *end = *last;
+                continue;
+            }
+            steps.extend([header + MORE, ranges.len() as u64]);
+            for IdRange { first, last } in ranges {
+                let step = first.wrapping_sub(end.wrapping_add(1)).cast_signed();
+                steps.extend([zigzag(step), last - first]);
+                *end = last;
+            }
+        }
+        steps
+    }
+
+    /// As far as they can be understood.
+    pub fn gains(&mut self, steps: IdDeltas) -> GainedIds {
+        let (mut gains, mut steps, mut behind) = (GainedIds::new(), steps.into_iter(), 0u64);
+        let mut next = |place: u64, steps: &mut std::vec::IntoIter<u64>, code: u64| {
+            let end = self.0.get_mut(usize::try_from(place).ok()?)?;
+            let mut range = |step: u64, more: u64| {
+                let first = end.wrapping_add(1).wrapping_add(step);
+                *end = first.checked_add(more)?;
+                Some(IdRange { first, last: *end })
+            };
+            if code < MORE {
+                return Some(vec![range(0, code)?]);
+            }
+            let count = steps.next()?;
+            let ranges = (0..count)
+                .map_while(|_| range(unzigzag(steps.next()?).cast_unsigned(), steps.next()?));
+            Some(ranges.collect())
+        };
+        while let Some(header) = steps.next() {
+            let place = behind.saturating_add(header / 4);
+            let Some(ranges) = next(place, &mut steps, header % 4) else { break };
+            gains.push((place as u16, ranges));
+            behind = place + 1;
+        }
+        gains
+    }
+}
+
+/// Small numbers of either sign as small ones.
+fn zigzag(number: i64) -> u64 {
+    (number << 1 ^ number >> 63).cast_unsigned()
+}
+
+fn unzigzag(number: u64) -> i64 {
+    (number >> 1).cast_signed() ^ -((number & 1).cast_signed())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::storage::codec::encode;
+    use crate::tiers::hot::message::{Message, SourceState};
+    use crate::tiers::hot::tests::source;
+    use proptest::prelude::*;
+
+    fn both(lasts: &[u64]) -> [LastIds; 2] {
+        let held = |last: &u64| {
+            let ids = vec![IdRange { first: 0, last: *last }];
+            SourceState { source: source(), ids }
+        };
+        let state = State { sources: lasts.iter().map(held).collect(), ..State::default() };
+        [LastIds::of(&state), LastIds::of(&state)]
+    }
+
+    #[test]
+    fn what_goes_on_without_a_gap_costs_little() {
+        let [mut here, _] = both(&[70_000_000; 200]);
+        let next = IdRange { first: 70_000_001, last: 70_000_003 };
+        let steps = here.steps((0..200).map(|place| (place, vec![next])).collect());
+        let bytes = encode(&Message::Have(steps)).len();
+        assert!(bytes <= 200 + 4, "{bytes}");
+    }
+
+    proptest! {
+        #[test]
+        fn both_ends_understand_the_same(
+            told in prop::collection::vec((0u16..3, any::<u64>(), 0u64..9), 0..20),
+        ) {
+            let [mut here, mut there] = both(&[5, u64::MAX, 0]);
+            for (place, first, more) in told {
+                let range = IdRange { first, last: first.saturating_add(more) };
+                let gains = vec![(place, vec![range, range])];
+                let steps = here.steps(gains.clone());
+                prop_assert_eq!(there.gains(steps), gains);
+            }
+        }
+
+        #[test]
+        fn what_nobody_said_ends_nothing(steps in prop::collection::vec(any::<u64>(), 0..9)) {
+            let [mut ends, _] = both(&[5, 6, 7]);
+            for (place, ranges) in ends.gains(steps) {
+                prop_assert!(place < 3 && ranges.iter().all(|range| range.first <= range.last));
+            }
+        }
+    }
+}

@@ -1,0 +1,77 @@
+//! Which workers this one shares trades with, and which sources may leave its region.
+
+use super::Hot;
+use crate::ingest::model::Source;
+use crate::replication::access::Denied;
+use cryptorun_core::model::scope::ScopeId;
+use cryptorun_core::types::region::RegionName;
+use std::collections::BTreeSet;
+
+impl Hot {
+    /// Returns whether a scope ingests a source.
+    pub fn is_part_of(
+        &self,
+        source: &Source,
+        scope: &cryptorun_core::model::scope::ScopeId,
+    ) -> bool {
+        self.parts.scopes.iter().any(|(id, sources)| id == scope && sources.contains(source))
+    }
+
+    /// Whether a source's trades may be shown in that region: where a scope is that is made of them, they are
+    /// as well.
+    ///
+    /// # Errors
+    /// Where they stay.
+    pub fn leaves(&self, source: &Source, to: &str) -> Result<(), Denied> {
+        let mut stays = Ok(());
+        for (scope, _) in self.parts.scopes.iter().filter(|(_, made_of)| made_of.contains(source)) {
+            match self.parts.access.leaves(scope, to) {
+                Ok(()) => return Ok(()),
+                // A scope without a directive may yet allow it.
+                Err(_) if matches!(stays, Err(Denied::Undirected { .. })) => {}
+                Err(denied) => stays = Err(denied),
+            }
+        }
+        stays
+    }
+
+    /// The same of one that may be followed no longer: then nobody is told of it.
+    pub(crate) fn shares(&self, source: &Source, to: &RegionName) -> bool {
+        self.sources.contains(source) && self.leaves(source, to.as_str()).is_ok()
+    }
+
+    /// Workers of other regions that may follow what is followed here.
+    pub(crate) fn partners(&self) -> BTreeSet<(RegionName, u64)> {
+        let follows =
+            |scope: &ScopeId| self.parts.scopes.get(scope).is_some_and(|it| !it.is_empty());
+        let mut partners = self.parts.regions.workers(follows);
+        partners.retain(|(region, _)| *region != self.parts.region);
+        partners
+    }
+
+    /// Returns the region that a source must stay in, if every scope that has it is resident.
+    pub fn home_of(&self, source: &Source) -> Option<RegionName> {
+        let scopes = self.parts.scopes.iter().filter(|(_, made_of)| made_of.contains(source));
+        let homes: Option<Vec<_>> =
+            scopes.map(|(scope, _)| self.parts.access.home(scope)).collect();
+        homes?.pop()
+    }
+
+    /// Returns whether the cluster has said where the data of the scopes here may go.
+    pub(crate) fn knows_residencies(&self) -> bool {
+        self.data_scopes().any(|scope| self.parts.session.directive(scope).is_some())
+    }
+
+    /// Returns whether a worker is known in every other region that keeps a scope with this one.
+    pub(crate) fn are_all_members_known(&self) -> bool {
+        let known: BTreeSet<RegionName> =
+            self.partners().into_iter().map(|(region, _)| region).collect();
+        let directives = self.data_scopes().filter_map(|scope| self.parts.session.directive(scope));
+        let mut members = directives.flat_map(|directive| directive.members);
+        self.knows_residencies() && members.all(|it| it == self.parts.region || known.contains(&it))
+    }
+
+    fn data_scopes(&self) -> impl Iterator<Item = &ScopeId> {
+        self.parts.scopes.iter().filter(|(_, sources)| !sources.is_empty()).map(|(scope, _)| scope)
+    }
+}

@@ -1,0 +1,52 @@
+//! How far the event log is proven, and the way of the venues' answers to the ledger and the feeds.
+
+use super::Hot;
+use crate::ingest::feed::Fact;
+use crate::ingest::model::{Source, VenueId};
+use crate::ingest::region_updates::Update;
+use crate::ingest::sequence::ResumePoint;
+use crate::storage::event_log::EventLog;
+use crate::storage::fenced_log::proofs::Proof;
+use crate::tiers::quality;
+use cryptorun_core::types::time::{Millis, WallTime};
+use std::collections::BTreeMap;
+
+impl Hot {
+    /// Returns how far the event log holds every trade of a source.
+    pub fn proof(&self, source: &Source) -> Proof {
+        let (received, now) = (self.ledger.received(source), self.parts.session.reader_time());
+        self.ledger.evidence(source).extend(Proof::default(), &received, None, now)
+    }
+
+    /// Returns the age at which the event log's proof of one of a venue's pairs is overdue.
+    pub fn overdue_after(&self, venue: VenueId) -> Millis {
+        quality::overdue_after(
+            self.parts.feeds.get(&venue).map_or(0, |feed| feed.report.borrow().symbols.len()),
+        )
+    }
+
+    /// Returns whether a source in the event log should have been proven beyond `proven_to` by now.
+    pub fn is_overdue(&self, source: &Source, proven_to: WallTime) -> bool {
+        self.parts.session.reader_time().since(proven_to) > self.overdue_after(source.venue)
+    }
+
+    /// Records a venue's answer to this or another region; returns whether it was new.
+    pub(crate) fn take_fact(&self, source: &Source, fact: Fact) -> bool {
+        let is_plausible = match fact {
+            Fact::Latest(latest) => {
+                quality::is_plausible(latest.to_us, self.parts.session.cluster_time())
+            }
+            Fact::NotIssued(_) | Fact::SeriesBegan(_) => true,
+        };
+        is_plausible && self.ledger.take_fact(source, fact)
+    }
+
+    pub(crate) async fn tell_feed(&self, source: Source, fact: Fact) {
+        self.told(source.venue, self.region(), Update::Evidence { source, fact }).await;
+    }
+
+    /// Returns where each source's feed stands, as far as the event log knows.
+    pub(crate) fn resume_points(&self) -> BTreeMap<Source, ResumePoint> {
+        self.log.as_ref().map(EventLog::resume_all).unwrap_or_default()
+    }
+}

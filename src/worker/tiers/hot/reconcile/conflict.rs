@@ -1,0 +1,102 @@
+//! Two regions have different trades under one id: which of them counts.
+
+use crate::ingest::decimal::render;
+use crate::ingest::model::{IdRange, Trade};
+use crate::scope::conflict::{self, Decider};
+use crate::tiers::hot::Hot;
+use cryptorun_archive::export::text::exact_time;
+use cryptorun_core::types::region::RegionName;
+
+/// What was found, in words that may be told everywhere that the trades may be.
+pub type Conflict = String;
+
+/// Chooses between two payloads of one trade id when the venue's history cannot.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub enum ConflictPolicy {
+    #[default]
+    TimestampWins,
+    /// That region's payload wins; between two other regions, the later one.
+    PrimaryRegionWins(RegionName),
+    /// Neither wins.
+    ManualReview,
+}
+
+pub struct Resolution {
+    /// `None` where each region keeps its own.
+    pub leads: Option<Trade>,
+    pub conflict: Conflict,
+}
+
+/// Whether they say the same, with however many decimals, and within the venue's precision of time.
+pub fn is_same(a: &Trade, b: &Trade) -> bool {
+    let equal = |a: i64, a_scale: u8, b: i64, b_scale: u8| {
+        let scale = a_scale.max(b_scale);
+        let to = |number: i64, of: u8| {
+            i128::from(number).checked_mul(10i128.checked_pow(u32::from(scale - of))?)
+        };
+        to(a, a_scale) == to(b, b_scale)
+    };
+    let price = equal(a.price, a.price_scale, b.price, b.price_scale);
+    let qty = equal(a.qty, a.qty_scale, b.qty, b.qty_scale);
+    price
+        && qty
+        && a.taker == b.taker
+        && a.at_us.abs_diff(b.at_us) <= a.source.venue.time_tolerance_us()
+}
+
+impl Hot {
+    /// Chooses the payload that the venue lists, or else by the policy, and records the conflict.
+    pub(super) async fn settle(&self, own: Trade, other: Trade, region: &RegionName) -> Resolution {
+        let (source, id, here) = (&own.source, own.id, &self.parts.region);
+        let times_us = own.at_us.min(other.at_us)..=own.at_us.max(other.at_us);
+        let listed = self
+            .parts
+            .history
+            .trades_by_id(source, IdRange { first: id, last: id }, times_us)
+            .await;
+        let listed = listed.map(|listed| listed.trades.into_iter().next()).unwrap_or_else(|why| {
+            tracing::warn!(%source, id, why, "the venue's history does not have this trade");
+            None
+        });
+        let (decided_by, kept, by) = match (listed, &self.parts.conflicts) {
+            (Some(listed), _) => (Decider::Venue, listed, "the venue lists"),
+            (None, ConflictPolicy::ManualReview) => (Decider::ManualReview, own.clone(), ""),
+            (None, ConflictPolicy::PrimaryRegionWins(primary))
+                if [here, region].contains(&primary) =>
+            {
+                let kept = if primary == here { &own } else { &other };
+                (Decider::PrimaryRegion, kept.clone(), "the primary region's counts:")
+            }
+            (None, _) => {
+                let later = if is_later(&other, &own) { &other } else { &own };
+                (Decider::Timestamp, later.clone(), "the later one counts:")
+            }
+        };
+        let leads = Some(kept.clone()).filter(|_| decided_by != Decider::ManualReview);
+        let outcome = leads
+            .as_ref()
+            .map_or("both are kept for review".to_owned(), |it| format!("{by} {}", shown(it)));
+        let conflict = format!(
+            "{source} {id} is {} in {here} and {} in {region}; {outcome}",
+            shown(&own),
+            shown(&other)
+        );
+        let other = if is_same(&kept, &other) { own } else { other };
+        let found_at = self.parts.session.cluster_time();
+        self.ledger.add_conflict(conflict::Conflict { kept, other, decided_by, found_at });
+        self.conflict_found.notify_one();
+        Resolution { leads, conflict }
+    }
+}
+
+/// The same whoever asks.
+fn is_later(a: &Trade, b: &Trade) -> bool {
+    let key = |trade: &Trade| (trade.at_us, trade.price, trade.qty, trade.taker);
+    key(a) > key(b)
+}
+
+fn shown(trade: &Trade) -> String {
+    let (price, qty) =
+        (render(trade.price.into(), trade.price_scale), render(trade.qty.into(), trade.qty_scale));
+    format!("{} {qty} at {price}, {}", trade.taker.as_str(), exact_time(trade.at_us))
+}

@@ -1,0 +1,234 @@
+//! Regions whose event logs differ, and reach each other.
+
+use super::*;
+use crate::ingest::feed::{FeedEvent, Via};
+use crate::ingest::history::History;
+use crate::ingest::history::ListedTrades;
+use crate::ingest::model::{Trade, VenueId};
+use crate::ingest::region_updates::{RegionUpdate, Update};
+use crate::ingest::session::Feed;
+use crate::replication::peers::Regions;
+use crate::replication::peers::tests::peer;
+use crate::storage::event_log::{EventLog, EventLogSettings, MakeDriver};
+use crate::tiers::hot::HotParts;
+use crate::tiers::hot::tests::{parts, scope, source, trade};
+use async_trait::async_trait;
+use bytes::Bytes;
+use cryptorun_platform::clock::TokioClock;
+use cryptorun_platform::disk::SimDisk;
+use cryptorun_platform::net::{CallError, Peers};
+use cryptorun_platform::segments::{Driver, Owner};
+use cryptorun_platform::spawn::TokioSpawn;
+use std::ops::RangeInclusive;
+use std::sync::OnceLock;
+use tokio::sync::mpsc;
+
+const REGIONS: [&str; 3] = ["eu-west-1", "us-east-1", "us-west-2"];
+
+/// A region's way to the others, which it numbers in the order of [`REGIONS`].
+struct Wires {
+    here: usize,
+    all: Arc<OnceLock<Vec<Arc<Hot>>>>,
+}
+
+#[async_trait]
+impl Peers for Wires {
+    async fn call(&self, _: u64, _: u8, _: Bytes, _: Duration) -> Result<Bytes, CallError> {
+        Err(CallError::Unreachable)
+    }
+
+    async fn stream(&self, to: u64, kind: u8) -> Result<Duplex, CallError> {
+        let other = self.all.get().and_then(|all| all.get(to as usize - 1));
+        let other = other.ok_or(CallError::Unreachable)?.clone();
+        let (near, far) = Duplex::pair(4);
+        let from = RegionName::from(REGIONS[self.here]);
+        tokio::spawn(async move { other.answer(kind, &from, far).await });
+        Ok(near)
+    }
+}
+
+/// What the venue lists.
+struct Listed(Vec<Trade>);
+
+#[async_trait]
+impl History for Listed {
+    async fn trades(&self, _: &Source, from_us: u64, to_us: u64) -> Result<Vec<Trade>, String> {
+        let within = |trade: &&Trade| (from_us..to_us).contains(&trade.at_us);
+        Ok(self.0.iter().filter(within).cloned().collect())
+    }
+
+    async fn trades_by_id(
+        &self,
+        _: &Source,
+        ids: IdRange,
+        _: RangeInclusive<u64>,
+    ) -> Result<ListedTrades, String> {
+        let trades = self.0.iter().filter(|trade| ids.contains(trade.id)).cloned().collect();
+        Ok(ListedTrades { trades, ..ListedTrades::default() })
+    }
+}
+
+struct Site {
+    hot: Arc<Hot>,
+    log: EventLog,
+    told: mpsc::UnboundedReceiver<ComparedTrades>,
+}
+
+/// Each region's log has the trades that `has` says, and some of them twice.
+async fn three(
+    count: u64,
+    listed: Vec<Trade>,
+    has: impl Fn(usize, u64) -> Option<Trade>,
+) -> Vec<Site> {
+    let clock = Arc::new(TokioClock::new(WallTime(1_700_000_000_000)));
+    let history: Arc<dyn History> = Arc::new(Listed(listed));
+    let (all, mut sites) = (Arc::new(OnceLock::new()), Vec::new());
+    for (here, region) in REGIONS.into_iter().enumerate() {
+        let driver: MakeDriver = Arc::new(|| Driver::Task {
+            spawn: Arc::new(TokioSpawn),
+            sync_delay: Arc::new(|| Duration::ZERO),
+        });
+        let settings = EventLogSettings::new("queue", Owner([7; 16]));
+        let log =
+            EventLog::open(clock.clone(), Arc::new(SimDisk::new()), settings, driver).unwrap();
+        let own = |trade| FeedEvent::Trade(trade, Via::Feed);
+        let events: Vec<_> = (1..=count).filter_map(|id| has(here, id)).map(own).collect();
+        log.append(&events).await.unwrap();
+        log.append(&events[..10]).await.unwrap();
+        let (updates, mut news) = mpsc::channel::<RegionUpdate>(8);
+        let feed = Feed { report: watch::Sender::default().subscribe(), updates };
+        let peers = Arc::new(Wires { here, all: all.clone() });
+        let regions = Regions::new(peers, clock.clone(), BTreeMap::new(), Box::new(|_, _| {}));
+        for region in REGIONS {
+            regions.know(&scope(), &peer(region));
+        }
+        let (compared, told) = mpsc::unbounded_channel();
+        let feeds = BTreeMap::from([(VenueId::Kraken, feed)]);
+        let usual = parts(&clock, region, None, feeds);
+        let parts = HotParts { regions, history: history.clone(), compared, ..usual };
+        let hot = Hot::open(parts, &log).unwrap();
+        let (stored, to) = (hot.clone(), log.clone());
+        tokio::spawn(async move {
+            while let Some(RegionUpdate { region, update }) = news.recv().await {
+                let Update::Repaired(trades) = update else { panic!("nothing else is told") };
+                let via = |trade| FeedEvent::Trade(trade, Via::Region(region.clone()));
+                let events: Vec<_> = trades.into_iter().map(via).collect();
+                to.append(&events).await.unwrap();
+                stored.on_stored(&events);
+            }
+        });
+        sites.push(Site { hot, log, told });
+    }
+    assert!(all.set(sites.iter().map(|site| site.hot.clone()).collect()).is_ok());
+    tokio::time::sleep(Duration::from_secs(11)).await; // Nothing is on its way any more.
+    sites
+}
+
+impl Site {
+    /// Of trades with one id the last.
+    fn has(&self) -> BTreeMap<u64, Trade> {
+        let (mut all, mut at) = (BTreeMap::new(), Default::default());
+        loop {
+            let (events, next) = self.log.read(at).unwrap();
+            if next == at {
+                return all;
+            }
+            at = next;
+            for event in events {
+                if let FeedEvent::Trade(trade, _) = event {
+                    all.insert(trade.id, trade);
+                }
+            }
+        }
+    }
+
+    async fn compare(&mut self) -> ComparedTrades {
+        self.hot.begin_comparing();
+        self.hot.begin_comparing(); // It is at it.
+        self.told.recv().await.unwrap()
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn whatever_each_disk_lost_all_end_with_everything_and_a_second_time_moves_nothing() {
+    all_end_with_everything::<6_000>().await;
+}
+
+#[tokio::test(start_paused = true)]
+#[ignore = "with --release: a million trades"]
+async fn a_million_trades_cost_no_more_to_compare() {
+    all_end_with_everything::<1_000_000>().await;
+}
+
+async fn all_end_with_everything<const COUNT: u64>() {
+    // Ten gaps of a hundred, in turn; and what only the last region ever had.
+    let has = |at: usize, id: u64| {
+        let lost = id < COUNT && id % (COUNT / 10) < 100 && id / (COUNT / 10) % 3 == at as u64;
+        (!lost && (id != COUNT / 4 * 3 || at == 2)).then(|| trade(id))
+    };
+    let mut sites = three(COUNT, vec![], has).await;
+    let found = sites[0].compare().await;
+    for site in &sites {
+        let has = site.has();
+        let missing: Vec<u64> = (1..=COUNT).filter(|id| !has.contains_key(id)).collect();
+        assert_eq!(missing, [0u64; 0], "{}", site.hot.parts.region);
+    }
+    let lost: u64 =
+        (0..3).flat_map(|at| (1..=COUNT).filter(move |id| has(at, *id).is_none())).count() as u64;
+    assert_eq!((found.received + found.sent, found.conflicts), (lost, 0), "{found}");
+    // A trade takes at most 60 bytes on the way.
+    assert!(found.bytes <= lost * 60 + 10_000, "{found}");
+    let again = sites[1].compare().await;
+    assert_eq!((again.received, again.sent, again.conflicts), (0, 0, 0), "{again}");
+    assert_eq!(again.compared, COUNT);
+    assert!(again.bytes < 1_000, "{again}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn of_two_trades_with_one_id_the_one_that_the_venue_lists_counts_everywhere() {
+    let bent = |id| Trade { price: 7, at_us: trade(id).at_us + 1, ..trade(id) };
+    // The venue lists the first and not the second: there the later one counts.
+    let has = |at: usize, id: u64| {
+        Some(if at == 1 && [500, 900].contains(&id) { bent(id) } else { trade(id) })
+    };
+    let mut sites = three(1_000, vec![trade(500)], has).await;
+    let found = sites[0].compare().await;
+    assert_eq!((found.received, found.sent), (0, 0), "nothing was missing");
+    assert!(found.conflicts >= 2 && found.fits(), "{found}");
+    assert!(found.named[0].contains("500") && found.named[0].contains("us-east-1"), "{found}");
+    let again = sites[0].compare().await;
+    let third = sites[1].compare().await;
+    assert_eq!((again.conflicts, third.conflicts), (0, 0), "{again} {third}");
+    for site in &sites {
+        let all = site.has();
+        assert_eq!(
+            (&all[&500], &all[&900]),
+            (&trade(500), &bent(900)),
+            "{}",
+            site.hot.parts.region
+        );
+        let last = site.hot.read(&source(), Some(899), 1).unwrap().trades.remove(0).trade;
+        assert_eq!(last, bent(900));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn regions_compare_by_themselves_and_one_that_is_gone_is_named() {
+    let mut sites = three(100, vec![], |at, id| (at != 1 || id != 50).then(|| trade(id))).await;
+    let stop = CancellationToken::new();
+    for site in &sites {
+        tokio::spawn(site.hot.clone().run_anti_entropy(stop.clone()));
+    }
+    tokio::time::sleep(EVERY + EVERY / 4).await;
+    assert_eq!(sites[0].told.try_recv().unwrap().sent, 1);
+    let second = sites[1].told.try_recv().unwrap();
+    assert_eq!(
+        second.with,
+        [RegionName::from("us-west-2")],
+        "the first has compared with it already"
+    );
+    assert!(sites[2].told.try_recv().is_err());
+    stop.cancel();
+    let lone = Wires { here: 0, all: Arc::default() };
+    assert!(lone.stream(1, 0).await.is_err());
+}

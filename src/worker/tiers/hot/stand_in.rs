@@ -1,0 +1,128 @@
+//! Standby subscriptions: a region that holds another region's hot scope also follows the symbols that only
+//! that region covered.
+//!
+//! The symbols come from the other region's coverage summaries, which leave out what may not leave that region.
+
+use super::{Hot, POLL_INTERVAL, lock};
+use crate::ingest::feed::{FeedEvent, FeedReport};
+use crate::ingest::model::{Source, VenueId};
+use crate::ingest::sequence::{ResumePoint, ResumePoints, TradeMark};
+use crate::ingest::session::Feed;
+use crate::ingest::settings::VenueSettings;
+use crate::tiers::venues::Venues;
+use cryptorun_core::model::scope::Tier;
+use cryptorun_core::types::region::RegionName;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use tokio::sync::mpsc;
+use tokio_util::sync::CancellationToken;
+
+/// The connections that exist only while this region stands in.
+#[derive(Default)]
+pub(super) struct StandInFeeds {
+    sources: BTreeSet<Source>,
+    feeds: BTreeMap<VenueId, Feed>,
+}
+
+pub struct StandIn {
+    pub hot: Arc<Hot>,
+    pub venues: Arc<dyn Venues>,
+    /// This worker's own venues; it connects to no others.
+    pub settings: Vec<VenueSettings>,
+    pub events: mpsc::Sender<FeedEvent>,
+}
+
+impl StandIn {
+    /// Opens and closes the standby connections as leases come and go.
+    pub async fn run(self, stop: CancellationToken) {
+        let mut connections = stop.child_token();
+        while stop.run_until_cancelled(tokio::time::sleep(POLL_INTERVAL)).await.is_some() {
+            let mut sources = self.hot.uncovered_sources();
+            sources.retain(|source| {
+                self.settings.iter().any(|it| it.venue == source.venue && it.connects)
+            });
+            if sources != self.hot.stand_in_sources() {
+                std::mem::replace(&mut connections, stop.child_token()).cancel();
+                tracing::info!(symbols = sources.len(), "standby subscriptions changed");
+                let feeds = self
+                    .settings
+                    .iter()
+                    .filter_map(|it| self.subscribe(it, &sources, &connections));
+                *lock(&self.hot.stand_in) =
+                    StandInFeeds { feeds: feeds.collect(), sources: sources.clone() };
+            }
+        }
+    }
+
+    fn subscribe(
+        &self,
+        own: &VenueSettings,
+        sources: &BTreeSet<Source>,
+        stop: &CancellationToken,
+    ) -> Option<(VenueId, Feed)> {
+        let sources = || sources.iter().filter(|source| source.venue == own.venue);
+        sources().next()?;
+        let resume = |source: &Source| {
+            let (id, at_us) = self.hot.ledger.last_trade(source)?;
+            Some((
+                source.symbol.clone(),
+                ResumePoint { last: TradeMark { id, at_us }, missing: Vec::new() },
+            ))
+        };
+        let resume: ResumePoints = sources().filter_map(resume).collect();
+        let symbols = sources().map(|source| source.symbol.clone()).collect();
+        // The venue's limits are per address, and the regular connections keep their share.
+        let settings = VenueSettings { symbols, clients: own.clients.max(1) * 2, ..own.clone() };
+        match self.venues.open(&settings, &resume, self.events.clone()) {
+            Ok(opened) => {
+                drop(self.hot.parts.platform.spawn.spawn("venue", (opened.run)(stop.clone())));
+                Some((own.venue, opened.feed))
+            }
+            Err(why) => {
+                tracing::error!(venue = %own.venue, why, "cannot open a standby connection");
+                None
+            }
+        }
+    }
+}
+
+impl Hot {
+    /// Returns whether a source is followed here, for a scope or as a stand-in.
+    pub(super) fn follows(&self, source: &Source) -> bool {
+        self.sources.contains(source) || lock(&self.stand_in).sources.contains(source)
+    }
+
+    pub(super) fn stand_in_sources(&self) -> BTreeSet<Source> {
+        lock(&self.stand_in).sources.clone()
+    }
+
+    /// Returns the state of the feed that carries a source.
+    pub(super) fn report_on(&self, source: &Source) -> Option<Arc<FeedReport>> {
+        let stand_in = lock(&self.stand_in);
+        let feeds =
+            if stand_in.sources.contains(source) { &stand_in.feeds } else { &self.parts.feeds };
+        feeds.get(&source.venue).map(|feed| feed.report.borrow().clone())
+    }
+
+    /// Returns the sources of the regions whose hot scope is held here, without those that a reachable region follows.
+    fn uncovered_sources(&self) -> BTreeSet<Source> {
+        let held = self.parts.scopes.keys().filter(|scope| {
+            scope.tier == Tier::Hot
+                && **scope != self.scope()
+                && self.parts.session.holds(scope).is_some()
+        });
+        let replaced: Vec<RegionName> = held.map(|scope| scope.group.as_str().into()).collect();
+        let mut sources: BTreeSet<Source> =
+            replaced.iter().flat_map(|it| self.ledger.followed_in(it)).collect();
+        sources.retain(|source| !self.sources.contains(source));
+        for (region, _) in self.partners() {
+            if !sources.is_empty()
+                && !replaced.contains(&region)
+                && self.parts.regions.is_up(&region)
+            {
+                sources = &sources - &self.ledger.followed_in(&region);
+            }
+        }
+        sources
+    }
+}

@@ -1,0 +1,421 @@
+//! Regions that speak about trades, with a pipe between each two and a feed that a test plays.
+
+use super::*;
+use crate::ingest::feed::{FeedReport, SymbolReport, Via};
+use crate::ingest::history::Histories;
+use crate::ingest::model::{Level, Quote, Side, Symbol, Trade, VenueId};
+use crate::replication::access::tests::{directive, session};
+use crate::replication::peers::tests::peer;
+use crate::storage::event_log::{EventLogSettings, MakeDriver};
+use cryptorun_core::controller::directive::Directive;
+use cryptorun_core::types::time::WallTime;
+use cryptorun_platform::clock::{Clock, TokioClock};
+use cryptorun_platform::disk::SimDisk;
+use cryptorun_platform::net::NoPeers;
+use cryptorun_platform::random::SeededRandom;
+use cryptorun_platform::segments::{Driver, Owner};
+use cryptorun_platform::spawn::TokioSpawn;
+use tokio::sync::mpsc;
+
+const REGIONS: [&str; 3] = ["eu-west-1", "us-east-1", "us-west-2"];
+
+/// What is made of the trades.
+pub(super) fn scope() -> ScopeId {
+    ScopeId::new(Tier::Warm, "global")
+}
+
+pub(super) fn source() -> Source {
+    Source { venue: VenueId::Kraken, symbol: "BTC/USD".parse::<Symbol>().unwrap() }
+}
+
+pub(super) fn trade(id: u64) -> Trade {
+    let (price_scale, qty_scale, at_us) = (1, 8, id * 10_000);
+    let (price, qty, taker) = (1000, 5, Side::Buy);
+    Trade { source: source(), id, price, qty, price_scale, qty_scale, taker, at_us }
+}
+
+struct Site {
+    hot: Arc<Hot>,
+    session: Arc<SessionState>,
+    feed: watch::Sender<Arc<FeedReport>>,
+    /// What other regions brought.
+    brought: Arc<Mutex<Vec<u64>>>,
+    complete_us: Arc<Mutex<u64>>,
+}
+
+/// Of a region whose data may go anywhere, or stays at home.
+pub(super) fn parts(
+    clock: &Arc<TokioClock>,
+    region: &str,
+    home: Option<&str>,
+    feeds: BTreeMap<VenueId, Feed>,
+) -> HotParts {
+    let session = session();
+    session.direct(vec![directive(home)]);
+    let platform = Platform {
+        clock: clock.clone(),
+        random: Arc::new(SeededRandom::new(1)),
+        spawn: Arc::new(TokioSpawn),
+        disk: Arc::new(SimDisk::new()),
+    };
+    // Conversations are joined by hand.
+    let (nobody, locate) = (Arc::new(NoPeers), Box::new(|_, _| {}));
+    let regions = Regions::new(nobody, clock.clone(), BTreeMap::new(), locate);
+    HotParts {
+        conflicts: ConflictPolicy::default(),
+        symbol_map: Arc::default(),
+        region: region.into(),
+        platform,
+        access: Access::new(session.clone(), region.into(), BTreeMap::new()),
+        session,
+        regions,
+        scopes: BTreeMap::from([(scope(), [source()].into())]),
+        feeds,
+        history: Arc::new(Histories(BTreeMap::new())),
+        compare_every: COMPARE_EVERY,
+        compared: mpsc::unbounded_channel().0,
+    }
+}
+
+/// A region whose data may go anywhere, or stays at home.
+fn site(clock: &Arc<TokioClock>, region: &str, home: Option<&str>) -> Site {
+    site_with(clock, region, home, None)
+}
+
+/// The same, which goes on with an event log.
+fn site_with(
+    clock: &Arc<TokioClock>,
+    region: &str,
+    home: Option<&str>,
+    log: Option<&EventLog>,
+) -> Site {
+    let feed = watch::Sender::new(Arc::new(FeedReport::default()));
+    let (updates, mut told) = mpsc::channel::<RegionUpdate>(8);
+    let own = Feed { report: feed.subscribe(), updates };
+    let parts = parts(clock, region, home, BTreeMap::from([(VenueId::Kraken, own)]));
+    let session = parts.session.clone();
+    let hot = match log {
+        Some(log) => Hot::open(parts, log).unwrap(),
+        None => Hot::empty(parts),
+    };
+    let (brought, complete_us) = (Arc::<Mutex<Vec<u64>>>::default(), Arc::<Mutex<u64>>::default());
+    let (stored, ids, complete) = (hot.clone(), brought.clone(), complete_us.clone());
+    tokio::spawn(async move {
+        while let Some(RegionUpdate { region, update }) = told.recv().await {
+            match update {
+                Update::Trades(trades) | Update::Repaired(trades) => {
+                    ids.lock().unwrap().extend(trades.iter().map(|trade| trade.id));
+                    let via = |trade| FeedEvent::Trade(trade, Via::Region(region.clone()));
+                    stored.on_stored(&trades.into_iter().map(via).collect::<Vec<_>>());
+                }
+                Update::Evidence { .. } => {}
+                Update::Complete { at_us, .. } => *complete.lock().unwrap() = at_us,
+            }
+        }
+    });
+    Site { hot, session, feed, brought, complete_us }
+}
+
+impl Site {
+    fn hears(&self, alive: bool) {
+        let phase = if alive { Phase::Live } else { Phase::Disconnected };
+        self.feed.send_replace(Arc::new(FeedReport { phase, live: true, ..FeedReport::default() }));
+    }
+
+    fn hear(&self, id: u64) {
+        self.hot.on_stored(&[FeedEvent::Trade(trade(id), Via::Feed)]);
+    }
+
+    fn view(&self) -> StreamView {
+        self.hot.read(&source(), None, usize::MAX).unwrap()
+    }
+}
+
+fn join(a: &Site, b: &Site) {
+    let (one, other) = Duplex::pair(64);
+    for (here, there, end) in [(a, b, one), (b, a, other)] {
+        let (hot, region) = (here.hot.clone(), there.hot.parts.region.clone());
+        tokio::spawn(async move {
+            hot.answer(message::stream_about(VenueId::Kraken), &region, end).await
+        });
+    }
+}
+
+async fn three(home: Option<&str>) -> [Site; 3] {
+    let clock = Arc::new(TokioClock::new(WallTime(1_700_000_000_000)));
+    let sites = REGIONS.map(|region| site(&clock, region, home));
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    for (at, site) in sites.iter().enumerate() {
+        site.hears(true);
+        for (other, region) in REGIONS.iter().enumerate().filter(|(other, _)| *other != at) {
+            let regions = &site.hot.parts.regions;
+            let number = regions.know(&scope(), &peer(region));
+            // The further apart in the list, the further apart.
+            let way = Duration::from_millis(70 * at.abs_diff(other) as u64);
+            let sent = BootTime(clock.boot().0 - u64::try_from(way.as_nanos()).unwrap());
+            regions.probed(number, sent, true);
+        }
+    }
+    for (a, b) in [(0, 1), (0, 2), (1, 2)] {
+        join(&sites[a], &sites[b]);
+    }
+    sites
+}
+
+#[tokio::test(start_paused = true)]
+async fn regions_that_lost_different_trades_end_with_all_of_them() {
+    let sites = three(None).await;
+    let mut lost = 0;
+    for id in 1..=2000u64 {
+        for (at, site) in sites.iter().enumerate() {
+            // Every fifth is missed by one of them, in turn; the last ones by all but one.
+            let missed = if id > 1995 { at != 1 } else { id % 5 == 0 && id / 5 % 3 == at as u64 };
+            lost += usize::from(missed);
+            if !missed {
+                site.hear(id);
+            }
+        }
+        tokio::time::sleep(Duration::from_millis(2)).await;
+    }
+    tokio::time::sleep(Duration::from_millis(500)).await;
+    let mut brought = 0;
+    for site in &sites {
+        let view = site.view();
+        assert_eq!((view.trades.len(), view.missing), (2000, vec![]), "{}", site.hot.parts.region);
+        brought += site.brought.lock().unwrap().len();
+    }
+    assert_eq!(brought, lost, "nobody is sent what is there");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_region_whose_feed_is_down_gets_everything_at_once_and_is_told_how_far() {
+    let [eu, east, west] = three(None).await;
+    west.hears(false);
+    tokio::time::sleep(Duration::from_secs(2)).await;
+    for id in 1..=500 {
+        eu.hear(id);
+        east.hear(id);
+        let at_us = id * 10_000;
+        east.hot.on_stored(&[FeedEvent::Watermark { source: source(), at_us }]);
+        tokio::time::sleep(Duration::from_millis(10)).await;
+        assert_eq!(west.view().last, Some(id), "the nearest does not wait");
+    }
+    assert_eq!(west.view().trades.len(), 500);
+    assert!(west.view().trades.iter().all(|heard| heard.via == Via::Region("us-east-1".into())));
+    assert_eq!(*west.complete_us.lock().unwrap(), 5_000_000);
+    assert_eq!(west.brought.lock().unwrap().len(), 500, "the other one leaves it to the nearest");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_region_without_a_book_shows_the_nearest_ones_until_that_is_silent() {
+    let [eu, east, west] = three(None).await;
+    let level = |price| Level { price, qty: 5 };
+    let quote = |bid| Quote {
+        bid: level(bid),
+        ask: level(bid + 1),
+        price_scale: 1,
+        qty_scale: 8,
+        at_us: 7,
+    };
+    let hears = |site: &Site, quote| {
+        let symbol = SymbolReport { quote: Some(quote), ..SymbolReport::default() };
+        site.feed.send_replace(Arc::new(FeedReport {
+            venue: Some(VenueId::Kraken),
+            phase: Phase::Live,
+            symbols: BTreeMap::from([(source().symbol, symbol)]),
+            ..FeedReport::default()
+        }));
+    };
+    hears(&eu, quote(100));
+    hears(&east, quote(200));
+    west.hears(false);
+    tokio::time::sleep(Duration::from_secs(2)).await;
+    assert_eq!(east.hot.quote(&source()), Some((quote(200), Via::Feed)));
+    hears(&east, quote(300));
+    tokio::time::sleep(Duration::from_millis(10)).await;
+    let from_east = Some((quote(300), Via::Region("us-east-1".into())));
+    assert_eq!(west.hot.quote(&source()), from_east);
+    east.hears(false);
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    assert_eq!(west.hot.quote(&source()), from_east, "it may be back at once");
+    tokio::time::sleep(Duration::from_secs(6)).await;
+    assert_ne!(west.hot.quote(&source()), from_east);
+    hears(&west, quote(400));
+    assert_eq!(west.hot.quote(&source()), Some((quote(400), Via::Feed)));
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_region_that_stands_in_is_the_one_that_is_served() {
+    let [eu, east, west] = three(None).await;
+    let quote = |bid| {
+        let level = |price| Level { price, qty: 5 };
+        Quote { bid: level(bid), ask: level(bid + 1), price_scale: 1, qty_scale: 8, at_us: 7 }
+    };
+    for (site, bid) in [(&eu, 100), (&east, 200), (&west, 300)] {
+        let symbol = SymbolReport { quote: Some(quote(bid)), ..SymbolReport::default() };
+        site.feed.send_replace(Arc::new(FeedReport {
+            venue: Some(VenueId::Kraken),
+            phase: Phase::Live,
+            symbols: BTreeMap::from([(source().symbol, symbol)]),
+            ..FeedReport::default()
+        }));
+    }
+    tokio::time::sleep(Duration::from_secs(2)).await;
+    assert_eq!(west.hot.quote(&source()), Some((quote(300), Via::Feed)));
+    let served_by = |rev, region: &str| {
+        let (upstream, token) = (Some(region.into()), Default::default());
+        let (scope, want) =
+            (ScopeId::new(Tier::Hot, REGIONS[2]), Want::Replica { upstream, token });
+        west.session.direct(vec![Directive { scope, rev, want, ..directive(None) }]);
+    };
+    for (rev, region, bid) in [(2, REGIONS[0], 100), (3, REGIONS[1], 200), (4, REGIONS[2], 300)] {
+        served_by(rev, region);
+        tokio::time::sleep(Duration::from_secs(2)).await;
+        let (served, _) = west.hot.quote(&source()).unwrap();
+        assert_eq!(served, quote(bid), "{region}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_feed_to_go_by_is_fresh_then_sound_and_then_the_first_of_the_cascade() {
+    let clock = Arc::new(TokioClock::new(WallTime(1_700_000_000_000)));
+    let sources = VenueId::ALL.map(|venue| Source { venue, ..source() });
+    let senders = VenueId::ALL.map(|_| watch::Sender::new(Arc::new(FeedReport::default())));
+    let feed = |(venue, sender): (VenueId, &watch::Sender<_>)| {
+        (venue, Feed { report: sender.subscribe(), updates: mpsc::channel(1).0 })
+    };
+    let feeds = VenueId::ALL.into_iter().zip(&senders).map(feed).collect();
+    let hot = Hot::empty(parts(&clock, REGIONS[0], None, feeds));
+    let report = |secs_ago: u64, doubted: u64, valid: bool| {
+        let level = Level { price: 10, qty: 5 };
+        let at_us = 1_700_000_000_000_000 - secs_ago * 1_000_000;
+        let quote = Quote { bid: level, ask: level, price_scale: 1, qty_scale: 8, at_us };
+        let (last_quote, doubted) = (Some(quote), Duration::from_secs(doubted));
+        let quote = last_quote.filter(|_| valid);
+        let symbol = SymbolReport { quote, last_quote, doubted, ..SymbolReport::default() };
+        let symbols = BTreeMap::from([(source().symbol, symbol)]);
+        Arc::new(FeedReport { symbols, ..FeedReport::default() })
+    };
+    let best = || -> Vec<(&str, bool)> {
+        let all = hot.best_first(sources.to_vec()).into_iter();
+        all.map(|(of, offer)| (of.venue.as_str(), offer.unwrap().stale.is_some())).collect()
+    };
+    let [kraken, binance, coinbase, okx] = senders;
+    for feed in [&kraken, &binance, &coinbase, &okx] {
+        feed.send_replace(report(1, 0, true));
+    }
+    let all = [("kraken", false), ("okx", false), ("binance", false), ("coinbase", false)];
+    assert_eq!(best(), all);
+    kraken.send_replace(report(1, 40, true)); // In doubt for 40 s of the last five minutes.
+    okx.send_replace(report(61, 0, true)); // Unchanged for a minute.
+    coinbase.send_replace(report(1, 0, false)); // In doubt now.
+    let all = [("binance", false), ("kraken", false), ("okx", false), ("coinbase", true)];
+    assert_eq!(best(), all, "a resting book ranks lower and is not stale");
+
+    // As sound as each other, and not as fast.
+    let comes_after = |feed: &watch::Sender<_>, off_ms: i64, ms: i64| {
+        let delay_us = Some((off_ms + ms) * 1_000);
+        feed.send_replace(Arc::new(FeedReport { delay_us, ..(*report(1, 0, true)).clone() }));
+    };
+    let first_of = |off_ms, [k, b, c, o]: [i64; 4]| {
+        comes_after(&kraken, off_ms, k);
+        comes_after(&binance, off_ms, b);
+        comes_after(&coinbase, off_ms, c);
+        comes_after(&okx, off_ms, o);
+        best()[0]
+    };
+    assert_eq!(first_of(0, [120, 180, 190, 80]), ("okx", false));
+    assert_eq!(first_of(0, [90, 180, 190, 140]), ("okx", false), "it leads by so little");
+    assert_eq!(first_of(0, [90, 180, 190, 160]), ("kraken", false));
+    // A venue that is slow says nothing of this clock, and all of them together do.
+    assert_eq!(first_of(0, [9_000, 190, 40, 40]), ("okx", false));
+    assert_eq!(hot.clock_error_us(), 0);
+    assert_eq!(first_of(8_000, [40, 40, 40, 40]), ("okx", false));
+    assert_eq!(hot.clock_error_us(), 8_040_000);
+    assert_eq!(first_of(-12_000, [40, 40, 40, 40]), ("okx", true), "nobody can tell any more");
+}
+
+#[tokio::test(start_paused = true)]
+async fn trades_that_may_not_leave_their_region_are_not_spoken_of() {
+    let [eu, east, west] = three(Some("eu-west-1")).await;
+    east.hears(false);
+    for id in 1..=20 {
+        eu.hear(id);
+    }
+    tokio::time::sleep(Duration::from_secs(5)).await;
+    for site in [&east, &west] {
+        assert!(site.view().last.is_none(), "{}", site.hot.parts.region);
+        assert!(site.brought.lock().unwrap().is_empty());
+    }
+    assert!(eu.hot.leaves(&source(), "eu-west-1").is_ok());
+    assert!(eu.hot.leaves(&source(), "us-east-1").is_err());
+}
+
+/// An event log of so many trades, of which few are at hand when it is opened again.
+async fn log_of(count: u64) -> EventLog {
+    let usual = EventLogSettings::new("queue", Owner([7; 16]));
+    let settings = EventLogSettings { segment_bytes: 4096, ..usual };
+    let clock = Arc::new(TokioClock::new(WallTime(1_700_000_000_000)));
+    let driver: MakeDriver = Arc::new(|| Driver::Thread);
+    let queue = EventLog::open(clock, Arc::new(SimDisk::new()), settings, driver).unwrap();
+    for id in 1..=count {
+        queue.append(&[FeedEvent::Trade(trade(id), Via::Feed)]).await.unwrap();
+    }
+    queue
+}
+
+#[tokio::test]
+async fn what_is_at_hand_no_longer_comes_from_the_event_log() {
+    let clock = Arc::new(TokioClock::new(WallTime(1_700_000_000_000)));
+    let (all, some) = (log_of(600).await, log_of(100).await);
+    let east = site_with(&clock, "us-east-1", None, Some(&all));
+    assert!(east.view().count < 200, "{} at hand", east.view().count);
+    let ids = async |after, limit| {
+        let view = east.hot.read_past(&source(), after, limit).await.unwrap();
+        view.trades.iter().map(|heard| heard.trade.id).collect::<Vec<_>>()
+    };
+    assert_eq!(ids(0, 5).await, [1, 2, 3, 4, 5]);
+    assert!(ids(0, 0).await.is_empty());
+    assert_eq!(ids(99, 600).await, (100..=600).collect::<Vec<_>>());
+    assert_eq!(ids(598, 5).await, [599, 600]);
+
+    // A region that was away for long has everything soon.
+    let west = site_with(&clock, "us-west-2", None, Some(&some));
+    for site in [&east, &west] {
+        site.hears(true);
+    }
+    join(&east, &west);
+    let whole = async {
+        while west.view().last != Some(600) || !west.view().missing.is_empty() {
+            tokio::time::sleep(Duration::from_millis(5)).await;
+        }
+    };
+    tokio::time::timeout(Duration::from_secs(60), whole).await.unwrap();
+    let mut brought = west.brought.lock().unwrap().clone();
+    brought.sort_unstable();
+    assert_eq!(brought, (101..=600).collect::<Vec<_>>());
+}
+
+#[test]
+fn a_message_reads_back_and_a_broken_one_is_refused() {
+    use super::message::Message;
+    use crate::storage::codec::{decode, encode};
+    let ids = vec![IdRange { first: 0, last: 70_000_000 }];
+    let state = State {
+        after_ms: 110,
+        first: true,
+        sources: vec![SourceState { source: source(), ids: ids.clone() }],
+    };
+    for message in [
+        Message::State(state),
+        Message::Have(vec![0, 7, 5]),
+        Message::Trades(vec![trade(7), trade(8)]),
+        Message::Complete { source: source(), at_us: 9 },
+        Message::Quotes(vec![]),
+    ] {
+        let bytes = encode(&message);
+        assert_eq!(decode(&bytes).as_ref(), Ok(&message));
+        assert!(decode::<Message>(&bytes[..bytes.len() - 1]).is_err());
+        assert!(decode::<Message>(&[&bytes[..], &[0]].concat()).is_err());
+    }
+}

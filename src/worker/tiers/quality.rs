@@ -1,0 +1,122 @@
+//! Decides how far each source's data is proven. Every route, stream, check and metric displays this result.
+//!
+//! Only two things prove a span: the next trade id, and the venue's own answer. Frames, records and epochs prove
+//! nothing. The coverage ledger collects that [`Evidence`]. A holder's [`Prover`] applies it to the ids of its scope
+//! and writes the result into each record. A reader's [`Timeline`] turns it into the doubt about any span of time.
+
+mod prover;
+#[cfg(test)]
+mod tests;
+mod timeline;
+
+pub use prover::Prover;
+pub use timeline::{Hole, Timeline, overdue_after};
+
+use crate::ingest::feed::Latest;
+use crate::ingest::ids::IdSet;
+use crate::ingest::model::IdRange;
+use crate::ingest::sequence::TradeMark;
+use crate::storage::fenced_log::proofs::Proof;
+use cryptorun_core::types::time::{Millis, WallTime};
+use std::collections::BTreeMap;
+
+/// A time that is further ahead of the cluster's proves nothing: a proof never goes back, so one wrong date would
+/// hide every later outage.
+const AHEAD_MAX: Millis = Millis::secs(10);
+
+/// What this region knows about one source's ids, whichever tier holds them.
+#[derive(Clone, Debug, Default)]
+pub struct Evidence {
+    pub not_issued: IdSet,
+    pub lost: IdSet,
+    pub latest: Option<Latest>,
+    /// The times of some trades by id, beginning with the first that any region received live.
+    pub times_us: BTreeMap<u64, u64>,
+}
+
+impl Evidence {
+    /// Extends a proof as far as the `held` ids continue it. `newest` is the last of them, if its time is known.
+    ///
+    /// The time of a proof without an id may be only the start of recording or a watermark, which says nothing about
+    /// the trades before it. The first id with a known time replaces it, even by an earlier time. If all held trades
+    /// precede the first that this region knows as live, the time ends at the newest of them.
+    pub fn extend(
+        &self,
+        proof: Proof,
+        held: &IdSet,
+        newest: Option<TradeMark>,
+        now: WallTime,
+    ) -> Proof {
+        let last_id = self.reach(proof.last_id, held);
+        let answer = self.latest.filter(|latest| match latest.last_id {
+            Some(_) => latest.last_id <= last_id,
+            None => last_id.is_none() && self.times_us.is_empty(),
+        });
+        let known =
+            last_id.and_then(|id| self.times_us.range(..=id).next_back()).map(|(_, at_us)| *at_us);
+        let linked = newest.filter(|it| Some(it.id) <= last_id).map(|it| it.at_us);
+        let times = [answer.map(|it| it.to_us), known, linked].into_iter().flatten();
+        let shown = times.filter(|at_us| is_plausible(*at_us, now)).max();
+        let proven_to = match (proof.last_id, shown.map(|at_us| WallTime(at_us / 1000))) {
+            (None, None) => {
+                let held_to = newest.map_or(proof.proven_to, |it| WallTime(it.at_us / 1000));
+                return Proof { proven_to: proof.proven_to.min(held_to), ..proof };
+            }
+            (None, Some(shown)) if last_id.is_some() => shown,
+            (_, shown) => proof.proven_to.max(shown.unwrap_or_default()),
+        };
+        Proof {
+            last_id,
+            proven_to,
+            is_halted: answer.map_or(proof.is_halted, |it| it.is_halted && it.last_id == last_id),
+            ..proof
+        }
+    }
+
+    /// Returns the live ids among `held`. Imported history is not expected to be contiguous.
+    pub fn live(&self, held: &IdSet) -> IdSet {
+        let first = self.times_us.first_key_value().map_or(0, |(id, _)| *id);
+        held.within(&IdSet::span(first, i64::MAX.cast_unsigned()))
+    }
+
+    /// Returns the last id of the unbroken run after `from`, or else of the one that the live ids begin with.
+    fn reach(&self, from: Option<u64>, held: &IdSet) -> Option<u64> {
+        let mut settled = self.live(held);
+        let first_live = self.times_us.first_key_value().map_or(0, |(id, _)| *id);
+        let Some(next) = from.map(|id| id.saturating_add(1).max(first_live)).or(settled.first())
+        else {
+            return from;
+        };
+        settled.insert_all(&self.not_issued);
+        settled.insert_all(&self.lost);
+        settled.run_of(next).map(|run| run.last).or(from)
+    }
+}
+
+/// Returns whether a venue's time can be true.
+pub fn is_plausible(at_us: u64, now: WallTime) -> bool {
+    at_us / 1000 <= now.0.saturating_add(AHEAD_MAX.0)
+}
+
+/// Returns whether a candle has every trade of its interval, which ends at `end_us`. Its trades are those within `ids`.
+///
+/// The trade before it must be held, and the trade after it too, unless it is the newest and the proof has passed its
+/// end. So the spans between a complete candle and its stored neighbours had no trade.
+pub fn is_complete(
+    ids: IdRange,
+    end_us: u64,
+    held: &IdSet,
+    not_issued: &IdSet,
+    proven_to: WallTime,
+) -> bool {
+    let before = ids.first.saturating_sub(1);
+    let first = not_issued.run_of(before).map_or(before, |run| run.first.saturating_sub(1));
+    let after = ids.last.saturating_add(1);
+    let last = match held.last() == Some(ids.last) && proven_to.0.saturating_mul(1000) >= end_us {
+        true => ids.last,
+        false => not_issued.run_of(after).map_or(after, |run| run.last.saturating_add(1)),
+    };
+    held.missing_in(IdRange { first, last })
+        .into_iter()
+        .all(|missing| not_issued.contains_all(missing))
+}

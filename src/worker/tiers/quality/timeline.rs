@@ -1,0 +1,221 @@
+//! The spans of one source that are not proven, as a reader of one copy meets them.
+
+use super::Evidence;
+use crate::ingest::ids::IdSet;
+use crate::ingest::model::IdRange;
+use crate::storage::fenced_log::proofs::Proof;
+use cryptorun_core::types::quality::Doubt;
+use cryptorun_core::types::time::{Millis, WallTime};
+use std::ops::Range;
+
+const MINUTE_US: u64 = 60_000_000;
+/// The age of a proof that a healthy venue with few pairs never reaches.
+const OVERDUE_AFTER: Millis = Millis::secs(30);
+/// Silent pairs share their venue's budget of about four requests a second.
+const OVERDUE_PER_PAIR_MS: u64 = 400;
+/// Files without trade ids count as one history if they, and the first live trade, are at most this far apart.
+const IMPORT_SEAM_US: u64 = 15 * MINUTE_US;
+
+/// Ids that a copy lacks between two that it has.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Hole {
+    pub ids: IdRange,
+    /// The times that may lack trades because of it.
+    pub times: Range<u64>,
+}
+
+#[derive(Clone, Debug)]
+pub struct Timeline {
+    /// `None` if the copy's writer does not follow the source.
+    pub proof: Option<Proof>,
+    /// From this time on, live trades were recorded.
+    live_from_us: u64,
+    /// Within the live record. The first one begins where the proof ends.
+    doubts: Vec<(Range<u64>, Doubt)>,
+    /// Before the live record: the times of imported files without trade ids.
+    imported: Vec<Range<u64>>,
+    /// The minutes, since 1970, whose candles do not reflect an import or a revert yet.
+    stale: IdSet,
+    /// The retention has removed data before this time.
+    expired_before_us: u64,
+}
+
+/// Returns the age at which the proof of one of a venue's `pairs` is overdue in the event log.
+pub fn overdue_after(pairs: usize) -> Millis {
+    Millis(OVERDUE_AFTER.0 + OVERDUE_PER_PAIR_MS * pairs as u64)
+}
+
+impl Timeline {
+    /// Returns the timeline of a source that was never recorded live.
+    pub fn without_live_record() -> Self {
+        Self { doubts: Vec::new(), ..Self::new(None, u64::MAX, 0, false) }
+    }
+
+    /// Returns a timeline whose only doubt is the time after the proof. Ids alone decide about the time before
+    /// `linked_to_us`, so that a hole in the past does not cast doubt on everything since.
+    pub fn new(
+        proof: Option<Proof>,
+        live_from_us: u64,
+        linked_to_us: u64,
+        is_overdue: bool,
+    ) -> Self {
+        let (proven_to, doubt) = match proof {
+            Some(proof) => {
+                (proof.proven_to, if is_overdue { Doubt::Overdue } else { Doubt::Unconfirmed })
+            }
+            None => (WallTime(0), Doubt::NotRecorded),
+        };
+        let doubts = vec![(linked_to_us.max(proven_to.0.saturating_mul(1000))..u64::MAX, doubt)];
+        Self {
+            proof,
+            live_from_us,
+            doubts,
+            imported: Vec::new(),
+            stale: IdSet::new(),
+            expired_before_us: 0,
+        }
+    }
+
+    /// Adds the limit of the retention. Unless another tier `continues` the data beyond it, nothing spans that limit.
+    #[must_use]
+    pub fn with_expired(mut self, before: WallTime, continues: bool) -> Self {
+        self.expired_before_us = before.0.saturating_mul(1000);
+        if !continues && before.0 > 0 {
+            self.doubts.push((self.expired_before_us - 1..self.expired_before_us, Doubt::Expired));
+        }
+        self
+    }
+
+    /// Adds the minutes whose candles are still to be rebuilt from imported trades. Their trades are stored, so a
+    /// candle beside them may be complete although its neighbour is missing. Call it before [`Self::with_holes`].
+    #[must_use]
+    pub fn with_stale(self, minutes: Option<&IdSet>) -> Self {
+        Self { stale: minutes.cloned().unwrap_or_default(), ..self }
+    }
+
+    /// Adds the holes that the evidence does not explain. An import may have `replaced` lost trades.
+    #[must_use]
+    pub fn with_holes(
+        mut self,
+        holes: &[Hole],
+        evidence: &Evidence,
+        replaced: Option<&IdSet>,
+    ) -> Self {
+        for Hole { ids, times } in holes {
+            let missing = IdSet::span(ids.first, ids.last).without(&evidence.not_issued);
+            let lost = missing.within(&evidence.lost);
+            if !replaced.map_or(lost.is_empty(), |replaced| lost.without(replaced).is_empty()) {
+                self.doubts.push((times.clone(), Doubt::Lost));
+            }
+            if missing != lost || !lost.is_empty() && self.is_stale(times) {
+                self.doubts.push((times.clone(), Doubt::Repairing));
+            }
+        }
+        self
+    }
+
+    /// Adds minutes whose candles are not served.
+    #[must_use]
+    pub fn with_withheld(mut self, opens_us: impl IntoIterator<Item = u64>) -> Self {
+        self.doubts
+            .extend(opens_us.into_iter().map(|at_us| (at_us..at_us + MINUTE_US, Doubt::Withheld)));
+        self
+    }
+
+    /// Adds the times of imported files without trade ids, in ascending order.
+    #[must_use]
+    pub fn with_imported(mut self, files: impl IntoIterator<Item = Range<u64>>) -> Self {
+        let live = self.live_from_us.saturating_sub(MINUTE_US)..u64::MAX;
+        for times in files.into_iter().chain([live]) {
+            match self.imported.last_mut() {
+                Some(last) if times.start <= last.end.saturating_add(IMPORT_SEAM_US) => {
+                    last.end = last.end.max(times.end)
+                }
+                _ if times.end == u64::MAX => {}
+                _ => self.imported.push(times),
+            }
+        }
+        self
+    }
+
+    pub fn live_from_us(&self) -> u64 {
+        self.live_from_us
+    }
+
+    /// Returns the time up to which the live record is proven, if there is one.
+    pub fn proven_to(&self) -> Option<WallTime> {
+        self.proof
+            .map(|it| it.proven_to)
+            .or(self.doubts.first().map(|(edge, _)| WallTime(edge.start / 1000)))
+    }
+
+    /// Returns the worst doubt about a span of the live record. An empty span stands for the border at its start.
+    pub fn live_doubt(&self, times: &Range<u64>) -> Option<Doubt> {
+        self.overlapping(times).map(|(_, doubt)| *doubt).max()
+    }
+
+    /// Returns the worst doubt about a span. Before the live record, only complete candles prove anything:
+    /// `is_linked` says that one covers the span or lies beside it.
+    pub fn doubt(&self, times: Range<u64>, is_linked: bool) -> Option<Doubt> {
+        let is_imported =
+            self.imported.iter().any(|it| it.start <= times.start && times.end <= it.end);
+        let history = match () {
+            () if is_imported => Doubt::Imported,
+            () if times.start < self.expired_before_us => Doubt::Expired,
+            () => Doubt::NotRecorded,
+        };
+        let history = match self.is_stale(&(times.start..times.end.min(self.live_from_us))) {
+            true => Some(Doubt::Repairing),
+            false => Some(history).filter(|_| !is_linked),
+        };
+        self.live_doubt(&times).max(history.filter(|_| times.start < self.live_from_us))
+    }
+
+    /// Returns the doubt about a candle. `is_linked` is its stored flag, unless this timeline explains that flag.
+    pub fn candle_doubt(
+        &self,
+        times: Range<u64>,
+        is_closed: bool,
+        is_linked: bool,
+    ) -> Option<Doubt> {
+        let own = match (is_closed, is_linked) {
+            (true, false) if times.start >= self.live_from_us => Some(Doubt::Repairing),
+            (true, _) => None,
+            (false, _) => Some(Doubt::Unconfirmed),
+        };
+        self.doubt(times, is_linked).max(own)
+    }
+
+    /// Returns whether this timeline says why a minute is not complete.
+    pub fn explains(&self, open_us: u64) -> bool {
+        open_us >= self.live_from_us && self.live_doubt(&(open_us..open_us + MINUTE_US)).is_some()
+    }
+
+    /// Returns the latest minute's start, up to `at_us`, that is not within or at the end of an unknown span.
+    pub fn known_to(&self, mut at_us: u64) -> u64 {
+        let is_passing = |doubt: Doubt| doubt.voids_values() && doubt != Doubt::Lost;
+        loop {
+            let moment = at_us.saturating_sub(1)..at_us;
+            match self.overlapping(&moment).filter(|it| is_passing(it.1)).map(|it| it.0.start).min()
+            {
+                Some(start) if start >= self.live_from_us => at_us = start - start % MINUTE_US,
+                _ => return at_us,
+            }
+        }
+    }
+
+    /// Returns the open times of the withheld minutes within a span.
+    pub fn withheld(&self, times: &Range<u64>) -> impl Iterator<Item = u64> {
+        self.overlapping(times).filter(|it| it.1 == Doubt::Withheld).map(|it| it.0.start)
+    }
+
+    fn is_stale(&self, times: &Range<u64>) -> bool {
+        let first = times.start / MINUTE_US;
+        let minutes = IdRange { first, last: first.max(times.end.saturating_sub(1) / MINUTE_US) };
+        self.stale.contains_any(minutes)
+    }
+
+    fn overlapping(&self, times: &Range<u64>) -> impl Iterator<Item = &(Range<u64>, Doubt)> {
+        self.doubts.iter().filter(|(span, _)| span.start < times.end && span.end > times.start)
+    }
+}

@@ -1,0 +1,156 @@
+//! A scope on this host's disk: its sink, and what its tier keeps behind it.
+
+use crate::storage::event_log::MakeDriver;
+use crate::storage::fenced_log::fence::{self, OpenError, Sink, SinkLocation};
+use crate::storage::fenced_log::sqlite;
+use crate::storage::fenced_log::store::StoreError;
+use crate::storage::removed_scopes;
+use crate::tiers::cold::bucket::BucketSettings;
+use crate::tiers::cold::folder::Folder;
+use crate::tiers::cold::versions::{self, Versions};
+use crate::tiers::hot;
+use crate::tiers::hot::scope::Chain;
+use crate::tiers::warm::batch;
+use crate::tiers::warm::candles::Candles;
+use cryptorun_core::model::scope::{ScopeId, Tier};
+use cryptorun_core::types::region::RegionName;
+use cryptorun_platform::Platform;
+use cryptorun_platform::segments::{Driver, Owner};
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+/// What a sink's records become.
+#[derive(Clone)]
+pub enum TierStore {
+    Candles(Candles),
+    Tables(Versions, Arc<Folder>),
+    /// Nothing: whose feed is served.
+    Feed,
+}
+
+/// How a worker stores its scopes.
+#[derive(Clone)]
+pub struct StoreOptions {
+    pub owner: Owner,
+    pub driver: MakeDriver,
+    /// `None` uses [`fence::SEGMENT_BYTES`].
+    pub segment_bytes: Option<u64>,
+    /// The folder that the platform's disk is rooted at. `None` keeps SQLite in memory.
+    pub data: Option<PathBuf>,
+    /// Holds the tables instead of the disk. Requires `data`, where uploads are staged.
+    pub bucket: Option<BucketSettings>,
+    /// The Unix group that may read the tables on the disk.
+    pub read_group: Option<String>,
+}
+
+/// Opens or creates a scope's folder in the data folder `data`, with a writer thread and default segments.
+///
+/// # Errors
+/// The folder cannot be opened, or is damaged.
+pub fn open(
+    platform: &Platform,
+    data: &Path,
+    bucket: Option<&BucketSettings>,
+    scope: &ScopeId,
+    region: &RegionName,
+    owner: Owner,
+) -> Result<(Sink, TierStore), OpenError> {
+    let options = StoreOptions {
+        owner,
+        driver: Arc::new(|| Driver::Thread),
+        segment_bytes: None,
+        data: Some(data.to_owned()),
+        bucket: bucket.cloned(),
+        read_group: None,
+    };
+    open_with(platform, &options, scope, region)
+}
+
+/// Opens or creates a scope's folder on the platform's disk.
+///
+/// # Errors
+/// The folder cannot be opened, or is damaged.
+pub fn open_with(
+    platform: &Platform,
+    options: &StoreOptions,
+    scope: &ScopeId,
+    region: &RegionName,
+) -> Result<(Sink, TierStore), OpenError> {
+    let dir = removed_scopes::folder(scope);
+    let folder = options.data.as_ref().map(|data| data.join(&dir));
+    let unusable_at = |path: PathBuf, source: io::Error| OpenError::Store {
+        scope: scope.clone(),
+        source: StoreError::Unusable { path, source: Box::new(source) },
+    };
+    let unusable = |source| unusable_at(platform.disk.show(&dir), source);
+    let damaged = |source| OpenError::Store { scope: scope.clone(), source };
+    let database = |name| {
+        let file = folder.as_ref().map(|folder| sqlite::prepare(folder, name));
+        file.transpose().map_err(unusable)
+    };
+    platform.disk.create_dir_all(&dir).map_err(unusable)?;
+    let (store, check, kept) = match scope.tier {
+        Tier::Cold => {
+            let file = database("versions.sqlite")?;
+            let versions = Versions::open(&platform.spawn, file.as_deref()).map_err(damaged)?;
+            let tables = match (&options.bucket, &folder) {
+                (None, _) => match &options.read_group {
+                    Some(group) => Folder::shared(platform.disk.clone(), dir.clone(), group),
+                    None => Folder::on_disk(platform.disk.clone(), dir.clone()),
+                },
+                (Some(bucket), Some(folder)) => {
+                    let opened = bucket.open(&dir, options.owner);
+                    let opened = opened
+                        .map_err(|source| unusable_at(bucket.address(&dir).into(), source))?;
+                    // Relative to the platform's disk, the stage's path would be another one.
+                    let folder = std::path::absolute(folder).map_err(unusable)?;
+                    Folder::over(&folder, opened).map(|it| it.staging_on(platform.disk.clone()))
+                }
+                (Some(_), None) => {
+                    Err(io::Error::other("a bucket requires a data folder to stage uploads in"))
+                }
+            };
+            let kept = TierStore::Tables(versions.clone(), Arc::new(tables.map_err(unusable)?));
+            (versions.store(), versions::check as fence::RecordValidator, kept)
+        }
+        Tier::App => {
+            return Err(unusable(io::Error::other("a worker cannot serve an application scope")));
+        }
+        Tier::Hot => {
+            let file = database("chain.sqlite")?;
+            let chain = Chain::open(&platform.spawn, file.as_deref()).map_err(damaged)?;
+            (chain.store(), hot::scope::check as fence::RecordValidator, TierStore::Feed)
+        }
+        Tier::Warm => {
+            let file = database("candles.sqlite")?;
+            let candles = Candles::open(&platform.spawn, file.as_deref()).map_err(damaged)?;
+            (candles.store(), batch::check as fence::RecordValidator, TierStore::Candles(candles))
+        }
+    };
+    let segment_bytes = options.segment_bytes.unwrap_or(fence::SEGMENT_BYTES);
+    let place = SinkLocation { dir: &dir, store, check, owner: options.owner, segment_bytes };
+    Ok((Sink::open(platform, place, scope, region, (options.driver)())?, kept))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::tiers::warm::store::CandleStore;
+    use std::os::unix::fs::PermissionsExt;
+
+    #[test]
+    fn candles_and_what_sqlite_keeps_beside_them_are_closed_to_others() {
+        let folder = tempfile::tempdir().unwrap();
+        // By a program that left it open, and then by this one.
+        drop(CandleStore::open(&folder.path().join("candles.sqlite")).unwrap());
+        let file = sqlite::prepare(folder.path(), "candles.sqlite").unwrap();
+        let _open = CandleStore::open(&file).unwrap();
+        let files: Vec<_> = folder.path().read_dir().unwrap().map(Result::unwrap).collect();
+        assert_eq!(files.len(), 3, "{files:?}");
+        for file in files {
+            let mode = file.metadata().unwrap().permissions().mode();
+            assert_eq!(mode & 0o077, 0, "{:?}", file.file_name());
+        }
+    }
+}

@@ -1,0 +1,66 @@
+//! How a worker connects to venues: over the network, or in the simulator.
+
+use crate::ingest::connections::Connections;
+use crate::ingest::feed::FeedEvent;
+use crate::ingest::history::History;
+use crate::ingest::sequence::ResumePoints;
+use crate::ingest::session::{Feed, READ_EVERY};
+use crate::ingest::settings::VenueSettings;
+use crate::scope::job::Job;
+use cryptorun_platform::Platform;
+use cryptorun_platform::dial::{Dial, TcpDial};
+use cryptorun_platform::tls::error_chain;
+use cryptorun_platform::web::{Web, WebClient};
+use std::sync::Arc;
+use tokio::sync::mpsc;
+
+pub trait Venues: Send + Sync + 'static {
+    /// Prepares the connections to one venue. Trades after `resume` are sent to `events` once it runs.
+    ///
+    /// # Errors
+    /// Why the settings are unusable.
+    fn open(
+        &self,
+        settings: &VenueSettings,
+        resume: &ResumePoints,
+        events: mpsc::Sender<FeedEvent>,
+    ) -> Result<OpenedVenue, String>;
+}
+
+pub struct OpenedVenue {
+    pub feed: Feed,
+    pub history: Arc<dyn History>,
+    pub run: Job,
+}
+
+/// The real venues, by WebSocket and REST.
+pub struct NetworkVenues {
+    platform: Platform,
+    dial: Arc<dyn Dial>,
+    web: Arc<dyn Web>,
+}
+
+impl NetworkVenues {
+    /// # Errors
+    /// The system's CAs or the proxy settings are unusable.
+    pub fn new(platform: Platform) -> Result<Self, String> {
+        let dial = Arc::new(TcpDial::new().map_err(|error| error.to_string())?.every(READ_EVERY));
+        let web = Arc::new(WebClient::new().map_err(|error| error.to_string())?);
+        Ok(Self { platform, dial, web })
+    }
+}
+
+impl Venues for NetworkVenues {
+    fn open(
+        &self,
+        settings: &VenueSettings,
+        resume: &ResumePoints,
+        events: mpsc::Sender<FeedEvent>,
+    ) -> Result<OpenedVenue, String> {
+        let (platform, dial, web) = (self.platform.clone(), self.dial.clone(), self.web.clone());
+        let opened = Connections::open(platform, dial, web, settings, resume, events);
+        let (connections, feed) = opened.map_err(|error| error_chain(&error))?;
+        let history = Arc::new(connections.history(settings));
+        Ok(OpenedVenue { feed, history, run: Box::new(|stop| connections.run(stop)) })
+    }
+}

@@ -1,0 +1,88 @@
+//! The warm tier: candles, one writer an epoch, copies in other regions.
+//!
+//! `candle.rs` makes them of trades and `feeder.rs` brings the trades, for whoever holds the lease;
+//! `isolated_writer.rs` goes on without a cluster. `batch.rs` has a record's rows, `store.rs` all candles,
+//! `candles.rs` answers who asks for them, mostly from `cache.rs`; `reconcile.rs` takes back in what was cut
+//! off; `validator.rs` checks and repairs the copy.
+//!
+//! Longer candles and factors are derived from the minutes in `read/`.
+
+pub mod batch;
+pub mod cache;
+pub mod candle;
+pub mod candles;
+pub mod damage;
+pub mod extent;
+pub mod feeder;
+pub mod followed_symbols;
+pub mod isolated_writer;
+pub mod reconcile;
+pub mod store;
+pub mod validator;
+
+use crate::storage::event_log::EventLogError;
+use crate::tiers::context::{AssembledScope, ScopeContext, scope_job};
+use crate::tiers::coverage::{CoveredScope, REFILLS_MAX};
+use crate::tiers::handle::Rows;
+use candles::Candles;
+use cryptorun_client::session::state::ClockState;
+use cryptorun_core::model::checks::CHECKS_SINCE;
+use cryptorun_core::model::slo::Objective;
+use feeder::Feeder;
+use followed_symbols::FollowedSymbols;
+use std::sync::Arc;
+use tokio::sync::mpsc;
+use validator::CandleValidator;
+
+/// Assembles a warm scope.
+pub(crate) fn assemble(
+    context: &ScopeContext<'_>,
+    candles: &Candles,
+) -> Result<AssembledScope, EventLogError> {
+    let ScopeContext { settings, id, sources, .. } = context;
+    let (session, scope, region) =
+        (Arc::clone(context.session), (*id).clone(), settings.region.clone());
+    // Older programs cannot read a row with a clock flag.
+    let clock = Box::new(move || match session.has_cluster_version(CHECKS_SINCE) {
+        true => session.clock_state(&scope, &region),
+        false => ClockState::Ok,
+    });
+    let (refills, refilled) = mpsc::channel(REFILLS_MAX);
+    let (consumer, history) = (context.log.consumer(&id.to_string())?, Arc::clone(context.history));
+    let feeder = Feeder::new(
+        consumer,
+        (*sources).clone(),
+        context.prover(),
+        candles.clone(),
+        history,
+        refilled,
+        clock,
+    );
+    let followed = FollowedSymbols::new((*sources).clone(), Arc::clone(&settings.symbol_map));
+    let followed = Arc::new(followed.replicated(context.has_replicated_symbols()));
+    let (platform, hot, results) =
+        (context.platform.clone(), Arc::clone(context.hot), Arc::clone(&context.results));
+    let validator = CandleValidator::new(
+        platform,
+        candles.clone(),
+        context.others(),
+        hot,
+        followed,
+        Arc::clone(&results),
+    );
+    let grace = context.grace(settings.seal_every, Objective::WarmLag);
+    Ok(AssembledScope {
+        scope: scope_job(context.parts(settings.seal_every, None), feeder),
+        rows: Rows::Candles(candles.clone()),
+        validator: Some(Arc::new(validator)),
+        coverage: Some(CoveredScope {
+            sources: (*sources).clone(),
+            store: Arc::new(candles.clone()),
+            sink: context.sink.clone(),
+            refills,
+            grace,
+            results,
+        }),
+        jobs: Vec::new(),
+    })
+}

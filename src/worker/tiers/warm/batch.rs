@@ -1,0 +1,255 @@
+//! Batches: records whose rows are candles.
+//!
+//! Rows are whole candles, never differences: applying one twice changes nothing, and the last one in
+//! chain order is the truth.
+//!
+//! What always holds:
+//!  1. `decode(encode(b)) == b`, and no other bytes decode to `b`;
+//!  2. decoding never reads past the end and never trusts a count.
+
+use crate::ingest::model::{IdRange, Source, Symbol, VenueId};
+use crate::storage::fenced_log::record::{
+    FieldReader, Header, Record, RecordError, take_header_and_proofs,
+};
+use crate::tiers::warm::candle::{Candle, CandleState};
+use cryptorun_client::session::state::ClockState;
+
+/// Runs of missing ids one candle may list; a feed with more than this is not a feed.
+const HOLES_MAX: usize = 65_535;
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Batch {
+    pub header: Header,
+    /// As in [`Record`].
+    pub proofs: Vec<u8>,
+    pub rows: Vec<Candle>,
+}
+
+impl From<Batch> for Record {
+    fn from(Batch { header, proofs, rows }: Batch) -> Self {
+        Self { header, proofs, rows: encode_rows(&rows) }
+    }
+}
+
+impl Batch {
+    /// The bytes that are hashed.
+    pub fn encode(&self) -> Vec<u8> {
+        Record { header: self.header, proofs: self.proofs.clone(), rows: encode_rows(&self.rows) }
+            .encode()
+    }
+
+    pub fn decode(bytes: &[u8]) -> Result<Self, RecordError> {
+        let mut take = FieldReader { bytes, at: 0 };
+        let (header, proofs) = take_header_and_proofs(&mut take)?;
+        let mut rows = Vec::new();
+        for _ in 0..header.rows {
+            rows.push(take_row(&mut take)?);
+        }
+        take.end()?;
+        Ok(Self { header, proofs: proofs.to_vec(), rows })
+    }
+}
+
+/// Whether a record's rows are candles.
+pub fn check(record: &[u8]) -> Result<(), RecordError> {
+    Batch::decode(record).map(drop)
+}
+
+/// Rows as they stand behind a header.
+pub fn encode_rows(rows: &[Candle]) -> Vec<u8> {
+    let mut out = Vec::with_capacity(rows.len() * 120);
+    rows.iter().for_each(|row| put_row(&mut out, row));
+    out
+}
+
+/// One row's bytes: also what the store's undo log and digest are made of.
+pub fn encode_row(row: &Candle) -> Vec<u8> {
+    let mut out = Vec::with_capacity(128);
+    put_row(&mut out, row);
+    out
+}
+
+pub fn decode_row(bytes: &[u8]) -> Result<Candle, RecordError> {
+    let mut take = FieldReader { bytes, at: 0 };
+    let row = take_row(&mut take)?;
+    take.end()?;
+    Ok(row)
+}
+
+fn put_row(out: &mut Vec<u8>, row: &Candle) {
+    let symbol = row.source.symbol.as_str().as_bytes();
+    out.push(row.source.venue.code());
+    out.push(u8::try_from(symbol.len()).unwrap_or(0)); // At most `Symbol::LEN_MAX`.
+    out.extend(symbol);
+    out.extend(row.interval_us.to_le_bytes());
+    out.extend(row.open_us.to_le_bytes());
+    out.extend([row.price_scale, row.qty_scale]);
+    for price in [row.open, row.high, row.low, row.close] {
+        out.extend(price.to_le_bytes());
+    }
+    for sum in [row.volume, row.quote_volume] {
+        out.extend(sum.to_le_bytes());
+    }
+    for count in [row.trades, row.first_trade_id, row.last_trade_id] {
+        out.extend(count.to_le_bytes());
+    }
+    let holes = &row.holes[..row.holes.len().min(HOLES_MAX)];
+    out.extend(u16::try_from(holes.len()).unwrap_or(0).to_le_bytes());
+    for hole in holes {
+        out.extend(hole.first.to_le_bytes());
+        out.extend(hole.last.to_le_bytes());
+    }
+    let clock = match row.clock {
+        ClockState::Ok => 0,
+        ClockState::Drift => 2,
+        ClockState::Quarantined => 4,
+    };
+    out.push(u8::from(row.complete) | clock);
+    out.push(state_code(row.state));
+    out.extend(row.revision.to_le_bytes());
+}
+
+pub(crate) fn state_code(state: CandleState) -> u8 {
+    match state {
+        CandleState::Open => 0,
+        CandleState::Closed => 1,
+        CandleState::Revised => 2,
+    }
+}
+
+/// The word readers see.
+pub fn state_word(state: CandleState) -> &'static str {
+    match state {
+        CandleState::Open => "open",
+        CandleState::Closed => "closed",
+        CandleState::Revised => "revised",
+    }
+}
+
+fn take_row(take: &mut FieldReader<'_>) -> Result<Candle, RecordError> {
+    let code = take.u8("venue")?;
+    let venue =
+        VenueId::from_code(code).ok_or(RecordError::Unknown { field: "venue", value: code })?;
+    let len = usize::from(take.u8("symbol")?);
+    let symbol: Symbol = std::str::from_utf8(take.slice(len, "symbol")?)
+        .ok()
+        .and_then(|text| Symbol::exact(text).ok())
+        .ok_or(RecordError::Malformed { field: "symbol" })?;
+    let (interval_us, open_us) = (take.u64("interval")?, take.u64("open time")?);
+    let (price_scale, qty_scale) = (take.u8("scale")?, take.u8("scale")?);
+    let mut price = || Ok(i64::from_le_bytes(take.array("price")?));
+    let (open, high, low, close) = (price()?, price()?, price()?, price()?);
+    let mut sum = || Ok(i128::from_le_bytes(take.array("volume")?));
+    let (volume, quote_volume) = (sum()?, sum()?);
+    let (trades, first_trade_id, last_trade_id) =
+        (take.u64("trades")?, take.u64("ids")?, take.u64("ids")?);
+    let mut holes = Vec::new();
+    for _ in 0..u16::from_le_bytes(take.array("holes")?) {
+        holes.push(IdRange { first: take.u64("holes")?, last: take.u64("holes")? });
+    }
+    let flags = take.u8("completeness")?;
+    let complete = flags & 1 == 1;
+    let clock = match flags >> 1 {
+        0 => ClockState::Ok,
+        1 => ClockState::Drift,
+        2 => ClockState::Quarantined,
+        _ => return Err(RecordError::Unknown { field: "completeness", value: flags }),
+    };
+    let code = take.u8("state")?;
+    let state = [CandleState::Open, CandleState::Closed, CandleState::Revised]
+        .into_iter()
+        .find(|state| state_code(*state) == code)
+        .ok_or(RecordError::Unknown { field: "candle state", value: code })?;
+    let revision = take.u32("revision")?;
+    Ok(Candle {
+        source: Source { venue, symbol },
+        interval_us,
+        open_us,
+        price_scale,
+        qty_scale,
+        open,
+        high,
+        low,
+        close,
+        volume,
+        quote_volume,
+        trades,
+        first_trade_id,
+        last_trade_id,
+        holes,
+        complete,
+        clock,
+        state,
+        revision,
+    })
+}
+
+#[cfg(test)]
+pub(crate) mod tests {
+    use super::*;
+    use crate::storage::fenced_log::record::{Kind, decode_header};
+    use cryptorun_core::types::position::Position;
+    use cryptorun_core::types::time::WallTime;
+    use cryptorun_core::types::token::Token;
+    use proptest::prelude::*;
+
+    pub(crate) fn row(symbol: &str, minute: u64, close: i64) -> Candle {
+        Candle {
+            source: Source { venue: VenueId::Kraken, symbol: symbol.parse().unwrap() },
+            interval_us: 60_000_000,
+            open_us: minute * 60_000_000,
+            price_scale: 1,
+            qty_scale: 8,
+            open: 10,
+            high: close.max(10),
+            low: close.min(10),
+            close,
+            volume: 1_000,
+            quote_volume: 10_000,
+            trades: 2,
+            first_trade_id: minute * 10,
+            last_trade_id: minute * 10 + 2,
+            holes: vec![IdRange { first: minute * 10 + 1, last: minute * 10 + 1 }],
+            complete: false,
+            clock: ClockState::Ok,
+            state: CandleState::Open,
+            revision: 0,
+        }
+    }
+
+    pub(crate) fn batch(token: Token, prev: Position, kind: Kind, rows: Vec<Candle>) -> Batch {
+        let header = Header {
+            token,
+            prev,
+            kind,
+            opened_at: WallTime(1),
+            sealed_at: WallTime(1_000 + prev.seq),
+            watermark: WallTime(900),
+            rows: u32::try_from(rows.len()).unwrap(),
+        };
+        Batch { header, proofs: Vec::new(), rows }
+    }
+
+    #[test]
+    fn a_batch_reads_back_and_any_cut_of_it_is_refused() {
+        let rows = vec![row("BTC/USD", 3, 7), row("ETH/USD", 3, -4)];
+        let made = batch(Token { incarnation: 1, epoch: 9 }, Position::START, Kind::Data, rows);
+        let bytes = made.encode();
+        assert_eq!(Batch::decode(&bytes), Ok(made.clone()));
+        assert_eq!(decode_header(&bytes), Ok(made.header));
+        for len in 0..bytes.len() {
+            assert!(Batch::decode(&bytes[..len]).is_err(), "{len} bytes were taken");
+        }
+        let mut long = bytes;
+        long.push(0);
+        assert_eq!(Batch::decode(&long), Err(RecordError::Long { extra: 1 }));
+    }
+
+    proptest! {
+        #[test]
+        fn no_bytes_panic(bytes in prop::collection::vec(any::<u8>(), 0..300)) {
+            let _ = Batch::decode(&bytes);
+            let _ = decode_row(&bytes);
+        }
+    }
+}

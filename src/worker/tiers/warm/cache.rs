@@ -1,0 +1,287 @@
+//! The newest candles of every source that somebody reads, in memory.
+//!
+//! Candles are asked for all the time, mostly the latest ones. They are changed by the batches that change the
+//! store, and under its lock; whoever fills this holds that lock too. So an answer from here is what the store
+//! says at the position that comes with it, and nothing older than a batch can come in after it.
+
+use crate::ingest::model::Source;
+use crate::storage::fenced_log::sqlite::RowObserver;
+use crate::tiers::warm::candle::Candle;
+use cryptorun_core::types::position::Position;
+use cryptorun_core::types::token::Token;
+use std::collections::{BTreeMap, VecDeque};
+use std::ops::Range;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// Candles of one source: ten hours of minutes, and more than an answer has where nobody asks for more.
+pub const OF_ONE: usize = 600;
+/// Candles of all sources, some 50 MB. Beyond, those go that were not read for longest.
+const OF_ALL: usize = 200_000;
+/// How well it does is told of so long.
+const LATELY: Duration = Duration::from_secs(300);
+const STEP: Duration = Duration::from_secs(30);
+
+/// How many questions were answered from here.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Reads {
+    pub all: u64,
+    pub hits: u64,
+}
+
+impl Reads {
+    fn add(&mut self, more: Self) {
+        self.all += more.all;
+        self.hits += more.hits;
+    }
+}
+
+/// A handle; clones share the candles.
+#[derive(Clone, Default)]
+pub struct Cache(Arc<Mutex<Cached>>);
+
+#[derive(Default)]
+struct Cached {
+    at: Position,
+    /// Of the last record applied. Nothing that was cached under an earlier token is kept.
+    token: Option<Token>,
+    series: BTreeMap<Source, Series>,
+    reads: Reads,
+    lately: VecDeque<(Instant, Reads)>,
+}
+
+struct Series {
+    /// Every candle is here that opens then or later.
+    from_us: u64,
+    candles: BTreeMap<u64, Candle>,
+    /// The number of the question that last asked for it.
+    asked: u64,
+}
+
+impl Series {
+    /// The latest `limit` candles that open in `times`, if they are all here.
+    fn latest(&self, times: &Range<u64>, limit: usize) -> Option<Vec<Candle>> {
+        if times.is_empty() {
+            return Some(Vec::new());
+        }
+        let found = self.candles.range(times.clone()).rev().take(limit);
+        let mut found: Vec<Candle> = found.map(|(_, candle)| candle.clone()).collect();
+        found.reverse();
+        (found.len() == limit || times.start >= self.from_us).then_some(found)
+    }
+
+    fn put(&mut self, candle: &Candle) {
+        if candle.open_us >= self.from_us {
+            self.candles.insert(candle.open_us, candle.clone());
+        }
+        while self.candles.len() > OF_ONE {
+            self.from_us = self.candles.pop_first().map_or(0, |(open_us, _)| open_us + 1);
+        }
+    }
+}
+
+impl Cache {
+    /// The latest `limit` candles of a source that open in `times`, if they are all here, and the record that
+    /// they stand at.
+    pub fn latest(
+        &self,
+        source: &Source,
+        times: &Range<u64>,
+        limit: usize,
+    ) -> Option<(Vec<Candle>, Position)> {
+        let mut cached = self.cached();
+        let (at, number) = (cached.at, cached.reads.all);
+        let series = cached.series.get_mut(source);
+        let found = series.and_then(|series| {
+            series.asked = number;
+            series.latest(times, limit)
+        });
+        cached.count(Reads { all: 1, hits: u64::from(found.is_some()) });
+        Some((found?, at))
+    }
+
+    /// Takes in the newest [`OF_ONE`] candles of a source, or all that it has. Under the store's lock.
+    pub fn fill(&self, source: &Source, newest: &[Candle], at: Position) {
+        let Some(first) = newest.first() else { return };
+        let from_us = if newest.len() < OF_ONE { 0 } else { first.open_us };
+        let candles = newest.iter().map(|candle| (candle.open_us, candle.clone())).collect();
+        let mut cached = self.cached();
+        cached.at = at;
+        let asked = cached.reads.all;
+        cached.series.insert(source.clone(), Series { from_us, candles, asked });
+        cached.make_room(source);
+    }
+
+    /// Returns the token of the last record that was applied since the start.
+    pub fn token(&self) -> Option<Token> {
+        self.cached().token
+    }
+
+    /// Returns the cached candles of up to `count` sources, beginning with the `turn`th.
+    pub fn sample(&self, turn: usize, count: usize) -> Vec<Vec<Candle>> {
+        let cached = self.cached();
+        let all = cached.series.values().cycle().skip(turn % cached.series.len().max(1));
+        all.take(count.min(cached.series.len()))
+            .map(|it| it.candles.values().cloned().collect())
+            .collect()
+    }
+
+    pub fn has(&self, source: &Source) -> bool {
+        self.cached().series.contains_key(source)
+    }
+
+    /// Since the start, and lately.
+    pub fn reads(&self) -> (Reads, Reads) {
+        let cached = self.cached();
+        let mut lately = Reads::default();
+        let recent = cached.lately.iter().filter(|(since, _)| since.elapsed() < LATELY);
+        recent.for_each(|(_, reads)| lately.add(*reads));
+        (cached.reads, lately)
+    }
+
+    fn cached(&self) -> MutexGuard<'_, Cached> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Cached {
+    fn count(&mut self, reads: Reads) {
+        self.reads.add(reads);
+        match self.lately.back_mut().filter(|(since, _)| since.elapsed() < STEP) {
+            Some((_, step)) => step.add(reads),
+            None => {
+                while self.lately.pop_front_if(|(since, _)| since.elapsed() >= LATELY).is_some() {}
+                self.lately.push_back((Instant::now(), reads));
+            }
+        }
+    }
+
+    fn make_room(&mut self, but: &Source) {
+        let count = |series: &BTreeMap<_, Series>| -> usize {
+            series.values().map(|series| series.candles.len()).sum()
+        };
+        while count(&self.series) > OF_ALL {
+            let others = self.series.iter().filter(|(source, _)| *source != but);
+            let Some(oldest) = others.min_by_key(|(_, series)| series.asked) else { return };
+            let oldest = oldest.0.clone();
+            self.series.remove(&oldest);
+        }
+    }
+}
+
+impl RowObserver<Candle> for Cache {
+    fn applied(&self, rows: &[Candle], at: Position, token: Token) {
+        let mut cached = self.cached();
+        if cached.token.replace(token).is_some_and(|before| before != token) {
+            cached.series.clear();
+        }
+        cached.at = at;
+        for candle in rows {
+            if let Some(series) = cached.series.get_mut(&candle.source) {
+                series.put(candle);
+            }
+        }
+    }
+
+    fn replaced(&self) {
+        self.cached().series.clear();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::storage::fenced_log::record::{Kind, position_after};
+    use crate::storage::fenced_log::store::Store as _;
+    use crate::tiers::warm::batch::tests::{batch, row};
+    use crate::tiers::warm::candles::Candles;
+    use cryptorun_platform::spawn::{Spawn, TokioSpawn};
+    use proptest::prelude::*;
+
+    const MINUTE: u64 = 60_000_000;
+
+    fn in_memory() -> Candles {
+        Candles::open(&(Arc::new(TokioSpawn) as Arc<dyn Spawn>), None).unwrap()
+    }
+
+    #[derive(Clone, Debug)]
+    enum Does {
+        Write { symbol: usize, minute: u64, close: i64 },
+        Undo { records: u64 },
+        Read { symbol: usize, from: u64, to: u64, limit: usize },
+    }
+
+    fn does() -> impl Strategy<Value = Does> {
+        let write = (0..3_usize, 0..2 * OF_ONE as u64, 1..9_i64);
+        let read = (0..4_usize, 0..900_u64, 0..1_300_u64, 0..700_usize);
+        prop_oneof![
+            6 => write.prop_map(|(symbol, minute, close)| Does::Write { symbol, minute, close }),
+            1 => (1..4_u64).prop_map(|records| Does::Undo { records }),
+            4 => read.prop_map(|(symbol, from, to, limit)| Does::Read { symbol, from, to, limit }),
+        ]
+    }
+
+    proptest! {
+        #![proptest_config(ProptestConfig::with_cases(48))]
+
+        /// Whatever was written, taken back and read before.
+        #[test]
+        fn an_answer_is_what_the_store_says(all in prop::collection::vec(does(), 1..60)) {
+            tokio::runtime::Runtime::new().unwrap().block_on(async {
+                let candles = in_memory();
+                let symbols = ["BTC/USD", "ETH/USD", "SOL/USD", "XRP/USD"];
+                let put = |end: Position, rows| {
+                    let token = Token { incarnation: 0, epoch: 1 };
+                    let bytes = batch(token, end, Kind::Data, rows).encode();
+                    let end = position_after(end, &bytes);
+                    candles.store().lock().unwrap().apply(&bytes, end.hash).unwrap();
+                    end
+                };
+                // More than is kept in memory.
+                let many = (0..OF_ONE as u64 + 50).map(|minute| row("BTC/USD", minute, 1));
+                let mut end = put(Position::START, many.collect());
+                for done in all {
+                    match done {
+                        Does::Write { symbol, minute, close } => {
+                            end = put(end, vec![row(symbols[symbol], minute, close)]);
+                        }
+                        Does::Undo { records } => {
+                            let store = candles.store();
+                            let mut store = store.lock().unwrap();
+                            store.roll_back(end.seq.saturating_sub(records).max(1)).unwrap();
+                            end = store.position();
+                        }
+                        Does::Read { symbol, from, to, limit } => {
+                            let source = row(symbols[symbol], 0, 0).source;
+                            let times = from * MINUTE..to * MINUTE;
+                            let found = candles.latest(&source, times.clone(), limit).await.unwrap();
+                            let stored = candles.ask(move |store| {
+                                let rows = store.candles_latest(&source, times.start, times.end, limit)?;
+                                Ok((rows, store.position()))
+                            });
+                            assert_eq!((found.rows, found.at), stored.await.unwrap());
+                        }
+                    }
+                }
+            });
+        }
+    }
+
+    #[tokio::test]
+    async fn what_was_read_once_is_answered_from_memory_batch_after_batch() {
+        let candles = in_memory();
+        let source = row("BTC/USD", 0, 0).source;
+        let mut end = Position::START;
+        for minute in 0..10 {
+            let token = Token { incarnation: 0, epoch: 1 };
+            let bytes = batch(token, end, Kind::Data, vec![row("BTC/USD", minute, 5)]).encode();
+            end = position_after(end, &bytes);
+            candles.store().lock().unwrap().apply(&bytes, end.hash).unwrap();
+            let found = candles.latest(&source, 0..u64::MAX, 500).await.unwrap();
+            assert_eq!((found.rows.len() as u64, found.at), (minute + 1, end));
+        }
+        let expected = Reads { all: 10, hits: 9 };
+        assert_eq!(candles.cache().reads(), (expected, expected));
+    }
+}

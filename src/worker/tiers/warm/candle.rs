@@ -1,0 +1,650 @@
+//! Candles: trades of a source summed by time, in scaled integers.
+//!
+//! Trades may come in any order, twice, or late, from the stream, from REST or from a peer. A candle
+//! knows which ids it is made of, so a trade cannot count twice, and one that arrives after its
+//! candle closed revises it under a higher revision. Nothing is overwritten in silence.
+//!
+//! What always holds:
+//!  1. the same set of trades gives the same candles, whatever their order and repetition;
+//!  2. a candle closes once its source's watermark has passed its end by the allowed lateness;
+//!  3. `trades` is the number of ids in `first_trade_id..=last_trade_id` outside `holes`, which is
+//!     what makes a stored candle as good as the trades themselves for knowing what was counted;
+//!  4. `complete` follows [`quality::is_complete`], and is withdrawn if a hole opens after the newest candle.
+//!
+//! Open is the price of the lowest id and close that of the highest: ids are the venue's order,
+//! times may tie. An interval without trades has no candle.
+//!
+//! Deliberately absent: clocks, disks, leases. Time is what the watermark says.
+
+use crate::tiers::quality;
+use cryptorun_core::types::time::WallTime;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use crate::ingest::decimal::rescale;
+use crate::ingest::ids::IdSet;
+use crate::ingest::model::{IdRange, Source, Trade};
+use crate::ingest::sequence::{MissingIds, ResumePoint, TradeMark};
+use cryptorun_client::session::state::ClockState;
+
+pub use union::{UnionResult, of_trades, settle};
+
+mod union;
+
+/// A source's ids are one interval while its feed has no unfilled gaps; this bounds the memory of
+/// one that has many.
+const SEEN_SPANS_MAX: usize = 4_096;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum CandleState {
+    /// Still taking trades.
+    Open,
+    Closed,
+    /// Closed, then changed by late trades.
+    Revised,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Candle {
+    pub source: Source,
+    pub interval_us: u64,
+    /// Covers `open_us` up to, not including, `open_us + interval_us`.
+    pub open_us: u64,
+    pub price_scale: u8,
+    pub qty_scale: u8,
+    pub open: i64,
+    pub high: i64,
+    pub low: i64,
+    pub close: i64,
+    /// At `qty_scale`.
+    #[serde(with = "as_text")]
+    pub volume: i128,
+    /// Price times quantity, at `price_scale + qty_scale`.
+    #[serde(with = "as_text")]
+    pub quote_volume: i128,
+    pub trades: u64,
+    pub first_trade_id: u64,
+    pub last_trade_id: u64,
+    /// Ids between first and last that are not in this candle, ascending.
+    pub holes: Vec<IdRange>,
+    /// See [`quality::is_complete`].
+    pub complete: bool,
+    #[serde(default)]
+    pub clock: ClockState,
+    pub state: CandleState,
+    pub revision: u32,
+}
+
+/// JSON numbers end at 2^53 in most readers; sums do not.
+mod as_text {
+    use serde::{Deserialize, Deserializer, Serializer, de::Error};
+
+    pub fn serialize<S: Serializer>(number: &i128, to: S) -> Result<S::Ok, S::Error> {
+        to.serialize_str(&number.to_string())
+    }
+
+    pub fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<i128, D::Error> {
+        let text = String::deserialize(from)?;
+        text.parse().map_err(|_| D::Error::custom(format_args!("not a whole number: {text:?}")))
+    }
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct CandleSettings {
+    pub interval: Duration,
+    /// How far behind the watermark a trade may be without revising a closed candle.
+    pub lateness: Duration,
+    /// Closed candles kept in memory for late trades, per source.
+    pub keep: usize,
+}
+
+impl Default for CandleSettings {
+    /// One minute; five seconds cover a reconnect with its backfill; three hours of late trades.
+    fn default() -> Self {
+        Self { interval: Duration::from_secs(60), lateness: Duration::from_secs(5), keep: 180 }
+    }
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Outcome {
+    Added,
+    /// Added to a candle that was closed: it will be published again under the next revision.
+    Revises,
+    Duplicate,
+    /// Its candle is no longer in memory. Nothing was changed: the caller revises the stored candle.
+    Forgotten {
+        open_us: u64,
+    },
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum ApplyError {
+    #[error("trade {id} of {source_name} does not fit its candle's numbers")]
+    Overflow { source_name: String, id: u64 },
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum SeedError {
+    #[error("candle {name} says {trades} trades and its ids say {ids}")]
+    Count { name: String, trades: u64, ids: u64 },
+    #[error("candle {name} is malformed: {what}")]
+    Malformed { name: String, what: &'static str },
+    #[error("candle {name} holds ids that another candle holds too")]
+    Overlap { name: String },
+    #[error("candle {name} is in memory already")]
+    Known { name: String },
+}
+
+#[derive(Debug)]
+pub struct Aggregator {
+    interval_us: u64,
+    lateness_us: u64,
+    keep: usize,
+    series: BTreeMap<Source, Series>,
+}
+
+#[derive(Debug, Default)]
+struct Series {
+    /// Every id counted in any candle since the start or the seed.
+    seen: IdSet,
+    not_issued: IdSet,
+    proven_to: WallTime,
+    /// The open time of the candle that was the newest when candles were last handed out. Only its `complete` rests
+    /// on the proof instead of the next id.
+    newest_us: Option<u64>,
+    /// Candles from this time on may have become complete through a neighbour.
+    recheck_from_us: Option<u64>,
+    watermark_us: u64,
+    /// Candles that open before this are in the store, not here.
+    floor_us: u64,
+    buckets: BTreeMap<u64, Bucket>,
+}
+
+#[derive(Debug)]
+struct Bucket {
+    candle: Candle,
+    ids: IdSet,
+    /// Changed since it was last handed out.
+    dirty: bool,
+    /// Handed out as closed, or its absence was.
+    published: bool,
+}
+
+impl Aggregator {
+    pub fn new(settings: CandleSettings) -> Self {
+        Self {
+            interval_us: micros(settings.interval).max(1),
+            lateness_us: micros(settings.lateness),
+            keep: settings.keep.max(1),
+            series: BTreeMap::new(),
+        }
+    }
+
+    /// Takes over candles that were stored, here or by a former holder. What they counted is not
+    /// counted again; trades older than the oldest of them are `Forgotten`, not begun anew.
+    /// All or nothing.
+    pub fn seed(&mut self, candles: Vec<Candle>) -> Result<(), SeedError> {
+        let mut seeded: BTreeMap<Source, Vec<(Candle, IdSet)>> = BTreeMap::new();
+        for candle in candles {
+            let ids = candle.checked_ids(self.interval_us)?;
+            seeded.entry(candle.source.clone()).or_default().push((candle, ids));
+        }
+        for (source, candles) in &seeded {
+            let known = self.series.get(source);
+            let mut held = known.map(Series::held).unwrap_or_default();
+            let mut opens = BTreeSet::new();
+            for (candle, ids) in candles {
+                let in_memory = known.is_some_and(|s| s.buckets.contains_key(&candle.open_us));
+                if in_memory || !opens.insert(candle.open_us) {
+                    return Err(SeedError::Known { name: name_of(candle) });
+                }
+                for range in ids.ranges() {
+                    if held.missing_in(range) != [range] {
+                        return Err(SeedError::Overlap { name: name_of(candle) });
+                    }
+                    held.insert_range(range);
+                }
+            }
+        }
+        for (source, candles) in seeded {
+            let series = self.series.entry(source).or_default();
+            if series.seen.is_empty() {
+                series.floor_us =
+                    candles.iter().map(|(candle, _)| candle.open_us).min().unwrap_or(0);
+            } // Otherwise a forgotten candle is called back, and its elders stay where they are.
+            for (candle, ids) in candles {
+                ids.ranges().for_each(|range| series.seen.insert_range(range));
+                let bucket = Bucket {
+                    dirty: false,
+                    published: candle.state != CandleState::Open,
+                    ids,
+                    candle,
+                };
+                series.buckets.insert(bucket.candle.open_us, bucket);
+            }
+            series.newest_us = series.buckets.last_key_value().map(|(open_us, _)| *open_us);
+        }
+        Ok(())
+    }
+
+    pub fn apply(&mut self, trade: &Trade) -> Result<Outcome, ApplyError> {
+        let open_us = trade.at_us - trade.at_us % self.interval_us;
+        let closes_at = open_us.saturating_add(self.interval_us).saturating_add(self.lateness_us);
+        let series = self.series.entry(trade.source.clone()).or_default();
+        series.recheck(open_us);
+        if series.seen.contains(trade.id) {
+            return Ok(Outcome::Duplicate);
+        }
+        if open_us < series.floor_us && !series.buckets.contains_key(&open_us) {
+            return Ok(Outcome::Forgotten { open_us });
+        }
+        let late = series.watermark_us >= closes_at;
+        match series.buckets.get_mut(&open_us) {
+            Some(bucket) => bucket.candle.add(trade)?,
+            None => {
+                let bucket = Bucket {
+                    candle: Candle::begin(trade, open_us, self.interval_us)?,
+                    ids: IdSet::new(),
+                    dirty: true,
+                    // Nothing at all was said of this interval, and that was taken for "no trades".
+                    published: late,
+                };
+                series.buckets.insert(open_us, bucket);
+            }
+        }
+        series.seen.insert(trade.id);
+        series.seen.forget_oldest(SEEN_SPANS_MAX);
+        let Some(bucket) = series.buckets.get_mut(&open_us) else { return Ok(Outcome::Added) };
+        bucket.ids.insert(trade.id);
+        bucket.dirty = true;
+        Ok(if bucket.published { Outcome::Revises } else { Outcome::Added })
+    }
+
+    /// Applies a trade that the store was found to lack, even if it was counted before.
+    pub fn restore(&mut self, trade: &Trade) -> Result<Outcome, ApplyError> {
+        let series = self.series.entry(trade.source.clone()).or_default();
+        let open_us = trade.at_us - trade.at_us % self.interval_us;
+        let mut near = series.buckets.range_mut(open_us.saturating_sub(self.interval_us)..);
+        if let Some((_, bucket)) = near.find(|(_, bucket)| bucket.ids.contains(trade.id)) {
+            bucket.dirty = true;
+            return Ok(Outcome::Duplicate);
+        }
+        series.seen.remove(trade.id);
+        self.apply(trade)
+    }
+
+    /// Takes the ids that the store holds. Those before the candles in memory tell whether the oldest is complete.
+    pub fn seed_older_ids(&mut self, source: &Source, stored: &IdSet) {
+        let Some(series) = self.series.get_mut(source) else { return };
+        if let Some(before) = series.seen.first().and_then(|first| first.checked_sub(1)) {
+            series.seen.insert_all(&stored.within(&IdSet::span(0, before)));
+        }
+    }
+
+    /// Takes what proves a source's candles besides its own ids.
+    pub fn set_proof(&mut self, source: &Source, not_issued: IdSet, proven_to: WallTime) {
+        let Some(series) = self.series.get_mut(source) else { return };
+        if series.not_issued != not_issued {
+            series.recheck(0);
+        }
+        (series.not_issued, series.proven_to) = (not_issued, proven_to);
+    }
+
+    /// Returns the ids that were counted.
+    pub fn ids(&self, source: &Source) -> IdSet {
+        self.series.get(source).map(|series| series.seen.clone()).unwrap_or_default()
+    }
+
+    /// Takes ids that older candles hold, and returns all that are known.
+    pub fn extend_ids(&mut self, source: &Source, ids: &IdSet) -> IdSet {
+        let series = self.series.entry(source.clone()).or_default();
+        series.seen.insert_all(ids);
+        series.recheck(0);
+        series.seen.clone()
+    }
+
+    /// Has a candle handed out again; returns whether it is in memory.
+    pub fn touch(&mut self, source: &Source, open_us: u64) -> bool {
+        let bucket = self.series.get_mut(source).and_then(|it| it.buckets.get_mut(&open_us));
+        bucket.map(|bucket| bucket.dirty = true).is_some()
+    }
+
+    /// Everything of this source at or below `at_us` has arrived. Never goes back.
+    pub fn advance(&mut self, source: &Source, at_us: u64) {
+        let series = self.series.entry(source.clone()).or_default();
+        series.watermark_us = series.watermark_us.max(at_us);
+        let span = self.interval_us.saturating_add(self.lateness_us);
+        let Some(due) = series.watermark_us.checked_sub(span) else { return };
+        for bucket in series.buckets.range_mut(..=due).map(|(_, bucket)| bucket) {
+            if bucket.candle.state == CandleState::Open {
+                bucket.candle.state = CandleState::Closed;
+                bucket.dirty = true;
+            }
+        }
+    }
+
+    /// What changed since the last call, by source and time: closed and revised candles, and with
+    /// `with_open` those still taking trades. Forgets closed candles beyond `keep`.
+    pub fn drain(&mut self, with_open: bool) -> Vec<Candle> {
+        let mut changed = Vec::new();
+        for series in self.series.values_mut() {
+            series.reassess();
+            for bucket in series.buckets.values_mut().filter(|bucket| bucket.dirty) {
+                let open = bucket.candle.state == CandleState::Open && !bucket.published;
+                if open && !with_open {
+                    continue;
+                }
+                if bucket.published {
+                    bucket.candle.state = CandleState::Revised;
+                    bucket.candle.revision += 1;
+                }
+                bucket.published = !open;
+                bucket.dirty = false;
+                bucket.candle.holes = bucket.ids.missing_in(bucket.candle.whole());
+                bucket.candle.complete =
+                    bucket.candle.is_proven(&series.seen, &series.not_issued, series.proven_to);
+                changed.push(bucket.candle.clone());
+            }
+            series.forget(self.keep, self.interval_us);
+        }
+        changed
+    }
+
+    /// A candle as it stands, if it is in memory.
+    pub fn current(&self, source: &Source, open_us: u64) -> Option<Candle> {
+        let bucket = self.series.get(source)?.buckets.get(&open_us)?;
+        let candle = &bucket.candle;
+        let whole = IdRange { first: candle.first_trade_id, last: candle.last_trade_id };
+        Some(Candle { holes: bucket.ids.missing_in(whole), ..candle.clone() })
+    }
+
+    /// Puts one with more trades in a candle's place, to be handed out with what changed next. Gives it
+    /// back where its time is no longer kept in memory.
+    pub fn put(&mut self, candle: Candle) -> Result<Option<Candle>, SeedError> {
+        let ids = candle.checked_ids(self.interval_us)?;
+        let series = self.series.entry(candle.source.clone()).or_default();
+        let open_us = candle.open_us;
+        let known = series.buckets.get(&open_us);
+        if known.is_none() && open_us < series.floor_us {
+            return Ok(Some(candle));
+        }
+        series.seen.insert_all(&ids);
+        series.recheck_from_us = Some(0);
+        let closes_at = open_us.saturating_add(self.interval_us).saturating_add(self.lateness_us);
+        let closed = series.watermark_us >= closes_at;
+        let state = if closed { CandleState::Closed } else { CandleState::Open };
+        let (state, revision) = known.map_or((state, 0), |b| (b.candle.state, b.candle.revision));
+        let bucket = Bucket {
+            published: known.is_some_and(|bucket| bucket.published),
+            candle: Candle { state, revision, ..candle },
+            ids,
+            dirty: true,
+        };
+        series.buckets.insert(open_us, bucket);
+        Ok(None)
+    }
+
+    pub fn watermark(&self, source: &Source) -> Option<u64> {
+        self.series.get(source).map(|series| series.watermark_us).filter(|at| *at > 0)
+    }
+
+    /// Where a feed has to go on so that these candles miss nothing and count nothing twice.
+    pub fn resume(&self, source: &Source) -> Option<ResumePoint> {
+        let series = self.series.get(source)?;
+        let holder = |id: u64| series.buckets.values().find(|bucket| bucket.ids.contains(id));
+        // A candle's begin is at or before each of its trades, which is all a listing needs.
+        let time_of = |id: u64| holder(id).map_or(series.floor_us, |bucket| bucket.candle.open_us);
+        let last = series.seen.last()?;
+        let missing = self.missing(source).into_iter();
+        Some(ResumePoint {
+            last: TradeMark { id: last, at_us: time_of(last) },
+            missing: missing
+                .map(|ids| MissingIds { ids, since_us: time_of(ids.first - 1) })
+                .collect(),
+        })
+    }
+
+    /// The highest id counted: where a restarted feed goes on.
+    pub fn last_id(&self, source: &Source) -> Option<u64> {
+        self.series.get(source).and_then(|series| series.seen.last())
+    }
+
+    /// Ids below the highest that no candle counted, for fetching again.
+    pub fn missing(&self, source: &Source) -> Vec<IdRange> {
+        let Some(series) = self.series.get(source) else { return Vec::new() };
+        match (series.seen.first(), series.seen.last()) {
+            (Some(first), Some(last)) => series.seen.missing_in(IdRange { first, last }),
+            _ => Vec::new(),
+        }
+    }
+}
+
+impl Series {
+    fn recheck(&mut self, open_us: u64) {
+        self.recheck_from_us = Some(self.recheck_from_us.map_or(open_us, |from| from.min(open_us)));
+    }
+
+    /// Hands out again the candles that have become complete, and the formerly newest one if it no longer is.
+    fn reassess(&mut self) {
+        let newest_us = std::mem::replace(
+            &mut self.newest_us,
+            self.buckets.last_key_value().map(|(at, _)| *at),
+        );
+        let Some(from) = self.recheck_from_us.take().into_iter().chain(newest_us).min() else {
+            return;
+        };
+        let from = self.buckets.range(..from).next_back().map_or(from, |(open_us, _)| *open_us);
+        for (open_us, bucket) in self.buckets.range_mut(from..) {
+            if !bucket.candle.complete || Some(*open_us) == newest_us {
+                bucket.dirty |= bucket.candle.complete
+                    != bucket.candle.is_proven(&self.seen, &self.not_issued, self.proven_to);
+            }
+        }
+    }
+
+    /// The ids of the candles in memory.
+    fn held(&self) -> IdSet {
+        let mut held = IdSet::new();
+        for bucket in self.buckets.values() {
+            bucket.ids.ranges().for_each(|range| held.insert_range(range));
+        }
+        held
+    }
+
+    /// Lets go of the oldest closed candles that have been handed out.
+    fn forget(&mut self, keep: usize, interval_us: u64) {
+        while self.buckets.len() > keep {
+            let Some(oldest) = self.buckets.first_entry() else { return };
+            if oldest.get().dirty || !oldest.get().published {
+                return;
+            }
+            let end = oldest.key().saturating_add(interval_us);
+            oldest.remove();
+            self.floor_us = self.floor_us.max(end);
+        }
+    }
+}
+
+impl Candle {
+    /// Returns the ids of its trades.
+    pub fn ids(&self) -> IdSet {
+        IdSet::span(self.first_trade_id, self.last_trade_id).without(&self.holes.clone().into())
+    }
+
+    /// Applies [`quality::is_complete`] to this candle.
+    pub fn is_proven(&self, held: &IdSet, not_issued: &IdSet, proven_to: WallTime) -> bool {
+        quality::is_complete(
+            self.whole(),
+            self.open_us.saturating_add(self.interval_us),
+            held,
+            not_issued,
+            proven_to,
+        )
+    }
+
+    /// Returns whether both have the same trade ids, prices and volumes, at whatever scales.
+    pub fn has_same_numbers(&self, other: &Self) -> bool {
+        let scales = (self.price_scale.max(other.price_scale), self.qty_scale.max(other.qty_scale));
+        let numbers = |candle: &Self| {
+            let it = candle.at_scales(scales.0, scales.1)?;
+            Some((it.ids(), [it.open, it.high, it.low, it.close], it.volume, it.quote_volume))
+        };
+        numbers(self) == numbers(other)
+    }
+
+    /// Returns a candle with these trades added, except those that it has; they must be of its interval.
+    pub fn with_trades(
+        base: Option<Self>,
+        trades: &[Trade],
+        interval_us: u64,
+    ) -> Result<Option<Self>, ApplyError> {
+        let (mut ids, mut candle) = (base.as_ref().map(Self::ids).unwrap_or_default(), base);
+        for trade in trades.iter().filter(|trade| ids.insert(trade.id)).collect::<Vec<_>>() {
+            match &mut candle {
+                Some(candle) => candle.add(trade)?,
+                None => {
+                    candle = Some(Self::begin(
+                        trade,
+                        trade.at_us - trade.at_us % interval_us,
+                        interval_us,
+                    )?)
+                }
+            }
+        }
+        Ok(candle.map(|candle| Self { holes: ids.missing_in(candle.whole()), ..candle }))
+    }
+
+    /// Checks that its numbers can be those of a candle.
+    pub fn check_structure(&self) -> Result<(), SeedError> {
+        if self.volume < 0 || self.quote_volume < 0 {
+            return Err(SeedError::Malformed { name: name_of(self), what: "a negative volume" });
+        }
+        self.checked_ids(self.interval_us).map(drop)
+    }
+
+    fn whole(&self) -> IdRange {
+        IdRange { first: self.first_trade_id, last: self.last_trade_id }
+    }
+
+    fn begin(trade: &Trade, open_us: u64, interval_us: u64) -> Result<Self, ApplyError> {
+        let mut candle = Self {
+            source: trade.source.clone(),
+            interval_us,
+            open_us,
+            price_scale: trade.price_scale,
+            qty_scale: trade.qty_scale,
+            open: trade.price,
+            high: trade.price,
+            low: trade.price,
+            close: trade.price,
+            volume: 0,
+            quote_volume: 0,
+            trades: 0,
+            first_trade_id: trade.id,
+            last_trade_id: trade.id,
+            holes: Vec::new(),
+            complete: false,
+            clock: ClockState::Ok,
+            state: CandleState::Open,
+            revision: 0,
+        };
+        candle.add(trade)?;
+        Ok(candle)
+    }
+
+    /// The trades it is made of, if it can be a candle of that interval.
+    fn checked_ids(&self, interval_us: u64) -> Result<IdSet, SeedError> {
+        let malformed = |what| Err(SeedError::Malformed { name: name_of(self), what });
+        let whole = IdRange { first: self.first_trade_id, last: self.last_trade_id };
+        if interval_us == 0
+            || self.interval_us != interval_us
+            || !self.open_us.is_multiple_of(interval_us)
+        {
+            return malformed("another interval");
+        }
+        if whole.first > whole.last {
+            return malformed("its first id is above its last");
+        }
+        let prices = [self.open, self.close, self.high, self.low];
+        if prices.iter().any(|price| *price < self.low || *price > self.high) {
+            return malformed("a price outside low and high");
+        }
+        let mut ids = IdSet::new();
+        ids.insert_range(whole);
+        for hole in &self.holes {
+            if hole.first > hole.last || hole.first <= whole.first || hole.last >= whole.last {
+                return malformed("a hole outside its ids");
+            }
+            ids.remove_range(*hole);
+        }
+        if ids.count() != self.trades {
+            let (trades, ids) = (self.trades, ids.count());
+            return Err(SeedError::Count { name: name_of(self), trades, ids });
+        }
+        Ok(ids)
+    }
+
+    /// Adds a trade that is not in it yet. On an error nothing has changed.
+    fn add(&mut self, trade: &Trade) -> Result<(), ApplyError> {
+        self.checked_add(trade).ok_or_else(|| ApplyError::Overflow {
+            source_name: trade.source.to_string(),
+            id: trade.id,
+        })
+    }
+
+    fn checked_add(&mut self, trade: &Trade) -> Option<()> {
+        // A venue may refine a pair's precision in the middle of a minute.
+        let mut next = self.at_scales(
+            self.price_scale.max(trade.price_scale),
+            self.qty_scale.max(trade.qty_scale),
+        )?;
+        let price = narrow(rescale(trade.price.into(), trade.price_scale, next.price_scale)?)?;
+        let qty = rescale(trade.qty.into(), trade.qty_scale, next.qty_scale)?;
+        next.high = next.high.max(price);
+        next.low = next.low.min(price);
+        if trade.id <= next.first_trade_id {
+            (next.first_trade_id, next.open) = (trade.id, price);
+        }
+        if trade.id >= next.last_trade_id {
+            (next.last_trade_id, next.close) = (trade.id, price);
+        }
+        next.volume = next.volume.checked_add(qty)?;
+        next.quote_volume = next.quote_volume.checked_add(i128::from(price).checked_mul(qty)?)?;
+        next.trades += 1;
+        *self = next;
+        Some(())
+    }
+
+    fn at_scales(&self, price_scale: u8, qty_scale: u8) -> Option<Self> {
+        let mut next = self.clone();
+        if (price_scale, qty_scale) == (self.price_scale, self.qty_scale) {
+            return Some(next);
+        }
+        for price in [&mut next.open, &mut next.high, &mut next.low, &mut next.close] {
+            *price = narrow(rescale((*price).into(), self.price_scale, price_scale)?)?;
+        }
+        next.volume = rescale(self.volume, self.qty_scale, qty_scale)?;
+        next.quote_volume =
+            rescale(self.quote_volume, self.price_scale + self.qty_scale, price_scale + qty_scale)?;
+        (next.price_scale, next.qty_scale) = (price_scale, qty_scale);
+        Some(next)
+    }
+}
+
+fn narrow(number: i128) -> Option<i64> {
+    i64::try_from(number).ok()
+}
+
+fn micros(duration: Duration) -> u64 {
+    u64::try_from(duration.as_micros()).unwrap_or(u64::MAX)
+}
+
+fn name_of(candle: &Candle) -> String {
+    format!("{} at {} us", candle.source, candle.open_us)
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,216 @@
+//! Putting together what several writers counted of the same interval.
+//!
+//! A candle knows the trades it is made of, so two of them are compared as sets: one that lacks nothing
+//! stands, and two that have nothing in common are added up. Where some trades are shared and each has others,
+//! nobody can tell what the shared ones came to; the venue's own history can, and goes in like another row.
+//! What contradicts all that goes to people.
+
+use super::{Aggregator, Candle, CandleSettings};
+use crate::ingest::ids::IdSet;
+use crate::ingest::model::{IdRange, Trade};
+use crate::tiers::warm::batch::encode_row;
+use cryptorun_core::model::reconcile::Fates;
+
+/// What came of the rows of one interval.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct UnionResult {
+    /// What leads from now on, where that is another than before.
+    pub becomes: Option<Candle>,
+    /// One for each row that came.
+    pub fates: Fates,
+    /// Trades that were missing.
+    pub gained: u64,
+    /// Rows that do not fit into what leads.
+    pub quarantined: Vec<Candle>,
+}
+
+/// The candle of trades that are all of one interval.
+pub fn of_trades(trades: &[Trade]) -> Option<Candle> {
+    let mut aggregator = Aggregator::new(CandleSettings::default());
+    for trade in trades {
+        aggregator.apply(trade).ok()?;
+    }
+    let mut candles = aggregator.drain(true);
+    candles.pop().filter(|_| candles.is_empty())
+}
+
+/// Takes rows of forks in, in an order that follows from themselves alone; `history` is what the venue says of
+/// the interval, where it was asked.
+pub fn settle(leads: Option<&Candle>, history: Option<Candle>, rows: Vec<Candle>) -> UnionResult {
+    let mut all: Vec<&Candle> = history.iter().chain(&rows).collect();
+    all.sort_by_cached_key(|row| (std::cmp::Reverse(row.trades), encode_row(row)));
+    let mut now = leads.cloned();
+    for row in all {
+        match &now {
+            None if row.checked_ids(row.interval_us).is_ok() => now = Some(row.clone()),
+            Some(standing) => now = standing.with(row).or(now),
+            None => {}
+        }
+    }
+    let mut settled = UnionResult::default();
+    let fates = &mut settled.fates;
+    for row in rows {
+        match (now.as_ref().is_some_and(|now| now.holds(&row)), leads) {
+            (false, _) => {
+                fates.quarantined += 1;
+                settled.quarantined.push(row);
+            }
+            (true, Some(leads)) if leads.holds(&row) => match leads.trades == row.trades {
+                true => fates.duplicate += 1,
+                false => fates.superseded += 1,
+            },
+            (true, _) => fates.merged += 1,
+        }
+    }
+    settled.quarantined.sort_by_cached_key(encode_row);
+    let before = leads.map_or(0, |leads| leads.trades);
+    settled.gained = now.as_ref().map_or(0, |now| now.trades) - before;
+    settled.becomes = now.filter(|_| settled.gained > 0);
+    settled
+}
+
+impl Candle {
+    /// Both together; none where the other adds nothing, or where that cannot be told.
+    fn with(&self, other: &Self) -> Option<Self> {
+        let (own, theirs, here, there) = self.beside(other)?;
+        match (without(&theirs, &own), without(&own, &theirs)) {
+            (1.., 0) if there.covers(&here) => Some(there),
+            (new @ 1.., 1..) if new == theirs.count() => here.plus(&there, own, &theirs),
+            _ => None,
+        }
+    }
+
+    /// Whether all that another says is in this one.
+    fn holds(&self, other: &Self) -> bool {
+        let Some((own, theirs, here, there)) = self.beside(other) else { return false };
+        match (without(&theirs, &own), without(&own, &theirs)) {
+            (0, 0) => here.says(&there),
+            (0, 1..) => here.covers(&there),
+            _ => false,
+        }
+    }
+
+    /// The trades of two candles, and both at the same scales.
+    fn beside(&self, other: &Self) -> Option<(IdSet, IdSet, Self, Self)> {
+        let price = self.price_scale.max(other.price_scale);
+        let qty = self.qty_scale.max(other.qty_scale);
+        let own = self.checked_ids(self.interval_us).ok()?;
+        let theirs = other.checked_ids(self.interval_us).ok()?;
+        Some((own, theirs, self.at_scales(price, qty)?, other.at_scales(price, qty)?))
+    }
+
+    /// The same numbers, at the same scales.
+    fn says(&self, other: &Self) -> bool {
+        let numbers =
+            |c: &Self| (c.open, c.high, c.low, c.close, c.volume, c.quote_volume, c.trades);
+        numbers(self) == numbers(other)
+    }
+
+    /// Whether a candle of some of its trades can say that.
+    fn covers(&self, part: &Self) -> bool {
+        part.high <= self.high && part.low >= self.low && part.volume <= self.volume
+    }
+
+    /// Both, of which none has a trade of the other.
+    fn plus(&self, other: &Self, mut ids: IdSet, theirs: &IdSet) -> Option<Self> {
+        theirs.ranges().for_each(|range| ids.insert_range(range));
+        let (first, last) = (ids.first()?, ids.last()?);
+        let opens = if self.first_trade_id == first { self } else { other };
+        let closes = if self.last_trade_id == last { self } else { other };
+        Some(Self {
+            open: opens.open,
+            close: closes.close,
+            high: self.high.max(other.high),
+            low: self.low.min(other.low),
+            volume: self.volume.checked_add(other.volume)?,
+            quote_volume: self.quote_volume.checked_add(other.quote_volume)?,
+            trades: ids.count(),
+            first_trade_id: first,
+            last_trade_id: last,
+            holes: ids.missing_in(IdRange { first, last }),
+            // Whether the ids before and after it are in its neighbours is known to who keeps those.
+            complete: false,
+            ..self.clone()
+        })
+    }
+}
+
+/// How many ids of one set the other lacks.
+fn without(set: &IdSet, other: &IdSet) -> u64 {
+    set.ranges().flat_map(|range| other.missing_in(range)).map(|range| range.count()).sum()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::ingest::model::{Side, Source, VenueId};
+    use proptest::prelude::*;
+    use std::collections::BTreeSet;
+
+    fn trade(id: u64) -> Trade {
+        Trade {
+            source: Source { venue: VenueId::Kraken, symbol: "BTC/USD".parse().unwrap() },
+            id,
+            at_us: 60_000_000 + id,
+            price: 100 + i64::try_from(id * 7 % 13).unwrap(),
+            price_scale: 1,
+            qty: 1 + i64::try_from(id % 5).unwrap(),
+            qty_scale: 2,
+            taker: Side::Buy,
+        }
+    }
+
+    fn of(ids: &BTreeSet<u64>) -> Option<Candle> {
+        of_trades(&ids.iter().copied().map(trade).collect::<Vec<_>>())
+    }
+
+    proptest! {
+        /// What several writers counted apart, put together in any order, is what one would have counted
+        /// of all of it, unless trades are shared in a way that cannot be told apart.
+        #[test]
+        fn rows_come_to_the_candle_of_all_their_trades(
+            leads in prop::collection::btree_set(0u64..40, 0..20),
+            forks in prop::collection::vec(prop::collection::btree_set(0u64..40, 1..20), 0..5),
+            turn in 0usize..5,
+        ) {
+            let standing = of(&leads);
+            let mut rows: Vec<Candle> = forks.iter().filter_map(of).collect();
+            let settled = settle(standing.as_ref(), None, rows.clone());
+            prop_assert_eq!(settled.fates.rows(), rows.len() as u64, "every row has one fate");
+            let forked = rows.clone();
+            if !rows.is_empty() {
+                let turn = turn % rows.len();
+                rows.rotate_left(turn);
+            }
+            prop_assert_eq!(&settle(standing.as_ref(), None, rows.clone()), &settled, "whatever the order");
+
+            let now = settled.becomes.clone().or(standing.clone());
+            let again = settle(now.as_ref(), None, rows);
+            prop_assert_eq!(again.becomes, None, "a second time changes nothing");
+            if settled.fates.quarantined == 0 {
+                let all: BTreeSet<u64> = forks.iter().flatten().chain(&leads).copied().collect();
+                let whole = of(&all);
+                let numbers = |c: &Candle| (
+                    (c.open, c.high, c.low, c.close), (c.volume, c.quote_volume), c.trades, c.holes.clone(),
+                );
+                prop_assert_eq!(now.as_ref().map(numbers), whole.as_ref().map(numbers));
+                let before = standing.as_ref().map_or(0, |candle| candle.trades);
+                prop_assert_eq!(settled.gained, whole.map_or(0, |candle| candle.trades) - before);
+            }
+            // The venue was asked: nothing is left open.
+            let all: BTreeSet<u64> = (0..40).collect();
+            let told = settle(standing.as_ref(), of(&all), forked);
+            prop_assert_eq!((told.fates.quarantined, told.becomes.map(|c| c.trades)), (0, Some(40)));
+        }
+    }
+
+    #[test]
+    fn the_same_trades_with_other_numbers_are_left_to_people() {
+        let leads = of(&[1, 2, 3].into()).unwrap();
+        let lies = Candle { close: leads.high, volume: leads.volume + 1, ..leads.clone() };
+        let broken = Candle { trades: 7, ..leads.clone() };
+        let settled = settle(Some(&leads), None, vec![lies, leads.clone(), broken]);
+        assert_eq!((settled.fates.duplicate, settled.fates.quarantined), (1, 2));
+        assert_eq!(settled.becomes, None);
+    }
+}

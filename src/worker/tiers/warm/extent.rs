@@ -1,0 +1,114 @@
+//! Where each source's candles begin, end and have holes at one record. Readers build their timelines from it.
+
+use crate::ingest::ids::IdSet;
+use crate::ingest::model::{IdRange, Source};
+use crate::ingest::sequence::TradeMark;
+use crate::storage::fenced_log::proofs::Proofs;
+use crate::storage::fenced_log::store::{Store, StoreError};
+use crate::tiers::coverage::Ledger;
+use crate::tiers::quality::Hole;
+use crate::tiers::warm::candle::{Candle, CandleState};
+use crate::tiers::warm::store::CandleStore;
+use cryptorun_core::types::position::Position;
+use std::collections::BTreeMap;
+
+/// Quarantined rows that are listed. The proofs stand still during a quarantine, so they cast doubt on the others.
+const QUARANTINED_MAX: usize = 20_000;
+
+#[derive(Debug, Default)]
+pub struct Extents {
+    pub position: Position,
+    pub proofs: Proofs,
+    pub sources: BTreeMap<Source, Extent>,
+}
+
+#[derive(Debug, Default)]
+pub struct Extent {
+    /// The open time of the first candle.
+    pub first_us: u64,
+    /// The end of the first candle, unless that one is complete: recording began within it.
+    pub live_from_us: u64,
+    /// Trade ids show the holes before this time.
+    pub linked_to_us: u64,
+    /// The end of the last closed candle.
+    pub closed_to_us: u64,
+    pub ids: IdSet,
+    /// The last trade, dated by the open time of its candle.
+    pub newest: Option<TradeMark>,
+    pub holes: Vec<Hole>,
+    pub quarantined_us: Vec<u64>,
+}
+
+impl Extents {
+    /// Reads a few rows of each source, and searches for those around each hole. Blocks.
+    pub fn read(store: &CandleStore, ledger: &Ledger) -> Result<Self, StoreError> {
+        let (position, quarantined) = (store.position(), store.quarantined(QUARANTINED_MAX)?);
+        let mut sources = BTreeMap::new();
+        for (source, ids) in store.ids()? {
+            let Some(first) = store.candles(&source, 0, u64::MAX, 1)?.pop() else { continue };
+            let newest = store.candles_latest(&source, 0, u64::MAX, 3)?;
+            let closed = newest.iter().rfind(|it| it.state != CandleState::Open);
+            let all = IdSet::span(ids.first().unwrap_or(1), ids.last().unwrap_or(0));
+            let mut holes = Vec::new();
+            for ids in all.without(&ids).without(&ledger.not_issued(&source)).ranges() {
+                let [before, after] = candles_around(store, &source, ids)?;
+                holes.push(Hole {
+                    ids,
+                    times: before.map_or(0, |it| it.open_us)..after.map_or(u64::MAX, |it| end(&it)),
+                });
+            }
+            let extent = Extent {
+                first_us: first.open_us,
+                live_from_us: if first.complete { first.open_us } else { end(&first) },
+                linked_to_us: newest
+                    .last()
+                    .filter(|_| quarantined.len() < QUARANTINED_MAX)
+                    .map_or(0, |it| it.open_us),
+                closed_to_us: closed.filter(|_| quarantined.is_empty()).map_or(0, end),
+                ids,
+                newest: newest
+                    .last()
+                    .map(|it| TradeMark { id: it.last_trade_id, at_us: it.open_us }),
+                holes,
+                quarantined_us: Vec::new(),
+            };
+            sources.insert(source, extent);
+        }
+        for row in quarantined {
+            sources.entry(row.source).and_modify(|it| it.quarantined_us.push(row.open_us));
+        }
+        Ok(Self { position, proofs: Proofs::stored(store, position.seq)?, sources })
+    }
+}
+
+/// Returns the candles with the last trade before `ids` and with the first after them, by bisection. Blocks.
+pub fn candles_around(
+    store: &CandleStore,
+    source: &Source,
+    ids: IdRange,
+) -> Result<[Option<Candle>; 2], StoreError> {
+    let Some(newest) = store.candles_latest(source, 0, u64::MAX, 1)?.pop() else {
+        return Ok([None, None]);
+    };
+    // Every candle from `late_us` on begins after the ids.
+    let (mut early_us, mut late_us, mut before) = (0, end(&newest), None);
+    while early_us < late_us {
+        let middle_us =
+            early_us + (late_us - early_us) / 2 / newest.interval_us * newest.interval_us;
+        match store.candles(source, middle_us, late_us, 1)?.pop() {
+            Some(candle) if candle.first_trade_id < ids.first => {
+                (early_us, before) = (end(&candle), Some(candle))
+            }
+            _ => late_us = middle_us,
+        }
+    }
+    let after = match before.clone().filter(|it| it.last_trade_id > ids.last) {
+        Some(same) => Some(same),
+        None => store.candles(source, early_us, u64::MAX, 1)?.pop(),
+    };
+    Ok([before, after])
+}
+
+fn end(candle: &Candle) -> u64 {
+    candle.open_us.saturating_add(candle.interval_us)
+}

@@ -1,0 +1,214 @@
+//! Revises candles that were written before: for refilled holes, corrections, repairs and released quarantine.
+
+use super::{AddTrade, Feeder, FeederError};
+use crate::ingest::ids::SourceIds;
+use crate::ingest::model::{IdRange, Source, Trade};
+use crate::scope::conflict::Conflict;
+use crate::tiers::coverage::StoredIds;
+use crate::tiers::warm::candle::{Aggregator, Candle, CandleState, Outcome};
+use crate::tiers::warm::extent;
+use cryptorun_client::session::state::ClockState;
+use cryptorun_core::types::time::WallTime;
+use std::collections::BTreeMap;
+
+/// Rows that one batch releases from quarantine.
+const RELEASED_MAX: usize = 50_000;
+
+impl Feeder {
+    /// Counts trades in their candles, whether those are in memory or only in the store.
+    pub(super) async fn count_all(
+        &mut self,
+        trades: Vec<Trade>,
+        add: AddTrade,
+    ) -> Result<(), FeederError> {
+        let mut old = Vec::new();
+        for trade in trades {
+            old.extend(self.count(trade, add)?);
+        }
+        self.add_old(old).await
+    }
+
+    /// Adds trades whose candles are no longer in memory, unless the store has counted them.
+    pub(super) async fn add_old(&mut self, mut trades: Vec<Trade>) -> Result<(), FeederError> {
+        if trades.is_empty() {
+            return Ok(());
+        }
+        let stored = self.stored.stored_ids().await?;
+        trades.retain(|trade| !stored.get(&trade.source).is_some_and(|ids| ids.contains(trade.id)));
+        self.revise_old(trades, stored).await
+    }
+
+    async fn revise_old(
+        &mut self,
+        trades: Vec<Trade>,
+        mut ids: SourceIds,
+    ) -> Result<(), FeederError> {
+        let interval_us = self.interval_us();
+        let mut minutes: BTreeMap<(Source, u64), Vec<Trade>> = BTreeMap::new();
+        for trade in trades {
+            minutes.entry(self.minute_of(&trade)).or_default().push(trade);
+        }
+        let mut around = Vec::new();
+        for ((source, open_us), trades) in minutes {
+            let of = source.clone();
+            let near = self.stored.ask(move |store| {
+                let mut near = store.candles_latest(&of, 0, open_us, 1)?;
+                near.extend(store.candles(&of, open_us, u64::MAX, 2)?);
+                Ok((near, store.watch().damage.has(&of, open_us)))
+            });
+            let (near, is_damaged) = near.await?;
+            let (own, others): (Vec<_>, Vec<_>) =
+                near.into_iter().partition(|it| it.open_us == open_us);
+            around.extend(others);
+            let base = self
+                .past
+                .remove(&(source.clone(), open_us))
+                .or(own.into_iter().next().map(revised));
+            let is_new = base.is_none();
+            if is_new && is_damaged {
+                self.awaiting_repair.entry((source, open_us)).or_default().extend(trades);
+                continue;
+            }
+            if let Some(candle) = Candle::with_trades(base, &trades, interval_us)? {
+                let state = if is_new { CandleState::Closed } else { candle.state };
+                self.past.insert((source, open_us), Candle { state, ..candle });
+            }
+        }
+        for candle in self.past.values() {
+            ids.entry(candle.source.clone()).or_default().insert_all(&candle.ids());
+        }
+        let Some(candles) = &mut self.candles else { return Ok(()) };
+        for (source, ids) in &mut ids {
+            if self.past.range((source.clone(), 0)..=(source.clone(), u64::MAX)).next().is_some() {
+                *ids = candles.extend_ids(source, ids);
+            }
+        }
+        let ledger = self.prover.ledger();
+        let is_enclosed = |candle: &Candle| {
+            let not_issued = ledger.not_issued(&candle.source);
+            ids.get(&candle.source)
+                .is_some_and(|ids| candle.is_proven(ids, &not_issued, WallTime(0)))
+        };
+        for candle in around.into_iter().filter(|it| !it.complete && is_enclosed(it)) {
+            if candles.current(&candle.source, candle.open_us).is_none() {
+                self.past
+                    .entry((candle.source.clone(), candle.open_us))
+                    .or_insert_with(|| revised(candle));
+            }
+        }
+        self.past.values_mut().for_each(|candle| candle.complete = is_enclosed(candle));
+        Ok(())
+    }
+
+    /// Completes the candles around ids that turned out not to be issued, where they have left the memory by then.
+    pub(super) async fn complete_old_neighbours(
+        &mut self,
+        skipped: Vec<(Source, IdRange)>,
+        held: &SourceIds,
+    ) -> Result<(), FeederError> {
+        for (source, ids) in skipped {
+            let (of, not_issued) = (source.clone(), self.prover.ledger().not_issued(&source));
+            let around =
+                self.stored.ask(move |store| extent::candles_around(store, &of, ids)).await?;
+            let Some((candles, held)) = self.candles.as_ref().zip(held.get(&source)) else {
+                continue;
+            };
+            for candle in around
+                .into_iter()
+                .flatten()
+                .filter(|it| candles.current(&source, it.open_us).is_none())
+            {
+                if !candle.complete && candle.is_proven(held, &not_issued, WallTime(0)) {
+                    self.past
+                        .entry((source.clone(), candle.open_us))
+                        .or_insert_with(|| revised(candle))
+                        .complete = true;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Computes the candle that holds a conflict's trade again, from the payload that counts.
+    pub(super) async fn correct(
+        &mut self,
+        conflict: Conflict,
+        mut trades: Vec<Trade>,
+    ) -> Result<(), FeederError> {
+        let (interval_us, kept) = (self.interval_us(), conflict.kept.clone());
+        let stored = self.stored.ask(move |store| store.holding(&conflict)).await?;
+        let minute = self.minute_of(&kept);
+        let Some((candles, stored)) = self.candles.as_mut().zip(stored) else { return Ok(()) };
+        let key = (stored.source.clone(), stored.open_us);
+        let pending = candles.current(&key.0, key.1).or_else(|| self.past.get(&key).cloned());
+        let has_moved = minute != key;
+        trades.extend((!has_moved).then(|| kept.clone()));
+        let rebuilt = Candle::with_trades(None, &trades, interval_us)?;
+        let Some(rebuilt) = rebuilt.filter(|_| pending.is_none_or(|it| it.ids() == stored.ids()))
+        else {
+            tracing::warn!(source = %kept.source, id = kept.id, "a corrected trade could not be applied to its candle");
+            return Ok(());
+        };
+        if rebuilt.has_same_numbers(&stored) {
+            return Ok(());
+        }
+        tracing::info!(source = %kept.source, id = kept.id, "candle corrected");
+        if let Some(old) = candles.put(rebuilt)? {
+            let Candle { state, revision, complete, .. } = revised(stored);
+            self.past.insert(key, Candle { state, revision, complete, ..old });
+        }
+        if has_moved && matches!(candles.restore(&kept)?, Outcome::Forgotten { .. }) {
+            let ids = self.stored.stored_ids().await?;
+            self.revise_old(vec![kept], ids).await?;
+        }
+        Ok(())
+    }
+
+    /// Takes up the candles that have been repaired, and adds the trades that waited for them.
+    pub(super) async fn continue_repaired(&mut self) -> Result<(), FeederError> {
+        for (source, open_us) in self.awaiting_repair.keys().cloned().collect::<Vec<_>>() {
+            let of = source.clone();
+            let repaired = self.stored.ask(move |store| {
+                let row = store.candles(&of, open_us, open_us + 1, 1)?.pop();
+                Ok((!store.watch().damage.has(&of, open_us)).then_some(row))
+            });
+            let (Some(row), Some(candles)) = (repaired.await?, &mut self.candles) else { continue };
+            if let Some(row) = row.filter(|_| candles.current(&source, open_us).is_none()) {
+                candles.seed(vec![row])?;
+            }
+            let waiting = self.awaiting_repair.remove(&(source, open_us)).unwrap_or_default();
+            self.count_all(waiting, Aggregator::apply).await?;
+        }
+        Ok(())
+    }
+
+    /// Writes quarantined rows again once this host's clock is good: their numbers come from venue time alone.
+    pub(super) async fn release_quarantined(&mut self) -> Result<(), FeederError> {
+        let Some(candles) =
+            self.candles.as_mut().filter(|_| (self.clock)() != ClockState::Quarantined)
+        else {
+            return Ok(());
+        };
+        for candle in self.stored.ask(|store| store.quarantined(RELEASED_MAX)).await? {
+            if !candles.touch(&candle.source, candle.open_us) {
+                self.past
+                    .entry((candle.source.clone(), candle.open_us))
+                    .or_insert_with(|| revised(candle));
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the source and the open time of a trade's candle.
+    pub(super) fn minute_of(&self, trade: &Trade) -> (Source, u64) {
+        (trade.source.clone(), trade.at_us - trade.at_us % self.interval_us())
+    }
+
+    fn interval_us(&self) -> u64 {
+        u64::try_from(self.settings.interval.as_micros()).unwrap_or(u64::MAX).max(1)
+    }
+}
+
+fn revised(candle: Candle) -> Candle {
+    Candle { state: CandleState::Revised, revision: candle.revision + 1, ..candle }
+}

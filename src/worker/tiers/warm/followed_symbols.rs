@@ -1,0 +1,231 @@
+//! Whether every symbol of a scope would go on, or goes on, where this worker is.
+//!
+//! A scope's symbols are those that its `worker.yaml` names here, and those that somebody wrote into its
+//! chain within the last day. One of them is not covered where the venue refuses it, where this worker is
+//! not configured for it, or where nothing of it has arrived for longer than a reader is made to wait.
+//! Venues list different pairs, so a pair that one venue does not trade counts only if no other venue
+//! has its symbol, or if that venue trades none of the scope's symbols.
+//! The cluster moves a scope to a region by choice only where nothing stops with the move.
+
+use crate::ingest::feed::{FeedReport, SymbolReport, SymbolState};
+use crate::ingest::model::{Source, VenueId};
+use crate::tiers::symbol_map::SymbolMap;
+use crate::tiers::warm::candles::Candles;
+use cryptorun_core::model::decision::Verdict;
+use cryptorun_core::model::report::COVERS;
+use cryptorun_platform::clock::BootTime;
+use cryptorun_platform::spawn::Spawn;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+/// How long a symbol may be silent: the warning line of the warm tier.
+const SILENT_MAX: Duration = Duration::from_secs(90);
+/// A symbol that nobody has written for so long has left the scope.
+const WRITTEN_WITHIN: Duration = Duration::from_secs(24 * 60 * 60);
+/// How often the chain is asked for its symbols.
+const POLL_INTERVAL: Duration = Duration::from_secs(30);
+/// Symbols that a report names; the others are counted.
+const NAMED_MAX: usize = 8;
+
+/// Of one scope.
+pub struct FollowedSymbols {
+    configured: BTreeSet<Source>,
+    symbol_map: Arc<SymbolMap>,
+    /// The list is the same in every region, so a symbol that is not on it was removed on purpose.
+    is_replicated: bool,
+    seen: Mutex<Seen>,
+}
+
+#[derive(Default)]
+struct Seen {
+    /// What the chain holds of the last day.
+    written: BTreeSet<Source>,
+    looked: Option<BootTime>,
+    /// Since when nothing arrives, by symbol.
+    silent: BTreeMap<Source, BootTime>,
+}
+
+impl FollowedSymbols {
+    pub fn new(configured: BTreeSet<Source>, symbol_map: Arc<SymbolMap>) -> Self {
+        Self { configured, symbol_map, is_replicated: false, seen: Mutex::default() }
+    }
+
+    /// Sets whether the configured symbols come from the cluster.
+    pub fn replicated(self, is_replicated: bool) -> Self {
+        Self { is_replicated, ..self }
+    }
+
+    /// Learns in the background what the chain holds, where that is due: a renewal waits for no disk.
+    pub fn refresh(coverage: &Arc<Self>, of: &Candles, spawn: &dyn Spawn, now: BootTime) {
+        let mut seen = coverage.seen();
+        if coverage.is_replicated || seen.looked.is_some_and(|at| now - at < POLL_INTERVAL) {
+            return;
+        }
+        seen.looked = Some(now);
+        drop(seen);
+        let (coverage, candles) = (Arc::clone(coverage), of.clone());
+        let look = Box::pin(async move {
+            let newest = candles.ask(|store| store.newest(1)).await;
+            // A store that cannot be read shows elsewhere; what was known of it stays.
+            let Ok(newest) = newest else { return };
+            let last = newest.iter().map(|candle| candle.open_us).max().unwrap_or(0);
+            let day = u64::try_from(WRITTEN_WITHIN.as_micros()).unwrap_or(u64::MAX);
+            let recent =
+                newest.into_iter().filter(|candle| candle.open_us.saturating_add(day) > last);
+            coverage.seen().written = recent.map(|candle| candle.source).collect();
+        });
+        drop(spawn.spawn("coverage", look));
+    }
+
+    /// What a report says: nothing of a symbol that is covered.
+    pub fn checks(&self, feeds: &[Arc<FeedReport>], now: BootTime) -> BTreeMap<String, Verdict> {
+        let missing = self.missing(feeds, now);
+        let more = missing.len().saturating_sub(NAMED_MAX);
+        let named = missing.iter().take(NAMED_MAX).map(|source| match source.venue {
+            VenueId::Kraken => source.symbol.to_string(),
+            _ => source.to_string(),
+        });
+        let counted = (more > 0).then(|| format!("{more} more"));
+        // In doubt, not failed: most of the symbols are better than none where the holder is lost.
+        named.chain(counted).map(|it| (format!("{COVERS}{it}"), Verdict::Inconclusive)).collect()
+    }
+
+    fn missing(&self, feeds: &[Arc<FeedReport>], now: BootTime) -> Vec<Source> {
+        let mut seen = self.seen();
+        let all: BTreeSet<Source> = self.configured.union(&seen.written).cloned().collect();
+        let Seen { silent, .. } = &mut *seen;
+        silent.retain(|source, _| all.contains(source));
+        let is_traded = |source: &&Source| {
+            let aside = report(source, feeds).and_then(|it| it.set_aside.as_ref());
+            !aside.is_some_and(|aside| aside.cause.is_venue_wide())
+        };
+        let traded = || self.configured.iter().filter(is_traded);
+        let symbols: BTreeSet<_> = traded().map(|it| self.symbol_map.configured(it)).collect();
+        let venues: BTreeSet<VenueId> = traded().map(|source| source.venue).collect();
+        let is_served_elsewhere = |source: &Source| {
+            !is_traded(&source)
+                && symbols.contains(self.symbol_map.configured(source))
+                && venues.contains(&source.venue)
+        };
+        all.into_iter()
+            .filter(|source| !is_served_elsewhere(source))
+            .filter(|source| {
+                let report = report(source, feeds).filter(|_| self.configured.contains(source));
+                match report.map(|report| report.state) {
+                    None | Some(SymbolState::Refused) => true,
+                    Some(SymbolState::Live | SymbolState::Gap { .. }) => {
+                        silent.remove(source);
+                        false
+                    }
+                    Some(SymbolState::Waiting | SymbolState::Stale { .. }) => {
+                        now - *silent.entry(source.clone()).or_insert(now) > SILENT_MAX
+                    }
+                }
+            })
+            .collect()
+    }
+
+    fn seen(&self) -> MutexGuard<'_, Seen> {
+        self.seen.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// None where this worker did not ask the venue for it.
+fn report<'a>(source: &Source, feeds: &'a [Arc<FeedReport>]) -> Option<&'a SymbolReport> {
+    let feed = feeds.iter().find(|feed| feed.venue == Some(source.venue))?;
+    feed.symbols.get(&source.symbol)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::ingest::feed::{SetAside, SetAsideCause};
+
+    const SECOND: Duration = Duration::from_secs(1);
+
+    fn source(symbol: &str) -> Source {
+        Source { venue: VenueId::Kraken, symbol: symbol.parse().unwrap() }
+    }
+
+    fn feed(symbols: &[(&str, SymbolState)]) -> [Arc<FeedReport>; 1] {
+        let of = |(name, state): &(&str, SymbolState)| {
+            let report = SymbolReport { state: *state, ..SymbolReport::default() };
+            (source(name).symbol, report)
+        };
+        let symbols = symbols.iter().map(of).collect();
+        [Arc::new(FeedReport { venue: Some(VenueId::Kraken), symbols, ..FeedReport::default() })]
+    }
+
+    fn uncovered(
+        coverage: &FollowedSymbols,
+        feeds: &[Arc<FeedReport>],
+        now: BootTime,
+    ) -> Vec<String> {
+        coverage.checks(feeds, now).into_keys().collect()
+    }
+
+    #[test]
+    fn a_symbol_that_is_refused_or_written_elsewhere_alone_is_not_covered() {
+        let coverage =
+            FollowedSymbols::new([source("BTC/USD"), source("XYZ/USD")].into(), Arc::default());
+        coverage.seen().written = [source("BTC/USD"), source("ETH/USD")].into();
+        let feeds = feed(&[("BTC/USD", SymbolState::Live), ("XYZ/USD", SymbolState::Refused)]);
+        let now = BootTime(1);
+        assert_eq!(uncovered(&coverage, &feeds, now), ["covers ETH/USD", "covers XYZ/USD"]);
+        assert_eq!(uncovered(&coverage, &[], now).len(), 3, "no feed at all");
+    }
+
+    #[test]
+    fn a_pair_that_one_venue_does_not_trade_counts_only_if_it_leaves_a_symbol_or_a_venue_empty() {
+        let missing = |kraken: [bool; 2], okx: [bool; 2]| {
+            let feed = |venue, traded: [bool; 2]| {
+                let report = |traded| match traded {
+                    true => SymbolReport { state: SymbolState::Live, ..SymbolReport::default() },
+                    false => SymbolReport {
+                        state: SymbolState::Refused,
+                        set_aside: Some(SetAside {
+                            cause: SetAsideCause::Unlisted,
+                            reason: String::new(),
+                        }),
+                        ..SymbolReport::default()
+                    },
+                };
+                let names = ["BTC/USD", "ODD/USD"].map(|name| source(name).symbol);
+                let symbols = names.into_iter().zip(traded.map(report)).collect();
+                Arc::new(FeedReport { venue: Some(venue), symbols, ..FeedReport::default() })
+            };
+            let both = |name| [source(name), Source { venue: VenueId::Okx, ..source(name) }];
+            let configured = ["BTC/USD", "ODD/USD"].into_iter().flat_map(both).collect();
+            let feeds = [feed(VenueId::Kraken, kraken), feed(VenueId::Okx, okx)];
+            uncovered(&FollowedSymbols::new(configured, Arc::default()), &feeds, BootTime(1))
+        };
+        assert!(missing([true, true], [true, false]).is_empty());
+        assert_eq!(missing([true, false], [true, false]), ["covers ODD/USD", "covers okx:ODD/USD"]);
+        let no_okx = ["covers okx:BTC/USD", "covers okx:ODD/USD"];
+        assert_eq!(missing([true, true], [false, false]), no_okx);
+    }
+
+    #[test]
+    fn a_symbol_may_be_silent_for_ninety_seconds() {
+        let coverage = FollowedSymbols::new([source("BTC/USD")].into(), Arc::default());
+        let (waiting, live) =
+            (feed(&[("BTC/USD", SymbolState::Waiting)]), feed(&[("BTC/USD", SymbolState::Live)]));
+        let at = |secs: u32| BootTime(1) + SECOND * secs;
+        assert!(uncovered(&coverage, &waiting, at(0)).is_empty());
+        assert!(uncovered(&coverage, &waiting, at(90)).is_empty());
+        assert_eq!(uncovered(&coverage, &waiting, at(91)), ["covers BTC/USD"]);
+        assert!(uncovered(&coverage, &live, at(92)).is_empty());
+        assert!(uncovered(&coverage, &waiting, at(93)).is_empty(), "it counts anew");
+    }
+
+    #[test]
+    fn of_many_symbols_a_report_names_a_few_and_counts_the_rest() {
+        let all: Vec<String> = (10..40).map(|n| format!("A{n}/USD")).collect();
+        let coverage =
+            FollowedSymbols::new(all.iter().map(|name| source(name)).collect(), Arc::default());
+        let told = uncovered(&coverage, &[], BootTime(1));
+        assert_eq!(told.len(), NAMED_MAX + 1);
+        assert_eq!(told[0], "covers 22 more");
+    }
+}

@@ -1,0 +1,129 @@
+//! Taking back in what was cut off: forks of every region that keeps the scope, compared with what leads.
+//!
+//! What came of a row is decided in `candle/union.rs`, from the rows alone. To look changes nothing; the
+//! holder of the scope does it when the cluster says so, for the forks that somebody looked at, and writes
+//! what changes like everything else, under its own token.
+
+use crate::ingest::history::History;
+use crate::ingest::model::Source;
+use crate::ingest::series::in_series_of;
+use crate::replication::forks::FetchedForks;
+use crate::storage::fenced_log::store::StoreError;
+use crate::tiers::warm::batch::Batch;
+use crate::tiers::warm::candle::{Candle, UnionResult, of_trades, settle};
+use crate::tiers::warm::candles::Candles;
+use bytes::Bytes;
+use cryptorun_core::types::position::Hash;
+use cryptorun_core::types::region::RegionName;
+use cryptorun_core::types::time::WallTime;
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+const MINUTE: Duration = Duration::from_secs(60);
+
+/// A venue's list trails the market: of a minute that has just ended it is whole so much later.
+const LISTED_AFTER: Duration = Duration::from_secs(5);
+
+/// Minutes that a venue is asked about, one a second.
+const ASKED_MAX: usize = 120;
+
+impl From<Vec<Candle>> for Prepared {
+    fn from(rows: Vec<Candle>) -> Self {
+        Self { rows, told: BTreeMap::new() }
+    }
+}
+
+/// The candles in records that were cut off.
+pub fn rows(records: &[(RegionName, Bytes)]) -> Vec<Candle> {
+    let batches = records.iter().filter_map(|(_, record)| Batch::decode(record).ok());
+    batches.flat_map(|batch| batch.rows).collect()
+}
+
+/// Names a candle: whose, and the minute that it opens with.
+type Key = (Source, u64);
+
+/// What an order takes: rows of the forks that were looked at, and what the venue says of minutes about which
+/// they contradict each other.
+#[derive(Clone, Debug, Default)]
+pub struct Prepared {
+    rows: Vec<Candle>,
+    told: BTreeMap<Key, Candle>,
+}
+
+/// Fetches all that it takes, so that whoever writes need not wait for anybody. Where regions contradict each
+/// other about the minute that it is `now`, that waits until the venue can say what it was.
+///
+/// # Errors
+/// The forks are not those that were looked at, or cannot be read now.
+pub async fn prepare(
+    gathered: FetchedForks,
+    stored: &Candles,
+    looked_at: Hash,
+    history: &dyn History,
+    now: WallTime,
+) -> Result<Prepared, String> {
+    let prepared = Prepared::from(rows(&gathered.of(looked_at)?));
+    let minutes = compare(stored, &prepared, |_| None).await.map_err(|error| error.to_string())?;
+    let open = minutes.iter().filter_map(|minute| minute.settled.quarantined.first());
+    let open: Vec<&Candle> = open.take(ASKED_MAX).collect();
+    if let Some(end_us) = open.iter().map(|row| row.open_us.saturating_add(row.interval_us)).max() {
+        let left = Duration::from_micros(end_us.saturating_sub(now.0.saturating_mul(1000)));
+        if left > Duration::ZERO {
+            tokio::time::sleep(left.min(MINUTE) + LISTED_AFTER).await;
+        }
+    }
+    let mut told = BTreeMap::new();
+    for row in open {
+        if let Some(whole) = whole(history, row).await {
+            told.insert((row.source.clone(), row.open_us), whole);
+        }
+    }
+    Ok(Prepared { told, ..prepared })
+}
+
+/// The candle that the venue's own history makes of a row's minute.
+async fn whole(history: &dyn History, row: &Candle) -> Option<Candle> {
+    let Candle { source, open_us, interval_us, .. } = row;
+    match history.trades(source, *open_us, open_us.saturating_add(*interval_us)).await {
+        Ok(trades) => {
+            let stored = |trade| in_series_of(row.first_trade_id, trade);
+            of_trades(&trades.into_iter().map(stored).collect::<Vec<_>>())
+        }
+        Err(why) => {
+            tracing::warn!(%source, open_us, why, "the venue's history does not cover a quarantined minute");
+            None
+        }
+    }
+}
+
+/// Rows of one minute of one symbol with what leads there, and what comes of them.
+pub struct Minute {
+    pub leads: Option<Candle>,
+    pub settled: UnionResult,
+}
+
+/// Settles rows against what is stored, or against `now` where that knows better.
+pub async fn compare(
+    stored: &Candles,
+    prepared: &Prepared,
+    now: impl Fn(&Key) -> Option<Candle>,
+) -> Result<Vec<Minute>, StoreError> {
+    let mut minutes: BTreeMap<Key, Vec<Candle>> = BTreeMap::new();
+    for row in &prepared.rows {
+        minutes.entry((row.source.clone(), row.open_us)).or_default().push(row.clone());
+    }
+    let mut found = Vec::new();
+    for (key, rows) in minutes {
+        let leads = match now(&key) {
+            Some(leads) => Some(leads),
+            None => {
+                let (source, open_us) = key.clone();
+                let to = open_us.saturating_add(1);
+                stored.ask(move |store| store.candles(&source, open_us, to, 1)).await?.pop()
+            }
+        };
+        let settled = settle(leads.as_ref(), prepared.told.get(&key).cloned(), rows);
+        found.push(Minute { leads, settled });
+    }
+    Ok(found)
+}

@@ -1,0 +1,591 @@
+//! The warm store: candles as they stand at one record of their chain.
+//!
+//! What a row replaced is kept beside it, so that the store can be taken back when records are cut into a
+//! fork.
+//!
+//! Each row has a checksum, and reads leave out a row that fails it.
+//!
+//! Next: `store/ids.rs` for the trade ids that it holds, `store/scan.rs` for validation and repair,
+//! `fenced_log/sqlite.rs` for the store beneath, `candles.rs` for those who ask from the runtime.
+
+mod expiry;
+mod ids;
+mod recovery;
+pub mod scan;
+
+use crate::ingest::ids::IdSet;
+use crate::ingest::model::{Source, Symbol, VenueId};
+use crate::scope::conflict::Conflict;
+use crate::storage::fenced_log::proofs::Proofs;
+use crate::storage::fenced_log::record::RecordError;
+use crate::storage::fenced_log::sqlite::{
+    self, Checksummed, RowObserver, Snapshot, SqliteStore, Table,
+};
+use crate::storage::fenced_log::store::{Page, StoreError};
+use crate::tiers::warm::batch::{self, Batch};
+use crate::tiers::warm::cache::Cache;
+use crate::tiers::warm::candle::Candle;
+use crate::tiers::warm::damage::{Damage, DamagedRow, Flaw};
+use cryptorun_client::session::state::ClockState;
+use cryptorun_core::types::position::{Hash, Position};
+use cryptorun_core::types::token::Token;
+use ids::ids_table;
+use rusqlite::{Connection, OptionalExtension, Transaction, params};
+use std::ops::Range;
+use std::path::Path;
+
+/// A table of candles: those that are served, and a copy that may take their place.
+macro_rules! table {
+    ($name:literal) => {
+        concat!(
+            "CREATE TABLE IF NOT EXISTS ",
+            $name,
+            " (venue INTEGER NOT NULL, symbol TEXT NOT NULL, open_us INTEGER NOT NULL,
+               revision INTEGER NOT NULL, state INTEGER NOT NULL, seq INTEGER NOT NULL,
+               row BLOB NOT NULL, sum INTEGER, quarantined INTEGER,
+               PRIMARY KEY (venue, symbol, open_us)) WITHOUT ROWID;"
+        )
+    };
+}
+macro_rules! put_into {
+    ($name:literal) => {
+        concat!(
+            "INSERT OR REPLACE INTO ",
+            $name,
+            " (venue, symbol, open_us, revision, state, seq, row, sum, quarantined)
+             VALUES (?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8, ?9)"
+        )
+    };
+}
+/// An index keeps its name when its table is renamed, so it is made after that.
+macro_rules! quarantined_index {
+    () => {
+        "CREATE INDEX IF NOT EXISTS candle_quarantined ON candle (quarantined) WHERE quarantined = 1;"
+    };
+}
+/// The columns that [`verified`] reads.
+macro_rules! select {
+    ($rest:literal) => {
+        concat!("SELECT venue, symbol, open_us, row, sum FROM candle ", $rest)
+    };
+}
+use select;
+const PUT: &str = put_into!("candle");
+const PUT_STAGED: &str = put_into!("staged");
+
+/// By the whole primary key: one seek, and then row after row.
+const PAGE: &str =
+    select!("WHERE (venue, symbol, open_us) > (?1, ?2, ?3) ORDER BY venue, symbol, open_us");
+
+/// The source after one, by the primary key: a seek each, however many candles there are. In one
+/// query, with both columns compared at once, SQLite would read all candles of the source before.
+const NEXT_SYMBOL: &str =
+    "SELECT venue, symbol FROM candle WHERE venue = ?1 AND symbol > ?2 ORDER BY symbol LIMIT 1";
+const NEXT_VENUE: &str =
+    "SELECT venue, symbol FROM candle WHERE venue > ?1 ORDER BY venue, symbol LIMIT 1";
+const NEWEST_OF: &str = select!("WHERE venue = ?1 AND symbol = ?2 ORDER BY open_us DESC LIMIT ?3");
+const EARLIEST: &str = select!(
+    "WHERE venue = ?1 AND symbol = ?2 AND open_us >= ?3 AND open_us < ?4 ORDER BY open_us LIMIT ?5"
+);
+const LATEST: &str = select!(
+    "WHERE venue = ?1 AND symbol = ?2 AND open_us >= ?3 AND open_us < ?4 ORDER BY open_us DESC LIMIT ?5"
+);
+
+/// One hash over all candles in key order, with their number: equal at equal positions in every
+/// region.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Digest {
+    pub position: Position,
+    pub hash: Hash,
+    pub rows: u64,
+}
+
+impl Digest {
+    /// Of the store in `path` as it stands now, over a connection of its own: whoever writes goes on.
+    pub fn read(path: &Path) -> Result<Self, StoreError> {
+        let read = Snapshot::of(path).and_then(|snapshot| digest(&snapshot.db));
+        read.map_err(|source| sqlite::at(path, source))
+    }
+}
+
+fn digest(db: &Connection) -> rusqlite::Result<Digest> {
+    let position = sqlite::position(db)?;
+    let mut query = db.prepare_cached("SELECT row FROM candle ORDER BY venue, symbol, open_us")?;
+    let mut found = query.query([])?;
+    let (mut hasher, mut rows) = (blake3::Hasher::new(), 0);
+    while let Some(row) = found.next()? {
+        hasher.update(&Hash::of(row.get_ref(0)?.as_blob()?).0);
+        rows += 1;
+    }
+    Ok(Digest { position, hash: Hash(*hasher.finalize().as_bytes()), rows })
+}
+
+/// Candles, by source and minute.
+pub struct CandleTable;
+
+pub type CandleStore = SqliteStore<CandleTable>;
+
+impl SqliteStore<CandleTable> {
+    /// Candles of one source that open in `from..to`, oldest first, at most `limit`.
+    pub fn candles(
+        &self,
+        source: &Source,
+        from_us: u64,
+        to_us: u64,
+        limit: usize,
+    ) -> Result<Vec<Candle>, StoreError> {
+        Ok(self.sound(self.range(EARLIEST, source, from_us..to_us, limit)?))
+    }
+
+    /// As [`CandleStore::candles`], of more than `limit` the latest.
+    pub fn candles_latest(
+        &self,
+        source: &Source,
+        from_us: u64,
+        to_us: u64,
+        limit: usize,
+    ) -> Result<Vec<Candle>, StoreError> {
+        let mut rows = self.sound(self.range(LATEST, source, from_us..to_us, limit)?);
+        rows.reverse();
+        Ok(rows)
+    }
+
+    /// Returns the candle that holds a conflict's trade, at the time of either payload.
+    pub fn holding(
+        &self,
+        Conflict { kept, other, .. }: &Conflict,
+    ) -> Result<Option<Candle>, StoreError> {
+        for at_us in [kept.at_us, other.at_us] {
+            let found = self.candles_latest(&kept.source, 0, at_us.saturating_add(1), 1)?.pop();
+            if let Some(candle) = found.filter(|candle| candle.ids().contains(kept.id)) {
+                return Ok(Some(candle));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Returns some candles that were written under a clock in quarantine.
+    pub fn quarantined(&self, limit: usize) -> Result<Vec<Candle>, StoreError> {
+        let limit = i64::try_from(limit).unwrap_or(i64::MAX);
+        Ok(self.sound(self.read(select!("WHERE quarantined = 1 LIMIT ?1"), [limit])?))
+    }
+
+    /// The newest `keep` candles of each source: what an aggregator is seeded with.
+    pub fn newest(&self, keep: usize) -> Result<Vec<Candle>, StoreError> {
+        let keep = i64::try_from(keep).unwrap_or(i64::MAX);
+        let mut found = Vec::new();
+        let mut source = (-1, String::new());
+        while let Some(next) = self.source_after(&source)? {
+            found.extend(self.sound(self.read(NEWEST_OF, params![next.0, next.1, keep])?));
+            source = next;
+        }
+        Ok(found)
+    }
+
+    fn source_after(
+        &self,
+        (venue, symbol): &(i64, String),
+    ) -> Result<Option<(i64, String)>, StoreError> {
+        let first = |sql: &str, with: &[&dyn rusqlite::ToSql]| {
+            let source = |row: &rusqlite::Row<'_>| Ok((row.get(0)?, row.get(1)?));
+            self.connection().prepare_cached(sql)?.query_row(with, source).optional()
+        };
+        let next = || match first(NEXT_SYMBOL, &[venue, symbol])? {
+            None => first(NEXT_VENUE, &[venue]),
+            found => Ok(found),
+        };
+        next().map_err(|source| self.failed(source))
+    }
+
+    /// As [`Digest::read`], of what it has now.
+    pub fn digest(&self) -> Result<Digest, StoreError> {
+        digest(self.connection()).map_err(|source| self.failed(source))
+    }
+
+    fn range(
+        &self,
+        sql: &str,
+        source: &Source,
+        times: Range<u64>,
+        limit: usize,
+    ) -> Result<Vec<StoredRow>, StoreError> {
+        let clamp = |number: u64| i64::try_from(number).unwrap_or(i64::MAX);
+        let (venue, symbol) = (source.venue.code(), source.symbol.as_str());
+        self.read(
+            sql,
+            params![venue, symbol, clamp(times.start), clamp(times.end), clamp(limit as u64)],
+        )
+    }
+
+    fn read(&self, sql: &str, with: impl rusqlite::Params) -> Result<Vec<StoredRow>, StoreError> {
+        let read = || self.connection().prepare_cached(sql)?.query_map(with, verified)?.collect();
+        let rows: rusqlite::Result<Vec<StoredRow>> = read();
+        rows.map_err(|source| self.failed(source))
+    }
+
+    /// Leaves out the damaged rows, and has them repaired.
+    fn sound(&self, rows: Vec<StoredRow>) -> Vec<Candle> {
+        let sound = |row: StoredRow| row.map_err(|damaged| self.watch().damage.add(damaged)).ok();
+        rows.into_iter().filter_map(sound).map(|(candle, _)| candle).collect()
+    }
+}
+
+/// A candle with its checksum, or why it is not served.
+type StoredRow = Result<(Candle, i64), DamagedRow>;
+
+/// Decodes a row of [`select`]. A row that an earlier program stored has no checksum; its structure is checked.
+fn verified(row: &rusqlite::Row<'_>) -> rusqlite::Result<StoredRow> {
+    let source = source_of(row.get(0)?, row.get_ref(1)?.as_str().unwrap_or_default());
+    let open_us = row.get::<_, i64>(2)?.cast_unsigned();
+    let (bytes, stored) = (
+        row.get_ref(3)?.as_blob().unwrap_or_default(),
+        row.get_ref(4)?.as_i64_or_null().unwrap_or(Some(0)),
+    );
+    let sum = checksum(bytes);
+    let flaw = match batch::decode_row(bytes) {
+        Err(_) => Flaw::Undecodable,
+        Ok(_) if stored.is_some_and(|stored| stored != sum) => Flaw::Checksum,
+        Ok(candle) if Some(&candle.source) != source.as_ref() || candle.open_us != open_us => {
+            Flaw::Malformed
+        }
+        Ok(candle) if stored.is_none() && candle.check_structure().is_err() => Flaw::Malformed,
+        Ok(candle) => return Ok(Ok((candle, sum))),
+    };
+    Ok(Err(DamagedRow { source, open_us, flaw }))
+}
+
+fn source_of(venue: i64, symbol: &str) -> Option<Source> {
+    let venue = VenueId::from_code(venue.try_into().ok()?)?;
+    Some(Source { venue, symbol: Symbol::exact(symbol).ok()? })
+}
+
+fn checksum(bytes: &[u8]) -> i64 {
+    blake3::hash(bytes).as_bytes().first_chunk().map_or(0, |bytes| i64::from_le_bytes(*bytes))
+}
+
+/// What is kept in memory beside the rows.
+#[derive(Clone, Default)]
+pub struct Observers {
+    pub cache: Cache,
+    pub damage: Damage,
+}
+
+impl RowObserver<Candle> for Observers {
+    fn applied(&self, rows: &[Candle], at: Position, token: Token) {
+        self.cache.applied(rows, at, token);
+        rows.iter().for_each(|row| self.damage.clear(&row.source, row.open_us..row.open_us + 1));
+    }
+
+    fn replaced(&self) {
+        self.cache.replaced();
+    }
+}
+
+impl Table for CandleTable {
+    type Row = Candle;
+    type Observer = Observers;
+
+    const SCHEMA: &'static str = concat!(
+        table!("candle"),
+        "CREATE TABLE IF NOT EXISTS undo (
+           seq INTEGER NOT NULL, venue INTEGER NOT NULL, symbol TEXT NOT NULL, open_us INTEGER NOT NULL,
+           old_seq INTEGER, old BLOB, PRIMARY KEY (seq, venue, symbol, open_us)) WITHOUT ROWID;"
+    );
+    const STAGE: &'static str = concat!(table!("staged"), ids_table!("staged_ids"));
+    const DROP_STAGED: &'static str =
+        "DROP TABLE IF EXISTS staged; DROP TABLE IF EXISTS staged_ids;";
+    const TAKE_STAGED: &'static str = concat!(
+        "DROP TABLE candle; ALTER TABLE staged RENAME TO candle; DELETE FROM undo;
+         DROP TABLE ids; ALTER TABLE staged_ids RENAME TO ids;",
+        quarantined_index!()
+    );
+
+    const CHECKSUMMED: &'static [Checksummed] = recovery::CHECKSUMMED;
+
+    /// Earlier programs neither have these columns and ids nor keep them current, and ignore them.
+    fn set_up(db: &mut Connection) -> rusqlite::Result<()> {
+        let tx = db.transaction()?;
+        for table in ["candle", "staged"] {
+            if tx.table_exists(None, table)? && !tx.column_exists(None, table, "sum")? {
+                tx.execute_batch(&format!(
+                    "ALTER TABLE {table} ADD COLUMN sum INTEGER; ALTER TABLE {table} ADD COLUMN quarantined INTEGER;"
+                ))?;
+            }
+        }
+        tx.execute_batch(quarantined_index!())?;
+        ids::set_up(&tx)?;
+        tx.commit()
+    }
+
+    fn examine(db: &Connection) -> rusqlite::Result<Option<String>> {
+        recovery::examine(db)
+    }
+
+    fn reindex(tx: &Transaction<'_>, damaged: &[&str]) -> rusqlite::Result<()> {
+        recovery::reindex(tx, damaged)
+    }
+
+    /// A record replaces whole candles, so it may be applied to rows that are newer.
+    fn salvage(
+        db: &Connection,
+        base: Position,
+        keep: &mut dyn FnMut(&Candle) -> rusqlite::Result<()>,
+    ) -> rusqlite::Result<Position> {
+        recovery::salvage(db, keep).map(|()| base)
+    }
+
+    fn positioned(tx: &Transaction<'_>, at: Position) -> rusqlite::Result<()> {
+        ids::positioned(tx, at)
+    }
+
+    fn rows(record: &[u8]) -> Result<Vec<Candle>, RecordError> {
+        Ok(Batch::decode(record)?.rows)
+    }
+
+    fn row(bytes: &[u8]) -> Result<Candle, RecordError> {
+        batch::decode_row(bytes)
+    }
+
+    fn put(tx: &Transaction<'_>, seq: u64, row: &Candle) -> rusqlite::Result<()> {
+        let key = (row.source.venue.code(), row.source.symbol.as_str(), row.open_us.cast_signed());
+        // Twice in one batch: what stood there before the batch is what counts.
+        tx.prepare_cached(
+            "INSERT OR IGNORE INTO undo (seq, venue, symbol, open_us, old_seq, old)
+         SELECT ?4, ?1, ?2, ?3, c.seq, c.row FROM (SELECT 1) LEFT JOIN candle c
+         ON c.venue = ?1 AND c.symbol = ?2 AND c.open_us = ?3",
+        )?
+        .execute(params![key.0, key.1, key.2, seq.cast_signed()])?;
+        replace(tx, &row.source, row.open_us, Some((seq, row)))
+    }
+
+    fn put_staged(tx: &Transaction<'_>, row: &Candle) -> rusqlite::Result<()> {
+        ids::change(tx, ids::STAGED, &row.source, &IdSet::new(), &row.ids())?;
+        insert(tx, PUT_STAGED, 0, row)
+    }
+
+    fn expire(tx: &Transaction<'_>, seq: u64, record: &[u8]) -> rusqlite::Result<bool> {
+        expiry::expire(tx, seq, &Proofs::of_record(record).unwrap_or_default())
+    }
+
+    /// Newest first, so that each candle ends at what the oldest undone batch found.
+    fn undo(tx: &Transaction<'_>, to: u64) -> rusqlite::Result<()> {
+        let mut query = tx.prepare(
+        "SELECT venue, symbol, open_us, old_seq, old FROM undo WHERE seq > ?1 ORDER BY seq DESC",
+    )?;
+        let mut rows = query.query([to.cast_signed()])?;
+        while let Some(row) = rows.next()? {
+            let Some(source) = source_of(row.get(0)?, &row.get::<_, String>(1)?) else { continue };
+            let seq = row.get::<_, Option<i64>>(3)?.unwrap_or(0).cast_unsigned();
+            let old =
+                row.get::<_, Option<Vec<u8>>>(4)?.and_then(|old| batch::decode_row(&old).ok());
+            replace(
+                tx,
+                &source,
+                row.get::<_, i64>(2)?.cast_unsigned(),
+                old.as_ref().map(|old| (seq, old)),
+            )?;
+        }
+        tx.execute("DELETE FROM undo WHERE seq > ?1", [to.cast_signed()])?;
+        Ok(())
+    }
+
+    fn settle(tx: &Transaction<'_>, seq: u64) -> rusqlite::Result<()> {
+        tx.prepare_cached("DELETE FROM undo WHERE seq <= ?1")?.execute([seq.cast_signed()])?;
+        Ok(())
+    }
+
+    /// A cursor is the last row's key, such as `1 BTC/USD 1735689600000000`.
+    fn page(db: &Connection, after: Option<&str>, bytes_max: usize) -> rusqlite::Result<Page> {
+        let mut key = after.unwrap_or_default().splitn(3, ' ');
+        let venue: i64 = key.next().and_then(|venue| venue.parse().ok()).unwrap_or(-1);
+        let symbol = key.next().unwrap_or_default();
+        let open_us: i64 = key.next().and_then(|open| open.parse().ok()).unwrap_or(-1);
+        let mut query = db.prepare_cached(PAGE)?;
+        let mut found = query.query(params![venue, symbol, open_us])?;
+        let (mut rows, mut size, mut last) = (Vec::<Vec<u8>>::new(), 0, None);
+        while let Some(row) = found.next()? {
+            if size >= bytes_max {
+                return Ok(Page { rows, next: last });
+            }
+            // The copy would give a damaged row a new checksum. Its validation fetches the row later.
+            if verified(row)?.is_ok() {
+                let bytes: Vec<u8> = row.get(3)?;
+                size += bytes.len();
+                rows.push(bytes);
+            }
+            let key: (i64, String, i64) = (row.get(0)?, row.get(1)?, row.get(2)?);
+            last = Some(format!("{} {} {}", key.0, key.1, key.2));
+        }
+        Ok(Page { rows, next: None })
+    }
+}
+
+/// Puts a row of record `seq` in a minute's place, or none, and keeps the ids current.
+fn replace(
+    tx: &Transaction<'_>,
+    source: &Source,
+    open_us: u64,
+    new: Option<(u64, &Candle)>,
+) -> rusqlite::Result<()> {
+    let key = params![source.venue.code(), source.symbol.as_str(), open_us.cast_signed()];
+    let mut old =
+        tx.prepare_cached(select!("WHERE venue = ?1 AND symbol = ?2 AND open_us = ?3"))?;
+    let old = old.query_row(key, verified).optional()?.and_then(Result::ok);
+    let (gone, came) = (old.map(|(old, _)| old.ids()), new.map(|(_, new)| new.ids()));
+    ids::change(tx, ids::CURRENT, source, &gone.unwrap_or_default(), &came.unwrap_or_default())?;
+    match new {
+        Some((seq, row)) => insert(tx, PUT, seq, row),
+        None => {
+            let delete = "DELETE FROM candle WHERE venue = ?1 AND symbol = ?2 AND open_us = ?3";
+            tx.prepare_cached(delete)?.execute(key).map(drop)
+        }
+    }
+}
+
+fn insert(tx: &Transaction<'_>, put: &str, seq: u64, row: &Candle) -> rusqlite::Result<()> {
+    let bytes = batch::encode_row(row);
+    tx.prepare_cached(put)?.execute(params![
+        row.source.venue.code(),
+        row.source.symbol.as_str(),
+        row.open_us.cast_signed(),
+        row.revision,
+        batch::state_code(row.state),
+        seq.cast_signed(),
+        bytes,
+        checksum(&bytes),
+        (row.clock == ClockState::Quarantined).then_some(1)
+    ])?;
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::storage::fenced_log::record::{Kind, position_after};
+    use crate::storage::fenced_log::store::{Applied, Store as _};
+    use crate::tiers::warm::batch::tests::{batch, row};
+
+    fn token() -> Token {
+        Token { incarnation: 0, epoch: 1 }
+    }
+
+    /// A chain of batches, each with one row for the minute given.
+    fn chain(minutes: &[(u64, i64)]) -> Vec<(Vec<u8>, Position)> {
+        let mut end = Position::START;
+        minutes
+            .iter()
+            .map(|(minute, close)| {
+                let rows = vec![row("BTC/USD", *minute, *close)];
+                let bytes = batch(token(), end, Kind::Data, rows).encode();
+                end = position_after(end, &bytes);
+                (bytes, end)
+            })
+            .collect()
+    }
+
+    fn apply(store: &mut CandleStore, records: &[(Vec<u8>, Position)]) {
+        for (bytes, end) in records {
+            assert_eq!(store.apply(bytes, end.hash).unwrap(), Applied::New);
+        }
+    }
+
+    #[test]
+    fn a_record_applies_once_in_order_and_on_its_own_predecessor() {
+        let records = chain(&[(1, 5), (1, 6), (2, 7)]);
+        let mut store = CandleStore::in_memory().unwrap();
+        let gap = store.apply(&records[1].0, records[1].1.hash);
+        assert!(matches!(gap, Err(StoreError::Gap { at: 0, offered: 2 })));
+        apply(&mut store, &records);
+        assert_eq!(store.position(), records[2].1);
+        assert_eq!(store.apply(&records[1].0, records[1].1.hash).unwrap(), Applied::Duplicate);
+        let other = chain(&[(1, 5), (1, 9)]);
+        let verdict = store.apply(&other[1].0, other[1].1.hash);
+        assert!(matches!(verdict, Err(StoreError::Diverged { seq: 2, .. })));
+        assert_eq!(store.digest().unwrap().rows, 2);
+    }
+
+    #[test]
+    fn going_back_gives_the_store_that_never_saw_the_fork() {
+        let records = chain(&[(1, 5), (2, 6), (1, 7), (1, 8), (3, 1)]);
+        for to in 0..records.len() {
+            let (mut store, mut never) =
+                (CandleStore::in_memory().unwrap(), CandleStore::in_memory().unwrap());
+            apply(&mut store, &records);
+            store.roll_back(to as u64).unwrap();
+            apply(&mut never, &records[..to]);
+            assert_eq!(store.position(), never.position());
+            assert_eq!(store.digest().unwrap(), never.digest().unwrap(), "back to {to}");
+            apply(&mut store, &records[to..]);
+            assert_eq!(store.position(), records[4].1);
+        }
+    }
+
+    #[test]
+    fn expiry_keeps_the_newest_candle_and_is_taken_back_with_its_record() {
+        let records = chain(&[(1, 5), (2, 6), (3, 7)]);
+        let mut store = CandleStore::in_memory().unwrap();
+        apply(&mut store, &records);
+        let (before, ids) = (store.digest().unwrap(), store.ids().unwrap());
+        let proofs = Proofs::new([].into())
+            .with_expired_before(cryptorun_core::types::time::WallTime(600_000));
+        let expiring = Batch {
+            proofs: proofs.encode(),
+            ..batch(token(), records[2].1, Kind::Heartbeat, vec![])
+        };
+        let bytes = expiring.encode();
+        apply(&mut store, &[(bytes.clone(), position_after(records[2].1, &bytes))]);
+        assert_eq!(store.newest(10).unwrap().iter().map(|it| it.close).collect::<Vec<_>>(), [7]);
+        store.roll_back(3).unwrap();
+        assert_eq!((store.digest().unwrap(), store.ids().unwrap()), (before, ids));
+    }
+
+    #[test]
+    fn a_new_holder_reads_no_more_where_ten_times_as_much_is_stored() {
+        let steps = |minutes: u64| {
+            let mut store = CandleStore::in_memory().unwrap();
+            let mut end = Position::START;
+            for minute in 1..=minutes {
+                let rows = ["BTC/USD", "ETH/USD", "SOL/USD"].map(|symbol| row(symbol, minute, 1));
+                let bytes = batch(token(), end, Kind::Data, rows.to_vec()).encode();
+                end = position_after(end, &bytes);
+                store.apply(&bytes, end.hash).unwrap();
+            }
+            let newest = store.newest(10).unwrap();
+            assert_eq!(newest.len(), 30);
+            assert!(newest.iter().all(|candle| candle.open_us > (minutes - 10) * 60_000_000));
+            // SQLite's own count of what its queries did.
+            [NEXT_SYMBOL, NEXT_VENUE, NEWEST_OF]
+                .map(|sql| store.connection().prepare_cached(sql).unwrap())
+                .map(|query| query.get_status(rusqlite::StatementStatus::VmStep))
+        };
+        assert_eq!(steps(50), steps(500));
+    }
+
+    #[test]
+    fn a_digest_is_read_while_somebody_writes() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("candles.sqlite");
+        let mut store = CandleStore::open(&path).unwrap();
+        apply(&mut store, &chain(&[(1, 5), (2, 6)]));
+        let before = store.digest().unwrap();
+        let writing = store.connection().unchecked_transaction().unwrap();
+        writing.execute("DELETE FROM candle", []).unwrap();
+        assert_eq!(Digest::read(store.file().unwrap()).unwrap(), before);
+        drop(writing);
+        assert_eq!((before.position, before.rows), (store.position(), 2));
+        assert_eq!(CandleStore::in_memory().unwrap().file(), None);
+    }
+
+    #[test]
+    fn candles_are_found_by_source_and_time() {
+        let mut store = CandleStore::in_memory().unwrap();
+        apply(&mut store, &chain(&[(1, 5), (2, 6), (3, 7)]));
+        let source = row("BTC/USD", 0, 0).source;
+        let minute = 60_000_000;
+        let found = store.candles(&source, minute, 3 * minute, 10).unwrap();
+        assert_eq!(found.iter().map(|c| c.close).collect::<Vec<_>>(), [5, 6]);
+        assert_eq!(store.newest(1).unwrap()[0].close, 7);
+        assert_eq!(store.records(1, 3, 1).unwrap().len(), 1, "one always goes");
+        assert_eq!(store.records(0, 2, usize::MAX).unwrap().len(), 2);
+    }
+}

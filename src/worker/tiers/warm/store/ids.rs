@@ -1,0 +1,97 @@
+//! The trade ids that the stored candles hold, by source, kept in the same transactions as the rows.
+//!
+//! They answer coverage without reading candles, and reveal rows that were deleted from outside.
+
+use super::{CandleStore, recovery, source_of, verified};
+use crate::ingest::ids::IdSet;
+use crate::ingest::ids::SourceIds;
+use crate::ingest::model::Source;
+use crate::storage::codec::{decode, encode};
+use crate::storage::fenced_log::store::StoreError;
+use cryptorun_core::types::position::Position;
+use rusqlite::{OptionalExtension, Transaction, params};
+
+pub(super) const CURRENT: &str = "ids";
+pub(super) const STAGED: &str = "staged_ids";
+
+macro_rules! ids_table {
+    ($name:literal) => {
+        concat!(
+            "CREATE TABLE IF NOT EXISTS ",
+            $name,
+            " (venue INTEGER NOT NULL, symbol TEXT NOT NULL, ids BLOB NOT NULL,
+               PRIMARY KEY (venue, symbol)) WITHOUT ROWID;"
+        )
+    };
+}
+pub(super) use ids_table;
+
+/// `ids_position` tells the previous release that the ids are current. This one goes by the store's checksums.
+pub(super) fn set_up(tx: &Transaction<'_>) -> rusqlite::Result<()> {
+    if !tx.table_exists(None, CURRENT)? {
+        tx.execute_batch(concat!(ids_table!("ids"), "DELETE FROM checksum;"))?;
+    }
+    tx.execute_batch(
+        "CREATE TABLE IF NOT EXISTS ids_position (one INTEGER PRIMARY KEY CHECK (one = 1), hash BLOB NOT NULL);",
+    )?;
+    if tx.table_exists(None, "staged")? {
+        tx.execute_batch(ids_table!("staged_ids"))?;
+        rebuild(tx, "SELECT venue, symbol, open_us, row, sum FROM staged", STAGED)?;
+    }
+    Ok(())
+}
+
+pub(super) fn rebuild(tx: &Transaction<'_>, rows: &str, table: &str) -> rusqlite::Result<()> {
+    let mut all = SourceIds::new();
+    for row in tx.prepare(rows)?.query_map([], verified)? {
+        if let Ok((candle, _)) = row? {
+            all.entry(candle.source.clone()).or_default().insert_all(&candle.ids());
+        }
+    }
+    tx.execute(&format!("DELETE FROM {table}"), [])?;
+    all.iter().try_for_each(|(source, ids)| change(tx, table, source, &IdSet::new(), ids))
+}
+
+pub(super) fn positioned(tx: &Transaction<'_>, at: Position) -> rusqlite::Result<()> {
+    let put = "INSERT OR REPLACE INTO ids_position (one, hash) VALUES (1, ?1)";
+    tx.prepare_cached(put)?.execute([at.hash.0]).map(drop)
+}
+
+pub(super) fn change(
+    tx: &Transaction<'_>,
+    table: &str,
+    source: &Source,
+    gone: &IdSet,
+    came: &IdSet,
+) -> rusqlite::Result<()> {
+    if gone == came {
+        return Ok(());
+    }
+    let (venue, symbol) = (source.venue.code(), source.symbol.as_str());
+    let mut get =
+        tx.prepare_cached(&format!("SELECT ids FROM {table} WHERE venue = ?1 AND symbol = ?2"))?;
+    let known: Option<Vec<u8>> =
+        get.query_row(params![venue, symbol], |row| row.get(0)).optional()?;
+    let mut ids =
+        known.and_then(|bytes| decode::<IdSet>(&bytes).ok()).unwrap_or_default().without(gone);
+    ids.insert_all(came);
+    let put = format!("INSERT OR REPLACE INTO {table} (venue, symbol, ids) VALUES (?1, ?2, ?3)");
+    tx.prepare_cached(&put)?.execute(params![venue, symbol, &encode(&ids)[..]]).map(drop)
+}
+
+impl CandleStore {
+    /// Returns the trade ids that the candles of each source hold.
+    pub fn ids(&self) -> Result<SourceIds, StoreError> {
+        let entry = |row: &rusqlite::Row<'_>| {
+            let ids = decode::<IdSet>(row.get_ref(2)?.as_blob()?).unwrap_or_default();
+            Ok(source_of(row.get(0)?, row.get_ref(1)?.as_str()?).map(|source| (source, ids)))
+        };
+        let read = || -> rusqlite::Result<SourceIds> {
+            recovery::IDS.verify(self.connection(), None)?;
+            let mut query =
+                self.connection().prepare_cached("SELECT venue, symbol, ids FROM ids")?;
+            query.query_map([], entry)?.filter_map(Result::transpose).collect()
+        };
+        read().map_err(|source| self.failed(source))
+    }
+}

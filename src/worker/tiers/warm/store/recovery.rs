@@ -1,0 +1,86 @@
+//! Verifies and recomputes what the store derives from its candles, and reads candles from a damaged file.
+
+use super::{PUT, checksum, ids, insert, select, source_of, verified};
+use crate::storage::fenced_log::sqlite::Checksummed;
+use crate::tiers::warm::batch;
+use crate::tiers::warm::candle::Candle;
+use cryptorun_client::session::state::ClockState;
+use rusqlite::types::Value;
+use rusqlite::{Connection, Transaction, params_from_iter};
+
+pub(super) const IDS: Checksummed = Checksummed { table: "ids", partition: None };
+const UNDO: Checksummed = Checksummed { table: "undo", partition: None };
+pub(super) const CHECKSUMMED: &[Checksummed] = &[IDS, UNDO];
+
+/// A row that the validation of candles cannot repair: its key, and its candle if that is intact.
+type Misfiled = (Vec<Value>, Option<Candle>);
+
+pub(super) fn examine(db: &Connection) -> rusqlite::Result<Option<String>> {
+    let count = misfiled(db)?.len();
+    Ok((count > 0).then(|| format!("the key or the index columns of {count} candles are damaged")))
+}
+
+pub(super) fn reindex(tx: &Transaction<'_>, damaged: &[&str]) -> rusqlite::Result<()> {
+    if damaged.contains(&UNDO.table) {
+        // Without these records the store refuses to roll back, and is rebuilt if a fork requires that.
+        tx.execute_batch("DELETE FROM undo; DELETE FROM batch;")?;
+    }
+    for (key, candle) in misfiled(tx)? {
+        let delete = "DELETE FROM candle WHERE venue = ?1 AND symbol = ?2 AND open_us = ?3";
+        tx.execute(delete, params_from_iter(key))?;
+        candle.map_or(Ok(()), |candle| insert(tx, PUT, 0, &candle))?;
+    }
+    ids::rebuild(tx, select!(""), ids::CURRENT)
+}
+
+/// Reads from both ends up to the first damaged page. Validation and coverage deal with the candles in between.
+pub(super) fn salvage(
+    db: &Connection,
+    keep: &mut dyn FnMut(&Candle) -> rusqlite::Result<()>,
+) -> rusqlite::Result<()> {
+    for all in [select!(""), select!("ORDER BY venue DESC, symbol DESC, open_us DESC")] {
+        let Ok(mut query) = db.prepare(all) else { return Ok(()) };
+        let mut rows = query.query([])?;
+        loop {
+            match rows.next() {
+                Ok(Some(row)) => match verified(row) {
+                    Ok(Ok((candle, _))) => keep(&candle)?,
+                    _ => continue,
+                },
+                Ok(None) => return Ok(()),
+                Err(_) => break,
+            }
+        }
+    }
+    Ok(())
+}
+
+fn misfiled(db: &Connection) -> rusqlite::Result<Vec<Misfiled>> {
+    let mut query = db.prepare(
+        "SELECT venue, symbol, open_us, row, sum, revision, state, quarantined FROM candle",
+    )?;
+    let (mut rows, mut found) = (query.query([])?, Vec::new());
+    while let Some(row) = rows.next()? {
+        let number = |at| row.get_ref_unwrap(at).as_i64().ok();
+        let symbol = row.get_ref(1)?.as_str().unwrap_or_default();
+        let source = number(0).and_then(|venue| source_of(venue, symbol));
+        let bytes = row.get_ref(3)?.as_blob().unwrap_or_default();
+        let is_intact = number(4).is_none_or(|sum| sum == checksum(bytes));
+        let candle = batch::decode_row(bytes).ok().filter(|_| is_intact);
+        let is_misfiled = match &candle {
+            Some(it) => {
+                let is_quarantined = (it.clock == ClockState::Quarantined).then_some(1);
+                (source.as_ref(), number(2)) != (Some(&it.source), Some(it.open_us.cast_signed()))
+                    || number(5) != Some(it.revision.into())
+                    || number(6) != Some(batch::state_code(it.state).into())
+                    || number(7) != is_quarantined
+            }
+            // An intact row of an unknown source is a later program's.
+            None => source.is_none() && !is_intact,
+        };
+        if is_misfiled {
+            found.push(((0..3).map(|at| row.get(at)).collect::<Result<_, _>>()?, candle));
+        }
+    }
+    Ok(found)
+}

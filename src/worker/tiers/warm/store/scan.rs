@@ -1,0 +1,203 @@
+//! Reads a time bucket of the store for validation, and puts repaired rows in place.
+
+use super::{CandleStore, EARLIEST, LATEST, StoredRow, ids, replace, source_of};
+use crate::ingest::ids::IdSet;
+use crate::ingest::model::Source;
+use crate::storage::fenced_log::sqlite::RowObserver;
+use crate::storage::fenced_log::store::{Recovery, Store, StoreError};
+use crate::storage::findings::StoredPart;
+use crate::tiers::warm::candle::Candle;
+use crate::tiers::warm::damage::Flaw;
+use cryptorun_core::types::position::Position;
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+
+/// Rows on either side of a bucket whose ids may lie between those inside it.
+const NEIGHBOURS: usize = 2;
+const COLUMNS: [&str; 9] =
+    ["venue", "symbol", "open_us", "revision", "state", "seq", "row", "sum", "quarantined"];
+
+/// By open time, the number of sound rows and the sum of their checksums.
+pub type MinuteDigests = BTreeMap<u64, (u32, i64)>;
+
+/// What a time bucket holds at one record.
+pub struct Scan {
+    pub at: Position,
+    pub digests: MinuteDigests,
+    pub faults: Vec<Fault>,
+}
+
+/// Rows of one source that are damaged or gone.
+#[derive(Clone, Debug)]
+pub struct Fault {
+    pub source: Source,
+    pub times: Range<u64>,
+    pub flaw: Flaw,
+    /// Ids that the store has counted and that no row holds.
+    pub gone: IdSet,
+}
+
+/// A row to put in a minute's place; `None` removes what is there.
+pub type Patch = BTreeMap<(Source, u64), Option<Candle>>;
+
+impl CandleStore {
+    /// Returns the open times of the oldest and the newest row.
+    pub fn time_span(&self) -> Result<Option<(u64, u64)>, StoreError> {
+        let mut times = BTreeSet::new();
+        for source in self.sources()? {
+            for end in [EARLIEST, LATEST] {
+                times.extend(self.range(end, &source, 0..u64::MAX, 1)?.iter().map(open_time));
+            }
+        }
+        Ok(times.first().copied().zip(times.last().copied()))
+    }
+
+    /// Verifies every row that opens within `times`.
+    pub fn scan(&self, times: Range<u64>) -> Result<Scan, StoreError> {
+        let mut scan =
+            Scan { at: self.position(), digests: MinuteDigests::new(), faults: Vec::new() };
+        let counted = self.ids()?;
+        for source in
+            self.sources()?.into_iter().chain(counted.keys().cloned()).collect::<BTreeSet<_>>()
+        {
+            let rows = self.range(EARLIEST, &source, times.clone(), usize::MAX)?;
+            let faults = scan.faults.len();
+            for row in &rows {
+                let flaw = match row {
+                    Ok((candle, sum)) => {
+                        let (count, sums) = scan.digests.entry(candle.open_us).or_default();
+                        (*count, *sums) = (*count + 1, sums.wrapping_add(*sum));
+                        candle.check_structure().err().map(|_| Flaw::Malformed)
+                    }
+                    Err(damaged) => {
+                        self.watch().damage.add(damaged.clone());
+                        Some(damaged.flaw)
+                    }
+                };
+                let times = open_time(row)..open_time(row) + 1;
+                scan.faults.extend(flaw.map(|flaw| Fault {
+                    source: source.clone(),
+                    times,
+                    flaw,
+                    gone: IdSet::new(),
+                }));
+            }
+            if let Some(counted) = counted.get(&source).filter(|_| scan.faults.len() == faults) {
+                scan.faults.extend(self.gone(&source, &times, rows, counted)?);
+            }
+        }
+        Ok(scan)
+    }
+
+    /// Finds ids that were counted and that lie between the rows around a bucket without being in one.
+    fn gone(
+        &self,
+        source: &Source,
+        times: &Range<u64>,
+        inside: Vec<StoredRow>,
+        counted: &IdSet,
+    ) -> Result<Option<Fault>, StoreError> {
+        let before = self.range(LATEST, source, 0..times.start, NEIGHBOURS)?;
+        let after = self.range(EARLIEST, source, times.end..u64::MAX, NEIGHBOURS)?;
+        // A damaged neighbour hides its ids, and is found with its own bucket.
+        if before.iter().chain(&after).any(Result::is_err) {
+            return Ok(None);
+        }
+        let candles = |rows: Vec<StoredRow>| -> Vec<Candle> {
+            rows.into_iter().flatten().map(|it| it.0).collect()
+        };
+        let (before, inside, after) = (candles(before), candles(inside), candles(after));
+        let first = before.first().map_or(0, |it| it.last_trade_id);
+        let last = after.first().map_or(u64::MAX, |it| it.first_trade_id);
+        let held =
+            before.iter().chain(&inside).chain(&after).flat_map(|it| Vec::from(it.ids())).collect();
+        let gone = counted.within(&IdSet::span(first, last)).without(&held);
+        let times = before.first().map_or(0, |it| it.open_us)
+            ..after.first().map_or(u64::MAX, |it| it.open_us);
+        Ok((!gone.is_empty()).then(|| Fault {
+            source: source.clone(),
+            times,
+            flaw: Flaw::Gone,
+            gone,
+        }))
+    }
+
+    /// Returns up to `limit` sound rows of each source, or of one, that open within `times`.
+    pub fn rows_within(
+        &self,
+        only: Option<&Source>,
+        times: Range<u64>,
+        limit: usize,
+    ) -> Result<Vec<Candle>, StoreError> {
+        let mut rows = Vec::new();
+        for source in only.map_or_else(|| self.sources(), |source| Ok(vec![source.clone()]))? {
+            rows.extend(self.candles(&source, times.start, times.end, limit)?);
+        }
+        rows.retain(|row| row.check_structure().is_ok());
+        Ok(rows)
+    }
+
+    /// Applies a repair that was prepared at `at`; returns false, and does nothing, if the store has moved on.
+    /// `released` ids are no longer counted, which makes them a hole for the coverage repair.
+    pub fn repair(
+        &self,
+        at: Position,
+        patch: &Patch,
+        released: Option<(&Source, &IdSet)>,
+    ) -> Result<bool, StoreError> {
+        if at != self.position() {
+            return Ok(false);
+        }
+        let commit = || {
+            let tx = self.connection().unchecked_transaction()?;
+            if let Some((source, gone)) = released {
+                ids::change(&tx, ids::CURRENT, source, gone, &IdSet::new())?;
+            }
+            for ((source, open_us), row) in patch {
+                replace(&tx, source, *open_us, row.as_ref().map(|row| (0, row)))?;
+            }
+            tx.commit()
+        };
+        commit().map_err(|source| self.failed(source))?;
+        self.findings().count(StoredPart::Candle, patch.len().max(1) as u64);
+        patch
+            .keys()
+            .for_each(|(source, open_us)| self.watch().damage.clear(source, *open_us..open_us + 1));
+        self.watch().replaced();
+        Ok(true)
+    }
+
+    /// Returns what is wrong with the table's columns or keys.
+    pub fn schema_fault(&self) -> Result<Option<String>, StoreError> {
+        for column in COLUMNS {
+            if !self
+                .connection()
+                .column_exists(None, "candle", column)
+                .map_err(|it| self.failed(it))?
+            {
+                return Ok(Some(format!("table candle has no column {column}")));
+            }
+        }
+        let unknown =
+            self.keys()?.into_iter().find(|(venue, symbol)| source_of(*venue, symbol).is_none());
+        Ok(unknown.map(|(venue, symbol)| {
+            format!("table candle has rows of an unknown source: {venue} {symbol}")
+        }))
+    }
+
+    pub fn sources(&self) -> Result<Vec<Source>, StoreError> {
+        Ok(self.keys()?.iter().filter_map(|(venue, symbol)| source_of(*venue, symbol)).collect())
+    }
+
+    fn keys(&self) -> Result<Vec<(i64, String)>, StoreError> {
+        let mut keys = Vec::new();
+        while let Some(next) = self.source_after(keys.last().unwrap_or(&(-1, String::new())))? {
+            keys.push(next);
+        }
+        Ok(keys)
+    }
+}
+
+fn open_time(row: &StoredRow) -> u64 {
+    row.as_ref().map_or_else(|damaged| damaged.open_us, |(candle, _)| candle.open_us)
+}

@@ -1,0 +1,159 @@
+//! The validation checks of a warm scope's copy.
+//!
+//! Stored rows are checked in buckets of an hour (`validator/rows.rs`); the other checks look at the newest
+//! candles (`validator/samples.rs`).
+
+mod rows;
+mod samples;
+#[cfg(test)]
+mod tests;
+
+use crate::lock;
+use crate::scope::validation::{CheckResults, Others, Validator};
+use crate::storage::codec::{decode, encode};
+use crate::storage::fenced_log::store::StoreError;
+use crate::storage::scrub_pace::rest_after;
+use crate::tiers::hot::Hot;
+use crate::tiers::warm::candles::Candles;
+use crate::tiers::warm::followed_symbols::FollowedSymbols;
+use async_trait::async_trait;
+use bytes::Bytes;
+use cryptorun_core::model::checks::{CHECKS_SINCE, Check, CheckResult};
+use cryptorun_core::model::report::ScopeReport;
+use cryptorun_platform::Platform;
+use rows::BucketResult;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::AtomicUsize;
+use std::sync::{Arc, Mutex};
+
+/// Reading one holds the store's lock: some 15 ms with 300 symbols.
+const BUCKET_US: u64 = 3_600_000_000;
+/// Buckets with unresolved findings that one validation looks at again.
+const RECHECKED_MAX: usize = 4;
+
+pub struct CandleValidator {
+    platform: Platform,
+    candles: Candles,
+    others: Others,
+    hot: Arc<Hot>,
+    followed: Arc<FollowedSymbols>,
+    results: Arc<CheckResults>,
+    /// By start time, the buckets whose findings are not repaired.
+    unresolved: Mutex<BTreeMap<u64, BucketResult>>,
+    /// Moves the samples on from one validation to the next.
+    turn: AtomicUsize,
+    suspects: Mutex<samples::Suspects>,
+}
+
+impl CandleValidator {
+    pub fn new(
+        platform: Platform,
+        candles: Candles,
+        others: Others,
+        hot: Arc<Hot>,
+        followed: Arc<FollowedSymbols>,
+        results: Arc<CheckResults>,
+    ) -> Self {
+        let (unresolved, turn, suspects) = Default::default();
+        Self { platform, candles, others, hot, followed, results, unresolved, turn, suspects }
+    }
+
+    async fn validate_recent(&self) -> Result<bool, StoreError> {
+        let (span, schema) =
+            self.candles.ask(|store| Ok((store.time_span()?, store.schema_fault()?))).await?;
+        let newest =
+            bucket(span.map_or(self.others.session.cluster_time().0 * 1000, |(_, newest)| newest));
+        let mut older: BTreeSet<u64> =
+            self.candles.damage().all().into_iter().map(|(_, open_us)| bucket(open_us)).collect();
+        older.extend(lock(&self.unresolved).keys());
+        let mut buckets: BTreeSet<u64> = older.into_iter().rev().take(RECHECKED_MAX).collect();
+        buckets.extend([newest.saturating_sub(BUCKET_US), newest]);
+        let mut checked = Vec::new();
+        for result in
+            futures_util::future::join_all(buckets.into_iter().map(|from| self.check(from))).await
+        {
+            checked.push(result?);
+        }
+        let is_compared = checked.iter().all(|it| !it.is_catching_up);
+        let unequal = checked.into_iter().map(|it| it.digest).find(|it| *it != CheckResult::Pass);
+        let unresolved = lock(&self.unresolved).clone();
+        let first =
+            |cause: fn(&BucketResult) -> Option<String>| unresolved.values().find_map(cause);
+        let result = |cause: Option<String>| cause.map_or(CheckResult::Pass, CheckResult::Fail);
+        self.results.set(Check::Schema, result(schema.or(first(|it| it.schema.clone()))));
+        self.results.set(Check::Structure, result(first(|it| it.structure.clone())));
+        let differs = unresolved.values().map(|it| it.digest.clone()).find(CheckResult::is_failure);
+        self.results.set(Check::Digest, differs.or(unequal).unwrap_or(CheckResult::Pass));
+        self.check_samples().await?;
+        Ok(is_compared)
+    }
+
+    async fn check(&self, from: u64) -> Result<BucketResult, StoreError> {
+        let result = self.check_bucket(from..from + BUCKET_US).await?;
+        let mut unresolved = lock(&self.unresolved);
+        // A difference stays on record until a comparison shows that it is gone.
+        let differed = unresolved.remove(&from).map(|it| it.digest).filter(CheckResult::is_failure);
+        let mut kept = result.clone();
+        if let (CheckResult::Inconclusive(_), Some(differed)) = (&result.digest, differed) {
+            kept.digest = differed;
+        }
+        if kept.schema.is_some() || kept.structure.is_some() || kept.digest.is_failure() {
+            unresolved.insert(from, kept);
+        }
+        Ok(result)
+    }
+}
+
+#[async_trait]
+impl Validator for CandleValidator {
+    async fn validate(&self) -> bool {
+        self.validate_recent().await.unwrap_or_else(|error| {
+            self.results.set(Check::Schema, CheckResult::Fail(error.to_string()));
+            for check in
+                [Check::Structure, Check::Digest, Check::Recompute, Check::Cache, Check::Anomaly]
+            {
+                self.results
+                    .set(check, CheckResult::Inconclusive("the store cannot be read".to_owned()));
+            }
+            true
+        })
+    }
+
+    async fn scrub(&self) {
+        // A store that cannot be read fails the next validation.
+        let Ok(Some((oldest, newest))) = self.candles.ask(|store| store.time_span()).await else {
+            return;
+        };
+        for from in (oldest / BUCKET_US..(newest / BUCKET_US).saturating_sub(1)).rev() {
+            let Ok(result) = self.check(from * BUCKET_US).await else { return };
+            if result.has_findings {
+                self.validate().await;
+            }
+            rest_after(result.work).await;
+        }
+    }
+
+    async fn damage_found(&self) {
+        self.candles.damage().found().await;
+    }
+
+    async fn answer(&self, request: &[u8]) -> Result<Bytes, String> {
+        let request: rows::Request = decode(request)?;
+        let answer = self.candles.ask(move |store| request.answer(store)).await;
+        answer.map(|answer| encode(&answer)).map_err(|error| error.to_string())
+    }
+
+    async fn amend(&self, report: &mut ScopeReport) {
+        let now = self.platform.clock.boot();
+        FollowedSymbols::refresh(&self.followed, &self.candles, self.platform.spawn.as_ref(), now);
+        let feeds: Vec<_> = self.hot.feeds().map(|(_, report)| report).collect();
+        report.checks.extend(self.followed.checks(&feeds, now));
+        if self.others.session.has_cluster_version(CHECKS_SINCE) {
+            report.set_cache_token(self.candles.cache().token().unwrap_or_default());
+        }
+    }
+}
+
+fn bucket(at_us: u64) -> u64 {
+    at_us - at_us % BUCKET_US
+}

@@ -1,0 +1,270 @@
+//! Checks one time bucket of stored candles against their checksums and against other regions, and repairs it.
+//!
+//! Rows are compared only at equal positions, where every copy must hold the same. A sound row is replaced only
+//! when two other regions agree against it.
+
+use super::CandleValidator;
+use crate::ingest::model::Source;
+use crate::scope::validation::Answer;
+use crate::storage::fenced_log::store::{Store, StoreError};
+use crate::tiers::warm::batch::{decode_row, encode_row};
+use crate::tiers::warm::candle::Candle;
+use crate::tiers::warm::damage::Flaw;
+use crate::tiers::warm::store::CandleStore;
+use crate::tiers::warm::store::scan::{Fault, MinuteDigests, Patch, Scan};
+use cryptorun_core::model::checks::{Check, CheckResult};
+use cryptorun_core::types::position::Position;
+use cryptorun_core::types::time::WallTime;
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+use std::time::Duration;
+
+/// Scans of one bucket in one check: repairs and records in flight call for another.
+const ATTEMPTS: usize = 3;
+/// Time for a record in flight to arrive.
+const CATCH_UP: Duration = Duration::from_millis(150);
+/// Rows of one source in one answer.
+const ROWS_MAX: usize = 20_000;
+/// Faults and differing minutes that one attempt repairs; each takes a round trip.
+const REPAIRS_MAX: usize = 60;
+
+#[derive(Clone)]
+pub(super) struct BucketResult {
+    pub schema: Option<String>,
+    pub structure: Option<String>,
+    pub digest: CheckResult,
+    /// Another region answered, from another position.
+    pub is_catching_up: bool,
+    /// Something was wrong, whether or not it has been repaired.
+    pub has_findings: bool,
+    /// Time spent reading the store.
+    pub work: Duration,
+}
+
+/// Variants are sent by number.
+#[derive(Clone, Serialize, Deserialize)]
+pub(super) enum Request {
+    Digests(Range<u64>),
+    Rows(Option<Source>, Range<u64>),
+}
+
+#[derive(Default, Serialize, Deserialize)]
+pub(super) struct Response {
+    digests: MinuteDigests,
+    rows: Vec<Vec<u8>>,
+}
+
+impl Request {
+    pub(super) fn answer(self, store: &CandleStore) -> Result<(Position, Response), StoreError> {
+        let mut response = Response::default();
+        match self {
+            Self::Digests(times) => response.digests = store.scan(times)?.digests,
+            Self::Rows(source, times) => {
+                response.rows = store
+                    .rows_within(source.as_ref(), times, ROWS_MAX)?
+                    .iter()
+                    .map(encode_row)
+                    .collect();
+            }
+        }
+        Ok((store.position(), response))
+    }
+}
+
+type Rows = BTreeMap<(Source, u64), Candle>;
+
+/// What comparing some rows with other regions' showed.
+#[derive(Default)]
+struct Compared {
+    patch: Patch,
+    /// A sound row that differs, with no majority either way.
+    disputed: Option<(Source, u64)>,
+    /// Every other region that keeps the scope took part.
+    is_exhaustive: bool,
+}
+
+impl CandleValidator {
+    pub(super) async fn check_bucket(&self, times: Range<u64>) -> Result<BucketResult, StoreError> {
+        let (mut work, mut has_findings) = (Duration::ZERO, false);
+        for attempt in 1.. {
+            let (begun, of) = (self.platform.clock.boot(), times.clone());
+            let scan = self.candles.ask(move |store| store.scan(of)).await?;
+            work += self.platform.clock.boot() - begun;
+            let cause = |is_schema: bool| {
+                scan.faults
+                    .iter()
+                    .find(|it| (it.flaw == Flaw::Undecodable) == is_schema)
+                    .map(describe)
+            };
+            let (schema, structure) = (cause(true), cause(false));
+            for (check, cause) in [(Check::Schema, &schema), (Check::Structure, &structure)] {
+                cause
+                    .iter()
+                    .for_each(|cause| self.results.set(check, CheckResult::Fail(cause.clone())));
+            }
+            let mut is_repaired = false;
+            for fault in scan.faults.iter().take(REPAIRS_MAX) {
+                is_repaired |= self.repair_fault(scan.at, fault).await?;
+            }
+            let (digest, is_catching_up) = match is_repaired {
+                true => (self.others.inconclusive(true), true),
+                false => self.compare_digests(&scan, &times, &mut is_repaired).await?,
+            };
+            has_findings |= !scan.faults.is_empty() || digest.is_failure();
+            if attempt >= ATTEMPTS || !(is_repaired || is_catching_up) {
+                return Ok(BucketResult {
+                    schema,
+                    structure,
+                    digest,
+                    is_catching_up,
+                    has_findings,
+                    work,
+                });
+            }
+            if !is_repaired {
+                tokio::time::sleep(CATCH_UP).await;
+            }
+        }
+        Err(StoreError::Stopped)
+    }
+
+    /// Returns the result, and whether a region answered from another position instead.
+    async fn compare_digests(
+        &self,
+        scan: &Scan,
+        times: &Range<u64>,
+        is_repaired: &mut bool,
+    ) -> Result<(CheckResult, bool), StoreError> {
+        let (mut differing, mut is_catching_up) = (BTreeSet::new(), false);
+        for region in self.others.reachable() {
+            match self
+                .others
+                .ask::<Response>(&region, &Request::Digests(times.clone()), scan.at)
+                .await
+            {
+                Answer::Comparable(other) if other.digests == scan.digests => {
+                    return Ok((CheckResult::Pass, false));
+                }
+                Answer::Comparable(Response { digests, .. }) => {
+                    let minutes = digests.keys().chain(scan.digests.keys());
+                    differing.extend(
+                        minutes.filter(|it| digests.get(it) != scan.digests.get(it)).copied(),
+                    );
+                }
+                Answer::OtherPosition => is_catching_up = true,
+                Answer::Silent => {}
+            }
+        }
+        if differing.is_empty() {
+            return Ok((self.others.inconclusive(is_catching_up), is_catching_up));
+        }
+        let mut result = CheckResult::Inconclusive("the other region's copy lacks rows".to_owned());
+        for minute in differing.into_iter().take(REPAIRS_MAX) {
+            let Compared { patch, disputed, .. } =
+                self.compare_rows(scan.at, None, minute..minute + 1).await?;
+            if let Some((source, open_us)) = patch.keys().next().or(disputed.as_ref()) {
+                let at = WallTime(open_us / 1000);
+                result = CheckResult::Fail(format!(
+                    "the candle of {source} at {at} differs from another region's"
+                ));
+                self.results.set(Check::Digest, result.clone());
+            }
+            *is_repaired |= self.apply(scan.at, patch, None).await?;
+        }
+        Ok((result, false))
+    }
+
+    /// Takes the rows from another region. If none has them, their trades become a hole, which the holder refills.
+    async fn repair_fault(&self, at: Position, fault: &Fault) -> Result<bool, StoreError> {
+        let Compared { mut patch, is_exhaustive, .. } =
+            self.compare_rows(at, Some(fault.source.clone()), fault.times.clone()).await?;
+        let is_unrepairable = patch.is_empty() && is_exhaustive;
+        if is_unrepairable && fault.flaw != Flaw::Gone {
+            patch.insert((fault.source.clone(), fault.times.start), None);
+        }
+        self.apply(at, patch, Some(fault.clone()).filter(|_| is_unrepairable)).await
+    }
+
+    async fn apply(
+        &self,
+        at: Position,
+        patch: Patch,
+        given_up: Option<Fault>,
+    ) -> Result<bool, StoreError> {
+        if patch.is_empty() && given_up.is_none() {
+            return Ok(false);
+        }
+        let (rows, is_given_up) = (patch.len(), given_up.is_some());
+        let repair = move |store: &mut CandleStore| {
+            store.repair(at, &patch, given_up.as_ref().map(|fault| (&fault.source, &fault.gone)))
+        };
+        let (is_done, scope) = (self.candles.ask(repair).await?, &self.others.scope);
+        match (is_done, is_given_up) {
+            (true, false) => tracing::warn!(%scope, rows, "candles repaired from another region"),
+            (true, true) => {
+                tracing::warn!(%scope, "no region has an intact copy of a candle; recomputing it from trades")
+            }
+            (false, _) => {}
+        }
+        // A store that has moved on is scanned again as well.
+        Ok(true)
+    }
+
+    async fn compare_rows(
+        &self,
+        at: Position,
+        source: Option<Source>,
+        times: Range<u64>,
+    ) -> Result<Compared, StoreError> {
+        let keyed = |rows: Vec<Vec<u8>>| -> Rows {
+            let rows = rows.iter().filter_map(|row| decode_row(row).ok());
+            rows.map(|row| ((row.source.clone(), row.open_us), row)).collect()
+        };
+        let request = Request::Rows(source, times);
+        let mut others = Vec::new();
+        for region in self.others.reachable() {
+            if let Answer::Comparable(other) =
+                self.others.ask::<Response>(&region, &request, at).await
+            {
+                others.push(keyed(other.rows));
+            }
+        }
+        let own = keyed(self.candles.ask(move |store| request.answer(store)).await?.1.rows);
+        let mut compared = Compared {
+            is_exhaustive: self.others.count().is_some_and(|it| it <= others.len()),
+            ..Compared::default()
+        };
+        // Beyond the end of a full answer nothing is known.
+        let full = others.iter().chain([&own]).filter(|rows| rows.len() >= ROWS_MAX);
+        let end = full.filter_map(|rows| rows.keys().next_back()).min();
+        let keys: BTreeSet<_> = others.iter().chain([&own]).flat_map(Rows::keys).collect();
+        for key in keys.into_iter().filter(|key| end.is_none_or(|end| *key <= end)) {
+            let theirs: Vec<Option<&Candle>> = others.iter().map(|rows| rows.get(key)).collect();
+            match (own.get(key), theirs.as_slice()) {
+                (None, _) => drop(
+                    compared
+                        .patch
+                        .insert(key.clone(), theirs.into_iter().flatten().next().cloned()),
+                ),
+                (Some(own), _) if theirs.contains(&Some(own)) => {}
+                // Two regions that lack a row may both have lost it, so only another value outvotes it.
+                (Some(_), [Some(a), Some(b), ..]) if a == b => {
+                    drop(compared.patch.insert(key.clone(), Some((*a).clone())))
+                }
+                (Some(_), _) if theirs.iter().any(Option::is_some) => {
+                    compared.disputed = Some(key.clone())
+                }
+                (Some(_), _) => {}
+            }
+        }
+        Ok(compared)
+    }
+}
+
+fn describe(Fault { source, times, flaw, gone }: &Fault) -> String {
+    match gone.first() {
+        Some(id) => format!("the candle with trade {id} of {source} {flaw}"),
+        None => format!("the candle of {source} at {} {flaw}", WallTime(times.start / 1000)),
+    }
+}

@@ -1,0 +1,135 @@
+//! The checks of a warm copy that look at a sample: recomputation from trades, the cache, and venues' agreement.
+
+use super::{CandleValidator, lock};
+use crate::ingest::model::{Source, Symbol};
+use crate::storage::fenced_log::sqlite::RowObserver;
+use crate::storage::fenced_log::store::StoreError;
+use crate::tiers::warm::candle::{Candle, CandleState};
+use crate::tiers::warm::store::CandleStore;
+use cryptorun_core::model::checks::{Check, CheckResult};
+use cryptorun_core::types::time::WallTime;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::Ordering;
+
+const RECOMPUTED_MAX: usize = 200;
+const CACHED_SOURCES_MAX: usize = 8;
+/// Candles of each source that are sampled from; the newest is usually still open.
+const NEWEST: usize = 3;
+/// Two venues disagree when their price ranges in one minute are further apart than this.
+const ANOMALY_BASIS_POINTS: f64 = 50.0;
+/// With fewer trades, a minute's range says little about the market.
+const ANOMALY_TRADES_MIN: u64 = 10;
+
+/// Candles that differed from their trades, checked again for as long as those are in memory.
+pub(super) type Suspects = BTreeSet<(Source, u64)>;
+
+impl CandleValidator {
+    pub(super) async fn check_samples(&self) -> Result<(), StoreError> {
+        let turn = self.turn.fetch_add(1, Ordering::Relaxed);
+        let suspects = lock(&self.suspects).clone();
+        let read = move |store: &mut CandleStore| {
+            let mut again = Vec::new();
+            for (source, open_us) in suspects {
+                again.extend(store.candles(&source, open_us, open_us + 1, 1)?);
+            }
+            Ok((store.newest(NEWEST)?, again, check_cache(store, turn)?))
+        };
+        let (mut newest, again, cache) = self.candles.ask(read).await?;
+        newest.retain(|candle| candle.state != CandleState::Open);
+        let sample = newest.iter().cycle().skip(turn * RECOMPUTED_MAX % newest.len().max(1));
+        let sample = sample.take(RECOMPUTED_MAX.min(newest.len())).chain(&again);
+        self.results.set(Check::Recompute, self.recompute(sample));
+        self.results.set(Check::Cache, cache);
+        self.results.set(Check::Anomaly, check_venues(&newest));
+        Ok(())
+    }
+
+    fn recompute<'a>(&self, sample: impl Iterator<Item = &'a Candle>) -> CheckResult {
+        let (mut compared, mut differing) = (0, Suspects::new());
+        for candle in sample {
+            let (ids, count) =
+                (candle.ids(), candle.last_trade_id.saturating_sub(candle.first_trade_id) + 1);
+            let before = candle.first_trade_id.saturating_sub(1);
+            let view =
+                self.hot.read(&candle.source, Some(before), usize::try_from(count).unwrap_or(0));
+            let trades =
+                view.into_iter().flat_map(|view| view.trades).map(|received| received.trade);
+            let mut trades: Vec<_> = trades.filter(|trade| ids.contains(trade.id)).collect();
+            if trades.len() as u64 != candle.trades {
+                continue;
+            }
+            compared += 1;
+            self.hot.ledger().correct(&mut trades);
+            let own = Candle::with_trades(None, &trades, candle.interval_us.max(1)).ok().flatten();
+            if !own.is_some_and(|own| own.has_same_numbers(candle)) {
+                differing.insert((candle.source.clone(), candle.open_us));
+            }
+        }
+        let before = std::mem::replace(&mut *lock(&self.suspects), differing.clone());
+        if before.is_empty() && !differing.is_empty() {
+            // If the regions' trades differ, the comparison decides which count and corrects the candle.
+            self.hot.begin_comparing();
+        }
+        match differing.first() {
+            Some((source, open_us)) => {
+                let at = WallTime(open_us / 1000);
+                CheckResult::Fail(format!(
+                    "the candle of {source} at {at} differs from this region's trades"
+                ))
+            }
+            None if compared == 0 => CheckResult::Inconclusive(
+                "no closed candle has all its trades in memory".to_owned(),
+            ),
+            None => CheckResult::Pass,
+        }
+    }
+}
+
+/// Compares some cached series with the store, under the store's lock, and empties the cache if one differs.
+fn check_cache(store: &CandleStore, turn: usize) -> Result<CheckResult, StoreError> {
+    let cache = &store.watch().cache;
+    for cached in cache.sample(turn * CACHED_SOURCES_MAX, CACHED_SOURCES_MAX) {
+        let Some(first) = cached.first() else { continue };
+        if store.candles(&first.source, first.open_us, u64::MAX, cached.len() + 1)? != cached {
+            cache.replaced();
+            return Ok(CheckResult::Fail(format!(
+                "cached candles of {} differ from the stored ones",
+                first.source
+            )));
+        }
+    }
+    Ok(CheckResult::Pass)
+}
+
+/// Compares the venues' newest common minute of each symbol.
+fn check_venues(closed: &[Candle]) -> CheckResult {
+    let mut minutes: BTreeMap<(&Symbol, u64), Vec<&Candle>> = BTreeMap::new();
+    let newest = closed.iter().map(|candle| candle.open_us).max().unwrap_or(0);
+    let is_recent = |candle: &&Candle| newest - candle.open_us <= candle.interval_us;
+    for candle in closed.iter().filter(is_recent).filter(|it| it.trades >= ANOMALY_TRADES_MIN) {
+        minutes.entry((&candle.source.symbol, candle.open_us)).or_default().push(candle);
+    }
+    minutes.retain(|_, venues| venues.len() > 1);
+    let latest: BTreeMap<&Symbol, &Vec<&Candle>> =
+        minutes.iter().map(|((symbol, _), it)| (*symbol, it)).collect();
+    for (symbol, venues) in &latest {
+        for (above, below) in venues.iter().flat_map(|a| venues.iter().map(move |b| (a, b))) {
+            let apart = (price(above, above.low) / price(below, below.high) - 1.0) * 10_000.0;
+            if apart > ANOMALY_BASIS_POINTS {
+                let (above, below) = (above.source.venue, below.source.venue);
+                return CheckResult::Fail(format!(
+                    "{symbol} traded {apart:.0} basis points higher at {above} than at {below}"
+                ));
+            }
+        }
+    }
+    match latest.is_empty() {
+        true => CheckResult::Inconclusive("no symbol has a busy minute at two venues".to_owned()),
+        false => CheckResult::Pass,
+    }
+}
+
+#[expect(clippy::cast_precision_loss, reason = "a ratio in basis points needs few digits")]
+fn price(candle: &Candle, mantissa: i64) -> f64 {
+    mantissa as f64 / 10_f64.powi(candle.price_scale.into())
+}

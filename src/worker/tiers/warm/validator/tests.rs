@@ -1,0 +1,230 @@
+use crate::app::assembly::testkit::{EAST, EU, Lab, REGIONS, START_MS, WEST, cold, source, warm};
+use crate::tiers::warm::batch::encode_row;
+use crate::tiers::warm::candle::Candle;
+use crate::tiers::warm::store::CandleStore;
+use cryptorun_client::session::state::ClockState;
+use cryptorun_core::model::checks::{Check, CheckResult};
+use cryptorun_core::model::report::ScopeReport;
+use std::sync::atomic::Ordering;
+
+const BTC: &str = "BTC/USD";
+
+async fn five_minutes() -> Lab {
+    let lab = Lab::three([BTC; 3]);
+    lab.run(310, &[BTC]).await;
+    lab
+}
+
+fn minute(number: i64) -> u64 {
+    START_MS.saturating_add_signed(number * 60_000) * 1000
+}
+
+/// Changes a region's store from outside, as a user with `sqlite3` would.
+async fn edit(lab: &Lab, region: &str, sql: &'static str, number: i64, row: Option<Vec<u8>>) {
+    let change = move |store: &mut CandleStore| {
+        let mut statement = store.connection().prepare(sql).unwrap();
+        statement.raw_bind_parameter(1, minute(number).cast_signed()).unwrap();
+        row.into_iter().for_each(|row| statement.raw_bind_parameter(2, row).unwrap());
+        Ok(statement.raw_execute().unwrap())
+    };
+    assert!(lab.site(region).candles().ask(change).await.unwrap() > 0);
+}
+
+async fn candle(lab: &Lab, number: i64) -> Candle {
+    let read =
+        move |store: &mut CandleStore| store.candles(&source(BTC), minute(number), u64::MAX, 1);
+    lab.site(EAST).candles().ask(read).await.unwrap().remove(0)
+}
+
+const SET_ROW: &str = "UPDATE candle SET row = ?2 WHERE open_us = ?1";
+
+#[tokio::test(start_paused = true)]
+async fn a_healthy_copy_passes_every_check_that_has_evidence() {
+    let lab = five_minutes().await;
+    for (scope, expected) in [
+        (warm(), "11 pass; anomaly inconclusive (no symbol has a busy minute at two venues)"),
+        (cold(), "9 pass"),
+    ] {
+        let (site, mut report) = (lab.site(WEST), ScopeReport::default());
+        site.handle(&scope).refresh_checks(&site.shared.session, site.shared.platform.clock.boot());
+        site.handle(&scope).results.report(&mut report, &site.shared.session);
+        assert_eq!(report.summary(), expected);
+        assert!(report.validated().unwrap().is_current);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_edited_row_is_withheld_until_another_region_supplies_it() {
+    let lab = five_minutes().await;
+    let right = candle(&lab, 2).await;
+    lab.state().cut_off.insert(WEST);
+    edit(&lab, WEST, SET_ROW, 2, Some(encode_row(&Candle { close: right.close * 10, ..right })))
+        .await;
+    edit(&lab, WEST, "DELETE FROM candle WHERE open_us = ?1", 4, None).await;
+    let (rows, withheld) = lab.read(WEST, BTC).await;
+    assert_eq!((rows.len(), withheld), (3, vec![minute(2)]));
+    assert!(
+        rows.iter().all(|row| !row.complete),
+        "nothing confirms the neighbours of a missing row"
+    );
+    lab.run(5, &[]).await;
+    assert!(
+        lab.check(WEST, &warm(), Check::Structure).cause().ends_with("does not match its checksum")
+    );
+    assert!(matches!(lab.check(WEST, &warm(), Check::Digest), CheckResult::Inconclusive(_)));
+
+    lab.state().cut_off.clear();
+    lab.run(75, &[]).await;
+    lab.assert_whole(BTC).await;
+    assert_eq!(lab.read(WEST, BTC).await, lab.read(EAST, BTC).await);
+    for check in [Check::Structure, Check::Digest] {
+        assert_eq!(lab.check(WEST, &warm(), check), CheckResult::Pass);
+    }
+    assert_eq!(
+        (lab.errors(WEST, "corrupt"), lab.errors(EU, "corrupt"), lab.errors(EU, "digest")),
+        (1, 0, 0)
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_plausible_row_without_a_checksum_is_outvoted_by_two_regions() {
+    let lab = five_minutes().await;
+    let right = candle(&lab, 1).await;
+    let wrong = encode_row(&Candle { volume: right.volume + 1, ..right.clone() });
+    edit(&lab, WEST, "UPDATE candle SET row = ?2, sum = NULL WHERE open_us = ?1", 1, Some(wrong))
+        .await;
+    edit(&lab, EU, SET_ROW, 3, Some(b"no candle".to_vec())).await;
+    lab.run(75, &[]).await;
+    lab.assert_whole(BTC).await;
+    assert_eq!(
+        (lab.errors(WEST, "digest"), lab.errors(EU, "schema"), lab.errors(EAST, "digest")),
+        (1, 1, 0)
+    );
+    let mut report = ScopeReport::default();
+    lab.site(WEST).handle(&warm()).results.report(&mut report, &lab.site(WEST).shared.session);
+    assert!(
+        report.check(Check::Digest).unwrap().is_failure(),
+        "a repaired fault is still reported once"
+    );
+    lab.site(WEST).handle(&warm()).results.report(&mut report, &lab.site(WEST).shared.session);
+    assert_eq!(report.check(Check::Digest), Some(CheckResult::Pass));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_row_that_is_damaged_everywhere_is_computed_again_from_trades() {
+    let lab = five_minutes().await;
+    for region in REGIONS {
+        edit(&lab, region, SET_ROW, 2, Some(b"no candle".to_vec())).await;
+    }
+    lab.run(120, &[]).await;
+    lab.assert_whole(BTC).await;
+    assert_eq!(lab.read(EU, BTC).await.0.len(), 6);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_new_holder_with_a_damaged_row_goes_on_writing() {
+    let lab = five_minutes().await;
+    let right = candle(&lab, 3).await;
+    edit(&lab, WEST, SET_ROW, 3, Some(encode_row(&Candle { close: right.close * 10, ..right })))
+        .await;
+    lab.grant(&warm(), WEST);
+    lab.run(60, &[BTC]).await;
+    lab.run(70, &[]).await;
+    lab.assert_whole(BTC).await;
+    assert_eq!(lab.read(EU, BTC).await.0.len(), 7);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_new_holder_does_not_replace_its_damaged_open_candle_with_the_later_trades() {
+    let lab = Lab::seldom_scrubbed([BTC; 3]);
+    lab.run(80, &[BTC]).await;
+    let right = candle(&lab, 1).await;
+    lab.kill(EAST);
+    lab.run(5, &[BTC]).await;
+    let damaged = encode_row(&Candle { close: right.close * 10, ..right.clone() });
+    edit(&lab, WEST, SET_ROW, 1, Some(damaged)).await;
+    lab.grant(&warm(), WEST);
+    for _ in 0..15 {
+        lab.run(1, &[BTC]).await;
+        let stored =
+            lab.site(EU).candles().ask(|it| it.candles(&source(BTC), minute(1), u64::MAX, 1)).await;
+        let stored = stored.unwrap().remove(0);
+        assert_eq!(stored.first_trade_id, right.first_trade_id, "{stored:?}");
+    }
+    lab.run(30, &[BTC]).await;
+    assert_eq!(lab.incomplete_candles(EU, BTC).await, 0);
+    assert_eq!(lab.read(EU, BTC).await.0.len(), 2);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_late_trade_does_not_replace_a_damaged_candle_that_has_left_the_memory() {
+    let lab = Lab::seldom_scrubbed([BTC; 3]);
+    let deliver = |minutes: std::ops::Range<i64>| {
+        let mut state = lab.state();
+        let trades: Vec<_> = minutes.map(|it| state.issue(source(BTC), minute(it))).collect();
+        REGIONS.into_iter().for_each(|region| state.deliver(region, &trades));
+    };
+    deliver(-200..0);
+    lab.run(20, &[BTC]).await;
+    let right = candle(&lab, -195).await;
+    let damaged = encode_row(&Candle { close: right.close * 10, ..right.clone() });
+    edit(&lab, EAST, SET_ROW, -195, Some(damaged)).await;
+    deliver(-195..-194);
+    let mut trades = 0;
+    for _ in 0..20 {
+        lab.run(1, &[BTC]).await;
+        let read = |store: &mut CandleStore| store.candles(&source(BTC), minute(-195), u64::MAX, 1);
+        let stored = lab.site(EU).candles().ask(read).await.unwrap().remove(0);
+        assert!(stored.ids().contains(right.first_trade_id), "{stored:?}");
+        trades = stored.trades;
+    }
+    assert_eq!(trades, 2);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_cache_that_differs_from_the_store_is_emptied() {
+    let lab = five_minutes().await;
+    let (site, right) = (lab.site(WEST), candle(&lab, 0).await);
+    site.candles().cache().fill(&source(BTC), &[Candle { close: 1, ..right }], Default::default());
+    lab.run(35, &[]).await;
+    assert_eq!(
+        (lab.errors(WEST, "cache"), lab.check(WEST, &warm(), Check::Cache)),
+        (1, CheckResult::Pass)
+    );
+    lab.read(WEST, BTC).await;
+    lab.grant(&warm(), EU);
+    lab.run(3, &[]).await;
+    assert_eq!(
+        (site.candles().cache().has(&source(BTC)), site.candles().cache().token()),
+        (false, "0.2".parse().ok())
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn rows_are_flagged_under_drift_and_withheld_beyond_ten_seconds_until_the_clock_is_right() {
+    let lab = Lab::three([BTC; 3]);
+    let offset = lab.site(EAST).clock_offset_ms;
+    offset.store(2_000, Ordering::Relaxed);
+    lab.run(80, &[BTC]).await;
+    assert_eq!(lab.read(WEST, BTC).await.0[0].clock, ClockState::Drift);
+    offset.store(2 * 3_600_000, Ordering::Relaxed);
+    lab.run(60, &[BTC]).await;
+    assert_eq!(lab.read(WEST, BTC).await.1, [minute(1), minute(2)]);
+    let last = lab
+        .site(WEST)
+        .tables()
+        .copier
+        .versions
+        .ask(|store| store.last("trades"))
+        .await
+        .unwrap()
+        .unwrap();
+    assert!(last.version.at <= lab.now(), "a version is dated {}", last.version.at);
+    assert_eq!(last.version.notes.clock_offset_ms, Some(2 * 3_600_000));
+
+    offset.store(0, Ordering::Relaxed);
+    lab.run(60, &[]).await;
+    let (rows, withheld) = lab.read(WEST, BTC).await;
+    assert_eq!((rows.len(), withheld.len(), rows[1].clock), (3, 0, ClockState::Ok));
+    lab.assert_whole(BTC).await;
+}
