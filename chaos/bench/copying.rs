@@ -25,6 +25,7 @@ use cryptorun_worker::replication::peers::Regions;
 use cryptorun_worker::replication::server::DataService;
 use cryptorun_worker::tiers::cold::TRADES;
 use cryptorun_worker::tiers::cold::copier::{Copier, MissingFile};
+use cryptorun_worker::tiers::cold::transfer::{FILES, FileServer};
 use cryptorun_worker::tiers::store::{self, TierStore};
 use std::collections::BTreeMap;
 use std::error::Error;
@@ -191,7 +192,7 @@ impl World {
         let access = Access::new(Arc::clone(&session), own, BTreeMap::new());
         let sinks = BTreeMap::from([(scope(), sink)]);
         let service = DataService::new(sinks, session, access, Arc::clone(&platform.clock))
-            .with_files(BTreeMap::from([(scope(), Arc::clone(&copier))]));
+            .with_streams([FILES], Arc::new(FileServer([(scope(), Arc::clone(&copier))].into())));
         let server = tls.server(Expect::workers(CLUSTER), Protocol::Framed);
         let any = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
         let listener = MtlsListener::bind(any, server, Limits::default()).await?;

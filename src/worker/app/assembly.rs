@@ -10,7 +10,7 @@ pub use running::Running;
 
 use crate::app::report::Sources;
 use crate::app::run::StartError;
-use crate::app::settings::WorkerSettings;
+use crate::app::settings::{ScopeSettings, WorkerSettings};
 use crate::ingest::feed::FeedEvent;
 use crate::ingest::history::{Histories, History};
 use crate::ingest::progress;
@@ -19,13 +19,17 @@ use crate::ingest::settings::VenueSettings;
 use crate::query::worker_state::Shared;
 use crate::replication::access::{self, Access};
 use crate::replication::peers::{Locate, Regions};
+use crate::replication::protocol::{COMPARE_ROWS, COVERAGE, FACTS, TRADES};
 use crate::replication::server::DataService;
 use crate::scope::job::{Job, job};
 use crate::scope::scrubber::Scrubber;
+use crate::scope::validation::RowComparisons;
 use crate::scope::validation::{CheckResults, Schedule};
 use crate::storage::event_log::{self, EventLog, EventLogSettings};
 use crate::storage::fenced_log::fence::Sink;
 use crate::storage::removed_scopes;
+use crate::tiers::cold::transfer::{FILES, FileServer};
+use crate::tiers::context::TierSettings;
 use crate::tiers::context::{AssembledScope, ScopeContext};
 use crate::tiers::coverage::log_scrubber::EventLogScrubber;
 use crate::tiers::coverage::{Coverage, CoverageParts};
@@ -174,7 +178,7 @@ impl Worker {
         let (mut handles, mut covered) = (BTreeMap::new(), BTreeMap::new());
         for ((id, (sink, store)), own) in opened.iter().zip(settings.scopes.values()) {
             let context = ScopeContext {
-                settings,
+                settings: &tier_settings(settings, own),
                 platform,
                 id,
                 sources: &own.sources,
@@ -305,9 +309,26 @@ impl Worker {
             Arc::clone(access),
             Arc::clone(&platform.clock),
         )
-        .with_files(handles.iter().filter_map(copier).collect())
-        .with_validators(validators.collect())
-        .with_trades(Arc::clone(hot), Arc::clone(coverage))
+        .with_calls([COMPARE_ROWS], Arc::new(RowComparisons(validators.collect())))
+        .with_calls([COVERAGE, FACTS, TRADES], coverage.clone())
+        .with_streams([FILES], Arc::new(FileServer(handles.iter().filter_map(copier).collect())))
+        .with_streams(hot::message::COMPARE..=u8::MAX, hot.clone())
+    }
+}
+
+fn tier_settings(settings: &WorkerSettings, scope: &ScopeSettings) -> TierSettings {
+    TierSettings {
+        region: settings.region.clone(),
+        symbol_map: Arc::clone(&settings.symbol_map),
+        has_replicated_symbols: scope.is_replicated,
+        seal_every: settings.seal_every,
+        commit_every: settings.commit_every,
+        sync_every: settings.sync_every,
+        keep: settings.keep,
+        copy_rate: settings.copy_rate,
+        csv: settings.csv,
+        quotes: scope.quotes,
+        bucket_region: settings.bucket.as_ref().map(|bucket| bucket.region.clone()),
     }
 }
 

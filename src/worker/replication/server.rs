@@ -6,16 +6,10 @@
 use crate::replication::access::Access;
 use crate::replication::copies::Copies;
 use crate::replication::protocol::{
-    self, ANSWER_BYTES_MAX, COMPARE_ROWS, COVERAGE, FACTS, FETCH, FORKS, FetchRequest,
-    ForksRequest, PING, POSITION, PositionRequest, ROWS, RowsRequest, SinkHead, TAIL, TRADES,
-    TailRequest, WAIT_MS_MAX,
+    self, ANSWER_BYTES_MAX, FETCH, FORKS, FetchRequest, ForksRequest, PING, POSITION,
+    PositionRequest, ROWS, RowsRequest, SinkHead, TAIL, TailRequest, WAIT_MS_MAX,
 };
-use crate::scope::validation::Validator;
 use crate::storage::fenced_log::fence::{Sink, SinkError, SinkView};
-use crate::tiers::cold::copier::Copier;
-use crate::tiers::cold::transfer::{FILES, FilesRequest, Part};
-use crate::tiers::coverage::Coverage;
-use crate::tiers::hot::{Hot, message};
 use async_trait::async_trait;
 use bytes::Bytes;
 use cryptorun_client::session::state::SessionState;
@@ -28,15 +22,34 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 
+/// Serves calls that a higher layer defines.
+#[async_trait]
+pub trait CallHandler: Send + Sync + 'static {
+    /// Responds to a worker's call. A call about a scope must pass [`DataService::authorize`].
+    async fn handle_call(
+        &self,
+        port: &DataService,
+        from: &Peer,
+        kind: u8,
+        body: &Bytes,
+    ) -> Result<Bytes, ServiceError>;
+}
+
+/// Serves streams that a higher layer defines.
+#[async_trait]
+pub trait StreamHandler: Send + Sync + 'static {
+    /// Serves a worker's stream until it ends. A request about a scope must pass [`DataService::authorize`].
+    async fn handle_stream(&self, port: &DataService, from: &Peer, kind: u8, duplex: Duplex);
+}
+
 pub struct DataService {
     sinks: BTreeMap<ScopeId, Sink>,
     session: Arc<SessionState>,
     access: Arc<Access>,
     clock: Arc<dyn Clock>,
     copies: Copies,
-    files: BTreeMap<ScopeId, Arc<Copier>>,
-    validators: BTreeMap<ScopeId, Arc<dyn Validator>>,
-    hot: Option<(Arc<Hot>, Arc<Coverage>)>,
+    calls: BTreeMap<u8, Arc<dyn CallHandler>>,
+    streams: BTreeMap<u8, Arc<dyn StreamHandler>>,
     stop: CancellationToken,
 }
 
@@ -47,19 +60,8 @@ impl DataService {
         access: Arc<Access>,
         clock: Arc<dyn Clock>,
     ) -> Self {
-        let (copies, files) = (Copies::default(), BTreeMap::new());
-        let stop = CancellationToken::new();
-        Self {
-            sinks,
-            session,
-            access,
-            clock,
-            copies,
-            files,
-            validators: BTreeMap::new(),
-            hot: None,
-            stop,
-        }
+        let (copies, calls, streams, stop) = Default::default();
+        Self { sinks, session, access, clock, copies, calls, streams, stop }
     }
 
     /// Until then: nobody who waits for something new, and no stream, holds up the worker's end.
@@ -67,19 +69,29 @@ impl DataService {
         Self { stop, ..self }
     }
 
-    /// Gives files as well.
-    pub fn with_files(self, files: BTreeMap<ScopeId, Arc<Copier>>) -> Self {
-        Self { files, ..self }
+    /// Registers the handler of some kinds of calls.
+    pub fn with_calls(
+        mut self,
+        kinds: impl IntoIterator<Item = u8>,
+        handler: Arc<dyn CallHandler>,
+    ) -> Self {
+        self.calls.extend(kinds.into_iter().map(|kind| (kind, Arc::clone(&handler))));
+        self
     }
 
-    /// Speaks about trades as well.
-    pub fn with_trades(self, hot: Arc<Hot>, coverage: Arc<Coverage>) -> Self {
-        Self { hot: Some((hot, coverage)), ..self }
+    /// Registers the handler of some kinds of streams.
+    pub fn with_streams(
+        mut self,
+        kinds: impl IntoIterator<Item = u8>,
+        handler: Arc<dyn StreamHandler>,
+    ) -> Self {
+        self.streams.extend(kinds.into_iter().map(|kind| (kind, Arc::clone(&handler))));
+        self
     }
 
-    /// Compares rows as well.
-    pub fn with_validators(self, validators: BTreeMap<ScopeId, Arc<dyn Validator>>) -> Self {
-        Self { validators, ..self }
+    /// Checks that a scope's data may be sent to a peer's region.
+    pub fn authorize(&self, from: &Peer, scope: &ScopeId) -> Result<(), ServiceError> {
+        self.sink(from, scope).map(drop)
     }
 
     fn sink(&self, from: &Peer, scope: &ScopeId) -> Result<&Sink, ServiceError> {
@@ -122,25 +134,6 @@ impl DataService {
                 Ok(protocol::answer(&SinkHead { oldest: Some(oldest), ..head(sink) }, &[]))
             }
             Err(error) => Err(error.to_string().into()),
-        }
-    }
-
-    /// Until the asker is gone.
-    async fn send_files(&self, from: &Peer, Duplex { tx, mut rx }: Duplex) {
-        while let Some(asked) = rx.recv().await {
-            let Ok(FilesRequest { scope, files }) = protocol::asked(&asked) else { return };
-            let copier = self.sink(from, &scope).and_then(|_| {
-                self.files.get(&scope).ok_or_else(|| format!("{scope} has no files").into())
-            });
-            for wanted in files {
-                let is_heard = match &copier {
-                    Ok(copier) => copier.send(wanted, &tx).await,
-                    Err(why) => tx.send(Part::Refused(why.0.clone()).encode()).await.is_ok(),
-                };
-                if !is_heard {
-                    return;
-                }
-            }
         }
     }
 
@@ -198,19 +191,10 @@ impl Service for DataService {
                 let (head, copy, rows) = self.copies.page(sink, copy, now).await?;
                 Ok(protocol::page(&self.head(sink, &sink.view()), &head, &copy.last, rows))
             }
-            COMPARE_ROWS => {
-                let (scope, request): (ScopeId, Vec<u8>) = message::decode(&body)?;
-                self.sink(from, &scope)?;
-                let validator =
-                    self.validators.get(&scope).ok_or_else(|| format!("{scope} has no rows"))?;
-                Ok(validator.answer(&request).await?)
-            }
-            COVERAGE | FACTS | TRADES => {
-                let (_, coverage) =
-                    self.hot.as_ref().ok_or_else(|| "this worker shares no trades".to_owned())?;
-                Ok(coverage.answer(&from.id.region.as_str().into(), kind, &body).await?)
-            }
-            other => Err(format!("no call {other} on the data port").into()),
+            other => match self.calls.get(&other) {
+                Some(handler) => handler.handle_call(self, from, kind, &body).await,
+                None => Err(format!("no call {other} on the data port").into()),
+            },
         }
     }
 
@@ -218,15 +202,8 @@ impl Service for DataService {
         if from.id.class != Class::Worker {
             return;
         }
-        let answer = async {
-            match (kind, &self.hot) {
-                (FILES, _) => self.send_files(from, duplex).await,
-                (_, Some((hot, _))) => {
-                    hot.answer(kind, &from.id.region.as_str().into(), duplex).await
-                }
-                (_, None) => {}
-            }
-        };
-        self.stop.run_until_cancelled(answer).await;
+        if let Some(handler) = self.streams.get(&kind) {
+            self.stop.run_until_cancelled(handler.handle_stream(self, from, kind, duplex)).await;
+        }
     }
 }

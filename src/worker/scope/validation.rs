@@ -9,6 +9,7 @@ mod tests;
 
 use crate::replication::peers::Regions;
 use crate::replication::protocol::COMPARE_ROWS;
+use crate::replication::server::{CallHandler, DataService};
 use crate::storage::codec::{decode, encode};
 use crate::storage::fenced_log::fence::Sink;
 use crate::storage::findings::Findings;
@@ -23,6 +24,7 @@ use cryptorun_core::types::region::RegionName;
 use cryptorun_core::types::time::{Millis, WallTime};
 use cryptorun_platform::boxed;
 use cryptorun_platform::metrics::Metrics;
+use cryptorun_platform::net::{Peer, ServiceError};
 use enhanced::EnhancedAlerting;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -352,5 +354,24 @@ impl Others {
             Some(_) => Answer::OtherPosition,
             None => Answer::Silent,
         }
+    }
+}
+
+/// Serves [`COMPARE_ROWS`] from each scope's validator.
+pub struct RowComparisons(pub BTreeMap<ScopeId, Arc<dyn Validator>>);
+
+#[async_trait]
+impl CallHandler for RowComparisons {
+    async fn handle_call(
+        &self,
+        port: &DataService,
+        from: &Peer,
+        _: u8,
+        body: &Bytes,
+    ) -> Result<Bytes, ServiceError> {
+        let (scope, request): (ScopeId, Vec<u8>) = decode(body)?;
+        port.authorize(from, &scope)?;
+        let validator = self.0.get(&scope).ok_or_else(|| format!("{scope} has no rows"))?;
+        Ok(validator.answer(&request).await?)
     }
 }

@@ -1,6 +1,6 @@
 //! What a tier's constructor gets, and what it returns.
 
-use crate::app::settings::WorkerSettings;
+use super::symbol_map::SymbolMap;
 use crate::ingest::history::History;
 use crate::ingest::model::Source;
 use crate::replication::follower::Blobs;
@@ -19,6 +19,7 @@ use cryptorun_client::session::client::SessionClient;
 use cryptorun_client::session::state::SessionState;
 use cryptorun_core::model::scope::ScopeId;
 use cryptorun_core::model::slo::Objective;
+use cryptorun_core::types::region::RegionName;
 use cryptorun_platform::Platform;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -30,8 +31,24 @@ const GRACE_INTERVALS: u32 = 3;
 /// Covers a regrant and the way between two regions.
 const GRACE_MIN: Duration = Duration::from_secs(5);
 
+/// The values of `worker.yaml` that apply to one scope's tier.
+pub(crate) struct TierSettings {
+    pub region: RegionName,
+    pub symbol_map: Arc<SymbolMap>,
+    /// Whether the scope's symbols come from the cluster.
+    pub has_replicated_symbols: bool,
+    pub seal_every: Duration,
+    pub commit_every: Duration,
+    pub sync_every: Duration,
+    pub keep: Duration,
+    pub copy_rate: Option<u64>,
+    pub csv: bool,
+    pub quotes: bool,
+    pub bucket_region: Option<String>,
+}
+
 pub(crate) struct ScopeContext<'a> {
-    pub settings: &'a WorkerSettings,
+    pub settings: &'a TierSettings,
     pub platform: &'a Platform,
     pub id: &'a ScopeId,
     pub sources: &'a BTreeSet<Source>,
@@ -72,11 +89,6 @@ impl ScopeContext<'_> {
             seal_every,
             blobs,
         }
-    }
-
-    /// Returns whether the scope's symbols come from the cluster.
-    pub fn has_replicated_symbols(&self) -> bool {
-        self.settings.scopes.get(self.id).is_some_and(|scope| scope.is_replicated)
     }
 
     pub fn others(&self) -> Others {

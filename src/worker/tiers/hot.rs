@@ -46,10 +46,12 @@ use crate::ingest::session::Feed;
 use crate::lock;
 use crate::replication::access::Access;
 use crate::replication::peers::Regions;
+use crate::replication::server::{DataService, StreamHandler};
 use crate::scope::conflict::{Conflict, Decider};
 use crate::storage::event_log::{EventLog, EventLogError};
 use crate::tiers::coverage::Ledger;
 use crate::tiers::symbol_map::SymbolMap;
+use async_trait::async_trait;
 use cryptorun_client::session::state::SessionState;
 use cryptorun_core::controller::directive::Want;
 use cryptorun_core::model::scope::{ScopeId, Tier};
@@ -62,7 +64,7 @@ use cryptorun_core::wire::TradeConflict;
 use cryptorun_platform::Platform;
 use cryptorun_platform::boxed;
 use cryptorun_platform::clock::BootTime;
-use cryptorun_platform::net::Duplex;
+use cryptorun_platform::net::{Duplex, Peer};
 use lag::LagTracker;
 use message::{SourceState, State};
 use recent::RecentTrades;
@@ -536,5 +538,12 @@ impl Hot {
 
     fn now(&self) -> BootTime {
         self.parts.platform.clock.boot()
+    }
+}
+
+#[async_trait]
+impl StreamHandler for Hot {
+    async fn handle_stream(&self, _: &DataService, from: &Peer, kind: u8, duplex: Duplex) {
+        self.answer(kind, &from.id.region.as_str().into(), duplex).await;
     }
 }

@@ -59,7 +59,7 @@ pub(crate) fn assemble(
         clock,
     );
     let followed = FollowedSymbols::new((*sources).clone(), Arc::clone(&settings.symbol_map));
-    let followed = Arc::new(followed.replicated(context.has_replicated_symbols()));
+    let followed = Arc::new(followed.replicated(settings.has_replicated_symbols));
     let (platform, hot, results) =
         (context.platform.clone(), Arc::clone(context.hot), Arc::clone(&context.results));
     let validator = CandleValidator::new(

@@ -74,7 +74,7 @@ pub(crate) fn assemble(
     }
     let shown = Arc::clone(&replica);
     let mut jobs = vec![job("tables", |stop| shown.run(stop))];
-    if settings.scopes.get(id).is_some_and(|own| own.quotes) {
+    if settings.quotes {
         let (recent, hot, clock) =
             (Arc::new(RecentQuotes::new(sources.clone())), Arc::clone(hot), Arc::clone(&clock));
         writer = writer.with_quotes(Arc::clone(&recent));
@@ -108,7 +108,7 @@ pub(crate) fn assemble(
 /// Keeps a resident scope's tables out of a bucket in another region.
 fn bucket_veto(context: &ScopeContext<'_>) -> impl Fn() -> Option<String> + Send + Sync + use<> {
     let (session, id) = (Arc::clone(context.session), context.id.clone());
-    let bucket = context.settings.bucket.as_ref().map(|bucket| bucket.region.clone());
+    let bucket = context.settings.bucket_region.clone();
     move || {
         let bucket = bucket.as_ref()?;
         let home = session.directive(&id)?.residency.filter(|home| home.as_str() != bucket)?;

@@ -11,6 +11,7 @@ use super::lost::MarkLostError;
 use super::replica::{ScanOptions, TableReplica};
 use super::storage::LocalStorage;
 use super::transfer::Part;
+use super::transfer::{FILES, FileServer};
 use super::versions::{self, Entry, Versions};
 use super::writer::TableWriter;
 use super::*;
@@ -22,7 +23,7 @@ use crate::replication::follower::{Blobs, Follower, Step};
 use crate::replication::peers::Regions;
 use crate::replication::peers::tests::peer;
 use crate::replication::server::DataService;
-use crate::scope::tier::{EventReader as _, PendingWrite, Tier as _, Upkeep as _};
+use crate::scope::tier::{EventReader as _, PendingWrite};
 use crate::storage::event_log::{EventLog, EventLogSettings};
 use crate::storage::fenced_log::fence::tests::{epoch_of, token};
 use crate::storage::fenced_log::fence::{Sink, SinkLocation};
@@ -38,10 +39,10 @@ use cryptorun_core::types::position::{Hash, Position};
 use cryptorun_core::types::time::WallTime;
 use cryptorun_core::types::token::Token;
 use cryptorun_platform::Platform;
-use cryptorun_platform::clock::{Clock as _, ManualClock};
+use cryptorun_platform::clock::ManualClock;
 use cryptorun_platform::disk::SimDisk;
 use cryptorun_platform::identity::{Class, SpiffeId};
-use cryptorun_platform::net::{CallError, Duplex, Peer, Peers, Service};
+use cryptorun_platform::net::{CallError, Duplex, Peer, Peers};
 use cryptorun_platform::random::SeededRandom;
 use cryptorun_platform::segments::{Driver, Owner};
 use cryptorun_platform::spawn::TokioSpawn;
@@ -214,7 +215,8 @@ impl Site {
         let access = Access::new(known.clone(), self.sink.region().clone(), BTreeMap::new());
         let sinks = BTreeMap::from([(cold(), self.sink.clone())]);
         let service = DataService::new(sinks, known, access, self.platform.clock.clone());
-        Arc::new(service.with_files(BTreeMap::from([(cold(), self.copier.clone())])))
+        let files = FileServer(BTreeMap::from([(cold(), self.copier.clone())]));
+        Arc::new(service.with_streams([FILES], Arc::new(files)))
     }
 
     async fn hear(&self, ids: std::ops::Range<u64>) {

@@ -3,9 +3,16 @@
 //! The asker names files, and from which byte on it lacks each. The other side sends them in that order, one
 //! behind the other: a small one costs no round trip of its own, and a large one goes on where it stopped.
 
+use super::copier::Copier;
+use crate::replication::protocol;
+use crate::replication::server::{DataService, StreamHandler};
+use async_trait::async_trait;
 use bytes::Bytes;
 use cryptorun_core::model::scope::ScopeId;
+use cryptorun_platform::net::{Duplex, Peer};
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::sync::Arc;
 
 /// Of the kinds of streams, beside those of `hot/message.rs`.
 pub const FILES: u8 = 13;
@@ -75,6 +82,31 @@ impl Part {
             4 => Self::Refused(String::from_utf8_lossy(&body).into_owned()),
             _ => return None,
         })
+    }
+}
+
+/// Serves the [`FILES`] stream from each scope's tables.
+pub struct FileServer(pub BTreeMap<ScopeId, Arc<Copier>>);
+
+#[async_trait]
+impl StreamHandler for FileServer {
+    async fn handle_stream(&self, port: &DataService, from: &Peer, _: u8, duplex: Duplex) {
+        let Duplex { tx, mut rx } = duplex;
+        while let Some(request) = rx.recv().await {
+            let Ok(FilesRequest { scope, files }) = protocol::asked(&request) else { return };
+            let copier = port.authorize(from, &scope).and_then(|()| {
+                self.0.get(&scope).ok_or_else(|| format!("{scope} has no files").into())
+            });
+            for wanted in files {
+                let is_sent = match &copier {
+                    Ok(copier) => copier.send(wanted, &tx).await,
+                    Err(error) => tx.send(Part::Refused(error.0.clone()).encode()).await.is_ok(),
+                };
+                if !is_sent {
+                    return;
+                }
+            }
+        }
     }
 }
 

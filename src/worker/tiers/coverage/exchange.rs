@@ -7,11 +7,14 @@ use crate::ingest::ids::IdSet;
 use crate::ingest::ids::SourceIds;
 use crate::ingest::model::{Source, Trade};
 use crate::replication::protocol::{COVERAGE, FACTS, TRADES};
+use crate::replication::server::{CallHandler, DataService};
 use crate::scope::conflict::Conflict;
 use crate::storage::codec::{decode, encode};
+use async_trait::async_trait;
 use bytes::Bytes;
 use cryptorun_core::types::position::Hash;
 use cryptorun_core::types::region::RegionName;
+use cryptorun_platform::net::{Peer, ServiceError};
 use cryptorun_platform::segments::LogOffset;
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
@@ -177,5 +180,18 @@ impl Coverage {
             conflicts,
             resident: kept.into_iter().filter_map(resident).collect(),
         }
+    }
+}
+
+#[async_trait]
+impl CallHandler for Coverage {
+    async fn handle_call(
+        &self,
+        _: &DataService,
+        from: &Peer,
+        kind: u8,
+        body: &Bytes,
+    ) -> Result<Bytes, ServiceError> {
+        Ok(self.answer(&from.id.region.as_str().into(), kind, body).await?)
     }
 }
