@@ -2,13 +2,13 @@
 
 use crate::roles::runtime;
 use clap::{Args, Subcommand};
-use cryptorun_cli::args::{ClientArgs, quoted};
-use cryptorun_cli::context::show;
-use cryptorun_cli::failure::Failure;
-use cryptorun_cli::screen::Screen;
+use cryptorun_cli::invocation::show;
+use cryptorun_cli::output::screen::Screen;
 use cryptorun_core::types::time::WallTime;
 use cryptorun_platform::Platform;
 use cryptorun_platform::tls::{TlsStore, error_chain};
+use cryptorun_view::args::{ClientArgs, quoted};
+use cryptorun_view::failure::Failure;
 use cryptorun_worker::app::backup::{Backups, CLUSTER_STATE, Destination, Manifest};
 use cryptorun_worker::app::settings::{WorkerSettings, read_worker};
 use serde::Serialize;

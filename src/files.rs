@@ -2,7 +2,7 @@
 
 use crate::{deploy, inspect};
 use cryptorun_cli::Checker;
-use cryptorun_cli::doctor::Finding;
+use cryptorun_cli::commands::doctor::Finding;
 use cryptorun_control::api::simulate_elsewhere;
 use cryptorun_control::settings::{
     DataSources, cluster_of, node_of, read_cluster, read_sources, sources_beside, sources_of,

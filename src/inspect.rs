@@ -10,7 +10,7 @@ mod venues;
 use crate::deploy::{self, Location};
 use crate::files::{Files, Kind};
 use cryptorun_cli::Checker;
-use cryptorun_cli::doctor::{Finding, FindingLevel, Probe};
+use cryptorun_cli::commands::doctor::{Finding, FindingLevel, Probe};
 use cryptorun_control::settings::{NodeSettings, read_cluster, read_node};
 use cryptorun_core::model::config::ClusterConfig;
 use cryptorun_core::types::region::RegionName;

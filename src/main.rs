@@ -48,7 +48,7 @@ enum Command {
     /// Serve the web console on this machine, with your certificate
     Console(Box<cryptorun_console::ConsoleArgs>),
     /// Run your own program, or answer it, under a lease
-    Lease(Box<cryptorun_cli::lease::LeaseArgs>),
+    Lease(Box<cryptorun_cli::commands::lease::LeaseArgs>),
     /// Back up this host's market data with the cluster's state, and restore it
     Backup(Box<backup::BackupArgs>),
     /// Describe a deployment in one file and render its settings and certificates
@@ -91,7 +91,7 @@ fn run(command: Command) -> ExitCode {
         #[cfg(feature = "lab")]
         Command::Lab(args) => roles::on_runtime(args.run()),
         Command::Console(args) => cryptorun_console::run(&args).into(),
-        Command::Lease(args) => cryptorun_cli::lease::run(*args),
+        Command::Lease(args) => cryptorun_cli::commands::lease::run(*args),
         Command::Backup(args) => backup::run(&args),
         Command::Deploy(args) => deploy::run(&args),
         Command::Manual(args) => manual::run(&args, Program::command()),

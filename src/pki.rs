@@ -3,11 +3,11 @@
 use crate::deploy::{self, Location};
 use crate::roles::{CANNOT_START, fail};
 use clap::{Args, Subcommand};
-use cryptorun_cli::Exit;
 use cryptorun_core::types::time::WallTime;
 use cryptorun_platform::identity::SpiffeId;
 use cryptorun_platform::pki::{self, Authority, CA_LIFETIME, CRL_LIFETIME, PkiError, Validity};
 use cryptorun_platform::tls::{TlsFiles, TlsStore};
+use cryptorun_view::exit::Exit;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;

@@ -1,7 +1,7 @@
 //! Every decoder of this crate by name, for whoever feeds them arbitrary bytes (`chaos/fuzz`).
 
-use crate::audit::file::Reader;
-use crate::cluster::backup::file::read_from;
+use crate::commands::audit::file::Reader;
+use crate::commands::cluster::backup::file::read_from;
 use cryptorun_archive::import::ImportOptions;
 use cryptorun_archive::import::batch::{decode, encode};
 use cryptorun_archive::import::collect::{Collector, Order};

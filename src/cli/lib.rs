@@ -9,52 +9,29 @@
 //! This crate depends on neither Raft nor the settings readers. The binary supplies those through [`Host`] and flattens
 //! [`Verb`] into its own commands.
 
-pub mod args;
-pub mod audit;
-pub mod client;
-mod cluster;
-mod cold;
-mod completions;
-mod compliance;
-mod config;
-pub mod context;
-pub mod contexts;
-mod copies;
-mod data;
+pub mod commands;
 pub mod decoders;
-pub mod doctor;
-pub mod exit;
-pub mod failure;
-mod hot;
-pub mod lease;
-mod lines;
-mod notify;
-mod reconcile;
-mod region;
-pub mod render;
-mod replication;
-mod reviews;
-pub mod screen;
-mod selection;
-pub mod slo;
+pub mod invocation;
+pub mod output;
 mod verb;
-mod warm;
-mod whoami;
-pub mod workers;
 
 #[cfg(test)]
 mod tests;
 
-pub use cluster::backup::save_cluster_state;
-pub use context::{Checker, Host};
-pub use exit::Exit;
+pub use commands::cluster::backup::save_cluster_state;
+pub use cryptorun_view::exit::Exit;
+pub use invocation::{Checker, Host};
 pub use verb::Verb;
 
-use args::ClientArgs;
-use client::Client;
-use context::Context;
-use failure::Failure;
-use screen::Screen;
+use commands::{
+    audit, cluster, cold, completions, compliance, config, context, data, doctor, hot, notify,
+    reconcile, region, replication, reviews, slo, warm, whoami,
+};
+use cryptorun_view::args::ClientArgs;
+use cryptorun_view::client::Client;
+use cryptorun_view::failure::Failure;
+use invocation::Context;
+use output::screen::Screen;
 use verb::Family;
 
 /// A verb's end: what a script may branch on, or why there is none.
@@ -70,7 +47,7 @@ pub fn run(verb: Verb, host: &Host) -> Exit {
             return Exit::CannotStart;
         }
     };
-    runtime.block_on(dispatch(verb, host, screen, &client::connect))
+    runtime.block_on(dispatch(verb, host, screen, &cryptorun_view::client::connect))
 }
 
 /// Makes the client that settings describe.
@@ -87,7 +64,7 @@ async fn dispatch(verb: Verb, host: &Host, mut screen: Screen, connect: Connect<
             return told(ended, &mut screen);
         }
         Verb::Context(Family { verb, client }) => {
-            let ended = contexts::run(verb, &client, &mut screen);
+            let ended = context::run(verb, &client, &mut screen);
             return told(ended, &mut screen);
         }
         Verb::Doctor(args) => return doctor::run(args, host, screen, connect).await,
@@ -101,7 +78,7 @@ async fn dispatch(verb: Verb, host: &Host, mut screen: Screen, connect: Connect<
             return told(ended, &mut screen);
         }
         Verb::Audit(family) if family.verb.is_offline() => {
-            let ended = contexts::resolve(&family.client)
+            let ended = cryptorun_view::contexts::resolve(&family.client)
                 .and_then(|client| audit::offline(family.verb, &client, &mut screen));
             return told(ended, &mut screen);
         }
@@ -121,14 +98,15 @@ async fn dispatch(verb: Verb, host: &Host, mut screen: Screen, connect: Connect<
         Verb::Slo(args) => (args.client.clone(), Remote::Slo(args)),
         Verb::Whoami(client) => (client, Remote::Whoami),
     };
-    if client.output == args::Format::Table {
+    if client.output == cryptorun_view::args::Format::Table {
         screen.runs_with(client.typed());
     }
     match connect(&client) {
         Err(failure) => told(Err(failure), &mut screen),
         Ok(way) => {
             screen.track_committed(way.changed());
-            let ca = contexts::resolve(&client).ok().and_then(|resolved| resolved.ca);
+            let ca =
+                cryptorun_view::contexts::resolve(&client).ok().and_then(|resolved| resolved.ca);
             let mut context = Context { client: way, screen, format: client.output, ca };
             let ended = verb.run(host, &mut context).await;
             told(ended, &mut context.screen)

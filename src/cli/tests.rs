@@ -5,7 +5,6 @@ mod client;
 mod compliance;
 mod config;
 mod files;
-pub(crate) mod fixtures;
 mod grammar;
 mod import;
 mod lost_region;
@@ -15,7 +14,9 @@ mod output;
 mod promotions;
 mod proof;
 mod reconcile;
-pub mod rendering;
+mod rendering;
 mod slo;
 mod tls;
 mod world;
+
+use cryptorun_view::fixtures;

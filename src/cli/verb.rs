@@ -1,7 +1,11 @@
 //! The verbs there are; doc comments are the help text.
 
-use crate::args::ClientArgs;
+use crate::commands::{
+    audit, cluster, cold, completions, compliance, config, context, data, doctor, hot, notify,
+    reconcile, region, replication, reviews, slo, warm,
+};
 use clap::{Args, Subcommand};
+use cryptorun_view::args::ClientArgs;
 
 /// What an operator can ask the cluster; the program's other processes stand beside these.
 #[derive(Clone, Debug, Subcommand)]
@@ -11,47 +15,47 @@ pub enum Verb {
     Status {
         /// The filters.
         #[command(flatten)]
-        args: crate::replication::status::Status,
+        args: replication::status::Status,
         /// The client's settings.
         #[command(flatten)]
         client: ClientArgs,
     },
     /// Check settings, certificates, ports, clocks, disks, peers and venues
-    Doctor(crate::doctor::Doctor),
+    Doctor(doctor::Doctor),
     /// Request, approve and follow changes of a scope's holder
-    Replication(Family<crate::replication::Verb>),
+    Replication(Family<replication::Verb>),
     /// Fail over, drain or restore a whole region
-    Region(Family<crate::region::Verb>),
+    Region(Family<region::Verb>),
     /// Initialize and manage the cluster
-    Cluster(Family<crate::cluster::Verb>),
+    Cluster(Family<cluster::Verb>),
     /// Check settings files, and show or change the replicated configuration
-    Config(Family<crate::config::Verb>),
+    Config(Family<config::Verb>),
     /// Read live trades and quotes
-    Hot(Family<crate::hot::Verb>),
+    Hot(Family<hot::Verb>),
     /// Read candles
-    Warm(Family<crate::warm::Verb>),
+    Warm(Family<warm::Verb>),
     /// Inspect, verify and import history tables
-    Cold(Family<crate::cold::Verb>),
+    Cold(Family<cold::Verb>),
     /// Check that the data of every region is complete and valid
-    Data(Family<crate::data::Verb>),
+    Data(Family<data::Verb>),
     /// Merge writes that diverged during a failover
-    Reconcile(Family<crate::reconcile::Verb>),
+    Reconcile(Family<reconcile::Verb>),
     /// List and decide reviews of diverged writes
-    Reviews(Family<crate::reviews::Verb>),
+    Reviews(Family<reviews::Verb>),
     /// Read, export and verify the audit log
-    Audit(Family<crate::audit::Verb>),
+    Audit(Family<audit::Verb>),
     /// Produce compliance reports
-    Compliance(Family<crate::compliance::Verb>),
+    Compliance(Family<compliance::Verb>),
     /// List and test notification targets
-    Notify(Family<crate::notify::Verb>),
+    Notify(Family<notify::Verb>),
     /// Show each service level objective and its current value
-    Slo(crate::slo::Slo),
+    Slo(slo::Slo),
     /// Show your identity, roles and pending approvals
     Whoami(ClientArgs),
     /// Manage named sets of endpoints and certificates
-    Context(Family<crate::contexts::Verb>),
+    Context(Family<context::Verb>),
     /// Print a shell completion script
-    Completions(crate::completions::Completions),
+    Completions(completions::Completions),
 }
 
 /// A family of verbs and the settings they share.

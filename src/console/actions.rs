@@ -3,9 +3,6 @@
 use crate::facts::Facts;
 use crate::page::{Page, View};
 use crate::sources::promotions::move_request;
-use cryptorun_cli::args::Proposal;
-use cryptorun_cli::client::Client;
-use cryptorun_cli::failure::Failure;
 use cryptorun_client::api::transport::Method;
 use cryptorun_core::model::command::Outcome;
 use cryptorun_core::model::decision::Decision;
@@ -13,6 +10,9 @@ use cryptorun_core::model::promotion::{PromotionId, State};
 use cryptorun_core::wire::{
     Accepted, DryRun, Problem, PromotionRequest, PromotionStatus, ReasonRequest, Status,
 };
+use cryptorun_view::args::Proposal;
+use cryptorun_view::client::Client;
+use cryptorun_view::failure::Failure;
 use serde::Deserialize;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]

@@ -1,6 +1,6 @@
 //! Responses that are refreshed in the background, so that an unresponsive region never blocks a page.
 
-use cryptorun_cli::failure::Failure;
+use cryptorun_view::failure::Failure;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;

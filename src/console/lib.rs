@@ -18,10 +18,10 @@ mod views;
 mod tests;
 
 use clap::Args;
-use cryptorun_cli::Exit;
-use cryptorun_cli::args::ClientArgs;
-use cryptorun_cli::client::{Client, credentials};
 use cryptorun_platform::shutdown::Shutdown;
+use cryptorun_view::args::ClientArgs;
+use cryptorun_view::client::{Client, credentials};
+use cryptorun_view::exit::Exit;
 use guard::Token;
 use monitor::Monitor;
 use server::Console;

@@ -1,13 +1,13 @@
 //! Polls every node independently, and chooses the view of the cluster that the pages show.
 
 use crate::cache::Reading;
-use cryptorun_cli::client::Client;
-use cryptorun_cli::failure::Failure;
 use cryptorun_core::model::promotion::Promotion;
 use cryptorun_core::model::users::{Person, Role};
 use cryptorun_core::wire::{
     Consistency, PromotionStatus, RegionStatus, RuleStatus, SessionStatus, Status, WhoAmI,
 };
+use cryptorun_view::client::Client;
+use cryptorun_view::failure::Failure;
 use futures_util::future::{join_all, try_join_all};
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,6 +1,6 @@
 //! The address of a page: a view and its query.
 
-use cryptorun_cli::client::query;
+use cryptorun_view::client::query;
 use std::collections::BTreeMap;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

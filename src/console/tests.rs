@@ -3,9 +3,8 @@
 mod approvals;
 mod audit;
 mod data;
-#[allow(dead_code)]
-#[path = "../cli/tests/fixtures.rs"]
-mod fixtures;
 mod freshness;
 mod requests;
 mod world;
+
+use cryptorun_view::fixtures;

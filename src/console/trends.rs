@@ -2,7 +2,7 @@
 
 use crate::cache::Reading;
 use crate::monitor::Monitor;
-use cryptorun_cli::slo::{SloStatus, measure};
+use cryptorun_view::slo::{SloStatus, measure};
 use std::collections::VecDeque;
 use std::time::Duration;
 use tokio::sync::watch;

@@ -21,8 +21,8 @@ mod widgets;
 use crate::actions::Submission;
 use crate::page::{Page, View};
 use crate::server::Console;
-use cryptorun_cli::failure::Failure;
-use cryptorun_cli::render::text::visible;
+use cryptorun_view::failure::Failure;
+use cryptorun_view::render::text::visible;
 use maud::html;
 
 /// A form that was not accepted. The page shows the cause, and keeps the typed reason.

@@ -7,11 +7,11 @@ use super::settings::{
 };
 use super::state::State;
 use super::{DeployError, file_error};
-use cryptorun_cli::contexts::BUNDLE_FILE;
 use cryptorun_control::settings::sources_beside;
 use cryptorun_platform::disk::private;
 use cryptorun_platform::identity::{Class, SpiffeId};
 use cryptorun_platform::pki::{self, PkiError};
+use cryptorun_view::contexts::BUNDLE_FILE;
 use serde_json::json;
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};

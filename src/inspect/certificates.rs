@@ -2,7 +2,7 @@
 
 use super::{Process, Settings};
 use crate::pki::wall_time;
-use cryptorun_cli::doctor::{Finding, Probe};
+use cryptorun_cli::commands::doctor::{Finding, Probe};
 use cryptorun_control::caller::node_number;
 use cryptorun_platform::tls::{TlsFiles, TlsStore, error_chain};
 use std::io::ErrorKind;

@@ -1,7 +1,7 @@
 //! Compares settings files that are each valid by themselves.
 
 use super::{Process, Settings};
-use cryptorun_cli::doctor::{Finding, Probe};
+use cryptorun_cli::commands::doctor::{Finding, Probe};
 use cryptorun_control::settings::NodeSettings;
 use cryptorun_core::model::config::ClusterConfig;
 use cryptorun_core::model::scope::{ScopeId, Tier};

@@ -1,7 +1,7 @@
 //! Checks a process's data folder and ports on this machine.
 
 use super::Process;
-use cryptorun_cli::doctor::{Finding, Probe};
+use cryptorun_cli::commands::doctor::{Finding, Probe};
 use cryptorun_platform::listener::listen;
 use cryptorun_platform::tls::{Expect, Protocol, TlsStore};
 use rustix::fs::{Access, access, statvfs};

@@ -1,7 +1,7 @@
 //! Connects to a process's peers with its own certificate, and compares their clocks with this machine's.
 
 use super::{Settings, consistency};
-use cryptorun_cli::doctor::{Finding, Probe};
+use cryptorun_cli::commands::doctor::{Finding, Probe};
 use cryptorun_control::settings::Peer;
 use cryptorun_core::wire::{ScopeStatus, WhoAmI};
 use cryptorun_platform::clock::{Clock, SystemClock};

@@ -1,6 +1,6 @@
 //! Checks what a worker needs to store its history tables.
 
-use cryptorun_cli::doctor::{Finding, Probe};
+use cryptorun_cli::commands::doctor::{Finding, Probe};
 use cryptorun_worker::app::settings::WorkerSettings;
 use cryptorun_worker::tiers::cold::bucket::Credentials;
 use cryptorun_worker::tiers::cold::sharing::group_id;

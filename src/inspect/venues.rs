@@ -1,6 +1,6 @@
 //! Connects to each venue of a worker as the worker does, and looks up its symbols.
 
-use cryptorun_cli::doctor::{Finding, Probe};
+use cryptorun_cli::commands::doctor::{Finding, Probe};
 use cryptorun_platform::Platform;
 use cryptorun_worker::app::assignment::KnownAssignment;
 use cryptorun_worker::app::settings::WorkerSettings;

@@ -27,7 +27,7 @@ const FORMAT_TAGS: [&str; 2] = ["audit 1", "audit checkpoint 1"];
 enum Grammar {
     #[command(flatten)]
     Client(Box<cryptorun_cli::Verb>),
-    Lease(Box<cryptorun_cli::lease::LeaseArgs>),
+    Lease(Box<cryptorun_cli::commands::lease::LeaseArgs>),
 }
 
 #[test]

@@ -2,10 +2,7 @@
 
 use super::fixtures::{NOW, at, done, problem, promotion, shown};
 use super::world::{Cluster, Ran, run, run_on, run_with};
-use crate::audit::file::Reader;
-use crate::exit::Exit;
-use crate::failure::Failure;
-use crate::screen::TerminalInfo;
+use crate::commands::audit::file::Reader;
 use axum::extract::Query;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
@@ -18,6 +15,9 @@ use cryptorun_core::model::promotion::Promotion;
 use cryptorun_core::types::position::{Hash, Position};
 use cryptorun_core::types::time::{Timing, WallTime};
 use cryptorun_core::wire::{AuditPage, ClusterStatus};
+use cryptorun_view::exit::Exit;
+use cryptorun_view::failure::Failure;
+use cryptorun_view::terminal::TerminalInfo;
 use insta::assert_snapshot;
 use std::collections::BTreeMap;
 use std::path::Path;

@@ -2,7 +2,6 @@
 
 use super::fixtures::{problem, promotion, shown, status};
 use super::world::{Cluster, Node, run};
-use crate::exit::Exit;
 use axum::extract::State;
 use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse, Response};
@@ -11,6 +10,7 @@ use axum::{Json, Router};
 use cryptorun_core::model::command::{Answer, Outcome};
 use cryptorun_core::model::promotion::PromotionId;
 use cryptorun_core::wire::Accepted;
+use cryptorun_view::exit::Exit;
 use std::sync::{Arc, Mutex};
 
 const ASK: &str = "cryptorun replication failover --tier warm --promote us-west \

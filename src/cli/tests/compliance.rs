@@ -3,10 +3,10 @@
 use super::fixtures;
 use super::rendering::sessions;
 use super::world::{Cluster, run};
-use crate::exit::Exit;
 use axum::routing::get;
 use axum::{Json, Router};
 use cryptorun_core::wire::SessionStatus;
+use cryptorun_view::exit::Exit;
 
 fn says(sessions: Vec<SessionStatus>) -> Cluster {
     let router = Router::new()

@@ -2,7 +2,6 @@
 
 use super::fixtures;
 use super::world::{Cluster, run};
-use crate::exit::Exit;
 use axum::routing::{get, post};
 use axum::{Json, Router};
 use cryptorun_core::model::command::Outcome;
@@ -10,6 +9,7 @@ use cryptorun_core::model::config::ClusterConfig;
 use cryptorun_core::model::rules::RuleId;
 use cryptorun_core::types::time::Millis;
 use cryptorun_core::wire::{Accepted, RuleAsked, RuleRequest};
+use cryptorun_view::exit::Exit;
 
 /// A cluster whose configuration is the fixture, changed; and a file that says what the fixture does.
 fn cluster(change: impl FnOnce(&mut ClusterConfig)) -> (Cluster, tempfile::TempDir, String) {

@@ -2,7 +2,6 @@
 
 use super::fixtures::at;
 use super::world::{Cluster, run};
-use crate::exit::Exit;
 use axum::extract::Query;
 use axum::routing::{get, post};
 use axum::{Json, Router};
@@ -11,6 +10,7 @@ use cryptorun_core::model::command::Outcome;
 use cryptorun_core::model::users::Actor;
 use cryptorun_core::types::position::{Hash, Position};
 use cryptorun_core::wire::{Accepted, AuditPage, AuditVerdict, InitRequest};
+use cryptorun_view::exit::Exit;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 

@@ -1,8 +1,8 @@
 //! What parses and what does not.
 
 use super::world::Program;
-use crate::args::Window;
 use clap::{CommandFactory, Parser};
+use cryptorun_view::args::Window;
 
 fn parses(line: &str) -> bool {
     Program::try_parse_from(line.split_whitespace()).is_ok()

@@ -2,13 +2,13 @@
 
 use super::rendering::sessions;
 use super::world::{Cluster, Node, run};
-use crate::exit::Exit;
 use axum::body::Bytes;
 use axum::http::StatusCode;
 use axum::routing::{get, post};
 use axum::{Json, Router};
 use cryptorun_archive::import::batch::{Group, decode};
 use cryptorun_core::wire::{ImportedRows, Problem, SessionStatus};
+use cryptorun_view::exit::Exit;
 use insta::assert_snapshot;
 use std::sync::{Arc, Mutex};
 

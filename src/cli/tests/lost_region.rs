@@ -3,11 +3,11 @@
 use super::fixtures;
 use super::rendering::{regions, sessions};
 use super::world::{Cluster, Node, run};
-use crate::exit::Exit;
 use axum::extract::RawQuery;
 use axum::http::StatusCode;
 use axum::routing::get;
 use axum::{Json, Router};
+use cryptorun_view::exit::Exit;
 use std::time::Duration;
 use tokio::time::Instant;
 

@@ -2,14 +2,14 @@
 
 use super::fixtures::{config, promotion, shown, status, warm};
 use super::world::{Cluster, Node, run};
-use crate::args::{TierOrScope, warm_group};
-use crate::exit::Exit;
 use axum::extract::Query;
 use axum::routing::get;
 use axum::{Json, Router};
 use cryptorun_core::model::audit::AuditHead;
 use cryptorun_core::model::config::ClusterConfig;
 use cryptorun_core::wire::{AuditPage, Candles};
+use cryptorun_view::args::{TierOrScope, warm_group};
+use cryptorun_view::exit::Exit;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 

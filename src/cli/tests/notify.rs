@@ -2,7 +2,6 @@
 
 use super::fixtures::{at, promotion, read_at, shown};
 use super::world::{Cluster, run};
-use crate::exit::Exit;
 use axum::routing::{get, post};
 use axum::{Json, Router};
 use cryptorun_core::machine::silence::Silence;
@@ -10,6 +9,7 @@ use cryptorun_core::model::notify::{CallKey, EscalationLevel, Event, NoticeKey, 
 use cryptorun_core::types::name::Name;
 use cryptorun_core::types::time::Millis;
 use cryptorun_core::wire::{CallDue, DriverStatus, DriverTried, NotifyStatus};
+use cryptorun_view::exit::Exit;
 use insta::assert_snapshot;
 
 fn notice() -> NoticeKey {

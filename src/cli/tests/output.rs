@@ -2,14 +2,14 @@
 
 use super::fixtures::{decision, promotion, shown, status};
 use super::world::{Cluster, run, run_to};
-use crate::args::ClientArgs;
-use crate::exit::Exit;
-use crate::screen::TerminalInfo;
 use axum::routing::{get, post};
 use axum::{Json, Router};
 use cryptorun_core::model::command::Outcome;
 use cryptorun_core::model::promotion::{Kind, Promotion};
 use cryptorun_core::wire::{Accepted, Explanation};
+use cryptorun_view::args::ClientArgs;
+use cryptorun_view::exit::Exit;
+use cryptorun_view::terminal::TerminalInfo;
 use std::io::{Error, ErrorKind, Write};
 
 /// A file that takes nothing.

@@ -2,8 +2,6 @@
 
 use super::fixtures::{at, done, dry_run, problem, promotion, running, shown, status};
 use super::world::{Cluster, run, run_on};
-use crate::exit::Exit;
-use crate::screen::TerminalInfo;
 use axum::body::Bytes;
 use axum::extract::Query;
 use axum::http::StatusCode;
@@ -15,6 +13,8 @@ use cryptorun_core::model::scope::Pause;
 use cryptorun_core::wire::{
     Accepted, PauseRequest, PromotionRequest, PromotionStatus, ReasonRequest, WhoAmI,
 };
+use cryptorun_view::exit::Exit;
+use cryptorun_view::terminal::TerminalInfo;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 

@@ -2,9 +2,6 @@
 
 use super::fixtures::at;
 use super::world::{Cluster, Ran, run, run_with};
-use crate::exit::Exit;
-use crate::failure::Failure;
-use crate::screen::TerminalInfo;
 use axum::extract::Query;
 use axum::routing::get;
 use axum::{Json, Router};
@@ -19,6 +16,9 @@ use cryptorun_core::wire::{AuditPage, AuditVerdict};
 use cryptorun_platform::identity::{Class, SpiffeId};
 use cryptorun_platform::pki::{Authority, Validity};
 use cryptorun_platform::tls::{TlsFiles, TlsStore};
+use cryptorun_view::exit::Exit;
+use cryptorun_view::failure::Failure;
+use cryptorun_view::terminal::TerminalInfo;
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};

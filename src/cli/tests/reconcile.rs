@@ -3,7 +3,6 @@
 use super::fixtures::{NOW, at, fork, region, warm};
 use super::rendering::sessions;
 use super::world::{Cluster, Node, run};
-use crate::exit::Exit;
 use axum::routing::get;
 use axum::{Json, Router};
 use cryptorun_core::model::command::Outcome;
@@ -13,6 +12,7 @@ use cryptorun_core::types::time::WallTime;
 use cryptorun_core::wire::{
     Accepted, CandleRow, ForkStatus, ReconcileRequest, ReconciledRow, ReconciliationPlan,
 };
+use cryptorun_view::exit::Exit;
 use insta::assert_snapshot;
 use std::sync::{Arc, Mutex};
 

@@ -1,28 +1,27 @@
 //! Answers as they are drawn.
 
+pub use super::fixtures::sessions;
 use super::fixtures::{self, done, dry_run, explanation, lost, promotion, shown, status};
 use super::world::{Cluster, Node, Ran, run, run_on};
-use crate::exit::Exit;
-use crate::screen::TerminalInfo;
 use axum::extract::Query;
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
 use axum::{Json, Router};
 use cryptorun_core::controller::refusal_ledger::RefusedSpan;
 use cryptorun_core::model::change::Change;
-use cryptorun_core::model::command::Extended;
 use cryptorun_core::model::decision::{Choice, Decision, Verdict};
 use cryptorun_core::model::loss::Loss;
 use cryptorun_core::model::promotion::{Kind, PromotionId};
 use cryptorun_core::model::scope::Phase;
-use cryptorun_core::model::session::{SessionKey, WorkerAddresses};
 use cryptorun_core::types::position::{Hash, Position};
 use cryptorun_core::types::time::{Millis, WallTime};
 use cryptorun_core::types::token::Token;
 use cryptorun_core::wire::{
-    Afterwards, CandleRow, Candles, LeaseEvent, LeaseState, Refusals, RegionStatus, SessionStatus,
-    SimulatedAsk, SimulatedMoment, Simulation, Status,
+    Afterwards, CandleRow, Candles, LeaseEvent, LeaseState, Refusals, RegionStatus, SimulatedAsk,
+    SimulatedMoment, Simulation, Status,
 };
+use cryptorun_view::exit::Exit;
+use cryptorun_view::terminal::TerminalInfo;
 use insta::assert_snapshot;
 use std::collections::BTreeMap;
 
@@ -426,23 +425,6 @@ async fn forks_are_listed_with_their_count() {
     assert_eq!(none, "no forks\n");
 }
 
-/// A worker of us-east-1 that holds the scope and one of us-west-2 that follows.
-pub fn sessions() -> Vec<SessionStatus> {
-    let session = |worker: &str, region: &str, holds: Vec<Extended>| SessionStatus {
-        session: SessionKey { worker: worker.into(), boot: 1 },
-        region: region.into(),
-        addresses: WorkerAddresses { api: format!("{worker}:7410"), data: String::new() },
-        renew_seq: 9,
-        renewed: Millis(300),
-        barred: false,
-        holds,
-        scopes: vec![fixtures::warm()],
-    };
-    let token = Token { incarnation: 0, epoch: 3 };
-    let lease = Extended { scope: fixtures::warm(), token, start: Position::START };
-    vec![session("w1", "us-east-1", vec![lease]), session("w2", "us-west-2", Vec::new())]
-}
-
 #[tokio::test]
 async fn candles_come_from_the_holder_or_from_the_region_that_is_named() {
     let worker = |authority: &str| {
@@ -559,7 +541,7 @@ impl std::io::Write for Closed {
 #[test]
 fn a_reader_that_went_away_ends_the_command_quietly() {
     let input = Box::new(std::io::empty());
-    let mut screen = crate::screen::Screen::new(
+    let mut screen = crate::output::screen::Screen::new(
         TerminalInfo::default(),
         Box::new(Closed),
         Box::new(Closed),

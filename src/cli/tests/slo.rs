@@ -2,13 +2,13 @@
 
 use super::fixtures;
 use super::world::{Cluster, run};
-use crate::exit::Exit;
 use axum::routing::get;
 use axum::{Json, Router};
 use cryptorun_core::model::report::RegionReport;
 use cryptorun_core::types::link_stats::Path;
 use cryptorun_core::types::region::Link;
 use cryptorun_core::wire::RegionStatus;
+use cryptorun_view::exit::Exit;
 use std::collections::BTreeMap;
 
 #[tokio::test]

@@ -2,9 +2,6 @@
 
 use super::fixtures::status;
 use super::world::{Ran, run_with};
-use crate::client::connect;
-use crate::exit::Exit;
-use crate::screen::TerminalInfo;
 use axum::extract::ConnectInfo;
 use axum::routing::get;
 use axum::{Json, Router};
@@ -14,6 +11,9 @@ use cryptorun_platform::listener::{Limits, MtlsListener};
 use cryptorun_platform::net::Peer;
 use cryptorun_platform::pki::{Authority, Validity};
 use cryptorun_platform::tls::{Expect, Protocol, TlsFiles, TlsStore};
+use cryptorun_view::client::connect;
+use cryptorun_view::exit::Exit;
+use cryptorun_view::terminal::TerminalInfo;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;

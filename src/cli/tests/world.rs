@@ -1,11 +1,7 @@
 //! A terminal that remembers and a cluster made of routers, without sockets.
 
-use crate::args::ClientArgs;
-use crate::client::Client;
-use crate::context::{Checker, Host};
-use crate::exit::Exit;
-use crate::failure::Failure;
-use crate::screen::{Screen, TerminalInfo};
+use crate::invocation::{Checker, Host};
+use crate::output::screen::Screen;
 use async_trait::async_trait;
 use axum::Router;
 use axum::body::Body;
@@ -17,6 +13,11 @@ use cryptorun_core::model::config::ClusterConfig;
 use cryptorun_core::wire::{Simulation, SimulationRequest};
 use cryptorun_platform::random::SeededRandom;
 use cryptorun_platform::settings::{Reader, SettingsError};
+use cryptorun_view::args::ClientArgs;
+use cryptorun_view::client::Client;
+use cryptorun_view::exit::Exit;
+use cryptorun_view::failure::Failure;
+use cryptorun_view::terminal::TerminalInfo;
 use futures_util::StreamExt;
 use http_body_util::BodyExt;
 use std::collections::BTreeMap;
@@ -94,7 +95,7 @@ impl Cluster {
     pub fn client(&self) -> Client {
         let random = Arc::new(SeededRandom::new(7));
         Client::new(self.order.clone(), Arc::new(self.clone()), random)
-            .with_hedged_reads(crate::client::HEDGE_AFTER)
+            .with_hedged_reads(cryptorun_view::client::HEDGE_AFTER)
     }
 }
 

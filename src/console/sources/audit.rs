@@ -3,12 +3,12 @@
 use crate::cache::{Cache, Reading};
 use crate::monitor::Snapshot;
 use crate::page::Page;
-use cryptorun_cli::args::past_time;
-use cryptorun_cli::audit::{Gap, find, follow_chain, period};
-use cryptorun_cli::client::Client;
-use cryptorun_cli::failure::Failure;
 use cryptorun_core::model::audit::{AuditEntry, Filter};
 use cryptorun_core::wire::{AuditPage, AuditVerdict};
+use cryptorun_view::args::past_time;
+use cryptorun_view::audit::{Gap, find, follow_chain, period};
+use cryptorun_view::client::Client;
+use cryptorun_view::failure::Failure;
 use std::sync::Arc;
 use std::time::Duration;
 

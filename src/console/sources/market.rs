@@ -4,12 +4,12 @@ use crate::cache::{Cache, Reading};
 use crate::monitor::Snapshot;
 use cryptorun_archive::intervals::Interval;
 use cryptorun_archive::responses::{DataCandles, DataFactors};
-use cryptorun_cli::client::{Client, query};
-use cryptorun_cli::failure::Failure;
-use cryptorun_cli::workers::by_region;
 use cryptorun_core::model::scope::ScopeId;
 use cryptorun_core::types::region::RegionName;
 use cryptorun_core::wire::{SessionStatus, SourceCoverage};
+use cryptorun_view::client::{Client, query};
+use cryptorun_view::failure::Failure;
+use cryptorun_view::workers::by_region;
 use serde::de::DeserializeOwned;
 use std::time::Duration;
 

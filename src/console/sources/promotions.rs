@@ -3,10 +3,10 @@
 use crate::cache::{Cache, Reading};
 use crate::monitor::Snapshot;
 use crate::page::Page;
-use cryptorun_cli::failure::Failure;
 use cryptorun_core::model::promotion::{Kind, PromotionId};
 use cryptorun_core::model::scope::ScopeId;
 use cryptorun_core::wire::{DryRun, PromotionRequest, PromotionStatus};
+use cryptorun_view::failure::Failure;
 use std::time::Duration;
 
 const RECENT_MAX: usize = 20;

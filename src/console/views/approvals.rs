@@ -6,10 +6,10 @@ use crate::facts::Facts;
 use crate::monitor::{Connection, Snapshot};
 use crate::page::{Page, View};
 use crate::server::Console;
-use cryptorun_cli::render::promotion::{people, reason, short_state};
 use cryptorun_core::model::promotion::State;
 use cryptorun_core::model::users::{Actor, OperatorId, Role};
 use cryptorun_core::wire::{PromotionStatus, RuleStatus};
+use cryptorun_view::render::promotion::{people, reason, short_state};
 use maud::{Markup, html};
 
 /// The inputs that all forms of the page share.

@@ -4,11 +4,11 @@ use super::widgets::{Mood, badge, command, panel, reading, seconds, table, time}
 use crate::monitor::Snapshot;
 use crate::page::{Page, View};
 use crate::sources::audit::{AuditSource, PAGE_ENTRIES, Results};
-use cryptorun_cli::args::quoted;
 use cryptorun_core::model::audit::AuditEntry;
 use cryptorun_core::model::audit::sentence::conditions;
 use cryptorun_core::model::promotion::PromotionId;
 use cryptorun_core::wire::AuditVerdict;
+use cryptorun_view::args::quoted;
 use maud::{Markup, html};
 use std::time::Duration;
 

@@ -3,8 +3,8 @@
 use super::widgets::clock;
 use cryptorun_archive::intervals::Interval;
 use cryptorun_archive::responses::DataCandle;
-use cryptorun_cli::render::text::{moment, price};
 use cryptorun_core::types::time::WallTime;
+use cryptorun_view::render::text::{moment, price};
 use maud::{Markup, html};
 use std::time::Duration;
 

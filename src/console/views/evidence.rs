@@ -2,9 +2,9 @@
 
 use super::widgets::{Mood, badge, table};
 use crate::facts::{target_checks, waits_for_writer, word};
-use cryptorun_cli::render::decision::value;
 use cryptorun_core::model::decision::{Decision, Predicate, PredicateName, Verdict};
 use cryptorun_core::wire::Status;
+use cryptorun_view::render::decision::value;
 use maud::{Markup, html};
 
 /// Shows everything that does not pass, and folds the conditions that do.

@@ -5,13 +5,13 @@ use super::widgets::{Mood, command};
 use crate::facts::{Facts, target_checks};
 use crate::monitor::Snapshot;
 use crate::page::{Page, View};
-use cryptorun_cli::render::incident::tone;
-use cryptorun_cli::render::table::Tone;
-use cryptorun_cli::render::text::list;
 use cryptorun_core::controller::incident::ActiveIncident;
 use cryptorun_core::model::decision::{Decision, PredicateName, Verdict};
 use cryptorun_core::model::promotion::{Kind, Promotion};
 use cryptorun_core::wire::PromotionStatus;
+use cryptorun_view::render::incident::tone;
+use cryptorun_view::render::table::Tone;
+use cryptorun_view::render::text::list;
 use maud::{Markup, html};
 
 pub fn mood(incident: &ActiveIncident) -> Mood {

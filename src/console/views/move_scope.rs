@@ -7,11 +7,11 @@ use crate::cache::Reading;
 use crate::facts::Facts;
 use crate::monitor::Snapshot;
 use crate::page::Page;
-use cryptorun_cli::render::decision::{execute_line, people};
 use cryptorun_core::model::decision::Decision;
 use cryptorun_core::model::promotion::Kind;
 use cryptorun_core::model::scope::Tier;
 use cryptorun_core::wire::DryRun;
+use cryptorun_view::render::decision::{execute_line, people};
 use maud::{Markup, html};
 
 pub fn render(

@@ -3,7 +3,7 @@
 use super::widgets::{Mood, badge, command, seconds, table};
 use crate::monitor::{Cluster, Connection, Node};
 use crate::page::{Page, View};
-use cryptorun_cli::render::text::{NONE, or_none};
+use cryptorun_view::render::text::{NONE, or_none};
 use maud::{Markup, html};
 
 /// Explains a missing quorum. The table of nodes is on the overview, and on every page that has nothing else to show.

@@ -7,12 +7,12 @@ use super::{charts, incidents, topology};
 use crate::monitor::{Connection, Snapshot};
 use crate::page::{Page, View};
 use crate::trends::Trends;
-use cryptorun_cli::render::incident::other_steps;
-use cryptorun_cli::render::table::Tone;
-use cryptorun_cli::render::text::{NONE, or_none};
-use cryptorun_cli::render::{promotion, status};
-use cryptorun_cli::slo::SloStatus;
 use cryptorun_core::wire::{PromotionStatus, ScopeStatus};
+use cryptorun_view::render::incident::other_steps;
+use cryptorun_view::render::table::Tone;
+use cryptorun_view::render::text::{NONE, or_none};
+use cryptorun_view::render::{promotion, status};
+use cryptorun_view::slo::SloStatus;
 use maud::{Markup, html};
 
 pub fn render(snapshot: &Snapshot, connection: Connection, trends: &Trends) -> Markup {

@@ -7,13 +7,13 @@ use super::widgets::{
 use crate::monitor::Snapshot;
 use crate::page::{Page, View};
 use crate::sources::promotions::PromotionSource;
-use cryptorun_cli::render::promotion::{lost, people, reason, short_state, state};
-use cryptorun_cli::render::text::{measured, or_none};
 use cryptorun_core::model::promotion::{
     Outcome, Promotion, PromotionId, State, StepRecord, StepState,
 };
 use cryptorun_core::types::time::{LogTime, WallTime};
 use cryptorun_core::wire::PromotionStatus;
+use cryptorun_view::render::promotion::{lost, people, reason, short_state, state};
+use cryptorun_view::render::text::{measured, or_none};
 use maud::{Markup, html};
 
 /// Shows the named promotion, or else the newest.

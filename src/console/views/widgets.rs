@@ -2,10 +2,10 @@
 
 use crate::cache::Reading;
 use crate::page::{Page, View};
-use cryptorun_cli::render::table::{Cell, Tone};
-use cryptorun_cli::render::text::moment;
 use cryptorun_core::model::promotion::{Promotion, PromotionId};
 use cryptorun_core::types::time::{Millis, WallTime};
+use cryptorun_view::render::table::{Cell, Tone};
+use cryptorun_view::render::text::moment;
 use maud::{Markup, html};
 use std::fmt::Display;
 use std::time::Duration;

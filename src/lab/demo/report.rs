@@ -1,7 +1,7 @@
 //! What a run measured and checked: lines while it goes on, `report.json` at the end.
 
 use super::DemoError;
-use cryptorun_cli::screen::visible;
+use cryptorun_view::render::text::visible;
 use serde::Serialize;
 use std::path::Path;
 

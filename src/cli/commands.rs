@@ -1,0 +1,23 @@
+//! The commands, with one module for each group and one file for each command.
+
+pub mod audit;
+pub(crate) mod cluster;
+pub(crate) mod cold;
+pub(crate) mod completions;
+pub(crate) mod compliance;
+pub(crate) mod config;
+pub(crate) mod context;
+pub(crate) mod copies;
+pub(crate) mod data;
+pub mod doctor;
+pub(crate) mod hot;
+pub mod lease;
+pub(crate) mod notify;
+pub(crate) mod reconcile;
+pub(crate) mod region;
+pub(crate) mod replication;
+pub(crate) mod reviews;
+pub(crate) mod selection;
+pub(crate) mod slo;
+pub(crate) mod warm;
+pub(crate) mod whoami;

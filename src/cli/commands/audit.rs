@@ -1,0 +1,92 @@
+//! `cryptorun audit`: who changed what, and the proof that nobody edited it since.
+
+mod checkpoint;
+mod export;
+pub mod file;
+mod list;
+mod prove;
+mod report;
+mod verify;
+mod who;
+
+pub use prove::Proof;
+pub use report::{Phase, Report};
+pub use verify::FileVerdict;
+pub use who::Acts;
+
+use crate::Ended;
+use crate::invocation::Context;
+use crate::output::screen::Screen;
+use clap::Subcommand;
+use cryptorun_view::args::{ClientArgs, Format};
+use cryptorun_view::audit::Gap;
+
+/// The subcommands.
+#[derive(Clone, Debug, Subcommand)]
+pub enum Verb {
+    /// List entries, oldest first
+    List(list::List),
+    /// Verify the hash chain of the cluster's log or of an export; exits 1 if it is broken
+    Verify(verify::Verify),
+    /// Show one promotion from request to outcome
+    Report(report::ReportArgs),
+    /// Show the actions and refusals of one identity
+    Who(who::Who),
+    /// Export a range of the audit log to a verifiable file
+    Export(export::Export),
+    /// Prove that an entry is in the audit log; the proof can be checked offline
+    Prove(prove::Prove),
+    /// Print the signed end of the audit log, to store elsewhere
+    Checkpoint,
+}
+
+impl Verb {
+    /// Whether it speaks to no cluster.
+    pub fn is_offline(&self) -> bool {
+        match self {
+            Self::List(_) | Self::Export(_) | Self::Checkpoint => false,
+            Self::Verify(args) => args.file.is_some(),
+            Self::Report(args) => args.file.is_some(),
+            Self::Who(args) => args.file.is_some(),
+            Self::Prove(args) => args.is_offline(),
+        }
+    }
+}
+
+pub async fn run(verb: Verb, context: &mut Context) -> Ended {
+    match verb {
+        Verb::List(args) => list::run(args, context).await,
+        Verb::Verify(args) => verify::run(args, context).await,
+        Verb::Report(args) => report::run(args, context).await,
+        Verb::Who(args) => who::run(args, context).await,
+        Verb::Export(args) => export::run(args, context).await,
+        Verb::Prove(args) => prove::run(args, context).await,
+        Verb::Checkpoint => checkpoint::run(context).await,
+    }
+}
+
+/// Verbs that read a file.
+pub fn offline(verb: Verb, client: &ClientArgs, screen: &mut Screen) -> Ended {
+    let format: Format = client.output;
+    match verb {
+        Verb::Verify(args) => verify::offline(args, format, screen),
+        Verb::Report(args) => report::offline(&args, format, screen),
+        Verb::Who(args) => who::offline(args, format, screen),
+        Verb::Prove(args) => prove::offline(args, client, screen),
+        Verb::List(_) | Verb::Export(_) | Verb::Checkpoint => {
+            unreachable!("these ask the cluster")
+        }
+    }
+}
+
+/// Says what is missing from an answer that should be everything; whether something is.
+fn report_gaps(gaps: &[Gap], screen: &mut Screen) -> bool {
+    for gap in gaps {
+        screen
+            .say(format_args!("gap: {gap} not available from this node; the output is incomplete"));
+    }
+    if !gaps.is_empty() {
+        screen.say("hint: ask another node: --endpoints HOST:PORT");
+    }
+    !gaps.is_empty()
+}

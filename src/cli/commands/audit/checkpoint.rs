@@ -1,0 +1,25 @@
+//! `audit checkpoint`: how far the audit goes, signed by a node. Kept where nobody of the cluster can write,
+//! it shows later that nothing before it was touched.
+
+use super::prove;
+use crate::Ended;
+use crate::invocation::Context;
+use cryptorun_core::model::audit::Signed;
+use cryptorun_view::exit::Exit;
+
+pub async fn run(context: &mut Context) -> Ended {
+    let signed: Signed = context.client.get("/v1/audit/checkpoint").await?;
+    let signer = prove::signer(&signed, context.ca.as_deref())?;
+    context.show(&signed, |signed, _| {
+        let end = signed.checkpoint.end;
+        match &signer {
+            Ok(signer) => format!(
+                "entry {} with {}, signed by {}\nto save it: cryptorun audit checkpoint -o json > \
+                 FILE\nto check later: cryptorun audit verify --checkpoint FILE\n",
+                end.seq, end.hash, signer.id
+            ),
+            Err(why) => format!("entry {} with {}, NO VALID SIGNATURE: {why}\n", end.seq, end.hash),
+        }
+    })?;
+    Ok(if signer.is_ok() { Exit::Done } else { Exit::CheckFailed })
+}

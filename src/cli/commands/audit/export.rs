@@ -1,0 +1,178 @@
+//! `audit export`: a range of the audit as a file that proves itself.
+
+use super::file::{FORMAT, Header, Line};
+use crate::Ended;
+use crate::invocation::Context;
+use crate::output::line_file::Writer;
+use clap::Args;
+use cryptorun_core::model::audit::{AuditEntry, verify};
+use cryptorun_core::model::config::ClusterId;
+use cryptorun_core::types::position::Position;
+use cryptorun_core::wire::{AuditPage, ClusterStatus};
+use cryptorun_view::audit::PAGE_MAX;
+use cryptorun_view::exit::Exit;
+use cryptorun_view::failure::Failure;
+use serde::Serialize;
+use std::path::PathBuf;
+
+/// Lines of progress on a terminal, however long the audit is.
+const TOLD: u64 = 10;
+
+#[derive(Clone, Debug, Args)]
+pub struct Export {
+    /// First entry [default: the oldest]
+    #[arg(long, value_name = "SEQ", value_parser = clap::value_parser!(u64).range(1..))]
+    from: Option<u64>,
+    /// Last entry [default: the newest]
+    #[arg(long, value_name = "SEQ")]
+    to: Option<u64>,
+    /// Output file, which must not exist
+    #[arg(long, value_name = "FILE")]
+    out: PathBuf,
+}
+
+/// What was written. Plain data.
+#[derive(Clone, Debug, Serialize)]
+struct Written {
+    file: PathBuf,
+    cluster: String,
+    id: ClusterId,
+    /// Number of the first entry.
+    first: u64,
+    /// The last entry, with the hash of the chain up to it.
+    last: Position,
+}
+
+pub async fn run(args: Export, context: &mut Context) -> Ended {
+    let mut writer = Writer::create(&args.out)?; // Before anybody is asked for anything.
+    let header = header(&args, context).await?;
+    writer.line(&Line::CryptorunAudit(header.clone()))?;
+    let reached = copy(&header, &mut writer, context).await?;
+    if reached != header.last {
+        return Err(broken(header.last.seq));
+    }
+    writer.finish()?;
+    let written = Written {
+        file: args.out,
+        first: header.first(),
+        cluster: header.cluster,
+        id: header.id,
+        last: header.last,
+    };
+    context.show(&written, |written, _| {
+        let Written { file, cluster, id, first, last } = written;
+        let file = file.display();
+        format!(
+            "audit of {cluster} ({id}), entries {first} to {}, ends with {}\nin {file}\n\
+             check it anywhere with: cryptorun audit verify {file} --head {}\n",
+            last.seq, last.hash, last.hash
+        )
+    })?;
+    Ok(Exit::Done)
+}
+
+/// What the file will be of: both ends are fixed before anything is written.
+async fn header(args: &Export, context: &Context) -> Result<Header, Failure> {
+    let cluster: ClusterStatus = context.client.get("/v1/cluster").await?;
+    let Some(id) = cluster.id else {
+        return Err(Failure::usage_hint(
+            "there is no audit log yet: the cluster is not initialized",
+            "cryptorun cluster init",
+        ));
+    };
+    let newest: AuditPage = context.client.get("/v1/audit?limit=1").await?;
+    let (first, end) = (newest.start.seq + 1, newest.end.seq);
+    let (from, to) = (args.from.unwrap_or(first), args.to.unwrap_or(end));
+    if from < first || to > end || from > to {
+        return Err(Failure::usage_hint(
+            format!("no entries {from} to {to}: the audit holds {first} to {end}"),
+            "choose --from and --to within that range",
+        ));
+    }
+    let before = match from == first {
+        true => newest.start,
+        false => position(from - 1, context).await?,
+    };
+    let last = position(to, context).await?;
+    let (cluster, taken) = (cluster.at.cluster, cluster.at.wall);
+    Ok(Header { format: FORMAT, cluster, id, taken, before, last })
+}
+
+/// Where the chain stood after an entry, as that says itself.
+async fn position(seq: u64, context: &Context) -> Result<Position, Failure> {
+    let page: AuditPage = context.client.get(&format!("/v1/audit?from={seq}&limit=1")).await?;
+    match page.entries.first() {
+        Some(entry) if entry.seq == seq => Ok(Position { seq, hash: entry.hash }),
+        first => Err(gap(seq, first.map(|entry| entry.seq))),
+    }
+}
+
+/// Copies page by page, following the chain: what does not hold is not handed on.
+async fn copy(
+    header: &Header,
+    writer: &mut Writer,
+    context: &mut Context,
+) -> Result<Position, Failure> {
+    let (mut at, all) = (header.before, header.last.seq - header.before.seq);
+    let mut told = 0;
+    while at.seq < header.last.seq {
+        let (next, limit) = (at.seq + 1, PAGE_MAX.min(header.last.seq - at.seq));
+        let path = format!("/v1/audit?from={next}&limit={limit}");
+        let page: AuditPage = context.client.get(&path).await?;
+        whole(next, &page.entries)?;
+        at = verify(at, &page.entries).map_err(broken)?;
+        for entry in page.entries {
+            writer.line(&Line::Entry(entry))?;
+        }
+        let tenth = (at.seq - header.before.seq) * TOLD / all;
+        if tenth > told && context.screen.facts.stderr_terminal {
+            told = tenth;
+            context.screen.say(format_args!(
+                "entry {} of {} to {}",
+                at.seq,
+                header.first(),
+                header.last.seq
+            ));
+        }
+    }
+    Ok(at)
+}
+
+/// A page holds what follows, without holes.
+fn whole(next: u64, entries: &[AuditEntry]) -> Result<(), Failure> {
+    if entries.is_empty() {
+        return Err(gap(next, None));
+    }
+    let hole = (next..).zip(entries).find(|(seq, entry)| entry.seq != *seq);
+    hole.map_or(Ok(()), |(seq, entry)| Err(gap(seq, Some(entry.seq))))
+}
+
+fn gap(missing: u64, then: Option<u64>) -> Failure {
+    let (what, around) = match then.filter(|then| *then > missing) {
+        Some(then) if then - 1 > missing => {
+            (format!("entries {missing} to {} are", then - 1), Some(then + 1))
+        }
+        Some(then) => (format!("entry {missing} is"), Some(then + 1)),
+        None => (format!("entry {missing} and what follows are"), None),
+    };
+    let mut hint = "ask another node: --endpoints HOST:PORT".to_owned();
+    if let Some(from) = around {
+        hint.push_str(&format!("\n      or export what comes after it: --from {from}"));
+    }
+    if missing > 1 {
+        hint.push_str(&format!("\n      or what comes before it: --to {}", missing - 1));
+    }
+    Failure::Check {
+        message: format!("{what} not available from this node; nothing was written"),
+        hint: Some(hint),
+    }
+}
+
+fn broken(seq: u64) -> Failure {
+    Failure::Check {
+        message: format!(
+            "entry {seq} is edited, missing or out of order on this node; nothing was written"
+        ),
+        hint: Some("run `cryptorun audit verify` against each of --endpoints".to_owned()),
+    }
+}

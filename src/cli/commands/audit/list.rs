@@ -1,0 +1,64 @@
+//! `audit list`: each change of authority or rules, each refusal.
+
+use super::report_gaps;
+use crate::Ended;
+use crate::invocation::Context;
+use crate::output::audit as render;
+use clap::Args;
+use cryptorun_core::model::audit::Filter;
+use cryptorun_core::types::time::WallTime;
+use cryptorun_core::wire::AuditPage;
+use cryptorun_view::audit::{Gap, find, period};
+use cryptorun_view::exit::Exit;
+use cryptorun_view::failure::Failure;
+
+#[derive(Clone, Debug, Args)]
+pub struct List {
+    /// Start at this entry
+    #[arg(long, value_name = "SEQ")]
+    from: Option<u64>,
+    /// Maximum number of entries; the latest, unless --from is given
+    #[arg(long, default_value_t = 50)]
+    limit: u64,
+    /// Only entries about this subject, such as warm/global or P-7
+    #[arg(long)]
+    subject: Option<String>,
+    /// Only entries that contain all of these words, in any letter case
+    #[arg(long, value_name = "WORDS")]
+    search: Option<String>,
+    /// Only entries from this time on
+    #[arg(long, value_name = "TIME", value_parser = cryptorun_view::args::past_time)]
+    since: Option<WallTime>,
+    /// Only entries up to this time
+    #[arg(long, value_name = "TIME", value_parser = cryptorun_view::args::past_time)]
+    until: Option<WallTime>,
+}
+
+pub async fn run(args: List, context: &mut Context) -> Ended {
+    let List { subject, search, since, until, .. } = args.clone();
+    let filter = Filter { about: subject, search, ..period(since, until)? };
+    let (page, gaps) = match filter.is_open() {
+        true => {
+            let from = args.from.map(|seq| format!("&from={seq}")).unwrap_or_default();
+            let path = format!("/v1/audit?limit={}{from}", args.limit);
+            (context.client.get(&path).await?, Vec::new())
+        }
+        false => matching(&filter, &args, context).await?,
+    };
+    context.show(&page, |page, screen| render::page(page, &screen.facts))?;
+    Ok(if report_gaps(&gaps, &mut context.screen) { Exit::CheckFailed } else { Exit::Done })
+}
+
+/// Returns the latest entries that match, however old they are.
+async fn matching(
+    filter: &Filter,
+    args: &List,
+    context: &Context,
+) -> Result<(AuditPage, Vec<Gap>), Failure> {
+    let mut found = find(filter, args.from.unwrap_or(1).max(1), None, &context.client).await?;
+    found.entries.retain(|entry| args.subject.as_ref().is_none_or(|it| entry.subject == *it));
+    let limit = usize::try_from(args.limit).unwrap_or(usize::MAX);
+    found.entries.drain(..found.entries.len().saturating_sub(limit));
+    let (start, end) = (found.start, found.end);
+    Ok((AuditPage { entries: found.entries, start, end, through: None }, found.gaps))
+}

@@ -1,0 +1,139 @@
+//! `audit verify`: the chain followed twice, by the node that holds it and here; or an export of it,
+//! without a server.
+
+use super::file::{Damage, Header, ReadError, open};
+use super::prove;
+use crate::Ended;
+use crate::invocation::{Context, show};
+use crate::output::audit as render;
+use crate::output::screen::Screen;
+use clap::Args;
+use cryptorun_core::model::audit::{Checkpoint, Signed};
+use cryptorun_core::types::position::{Hash, Position};
+use cryptorun_core::wire::{AuditPage, AuditVerdict};
+use cryptorun_view::args::Format;
+use cryptorun_view::audit::follow_chain;
+use cryptorun_view::exit::Exit;
+use cryptorun_view::failure::Failure;
+use serde::Serialize;
+use std::path::{Path, PathBuf};
+use std::str::FromStr;
+
+#[derive(Clone, Debug, Args)]
+pub struct Verify {
+    /// Export to verify offline [default: the cluster's audit log]
+    #[arg(value_name = "FILE")]
+    pub file: Option<PathBuf>,
+    /// Hash of an entry, from a trusted source, that the export must contain
+    #[arg(long, value_name = "HASH", value_parser = Hash::from_str, requires = "file")]
+    head: Option<Hash>,
+    /// Saved checkpoint that the cluster's audit log must extend
+    #[arg(long, value_name = "FILE", conflicts_with = "file")]
+    checkpoint: Option<PathBuf>,
+}
+
+pub async fn run(args: Verify, context: &mut Context) -> Ended {
+    let mut verdict: AuditVerdict = context.client.get("/v1/audit/verify").await?;
+    if verdict.broken_at.is_none() {
+        // A node that edited its audit would not say so.
+        verdict.broken_at = follow_chain(verdict.start, verdict.end, &context.client).await?;
+    }
+    if let (Some(path), None) = (&args.checkpoint, verdict.broken_at) {
+        let (seq, line) = goes_on(path, verdict.start, context).await?;
+        context.screen.say(line);
+        verdict.broken_at = seq;
+    }
+    context.show(&verdict, |verdict, _| match verdict.broken_at {
+        None => {
+            let AuditVerdict { checked, start, end, .. } = verdict;
+            let begins = match start.seq {
+                0 => String::new(),
+                last => format!(" · entries up to {last} were pruned"),
+            };
+            format!(
+                "audit chain ok ({checked} entries, verified by the node and locally) · ends at {} with \
+                 {}{begins}\n",
+                end.seq, end.hash
+            )
+        }
+        Some(seq) => format!(
+            "AUDIT CHAIN BROKEN at entry {seq}: it was edited, is missing or out of order\n"
+        ),
+    })?;
+    Ok(if verdict.broken_at.is_some() { Exit::CheckFailed } else { Exit::Done })
+}
+
+/// Whether what the cluster has is what a checkpoint was signed over; else that entry, and a line that says so.
+async fn goes_on(
+    path: &Path,
+    start: Position,
+    context: &Context,
+) -> Result<(Option<u64>, String), Failure> {
+    let signed: Signed = prove::read(path)?;
+    let Checkpoint { end, at, .. } = &signed.checkpoint;
+    let (seq, shown) = (end.seq, path.display());
+    let signer = match prove::signer(&signed, context.ca.as_deref())? {
+        Ok(signer) => signer,
+        Err(why) => return Ok((Some(seq), format!("{shown} proves nothing: {why}"))),
+    };
+    let by = format!("{} on {at}", signer.id);
+    if seq < start.seq {
+        return Err(Failure::Check {
+            message: format!(
+                "entry {seq}, which {by} signed, was pruned: the audit log begins at {}",
+                start.seq + 1
+            ),
+            hint: Some("use a later checkpoint".to_owned()),
+        });
+    }
+    let page: AuditPage = context.client.get(&format!("/v1/audit?from={seq}&limit=1")).await?;
+    let same =
+        *end == start || page.entries.first().is_some_and(|e| (e.seq, e.hash) == (seq, end.hash));
+    Ok(match same || seq == 0 {
+        true => (None, format!("it extends entry {seq}, which {by} signed")),
+        false => (Some(seq), format!("entry {seq} IS NOT THE ONE that {by} signed")),
+    })
+}
+
+/// What became of a file. Plain data.
+#[derive(Clone, Debug, Default, Serialize)]
+pub struct FileVerdict {
+    pub file: PathBuf,
+    /// What it says that it is of.
+    pub of: Option<Header>,
+    /// Entries that hold.
+    pub checked: u64,
+    /// The head that was given.
+    pub head: Option<Hash>,
+    /// Which entry has it.
+    pub head_at: Option<u64>,
+    /// The first thing that does not hold.
+    pub damage: Option<Box<Damage>>,
+}
+
+/// An export.
+pub fn offline(args: Verify, format: Format, screen: &mut Screen) -> Ended {
+    let file = args.file.unwrap_or_default();
+    let mut verdict = FileVerdict { head: args.head, ..FileVerdict::default() };
+    match read(&file, &mut verdict) {
+        Ok(()) => {}
+        Err(ReadError::Damaged(damage)) => verdict.damage = Some(damage),
+        Err(ReadError::Unread(failure)) => return Err(failure),
+    }
+    verdict.file = file;
+    let holds = verdict.damage.is_none() && verdict.head.is_some() == verdict.head_at.is_some();
+    show(format, screen, &verdict, |verdict, _| render::file(verdict))?;
+    Ok(if holds { Exit::Done } else { Exit::CheckFailed })
+}
+
+fn read(file: &Path, verdict: &mut FileVerdict) -> Result<(), ReadError> {
+    let mut reader = open(file)?;
+    verdict.of = Some(reader.header().clone());
+    while let Some(entry) = reader.entry()? {
+        verdict.checked += 1;
+        if verdict.head == Some(entry.hash) {
+            verdict.head_at = Some(entry.seq);
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,136 @@
+//! `audit who`: everything an identity did or was refused.
+
+use super::file::find_in;
+use super::report_gaps;
+use crate::Ended;
+use crate::invocation::{Context, show};
+use crate::output::audit as render;
+use crate::output::screen::Screen;
+use clap::Args;
+use cryptorun_core::model::audit::{AuditEntry, Filter};
+use cryptorun_core::model::config::ClusterConfig;
+use cryptorun_core::model::users::{Actor, OperatorId};
+use cryptorun_core::types::position::Position;
+use cryptorun_core::types::time::WallTime;
+use cryptorun_platform::identity::{Class, IdentityError, SpiffeId};
+use cryptorun_view::args::Format;
+use cryptorun_view::audit::{Gap, Matches, find, period};
+use cryptorun_view::exit::Exit;
+use cryptorun_view::failure::Failure;
+use serde::Serialize;
+use std::collections::BTreeSet;
+use std::path::PathBuf;
+
+#[derive(Clone, Debug, Args)]
+pub struct Who {
+    /// Identity: a user such as ana, a SPIFFE id, 'service NAME', 'worker NAME', 'node 1', controller or time
+    #[arg(value_name = "OPERATOR", value_parser = identity)]
+    who: Actor,
+    /// Start time
+    #[arg(long, value_name = "TIME", value_parser = cryptorun_view::args::past_time)]
+    since: Option<WallTime>,
+    /// End time
+    #[arg(long, value_name = "TIME", value_parser = cryptorun_view::args::past_time)]
+    until: Option<WallTime>,
+    /// Verify and read this export instead of querying the cluster
+    #[arg(long, value_name = "FILE")]
+    pub file: Option<PathBuf>,
+}
+
+/// What somebody did. Plain data.
+#[derive(Clone, Debug, Serialize)]
+pub struct Acts {
+    pub who: Actor,
+    pub since: Option<WallTime>,
+    pub until: Option<WallTime>,
+    /// So many of them were refused.
+    pub refused: usize,
+    /// Oldest first.
+    pub entries: Vec<AuditEntry>,
+    /// Number of the first entry that was looked at.
+    pub first: u64,
+    /// The last one.
+    pub end: Position,
+    /// What was not to be had.
+    pub gaps: Vec<Gap>,
+}
+
+impl Who {
+    fn filter(&self) -> Result<Filter, Failure> {
+        Ok(Filter { by: Some(self.who.clone()), ..period(self.since, self.until)? })
+    }
+
+    fn acts(self, found: Matches) -> Acts {
+        let Matches { entries, first, end, gaps, .. } = found;
+        let refused = entries.iter().filter(|entry| entry.action == "refused").count();
+        let Self { who, since, until, .. } = self;
+        Acts { who, since, until, refused, entries, first, end, gaps }
+    }
+}
+
+pub async fn run(args: Who, context: &mut Context) -> Ended {
+    let found = find(&args.filter()?, 1, None, &context.client).await?;
+    if found.entries.is_empty() && found.gaps.is_empty() {
+        is_known(&args, context).await?;
+    }
+    let acts = args.acts(found);
+    print(&acts, context.format, &mut context.screen)
+}
+
+/// An identity by any of its names: the one that the audit writes, or the whole of a certificate's.
+fn identity(text: &str) -> Result<Actor, String> {
+    if !text.starts_with("spiffe://") {
+        return text.parse();
+    }
+    let SpiffeId { class, id, .. } = text.parse().map_err(|e: IdentityError| e.to_string())?;
+    match class {
+        Class::Person => Ok(Actor::Person(OperatorId(id))),
+        Class::Service => Ok(Actor::Service(id)),
+        Class::Worker => Ok(Actor::Worker(id)),
+        Class::Node => {
+            format!("node {}", id.trim_start_matches(|c: char| !c.is_ascii_digit())).parse()
+        }
+    }
+}
+
+/// That somebody of whom nothing is found is there at all: a name with a slip has done nothing, either.
+async fn is_known(args: &Who, context: &Context) -> Result<(), Failure> {
+    let Actor::Person(typed) = &args.who else { return Ok(()) };
+    let config: ClusterConfig = context.client.get("/v1/config").await?;
+    let people = config.people.keys().filter(|id| !id.0.starts_with("service:"));
+    if people.clone().any(|id| id.0.eq_ignore_ascii_case(&typed.0)) {
+        return Ok(());
+    }
+    // Whoever left the table is known by what they did.
+    let ever = Filter { by: Some(args.who.clone()), ..Filter::default() };
+    let dated = args.since.is_some() || args.until.is_some();
+    if dated && !find(&ever, 1, None, &context.client).await?.entries.is_empty() {
+        return Ok(());
+    }
+    let known: Vec<String> = people.map(ToString::to_string).collect();
+    Err(Failure::usage(format!("unknown identity '{typed}'; known: {}", known.join(", "))))
+}
+
+/// From an export.
+pub fn offline(args: Who, format: Format, screen: &mut Screen) -> Ended {
+    let (filter, file) = (args.filter()?, args.file.clone().unwrap_or_default());
+    let mut known = BTreeSet::new();
+    let found = find_in(&file, |entry| {
+        known.insert(entry.actor.to_string());
+        filter.takes(entry)
+    })?;
+    let same = |name: &String| name.eq_ignore_ascii_case(&args.who.to_string());
+    if found.entries.is_empty() && !known.iter().any(same) {
+        let known: Vec<String> = known.into_iter().collect();
+        let message =
+            format!("{} has no entries; known identities: {}", args.who, known.join(", "));
+        return Err(Failure::usage(message));
+    }
+    let acts = args.acts(found);
+    print(&acts, format, screen)
+}
+
+fn print(acts: &Acts, format: Format, screen: &mut Screen) -> Ended {
+    show(format, screen, acts, |acts, screen| render::acts(acts, &screen.facts))?;
+    Ok(if report_gaps(&acts.gaps, screen) { Exit::CheckFailed } else { Exit::Done })
+}

@@ -1,0 +1,56 @@
+//! `cluster add`: a node with an empty disk joins as a learner, and votes once it has caught up.
+
+use crate::Ended;
+use crate::invocation::Context;
+use clap::Args;
+use cryptorun_client::api::transport::Method;
+use cryptorun_core::model::config::ClusterConfig;
+use cryptorun_core::types::region::{RegionName, resolve};
+use cryptorun_core::wire::AddMemberRequest;
+use cryptorun_view::exit::Exit;
+use cryptorun_view::failure::Failure;
+use std::time::Duration;
+
+/// It learns the whole state within one request.
+pub(super) const ATTEMPT: Duration = Duration::from_secs(110);
+
+#[derive(Clone, Debug, Args)]
+pub struct Add {
+    /// Region of the new node
+    #[arg(long, value_name = "REGION", value_parser = cryptorun_view::args::region)]
+    region: RegionName,
+    /// Node number; a wiped node needs a new one [default: the region's, from the configuration]
+    #[arg(long, value_name = "N")]
+    node: Option<u64>,
+    /// Raft address [default: from the configuration]
+    #[arg(long, value_name = "HOST:PORT")]
+    raft: Option<String>,
+    /// Admin API address [default: from the configuration]
+    #[arg(long, value_name = "HOST:PORT")]
+    api: Option<String>,
+}
+
+pub async fn run(args: Add, context: &mut Context) -> Ended {
+    let (node, raft, api) = match (args.node, args.raft, args.api) {
+        (Some(node), Some(raft), Some(api)) => (node, raft, api),
+        (node, raft, api) => {
+            let mut config: ClusterConfig = context.client.get("/v1/config").await?;
+            let unknown = |why: String| {
+                Failure::usage_hint(why, "add the region first: cryptorun config apply FILE")
+            };
+            let name = resolve(args.region.as_str(), &config.names())
+                .map_err(|why| unknown(why.to_string()))?;
+            let known =
+                config.regions.remove(&name).ok_or_else(|| unknown(format!("no region {name}")))?;
+            (node.unwrap_or(known.node), raft.unwrap_or(known.raft), api.unwrap_or(known.api))
+        }
+    };
+    let body =
+        AddMemberRequest { node, region: args.region.to_string(), raft, api, replaces: None };
+    let client = context.client.clone().with_attempt(ATTEMPT);
+    let accepted = client.change(Method::Post, "/v1/cluster/members", &body).await?;
+    context.show(&accepted, |_, _| {
+        format!("node {node} has joined\ncheck with: cryptorun cluster status\n")
+    })?;
+    Ok(Exit::Done)
+}

@@ -1,0 +1,114 @@
+//! `cluster snapshot`: the state written down, on a node's own disk or as a backup in a file.
+
+pub mod file;
+
+use crate::Ended;
+use crate::invocation::Context;
+use crate::output::line_file::Writer;
+use clap::Args;
+use cryptorun_client::api::transport::Method;
+use cryptorun_core::types::position::Hash;
+use cryptorun_core::wire::{AuditPage, Backup};
+use cryptorun_view::args::ClientArgs;
+use cryptorun_view::client::Client;
+use cryptorun_view::exit::Exit;
+use cryptorun_view::failure::Failure;
+use file::Line;
+use serde::Serialize;
+use std::path::{Path, PathBuf};
+
+/// Audit entries in one answer.
+const PAGE: u64 = 1000;
+
+#[derive(Clone, Debug, Args)]
+pub struct Snapshot {
+    /// Backup file, which must not exist; without it, the node writes a local snapshot
+    #[arg(long, value_name = "FILE")]
+    to: Option<PathBuf>,
+}
+
+/// What was written. Plain data.
+#[derive(Clone, Debug, Serialize)]
+pub struct Written {
+    pub file: PathBuf,
+    pub hash: Hash,
+    pub cluster: String,
+    pub index: u64,
+    pub records: usize,
+    pub audit: u64,
+}
+
+pub async fn run(args: Snapshot, context: &mut Context) -> Ended {
+    let Some(path) = args.to else {
+        let nothing = serde_json::json!({});
+        let accepted =
+            context.client.change(Method::Post, "/v1/cluster/snapshot", &nothing).await?;
+        context.show(&accepted, |accepted, _| format!("written at index {}\n", accepted.index))?;
+        return Ok(Exit::Done);
+    };
+    let client = context.client.clone();
+    let backup: Backup = client.get("/v1/cluster/backup").await?;
+    let written = write(&path, backup, &client, "linearizable").await?;
+    context.show(&written, |written, _| {
+        format!(
+            "backup {} of {} at index {}: {} records, {} audit entries\nin {}\n",
+            written.hash.short(),
+            written.cluster,
+            written.index,
+            written.records,
+            written.audit,
+            written.file.display()
+        )
+    })?;
+    Ok(Exit::Done)
+}
+
+/// Saves the cluster's state to a new file, as `cluster snapshot --to` does.
+///
+/// # Errors
+/// The cluster does not answer or refuses, or the file cannot be written.
+pub async fn save_cluster_state(args: &ClientArgs, path: &Path) -> Result<(), Failure> {
+    let client = cryptorun_view::client::connect(args)?;
+    write(path, client.get("/v1/cluster/backup").await?, &client, "linearizable").await.map(drop)
+}
+
+/// Writes a backup with all of the audit that is kept before it.
+pub async fn write(
+    path: &Path,
+    mut backup: Backup,
+    client: &Client,
+    consistency: &str,
+) -> Result<Written, Failure> {
+    let mut writer = Writer::create(path)?;
+    let (records, newest) =
+        (std::mem::take(&mut backup.records), std::mem::take(&mut backup.audit));
+    let (cluster, index, start) = (backup.cluster.clone(), backup.index, backup.start);
+    writer.line(&Line::CryptorunBackup(Box::new(backup)))?;
+    let first_kept = newest.first().map_or(u64::MAX, |entry| entry.seq);
+    let mut next = start.seq + 1;
+    while next < first_kept && first_kept != u64::MAX {
+        let limit = PAGE.min(first_kept - next);
+        let path = format!("/v1/audit?from={next}&limit={limit}&consistency={consistency}");
+        let page: AuditPage = client.get(&path).await?;
+        if page.entries.first().is_none_or(|entry| entry.seq != next) {
+            return Err(Failure::usage_hint(
+                format!("audit entry {next} is not available from this node"),
+                "try another node: --endpoints HOST:PORT",
+            ));
+        }
+        for entry in page.entries {
+            next = entry.seq + 1;
+            writer.line(&Line::Audit(entry))?;
+        }
+    }
+    let audit = newest.last().map_or(0, |entry| entry.seq - start.seq);
+    for entry in newest {
+        writer.line(&Line::Audit(entry))?;
+    }
+    let count = records.len();
+    for record in records {
+        writer.line(&Line::Record(record))?;
+    }
+    let hash = writer.finish()?;
+    Ok(Written { file: path.to_owned(), hash, cluster, index, records: count, audit })
+}

@@ -1,0 +1,81 @@
+//! `cluster init`: sent once, to any node, which waits for the others and initializes the cluster.
+
+use crate::Ended;
+use crate::invocation::{Context, Host};
+use clap::Args;
+use cryptorun_client::api::transport::Method;
+use cryptorun_core::wire::{InitRequest, Status};
+use cryptorun_view::exit::Exit;
+use cryptorun_view::failure::Failure;
+use cryptorun_view::failure::problem;
+use cryptorun_view::render::status::problems;
+use std::path::PathBuf;
+use std::time::{Duration, Instant};
+
+/// The nodes may still be starting; the server waits for them within one request.
+const ATTEMPT: Duration = Duration::from_secs(90);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// Consecutive healthy polls: every worker has reported again in that time.
+const HEALTHY_POLLS: u32 = 5;
+
+#[derive(Clone, Debug, Args)]
+pub struct Init {
+    /// Initial configuration
+    #[arg(long, value_name = "cluster.yaml")]
+    config: PathBuf,
+    /// Refuse unless the configuration has this many nodes
+    #[arg(long, value_name = "N")]
+    expect: Option<u32>,
+    /// Wait until every scope is held and replicated, for 5m or the given time
+    #[arg(long, value_name = "SPAN", value_parser = cryptorun_view::args::span, num_args = 0..=1, default_missing_value = "5m")]
+    wait: Option<Duration>,
+}
+
+pub async fn run(args: Init, host: &Host, context: &mut Context) -> Ended {
+    let config = host.checker.cluster(&args.config).map_err(problem)?;
+    if let Some(driver) = config.hidden() {
+        return Err(Failure::usage_hint(
+            format!("the address of {driver} is hidden by ***, as config show prints it"),
+            "write the full address; a new cluster does not know it",
+        ));
+    }
+    let name = config.name.clone();
+    let expect = args.expect.unwrap_or(u32::try_from(config.regions.len()).unwrap_or(u32::MAX));
+    let body = InitRequest { expect, config };
+    let client = context.client.clone().with_attempt(ATTEMPT);
+    let accepted = client.change(Method::Post, "/v1/cluster/init", &body).await?;
+    context.show(&accepted, |accepted, _| {
+        format!("cluster {name} is initialized at index {}\n", accepted.index)
+    })?;
+    match args.wait {
+        Some(timeout) => wait_until_healthy(timeout, context).await,
+        None => {
+            context.screen.say("next: cryptorun status");
+            Ok(Exit::Done)
+        }
+    }
+}
+
+async fn wait_until_healthy(timeout: Duration, context: &mut Context) -> Ended {
+    context.screen.say("waiting for the workers");
+    let (begun, mut healthy_polls) = (Instant::now(), 0);
+    loop {
+        let wrong = match context.client.get::<Status>("/v1/status").await {
+            Ok(status) => problems(&status),
+            Err(failure @ Failure::Unreachable { .. }) => vec![failure.to_string()],
+            Err(failure) => return Err(failure),
+        };
+        healthy_polls = if wrong.is_empty() { healthy_polls + 1 } else { 0 };
+        if healthy_polls == HEALTHY_POLLS {
+            context.screen.say("every scope is held and replicated");
+            return Ok(Exit::Done);
+        }
+        if !wrong.is_empty() && begun.elapsed() >= timeout {
+            context
+                .screen
+                .say(format_args!("not ready yet: {}\nnext: cryptorun doctor", wrong.join("; ")));
+            return Ok(Exit::Pending);
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}

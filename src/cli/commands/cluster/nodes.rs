@@ -1,0 +1,64 @@
+//! `cluster nodes`: what each node says of itself, and whether their states agree.
+
+use crate::Ended;
+use crate::invocation::Context;
+use clap::Args;
+use cryptorun_core::wire::{NodeSeen, NodeStatus};
+use cryptorun_view::exit::Exit;
+use cryptorun_view::render::table::Table;
+use cryptorun_view::render::text::{NONE, or_none};
+use cryptorun_view::terminal::TerminalInfo;
+
+#[derive(Clone, Debug, Args)]
+pub struct Nodes {
+    /// Exit 1 if a node does not respond, does not keep up, has a full disk or has a different state
+    #[arg(long)]
+    check: bool,
+}
+
+pub async fn run(args: Nodes, context: &mut Context) -> Ended {
+    let nodes: Vec<NodeSeen> = context.client.get("/v1/cluster/nodes").await?;
+    context.show(&nodes, |nodes, screen| table(nodes, &screen.facts))?;
+    let is_healthy = |node: &NodeSeen| {
+        node.standing.is_some() && cause(node).is_none() && node.agrees != Some(false)
+    };
+    let well = !nodes.is_empty() && nodes.iter().all(is_healthy);
+    Ok(if args.check && !well { Exit::CheckFailed } else { Exit::Done })
+}
+
+/// What is wrong with it, as far as one line can say.
+fn cause(node: &NodeSeen) -> Option<String> {
+    let Some(status) = &node.standing else { return node.cause.clone() };
+    let condition = status.condition.map(|condition| format!("it {condition}"));
+    let no_quorum = status.quorum_lost.map(|span| format!("it has had no quorum for {span}"));
+    status.no_space.clone().or(condition).or(no_quorum)
+}
+
+/// Also shown by `upgrade`.
+pub fn table(nodes: &[NodeSeen], facts: &TerminalInfo) -> String {
+    let mut table = Table::default();
+    for title in ["NODE", "REGION", "PROGRAM", "VERSIONS", "APPLIED", "STATE", "DISK"] {
+        table = table.column(title);
+    }
+    table = table.sentences("CAUSE");
+    for node in nodes {
+        let said =
+            |show: fn(&NodeStatus) -> String| node.standing.as_ref().map_or(NONE.to_owned(), show);
+        let state = match (node.agrees, node.compared) {
+            (Some(true), Some(index)) => format!("same at {index}"),
+            (Some(false), Some(index)) => format!("DIFFERS at {index}"),
+            _ => NONE.to_owned(),
+        };
+        table.row(vec![
+            node.node.into(),
+            node.region.to_string().into(),
+            said(|s| s.program.clone()).into(),
+            said(|s| format!("{}–{}", s.versions.min, s.versions.max)).into(),
+            said(|s| s.applied.to_string()).into(),
+            state.into(),
+            or_none(node.standing.as_ref().and_then(|s| s.disk.clone())).into(),
+            cause(node).unwrap_or_default().into(),
+        ]);
+    }
+    table.draw(facts)
+}

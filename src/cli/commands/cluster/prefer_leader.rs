@@ -1,0 +1,31 @@
+//! `cluster prefer-leader`: which regions' nodes shall lead.
+
+use crate::Ended;
+use crate::invocation::Context;
+use clap::Args;
+use cryptorun_client::api::transport::Method;
+use cryptorun_core::types::region::RegionName;
+use cryptorun_core::wire::PreferenceRequest;
+use cryptorun_view::exit::Exit;
+
+#[derive(Clone, Debug, Args)]
+pub struct PreferLeader {
+    /// Regions in order of preference; leadership moves to a node that has been healthy for a minute, at most once
+    /// in ten minutes
+    #[arg(value_name = "REGION", value_parser = cryptorun_view::args::region, required_unless_present = "none")]
+    regions: Vec<RegionName>,
+    /// Clear the preference
+    #[arg(long, conflicts_with = "regions")]
+    none: bool,
+}
+
+pub async fn run(args: PreferLeader, context: &mut Context) -> Ended {
+    let body =
+        PreferenceRequest { regions: args.regions.iter().map(ToString::to_string).collect() };
+    let accepted = context.client.change(Method::Post, "/v1/cluster/preference", &body).await?;
+    context.show(&accepted, |_, _| match body.regions.is_empty() {
+        true => "no region is preferred\n".to_owned(),
+        false => format!("preferred: {}\n", body.regions.join(", ")),
+    })?;
+    Ok(Exit::Done)
+}

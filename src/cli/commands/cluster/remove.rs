@@ -1,0 +1,29 @@
+//! `cluster remove`: a member leaves for good.
+
+use crate::Ended;
+use crate::invocation::Context;
+use clap::Args;
+use cryptorun_client::api::transport::Method;
+use cryptorun_view::exit::Exit;
+use std::time::Duration;
+
+/// Two commits, and a leader that may have to be found.
+const ATTEMPT: Duration = Duration::from_secs(40);
+
+#[derive(Clone, Debug, Args)]
+pub struct Remove {
+    /// Number of the node; it cannot be used again
+    #[arg(long, value_name = "N")]
+    node: u64,
+}
+
+pub async fn run(args: Remove, context: &mut Context) -> Ended {
+    let node = args.node;
+    let client = context.client.clone().with_attempt(ATTEMPT);
+    let path = format!("/v1/cluster/members/{node}");
+    let accepted = client.change(Method::Delete, &path, &()).await?;
+    context.show(&accepted, |_, _| {
+        format!("node {node} was removed\ncheck with: cryptorun cluster nodes\n")
+    })?;
+    Ok(Exit::Done)
+}

@@ -1,0 +1,53 @@
+//! `cluster replace`: another node, with an empty disk, in the place of one that is gone or wiped.
+
+use super::add::ATTEMPT;
+use crate::Ended;
+use crate::invocation::Context;
+use clap::Args;
+use cryptorun_client::api::transport::Method;
+use cryptorun_core::wire::{AddMemberRequest, NodeSeen};
+use cryptorun_view::exit::Exit;
+use cryptorun_view::failure::Failure;
+
+#[derive(Clone, Debug, Args)]
+pub struct Replace {
+    /// Number of the node to replace
+    #[arg(long, value_name = "N")]
+    old: u64,
+    /// Number of the new node, never used before
+    #[arg(long, value_name = "N")]
+    node: u64,
+    /// Raft address of the new node
+    #[arg(long, value_name = "HOST:PORT")]
+    raft: String,
+    /// Admin API address of the new node
+    #[arg(long, value_name = "HOST:PORT")]
+    api: String,
+}
+
+pub async fn run(args: Replace, context: &mut Context) -> Ended {
+    let (old, node) = (args.old, args.node);
+    let members: Vec<NodeSeen> = context.client.get("/v1/cluster/nodes").await?;
+    let at = |number| members.iter().find(|member| member.node == number);
+    // Asked again after it was done, the new one stands where the old one did.
+    let Some(there) = at(old).or_else(|| at(node)) else {
+        let known: Vec<String> = members.iter().map(|member| member.node.to_string()).collect();
+        return Err(Failure::usage_hint(
+            format!("node {old} is not a member; members are {}", known.join(", ")),
+            "check with: cryptorun cluster nodes",
+        ));
+    };
+    let body = AddMemberRequest {
+        node,
+        region: there.region.to_string(),
+        raft: args.raft,
+        api: args.api,
+        replaces: at(old).map(|_| old),
+    };
+    let client = context.client.clone().with_attempt(ATTEMPT);
+    let accepted = client.change(Method::Post, "/v1/cluster/members", &body).await?;
+    context.show(&accepted, |_, _| {
+        format!("node {node} has replaced node {old}\ncheck with: cryptorun cluster nodes\n")
+    })?;
+    Ok(Exit::Done)
+}

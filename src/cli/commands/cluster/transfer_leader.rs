@@ -1,0 +1,26 @@
+//! `cluster transfer-leader`: before maintenance, without an election's pause.
+
+use crate::Ended;
+use crate::invocation::Context;
+use clap::Args;
+use cryptorun_client::api::transport::Method;
+use cryptorun_core::types::region::RegionName;
+use cryptorun_core::wire::TransferRequest;
+use cryptorun_view::exit::Exit;
+
+#[derive(Clone, Debug, Args)]
+pub struct TransferLeader {
+    /// Region of the new leader
+    #[arg(long, value_name = "REGION", value_parser = cryptorun_view::args::region)]
+    to: RegionName,
+}
+
+pub async fn run(args: TransferLeader, context: &mut Context) -> Ended {
+    let body = TransferRequest { to: args.to.to_string() };
+    let accepted =
+        context.client.change(Method::Post, "/v1/cluster/transfer-leader", &body).await?;
+    context.show(&accepted, |_, _| {
+        format!("leadership moves to {}\ncheck with: cryptorun cluster status\n", args.to)
+    })?;
+    Ok(Exit::Done)
+}

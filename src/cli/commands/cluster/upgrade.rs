@@ -1,0 +1,63 @@
+//! `cluster upgrade`: how far an upgrade has come, and finishing it.
+
+use super::nodes;
+use crate::Ended;
+use crate::commands::replication::rules;
+use crate::invocation::Context;
+use clap::Args;
+use cryptorun_client::api::transport::Method;
+use cryptorun_core::wire::{ClusterStatus, NodeSeen, RuleAsked, RuleRequest, Versions};
+use cryptorun_view::exit::Exit;
+
+#[derive(Clone, Debug, Args)]
+pub struct Upgrade {
+    /// Request the next cluster version; older programs cannot join afterwards
+    #[arg(long)]
+    finalise: bool,
+    /// Reason, for the audit log
+    #[arg(long, value_name = "TEXT", requires = "finalise")]
+    reason: Option<String>,
+}
+
+pub async fn run(args: Upgrade, context: &mut Context) -> Ended {
+    let status: ClusterStatus = context.client.get("/v1/cluster").await?;
+    let nodes: Vec<NodeSeen> = context.client.get("/v1/cluster/nodes").await?;
+    let to = status.version + 1;
+    let lacking: Vec<u64> =
+        nodes.iter().filter(|node| !supports(node, to)).map(|node| node.node).collect();
+    if !args.finalise {
+        context.show(&nodes, |list, screen| {
+            format!(
+                "cluster version {}\n\n{}\n{}",
+                status.version,
+                nodes::table(list, &screen.facts),
+                next(to, &lacking, list)
+            )
+        })?;
+        return Ok(Exit::Done);
+    }
+    let request = RuleRequest { change: RuleAsked::ClusterVersion { to }, reason: args.reason };
+    let accepted = context.client.change(Method::Post, "/v1/rules", &request).await?;
+    let (id, missing) = rules::asked(&accepted)?;
+    let what = format!("finish the upgrade to cluster version {to}");
+    context.show(&accepted, |_, _| rules::waits(id, missing, &what))?;
+    Ok(if missing > 0 { Exit::Pending } else { Exit::Done })
+}
+
+fn supports(node: &NodeSeen, version: u32) -> bool {
+    let versions: Option<Versions> = node.standing.as_ref().map(|standing| standing.versions);
+    versions.is_some_and(|v| (v.min..=v.max).contains(&version))
+}
+
+fn next(to: u32, lacking: &[u64], nodes: &[NodeSeen]) -> String {
+    if lacking.len() == nodes.len() {
+        return "no node supports a later version: nothing to finish\n".to_owned();
+    }
+    if lacking.is_empty() {
+        return format!(
+            "every node is ready for version {to}; to finish:\n   cryptorun cluster upgrade --finalise\n"
+        );
+    }
+    let list: Vec<String> = lacking.iter().map(u64::to_string).collect();
+    format!("not ready for version {to}: node {}; install the new program there\n", list.join(", "))
+}

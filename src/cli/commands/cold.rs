@@ -1,0 +1,330 @@
+//! `cryptorun cold`: history as tables, as each region has them.
+
+mod export;
+mod import;
+mod imports;
+mod rollback;
+
+use crate::Ended;
+use crate::commands::copies::{Regions, each_region};
+use crate::invocation::Context;
+use clap::{Args, Subcommand};
+use cryptorun_core::model::scope::{ScopeId, Tier};
+use cryptorun_core::types::region::RegionName;
+use cryptorun_core::types::time::WallTime;
+use cryptorun_core::wire::{ColdTable, LostFile};
+use cryptorun_view::client::query;
+use cryptorun_view::exit::Exit;
+use cryptorun_view::failure::Failure;
+use cryptorun_view::render::table::{Cell, Table, Tone};
+use cryptorun_view::render::text::{list, moment, or_none};
+use cryptorun_view::workers::Answers;
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// As long as a worker takes to answer at all.
+const READ_WITHIN: Duration = Duration::from_secs(120);
+
+/// The subcommands.
+#[derive(Clone, Debug, Subcommand)]
+pub enum Verb {
+    /// List each region's tables; exits 1 if files are missing or histories differ
+    #[command(visible_alias = "status")]
+    Ls(RegionArgs),
+    /// Read every file and compare the regions; exits 1 on damage or a difference
+    Verify(Verify),
+    /// Check for missing files now and copy them from other regions
+    Backfill(TableArgs),
+    /// Permanently remove files that no region has from their table
+    MarkLost(MarkLost),
+    /// Import trades from CSV or Parquet files; each trade is stored once
+    Import(Box<import::Import>),
+    /// List imports, newest first
+    Imports(TableArgs),
+    /// Remove an import's trades and their candles from every region
+    Revert(imports::Revert),
+    /// Write trades or candles as CSV or Parquet
+    Export(Box<export::Export>),
+    /// Discard table versions that are newer than a worker's restored state
+    Rollback(rollback::Rollback),
+}
+
+/// A region filter.
+#[derive(Clone, Debug, Args)]
+pub struct RegionArgs {
+    /// Only this region
+    #[arg(long, value_name = "REGION", value_parser = cryptorun_view::args::region)]
+    region: Option<RegionName>,
+}
+
+/// A table filter.
+#[derive(Clone, Debug, Args)]
+pub struct TableArgs {
+    #[command(flatten)]
+    which: RegionArgs,
+    /// Group of the scope
+    #[arg(long, default_value = "global")]
+    group: String,
+}
+
+#[derive(Clone, Debug, Args)]
+pub struct Verify {
+    #[command(flatten)]
+    of: TableArgs,
+    /// Verify the tables as of this time
+    #[arg(long, value_name = "TIME", value_parser = cryptorun_view::args::past_time)]
+    at: Option<WallTime>,
+}
+
+#[derive(Clone, Debug, Args)]
+pub struct MarkLost {
+    /// Files as `cold ls` prints them, such as date=2026-01-10/….parquet
+    #[arg(required = true, value_name = "FILE")]
+    files: Vec<String>,
+    /// Group of the scope
+    #[arg(long, default_value = "global")]
+    group: String,
+    /// Do not ask for confirmation
+    #[arg(long, short)]
+    yes: bool,
+}
+
+/// Only the writer can, and it does once nobody has the file.
+async fn mark_lost(args: MarkLost, context: &mut Context) -> Ended {
+    let count = args.files.len();
+    if !args.yes && !context.screen.facts.interactive {
+        let hint = "check them first: cryptorun cold backfill".to_owned();
+        let text = "marking files as lost in a script needs --yes".to_owned();
+        return Err(Failure::usage_hint(text, hint));
+    }
+    if !args.yes
+        && !context.screen.confirm(&format!("permanently remove the rows of {count} files?"))
+    {
+        context.screen.say("nothing was changed");
+        return Ok(Exit::Done);
+    }
+    let (worker, scope) = crate::commands::warm::worker(&scope(&args.group), None, context).await?;
+    let (worker, scope) = (context.client.at(&worker), query(&scope.to_string()));
+    let mut lost: Vec<LostFile> = Vec::new();
+    for file in &args.files {
+        let path = format!("/v1/cold/lost?scope={scope}&file={}", query(file));
+        lost.push(worker.ask(&path, &()).await?);
+    }
+    context.show(&lost, |lost, screen| {
+        let mut table = Table::default();
+        for title in ["TABLE", "FILE", "ROWS", "FROM", "TO"] {
+            table = table.column(title);
+        }
+        for it in lost {
+            table.row(vec![
+                format!("{} {}", it.scope, it.table).into(),
+                (&it.file).into(),
+                it.rows.into(),
+                moment(it.first).into(),
+                moment(it.last).into(),
+            ]);
+        }
+        table.draw(&screen.facts) + "the next table version omits them\n"
+    })?;
+    Ok(Exit::Done)
+}
+
+pub async fn run(verb: Verb, context: &mut Context) -> Ended {
+    let mut tables: Vec<ColdTable> = Vec::new();
+    let (which, act) = match verb {
+        Verb::Ls(which) => (which, None),
+        Verb::Backfill(TableArgs { which, group }) => (which, Some(path("backfill", &group, None))),
+        Verb::Verify(Verify { of: TableArgs { which, group }, at }) => {
+            (which, Some(path("verify", &group, at)))
+        }
+        Verb::Imports(TableArgs { which, group }) => {
+            return imports::list(&group, which.region.as_ref(), context).await;
+        }
+        Verb::Revert(args) => return imports::revert(args, context).await,
+        Verb::Export(args) => return export::run(*args, context).await,
+        Verb::Rollback(args) => return rollback::run(args, context).await,
+        Verb::MarkLost(args) => return mark_lost(args, context).await,
+        Verb::Import(args) => return import::run(*args, context).await,
+    };
+    let Regions { responding, silent } = each_region(which.region.as_ref(), context).await?;
+    for workers in responding {
+        let screen = RefCell::new(&mut context.screen);
+        let of_region = workers.ask(async |worker| {
+            let worker = worker.clone().within(READ_WITHIN);
+            let Some(path) = &act else { return worker.get("/v1/cold/tables").await };
+            let (mut all, mut from) = (Vec::new(), (String::new(), String::new()));
+            loop {
+                let part = format!("{path}&table={}&from={}", query(&from.0), query(&from.1));
+                let Some(next) = add(&mut all, worker.ask(&part, &()).await?) else {
+                    return Ok(all);
+                };
+                let mut screen = screen.borrow_mut();
+                if screen.facts.stderr_terminal {
+                    let (table, day) = &next;
+                    screen.say(format_args!("{}: {table} before {day}: done", workers.region));
+                }
+                from = next;
+            }
+        });
+        tables.extend(of_region.await?);
+    }
+    let differ = differing(&tables);
+    context.show(&tables, |tables, screen| draw(tables, &differ).draw(&screen.facts))?;
+    if act.is_some() {
+        Answers::<()> { rows: Vec::new(), silent }.require_all()?;
+    }
+    let whole = tables.iter().all(|it| it.missing == 0 && it.breaks_at.is_none());
+    Ok(if whole && differ.is_empty() { Exit::Done } else { Exit::CheckFailed })
+}
+
+/// Takes in what a worker says of the next part of its tables, and says from which table and day to go on.
+fn add(all: &mut Vec<ColdTable>, part: Vec<ColdTable>) -> Option<(String, String)> {
+    let last = part.last();
+    let next = last.and_then(|table| Some((table.table.clone(), table.next.clone()?)));
+    for mut table in part {
+        table.next = None;
+        match all.last_mut().filter(|before| before.table == table.table) {
+            Some(before) => {
+                table.fetched += before.fetched;
+                table.missing += before.missing;
+                table.named.splice(0..0, std::mem::take(&mut before.named));
+                table.breaks_at = before.breaks_at;
+                *before = table;
+            }
+            None => all.push(table),
+        }
+    }
+    next
+}
+
+/// Typed as `cold/global` as well.
+fn scope(group: &str) -> ScopeId {
+    group.parse().unwrap_or_else(|_| ScopeId::new(Tier::Cold, group))
+}
+
+fn path(verb: &str, group: &str, at: Option<WallTime>) -> String {
+    let at = at.map(|at| format!("&at={}", query(&at.to_string()))).unwrap_or_default();
+    format!("/v1/cold/{verb}?scope={}{at}", query(&scope(group).to_string()))
+}
+
+/// Tables of which two regions have the same number of versions and not the same history.
+fn differing(tables: &[ColdTable]) -> Vec<String> {
+    let mut heads = BTreeMap::new();
+    let mut names = Vec::new();
+    for it in tables {
+        let head = heads.entry((&it.scope, &it.table, it.versions)).or_insert(it.head);
+        if *head != it.head {
+            names.push(format!("{} {}", it.scope, it.table));
+        }
+    }
+    names
+}
+
+fn draw(tables: &[ColdTable], differ: &[String]) -> Table {
+    let mut table = Table::default();
+    for title in [
+        "REGION", "TABLE", "VERSION", "UP TO", "FILES", "ROWS", "BYTES", "HEAD", "FETCHED",
+        "MISSING",
+    ] {
+        table = table.column(title);
+    }
+    for it in tables {
+        let name = format!("{} {}", it.scope, it.table);
+        let last = it.versions.checked_sub(1); // None before the first.
+        let (missing, tone) = match (it.missing, it.breaks_at) {
+            (_, Some(at)) => (format!("version {at} does not follow"), Tone::Bad),
+            (0, None) if it.cleaned > 0 => {
+                (format!("none; {} were merged and cleaned up since", it.cleaned), Tone::Plain)
+            }
+            (0, None) => ("none".to_owned(), Tone::Plain),
+            (count, None) => (format!("{count}: {}", list(&it.named)), Tone::Bad),
+        };
+        let missing = match it.copying {
+            0 => missing,
+            files => {
+                let left = it.copying_bytes as f64 / 1e6;
+                format!("{missing}; {files} being copied, {left:.1} MB left")
+            }
+        };
+        let head = match differ.contains(&name) {
+            true => Cell::toned(format!("{} DIFFERS", it.head.short()), Tone::Bad),
+            false => it.head.short().into(),
+        };
+        table.row(vec![
+            it.region.to_string().into(),
+            name.into(),
+            or_none(last).into(),
+            or_none(last.map(|_| moment(it.at))).into(),
+            it.files.into(),
+            it.rows.into(),
+            it.bytes.into(),
+            head,
+            it.fetched.into(),
+            Cell::toned(missing, tone),
+        ]);
+    }
+    table
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use cryptorun_core::types::position::Hash;
+
+    fn table(region: &str, versions: u64, head: &[u8]) -> ColdTable {
+        ColdTable {
+            scope: ScopeId::new(Tier::Cold, "global"),
+            region: region.into(),
+            table: "trades".to_owned(),
+            folder: String::new(),
+            versions,
+            head: Hash::of(head),
+            at: WallTime(0),
+            files: 0,
+            rows: 0,
+            bytes: 0,
+            cleaned: 0,
+            next: None,
+            fetched: 0,
+            copying: 0,
+            copying_bytes: 0,
+            missing: 0,
+            damaged: 0,
+            named: Vec::new(),
+            breaks_at: None,
+        }
+    }
+
+    #[test]
+    fn only_tables_of_one_version_can_differ() {
+        let same = [table("a", 3, b"x"), table("b", 3, b"x"), table("c", 2, b"y")];
+        assert!(differing(&same).is_empty());
+        let differ = [table("a", 3, b"x"), table("b", 3, b"z")];
+        assert_eq!(differing(&differ), ["cold/global trades"]);
+    }
+
+    #[test]
+    fn parts_of_a_table_are_one_in_the_end() {
+        let part = |name: &str, next: Option<&str>, missing: u64| ColdTable {
+            table: name.to_owned(),
+            next: next.map(str::to_owned),
+            missing,
+            fetched: 1,
+            named: vec![format!("{name} {missing}")],
+            ..table("a", 3, b"x")
+        };
+        let mut all = Vec::new();
+        let first = vec![part("candles", None, 1), part("trades", Some("2026-01-10"), 2)];
+        assert_eq!(add(&mut all, first), Some(("trades".to_owned(), "2026-01-10".to_owned())));
+        assert_eq!(add(&mut all, vec![part("trades", None, 3)]), None);
+        let found: Vec<_> = all.iter().map(|it| (it.missing, it.fetched, it.named.len())).collect();
+        assert_eq!(found, [(1, 1, 1), (5, 2, 2)]);
+    }
+
+    #[test]
+    fn a_group_is_also_known_by_the_scopes_name() {
+        assert_eq!(path("verify", "eu", None), "/v1/cold/verify?scope=cold%2Feu");
+        assert_eq!(path("backfill", "cold/eu", None), "/v1/cold/backfill?scope=cold%2Feu");
+    }
+}

@@ -1,0 +1,137 @@
+//! `cold export`: trades or candles as a CSV or Parquet file.
+
+use crate::Ended;
+use crate::commands::selection::{CopyArgs, SourceArgs, times};
+use crate::invocation::Context;
+use clap::Args;
+use cryptorun_archive::intervals::Interval;
+use cryptorun_core::model::scope::Tier;
+use cryptorun_core::types::time::WallTime;
+use cryptorun_view::args::past_time;
+use cryptorun_view::exit::Exit;
+use cryptorun_view::failure::Failure;
+use futures_util::StreamExt;
+use indicatif::{HumanBytes, ProgressBar};
+use std::io::{self, Write};
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Path, PathBuf};
+use tempfile::NamedTempFile;
+
+#[derive(Clone, Debug, Args)]
+pub struct Export {
+    #[command(flatten)]
+    sources: SourceArgs,
+    /// Export candles of this interval instead of trades: 1m, 5m, 15m, 1h, 4h or 1d
+    #[arg(long)]
+    interval: Option<Interval>,
+    /// Start: a time, a date, or a span such as 7d [default: the beginning]
+    #[arg(long, value_name = "TIME", value_parser = past_time)]
+    since: Option<WallTime>,
+    /// End, exclusive
+    #[arg(long, value_name = "TIME", value_parser = past_time)]
+    until: Option<WallTime>,
+    /// Export the tables as they were at this time
+    #[arg(long, value_name = "TIME", value_parser = past_time)]
+    at: Option<WallTime>,
+    /// File format [default: parquet if --out ends so, otherwise csv]
+    #[arg(long, value_parser = ["csv", "parquet"])]
+    format: Option<String>,
+    /// File to write; it appears only when it is complete [default: standard output]
+    #[arg(long, value_name = "FILE")]
+    out: Option<PathBuf>,
+    /// Group of the scope
+    #[arg(long, default_value = "global")]
+    group: String,
+    #[command(flatten)]
+    copy: CopyArgs,
+}
+
+pub async fn run(args: Export, context: &mut Context) -> Ended {
+    let out = args.out.as_deref().filter(|path| *path != Path::new("-"));
+    let is_parquet =
+        out.and_then(Path::extension).is_some_and(|it| it.eq_ignore_ascii_case("parquet"));
+    let format = args.format.as_deref().unwrap_or(if is_parquet { "parquet" } else { "csv" });
+    if format == "parquet" && out.is_none() && context.screen.facts.stdout_terminal {
+        return Err(Failure::usage_hint(
+            "Parquet cannot be written to a terminal",
+            "name a file with --out",
+        ));
+    }
+    let cannot_write = |error: io::Error| {
+        crate::output::line_file::file_error("write", out.unwrap_or(Path::new("-")), &error)
+    };
+    let mut file = out.map(Output::create).transpose().map_err(cannot_write)?;
+    let (worker, group) =
+        args.copy.connect(Tier::Cold, &super::scope(&args.group).group, context).await?;
+    let rows = args
+        .interval
+        .map_or("trades?".to_owned(), |it| format!("candles?interval={}&", it.as_str()));
+    let times = times([
+        ("since", args.since.or(Some(WallTime(0)))),
+        ("until", args.until),
+        ("at", args.at),
+    ]);
+    let mut chunks = worker
+        .download(&format!("/v1/data/{rows}{group}{}{times}&format={format}", args.sources.query()))
+        .await?;
+    let shows_progress = context.screen.facts.stderr_terminal
+        && (out.is_some() || !context.screen.facts.stdout_terminal);
+    let (bar, mut written) =
+        (if shows_progress { ProgressBar::new_spinner() } else { ProgressBar::hidden() }, 0);
+    while let Some(chunk) = chunks.next().await {
+        let chunk = chunk.map_err(|cause| Failure::Check {
+            message: format!("the export is incomplete, after {}: {cause}", HumanBytes(written)),
+            hint: Some(
+                "the worker's log has the cause; run it again, or use another copy with --region"
+                    .to_owned(),
+            ),
+        })?;
+        match &mut file {
+            Some(file) => file.write(&chunk).map_err(cannot_write)?,
+            None => context.screen.bytes(&chunk)?,
+        }
+        written += chunk.len() as u64;
+        bar.set_message(HumanBytes(written).to_string());
+    }
+    bar.finish_and_clear();
+    if let Some((file, path)) = file.zip(out) {
+        file.finish(path).map_err(cannot_write)?;
+        context.screen.say(format_args!("wrote {} to {}", HumanBytes(written), path.display()));
+    }
+    Ok(Exit::Done)
+}
+
+enum Output {
+    /// Renamed when it is complete.
+    Staged(NamedTempFile),
+    /// A device or a pipe.
+    Direct(std::fs::File),
+}
+
+impl Output {
+    fn create(path: &Path) -> io::Result<Self> {
+        if path.metadata().is_ok_and(|it| !it.is_file()) {
+            return std::fs::File::create(path).map(Self::Direct);
+        }
+        let folder =
+            path.parent().filter(|it| !it.as_os_str().is_empty()).unwrap_or(Path::new("."));
+        tempfile::Builder::new()
+            .permissions(std::fs::Permissions::from_mode(0o666))
+            .tempfile_in(folder)
+            .map(Self::Staged)
+    }
+
+    fn write(&mut self, bytes: &[u8]) -> io::Result<()> {
+        match self {
+            Self::Staged(file) => file.write_all(bytes),
+            Self::Direct(file) => file.write_all(bytes),
+        }
+    }
+
+    fn finish(self, path: &Path) -> io::Result<()> {
+        if let Self::Staged(file) = self {
+            file.persist(path)?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,282 @@
+//! `cold import`: trades that somebody has in files, into the table that the writer of a scope keeps.
+//!
+//! Files are read twice: to their end before anything is sent, so that one that is not understood changes nothing,
+//! and then in batches. The writer decides what of a batch is new, so whatever was cut off is done again by the same
+//! line.
+
+mod reading;
+mod summary;
+mod writer;
+
+pub use writer::Writer;
+
+use super::scope;
+use crate::Ended;
+use crate::invocation::Context;
+use bytes::Bytes;
+use clap::Args;
+use cryptorun_archive::import::ImportOptions;
+use cryptorun_archive::import::batch::{FUTURE_TOLERANCE_US, import_id};
+use cryptorun_archive::import::collect::IdRuns;
+use cryptorun_archive::import::columns::{ColumnOverrides, SideOf};
+use cryptorun_archive::import::numbers::DecimalSign;
+use cryptorun_archive::import::source::{self, Venue};
+use cryptorun_archive::import::times::{DayOrder, Unit, Zone};
+use cryptorun_core::types::symbol::Symbol;
+use cryptorun_core::wire::ImportedRows;
+use cryptorun_platform::clock::{Clock, SystemClock};
+use cryptorun_platform::random::{OsRandom, Random};
+use cryptorun_view::client::query;
+use cryptorun_view::exit::Exit;
+use cryptorun_view::failure::Failure;
+use indicatif::{ProgressBar, ProgressStyle};
+use reading::{FileReport, Filter, Source, check, send};
+use serde::Serialize;
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+use tokio::sync::mpsc;
+use tokio::task::{JoinHandle, spawn_blocking};
+use tokio::time::timeout;
+
+/// Batches that are read before they are sent.
+const AHEAD: usize = 1;
+/// The file names that an import is listed with.
+const NAMED_MAX: usize = 3;
+const DRAW_EVERY: Duration = Duration::from_millis(200);
+
+#[derive(Clone, Debug, Args)]
+pub struct Import {
+    /// CSV, Parquet or freqtrade's JSON files, optionally compressed with gzip, zip or zstd; - for standard input
+    #[arg(required = true, value_name = "FILE")]
+    files: Vec<PathBuf>,
+    /// Venue and symbol for files that do not name them: kraken:BTC/USD, or only kraken
+    #[arg(long, value_name = "VENUE[:PAIR]", value_parser = source::read)]
+    source: Option<(Venue, Option<Symbol>)>,
+    /// Read only the members of a zip archive that match, such as '*USD.csv'; may be repeated
+    #[arg(long = "member", value_name = "PATTERN")]
+    members: Vec<glob::Pattern>,
+    /// Show how the files are read and what would be imported
+    #[arg(long)]
+    dry_run: bool,
+    /// Column roles: time,price,-,quantity by position, or price=NAME,id=4
+    #[arg(long, value_name = "ROLES")]
+    columns: Option<ColumnOverrides>,
+    /// Column separator: a character, or tab
+    #[arg(long, value_name = "SIGN", value_parser = separator)]
+    separator: Option<u8>,
+    /// Decimal separator: point or comma
+    #[arg(long, value_name = "SIGN")]
+    decimal: Option<DecimalSign>,
+    /// Unit of numeric times: s, ms, us or ns
+    #[arg(long)]
+    unit: Option<Unit>,
+    /// Time zone of times without one: UTC, an offset such as +01:00, or a name such as Europe/Berlin
+    #[arg(long, allow_hyphen_values = true)]
+    zone: Option<Zone>,
+    /// Order of dates such as 01/02/2026: day-first or month-first
+    #[arg(long, value_name = "ORDER")]
+    dates: Option<DayOrder>,
+    /// Meaning of the side column: taker or maker
+    #[arg(long, value_name = "WHOSE")]
+    side: Option<SideOf>,
+    /// Ignore trade ids and identify trades by their time
+    #[arg(long)]
+    without_ids: bool,
+    /// Skip unreadable rows instead of refusing the import
+    #[arg(long)]
+    skip_unreadable: bool,
+    /// Skip rows that contradict stored trades instead of stopping the import
+    #[arg(long)]
+    skip_conflicts: bool,
+    /// Group of the scope
+    #[arg(long, default_value = "global")]
+    group: String,
+}
+
+fn separator(text: &str) -> Result<u8, String> {
+    match text.as_bytes() {
+        b"tab" | b"\\t" => Ok(b'\t'),
+        [sign] if !sign.is_ascii_alphanumeric() => Ok(*sign),
+        _ => Err("write one character, or tab".to_owned()),
+    }
+}
+
+/// What came of an import, or would.
+#[derive(Serialize)]
+struct Report {
+    dry_run: bool,
+    /// `None` if nothing was stored.
+    id: Option<String>,
+    files: Vec<FileReport>,
+    sources: Vec<ImportedRows>,
+}
+
+pub async fn run(args: Import, context: &mut Context) -> Ended {
+    let (venue, symbol) = args.source.clone().map_or((None, None), |(a, b)| (Some(a), b));
+    let said = Arc::new(ImportOptions {
+        venue,
+        symbol,
+        columns: args.columns.clone(),
+        separator: args.separator,
+        decimal: args.decimal,
+        unit: args.unit,
+        zone: args.zone.clone(),
+        days: args.dates,
+        side: args.side,
+        without_ids: args.without_ids,
+        latest_us: Some(SystemClock.wall().0 * 1000 + FUTURE_TOLERANCE_US),
+    });
+    let (mut files, mut runs) = (Vec::new(), IdRuns::default());
+    let filter = Filter { members: args.members.clone(), skips_unreadable: args.skip_unreadable };
+    for path in &args.files {
+        let (path, said, done) = (path.clone(), Arc::clone(&said), Arc::new(AtomicU64::new(0)));
+        let bar = bar("reading", &path, context);
+        let read = spawn_blocking({
+            let (path, filter, done) = (path.clone(), filter.clone(), Arc::clone(&done));
+            move || check(&path, &said, &filter, &done)
+        });
+        let read = watched(read, &bar, &done).await;
+        let (reports, ids) = read.map_err(|_| damaged(&path))?;
+        files.extend(reports);
+        runs.append(ids);
+    }
+    // A venue's download has an empty file for each pair without trades.
+    if files.iter().any(|file| !file.is_empty) {
+        for file in files.extract_if(.., |file| file.is_empty) {
+            context.screen.say(format_args!("{} is empty and is skipped", file.file));
+        }
+    }
+    let is_refused = |file: &FileReport| !file.is_readable(args.skip_unreadable);
+    if files.iter().any(is_refused) {
+        if !args.dry_run {
+            return Err(summary::refused(&files, args.skip_unreadable));
+        }
+        let report = Report { dry_run: true, id: None, files, sources: Vec::new() };
+        context.show(&report, summary::report)?;
+        return Ok(Exit::Usage);
+    }
+    if let (Err(reused), false) = (runs.check(), args.skip_conflicts) {
+        return Err(Failure::usage_hint(
+            format!("{reused}; nothing was imported"),
+            "--skip-conflicts keeps the first of them",
+        ));
+    }
+    let (id, mut sources, mut ended) = (import_id(OsRandom.next_u64()), BTreeMap::new(), Ok(()));
+    let (mut writer, parameters) = (Writer::new(scope(&args.group)), parameters(&args, &id));
+    for source in files.iter().filter_map(|file| file.source.clone()) {
+        ended = import(source, &said, (&mut writer, &parameters), &mut sources, context).await;
+        if ended.is_err() {
+            break;
+        }
+    }
+    for (source, repeated) in files.iter().flat_map(|file| &file.repeated) {
+        sources.entry(source.clone()).and_modify(|it| it.repeated += repeated);
+    }
+    let id = (!args.dry_run && sources.values().any(|it| it.new > 0)).then_some(id);
+    if ended.is_ok() && !args.dry_run {
+        ended = writer.repeat("imports/finish", "", context).await;
+    }
+    context.client.changed().fetch_or(id.is_some(), Ordering::Relaxed);
+    // What was read and stored is shown even if the rest failed.
+    if ended.is_ok() || args.dry_run || !sources.is_empty() {
+        let report = Report {
+            dry_run: args.dry_run,
+            id: id.clone(),
+            files,
+            sources: sources.into_values().collect(),
+        };
+        context.show(&report, summary::report)?;
+    }
+    if let (Err(_), Some(id)) = (&ended, id) {
+        context.screen.say(format_args!(
+            "the import is incomplete: run it again to add the rest, or: cryptorun cold revert {id}"
+        ));
+    }
+    ended.map(|()| Exit::Done)
+}
+
+fn parameters(args: &Import, id: &str) -> String {
+    let names = args
+        .files
+        .iter()
+        .take(NAMED_MAX)
+        .map(|it| it.file_name().unwrap_or_default().to_string_lossy());
+    let more =
+        args.files.len().checked_sub(NAMED_MAX + 1).map(|more| format!("{} more", more + 1).into());
+    let name = query(&names.chain(more).collect::<Vec<_>>().join(", "));
+    let flags = [("&skip_conflicts=true", args.skip_conflicts), ("&dry_run=true", args.dry_run)];
+    format!(
+        "&id={id}&name={name}{}",
+        flags.iter().filter(|it| it.1).map(|it| it.0).collect::<String>()
+    )
+}
+
+/// Sends a file's rows, batch by batch.
+async fn import(
+    source: Source,
+    said: &Arc<ImportOptions>,
+    (writer, parameters): (&mut Writer, &str),
+    sources: &mut BTreeMap<String, ImportedRows>,
+    context: &mut Context,
+) -> Result<(), Failure> {
+    let (bar, done) = (bar("sending", source.path(), context), Arc::new(AtomicU64::new(0)));
+    let (to, mut batches) = mpsc::channel::<Bytes>(AHEAD);
+    let path = source.path().to_owned();
+    let read = spawn_blocking({
+        let (said, done) = (Arc::clone(said), Arc::clone(&done));
+        move || send(&source, &said, &done, &|batch| to.blocking_send(batch).is_ok())
+    });
+    while let Some(batch) = batches.recv().await {
+        bar.set_position(done.load(Ordering::Relaxed));
+        for told in writer.post::<Vec<ImportedRows>>("import", parameters, batch, context).await? {
+            match sources.get_mut(&told.source) {
+                Some(all) => add(all, &told),
+                None => drop(sources.insert(told.source.clone(), told)),
+            }
+        }
+    }
+    watched(read, &bar, &done).await.map_err(|_| damaged(&path))?.map_err(Failure::usage)
+}
+
+fn add(all: &mut ImportedRows, more: &ImportedRows) {
+    all.new += more.new;
+    all.known += more.known;
+    all.overlapping += more.overlapping;
+    all.conflicting += more.conflicting;
+    all.overlapping_from = all.overlapping_from.into_iter().chain(more.overlapping_from).min();
+}
+
+fn bar(verb: &'static str, file: &std::path::Path, context: &Context) -> ProgressBar {
+    let size = file.metadata().map_or(0, |about| about.len());
+    if !context.screen.facts.stderr_terminal {
+        return ProgressBar::hidden();
+    }
+    let style = "{prefix} {msg} {bytes} of {total_bytes}, {eta} left";
+    let style =
+        ProgressStyle::with_template(style).unwrap_or_else(|_| ProgressStyle::default_bar());
+    let name = cryptorun_view::render::text::visible(&file.display().to_string()).into_owned();
+    ProgressBar::new(size).with_style(style).with_prefix(verb).with_message(name)
+}
+
+/// Waits for a thread that reads a file, and draws how far it is.
+async fn watched<T>(
+    mut read: JoinHandle<T>,
+    bar: &ProgressBar,
+    done: &AtomicU64,
+) -> Result<T, tokio::task::JoinError> {
+    loop {
+        if let Ok(read) = timeout(DRAW_EVERY, &mut read).await {
+            bar.finish_and_clear();
+            return read;
+        }
+        bar.set_position(done.load(Ordering::Relaxed));
+    }
+}
+
+/// The reader of Parquet panics on bytes that no writer wrote.
+fn damaged(path: &std::path::Path) -> Failure {
+    Failure::usage(format!("{} is damaged", path.display()))
+}

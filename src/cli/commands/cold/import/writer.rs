@@ -1,0 +1,105 @@
+//! Sends requests to the worker that writes a cold scope, and follows the scope when it moves.
+
+use crate::commands::cold::READ_WITHIN;
+use crate::invocation::Context;
+use bytes::Bytes;
+use cryptorun_archive::responses::ImportProgress;
+use cryptorun_core::model::scope::ScopeId;
+use cryptorun_view::client::query;
+use cryptorun_view::failure::Failure;
+use serde::de::DeserializeOwned;
+use std::time::Duration;
+use tokio::time::{Instant, sleep};
+
+/// How long another worker may take to become the writer.
+const PATIENCE: Duration = Duration::from_secs(120);
+const RETRY_AFTER: Duration = Duration::from_secs(1);
+
+pub struct Writer {
+    scope: ScopeId,
+    worker: Option<String>,
+    has_answered: bool,
+}
+
+impl Writer {
+    pub fn new(scope: ScopeId) -> Self {
+        Self { scope, worker: None, has_answered: false }
+    }
+
+    /// Posts to `/v1/cold/ROUTE` until its work is done.
+    pub async fn repeat(
+        &mut self,
+        route: &str,
+        parameters: &str,
+        context: &mut Context,
+    ) -> Result<(), Failure> {
+        while !self.post::<ImportProgress>(route, parameters, Bytes::new(), context).await?.done {}
+        Ok(())
+    }
+
+    /// Posts a request that is safe to repeat.
+    pub async fn post<T: DeserializeOwned>(
+        &mut self,
+        route: &str,
+        parameters: &str,
+        body: Bytes,
+        context: &mut Context,
+    ) -> Result<T, Failure> {
+        let (begun, mut has_said) = (Instant::now(), false);
+        loop {
+            let failure = match self.try_post(route, parameters, body.clone(), context).await {
+                Ok(response) => return Ok(response),
+                Err(failure) => failure,
+            };
+            let may_pass = match &failure {
+                Failure::Refused(problem) => problem.name() == "not_the_writer",
+                Failure::Unreachable { .. } => self.has_answered,
+                // The scope has no holder.
+                Failure::Check { .. } => true,
+                _ => false,
+            };
+            if !may_pass || begun.elapsed() > PATIENCE {
+                return Err(match failure {
+                    Failure::Check { message, .. } => Failure::Unreachable {
+                        tried: vec![cryptorun_client::api::FailedEndpoint {
+                            endpoint: self.scope.to_string(),
+                            cause: message,
+                        }],
+                        hint: Some(
+                            "see why with `cryptorun status`, then run this command again"
+                                .to_owned(),
+                        ),
+                    },
+                    other => other,
+                });
+            }
+            if !std::mem::replace(&mut has_said, true) {
+                context.screen.say(format_args!("{failure}; waiting for the writer"));
+            }
+            self.worker = None;
+            sleep(RETRY_AFTER).await;
+        }
+    }
+
+    async fn try_post<T: DeserializeOwned>(
+        &mut self,
+        route: &str,
+        parameters: &str,
+        body: Bytes,
+        context: &Context,
+    ) -> Result<T, Failure> {
+        let worker = match self.worker.take() {
+            Some(worker) => worker,
+            None => {
+                let (worker, scope) =
+                    crate::commands::warm::worker(&self.scope, None, context).await?;
+                self.scope = scope;
+                worker
+            }
+        };
+        let path = format!("/v1/cold/{route}?scope={}{parameters}", query(&self.scope.to_string()));
+        let response = context.client.at(&worker).within(READ_WITHIN).send(&path, body).await?;
+        (self.worker, self.has_answered) = (Some(worker), true);
+        Ok(response)
+    }
+}

@@ -1,0 +1,105 @@
+//! `cold imports` and `cold revert`.
+
+use super::import::Writer;
+use crate::Ended;
+use crate::invocation::Context;
+use crate::output::screen::Screen;
+use clap::Args;
+use cryptorun_archive::import::batch::parse_import_id;
+use cryptorun_archive::responses::ImportStatus;
+use cryptorun_core::types::region::RegionName;
+use cryptorun_view::client::query;
+use cryptorun_view::exit::Exit;
+use cryptorun_view::failure::Failure;
+use cryptorun_view::render::table::Table;
+use cryptorun_view::render::text::moment;
+
+#[derive(Clone, Debug, Args)]
+pub struct Revert {
+    /// Import, as `cold imports` lists it
+    #[arg(value_parser = parse_import_id)]
+    id: String,
+    /// Group of the scope
+    #[arg(long, default_value = "global")]
+    group: String,
+    /// Do not ask for confirmation
+    #[arg(long, short)]
+    yes: bool,
+}
+
+pub async fn list(group: &str, region: Option<&RegionName>, context: &mut Context) -> Ended {
+    let imports = read(group, region, context).await?;
+    context.show(&imports, |imports, screen| table(imports, screen))?;
+    Ok(Exit::Done)
+}
+
+pub async fn revert(args: Revert, context: &mut Context) -> Ended {
+    let find = async |context: &mut Context| {
+        let found = read(&args.group, None, context).await?.into_iter().find(|it| it.id == args.id);
+        found.ok_or_else(|| {
+            Failure::usage_hint(
+                format!("there is no import {}", args.id),
+                "list them with: cryptorun cold imports",
+            )
+        })
+    };
+    let import = find(context).await?;
+    let what = format!(
+        "the {} trades that {} imported from {}",
+        import.rows.values().sum::<u64>(),
+        import.by,
+        import.name
+    );
+    if !args.yes && !context.screen.facts.interactive {
+        return Err(Failure::usage(format!("removing {what} in a script needs --yes")));
+    }
+    if !args.yes && !context.screen.confirm(&format!("remove {what}?")) {
+        context.screen.say("nothing was changed");
+        return Ok(Exit::Done);
+    }
+    let mut writer = Writer::new(super::scope(&args.group));
+    writer.repeat("imports/revert", &format!("&id={}", args.id), context).await?;
+    writer.repeat("imports/finish", "", context).await?;
+    let reverted = [find(context).await?];
+    context.show(&reverted, |imports, screen| table(imports, screen))?;
+    Ok(Exit::Done)
+}
+
+async fn read(
+    group: &str,
+    region: Option<&RegionName>,
+    context: &mut Context,
+) -> Result<Vec<ImportStatus>, Failure> {
+    let (worker, scope) =
+        crate::commands::copies::of_scope(&super::scope(group), region, context).await?;
+    worker.get(&format!("/v1/cold/imports?scope={}", query(&scope.to_string()))).await
+}
+
+fn table(imports: &[ImportStatus], screen: &Screen) -> String {
+    if imports.is_empty() {
+        return "no imports\n".to_owned();
+    }
+    let table =
+        ["ID", "AT", "BY", "STATE", "TRADES"].into_iter().fold(Table::default(), Table::column);
+    let mut table = table.sentences("SOURCES").sentences("FILES");
+    for it in imports {
+        let sources = match it.rows.keys().collect::<Vec<_>>()[..] {
+            [only] => only.clone(),
+            [first, ref more @ ..] => format!("{first} and {} more", more.len()),
+            [] => String::new(),
+        };
+        let state =
+            it.reverted_by.as_ref().map_or(it.state.clone(), |by| format!("{} by {by}", it.state));
+        let trades: u64 = it.rows.values().sum();
+        table.row(vec![
+            (&it.id).into(),
+            moment(it.at).into(),
+            (&it.by).into(),
+            state.into(),
+            trades.into(),
+            sources.into(),
+            (&it.name).into(),
+        ]);
+    }
+    table.draw(&screen.facts)
+}

@@ -1,0 +1,64 @@
+//! `cold rollback`: discards the table versions that a worker's restored state does not know.
+
+use crate::Ended;
+use crate::invocation::Context;
+use clap::Args;
+use cryptorun_core::types::region::RegionName;
+use cryptorun_view::client::query;
+use cryptorun_view::exit::Exit;
+use cryptorun_view::failure::Failure;
+use std::collections::BTreeMap;
+
+#[derive(Clone, Debug, Args)]
+pub struct Rollback {
+    /// Region whose tables are newer than its worker's state
+    #[arg(long, value_name = "REGION", value_parser = cryptorun_view::args::region)]
+    region: RegionName,
+    /// Group of the scope
+    #[arg(long, default_value = "global")]
+    group: String,
+    /// Do not ask for confirmation
+    #[arg(long, short)]
+    yes: bool,
+}
+
+pub async fn run(args: Rollback, context: &mut Context) -> Ended {
+    let (worker, scope) =
+        crate::commands::warm::worker(&super::scope(&args.group), Some(&args.region), context)
+            .await?;
+    let (worker, path) = (
+        context.client.at(&worker),
+        format!("/v1/cold/rollback?scope={}", query(&scope.to_string())),
+    );
+    let mut versions: BTreeMap<String, u64> =
+        worker.ask(&format!("{path}&dry_run=true"), &()).await?;
+    if !versions.is_empty() {
+        let what = describe(&versions);
+        if !args.yes && !context.screen.facts.interactive {
+            let hint = "another region's newer state makes this unnecessary: cryptorun data checks"
+                .to_owned();
+            return Err(Failure::usage_hint(
+                format!("discarding {what} in a script needs --yes"),
+                hint,
+            ));
+        }
+        if !args.yes && !context.screen.confirm(&format!("discard {what}?")) {
+            context.screen.say("nothing was changed");
+            return Ok(Exit::Done);
+        }
+        versions = worker.ask(&path, &()).await?;
+    }
+    context.show(&versions, |versions, _| match versions.is_empty() {
+        true => format!(
+            "the tables of {scope} are not newer than the worker's state; nothing was changed\n"
+        ),
+        false => format!("discarded {}\n", describe(versions)),
+    })?;
+    Ok(Exit::Done)
+}
+
+fn describe(versions: &BTreeMap<String, u64>) -> String {
+    let tables: Vec<String> =
+        versions.iter().map(|(table, count)| format!("{count} versions of {table}")).collect();
+    tables.join(", ")
+}

@@ -1,0 +1,24 @@
+//! `completions`: a script that a shell sources.
+
+use crate::Ended;
+use crate::invocation::Host;
+use crate::output::screen::Screen;
+use clap::Args;
+use clap_complete::Shell;
+use cryptorun_view::exit::Exit;
+
+#[derive(Clone, Debug, Args)]
+pub struct Completions {
+    /// Shell to generate the script for
+    #[arg(value_enum)]
+    shell: Shell,
+}
+
+pub fn run(args: &Completions, host: &Host, screen: &mut Screen) -> Ended {
+    let mut grammar = host.grammar.clone();
+    let name = grammar.get_name().to_owned();
+    let mut script = Vec::new();
+    clap_complete::generate(args.shell, &mut grammar, name, &mut script);
+    screen.result(&String::from_utf8_lossy(&script))?;
+    Ok(Exit::Done)
+}

@@ -1,0 +1,86 @@
+//! `cryptorun compliance`: what an auditor asks.
+
+use crate::Ended;
+use crate::invocation::Context;
+use clap::Subcommand;
+use cryptorun_core::model::scope::ScopeId;
+use cryptorun_core::types::region::RegionName;
+use cryptorun_core::wire::{ScopeStatus, SessionStatus, Status};
+use cryptorun_view::exit::Exit;
+use cryptorun_view::render::table::{Cell, Table, Tone};
+use cryptorun_view::render::text::or_none;
+use serde::Serialize;
+
+/// The subcommands.
+#[derive(Clone, Debug, Subcommand)]
+pub enum Verb {
+    /// List every copy of resident data; exits 1 if one is outside its region
+    Residency,
+}
+
+/// One region's copy of a scope.
+#[derive(Serialize)]
+struct Copy {
+    scope: ScopeId,
+    residency: RegionName,
+    region: RegionName,
+    /// Who keeps it; none while its worker is away.
+    worker: Option<String>,
+    /// Whether it may be there.
+    allowed: bool,
+}
+
+pub async fn run(verb: Verb, context: &mut Context) -> Ended {
+    let Verb::Residency = verb;
+    let status: Status = context.client.get("/v1/status").await?;
+    let sessions: Vec<SessionStatus> = context.client.get("/v1/sessions").await?;
+    let copies: Vec<Copy> =
+        status.scopes.iter().flat_map(|scope| copies(scope, &sessions)).collect();
+    context.show(&copies, |copies, screen| {
+        if copies.is_empty() {
+            return "no scope has a residency\n".to_owned();
+        }
+        let mut table = Table::default();
+        for title in ["SCOPE", "MAY BE IN", "IS IN", "WORKER", ""] {
+            table = table.column(title);
+        }
+        for copy in copies {
+            table.row(vec![
+                copy.scope.to_string().into(),
+                copy.residency.to_string().into(),
+                copy.region.to_string().into(),
+                or_none(copy.worker.as_ref()).into(),
+                match copy.allowed {
+                    true => "ok".into(),
+                    false => Cell::toned("NOT ALLOWED".to_owned(), Tone::Bad),
+                },
+            ]);
+        }
+        table.draw(&screen.facts)
+    })?;
+    Ok(if copies.iter().all(|copy| copy.allowed) { Exit::Done } else { Exit::CheckFailed })
+}
+
+/// By what workers report, wherever they are; and of a worker that is away, by what the cluster last knew.
+fn copies(scope: &ScopeStatus, sessions: &[SessionStatus]) -> Vec<Copy> {
+    let residency = scope.residency.as_ref().filter(|_| !scope.scope.is_application());
+    let Some(residency) = residency else { return Vec::new() };
+    let copy = |region: &RegionName, worker: Option<String>| Copy {
+        scope: scope.scope.clone(),
+        residency: residency.clone(),
+        region: region.clone(),
+        worker,
+        allowed: region == residency,
+    };
+    let keeps = |it: &&SessionStatus| !it.barred && it.scopes.contains(&scope.scope);
+    let kept = sessions.iter().filter(keeps);
+    let mut copies: Vec<Copy> =
+        kept.map(|it| copy(&it.region, Some(it.session.worker.to_string()))).collect();
+    for (region, sink) in &scope.regions {
+        if sink.end.seq > 0 && copies.iter().all(|copy| copy.region != *region) {
+            copies.push(copy(region, None));
+        }
+    }
+    copies.sort_by(|a, b| a.region.cmp(&b.region));
+    copies
+}

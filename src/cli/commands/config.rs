@@ -1,0 +1,111 @@
+//! `cryptorun config`: what the cluster agreed on, and files before a process reads them.
+
+mod apply;
+pub mod check;
+mod diff;
+mod explain;
+mod history;
+mod revert;
+mod show;
+
+use crate::Ended;
+use crate::commands::replication::rules;
+use crate::invocation::{Context, Host};
+use clap::Subcommand;
+use cryptorun_client::api::transport::Method;
+use cryptorun_core::model::config::ClusterConfig;
+use cryptorun_core::model::config::edit::Edit;
+use cryptorun_core::wire::{RuleAsked, RuleRequest};
+use cryptorun_view::exit::Exit;
+use cryptorun_view::failure::Failure;
+use cryptorun_view::failure::problem;
+use std::path::Path;
+
+/// The subcommands.
+#[derive(Clone, Debug, Subcommand)]
+pub enum Verb {
+    /// Check settings files, each by itself and against each other
+    Check(check::Check),
+    /// Print the replicated configuration as an editable file
+    Show,
+    /// Compare a file with the replicated configuration; exits 1 if they differ
+    Diff(diff::Diff),
+    /// Request the changes in a file
+    Apply(apply::Apply),
+    /// List configuration changes, newest first
+    History,
+    /// Request that a change be reverted
+    Revert(revert::Revert),
+    /// Show the timeline that follows the loss of a scope's holder
+    Explain(explain::Explain),
+}
+
+pub async fn run(verb: Verb, host: &Host, context: &mut Context) -> Ended {
+    match verb {
+        Verb::Check(args) => check::run(args, context.format, host, &mut context.screen),
+        Verb::Show => show::run(host, context).await,
+        Verb::Diff(args) => diff::run(args, host, context).await,
+        Verb::Apply(args) => apply::run(args, host, context).await,
+        Verb::History => history::run(context).await,
+        Verb::Revert(args) => revert::run(args, context).await,
+        Verb::Explain(args) => explain::run(args, host, context).await,
+    }
+}
+
+async fn fetch(context: &Context) -> Result<ClusterConfig, Failure> {
+    context.client.get("/v1/config").await
+}
+
+/// What a file would change of what the cluster agreed on.
+async fn edits(file: &Path, host: &Host, context: &Context) -> Result<Vec<Edit>, Failure> {
+    let wanted = host.checker.cluster(file).map_err(problem)?;
+    let config = fetch(context).await?;
+    let edits = config.edits_to(&wanted.clone().beside(&config)).map_err(|fixed| {
+        let lines = fixed.iter().map(|line| format!("\n  {line}")).collect::<String>();
+        Failure::usage_hint(
+            format!(
+                "{} changes settings that are fixed for the life of the cluster{lines}",
+                file.display()
+            ),
+            "start from a copy of: cryptorun config show",
+        )
+    })?;
+    if config.hidden().is_none() {
+        return Ok(edits);
+    }
+    // Whether a secret is another one is known there.
+    let edits: Vec<Edit> = context.client.ask("/v1/config/diff", &wanted).await?;
+    Ok(edits.into_iter().map(|edit| edit.with_addresses_of(&wanted)).collect())
+}
+
+/// One line a value.
+fn lines(edits: &[Edit]) -> String {
+    edits.iter().flat_map(Edit::lines).map(|line| format!("  {line}\n")).collect()
+}
+
+/// Shows what would change and how to ask for it, or asks.
+async fn ask(
+    edits: Vec<Edit>,
+    (execute, reason): (bool, Option<String>),
+    again: &str,
+    context: &mut Context,
+) -> Ended {
+    if !execute {
+        let edits: Vec<Edit> = edits.iter().map(Edit::shown).collect();
+        let people = fetch(context).await?.people_for_rules();
+        context.show(&edits, |edits, _| {
+            format!(
+                "dry run: nothing was changed\n{}needs {people} approvals, including yours\nto do it:  \
+                 {again} --execute --reason \"…\"\n",
+                lines(edits)
+            )
+        })?;
+        return Ok(Exit::Done);
+    }
+    let reason = context.reason(reason);
+    let request = RuleRequest { change: RuleAsked::Configuration { edits }, reason };
+    let accepted = context.client.change(Method::Post, "/v1/rules", &request).await?;
+    let (id, missing) = rules::asked(&accepted)?;
+    context.show(&accepted, |_, _| rules::waits(id, missing, "change the configuration"))?;
+    Ok(if missing > 0 { Exit::Pending } else { Exit::Done })
+}

@@ -1,0 +1,46 @@
+//! `config explain`: each timer in the order in which it matters to somebody whose region is gone.
+
+use super::fetch;
+use crate::Ended;
+use crate::invocation::{Context, Host};
+use clap::Args;
+use cryptorun_core::model::config::sources::SourceKey;
+use cryptorun_view::args::ScopeArgs;
+use cryptorun_view::exit::Exit;
+use cryptorun_view::failure::Failure;
+use cryptorun_view::failure::problem;
+use std::path::PathBuf;
+
+#[derive(Clone, Debug, Args)]
+pub struct Explain {
+    #[command(flatten)]
+    scope: ScopeArgs,
+    /// Show the effect of each key of this file instead
+    #[arg(long, value_name = "data_sources.yaml")]
+    sources: Option<PathBuf>,
+}
+
+pub async fn run(args: Explain, host: &Host, context: &mut Context) -> Ended {
+    if let Some(file) = &args.sources {
+        let lines = host.checker.sources(file, &fetch(context).await?).map_err(problem)?;
+        context.show(&lines, |lines, _| {
+            let line =
+                |line: &SourceKey| format!("{}: {}\n  {}\n", line.key, line.value, line.effect);
+            lines.iter().map(line).collect()
+        })?;
+        return Ok(Exit::Done);
+    }
+    let (config, scope) = (fetch(context).await?, args.scope.id());
+    let Some(moments) = config.timeline(&scope) else {
+        let known: Vec<String> = config.scopes.keys().map(ToString::to_string).collect();
+        return Err(Failure::usage(format!("no scope '{scope}'; known: {}", known.join(", "))));
+    };
+    context.show(&moments, |moments, _| {
+        let head = format!("{scope}, counted from its holder's last renewal:\n");
+        let line = |m: &cryptorun_core::model::config::timeline::TimelineEvent| {
+            format!("  {:>8}  {}  ({})\n", m.after.to_string(), m.what, m.by)
+        };
+        head + &moments.iter().map(line).collect::<String>()
+    })?;
+    Ok(Exit::Done)
+}

@@ -1,0 +1,41 @@
+//! `config revert`: the same edits the other way round, put before people again.
+
+use super::ask;
+use crate::Ended;
+use crate::commands::replication::rules;
+use crate::invocation::Context;
+use clap::Args;
+use cryptorun_core::model::config::edit::Edit;
+use cryptorun_core::model::rules::{Change, Outcome, RuleId, State};
+use cryptorun_view::failure::Failure;
+
+#[derive(Clone, Debug, Args)]
+pub struct Revert {
+    /// Change to revert, from `config history`
+    #[arg(value_name = "R-n")]
+    rule: RuleId,
+    /// Submit the request; without it, this is a dry run
+    #[arg(long)]
+    execute: bool,
+    /// Reason, for the audit log
+    #[arg(long, value_name = "TEXT")]
+    reason: Option<String>,
+}
+
+pub async fn run(args: Revert, context: &mut Context) -> Ended {
+    let status = rules::fetch(args.rule, None, context).await?;
+    let applied = status.rule.state == State::Ended(Outcome::Applied);
+    let Change::Configuration { edits } = status.rule.change else {
+        return Err(not_one(args.rule, "is not a configuration change"));
+    };
+    if !applied {
+        return Err(not_one(args.rule, "did not take effect"));
+    }
+    let edits = edits.into_iter().rev().map(Edit::inverse).collect();
+    let again = format!("cryptorun config revert {}", args.rule);
+    ask(edits, (args.execute, args.reason), &again, context).await
+}
+
+fn not_one(rule: RuleId, why: &str) -> Failure {
+    Failure::usage_hint(format!("{rule} {why}"), "list the changes with: cryptorun config history")
+}

@@ -1,0 +1,105 @@
+//! `cryptorun context`: adds, selects, lists and removes contexts.
+
+use crate::Ended;
+use crate::invocation::show;
+use crate::output::screen::Screen;
+use clap::Subcommand;
+use cryptorun_view::args::ClientArgs;
+use cryptorun_view::contexts::{
+    CURRENT, Profile, cannot_write, current, existing, folder, link, make_current, names, read,
+    save,
+};
+use cryptorun_view::exit::Exit;
+use cryptorun_view::render::table::Table;
+use serde::Serialize;
+use std::path::PathBuf;
+
+#[derive(Clone, Debug, Subcommand)]
+pub enum Verb {
+    /// Add a context from a user bundle, or from the client options given
+    Add {
+        /// User bundle written by `deploy render`
+        #[arg(required_unless_present = "name")]
+        bundle: Option<PathBuf>,
+        /// Name of the context; a bundle's default is USER@CLUSTER
+        #[arg(long)]
+        name: Option<String>,
+    },
+    /// Make a context the current one
+    Use {
+        /// Name of the context
+        name: String,
+    },
+    /// List contexts
+    List,
+    /// Remove a context; its certificate files are kept
+    Remove {
+        /// Name of the context
+        name: String,
+    },
+}
+
+#[derive(Serialize)]
+struct Listed {
+    current: bool,
+    #[serde(flatten)]
+    profile: Profile,
+}
+
+pub(crate) fn run(verb: Verb, client: &ClientArgs, screen: &mut Screen) -> Ended {
+    let line = match verb {
+        Verb::Add { bundle, name } => {
+            let name = match bundle {
+                Some(bundle) => link(&bundle, name)?,
+                None => save(name.unwrap_or_default(), client)?,
+            };
+            match current()? {
+                Some(other) if other != name => {
+                    format!("added {name}; to switch: cryptorun context use {name}")
+                }
+                _ => make_current(&name)?,
+            }
+        }
+        Verb::Use { name } => make_current(&name)?,
+        Verb::Remove { name } => {
+            let path = existing(&name)?;
+            std::fs::remove_file(&path).map_err(cannot_write(&path))?;
+            if current()?.as_ref() == Some(&name) {
+                let path = folder()?.join(CURRENT);
+                std::fs::remove_file(&path).map_err(cannot_write(&path))?;
+            }
+            format!("removed {name}")
+        }
+        Verb::List => return list(client, screen),
+    };
+    screen.line(line)?;
+    Ok(Exit::Done)
+}
+
+fn list(client: &ClientArgs, screen: &mut Screen) -> Ended {
+    let (current, mut all) = (current()?, Vec::new());
+    for name in names()? {
+        match read(&existing(&name)?) {
+            Ok(profile) => {
+                all.push(Listed {
+                    current: current.as_ref() == Some(&name),
+                    profile: Profile { name, ..profile },
+                });
+            }
+            Err(failure) => screen.say(format_args!("warning: context {name}: {failure}")),
+        }
+    }
+    show(client.output, screen, &all, |all, screen| {
+        let mut table = Table::default().column("CURRENT").column("NAME").sentences("ENDPOINTS");
+        for Listed { current, profile } in all {
+            let mark = if *current { "*" } else { "" };
+            table.row(vec![
+                mark.into(),
+                profile.name.clone().into(),
+                profile.endpoints.join(", ").into(),
+            ]);
+        }
+        table.draw(&screen.facts)
+    })?;
+    Ok(Exit::Done)
+}

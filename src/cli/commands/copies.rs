@@ -1,0 +1,151 @@
+//! Chooses the copies that a read uses, so that reads survive the loss of a region.
+//!
+//! A frozen worker accepts connections and keeps its session for a while, so each worker is probed before it is read.
+//! A region that the user names is never replaced by another.
+
+use crate::invocation::Context;
+use cryptorun_core::model::scope::ScopeId;
+use cryptorun_core::types::region::RegionName;
+use cryptorun_core::wire::SessionStatus;
+use cryptorun_view::client::Client;
+use cryptorun_view::failure::Failure;
+use cryptorun_view::workers::{Workers, lookup, named, scope_named, without_worker, workers};
+use futures_util::future::{join_all, try_join_all};
+use futures_util::stream::{FuturesUnordered, StreamExt};
+use serde::de::IgnoredAny;
+use std::collections::BTreeMap;
+use std::time::Duration;
+use tokio::time::{Instant, timeout_at};
+
+/// How long a copy may take to respond before another is used. A new connection takes three round trips.
+const PREFER_WITHIN: Duration = Duration::from_secs(3);
+/// How long a listing of all regions waits for one.
+const LIST_WITHIN: Duration = Duration::from_secs(5);
+/// A route that every release serves from memory.
+const PROBE_PATH: &str = "/v1/certs";
+
+/// The regions of a listing.
+pub(crate) struct Regions {
+    pub responding: Vec<Workers>,
+    /// The other regions, each with the cause.
+    pub silent: BTreeMap<RegionName, String>,
+}
+
+/// Returns a worker with a copy of the scope, and the scope's own name. The holder's copy is preferred.
+pub(crate) async fn of_scope(
+    asked: &ScopeId,
+    region: Option<&RegionName>,
+    context: &mut Context,
+) -> Result<(Client, ScopeId), Failure> {
+    let region = named(region, &context.client).await?;
+    let mut sessions: Vec<SessionStatus> = lookup("/v1/sessions", &context.client).await?;
+    let scope = scope_named(asked, &sessions, &context.client).await?;
+    let holds = |it: &SessionStatus| it.holds.iter().any(|lease| lease.scope == scope);
+    // A node of the first release lists no scopes.
+    let keeps = |it: &SessionStatus| it.scopes.is_empty() || it.scopes.contains(&scope);
+    let is_wanted = |it: &SessionStatus| region.as_ref().is_none_or(|only| it.region == *only);
+    sessions.retain(|it| !it.barred && is_wanted(it) && (holds(it) || keeps(it)));
+    sessions.sort_by_key(|it| (!holds(it), it.scopes.is_empty(), it.renewed));
+    let Some(preferred) = sessions.first() else {
+        let place = region.map(|region| format!(" in {region}")).unwrap_or_default();
+        return Err(Failure::Check {
+            message: format!("no worker{place} with a session serves {scope}"),
+            hint: Some("see: cryptorun replication status".to_owned()),
+        });
+    };
+    let client = |it: &SessionStatus| context.client.at(&it.addresses.api);
+    let mut clients: Vec<Vec<Client>> = sessions.iter().map(|it| vec![client(it)]).collect();
+    let chosen = first_responding(clients.iter().map(Vec::as_slice)).await?;
+    let cause = match holds(preferred) {
+        true => format!("the holder of {scope} in {} does not respond", preferred.region),
+        false => format!("{scope} has no holder"),
+    };
+    if region.is_none() && !holds(&sessions[chosen]) {
+        let copy = &sessions[chosen].region;
+        context.screen.say(format_args!("warning: {cause}; reading the copy in {copy}"));
+    }
+    Ok((clients.swap_remove(chosen).remove(0), scope))
+}
+
+/// Returns the workers of the given region, or of the first region that responds.
+pub(crate) async fn one_region(
+    region: Option<&RegionName>,
+    context: &mut Context,
+) -> Result<Workers, Failure> {
+    let mut all = workers(region, &context.client).await?;
+    let chosen = first_responding(all.iter().map(|it| it.all.as_slice())).await?;
+    if chosen > 0 {
+        let (first, copy) = (&all[0].region, &all[chosen].region);
+        context.screen.say(format_args!("warning: {first} does not respond; reading from {copy}"));
+    }
+    Ok(all.swap_remove(chosen))
+}
+
+/// Returns the given region or all regions, and warns of those that are left out. Fails if none responds.
+pub(crate) async fn each_region(
+    region: Option<&RegionName>,
+    context: &mut Context,
+) -> Result<Regions, Failure> {
+    let all = workers(region, &context.client).await?;
+    let soon =
+        |it: &Workers| Vec::from_iter(it.all.iter().map(|it| it.clone().within(LIST_WITHIN)));
+    let probes = join_all(all.iter().map(async |it| probe(&soon(it)).await));
+    let (probed, silent) = tokio::join!(probes, without_worker(&all, region, &context.client));
+    let (mut regions, mut failure) = (Regions { responding: Vec::new(), silent: silent? }, None);
+    for (workers, probed) in all.into_iter().zip(probed) {
+        match probed {
+            Ok(()) => regions.responding.push(workers),
+            Err(error) => {
+                regions.silent.insert(workers.region, "its worker does not respond".to_owned());
+                failure = Some(error);
+            }
+        }
+    }
+    if let Some(failure) = failure.filter(|_| regions.responding.is_empty()) {
+        return Err(failure);
+    }
+    for (region, cause) in &regions.silent {
+        context.screen.say(format_args!("warning: {region} is left out: {cause}"));
+    }
+    Ok(regions)
+}
+
+/// Returns whether a worker responds soon enough to go on reading from it.
+pub(crate) async fn responds(worker: &Client) -> bool {
+    probe(&[worker.clone().within(PREFER_WITHIN)]).await.is_ok()
+}
+
+/// Succeeds if all of these workers respond. A refusal is a response.
+async fn probe(workers: &[Client]) -> Result<(), Failure> {
+    let one = async |worker: &Client| match worker.get::<IgnoredAny>(PROBE_PATH).await {
+        Ok(_) | Err(Failure::Refused(_)) => Ok(()),
+        Err(failure) => Err(failure),
+    };
+    try_join_all(workers.iter().map(one)).await.map(drop)
+}
+
+/// Returns the index of the first candidate that responds within [`PREFER_WITHIN`], or else of the quickest.
+async fn first_responding(candidates: impl Iterator<Item = &[Client]>) -> Result<usize, Failure> {
+    let numbered = candidates.enumerate().map(async |(at, workers)| (at, probe(workers).await));
+    let mut probes: FuturesUnordered<_> = numbered.collect();
+    let (deadline, mut results) = (Instant::now() + PREFER_WITHIN, BTreeMap::new());
+    loop {
+        let best = results.iter().find(|(_, result)| matches!(result, Ok(()))).map(|(at, _)| *at);
+        let next = match best {
+            Some(best) if results.range(..best).count() == best => return Ok(best),
+            Some(best) => match timeout_at(deadline, probes.next()).await {
+                Ok(next) => next,
+                Err(_) => return Ok(best),
+            },
+            None => probes.next().await,
+        };
+        let Some((at, result)) = next else { break };
+        results.insert(at, result);
+    }
+    let tried = results.into_values().flat_map(|result| match result {
+        Err(Failure::Unreachable { tried, .. }) => tried,
+        _ => Vec::new(),
+    });
+    let hint = Some("see: cryptorun replication status".to_owned());
+    Err(Failure::Unreachable { tried: tried.collect(), hint })
+}

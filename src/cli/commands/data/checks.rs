@@ -1,0 +1,50 @@
+//! `data checks`: the latest validation results of every copy.
+
+use super::RegionArgs;
+use crate::Ended;
+use crate::invocation::Context;
+use cryptorun_core::model::decision::Verdict;
+use cryptorun_core::wire::ScopeChecks;
+use cryptorun_view::exit::Exit;
+use cryptorun_view::render::table::{Cell, Table, Tone};
+use cryptorun_view::workers::ask_members;
+
+pub async fn run(args: RegionArgs, context: &mut Context) -> Ended {
+    let answers =
+        ask_members::<ScopeChecks>("/v1/data/checks", args.region.as_ref(), &context.client)
+            .await?;
+    context.show(&answers.rows, |copies, screen| {
+        let mut table =
+            Table::default().column("REGION").column("SCOPE").column("RESULT").sentences("CHECKS");
+        for copy in copies {
+            let mut row = |result: Cell, checks: String| {
+                table.row(vec![
+                    copy.region.to_string().into(),
+                    copy.scope.to_string().into(),
+                    result,
+                    checks.into(),
+                ]);
+            };
+            let (passed, others): (Vec<_>, Vec<_>) =
+                copy.checks.iter().partition(|it| it.verdict == Verdict::Yes);
+            if !passed.is_empty() {
+                row(
+                    "pass".into(),
+                    passed.iter().map(|it| it.check.as_str()).collect::<Vec<_>>().join(", "),
+                );
+            }
+            for other in others {
+                let result = match other.verdict {
+                    Verdict::No => Cell::toned("FAIL", Tone::Bad),
+                    _ => Cell::toned("inconclusive", Tone::Warn),
+                };
+                row(result, format!("{}: {}", other.check, other.cause));
+            }
+        }
+        table.draw(&screen.facts)
+    })?;
+    answers.require_all()?;
+    let fails =
+        answers.rows.iter().flat_map(|copy| &copy.checks).any(|check| check.verdict == Verdict::No);
+    Ok(if fails { Exit::CheckFailed } else { Exit::Done })
+}

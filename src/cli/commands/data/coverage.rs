@@ -1,0 +1,155 @@
+//! `data coverage`: which trades each region and tier holds, by venue and symbol.
+
+use super::RegionArgs;
+use crate::Ended;
+use crate::commands::hot::gaps::missing;
+use crate::invocation::Context;
+use clap::Args;
+use cryptorun_core::types::symbol::Symbol;
+use cryptorun_core::types::time::{Millis, WallTime};
+use cryptorun_core::wire::{CoverageState, IdSpan, SourceCoverage};
+use cryptorun_view::exit::Exit;
+use cryptorun_view::failure::Failure;
+use cryptorun_view::render::table::{Cell, Table, Tone};
+use cryptorun_view::render::text::{NONE, moment};
+use cryptorun_view::terminal::TerminalInfo;
+use cryptorun_view::workers::ask_members;
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+const STATES: [CoverageState; 5] = [
+    CoverageState::Complete,
+    CoverageState::Quiet,
+    CoverageState::Repairing,
+    CoverageState::Lost,
+    CoverageState::Unknown,
+];
+
+#[derive(Clone, Debug, Args)]
+pub struct Coverage {
+    #[command(flatten)]
+    which: RegionArgs,
+    /// Only this symbol, such as BTC/USD
+    #[arg(long)]
+    symbol: Option<Symbol>,
+    /// Only this venue
+    #[arg(long)]
+    venue: Option<String>,
+    /// List complete and quiet symbols as well
+    #[arg(long)]
+    all: bool,
+    /// Exit 1 for lost trades only if they are this recent; older ones are still listed
+    #[arg(long, value_name = "SPAN", default_value = "24h", value_parser = cryptorun_view::args::span)]
+    since: Duration,
+}
+
+pub async fn run(args: Coverage, context: &mut Context) -> Ended {
+    let mut answers = ask_members::<SourceCoverage>(
+        "/v1/data/coverage",
+        args.which.region.as_ref(),
+        &context.client,
+    )
+    .await?;
+    let now = answers.rows.iter().map(|row| row.confirmed_to).max().unwrap_or_default();
+    answers.rows.retain(|row| {
+        args.symbol.as_ref().is_none_or(|symbol| symbol.as_str() == row.symbol)
+            && args.venue.as_ref().is_none_or(|venue| venue.eq_ignore_ascii_case(&row.venue))
+    });
+    if answers.rows.is_empty() {
+        answers.require_all()?;
+        let hint = "list what is followed: cryptorun data coverage --all".to_owned();
+        return Err(Failure::usage_hint(
+            "no worker follows such a symbol and venue".to_owned(),
+            hint,
+        ));
+    }
+    let lists_all = args.all || args.symbol.is_some();
+    context.show(&answers.rows, |rows, screen| {
+        summary(rows, &screen.facts) + &details(rows, lists_all, &screen.facts)
+    })?;
+    answers.require_all()?;
+    let has_hole = answers.rows.iter().any(|row| is_hole(row, now, args.since.into()));
+    Ok(if has_hole { Exit::CheckFailed } else { Exit::Done })
+}
+
+fn is_hole(row: &SourceCoverage, now: WallTime, since: Millis) -> bool {
+    matches!(row.state, CoverageState::Repairing | CoverageState::Unknown)
+        || row.lost.iter().any(|lost| now.since(lost.to) <= since)
+}
+
+fn tone(state: CoverageState) -> Tone {
+    match state {
+        CoverageState::Complete | CoverageState::Quiet => Tone::Plain,
+        CoverageState::Repairing | CoverageState::Unknown => Tone::Warn,
+        CoverageState::Lost => Tone::Bad,
+    }
+}
+
+/// Counts the sources in each state, by region and scope.
+fn summary(rows: &[SourceCoverage], facts: &TerminalInfo) -> String {
+    let mut scopes: BTreeMap<_, BTreeMap<CoverageState, u64>> = BTreeMap::new();
+    for row in rows {
+        *scopes.entry((&row.region, &row.scope)).or_default().entry(row.state).or_default() += 1;
+    }
+    let mut table = Table::default();
+    for title in ["REGION", "SCOPE", "COMPLETE", "QUIET", "REPAIRING", "LOST", "UNKNOWN"] {
+        table = table.column(title);
+    }
+    for ((region, scope), counts) in scopes {
+        let count = |state| {
+            counts.get(&state).map_or(Cell::from(0_u64), |count| Cell::toned(count, tone(state)))
+        };
+        table.row(
+            [region.to_string().into(), scope.to_string().into()]
+                .into_iter()
+                .chain(STATES.map(count))
+                .collect(),
+        );
+    }
+    table.draw(facts)
+}
+
+fn details(rows: &[SourceCoverage], lists_all: bool, facts: &TerminalInfo) -> String {
+    let listed: Vec<_> =
+        rows.iter().filter(|row| lists_all || row.state > CoverageState::Quiet).collect();
+    if listed.is_empty() {
+        return String::new();
+    }
+    let mut table = Table::default();
+    for title in [
+        "REGION",
+        "SCOPE",
+        "VENUE",
+        "SYMBOL",
+        "STATE",
+        "MISSING",
+        "LOST",
+        "BETWEEN",
+        "CONFIRMED TO",
+    ] {
+        table = table.column(title);
+    }
+    for row in listed {
+        let ids = |spans: &[cryptorun_core::wire::MissingTrades]| {
+            missing(&spans.iter().map(|it| it.ids).collect::<Vec<IdSpan>>())
+        };
+        let all = || row.holes.iter().chain(&row.lost);
+        let between = all().map(|it| it.from).min().zip(all().map(|it| it.to).max());
+        table.row(vec![
+            row.region.to_string().into(),
+            row.scope.to_string().into(),
+            (&row.venue).into(),
+            (&row.symbol).into(),
+            Cell::toned(row.state, tone(row.state)),
+            ids(&row.holes).into(),
+            ids(&row.lost).into(),
+            between
+                .map_or(NONE.to_owned(), |(from, to)| {
+                    format!("{} and {}", moment(from), moment(to))
+                })
+                .into(),
+            moment(row.confirmed_to).into(),
+        ]);
+    }
+    format!("\n{}", table.draw(facts))
+}

@@ -1,0 +1,164 @@
+//! The checks of `doctor` that ask a running cluster.
+
+use super::{Finding, Probe};
+use crate::commands::cluster::certs;
+use crate::invocation::Context;
+use cryptorun_core::wire::{
+    HotFeed, HotFeedState, NodeSeen, NodeStatus, RegionStatus, SessionStatus, Status, WhoAmI,
+};
+use cryptorun_platform::clock::{Clock, SystemClock};
+use cryptorun_view::client::Client;
+use cryptorun_view::failure::Failure;
+use cryptorun_view::render::status::problems;
+use futures_util::future::join_all;
+
+const CHECK_SERVICE: &str =
+    "check the service and the firewall; on that host run: sudo cryptorun doctor";
+
+pub(super) async fn check(context: &Context) -> Vec<Finding> {
+    let client = &context.client;
+    let endpoints =
+        join_all(client.endpoints().iter().map(|endpoint| check_endpoint(client.at(endpoint))))
+            .await;
+    let mut findings = endpoints.concat();
+    let cluster = Probe::new("cluster", "status");
+    match client.get::<NodeStatus>("/v1/cluster/node").await {
+        Err(Failure::Unreachable { .. }) if findings.iter().all(|it| it.fix.is_some()) => {
+            return findings;
+        }
+        Ok(node) if node.cluster.is_some() => {}
+        _ if client.get::<Status>("/v1/status").await.is_ok() => {}
+        Err(failure @ Failure::Refused(_)) => {
+            findings.push(cluster.fail(
+                cause(&failure),
+                "ask an admin for the reader role, or run: cryptorun cluster init",
+            ));
+            return findings;
+        }
+        _ => {
+            findings.push(cluster.fail(
+                "the cluster is not initialized",
+                "run: cryptorun cluster init --config FILE",
+            ));
+            return findings;
+        }
+    }
+    if let Err(failure) = check_processes(context, &mut findings).await {
+        findings.push(
+            cluster.fail(cause(&failure), "see one node's own view: cryptorun status --local"),
+        );
+    }
+    findings
+}
+
+async fn check_endpoint(node: Client) -> Vec<Finding> {
+    let (address, sent) = (node.endpoints().concat(), SystemClock.wall());
+    match node.get::<WhoAmI>("/v1/whoami").await {
+        Ok(me) => {
+            let clock = me
+                .wall
+                .map(|wall| Probe::new("clock", &address).clock(wall, (sent, SystemClock.wall())));
+            [Probe::new("endpoint", &address).ok("accepts your certificate")]
+                .into_iter()
+                .chain(clock)
+                .collect()
+        }
+        Err(failure) => vec![Probe::new("endpoint", &address).fail(cause(&failure), CHECK_SERVICE)],
+    }
+}
+
+async fn check_processes(context: &Context, findings: &mut Vec<Finding>) -> Result<(), Failure> {
+    let client = &context.client;
+    for node in client.get::<Vec<NodeSeen>>("/v1/cluster/nodes").await? {
+        findings.push(check_node(&node));
+        let probe = Probe::new("notify", format!("node {} in {}", node.node, node.region));
+        let fix = "give that node's user the file or program; then run: cryptorun notify test";
+        findings.extend(
+            node.standing
+                .iter()
+                .flat_map(|it| &it.unusable_drivers)
+                .map(|why| probe.fail(why, fix)),
+        );
+    }
+    let sessions: Vec<SessionStatus> = client.get("/v1/sessions").await?;
+    for RegionStatus { region, .. } in client.get::<Vec<RegionStatus>>("/v1/regions").await? {
+        let own: Vec<_> = sessions.iter().filter(|it| it.region == region && !it.barred).collect();
+        if own.is_empty() {
+            findings
+                .push(Probe::new("worker", &region).fail("no worker has a session", CHECK_SERVICE));
+        }
+        for session in own {
+            let probe = Probe::new("worker", format!("{} in {region}", session.session.worker));
+            match client.at(&session.addresses.api).get::<Vec<HotFeed>>("/v1/hot/feeds").await {
+                Ok(feeds) => {
+                    findings.push(probe.ok(format!("serves {} scopes", session.scopes.len())));
+                    findings.extend(feeds.iter().flat_map(check_feed));
+                }
+                Err(failure) => findings.push(probe.fail(cause(&failure), CHECK_SERVICE)),
+            }
+        }
+    }
+    let (probe, wrong) =
+        (Probe::new("certificate", "all processes"), certs::findings(context).await?);
+    findings.extend(wrong.is_empty().then(|| probe.ok("trust each other")));
+    findings.extend(wrong.iter().map(|line| probe.warn(line, "see: cryptorun cluster certs")));
+
+    let (probe, status) =
+        (Probe::new("cluster", "status"), client.get::<Status>("/v1/status").await?);
+    let wrong = problems(&status);
+    findings.push(match wrong.is_empty() {
+        true => probe.ok("all scopes are held and within their targets"),
+        false => probe.fail(
+            wrong.join("; "),
+            status.todo.first().map_or("see: cryptorun slo", String::as_str),
+        ),
+    });
+    let open = status.todo.iter().skip(usize::from(!wrong.is_empty()));
+    findings.extend(open.map(|line| probe.warn(line, "see: cryptorun status")));
+    Ok(())
+}
+
+fn check_node(node: &NodeSeen) -> Finding {
+    let probe = Probe::new("node", format!("{} in {}", node.node, node.region));
+    if let Some(condition) = node.standing.as_ref().and_then(|it| it.condition) {
+        return probe.fail(format!("it {condition}"), "see the next step: cryptorun status");
+    }
+    match (node.standing.as_ref().map(|it| it.no_space.as_ref()), node.agrees) {
+        (None, _) => probe.fail(node.cause.as_deref().unwrap_or("does not respond"), CHECK_SERVICE),
+        (Some(Some(why)), _) => {
+            probe.fail(format!("its disk is full: {why}"), "free space in its data folder")
+        }
+        (_, Some(false)) => probe
+            .fail("its state differs from the others'", "replace it: cryptorun cluster replace"),
+        _ => probe.ok("is a member and has disk space"),
+    }
+}
+
+fn check_feed(feed: &HotFeed) -> Vec<Finding> {
+    let probe = Probe::new("venue", format!("{} from {}", feed.venue, feed.region));
+    let why = feed.why.as_deref().unwrap_or("disabled there, or still connecting");
+    let state = match feed.state {
+        HotFeedState::Live => probe.ok(format!("live, {} pairs", feed.pairs)),
+        HotFeedState::Down => probe
+            .fail(why, "allow outbound HTTPS from that host, or set HTTPS_PROXY for its worker"),
+        HotFeedState::Maintenance | HotFeedState::NotConnected => {
+            probe.warn(why, "see: cryptorun hot feeds")
+        }
+    };
+    let pairs = feed.set_aside.iter().map(|pair| {
+        probe.warn(
+            format!("{}: {}", pair.symbol, pair.reason),
+            "check the symbol: cryptorun hot pairs",
+        )
+    });
+    [state].into_iter().chain(pairs).collect()
+}
+
+fn cause(failure: &Failure) -> String {
+    match failure {
+        Failure::Unreachable { tried, .. } => {
+            tried.last().map_or(failure.to_string(), |it| it.cause.clone())
+        }
+        other => other.to_string(),
+    }
+}

@@ -1,0 +1,88 @@
+//! `hot feeds`: the state of each venue in each region, and the pairs that are set aside.
+
+use crate::Ended;
+use crate::commands::copies::each_region;
+use crate::invocation::Context;
+use clap::Args;
+use cryptorun_core::types::region::RegionName;
+use cryptorun_core::types::time::Millis;
+use cryptorun_core::wire::{HotFeed, HotFeedState};
+use cryptorun_view::exit::Exit;
+use cryptorun_view::render::table::{Cell, Table, Tone};
+use cryptorun_view::render::text::{NONE, list};
+use std::collections::BTreeMap;
+
+#[derive(Clone, Debug, Args)]
+pub struct Feeds {
+    /// Only this region
+    #[arg(long, value_name = "REGION", value_parser = cryptorun_view::args::region)]
+    region: Option<RegionName>,
+}
+
+pub async fn run(args: Feeds, context: &mut Context) -> Ended {
+    let mut feeds: Vec<HotFeed> = Vec::new();
+    for workers in each_region(args.region.as_ref(), context).await?.responding {
+        feeds.extend(workers.ask(async |worker| worker.get("/v1/hot/feeds").await).await?);
+    }
+    feeds.sort_by(|a, b| (&a.venue, &a.region).cmp(&(&b.venue, &b.region)));
+    context.show(&feeds, |feeds, screen| {
+        let mut text = venues(feeds).draw(&screen.facts);
+        if feeds.iter().any(|feed| !feed.set_aside.is_empty()) {
+            text = format!("{text}\n{}", set_aside(feeds).draw(&screen.facts));
+        }
+        text
+    })?;
+    Ok(Exit::Done)
+}
+
+fn venues(feeds: &[HotFeed]) -> Table {
+    let mut table = Table::default();
+    for title in ["VENUE", "REGION", "STATE", "PAIRS", "SET ASIDE"] {
+        table = table.column(title);
+    }
+    table = table.sentences("NOTE");
+    for feed in feeds {
+        let tone = match feed.state {
+            HotFeedState::Live | HotFeedState::NotConnected => Tone::Plain,
+            HotFeedState::Maintenance | HotFeedState::Down => Tone::Bad,
+        };
+        let paused = (feed.rest_paused > Millis::ZERO)
+            .then(|| format!("rate limited: REST requests resume in {}", feed.rest_paused));
+        let notes: Vec<String> = feed.why.clone().into_iter().chain(paused).collect();
+        table.row(vec![
+            (&feed.venue).into(),
+            feed.region.to_string().into(),
+            Cell::toned(feed.state, tone),
+            feed.pairs.to_string().into(),
+            feed.set_aside.len().to_string().into(),
+            if notes.is_empty() { NONE.into() } else { notes.join("; ").into() },
+        ]);
+    }
+    table
+}
+
+/// One row per pair and cause, with the regions that it affects.
+fn set_aside(feeds: &[HotFeed]) -> Table {
+    let mut pairs: BTreeMap<_, Vec<&RegionName>> = BTreeMap::new();
+    for feed in feeds {
+        for pair in &feed.set_aside {
+            let key = (&feed.venue, &pair.symbol, &pair.cause, &pair.reason);
+            pairs.entry(key).or_default().push(&feed.region);
+        }
+    }
+    let mut table = Table::default();
+    for title in ["VENUE", "SYMBOL", "CAUSE", "REGIONS"] {
+        table = table.column(title);
+    }
+    table = table.sentences("REASON");
+    for ((venue, symbol, cause, reason), regions) in pairs {
+        table.row(vec![
+            venue.into(),
+            symbol.into(),
+            cause.into(),
+            list(regions).into(),
+            reason.into(),
+        ]);
+    }
+    table
+}

@@ -1,0 +1,70 @@
+//! `hot gaps`: how far each region's trades are complete, and which are missing.
+
+use crate::Ended;
+use crate::commands::copies::{Regions, each_region};
+use crate::invocation::Context;
+use clap::Args;
+use cryptorun_core::model::slo::Objective;
+use cryptorun_core::types::region::RegionName;
+use cryptorun_core::wire::{HotStream, IdSpan};
+use cryptorun_view::exit::Exit;
+use cryptorun_view::render::table::{Cell, Table, Tone};
+use cryptorun_view::render::text::{list, moment, or_none};
+use cryptorun_view::workers::Answers;
+
+/// Further ones are counted.
+const SPANS_SHOWN: usize = 3;
+
+#[derive(Clone, Debug, Args)]
+pub struct Gaps {
+    /// Only this region
+    #[arg(long, value_name = "REGION", value_parser = cryptorun_view::args::region)]
+    region: Option<RegionName>,
+}
+
+pub async fn run(args: Gaps, context: &mut Context) -> Ended {
+    let mut streams: Vec<HotStream> = Vec::new();
+    let Regions { responding, silent } = each_region(args.region.as_ref(), context).await?;
+    for workers in responding {
+        streams.extend(workers.ask(async |worker| worker.get("/v1/hot/streams").await).await?);
+    }
+    context.show(&streams, |streams, screen| {
+        let mut table = Table::default();
+        for title in ["REGION", "VENUE", "SYMBOL", "LAST", "COMPLETE TO", "MISSING"] {
+            table = table.column(title);
+        }
+        for stream in streams {
+            let missing = missing(&stream.missing);
+            let tone = if stream.missing.is_empty() { Tone::Plain } else { Tone::Bad };
+            table.row(vec![
+                stream.region.to_string().into(),
+                (&stream.venue).into(),
+                (&stream.symbol).into(),
+                or_none(stream.last).into(),
+                moment(stream.proven_to.unwrap_or(stream.watermark)).into(),
+                Cell::toned(missing, tone),
+            ]);
+        }
+        table.draw(&screen.facts)
+    })?;
+    let whole = streams.iter().all(|stream| stream.missing.is_empty());
+    // A region that hears nothing cannot know what it lacks.
+    let deaf =
+        streams.iter().filter(|stream| stream.lag.0 > Objective::HotLag.thresholds().critical);
+    let deaf = deaf.map(|stream| (stream.region.clone(), format!("it is {} behind", stream.lag)));
+    Answers::<()> { rows: Vec::new(), silent: deaf.chain(silent).collect() }.require_all()?;
+    Ok(if whole { Exit::Done } else { Exit::CheckFailed })
+}
+
+pub(crate) fn missing(spans: &[IdSpan]) -> String {
+    let count: u64 = spans.iter().map(|span| (span.last - span.first).saturating_add(1)).sum();
+    if count == 0 {
+        return "none".to_owned();
+    }
+    let ids = spans.iter().take(SPANS_SHOWN).map(|span| match span.first == span.last {
+        true => span.first.to_string(),
+        false => format!("{}–{}", span.first, span.last),
+    });
+    let more = if spans.len() > SPANS_SHOWN { ", …" } else { "" };
+    format!("{count}: {}{more}", list(ids))
+}

@@ -1,0 +1,69 @@
+//! `hot pairs`: what venues trade now, to choose what to follow.
+
+use crate::Ended;
+use crate::commands::copies::one_region;
+use crate::invocation::Context;
+use clap::Args;
+use cryptorun_core::types::region::RegionName;
+use cryptorun_core::wire::HotPairs;
+use cryptorun_view::client::query;
+use cryptorun_view::exit::Exit;
+use cryptorun_view::render::table::{Cell, Table, Tone};
+use cryptorun_view::render::text::NONE;
+use std::collections::BTreeSet;
+
+#[derive(Clone, Debug, Args)]
+pub struct Pairs {
+    /// Only pairs with this quote currency; USDT is not USD
+    #[arg(long, default_value = "USD", value_name = "ASSET")]
+    quote: String,
+    /// Region that queries the venues
+    #[arg(long, value_name = "REGION", value_parser = cryptorun_view::args::region)]
+    region: Option<RegionName>,
+}
+
+pub async fn run(args: Pairs, context: &mut Context) -> Ended {
+    let workers = one_region(args.region.as_ref(), context).await?;
+    let path = format!("/v1/hot/pairs?quote={}", query(&args.quote));
+    let mut venues: Vec<HotPairs> = Vec::new();
+    for told in workers.ask(async |worker| worker.get::<Vec<HotPairs>>(&path).await).await? {
+        match venues.iter_mut().find(|it| it.venue == told.venue) {
+            Some(known) => known.followed.extend(told.followed),
+            None => venues.push(told),
+        }
+    }
+    context.show(&venues, |venues, screen| {
+        let mut table = Table::default().column("SYMBOL");
+        for venue in venues {
+            table = table.column(venue.venue.to_uppercase());
+        }
+        let symbols: BTreeSet<&String> =
+            venues.iter().flat_map(|it| it.pairs.iter().chain(&it.followed)).collect();
+        for symbol in &symbols {
+            let mut row = vec![(*symbol).into()];
+            row.extend(venues.iter().map(|venue| {
+                let listed = venue.pairs.contains(symbol) || venue.why.is_some();
+                match (listed, venue.followed.contains(symbol)) {
+                    (true, true) => "followed".into(),
+                    (false, true) => Cell::toned("followed, not listed".to_owned(), Tone::Bad),
+                    (true, false) if venue.why.is_none() => "listed".into(),
+                    _ => NONE.into(),
+                }
+            }));
+            table.row(row);
+        }
+        let mut text = table.draw(&screen.facts);
+        for venue in venues {
+            let word = match &venue.why {
+                Some(why) => format!("\n{} did not list its pairs: {why}", venue.venue),
+                None if venue.pairs.is_empty() => {
+                    format!("\n{} has no pairs quoted in {}", venue.venue, args.quote)
+                }
+                None => continue,
+            };
+            text.push_str(&word);
+        }
+        text
+    })?;
+    Ok(Exit::Done)
+}

@@ -1,0 +1,69 @@
+//! `hot quotes`: what each symbol is bid and asked now, as each region has it.
+
+use crate::Ended;
+use crate::commands::copies::each_region;
+use crate::invocation::Context;
+use clap::Args;
+use cryptorun_core::types::region::RegionName;
+use cryptorun_core::types::symbol::Symbol;
+use cryptorun_core::types::time::Millis;
+use cryptorun_core::wire::HotQuote;
+use cryptorun_view::client::query;
+use cryptorun_view::exit::Exit;
+use cryptorun_view::render::table::Table;
+use cryptorun_view::render::text::{NONE, moment};
+use std::str::FromStr;
+
+#[derive(Clone, Debug, Args)]
+pub struct Quotes {
+    /// Only this symbol, such as BTC/USD
+    #[arg(long, value_parser = Symbol::from_str)]
+    symbol: Option<Symbol>,
+    /// Only this region
+    #[arg(long, value_name = "REGION", value_parser = cryptorun_view::args::region)]
+    region: Option<RegionName>,
+}
+
+pub async fn run(args: Quotes, context: &mut Context) -> Ended {
+    let of = args.symbol.map(|symbol| format!("?symbol={}", query(symbol.as_str())));
+    let path = format!("/v1/hot/quotes{}", of.unwrap_or_default());
+    let mut quotes: Vec<HotQuote> = Vec::new();
+    for workers in each_region(args.region.as_ref(), context).await?.responding {
+        quotes.extend(workers.ask(async |worker| worker.get(&path).await).await?);
+    }
+    // Of the venues that have a pair the one to go by comes first, and stays there.
+    quotes.sort_by(|a, b| (&a.symbol, &a.region).cmp(&(&b.symbol, &b.region)));
+    context.show(&quotes, |quotes, screen| {
+        let mut table = Table::default();
+        for title in [
+            "SYMBOL", "VENUE", "REGION", "BID", "QUANTITY", "ASK", "QUANTITY", "CHANGED", "VIA",
+            "DELAY", "DOUBTED", "STALE",
+        ] {
+            table = table.column(title);
+        }
+        for quote in quotes {
+            let best = quote.best.as_ref();
+            let shown = |text: Option<&String>| text.map_or(NONE.to_owned(), Clone::clone).into();
+            table.row(vec![
+                (&quote.symbol).into(),
+                (&quote.venue).into(),
+                quote.region.to_string().into(),
+                shown(best.map(|best| &best.bid)),
+                shown(best.map(|best| &best.bid_quantity)),
+                shown(best.map(|best| &best.ask)),
+                shown(best.map(|best| &best.ask_quantity)),
+                best.and_then(|best| best.at).map_or(NONE.to_owned(), moment).into(),
+                shown(best.map(|best| &best.via)),
+                quote.delay.map_or(NONE.to_owned(), |delay| delay.to_string()).into(),
+                match quote.doubted {
+                    Millis::ZERO => NONE.to_owned(),
+                    span => span.to_string(),
+                }
+                .into(),
+                shown(quote.why.as_ref()),
+            ]);
+        }
+        table.draw(&screen.facts)
+    })?;
+    Ok(Exit::Done)
+}

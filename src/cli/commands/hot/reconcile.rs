@@ -1,0 +1,116 @@
+//! `hot reconcile`: what is on a region's disk, compared with every other region's.
+
+use crate::Ended;
+use crate::commands::copies::one_region;
+use crate::commands::replication::follow::spinner;
+use crate::invocation::Context;
+use clap::Args;
+use cryptorun_core::types::region::RegionName;
+use cryptorun_core::types::time::WallTime;
+use cryptorun_core::wire::{HotComparison, HotReconciliation};
+use cryptorun_view::exit::Exit;
+use cryptorun_view::failure::Failure;
+use cryptorun_view::render::table::{Cell, Table, Tone};
+use std::time::Duration;
+
+const PATH: &str = "/v1/hot/reconciliation";
+/// How often it is looked at.
+const LOOK: Duration = Duration::from_millis(500);
+
+#[derive(Clone, Debug, Args)]
+pub struct Reconcile {
+    /// Region that runs the comparison; the result is the same for any
+    #[arg(long, value_name = "REGION", value_parser = cryptorun_view::args::region)]
+    region: Option<RegionName>,
+    /// Only show the last comparison
+    #[arg(long)]
+    last: bool,
+}
+
+pub async fn run(args: Reconcile, context: &mut Context) -> Ended {
+    let workers = one_region(args.region.as_ref(), context).await?;
+    let region = &workers.region;
+    let look = async || workers.ask(async |worker| Ok(vec![worker.get(PATH).await?])).await;
+    let found = if args.last {
+        together(region, look().await?)
+    } else {
+        let begun = workers.ask(async |worker| Ok(vec![worker.ask(PATH, &()).await?])).await?;
+        let bar = spinner(context);
+        let say = |now: &HotReconciliation| {
+            if let (Some(bar), Some(with)) = (&bar, now.with.last()) {
+                bar.set_message(format!("{region} and {}: {}", with.region, told(with)));
+            }
+        };
+        let over = async {
+            let mut now = together(region, begun);
+            while now.ended.is_none() {
+                say(&now);
+                tokio::time::sleep(LOOK).await;
+                now = together(region, look().await?);
+            }
+            Ok::<_, Failure>(now)
+        };
+        let over = tokio::select! {
+            over = over => Some(over?),
+            _ = tokio::signal::ctrl_c() => None,
+        };
+        if let Some(bar) = &bar {
+            bar.finish_and_clear();
+        }
+        let Some(over) = over else {
+            context.screen.say(format_args!(
+                "{region} continues the comparison in the background\n\x20  check:   cryptorun hot \
+                 reconcile --region {region} --last"
+            ));
+            return Ok(Exit::Pending);
+        };
+        over
+    };
+    context.show(&found, |found, screen| match found.began {
+        None => format!("{} has run no comparison since it started", found.region),
+        Some(_) => draw(found).draw(&screen.facts),
+    })?;
+    let well = |it: &HotComparison| it.failed.is_none() && it.conflicts.is_empty();
+    Ok(if found.with.iter().all(well) { Exit::Done } else { Exit::CheckFailed })
+}
+
+/// What the workers of one region compared.
+fn together(region: &RegionName, all: Vec<HotReconciliation>) -> HotReconciliation {
+    let ended: Option<Vec<WallTime>> = all.iter().map(|it| it.ended).collect();
+    HotReconciliation {
+        region: region.clone(),
+        began: all.iter().filter_map(|it| it.began).min(),
+        ended: ended.and_then(|all| all.into_iter().max()),
+        with: all.into_iter().flat_map(|it| it.with).collect(),
+    }
+}
+
+fn told(it: &HotComparison) -> String {
+    format!("{} compared, {} received, {} sent", it.compared, it.received, it.sent)
+}
+
+fn draw(found: &HotReconciliation) -> Table {
+    let mut table = Table::default();
+    for title in
+        ["REGION", "WITH", "COMPARED", "MISSING HERE", "MISSING THERE", "BYTES", "NOT THE SAME"]
+    {
+        table = table.column(title);
+    }
+    for it in &found.with {
+        let (last, tone) = match (&it.failed, &it.conflicts[..]) {
+            (Some(why), _) => (why.clone(), Tone::Bad),
+            (None, []) => ("none".to_owned(), Tone::Plain),
+            (None, conflicts) => (conflicts.join("; "), Tone::Bad),
+        };
+        table.row(vec![
+            found.region.to_string().into(),
+            it.region.to_string().into(),
+            it.compared.into(),
+            it.received.into(),
+            it.sent.into(),
+            it.bytes.into(),
+            Cell::toned(last, tone),
+        ]);
+    }
+    table
+}

@@ -1,0 +1,136 @@
+//! `hot tail`: a symbol's latest trades in one region, and those that follow.
+
+use crate::Ended;
+use crate::commands::copies::{one_region, responds};
+use crate::invocation::Context;
+use clap::Args;
+use cryptorun_core::types::region::RegionName;
+use cryptorun_core::types::symbol::Symbol;
+use cryptorun_core::wire::{HotStream, HotTrade, IdSpan};
+use cryptorun_view::args::Format;
+use cryptorun_view::client::{Client, query};
+use cryptorun_view::exit::Exit;
+use cryptorun_view::failure::Failure;
+use cryptorun_view::render::text::moment;
+use futures_util::StreamExt;
+use std::str::FromStr;
+use std::time::Duration;
+
+/// Before a stream that ended is opened again.
+const AGAIN: Duration = Duration::from_secs(1);
+/// A stream that is silent for this long may come from a frozen worker.
+const PROBE_AFTER: Duration = Duration::from_secs(3);
+
+#[derive(Clone, Debug, Args)]
+pub struct Tail {
+    /// Symbol, such as BTC/USD
+    #[arg(long, value_parser = Symbol::from_str)]
+    symbol: Symbol,
+    /// Venue
+    #[arg(long)]
+    venue: Option<String>,
+    /// Region to read from [default: the first that responds]
+    #[arg(long, value_name = "REGION", value_parser = cryptorun_view::args::region)]
+    region: Option<RegionName>,
+    /// Number of past trades to print
+    #[arg(long, short = 'n', default_value_t = 20)]
+    lines: u32,
+    /// Start after this trade id, up to 24 hours back
+    #[arg(long, value_name = "ID")]
+    after: Option<u64>,
+    /// Keep printing new trades
+    #[arg(long, short)]
+    follow: bool,
+}
+
+pub async fn run(args: Tail, context: &mut Context) -> Ended {
+    let mut of = format!("symbol={}", query(args.symbol.as_str()));
+    if let Some(venue) = &args.venue {
+        of.push_str(&format!("&venue={}", query(&venue.to_lowercase())));
+    }
+    let behind = |id: Option<u64>| id.map(|id| format!("&after={id}")).unwrap_or_default();
+    let page = |id| format!("/v1/hot/trades?{of}{}&limit={}", behind(id), args.lines);
+    let (mut worker, first) = connect(&page(args.after), args.region.as_ref(), context).await?;
+    show(&first, context)?;
+    if !args.follow {
+        return Ok(Exit::Done);
+    }
+    let (mut last, mut rows) = (first.rows.last().map(|row| row.id).or(args.after), first.rows);
+    // What lies between the first page and now.
+    while args.after.is_some() && !rows.is_empty() {
+        rows = worker.get::<HotStream>(&page(last)).await?.rows;
+        rows.iter().try_for_each(|row| show_next(row, context))?;
+        last = rows.last().map(|row| row.id).or(last);
+    }
+    loop {
+        let mut events = worker.events(&format!("/v1/hot/stream?{of}{}", behind(last))).await?;
+        loop {
+            let event = match tokio::time::timeout(PROBE_AFTER, events.next()).await {
+                Ok(Some(Ok(event))) => event,
+                Err(_) if responds(&worker).await => continue,
+                _ => break,
+            };
+            if let Ok(IdSpan { first, last }) = serde_json::from_str(&event.data) {
+                context.screen.say(format_args!(
+                    "trades {first} to {last} are not in this region's event log"
+                ));
+            }
+            let Ok(row) = serde_json::from_str::<HotTrade>(&event.data) else { continue };
+            last = Some(row.id);
+            show_next(&row, context)?;
+        }
+        tokio::time::sleep(AGAIN).await; // The worker stopped, or the way to it is cut.
+        // Trade ids are the venue's, so the stream continues in any region.
+        worker = connect(&page(last), args.region.as_ref(), context).await?.0;
+    }
+}
+
+/// Returns the worker that serves the symbol, and its page of trades.
+async fn connect(
+    page: &str,
+    region: Option<&RegionName>,
+    context: &mut Context,
+) -> Result<(Client, HotStream), Failure> {
+    let read = async |worker: &Client| Ok(vec![(worker.clone(), worker.get(page).await?)]);
+    let found = one_region(region, context).await?.ask(read).await?.pop();
+    found.ok_or_else(|| Failure::Check { message: "no worker serves it".to_owned(), hint: None })
+}
+
+fn show_next(row: &HotTrade, context: &mut Context) -> Result<(), Failure> {
+    match context.format {
+        Format::Table => context.screen.result(&line(row)),
+        _ => context.show(row, |_, _| String::new()),
+    }
+}
+
+/// Columns of one width: later lines stand below the first.
+fn show(stream: &HotStream, context: &mut Context) -> Result<(), Failure> {
+    if context.format != Format::Table {
+        return context.show(stream, |_, _| String::new());
+    }
+    let head = format!(
+        "{} · {}:{} · complete to {}\n{:<24} {:>12} {:>14} {:>18} {:<5} VIA\n",
+        stream.region,
+        stream.venue,
+        stream.symbol,
+        moment(stream.proven_to.unwrap_or(stream.watermark)),
+        "AT",
+        "ID",
+        "PRICE",
+        "QUANTITY",
+        "TAKER"
+    );
+    context.screen.result(&(head + &stream.rows.iter().map(line).collect::<String>()))
+}
+
+fn line(row: &HotTrade) -> String {
+    format!(
+        "{:<24} {:>12} {:>14} {:>18} {:<5} {}\n",
+        moment(row.at),
+        row.id,
+        row.price,
+        row.quantity,
+        row.taker,
+        row.via
+    )
+}

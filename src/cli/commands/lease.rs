@@ -1,0 +1,69 @@
+//! `cryptorun lease`: leases for users' own programs.
+
+mod agent;
+mod endpoint;
+mod guard;
+mod health;
+mod processes;
+mod wrapper;
+
+use clap::{Args, Subcommand};
+use cryptorun_platform::telemetry::{self, Format};
+use cryptorun_view::args::ClientArgs;
+use cryptorun_view::exit::Exit;
+use cryptorun_view::failure::Failure;
+use std::process::ExitCode;
+
+/// The options of `lease`.
+#[derive(Clone, Debug, Args)]
+pub struct LeaseArgs {
+    #[command(flatten)]
+    client: ClientArgs,
+    #[command(subcommand)]
+    verb: Verb,
+}
+
+#[derive(Clone, Debug, Subcommand)]
+enum Verb {
+    /// Run a program only while this region holds an application scope
+    Run(wrapper::Run),
+    /// Hold or follow a lease, and tell local programs whether their region has it
+    Agent(agent::Agent),
+    #[command(hide = true)]
+    Guard(guard::GuardArgs),
+    #[command(hide = true)]
+    Exec(processes::ExecArgs),
+}
+
+/// Runs a `lease` command. `lease run` exits with its program's code.
+pub fn run(LeaseArgs { client, verb }: LeaseArgs) -> ExitCode {
+    let ended = match verb {
+        Verb::Exec(args) => Ok(processes::exec(&args)),
+        Verb::Guard(args) => block_on(guard::serve(args)),
+        Verb::Run(args) => start_logging().and_then(|()| block_on(wrapper::run(args, &client))),
+        Verb::Agent(args) => start_logging().and_then(|()| block_on(agent::run(args, &client))),
+    };
+    ExitCode::from(ended.unwrap_or_else(|failure| {
+        telemetry::write_error(&failure.text());
+        failure.exit().code()
+    }))
+}
+
+fn start_logging() -> Result<(), Failure> {
+    telemetry::start(Format::Text, "info").map_err(Failure::usage)
+}
+
+fn block_on(command: impl Future<Output = Result<u8, Failure>>) -> Result<u8, Failure> {
+    match tokio::runtime::Builder::new_current_thread().enable_all().build() {
+        Ok(runtime) => runtime.block_on(command),
+        Err(error) => {
+            telemetry::write_error(&format!("error: cannot start: {error}\n"));
+            Ok(Exit::CannotStart.code())
+        }
+    }
+}
+
+/// Describes a failed call to the operating system.
+fn cannot(what: &str) -> impl FnOnce(std::io::Error) -> Failure {
+    move |error| Failure::Check { message: format!("cannot {what}: {error}"), hint: None }
+}

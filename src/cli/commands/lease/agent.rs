@@ -1,0 +1,166 @@
+//! `lease agent`: holds or follows a lease for programs that stay running.
+
+use super::cannot;
+use super::endpoint::{Address, Answers, Held, Listener};
+use clap::Args;
+use cryptorun_client::api::{ApiError, Client};
+use cryptorun_client::lease::{Candidate, Tenure};
+use cryptorun_client::watch::HolderWatch;
+use cryptorun_core::model::scope::ScopeId;
+use cryptorun_core::types::region::RegionName;
+use cryptorun_core::types::time::Millis;
+use cryptorun_core::wire::ScopeStatus;
+use cryptorun_platform::clock::SystemClock;
+use cryptorun_platform::shutdown::Shutdown;
+use cryptorun_view::args::{ClientArgs, region, span};
+use cryptorun_view::client::credentials;
+use cryptorun_view::failure::Failure;
+use cryptorun_view::render::text::list;
+use std::ops::RangeInclusive;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// A switchover is rolled back if its drain takes 30 s.
+const VALIDITY: RangeInclusive<Duration> = Duration::from_millis(100)..=Duration::from_secs(25);
+const CLIENT_POLL_INTERVAL: Duration = Duration::from_millis(250);
+
+#[derive(Clone, Debug, Args)]
+pub struct Agent {
+    /// Application scope to hold, or a scope such as warm/global to follow
+    scope: ScopeId,
+    /// Loopback address or path of a Unix socket
+    #[arg(long, value_name = "ADDRESS", default_value = "127.0.0.1:7420")]
+    listen: Address,
+    /// Follow an application scope instead of holding it
+    #[arg(long)]
+    follow: bool,
+    /// Region to answer for when following [default: the certificate's]
+    #[arg(long, value_parser = region)]
+    region: Option<RegionName>,
+    /// Longest validity of one answer; a switchover waits for the last answer to expire
+    #[arg(long, value_name = "SPAN", default_value = "2s", value_parser = validity)]
+    max_validity: Duration,
+    /// Report the holder as degraded when no program has asked for this long
+    #[arg(long, value_name = "SPAN", default_value = "60s", value_parser = span)]
+    client_timeout: Duration,
+}
+
+pub async fn run(args: Agent, client: &ClientArgs) -> Result<u8, Failure> {
+    let follows = args.follow || !args.scope.is_application();
+    if args.region.is_some() && !follows {
+        return Err(Failure::usage(
+            "a holder's region comes from its certificate; --region needs --follow",
+        ));
+    }
+    let (endpoints, tls) = credentials(client)?;
+    let shutdown = Shutdown::on_signals().map_err(cannot("listen for signals"))?;
+    let listener =
+        Listener::bind(&args.listen).await.map_err(cannot("listen on the address of --listen"))?;
+    let answers = Answers::new(args.scope.clone(), args.max_validity, Arc::new(SystemClock));
+    let server = tokio::spawn(listener.serve(Arc::clone(&answers)));
+    let ended = if follows {
+        tokio::spawn(Arc::clone(&tls).watch(shutdown.token()));
+        let region = args.region.clone().unwrap_or_else(|| tls.id().region.into());
+        let following = follow(Client::over_tls(endpoints, &tls), &args.scope, &region, &answers);
+        shutdown.token().run_until_cancelled(following).await.unwrap_or(Ok(()))
+    } else {
+        let candidate = Candidate::join(args.scope.clone(), endpoints, &tls)?;
+        let ended = hold(&candidate, &args, &answers, &shutdown).await;
+        candidate.leave().await;
+        ended
+    };
+    server.abort();
+    if let Address::Unix(path) = &args.listen {
+        drop(std::fs::remove_file(path));
+    }
+    ended.map(|()| 0)
+}
+
+async fn hold(
+    candidate: &Candidate,
+    args: &Agent,
+    answers: &Answers,
+    shutdown: &Shutdown,
+) -> Result<(), Failure> {
+    let stop = shutdown.token();
+    while let Some(tenure) = stop.run_until_cancelled(candidate.acquire()).await {
+        let tenure = tenure?;
+        tracing::info!(scope = %args.scope, token = tenure.fencing_token(), "holding the lease");
+        tenure.started();
+        tokio::select! {
+            reason = tenure.must_stop() => tracing::info!(?reason, "no longer holding the lease"),
+            () = stop.cancelled() => {}
+            () = publish(&tenure, answers) => {}
+            () = expect_clients(candidate, answers, args.client_timeout) => {}
+        }
+        answers.withdraw().await;
+    }
+    Ok(())
+}
+
+async fn publish(tenure: &Tenure, answers: &Answers) {
+    let mut deadline = tenure.deadline();
+    loop {
+        answers.set(deadline.map(|until| Held { token: tenure.fencing_token(), until }));
+        deadline = tenure.next_deadline(deadline).await;
+    }
+}
+
+/// An agent whose program has died would otherwise keep the scope from a region where the program runs.
+async fn expect_clients(candidate: &Candidate, answers: &Answers, timeout: Duration) {
+    loop {
+        match (answers.unused_for() > timeout, candidate.has_failure()) {
+            (true, false) => {
+                let cause = format!("no program has asked the agent for {}", Millis::from(timeout));
+                tracing::warn!(cause, "reporting this holder as degraded");
+                candidate.report_failure(cause, true);
+            }
+            (false, true) => candidate.clear_failure(),
+            _ => {}
+        }
+        tokio::time::sleep(CLIENT_POLL_INTERVAL).await;
+    }
+}
+
+async fn follow(
+    client: Client,
+    scope: &ScopeId,
+    region: &RegionName,
+    answers: &Answers,
+) -> Result<(), Failure> {
+    let scope = match client.get::<ScopeStatus>(&format!("/v1/scopes/{scope}")).await {
+        Ok(status) if status.regions.contains_key(region) => status.scope,
+        Ok(status) => {
+            let members: Vec<&RegionName> = status.regions.keys().collect();
+            let hint = format!("pass --region with one of: {}", list(&members));
+            return Err(Failure::usage_hint(
+                format!("region {region} can never hold {scope}"),
+                hint,
+            ));
+        }
+        Err(refusal @ ApiError::Refused(_)) => return Err(refusal.into()),
+        Err(error) => {
+            tracing::warn!(%error, "cannot reach the cluster; retrying");
+            scope.clone()
+        }
+    };
+    let watch = HolderWatch::new(client, scope, Arc::new(SystemClock));
+    let mut holders = watch.subscribe();
+    let publish = async {
+        while holders.changed().await.is_ok() {
+            let own = holders.borrow_and_update().clone().filter(|holder| holder.region == *region);
+            answers.set(
+                own.and_then(|it| Some(Held { token: it.fencing_token?, until: it.valid_until })),
+            );
+        }
+    };
+    tokio::select! {
+        Err(refusal) = watch.run() => Err(refusal.into()),
+        () = publish => Ok(()),
+    }
+}
+
+fn validity(text: &str) -> Result<Duration, String> {
+    let valid = Some(span(text)?).filter(|it| VALIDITY.contains(it));
+    valid.ok_or_else(|| "must be from 100ms to 25s".to_owned())
+}

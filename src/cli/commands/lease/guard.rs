@@ -1,0 +1,205 @@
+//! The guard: a process between `lease run` and its program, which enforces the lease's deadline.
+//!
+//! The wrapper sends it each new deadline over a socket. The guard kills the program when the deadline passes or the
+//! socket closes, so the program outlives neither a frozen nor a killed wrapper.
+//!
+//! Invariant: the guard reports an [`Ending`] only when no descendant of the program is left.
+
+use super::{cannot, processes};
+use clap::Args;
+use cryptorun_platform::clock::{BootTime, Clock, SystemClock};
+use cryptorun_view::failure::Failure;
+use rustix::process::{Pid, Signal, WaitStatus, kill_process_group};
+use serde::{Deserialize, Serialize};
+use std::ffi::OsString;
+use std::io;
+use std::os::fd::{AsFd, OwnedFd};
+use std::process::Stdio;
+use std::time::Duration;
+use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader, Lines};
+use tokio::net::UnixStream;
+use tokio::signal::unix::{SignalKind, signal};
+
+/// Timers stand still while the host is suspended, so the boot clock is also read at this interval.
+const CLOCK_POLL_INTERVAL: Duration = Duration::from_millis(50);
+const KILL_INTERVAL: Duration = Duration::from_millis(5);
+
+#[derive(Clone, Debug, Args)]
+pub struct GuardArgs {
+    #[arg(long)]
+    deadline_ns: u64,
+    #[arg(long)]
+    grace_ms: u64,
+    #[arg(last = true, required = true)]
+    program: Vec<OsString>,
+}
+
+/// A message from the wrapper.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub enum Order {
+    /// Kill the program at this time on `CLOCK_BOOTTIME`.
+    KillAt(u64),
+    /// Send a signal to the process group.
+    Signal(i32),
+    /// Send a signal to every descendant, and kill the program if it outlasts the grace period.
+    Stop(i32),
+}
+
+/// How the program's first process ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Ending {
+    Exited(u8),
+    Signalled(i32),
+    /// It was killed at the lease's deadline.
+    Expired,
+}
+
+/// The wrapper's handle of a guard.
+pub struct Guard {
+    process: tokio::process::Child,
+    channel: Channel,
+}
+
+/// JSON lines over a socket.
+struct Channel(Lines<BufReader<UnixStream>>);
+
+impl Guard {
+    /// Starts a program under a guard.
+    pub fn spawn(
+        program: &[OsString],
+        environment: &[(&str, String)],
+        deadline: BootTime,
+        grace: Duration,
+    ) -> io::Result<Self> {
+        let (own, theirs) = std::os::unix::net::UnixStream::pair()?;
+        let mut command = processes::helper("guard");
+        command.arg(format!("--deadline-ns={}", deadline.0));
+        command.arg(format!("--grace-ms={}", grace.as_millis())).arg("--").args(program);
+        command.envs(environment.iter().cloned()).stdin(OwnedFd::from(theirs));
+        let channel = Channel::new(own)?;
+        Ok(Self { process: tokio::process::Command::from(command).spawn()?, channel })
+    }
+
+    /// Sends an order. If the guard is gone, [`Guard::reported`] shows that.
+    pub async fn order(&mut self, order: Order) {
+        drop(self.channel.send(&order).await);
+    }
+
+    /// Waits for the guard's report, which is `None` if the guard died. Cancel safe.
+    pub async fn reported(&mut self) -> Option<Ending> {
+        self.channel.receive().await
+    }
+
+    /// Ends the guard. Without a report, kills every process that it has left.
+    pub async fn finish(mut self, report: Option<Ending>) {
+        drop(self.process.kill().await);
+        while report.is_none() && processes::reap(|_, _| ()) {
+            processes::kill_children();
+            tokio::time::sleep(KILL_INTERVAL).await;
+        }
+    }
+}
+
+impl Ending {
+    /// Returns the exit code that a shell would give.
+    pub fn code(self) -> u8 {
+        let of_signal = |signal: i32| u8::try_from(128 + signal).unwrap_or(u8::MAX);
+        match self {
+            Self::Exited(code) => code,
+            Self::Signalled(signal) => of_signal(signal),
+            Self::Expired => of_signal(Signal::KILL.as_raw()),
+        }
+    }
+
+    fn of(status: WaitStatus) -> Self {
+        let code = status.exit_status().and_then(|code| u8::try_from(code).ok());
+        status.terminating_signal().map_or(Self::Exited(code.unwrap_or(u8::MAX)), Self::Signalled)
+    }
+}
+
+impl Channel {
+    fn new(socket: std::os::unix::net::UnixStream) -> io::Result<Self> {
+        socket.set_nonblocking(true)?;
+        Ok(Self(BufReader::new(UnixStream::from_std(socket)?).lines()))
+    }
+
+    async fn send(&mut self, message: &impl Serialize) -> io::Result<()> {
+        let line = serde_json::to_string(message)? + "\n";
+        self.0.get_mut().write_all(line.as_bytes()).await
+    }
+
+    async fn receive<T: serde::de::DeserializeOwned>(&mut self) -> Option<T> {
+        serde_json::from_str(&self.0.next_line().await.ok()??).ok()
+    }
+}
+
+/// Runs the guard process, with the wrapper's socket as its standard input.
+pub async fn serve(args: GuardArgs) -> Result<u8, Failure> {
+    let socket = io::stdin().as_fd().try_clone_to_owned();
+    let mut channel =
+        socket.and_then(|fd| Channel::new(fd.into())).map_err(cannot("reach the wrapper"))?;
+    let ending = supervise(&args, &mut channel).await.map_err(cannot("start the program"))?;
+    // The wrapper may be gone.
+    drop(channel.send(&ending).await);
+    Ok(0)
+}
+
+async fn supervise(args: &GuardArgs, channel: &mut Channel) -> io::Result<Ending> {
+    processes::adopt_orphans()?;
+    // A service manager signals all processes at once; the wrapper decides what follows.
+    let _ignored = [
+        SignalKind::terminate(),
+        SignalKind::interrupt(),
+        SignalKind::hangup(),
+        SignalKind::quit(),
+    ]
+    .map(signal);
+    let mut exits = signal(SignalKind::child())?;
+    let (mut deadline, grace) = (BootTime(args.deadline_ns), Duration::from_millis(args.grace_ms));
+    if SystemClock.boot() >= deadline {
+        return Ok(Ending::Expired);
+    }
+    let mut command = processes::helper("exec");
+    command.arg(format!("--parent={}", std::process::id())).arg("--").args(&args.program);
+    let program = Pid::from_child(&command.stdin(Stdio::null()).spawn()?);
+    let send = |signal: i32| {
+        // The group may be empty by now.
+        let _ = Signal::from_named_raw(signal).map(|signal| kill_process_group(program, signal));
+    };
+    let stop = |signal: i32| {
+        Signal::from_named_raw(signal).inspect(|signal| processes::signal_all(program, *signal));
+    };
+    let (mut ending, mut grace_ends, mut has_wrapper) = (None, None, true);
+    loop {
+        let remains = processes::reap(|pid, status| {
+            ending = ending.or((pid == program).then(|| Ending::of(status)));
+        });
+        let now = SystemClock.boot();
+        if !remains {
+            return Ok(ending.unwrap_or(Ending::Expired));
+        }
+        if ending.is_some() && grace_ends.is_none() {
+            stop(Signal::TERM.as_raw());
+            grace_ends = Some(now + grace);
+        }
+        let kill_at = grace_ends.map_or(deadline, |end| deadline.min(end));
+        if now >= kill_at {
+            ending = ending.or((now >= deadline).then_some(Ending::Expired));
+            send(Signal::KILL.as_raw());
+            processes::kill_children();
+        }
+        tokio::select! {
+            _ = exits.recv() => {}
+            () = tokio::time::sleep((kill_at - now).clamp(KILL_INTERVAL, CLOCK_POLL_INTERVAL)) => {}
+            order = channel.receive(), if has_wrapper => match order {
+                Some(Order::KillAt(at)) => deadline = BootTime(at),
+                Some(Order::Signal(signal)) => send(signal),
+                Some(Order::Stop(signal)) => {
+                    stop(signal);
+                    grace_ends.get_or_insert(SystemClock.boot() + grace);
+                }
+                None => (deadline, has_wrapper) = (BootTime(0), false),
+            },
+        }
+    }
+}

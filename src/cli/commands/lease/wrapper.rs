@@ -1,0 +1,311 @@
+//! `lease run`: starts a program while this process holds a lease, and stops it before the lease ends.
+
+use super::guard::{Ending, Guard, Order};
+use super::{cannot, health, processes};
+use clap::Args;
+use cryptorun_client::lease::{Candidate, Tenure, Turn};
+use cryptorun_core::model::scope::ScopeId;
+use cryptorun_core::types::time::Millis;
+use cryptorun_platform::backoff::Backoff;
+use cryptorun_platform::clock::BootTime;
+use cryptorun_platform::random::OsRandom;
+use cryptorun_view::args::{ClientArgs, span};
+use cryptorun_view::client::credentials;
+use cryptorun_view::exit::Exit;
+use cryptorun_view::failure::Failure;
+use futures_util::stream::{self, BoxStream, SelectAll, StreamExt};
+use rustix::process::Signal;
+use std::ffi::OsString;
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::signal::unix::{SignalKind, signal};
+
+/// A switchover is rolled back if its drain takes 30 s.
+const GRACE_MAX: Duration = Duration::from_secs(25);
+/// A program that has run this long has recovered from its earlier failures.
+const STABLE_AFTER: Duration = Duration::from_secs(10);
+/// From this many failures in a row, another region should try.
+const DEGRADED_AFTER_FAILURES: u32 = 3;
+const FIRST_BACKOFF: Duration = Duration::from_millis(500);
+const MAX_BACKOFF: Duration = Duration::from_secs(30);
+/// The program is killed when this share of the lease is left.
+const KILL_MARGIN_PER_TTL: u32 = 100;
+/// These end the wrapper too.
+const STOP_SIGNALS: [Signal; 3] = [Signal::TERM, Signal::INT, Signal::QUIT];
+const OTHER_SIGNALS: [Signal; 3] = [Signal::HUP, Signal::USR1, Signal::USR2];
+
+#[derive(Clone, Debug, Args)]
+pub struct Run {
+    /// Application scope, such as app/scanner
+    scope: ScopeId,
+    /// Shell command that raises CRYPTORUN_FENCING_TOKEN in your store; it must succeed before each start
+    #[arg(long, value_name = "CMD")]
+    fence: Option<OsString>,
+    /// Time from SIGTERM to SIGKILL on a planned stop, at most 25s
+    #[arg(long, value_name = "SPAN", default_value = "10s", value_parser = grace)]
+    grace: Duration,
+    /// Restarts after consecutive failures, or `unlimited`; then exit with the program's code
+    #[arg(long, value_name = "N", default_value = "5", value_parser = restarts, conflicts_with = "once")]
+    max_restarts: u32,
+    /// Shell command that checks the program; after three failures in a row the program is restarted
+    #[arg(long, value_name = "CMD")]
+    health: Option<OsString>,
+    /// Pause between health checks, and the time limit of each
+    #[arg(long, value_name = "SPAN", default_value = "10s", value_parser = positive, requires = "health")]
+    health_interval: Duration,
+    /// Run a scheduled job: at most one of the processes that start together runs the program, and all exit
+    #[arg(long)]
+    once: bool,
+    /// How long a job waits for the lease, and how far apart its regions may start; at most half its period
+    #[arg(long, value_name = "SPAN", default_value = "20s", value_parser = positive, requires = "once")]
+    wait: Duration,
+    /// Program and its arguments
+    #[arg(last = true, required = true)]
+    program: Vec<OsString>,
+}
+
+/// What follows a run of the program or the fence command.
+enum Next {
+    /// It ended by itself.
+    Ended(Ending),
+    /// The health check made it stop, with this last result.
+    Unhealthy(String),
+    /// The lease made it stop.
+    StandBy,
+    /// The wrapper was told to stop.
+    Exit(u8),
+}
+
+struct Wrapper {
+    args: Run,
+    region: String,
+    candidate: Candidate,
+    signals: SelectAll<BoxStream<'static, Signal>>,
+}
+
+pub async fn run(args: Run, client: &ClientArgs) -> Result<u8, Failure> {
+    if let Some((name, Err(error))) = args.program.first().map(|it| (it, processes::find(it))) {
+        return Ok(processes::cannot_start(name, &error));
+    }
+    let (endpoints, tls) = credentials(client)?;
+    processes::adopt_orphans().map_err(cannot("supervise a program"))?;
+    let signals = signals().map_err(cannot("listen for signals"))?;
+    let candidate = Candidate::join(args.scope.clone(), endpoints, &tls)?;
+    let mut wrapper = Wrapper { args, region: tls.id().region, candidate, signals };
+    let code = if wrapper.args.once { wrapper.run_once().await } else { wrapper.run().await };
+    wrapper.candidate.leave().await;
+    code
+}
+
+impl Wrapper {
+    async fn run(&mut self) -> Result<u8, Failure> {
+        let mut backoff = Backoff::new(FIRST_BACKOFF, MAX_BACKOFF, Arc::new(OsRandom));
+        let mut failures: u32 = 0;
+        loop {
+            tracing::info!(scope = %self.args.scope, region = self.region, "waiting for the lease");
+            let tenure = tokio::select! {
+                tenure = self.candidate.acquire() => tenure?,
+                () = stop_signal(&mut self.signals) => return Ok(0),
+            };
+            let (what, next) =
+                self.start(&tenure).await.map_err(cannot("start the program's guard"))?;
+            drop(tenure);
+            let (cause, code) = match next {
+                Next::StandBy => continue,
+                Next::Exit(code) | Next::Ended(Ending::Exited(code @ 0)) => return Ok(code),
+                failure => failure.describe(what),
+            };
+            if !self.candidate.has_failure() {
+                failures = 0;
+                backoff.reset();
+            }
+            failures = failures.saturating_add(1);
+            let can_start = ![processes::NOT_EXECUTABLE, processes::NOT_FOUND].contains(&code);
+            if failures > self.args.max_restarts || !can_start {
+                tracing::error!(cause, failures, "giving up the lease");
+                return Ok(code);
+            }
+            let wait = backoff.next_wait();
+            tracing::warn!(cause, failures, after = %Millis::from(wait), "restarting");
+            let cause = format!("{cause} (failure {failures} in a row)");
+            self.candidate.report_failure(cause, failures >= DEGRADED_AFTER_FAILURES);
+            tokio::select! {
+                () = tokio::time::sleep(wait) => {}
+                () = stop_signal(&mut self.signals) => return Ok(code),
+            }
+        }
+    }
+
+    /// Runs a job, unless another process runs it in this period. It is never restarted.
+    async fn run_once(&mut self) -> Result<u8, Failure> {
+        let (scope, wait) = (self.args.scope.clone(), self.args.wait);
+        let turn = tokio::select! {
+            turn = self.candidate.acquire_once(wait) => turn?,
+            () = stop_signal(&mut self.signals) => return Ok(0),
+        };
+        let tenure = match turn {
+            Turn::Run(tenure) => tenure,
+            Turn::Served(region) => {
+                tracing::info!(%scope, %region, "another process runs the job in this period");
+                return Ok(0);
+            }
+            Turn::Missed => {
+                let message = format!("no region started {scope} within {}", Millis::from(wait));
+                let hint = "its last run may not have ended, or a failover waits for approval: cryptorun status";
+                return Err(Failure::Check { message, hint: Some(hint.to_owned()) });
+            }
+            Turn::Unreachable(cause) => {
+                return Err(Failure::Unreachable { tried: Vec::new(), hint: Some(cause) });
+            }
+            Turn::Unsupported => {
+                let hint =
+                    "upgrade every node and worker; docs/runbooks/rolling-upgrade.md has the steps";
+                return Err(Failure::usage_hint("--once needs cluster version 5", hint));
+            }
+        };
+        let (what, next) =
+            self.start(&tenure).await.map_err(cannot("start the program's guard"))?;
+        let (cause, code) = next.describe(what);
+        if code != 0 {
+            tracing::error!(cause, "the job failed");
+        }
+        Ok(code)
+    }
+
+    /// Runs the fence command and then the program. Returns which of them ran last, and its result.
+    async fn start(&mut self, tenure: &Tenure) -> io::Result<(&'static str, Next)> {
+        if let Some(fence) = self.args.fence.clone() {
+            match self.supervise(&["/bin/sh".into(), "-c".into(), fence], None, tenure).await? {
+                Next::Ended(Ending::Exited(0)) => {}
+                next => return Ok(("the fence command", next)),
+            }
+        }
+        tracing::info!(token = tenure.fencing_token(), "starting the program");
+        tenure.started();
+        let (program, health) = (self.args.program.clone(), self.args.health.clone());
+        Ok(("the program", self.supervise(&program, health, tenure).await?))
+    }
+
+    /// Runs a command until all of its processes have ended.
+    async fn supervise(
+        &mut self,
+        command: &[OsString],
+        health: Option<OsString>,
+        tenure: &Tenure,
+    ) -> io::Result<Next> {
+        if tenure.stop_reason().is_some() {
+            return Ok(Next::StandBy);
+        }
+        let environment = [
+            ("CRYPTORUN_FENCING_TOKEN", tenure.fencing_token().to_string()),
+            ("CRYPTORUN_LEASE_SCOPE", self.args.scope.to_string()),
+            ("CRYPTORUN_LEASE_REGION", self.region.clone()),
+        ];
+        let margin = tenure.timing().ttl.to_duration() / KILL_MARGIN_PER_TTL;
+        let kill_at = |deadline: Option<BootTime>| {
+            BootTime(deadline.map_or(0, |at| at.0.saturating_sub((BootTime(0) + margin).0)))
+        };
+        let mut deadline = tenure.deadline();
+        let mut guard = Guard::spawn(command, &environment, kill_at(deadline), self.args.grace)?;
+        let mut stable = std::pin::pin!(tokio::time::sleep(STABLE_AFTER));
+        let (mut is_stopping, mut forwarded) = (false, Vec::new());
+        let (mut is_healthy, mut failed_checks, mut unhealthy) = (health.is_none(), 0, None);
+        let mut checks = health::checks(health, self.args.health_interval, environment.to_vec());
+        let report = loop {
+            tokio::select! {
+                biased;
+                report = guard.reported() => break report,
+                next = tenure.next_deadline(deadline) => {
+                    deadline = next;
+                    guard.order(Order::KillAt(kill_at(deadline).0)).await;
+                }
+                reason = tenure.must_stop(), if !is_stopping => {
+                    tracing::info!(?reason, "stopping the program");
+                    is_stopping = true;
+                    guard.order(Order::Stop(Signal::TERM.as_raw())).await;
+                }
+                Some(signal) = self.signals.next() => {
+                    forwarded.push(signal);
+                    let order = if STOP_SIGNALS.contains(&signal) { Order::Stop } else { Order::Signal };
+                    guard.order(order(signal.as_raw())).await;
+                }
+                Some(result) = checks.next(), if !is_stopping && unhealthy.is_none() => {
+                    is_healthy = result.is_ok();
+                    failed_checks = if is_healthy { 0 } else { failed_checks + 1 };
+                    if let Err(cause) = result {
+                        tracing::warn!(cause, failed_checks, "the health check failed");
+                        if failed_checks >= health::FAILURES_MAX {
+                            unhealthy = Some(cause);
+                            guard.order(Order::Stop(Signal::TERM.as_raw())).await;
+                        }
+                    }
+                }
+                () = &mut stable, if is_healthy && self.candidate.has_failure() => self.candidate.clear_failure(),
+                // The guard itself is frozen.
+                () = tokio::time::sleep(tenure.valid_for()) => if tenure.deadline().is_none() { break None },
+            }
+        };
+        drop(checks);
+        guard.finish(report).await;
+        let ending = report.unwrap_or(Ending::Signalled(Signal::KILL.as_raw()));
+        let ends_wrapper = |signal: &Signal| {
+            STOP_SIGNALS.contains(signal) || ending == Ending::Signalled(signal.as_raw())
+        };
+        Ok(if forwarded.iter().any(ends_wrapper) {
+            Next::Exit(ending.code())
+        } else if is_stopping || ending == Ending::Expired {
+            Next::StandBy
+        } else {
+            unhealthy.map_or(Next::Ended(ending), Next::Unhealthy)
+        })
+    }
+}
+
+impl Next {
+    /// Returns a sentence about the end of `what`, and the wrapper's exit code for it.
+    fn describe(&self, what: &str) -> (String, u8) {
+        let failed = Exit::CheckFailed.code();
+        match self {
+            Self::Ended(ending @ Ending::Signalled(signal)) => {
+                (format!("{what} was killed by signal {signal}"), ending.code())
+            }
+            Self::Ended(ending) => Self::Exit(ending.code()).describe(what),
+            Self::Exit(code) => (format!("{what} exited with code {code}"), *code),
+            Self::Unhealthy(cause) => (format!("the health check {cause}"), failed),
+            Self::StandBy => (format!("{what} was stopped because the lease ended"), failed),
+        }
+    }
+}
+
+fn signals() -> io::Result<SelectAll<BoxStream<'static, Signal>>> {
+    let listen = |wanted: Signal| {
+        let mut listener = signal(SignalKind::from_raw(wanted.as_raw()))?;
+        Ok(stream::poll_fn(move |context| listener.poll_recv(context))
+            .map(move |()| wanted)
+            .boxed())
+    };
+    STOP_SIGNALS.into_iter().chain(OTHER_SIGNALS).map(listen).collect()
+}
+
+/// Waits for a signal that ends the wrapper. Others are dropped, because no program runs.
+async fn stop_signal(signals: &mut SelectAll<BoxStream<'static, Signal>>) {
+    while signals.next().await.is_some_and(|signal| !STOP_SIGNALS.contains(&signal)) {}
+}
+
+fn grace(text: &str) -> Result<Duration, String> {
+    let too_long =
+        || "must be at most 25s, because a switchover waits 30s for the program".to_owned();
+    Some(span(text)?).filter(|grace| *grace <= GRACE_MAX).ok_or_else(too_long)
+}
+
+fn positive(text: &str) -> Result<Duration, String> {
+    Some(span(text)?).filter(|it| !it.is_zero()).ok_or_else(|| "must be longer than 0s".to_owned())
+}
+
+fn restarts(text: &str) -> Result<u32, String> {
+    match text.eq_ignore_ascii_case("unlimited") {
+        true => Ok(u32::MAX),
+        false => text.parse().map_err(|_| "must be a number, or `unlimited`".to_owned()),
+    }
+}

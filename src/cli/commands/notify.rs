@@ -1,0 +1,45 @@
+//! `cryptorun notify`: whom the cluster notifies, how that went, and trying it.
+
+use crate::Ended;
+use crate::invocation::Context;
+use crate::output::notify as render;
+use clap::{Args, Subcommand};
+use cryptorun_core::wire::{DriverTried, NotifyStatus, NotifyTestRequest};
+use cryptorun_view::exit::Exit;
+
+/// The subcommands.
+#[derive(Clone, Debug, Subcommand)]
+pub enum Verb {
+    /// List the drivers, undelivered notifications and recent deliveries
+    List,
+    /// Send a test notification through every driver, from every node
+    Test(Test),
+}
+
+#[derive(Clone, Debug, Args)]
+pub struct Test {
+    /// Only this driver
+    #[arg(long, value_name = "NAME")]
+    driver: Option<String>,
+}
+
+pub async fn run(verb: Verb, context: &mut Context) -> Ended {
+    match verb {
+        Verb::List => {
+            let status: NotifyStatus = context.client.get("/v1/notify").await?;
+            context.show(&status, |status, screen| render::status(status, &screen.facts))?;
+            Ok(Exit::Done)
+        }
+        Verb::Test(args) => test(args, context).await,
+    }
+}
+
+async fn test(args: Test, context: &mut Context) -> Ended {
+    let body = NotifyTestRequest { driver: args.driver };
+    let tried: Vec<DriverTried> = context.client.ask("/v1/notify/test", &body).await?;
+    context.show(&tried, |tried, _| render::tried(tried))?;
+    match tried.iter().any(|driver| driver.failed.is_some()) {
+        true => Ok(Exit::CheckFailed),
+        false => Ok(Exit::Done),
+    }
+}

@@ -1,0 +1,215 @@
+//! `cryptorun reconcile`: forks looked at, taken back in, and what came of it.
+
+use crate::Ended;
+use crate::invocation::Context;
+use clap::{Args, Subcommand};
+use cryptorun_client::api::transport::Method;
+use cryptorun_core::model::reconcile::{End, Reconciliation};
+use cryptorun_core::wire::{
+    Accepted, CandleRow, ReconcileRequest, ReconciledRow, ReconciliationPlan,
+};
+use cryptorun_view::args::ScopeArgs;
+use cryptorun_view::exit::Exit;
+use cryptorun_view::failure::Failure;
+use cryptorun_view::render::table::Table;
+use cryptorun_view::render::text::{list, moment};
+use cryptorun_view::terminal::TerminalInfo;
+use std::time::{Duration, Instant};
+
+/// The subcommands.
+#[derive(Clone, Debug, Subcommand)]
+pub enum Verb {
+    /// Show what merging the forks would change
+    Plan(Plan),
+    /// Merge the forks: the current data gains the trades that it lacks
+    Apply(Apply),
+    /// Show the result of each scope's last merge
+    Report,
+}
+
+#[derive(Clone, Debug, Args)]
+pub struct Plan {
+    #[command(flatten)]
+    scope: ScopeArgs,
+}
+
+#[derive(Clone, Debug, Args)]
+pub struct Apply {
+    #[command(flatten)]
+    scope: ScopeArgs,
+    /// Hash of the forks, from `reconcile plan`
+    #[arg(long, value_name = "DIGITS")]
+    forks: Option<String>,
+    /// Merge all current forks without confirmation
+    #[arg(long, short, conflicts_with = "forks")]
+    yes: bool,
+    /// Reason, for the audit log
+    #[arg(long, value_name = "TEXT")]
+    reason: Option<String>,
+    /// Stop waiting after this long; the merge continues
+    #[arg(long, value_name = "SPAN", default_value = "2m", value_parser = cryptorun_view::args::span)]
+    timeout: Duration,
+}
+
+/// Fewer could be anything's.
+const DIGITS_MIN: usize = 4;
+const LOOK: Duration = Duration::from_millis(300);
+
+pub async fn run(verb: Verb, context: &mut Context) -> Ended {
+    match verb {
+        Verb::Plan(args) => plan(args, context).await,
+        Verb::Apply(args) => apply(args, context).await,
+        Verb::Report => report(context).await,
+    }
+}
+
+/// As the scope's holder sees it.
+async fn look(scope: &ScopeArgs, context: &Context) -> Result<ReconciliationPlan, Failure> {
+    let (worker, id) = crate::commands::warm::worker(&scope.id(), None, context).await?;
+    let path =
+        format!("/v1/warm/reconciliation?scope={}", cryptorun_view::client::query(&id.to_string()));
+    context.client.at(&worker).get(&path).await
+}
+
+async fn plan(args: Plan, context: &mut Context) -> Ended {
+    let plan = look(&args.scope, context).await?;
+    context.show(&plan, |plan, screen| told(plan, &screen.facts))?;
+    Ok(if plan.unheard.is_empty() { Exit::Done } else { Exit::CheckFailed })
+}
+
+async fn apply(args: Apply, context: &mut Context) -> Ended {
+    let plan = look(&args.scope, context).await?;
+    let (digest, scope) = (plan.digest.to_string(), &args.scope);
+    if plan.forks.is_empty() {
+        context.show(&plan, |plan, screen| told(plan, &screen.facts))?;
+        return Ok(Exit::Done);
+    }
+    match &args.forks {
+        Some(named) if named.len() >= DIGITS_MIN && digest.starts_with(named.as_str()) => {}
+        Some(named) => {
+            return Err(Failure::usage_hint(
+                format!("the forks are {}, not '{named}'", plan.digest.short()),
+                format!("review them: cryptorun reconcile plan --tier {}", scope.tier),
+            ));
+        }
+        None if args.yes => {}
+        None if !context.screen.facts.interactive => {
+            return Err(Failure::usage_hint(
+                "a script must name the forks that it reviewed with --forks DIGITS, or pass --yes",
+                format!("their hash is printed by: cryptorun reconcile plan --tier {}", scope.tier),
+            ));
+        }
+        None => {
+            let text = told(&plan, &context.screen.facts);
+            context.screen.say(text.trim_end());
+            if !context.screen.confirm("merge them?") {
+                context.screen.say("nothing was changed");
+                return Ok(Exit::Pending);
+            }
+        }
+    }
+    let reason = crate::commands::replication::reason_needed(args.reason, "reconcile", context)?;
+    let (tier, group) = (scope.tier, scope.group.clone());
+    let request = ReconcileRequest { tier, group, forks: plan.digest, reason };
+    let accepted: Accepted =
+        context.client.change(Method::Post, "/v1/reconciliations", &request).await?;
+    let begun = Instant::now();
+    loop {
+        let all: Vec<Reconciliation> = context.client.get("/v1/reconciliations").await?;
+        let own = |it: &Reconciliation| it.scope == scope.id() && it.order.id >= accepted.index;
+        let Some(known) = all.into_iter().find(|it| own(it)) else {
+            return Err(Failure::usage("the request no longer exists: the cluster was restored"));
+        };
+        if let Some((end, _)) = &known.ended {
+            let exit = match end {
+                End::Settled { fates, .. } if fates.quarantined == 0 => Exit::Done,
+                End::Settled { .. } | End::Failed { .. } => Exit::CheckFailed,
+            };
+            context.show(&known, |known, _| line(known))?;
+            return Ok(exit);
+        }
+        if begun.elapsed() >= args.timeout {
+            context.screen.say("the holder has not reported yet; see: cryptorun reconcile report");
+            return Ok(Exit::Pending);
+        }
+        tokio::time::sleep(LOOK).await;
+    }
+}
+
+async fn report(context: &mut Context) -> Ended {
+    let all: Vec<Reconciliation> = context.client.get("/v1/reconciliations").await?;
+    context.show(&all, |all, _| match all.is_empty() {
+        true => "no forks have been merged yet\n".to_owned(),
+        false => all.iter().map(line).collect(),
+    })?;
+    Ok(Exit::Done)
+}
+
+fn line(known: &Reconciliation) -> String {
+    let Reconciliation { scope, by, reason, at, ended, .. } = known;
+    let end = match ended {
+        Some((end @ End::Settled { fates, .. }, _)) if fates.quarantined > 0 => {
+            format!("{end}\n  quarantined rows are kept for review: cryptorun reviews list")
+        }
+        Some((end, _)) => end.to_string(),
+        None => "waits for the scope's holder".to_owned(),
+    };
+    format!("{scope} {} by {by}: {reason}\n  {end}\n", moment(at.wall))
+}
+
+fn told(plan: &ReconciliationPlan, facts: &TerminalInfo) -> String {
+    let mut text = String::new();
+    if !plan.unheard.is_empty() {
+        text.push_str(&format!(
+            "NO RESPONSE from {}: their forks are not included\n",
+            list(&plan.unheard)
+        ));
+    }
+    if plan.forks.is_empty() {
+        return text + "there are no forks\n";
+    }
+    text.push_str(&format!(
+        "forks {}: {} in {}, compared with {} at record {}\n",
+        plan.digest.short(),
+        plan.forks.len(),
+        plan.scope,
+        plan.region,
+        plan.position.seq
+    ));
+    text.push_str(&format!("{}; {} trades that are missing\n", plan.fates, plan.trades));
+    if plan.fates.quarantined > 0 {
+        text.push_str(
+            "quarantined rows are checked against the venue's history during the merge\n",
+        );
+    }
+    if !plan.rows.is_empty() {
+        let mut table = Table::default();
+        for title in ["MINUTE", "SYMBOL", "", "TRADES", "LOW", "HIGH", "VOLUME"] {
+            table = table.column(title);
+        }
+        for ReconciledRow { leads, becomes, quarantined } in &plan.rows {
+            let rows = leads.iter().map(|row| ("leads", row));
+            let rows = rows.chain(becomes.iter().map(|row| ("becomes", row)));
+            for (what, row) in rows.chain(quarantined.iter().map(|row| ("contradicts", row))) {
+                let CandleRow { open_time, symbol, trades, low, high, volume, .. } = row;
+                table.row(vec![
+                    moment(*open_time).into(),
+                    symbol.into(),
+                    what.into(),
+                    (*trades).into(),
+                    low.into(),
+                    high.into(),
+                    volume.into(),
+                ]);
+            }
+        }
+        text.push_str(&table.draw(facts));
+    }
+    text.push_str(&format!(
+        "to do it: cryptorun reconcile apply --tier {} --group {} --forks {} --reason \"…\"\n",
+        plan.scope.tier,
+        plan.scope.group,
+        plan.digest.short()
+    ));
+    text
+}

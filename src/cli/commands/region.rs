@@ -1,0 +1,103 @@
+//! `cryptorun region`: a region out of use for a while, and back.
+
+mod drain;
+mod failover;
+mod restore;
+
+use crate::Ended;
+use crate::invocation::Context;
+use clap::Subcommand;
+use cryptorun_core::model::drain::{Move, Stage};
+use cryptorun_core::types::region::RegionName;
+use cryptorun_core::wire::DrainStatus;
+use cryptorun_view::failure::Failure;
+use std::time::Duration;
+
+/// The subcommands.
+#[derive(Clone, Debug, Subcommand)]
+pub enum Verb {
+    /// Request or approve the failover of all scopes of a lost region
+    Failover(failover::Failover),
+    /// Move all movable scopes out of a region and silence its alerts for a while
+    Drain(drain::Drain),
+    /// End a drain and move the region's scopes back
+    Restore(restore::Restore),
+}
+
+pub async fn run(verb: Verb, context: &mut Context) -> Ended {
+    match verb {
+        Verb::Failover(args) => failover::run(args, context).await,
+        Verb::Drain(args) => drain::run(args, context).await,
+        Verb::Restore(args) => restore::run(args, context).await,
+    }
+}
+
+const LOOK: Duration = Duration::from_millis(500);
+
+fn path(region: &RegionName) -> String {
+    format!("/v1/regions/{region}/drain")
+}
+
+async fn fetch(region: &RegionName, context: &Context) -> Result<DrainStatus, Failure> {
+    context.client.get(&path(region)).await
+}
+
+/// Looks until that is so, and says what has moved meanwhile; none where the time is up first.
+async fn until(
+    region: &RegionName,
+    timeout: Option<Duration>,
+    context: &mut Context,
+    so: impl Fn(&DrainStatus) -> bool,
+) -> Result<Option<DrainStatus>, Failure> {
+    let begun = std::time::Instant::now();
+    let mut before: Option<DrainStatus> = None;
+    loop {
+        match fetch(region, context).await {
+            Ok(now) => {
+                for line in before.iter().flat_map(|before| news(before, &now)) {
+                    context.screen.say(line);
+                }
+                if so(&now) {
+                    return Ok(Some(now));
+                }
+                before = Some(now);
+            }
+            // It does not depend on who watches; a change of leader is waited out.
+            Err(Failure::Unreachable { .. }) => {}
+            Err(failure) => return Err(failure),
+        }
+        if timeout.is_some_and(|timeout| begun.elapsed() >= timeout) {
+            return Ok(None);
+        }
+        tokio::time::sleep(LOOK).await;
+    }
+}
+
+/// Scopes that came or went between two looks.
+fn news(before: &DrainStatus, now: &DrainStatus) -> Vec<String> {
+    let holds = |status: &DrainStatus, it: &Move| status.moves.iter().any(|m| m.scope == it.scope);
+    let gone = before.moves.iter().filter(|it| !holds(now, it));
+    let come = now.moves.iter().filter(|it| !holds(before, it));
+    let gone = gone.map(|it| format!("…  {} has left {}", it.scope, now.region));
+    gone.chain(come.map(|it| format!("…  {} is back in {}", it.scope, now.region))).collect()
+}
+
+/// Whether everything that may move has left.
+fn is_empty(status: &DrainStatus) -> bool {
+    status.moves.iter().all(|it| it.stays)
+}
+
+/// Whether it is in use again, with all that had left it.
+fn is_restored(status: &DrainStatus) -> bool {
+    status.drain.as_ref().is_none_or(|drain| drain.stage == Stage::Back && drain.left.is_empty())
+}
+
+/// What stays, for a last line.
+fn staying(status: &DrainStatus) -> String {
+    let stay = status.moves.iter().filter(|it| it.stays);
+    let stay: Vec<String> = stay.map(|it| it.scope.to_string()).collect();
+    match stay.is_empty() {
+        true => String::new(),
+        false => format!("; {} stays and is not written while its worker is down", stay.join(", ")),
+    }
+}

@@ -1,0 +1,118 @@
+//! `region drain`: what would move, asking for it, and staying until the region is empty.
+
+use super::{fetch, is_empty, path, staying, until};
+use crate::Ended;
+use crate::commands::replication::rules;
+use crate::invocation::Context;
+use clap::Args;
+use cryptorun_client::api::transport::Method;
+use cryptorun_core::types::region::RegionName;
+use cryptorun_core::types::time::Millis;
+use cryptorun_core::wire::{DrainRequest, DrainStatus};
+use cryptorun_platform::settings::show_duration;
+use cryptorun_view::args::{WaitArgs, span};
+use cryptorun_view::exit::Exit;
+use cryptorun_view::render::text::moment;
+use std::time::Duration;
+
+#[derive(Clone, Debug, Args)]
+pub struct Drain {
+    /// Region to drain
+    #[arg(value_name = "REGION", value_parser = cryptorun_view::args::region)]
+    region: RegionName,
+    /// Maximum duration, such as 30m or 2h
+    #[arg(long = "for", value_name = "SPAN", value_parser = span, default_value = "2h")]
+    span: Duration,
+    /// Submit the request; without it, this is a dry run
+    #[arg(long)]
+    execute: bool,
+    /// Reason, for the audit log
+    #[arg(long, value_name = "TEXT")]
+    reason: Option<String>,
+    #[command(flatten)]
+    wait: WaitArgs,
+}
+
+pub async fn run(args: Drain, context: &mut Context) -> Ended {
+    let before = fetch(&args.region, context).await?;
+    if !args.execute {
+        context.show(&before, |status, _| plan(status, args.span))?;
+        let stuck = before.moves.iter().any(|it| it.to.is_none() && !it.stays);
+        return Ok(match (&before.drain, is_empty(&before)) {
+            (Some(_), true) => Exit::Done,
+            (Some(_), false) => Exit::Pending,
+            (None, _) if stuck => Exit::Refused,
+            (None, _) => Exit::Done,
+        });
+    }
+    let reason = context.reason(args.reason);
+    let body = DrainRequest { for_ms: Millis::from(args.span).0, reason };
+    let accepted = context.client.change(Method::Post, &path(&before.region), &body).await?;
+    let (id, people_missing) = rules::asked(&accepted)?;
+    let region = &before.region;
+    if people_missing > 0 {
+        let what = format!("drain {region}");
+        context.screen.say(rules::waits(id, people_missing, &what).trim_end());
+    }
+    if !args.wait.waits(context.screen.facts.interactive) {
+        context.show(&accepted, |_, _| String::new())?;
+        return Ok(if people_missing > 0 { Exit::Pending } else { Exit::Done });
+    }
+    let drained = |status: &DrainStatus| {
+        status.drain.as_ref().is_some_and(|drain| drain.rule == id) && is_empty(status)
+    };
+    let Some(empty) = until(region, args.wait.timeout, context, drained).await? else {
+        context.screen.say(format_args!(
+            "{id} continues in the background\n\x20  check:   cryptorun region drain {region}\n\x20  \
+             cancel:  cryptorun replication cancel {id}"
+        ));
+        return Ok(Exit::Pending);
+    };
+    context.show(&empty, |status, _| {
+        let until = status.drain.as_ref().map(|drain| moment(drain.until_wall));
+        format!(
+            "{region} is empty{}\nits alerts are silenced until {}; afterwards run: cryptorun region \
+             restore {region}\n",
+            staying(status),
+            until.unwrap_or_default()
+        )
+    })?;
+    Ok(Exit::Done)
+}
+
+/// How it stands, or what it would do.
+fn plan(status: &DrainStatus, span: Duration) -> String {
+    let region = &status.region;
+    let mut text = match &status.drain {
+        Some(drain) => {
+            let people: Vec<String> = drain.people.keys().map(ToString::to_string).collect();
+            format!(
+                "{region} is drained until {} ({}, {}: {})\n",
+                moment(drain.until_wall),
+                drain.rule,
+                people.join(" and "),
+                drain.reason.as_deref().unwrap_or("no reason given")
+            )
+        }
+        None => "dry run: nothing was changed\n".to_owned(),
+    };
+    if status.moves.is_empty() {
+        text.push_str(&format!("{region} holds no scope\n"));
+    }
+    for it in &status.moves {
+        let (scope, why) = (&it.scope, it.why.as_deref().unwrap_or_default());
+        text.push_str(&match (&it.to, it.stays) {
+            (Some(to), _) => format!("  {scope} → {to}\n"),
+            (None, true) => format!("  {scope} stays: {why}\n"),
+            (None, false) => format!("  {scope} has no target: {why}\n"),
+        });
+    }
+    text.push_str(&match &status.drain {
+        Some(_) => format!("to end the drain:  cryptorun region restore {region}\n"),
+        None => format!(
+            "to do it:  cryptorun region drain {region} --for {} --execute --reason \"…\"\n",
+            show_duration(span)
+        ),
+    });
+    text
+}

@@ -1,0 +1,177 @@
+//! `region failover`: shows, requests or approves the failover of all scopes of a region. Each approver runs the
+//! same command.
+
+use crate::Ended;
+use crate::commands::replication::{follow, reason_needed};
+use crate::invocation::Context;
+use clap::Args;
+use cryptorun_client::api::transport::Method;
+use cryptorun_core::controller::region_failover::{FailoverTarget, ScopeFailover};
+use cryptorun_core::model::promotion::PromotionId;
+use cryptorun_core::model::users::more_people;
+use cryptorun_core::types::position::Hash;
+use cryptorun_core::types::region::RegionName;
+use cryptorun_core::wire::{PromotionStatus, RegionFailover, RegionFailoverRequest};
+use cryptorun_view::args::WaitArgs;
+use cryptorun_view::exit::Exit;
+use cryptorun_view::failure::Failure;
+use std::time::Instant;
+
+#[derive(Clone, Debug, Args)]
+pub struct Failover {
+    /// The lost region
+    #[arg(value_name = "REGION", value_parser = cryptorun_view::args::region)]
+    region: RegionName,
+    /// Request or approve the moves; without it, only show them
+    #[arg(long)]
+    execute: bool,
+    /// Proceed only if the moves match this hash from a dry run
+    #[arg(long, value_name = "HASH")]
+    plan: Option<String>,
+    /// Reason, for the audit log
+    #[arg(long, value_name = "TEXT")]
+    reason: Option<String>,
+    #[command(flatten)]
+    wait: WaitArgs,
+}
+
+pub async fn run(args: Failover, context: &mut Context) -> Ended {
+    let path = format!("/v1/regions/{}/failover", args.region);
+    let plan: RegionFailover = context.client.get(&path).await?;
+    let (region, hash) = (&plan.region, plan_hash(&plan));
+    let command =
+        format!("cryptorun region failover {region} --plan {hash} --execute --reason \"…\"");
+    if movable(&plan).next().is_none() {
+        context.show(&plan, |plan, _| moves(plan))?;
+        if plan.scopes.iter().all(|it| it.target.is_none()) {
+            return Ok(Exit::Done);
+        }
+        context.screen.say(format_args!(
+            "no scope can fail over now; to empty a healthy region: cryptorun region drain {region}"
+        ));
+        return Ok(Exit::Refused);
+    }
+    if !args.execute {
+        context.show(&plan, |plan, _| {
+            format!("dry run: nothing was changed\n{}to do it:  {command}\n", moves(plan))
+        })?;
+        return Ok(Exit::Done);
+    }
+    if args.plan.as_ref().is_some_and(|given| !given.eq_ignore_ascii_case(&hash)) {
+        context.screen.say(format_args!(
+            "refused: the plan has changed\n{}to do it:  {command}",
+            moves(&plan)
+        ));
+        return Ok(Exit::Refused);
+    }
+    context.screen.say(moves(&plan).trim_end());
+    let reason = reason_needed(args.reason, "a region's failover", context)?;
+    let request = RegionFailoverRequest { scopes: plan.scopes.clone(), reason };
+    let accepted = context.client.change(Method::Post, &path, &request).await?;
+    let promotions = promotions(&plan, accepted.index, context).await?;
+    let missing =
+        promotions.iter().filter(|it| it.promotion.is_open()).map(|it| it.people_missing).max();
+    if let Some(missing) = missing.filter(|missing| *missing > 0) {
+        context.screen.say(format_args!(
+            "the failover waits for {}\n   approve with:  {command}",
+            more_people(missing)
+        ));
+    }
+    let promotions = match args.wait.waits(context.screen.facts.interactive) {
+        true => wait(promotions, &args.wait, context).await?,
+        false => promotions,
+    };
+    context.show(&promotions, |all, _| all.iter().map(|it| outcome(it) + "\n").collect())?;
+    // As for one approval: a promotion that runs needs nobody any more, unless the caller waits for its end.
+    let is_approved = |it: &PromotionStatus| {
+        it.promotion.is_open() && it.people_missing == 0 && args.wait.timeout.is_none()
+    };
+    let exits =
+        promotions.iter().filter(|it| !is_approved(it)).map(|it| Exit::of(&it.promotion.state));
+    let blocked = plan.scopes.iter().any(|it| !it.blockers.is_empty()).then_some(Exit::Refused);
+    Ok(exits.chain(blocked).max_by_key(|exit| exit.code()).unwrap_or(Exit::Done))
+}
+
+fn movable(plan: &RegionFailover) -> impl Iterator<Item = (&ScopeFailover, &FailoverTarget)> {
+    plan.scopes
+        .iter()
+        .filter(|it| it.blockers.is_empty())
+        .filter_map(|it| Some((it, it.target.as_ref()?)))
+}
+
+/// Hot scopes move by themselves, so the hash leaves them out.
+fn plan_hash(plan: &RegionFailover) -> String {
+    let stored =
+        movable(plan).filter(|(it, _)| it.scope.tier != cryptorun_core::model::scope::Tier::Hot);
+    Hash::of(stored.map(|(_, target)| target.plan.to_string()).collect::<String>().as_bytes())
+        .short()
+}
+
+fn moves(RegionFailover { region, scopes }: &RegionFailover) -> String {
+    if scopes.is_empty() {
+        return format!("no scope is assigned to {region}\n");
+    }
+    let line = |ScopeFailover { scope, target, blockers }: &ScopeFailover| match target {
+        None => format!("  {scope} stays: no other region has a copy\n"),
+        Some(_) if !blockers.is_empty() => {
+            format!("  {scope} cannot move: {}\n", blockers.join("; "))
+        }
+        Some(FailoverTarget { to, kind, loss, approved_by, .. }) => {
+            let approvals: String =
+                approved_by.iter().map(|user| format!(", approved by {user}")).collect();
+            format!(
+                "  {scope} → {to} ({kind}), possible loss: {}{approvals}\n",
+                loss.describe(scope.tier)
+            )
+        }
+    };
+    scopes.iter().map(line).collect()
+}
+
+/// Returns the newest promotion out of the region for each planned move.
+async fn promotions(
+    plan: &RegionFailover,
+    index: u64,
+    context: &Context,
+) -> Result<Vec<PromotionStatus>, Failure> {
+    let all: Vec<PromotionStatus> =
+        context.client.get(&format!("/v1/promotions?wait_index={index}")).await?;
+    let newest = |(planned, _): (&ScopeFailover, _)| {
+        all.iter()
+            .find(|it| it.promotion.scope == planned.scope && it.promotion.from == plan.region)
+            .cloned()
+    };
+    Ok(movable(plan).filter_map(newest).collect())
+}
+
+async fn wait(
+    mut all: Vec<PromotionStatus>,
+    wait: &WaitArgs,
+    context: &Context,
+) -> Result<Vec<PromotionStatus>, Failure> {
+    let (begun, spinner) = (Instant::now(), follow::spinner(context));
+    while all.iter().any(|it| it.promotion.is_open())
+        && wait.timeout.is_none_or(|limit| begun.elapsed() < limit)
+    {
+        tokio::time::sleep(super::LOOK).await;
+        for status in &mut all {
+            let id: PromotionId = status.promotion.id;
+            match follow::fetch(id, None, context).await {
+                Ok(now) => *status = now,
+                Err(Failure::Unreachable { .. }) => {} // The leader is changing.
+                Err(failure) => return Err(failure),
+            }
+        }
+    }
+    spinner.iter().for_each(indicatif::ProgressBar::finish_and_clear);
+    Ok(all)
+}
+
+fn outcome(PromotionStatus { promotion, .. }: &PromotionStatus) -> String {
+    format!(
+        "{} → {}: {}",
+        promotion.scope,
+        promotion.to,
+        cryptorun_view::render::promotion::state(promotion)
+    )
+}

@@ -1,0 +1,44 @@
+//! `region restore`: what had left a region comes back.
+
+use super::{is_restored, path, until};
+use crate::Ended;
+use crate::invocation::Context;
+use clap::Args;
+use cryptorun_client::api::transport::Method;
+use cryptorun_core::types::region::RegionName;
+use cryptorun_view::args::WaitArgs;
+use cryptorun_view::exit::Exit;
+
+#[derive(Clone, Debug, Args)]
+pub struct Restore {
+    /// Drained region
+    #[arg(value_name = "REGION", value_parser = cryptorun_view::args::region)]
+    region: RegionName,
+    #[command(flatten)]
+    wait: WaitArgs,
+}
+
+pub async fn run(args: Restore, context: &mut Context) -> Ended {
+    let region = super::fetch(&args.region, context).await?.region;
+    let accepted = context.client.change(Method::Delete, &path(&region), &()).await?;
+    if !args.wait.waits(context.screen.facts.interactive) {
+        context.show(&accepted, |_, _| {
+            format!(
+                "the scopes of {region} are moving back\n   check:  cryptorun region drain {region}\n"
+            )
+        })?;
+        return Ok(Exit::Done);
+    }
+    match until(&region, args.wait.timeout, context, is_restored).await? {
+        Some(status) => {
+            context.show(&status, |_, _| format!("{region} has its scopes back\n"))?;
+            Ok(Exit::Done)
+        }
+        None => {
+            context.screen.say(format_args!(
+                "it continues in the background\n   check:  cryptorun region drain {region}"
+            ));
+            Ok(Exit::Pending)
+        }
+    }
+}

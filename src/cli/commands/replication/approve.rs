@@ -1,0 +1,120 @@
+//! `approve`: what waits for me, or my name under one of them.
+
+use super::{follow, rules};
+use crate::Ended;
+use crate::invocation::Context;
+use clap::Args;
+use cryptorun_client::api::transport::Method;
+use cryptorun_core::model::promotion::{PromotionId, State};
+use cryptorun_core::wire::{PromotionStatus, ReasonRequest, RuleStatus, WhoAmI};
+use cryptorun_view::args::{Proposal, WaitArgs};
+use cryptorun_view::exit::Exit;
+use cryptorun_view::failure::Failure;
+use cryptorun_view::render::promotion as render;
+use serde::Serialize;
+use std::str::FromStr;
+
+#[derive(Clone, Debug, Args)]
+pub struct Approve {
+    /// Promotion or rule change, such as P-7 or R-7; without it, list pending approvals
+    #[arg(value_parser = Proposal::from_str)]
+    id: Option<Proposal>,
+    /// Do not ask for confirmation
+    #[arg(long, short)]
+    yes: bool,
+    /// Reason, for the audit log; required if the request has none
+    #[arg(long, value_name = "TEXT")]
+    reason: Option<String>,
+    /// Proceed without the missing approvals; all drivers are notified and another approver must review it
+    #[arg(long, requires = "reason")]
+    break_glass: bool,
+    #[command(flatten)]
+    wait: WaitArgs,
+}
+
+/// One of the things that wait, as a program reads it.
+#[derive(Serialize)]
+#[serde(untagged)]
+enum Waiting<'a> {
+    Promotion(&'a PromotionStatus),
+    Rule(&'a RuleStatus),
+}
+
+pub async fn run(args: Approve, context: &mut Context) -> Ended {
+    match args.id {
+        None => waiting(context).await,
+        Some(Proposal::Promotion(id)) => approve(id, args, context).await,
+        Some(Proposal::Rule(id)) if args.break_glass => Err(Failure::usage(format!(
+            "{id} is a rule change; --break-glass applies only to promotions"
+        ))),
+        Some(Proposal::Rule(id)) => rules::approve(id, args.yes, args.reason, context).await,
+    }
+}
+
+async fn waiting(context: &mut Context) -> Ended {
+    let me: WhoAmI = context.client.get("/v1/whoami").await?;
+    let (mut promotions, mut changes) = (Vec::new(), Vec::new());
+    for id in me.waiting {
+        promotions.push(follow::fetch(id, None, context).await?);
+    }
+    for id in me.rules {
+        changes.push(rules::fetch(id, None, context).await?);
+    }
+    let all: Vec<Waiting<'_>> = promotions
+        .iter()
+        .map(Waiting::Promotion)
+        .chain(changes.iter().map(Waiting::Rule))
+        .collect();
+    context.show(&all, |all, screen| {
+        let mut parts = Vec::new();
+        if !promotions.is_empty() {
+            parts.push(render::waiting(&promotions, &screen.facts));
+        }
+        if !changes.is_empty() {
+            parts.push(rules::waiting(&changes, &screen.facts));
+        }
+        match all.is_empty() {
+            true => "no approval is pending for you\n".to_owned(),
+            false => parts.join("\n"),
+        }
+    })?;
+    Ok(Exit::Done)
+}
+
+async fn approve(id: PromotionId, args: Approve, context: &mut Context) -> Ended {
+    let interactive = context.screen.facts.interactive;
+    if !args.yes && !interactive {
+        return Err(Failure::usage_hint(
+            format!("approving {id} in a script needs --yes"),
+            format!("review it first: cryptorun replication history {id}"),
+        ));
+    }
+    let before = follow::fetch(id, None, context).await?;
+    context.screen.say(render::bound(&before).trim_end());
+    let mut reason = args.reason.filter(|r| !r.trim().is_empty());
+    if reason.is_none() && before.promotion.reason.is_none() {
+        reason =
+            Some(super::reason_needed(None, "approving a request that has no reason", context)?);
+    }
+    if !args.yes && !context.screen.confirm(&format!("approve {id}?")) {
+        context.screen.say("nothing was changed");
+        return Ok(Exit::Pending);
+    }
+    let verb = if args.break_glass { "break-glass" } else { "approve" };
+    let path = format!("/v1/promotions/{id}/{verb}");
+    let accepted = context.client.change(Method::Post, &path, &ReasonRequest { reason }).await?;
+    let Some(status) = follow::after(id, accepted.index, context).await? else {
+        return Ok(Exit::Pending);
+    };
+    if args.wait.waits(interactive) {
+        return follow::until_ended(id, status, args.wait.timeout, context).await;
+    }
+    context.show(&status, |status, _| match status.promotion.state {
+        State::Running => format!("{id} is approved and running\n"),
+        State::Waiting | State::Ended(_) => follow::headline(status) + "\n",
+    })?;
+    Ok(match status.promotion.state {
+        State::Running => Exit::Done,
+        State::Waiting | State::Ended(_) => Exit::of(&status.promotion.state),
+    })
+}

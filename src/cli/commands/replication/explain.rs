@@ -1,0 +1,27 @@
+//! `explain`: why, why not, and what to type.
+
+use crate::Ended;
+use crate::invocation::Context;
+use clap::Args;
+use cryptorun_core::types::region::RegionName;
+use cryptorun_core::wire::Explanation;
+use cryptorun_view::args::ScopeArgs;
+use cryptorun_view::client::query;
+use cryptorun_view::exit::Exit;
+use cryptorun_view::render::decision;
+
+#[derive(Clone, Debug, Args)]
+pub struct Explain {
+    #[command(flatten)]
+    scope: ScopeArgs,
+    /// Target region
+    #[arg(long, visible_alias = "to", value_name = "REGION", value_parser = cryptorun_view::args::region)]
+    target: RegionName,
+}
+
+pub async fn run(args: Explain, context: &mut Context) -> Ended {
+    let path = format!("/v1/explain?{}&target={}", args.scope.query(), query(args.target.as_str()));
+    let answer: Explanation = context.client.get(&path).await?;
+    context.show(&answer, |answer, _| decision::explanation(answer))?;
+    Ok(Exit::Done)
+}

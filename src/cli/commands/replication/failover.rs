@@ -1,0 +1,21 @@
+//! `failover`: the spelling that was asked for. The state of the scope chooses the kind; `--kind` pins it.
+
+use super::request::{self, Request};
+use crate::Ended;
+use crate::invocation::Context;
+use clap::Args;
+use cryptorun_core::model::promotion::Kind;
+use std::str::FromStr;
+
+#[derive(Clone, Debug, Args)]
+pub struct Failover {
+    #[command(flatten)]
+    request: Request,
+    /// Required kind: switchover, failover or emergency; refused if the scope's state needs another
+    #[arg(long, value_parser = Kind::from_str)]
+    kind: Option<Kind>,
+}
+
+pub async fn run(args: Failover, context: &mut Context) -> Ended {
+    request::run("failover", args.kind, None, args.request, context).await
+}

@@ -1,0 +1,45 @@
+//! `history`: every promotion, or one of them whole.
+
+use super::{follow, rules};
+use crate::Ended;
+use crate::invocation::Context;
+use clap::Args;
+use cryptorun_core::wire::{PromotionStatus, Status};
+use cryptorun_view::args::{Proposal, ScopeFilter};
+use cryptorun_view::exit::Exit;
+use cryptorun_view::render::promotion as render;
+use std::str::FromStr;
+
+#[derive(Clone, Debug, Args)]
+pub struct History {
+    /// Promotion or rule change, such as P-7 or R-7; without it, list all promotions
+    #[arg(value_parser = Proposal::from_str)]
+    id: Option<Proposal>,
+    #[command(flatten)]
+    scopes: ScopeFilter,
+}
+
+pub async fn run(args: History, context: &mut Context) -> Ended {
+    match args.id {
+        Some(Proposal::Promotion(id)) => {
+            let status = follow::fetch(id, None, context).await?;
+            context.show(&status, |status, _| render::details(status))?;
+            return Ok(Exit::Done);
+        }
+        Some(Proposal::Rule(id)) => return rules::show(id, context).await,
+        None => {}
+    }
+    let mut all: Vec<PromotionStatus> = context.client.get("/v1/promotions").await?;
+    let asked = all.len();
+    all.retain(|status| args.scopes.takes(&status.promotion.scope));
+    if all.is_empty() && (args.scopes.tier.is_some() || args.scopes.group.is_some()) {
+        let status: Status = context.client.get("/v1/status").await?;
+        args.scopes.knows(status.scopes.iter().map(|scope| &scope.scope))?;
+    }
+    context.show(&all, |all, screen| match all.is_empty() {
+        true if asked > 0 => "this scope has no promotions\n".to_owned(),
+        true => "there are no promotions\n".to_owned(),
+        false => render::table(all, &screen.facts),
+    })?;
+    Ok(Exit::Done)
+}

@@ -1,0 +1,35 @@
+//! `refusals`: why a scope that was not well did not move.
+
+use crate::Ended;
+use crate::invocation::Context;
+use clap::Args;
+use cryptorun_core::wire;
+use cryptorun_view::args::{ScopeArgs, Window};
+use cryptorun_view::client::query;
+use cryptorun_view::exit::Exit;
+use cryptorun_view::render::decision;
+use std::str::FromStr;
+
+#[derive(Clone, Debug, Args)]
+pub struct Refusals {
+    #[command(flatten)]
+    scope: ScopeArgs,
+    /// Time window, such as 2025-01-01T00:00:00Z/2025-01-01T06:00:00Z [default: the last day]
+    #[arg(long, value_name = "START/END", value_parser = Window::from_str)]
+    window: Option<Window>,
+}
+
+pub async fn run(args: Refusals, context: &mut Context) -> Ended {
+    let window = match args.window {
+        Some(window) => format!(
+            "&since={}&until={}",
+            query(&window.start.to_string()),
+            query(&window.end.to_string())
+        ),
+        None => String::new(),
+    };
+    let path = format!("/v1/refusals?{}{window}", args.scope.query());
+    let found: wire::Refusals = context.client.get(&path).await?;
+    context.show(&found, |found, _| decision::refusals(found))?;
+    Ok(if found.covered.is_none() { Exit::CheckFailed } else { Exit::Done })
+}

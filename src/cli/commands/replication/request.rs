@@ -1,0 +1,166 @@
+//! Asking for a promotion: the part that `failover`, `switchover` and `emergency` share.
+//!
+//! A dry run unless told otherwise: it prints the plan's hash and the line that does it.
+
+use super::{follow, rules};
+use crate::Ended;
+use crate::invocation::Context;
+use clap::{ArgAction, Args};
+use cryptorun_core::model::command::Outcome;
+use cryptorun_core::model::promotion::{Kind, PromotionId};
+use cryptorun_core::model::refusal::Refusal;
+use cryptorun_core::types::region::RegionName;
+use cryptorun_core::types::time::WallTime;
+use cryptorun_core::wire::{DryRun, Problem, PromotionRequest, ScopeStatus};
+use cryptorun_view::args::{ScopeArgs, WaitArgs};
+use cryptorun_view::client::query;
+use cryptorun_view::exit::Exit;
+use cryptorun_view::failure::Failure;
+use cryptorun_view::render::{decision, promotion as render};
+
+#[derive(Clone, Debug, Args)]
+pub struct Request {
+    #[command(flatten)]
+    scope: ScopeArgs,
+    /// Region that becomes the holder
+    #[arg(long = "to", visible_alias = "promote", value_name = "REGION", value_parser = cryptorun_view::args::region)]
+    to: RegionName,
+    /// Expected current holder; refused if another region holds the scope
+    #[arg(long = "from", visible_alias = "demote", value_name = "REGION", value_parser = cryptorun_view::args::region)]
+    from: Option<RegionName>,
+    /// Show the plan and change nothing; this is the default
+    #[arg(
+        long,
+        value_name = "BOOL",
+        num_args = 0..=1,
+        require_equals = true,
+        default_missing_value = "true",
+        action = ArgAction::Set
+    )]
+    dry_run: Option<bool>,
+    /// Submit the request; the same as --dry-run=false
+    #[arg(long)]
+    execute: bool,
+    /// Proceed only if the plan matches this hash from a dry run
+    #[arg(long, value_name = "HASH")]
+    plan: Option<String>,
+    /// Reason, for the audit log
+    #[arg(long, value_name = "TEXT")]
+    reason: Option<String>,
+    #[command(flatten)]
+    wait: WaitArgs,
+}
+
+/// Asks under the verb's own name; `kind` pins what would otherwise be chosen.
+/// With `at`, people agree to it ahead of that time.
+pub async fn run(
+    verb: &str,
+    kind: Option<Kind>,
+    at: Option<WallTime>,
+    args: Request,
+    context: &mut Context,
+) -> Ended {
+    let dry_run = match (args.dry_run, args.execute) {
+        (Some(true), true) => {
+            return Err(Failure::usage("--execute and --dry-run=true contradict each other"));
+        }
+        (Some(given), false) => given,
+        (_, true) => false,
+        (None, false) => true,
+    };
+    let mut body = PromotionRequest {
+        kind,
+        tier: args.scope.tier,
+        group: args.scope.group.clone(),
+        from: args.from.as_ref().map(ToString::to_string),
+        to: args.to.to_string(),
+        reason: args.reason.clone().filter(|r| !r.trim().is_empty()),
+        plan: args.plan.clone(),
+        at,
+        dry_run,
+    };
+    if dry_run {
+        return look(verb, kind, &body, context).await;
+    }
+    stays(&args, context).await?;
+    if body.reason.is_none() {
+        body.reason = match kind {
+            Some(Kind::Emergency) => Some(super::reason_needed(None, "an emergency", context)?),
+            _ => context.reason(None),
+        };
+    }
+    let accepted = context
+        .client
+        .change(cryptorun_client::api::transport::Method::Post, "/v1/promotions", &body)
+        .await?;
+    if let Some(at) = at {
+        let (id, missing) = rules::asked(&accepted)?;
+        let scope = args.scope.id();
+        let goes = format!("{scope} moves to {} at {at}", args.to);
+        context.show(&accepted, |_, _| rules::waits(id, missing, &goes))?;
+        return Ok(if missing > 0 { Exit::Pending } else { Exit::Done });
+    }
+    match accepted.outcome {
+        Outcome::Promotion { id, .. } => opened(id, accepted.index, kind, &args, context).await,
+        other => Err(Failure::Check {
+            message: format!("the request was accepted as {other:?}, which is not a promotion"),
+            hint: Some("check with: cryptorun replication history".to_owned()),
+        }),
+    }
+}
+
+/// Does not even ask for data to leave the region that it may not leave. Where nobody says whether it may, the
+/// server decides alone.
+async fn stays(args: &Request, context: &Context) -> Result<(), Failure> {
+    let id = args.scope.id();
+    let path = format!("/v1/scopes/{}/{}", id.tier, query(&id.group));
+    let known: Option<ScopeStatus> = context.client.get(&path).await.ok();
+    let home = known.and_then(|scope| scope.residency).filter(|home| *home != args.to);
+    let Some(home) = home else { return Ok(()) };
+    let refusal = Refusal::Residency { scope: id, to: args.to.clone(), home };
+    Err(Failure::Refused(Box::new(Problem {
+        kind: format!("https://cryptorun.dev/problems/{}", refusal.kind()),
+        title: "Residency".to_owned(),
+        status: 409,
+        detail: refusal.to_string(),
+        ..Problem::default()
+    })))
+}
+
+async fn look(
+    verb: &str,
+    kind: Option<Kind>,
+    body: &PromotionRequest,
+    context: &mut Context,
+) -> Ended {
+    let run: DryRun = context.client.ask("/v1/promotions", body).await?;
+    let mut again = decision::execute_line(verb, kind, &run);
+    if let Some(at) = body.at {
+        again.push_str(&format!(" --at {at}"));
+    }
+    if kind.is_none() {
+        context.screen.say(render::chosen(run.kind));
+    }
+    context.show(&run, |run, _| decision::dry_run(run, &again))?;
+    Ok(if run.refusal.is_some() { Exit::Refused } else { Exit::Done })
+}
+
+async fn opened(
+    id: PromotionId,
+    index: u64,
+    kind: Option<Kind>,
+    args: &Request,
+    context: &mut Context,
+) -> Ended {
+    let Some(status) = follow::after(id, index, context).await? else {
+        return Ok(Exit::Pending);
+    };
+    if kind.is_none() {
+        context.screen.say(render::chosen(status.promotion.kind));
+    }
+    if args.wait.waits(context.screen.facts.interactive) {
+        return follow::until_ended(id, status, args.wait.timeout, context).await;
+    }
+    context.show(&status, |status, _| follow::headline(status) + "\n")?;
+    Ok(Exit::of(&status.promotion.state))
+}

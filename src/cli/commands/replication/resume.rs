@@ -1,0 +1,39 @@
+//! `resume`: a pause ends early.
+
+use crate::Ended;
+use crate::invocation::Context;
+use clap::Args;
+use cryptorun_client::api::transport::Method;
+use cryptorun_core::model::command::Outcome;
+use cryptorun_core::wire::{Accepted, Status};
+use cryptorun_view::args::ScopeArgs;
+use cryptorun_view::exit::Exit;
+use cryptorun_view::failure::Failure;
+
+#[derive(Clone, Debug, Args)]
+pub struct Resume {
+    #[command(flatten)]
+    scope: ScopeArgs,
+}
+
+pub async fn run(args: Resume, context: &mut Context) -> Ended {
+    let path = format!("/v1/pauses?{}", args.scope.query());
+    let accepted = match context.client.change(Method::Delete, &path, &()).await {
+        Ok(accepted) => accepted,
+        // Its time was over, or somebody was faster: it is as it was asked for.
+        Err(Failure::Refused(_)) if rests(&args.scope, context).await => {
+            Accepted { index: 0, outcome: Outcome::Done }
+        }
+        Err(failure) => return Err(failure),
+    };
+    let scope = args.scope.id();
+    context.show(&accepted, |_, _| format!("{scope} is not paused\n"))?;
+    Ok(Exit::Done)
+}
+
+/// Whether there is such a scope, and nobody pauses it.
+async fn rests(scope: &ScopeArgs, context: &Context) -> bool {
+    let Ok(status) = context.client.get::<Status>("/v1/status").await else { return false };
+    let known = scope.id().resolve(status.scopes.iter().map(|it| &it.scope));
+    known.is_ok_and(|id| status.scopes.iter().any(|it| it.scope == id && it.pause.is_none()))
+}

@@ -1,0 +1,28 @@
+//! `review`: somebody else looks at what one person moved alone.
+
+use crate::Ended;
+use crate::invocation::Context;
+use clap::Args;
+use cryptorun_client::api::transport::Method;
+use cryptorun_core::model::promotion::PromotionId;
+use cryptorun_core::wire::ReasonRequest;
+use cryptorun_view::exit::Exit;
+
+#[derive(Clone, Debug, Args)]
+pub struct Review {
+    /// Promotion, such as P-7
+    #[arg(value_name = "P-n")]
+    id: PromotionId,
+    /// Conclusion of the review; prompted for on a terminal
+    #[arg(long, value_name = "TEXT")]
+    reason: Option<String>,
+}
+
+pub async fn run(args: Review, context: &mut Context) -> Ended {
+    let id = args.id;
+    let reason = Some(super::reason_needed(args.reason, &format!("reviewing {id}"), context)?);
+    let path = format!("/v1/promotions/{id}/review");
+    let accepted = context.client.change(Method::Post, &path, &ReasonRequest { reason }).await?;
+    context.show(&accepted, |_, _| format!("{id} is reviewed\n"))?;
+    Ok(Exit::Done)
+}

@@ -1,0 +1,154 @@
+//! Rule changes under the verbs that promotions have: one looks at them, agrees, refuses and withdraws
+//! in the same way.
+
+use crate::Ended;
+use crate::invocation::Context;
+use cryptorun_client::api::transport::Method;
+use cryptorun_core::model::rules::{Outcome, RuleId, State};
+use cryptorun_core::model::users::more_people;
+use cryptorun_core::wire::{Accepted, ReasonRequest, RuleStatus};
+use cryptorun_view::exit::Exit;
+use cryptorun_view::failure::Failure;
+use cryptorun_view::render::table::Table;
+use cryptorun_view::render::text::{NONE, moment, one_line};
+use cryptorun_view::terminal::TerminalInfo;
+
+/// Reads one, at a log index or later.
+pub async fn fetch(
+    id: RuleId,
+    index: Option<u64>,
+    context: &Context,
+) -> Result<RuleStatus, Failure> {
+    let wait = index.map(|i| format!("?wait_index={i}")).unwrap_or_default();
+    context.client.get(&format!("/v1/rules/{id}{wait}")).await
+}
+
+/// What a request for a rule change was given: its number, and how many people it still takes.
+pub fn asked(accepted: &Accepted) -> Result<(RuleId, u32), Failure> {
+    match accepted.outcome {
+        cryptorun_core::model::command::Outcome::Rule { id, people_missing } => {
+            Ok((id, people_missing))
+        }
+        ref other => Err(Failure::Check {
+            message: format!("the request was accepted as {other:?}, which is not a rule change"),
+            hint: Some("check with: cryptorun replication approve".to_owned()),
+        }),
+    }
+}
+
+/// What somebody is told who asked for one: who must agree, or that it is so.
+pub fn waits(id: RuleId, missing: u32, what: &str) -> String {
+    match missing {
+        0 => format!("{what}\n"),
+        _ => format!(
+            "{id} waits for {}: {what}\n   approve with:  cryptorun replication approve {id}\n",
+            more_people(missing)
+        ),
+    }
+}
+
+/// One whole.
+pub async fn show(id: RuleId, context: &mut Context) -> Ended {
+    let status = fetch(id, None, context).await?;
+    context.show(&status, |status, _| whole(status))?;
+    Ok(Exit::Done)
+}
+
+/// Agrees to it, after it was shown.
+pub async fn approve(
+    id: RuleId,
+    yes: bool,
+    reason: Option<String>,
+    context: &mut Context,
+) -> Ended {
+    if !yes && !context.screen.facts.interactive {
+        return Err(Failure::usage_hint(
+            format!("approving {id} in a script needs --yes"),
+            format!("review it first: cryptorun replication history {id}"),
+        ));
+    }
+    let before = fetch(id, None, context).await?;
+    context.screen.say(whole(&before).trim_end());
+    if !yes && !context.screen.confirm(&format!("approve {id}?")) {
+        context.screen.say("nothing was changed");
+        return Ok(Exit::Pending);
+    }
+    word(id, "approve", reason, context).await
+}
+
+/// Says no.
+pub async fn deny(id: RuleId, reason: Option<String>, context: &mut Context) -> Ended {
+    let reason = super::reason_needed(reason, &format!("denying {id}"), context)?;
+    word(id, "deny", Some(reason), context).await.map(|_| Exit::Done)
+}
+
+/// Takes it back.
+pub async fn cancel(id: RuleId, reason: Option<String>, context: &mut Context) -> Ended {
+    word(id, "cancel", reason, context).await.map(|_| Exit::Done)
+}
+
+async fn word(id: RuleId, verb: &str, reason: Option<String>, context: &mut Context) -> Ended {
+    let path = format!("/v1/rules/{id}/{verb}");
+    let accepted = context.client.change(Method::Post, &path, &ReasonRequest { reason }).await?;
+    let status = fetch(id, Some(accepted.index), context).await?;
+    context.show(&status, |status, _| format!("{}\n", state(status)))?;
+    Ok(match &status.rule.state {
+        State::Waiting => Exit::Pending,
+        State::Ended(Outcome::Applied) => Exit::Done,
+        State::Ended(_) => Exit::Refused,
+    })
+}
+
+/// Those that wait for me, and how to agree.
+pub fn waiting(rules: &[RuleStatus], facts: &TerminalInfo) -> String {
+    let mut table = Table::default();
+    for title in ["ID", "BY", "MISSING", "EXPIRES"] {
+        table = table.column(title);
+    }
+    table = table.sentences("CHANGE");
+    for RuleStatus { rule, what, people_missing, .. } in rules {
+        table.row(vec![
+            rule.id.into(),
+            rule.requester.to_string().into(),
+            people_missing.into(),
+            expires(rule.expires.map(|(_, wall)| wall)).into(),
+            what.clone().into(),
+        ]);
+    }
+    let mut text = table.draw(facts);
+    for status in rules {
+        let id = status.rule.id;
+        text.push_str(&format!("approve with: cryptorun replication approve {id}\n"));
+    }
+    text
+}
+
+fn expires(wall: Option<cryptorun_core::types::time::WallTime>) -> String {
+    wall.map_or(NONE.to_owned(), moment)
+}
+
+fn whole(status: &RuleStatus) -> String {
+    let rule = &status.rule;
+    let mut text = format!("{} {}\n", rule.id, status.what);
+    let mut field = |name: &str, value: String| text.push_str(&format!("  {name:<10}{value}\n"));
+    let reason = rule.reason.as_deref().map_or("no reason given".to_owned(), one_line);
+    field("asked by", format!("{}, {}: {reason}", rule.requester, moment(rule.opened.wall)));
+    field("expires", expires(rule.expires.map(|(_, wall)| wall)));
+    let people: Vec<String> = rule.approvals.keys().map(ToString::to_string).collect();
+    let people = if people.is_empty() { "nobody yet".to_owned() } else { people.join(", ") };
+    field("people", format!("{} of {}: {people}", rule.approvals.len(), rule.people_needed));
+    field("state", state(status));
+    text
+}
+
+fn state(status: &RuleStatus) -> String {
+    let id = status.rule.id;
+    match &status.rule.state {
+        State::Waiting => format!("{id} waits for {}", more_people(status.people_missing)),
+        // What people agreed to ahead of its time has not been done yet.
+        State::Ended(Outcome::Applied) if status.rule.change.is_ahead() => {
+            format!("{id} agreed to: {}", status.what)
+        }
+        State::Ended(outcome) => format!("{id} {}", one_line(&outcome.to_string())),
+    }
+}

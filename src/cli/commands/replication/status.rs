@@ -1,0 +1,117 @@
+//! `status`: the incidents, then the table.
+
+use crate::Ended;
+use crate::invocation::Context;
+use clap::Args;
+use cryptorun_core::machine::diagnose::Class;
+use cryptorun_core::types::region::{RegionName, resolve};
+use cryptorun_core::wire::{RegionStatus, Status as Answer};
+use cryptorun_view::args::{Format, ScopeFilter};
+use cryptorun_view::exit::Exit;
+use cryptorun_view::failure::Failure;
+use cryptorun_view::render::incident;
+use cryptorun_view::render::status as render;
+use std::time::Duration;
+
+/// How often `--watch` looks.
+const WATCH: Duration = Duration::from_secs(2);
+const LOCAL_VIEW_TIMEOUT: Duration = Duration::from_secs(2);
+
+#[derive(Clone, Debug, Args)]
+pub struct Status {
+    #[command(flatten)]
+    scopes: ScopeFilter,
+    /// Show only this region's copies, in detail
+    #[arg(long, value_parser = cryptorun_view::args::region)]
+    region: Option<RegionName>,
+    /// Refresh every two seconds
+    #[arg(long, short)]
+    watch: bool,
+    /// Query only the first endpoint, which needs no quorum, and show the age of its view
+    #[arg(long)]
+    local: bool,
+    /// List the symptoms that the incidents explain
+    #[arg(long)]
+    symptoms: bool,
+    /// Exit 1 if anything needs attention
+    #[arg(long)]
+    check: bool,
+}
+
+pub async fn run(args: Status, context: &mut Context) -> Ended {
+    if args.local {
+        context.client = context.client.local();
+    }
+    loop {
+        let looked = look(&args, context).await;
+        if !args.watch {
+            return looked;
+        }
+        match looked {
+            Ok(_) => {}
+            // A watcher stays through an outage and says so.
+            Err(failure @ Failure::Unreachable { .. }) => context.screen.fail(&failure),
+            Err(failure) => return Err(failure),
+        }
+        tokio::time::sleep(WATCH).await;
+    }
+}
+
+async fn look(args: &Status, context: &mut Context) -> Ended {
+    let consistency = if args.local { "stale" } else { "linearizable" };
+    let mut answer: Answer =
+        match context.client.get(&format!("/v1/status?consistency={consistency}")).await {
+            Err(failure @ Failure::Unreachable { .. }) if !args.local => {
+                show_lost_quorum(context).await;
+                return Err(failure);
+            }
+            other => other?,
+        };
+    let region = match &args.region {
+        Some(typed) => Some(named(typed, &answer, consistency, context).await?),
+        None => None,
+    };
+    args.scopes.knows(answer.scopes.iter().map(|scope| &scope.scope))?;
+    answer.scopes.retain(|scope| {
+        args.scopes.takes(&scope.scope)
+            && region.as_ref().is_none_or(|r| scope.regions.contains_key(r))
+    });
+    if args.watch && context.format == Format::Table {
+        context.screen.clear()?;
+    }
+    context.show(&answer, |answer, screen| {
+        render::status(answer, region.as_ref(), &screen.facts)
+            + &render::symptoms(answer, args.symptoms, &screen.facts)
+    })?;
+    match args.check && !render::is_healthy(&answer) {
+        true => Ok(Exit::CheckFailed),
+        false => Ok(Exit::Done),
+    }
+}
+
+/// Says what a lost quorum means, if some node still responds. The scopes are not shown, because they are outdated.
+async fn show_lost_quorum(context: &mut Context) {
+    let client = context.client.clone().within(LOCAL_VIEW_TIMEOUT);
+    let Ok(mut view) = client.get::<Answer>("/v1/status?consistency=stale").await else { return };
+    view.incidents.retain(|it| it.symptoms.contains(&Class::IsolatedSelf));
+    if !view.incidents.is_empty() {
+        view.todo.clear();
+        context.screen.say(incident::summary(&view, &context.screen.facts.clone()).trim_end());
+    }
+}
+
+/// The region that was meant; aliases are the server's to know.
+async fn named(
+    typed: &RegionName,
+    answer: &Answer,
+    consistency: &str,
+    context: &Context,
+) -> Result<RegionName, Failure> {
+    if answer.scopes.iter().any(|scope| scope.regions.contains_key(typed)) {
+        return Ok(typed.clone());
+    }
+    let regions: Vec<RegionStatus> =
+        context.client.get(&format!("/v1/regions?consistency={consistency}")).await?;
+    let known = regions.into_iter().map(|r| (r.region, r.aliases)).collect();
+    resolve(typed.as_str(), &known).map_err(Failure::usage)
+}

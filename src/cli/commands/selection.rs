@@ -1,0 +1,88 @@
+//! The options that select data from a worker's read API.
+
+use crate::invocation::Context;
+use clap::Args;
+use cryptorun_archive::responses::DataOrigin;
+use cryptorun_core::model::scope::{ScopeId, Tier};
+use cryptorun_core::types::region::RegionName;
+use cryptorun_core::types::symbol::Symbol;
+use cryptorun_core::types::time::WallTime;
+use cryptorun_view::client::{Client, query};
+use cryptorun_view::failure::Failure;
+use cryptorun_view::render::text::moment;
+use std::str::FromStr;
+use std::time::Duration;
+
+/// The longest wait for a response, or for more of it.
+const READ_WITHIN: Duration = Duration::from_secs(120);
+
+/// Which copy to read.
+#[derive(Clone, Debug, Args)]
+pub struct CopyArgs {
+    /// Read this region's copy [default: the holder's, or another if the holder does not respond]
+    #[arg(long, value_name = "REGION", value_parser = cryptorun_view::args::region)]
+    region: Option<RegionName>,
+    /// Query this worker directly, without the control plane
+    #[arg(long, value_name = "HOST:PORT", conflicts_with = "region")]
+    worker: Option<String>,
+}
+
+/// Which sources to read.
+#[derive(Clone, Debug, Args)]
+pub struct SourceArgs {
+    /// Symbols, such as BTC/USD,ETH/USD [default: all]
+    #[arg(long = "symbol", alias = "symbols", value_name = "SYMBOL", value_delimiter = ',', value_parser = Symbol::from_str)]
+    pub symbols: Vec<Symbol>,
+    /// Venues [default: all]
+    #[arg(long = "venue", alias = "venues", value_name = "VENUE", value_delimiter = ',')]
+    pub venues: Vec<String>,
+}
+
+impl CopyArgs {
+    /// Returns a client of the worker, and the query parameter with the scope's group.
+    pub async fn connect(
+        &self,
+        tier: Tier,
+        group: &str,
+        context: &mut Context,
+    ) -> Result<(Client, String), Failure> {
+        let asked = ScopeId::new(tier, group);
+        let (worker, scope) = match &self.worker {
+            Some(worker) => (context.client.at(worker), asked),
+            None => {
+                crate::commands::copies::of_scope(&asked, self.region.as_ref(), context).await?
+            }
+        };
+        Ok((worker.within(READ_WITHIN), format!("group={}", query(&scope.group))))
+    }
+}
+
+impl SourceArgs {
+    /// Returns query parameters, each with a leading `&`.
+    pub fn query(&self) -> String {
+        let symbols: Vec<&str> = self.symbols.iter().map(Symbol::as_str).collect();
+        format!("&symbols={}&venues={}", query(&symbols.join(",")), query(&self.venues.join(",")))
+    }
+}
+
+/// Returns query parameters for the times that are given.
+pub fn times<const N: usize>(times: [(&str, Option<WallTime>); N]) -> String {
+    times.into_iter().filter_map(|(name, at)| Some(format!("&{name}={}", at?))).collect()
+}
+
+/// Describes a response's origin in one line.
+pub fn origin_line(origin: &DataOrigin) -> String {
+    let DataOrigin { region, authority, token, position, staleness, proven_to, watermark, .. } =
+        origin;
+    let line = format!(
+        "{region} · {authority} · token {token} · position {position} · {staleness} old · complete to {}\n",
+        moment(proven_to.unwrap_or(*watermark))
+    );
+    match origin.withheld.iter().map(|it| it.time).min() {
+        Some(first) => format!(
+            "{line}damaged or quarantined candles are withheld, from {} on\n",
+            moment(first)
+        ),
+        None => line,
+    }
+}

@@ -1,0 +1,48 @@
+//! `cryptorun slo`: shows each service level and the place where it is worst.
+
+use crate::Ended;
+use crate::invocation::Context;
+use clap::Args;
+use cryptorun_core::model::slo::Level;
+use cryptorun_view::args::ClientArgs;
+use cryptorun_view::exit::Exit;
+use cryptorun_view::render::table::{Cell, Table};
+use cryptorun_view::render::text::NONE;
+use cryptorun_view::slo::{SloStatus, measure};
+
+#[derive(Clone, Debug, Args)]
+pub struct Slo {
+    #[command(flatten)]
+    pub client: ClientArgs,
+    /// Exit 1 if an objective is past its warning level or a region does not respond
+    #[arg(long)]
+    check: bool,
+}
+
+pub(crate) async fn run(args: Slo, context: &mut Context) -> Ended {
+    let standings = measure(&context.client).await?;
+    let past = standings.iter().any(|it| it.level > Some(Level::Ok) || !it.unmeasured.is_empty());
+    context.show(&standings, |standings, screen| {
+        let mut table = Table::default();
+        for title in ["TIER", "WHAT", "NOW", "LEVEL", "TARGET", "WARNING", "CRITICAL", "RECOVERY"] {
+            table = table.column(title);
+        }
+        standings.iter().for_each(|it| table.row(row(it)));
+        table.draw(&screen.facts)
+    })?;
+    Ok(if args.check && past { Exit::CheckFailed } else { Exit::Done })
+}
+
+fn row(it: &SloStatus) -> Vec<Cell> {
+    let now: Vec<String> = it.value().into_iter().chain(it.at.clone()).collect();
+    vec![
+        it.tier.into(),
+        it.what.into(),
+        if now.is_empty() { NONE.into() } else { now.join(" ").into() },
+        it.verdict(),
+        (&it.target).into(),
+        (&it.warning).into(),
+        (&it.critical).into(),
+        it.breach().unwrap_or_else(|| (&it.recovery).into()),
+    ]
+}

@@ -1,0 +1,63 @@
+//! `cryptorun warm`: reading the warm tier, with where it came from.
+
+mod digest;
+mod get;
+mod scan;
+
+use crate::Ended;
+use crate::invocation::Context;
+use clap::Subcommand;
+use cryptorun_core::model::scope::ScopeId;
+use cryptorun_core::types::region::RegionName;
+use cryptorun_core::wire::SessionStatus;
+use cryptorun_view::failure::Failure;
+use cryptorun_view::workers::{named, scope_named};
+
+/// The subcommands.
+#[derive(Clone, Debug, Subcommand)]
+pub enum Verb {
+    /// Read candles, with the copy's position, staleness and authority
+    Get(get::Get),
+    /// Rank symbols by their returns and other factors
+    Scan(scan::Scan),
+    /// Compare every region's copy at the same position; exits 1 if they differ
+    Digest(digest::Digest),
+}
+
+pub async fn run(verb: Verb, context: &mut Context) -> Ended {
+    match verb {
+        Verb::Get(args) => get::run(args, context).await,
+        Verb::Scan(args) => scan::run(args, context).await,
+        Verb::Digest(args) => digest::run(args, context).await,
+    }
+}
+
+/// The scope that was meant, by its own name.
+pub(crate) async fn known(asked: &ScopeId, context: &Context) -> Result<ScopeId, Failure> {
+    scope_named(asked, &[], &context.client).await
+}
+
+/// Returns the address of the region's worker or else of the holder, and the scope's own name. Reads that any
+/// copy can serve use [`crate::commands::copies`] instead.
+pub(crate) async fn worker(
+    asked: &ScopeId,
+    region: Option<&RegionName>,
+    context: &Context,
+) -> Result<(String, ScopeId), Failure> {
+    let region = named(region, &context.client).await?;
+    let sessions: Vec<SessionStatus> = context.client.get("/v1/sessions").await?;
+    let scope = scope_named(asked, &sessions, &context.client).await?;
+    let fits = |s: &&SessionStatus| match &region {
+        Some(region) => s.region == *region && (s.scopes.is_empty() || s.scopes.contains(&scope)),
+        None => s.holds.iter().any(|lease| lease.scope == scope),
+    };
+    let found = sessions.iter().filter(|s| !s.barred).filter(fits).min_by_key(|s| s.renewed);
+    let found = found.map(|s| s.addresses.api.clone()).ok_or_else(|| Failure::Check {
+        message: match &region {
+            Some(region) => format!("no worker in {region} with a session serves {scope}"),
+            None => format!("nobody holds {scope}"),
+        },
+        hint: Some("see: cryptorun replication status".into()),
+    })?;
+    Ok((found, scope))
+}

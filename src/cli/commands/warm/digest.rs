@@ -1,0 +1,80 @@
+//! `warm digest`: whether every region's copy is the same, row by row, at the same position.
+
+use crate::Ended;
+use crate::invocation::Context;
+use clap::Args;
+use cryptorun_core::model::scope::{ScopeId, Tier};
+use cryptorun_core::wire::{SessionStatus, WarmDigest};
+use cryptorun_view::client::query;
+use cryptorun_view::exit::Exit;
+use cryptorun_view::failure::Failure;
+use cryptorun_view::render::table::Table;
+use std::time::{Duration, Instant};
+
+/// Copies that never stand at the same record for a moment are not level.
+const LEVEL_WITHIN: Duration = Duration::from_secs(30);
+const LOOK: Duration = Duration::from_millis(200);
+
+#[derive(Clone, Debug, Args)]
+pub struct Digest {
+    /// Group of the scope
+    #[arg(long, default_value = "global", value_parser = cryptorun_view::args::warm_group)]
+    group: String,
+}
+
+pub async fn run(args: Digest, context: &mut Context) -> Ended {
+    let scope = super::known(&ScopeId::new(Tier::Warm, &args.group), context).await?;
+    let begun = Instant::now();
+    let copies = loop {
+        let copies = fetch(&scope, context).await?;
+        let level = copies.windows(2).all(|pair| pair[0].position.seq == pair[1].position.seq);
+        if level || begun.elapsed() >= LEVEL_WITHIN {
+            break copies;
+        }
+        tokio::time::sleep(LOOK).await;
+    };
+    let same =
+        |of: fn(&WarmDigest) -> String| copies.windows(2).all(|pair| of(&pair[0]) == of(&pair[1]));
+    let level = same(|copy| copy.position.seq.to_string());
+    let equal = same(|copy| format!("{} {}", copy.position, copy.digest));
+    context.show(&copies, |copies, screen| {
+        let mut table = Table::default();
+        for title in ["REGION", "RECORD", "ROWS", "DIGEST"] {
+            table = table.column(title);
+        }
+        for copy in copies {
+            table.row(vec![
+                copy.region.to_string().into(),
+                copy.position.seq.into(),
+                copy.rows.into(),
+                copy.digest.short().into(),
+            ]);
+        }
+        let verdict = match (level, equal) {
+            (true, true) => format!("{} copies of {scope} are the same\n", copies.len()),
+            (true, false) => format!("COPIES OF {scope} DIFFER\n"),
+            (false, _) => {
+                "the copies are at different positions, so they cannot be compared\n".to_owned()
+            }
+        };
+        table.draw(&screen.facts) + &verdict
+    })?;
+    Ok(if equal { Exit::Done } else { Exit::CheckFailed })
+}
+
+/// Of every worker that keeps a copy.
+async fn fetch(scope: &ScopeId, context: &Context) -> Result<Vec<WarmDigest>, Failure> {
+    let sessions: Vec<SessionStatus> = context.client.get("/v1/sessions").await?;
+    let path = format!("/v1/warm/digest?scope={}", query(&scope.to_string()));
+    let mut copies: Vec<WarmDigest> = Vec::new();
+    for session in sessions.iter().filter(|session| !session.barred) {
+        match context.client.at(&session.addresses.api).get::<WarmDigest>(&path).await {
+            Ok(copy) => copies.push(copy),
+            Err(Failure::Refused(problem)) if problem.status == 421 => {} // It keeps none.
+            Err(failure) => return Err(failure),
+        }
+    }
+    copies.sort_by(|a, b| a.region.cmp(&b.region));
+    copies.dedup_by(|a, b| a.region == b.region);
+    Ok(copies)
+}

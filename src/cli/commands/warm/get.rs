@@ -1,0 +1,206 @@
+//! `warm get`: candles from a region's worker.
+
+use crate::Ended;
+use crate::commands::selection::{CopyArgs, SourceArgs, origin_line, times};
+use crate::invocation::Context;
+use clap::Args;
+use cryptorun_archive::intervals::Interval;
+use cryptorun_archive::responses::DataCandles;
+use cryptorun_core::model::scope::Tier;
+use cryptorun_core::types::symbol::Symbol;
+use cryptorun_core::types::time::{Millis, WallTime};
+use cryptorun_core::wire::{Candles, Problem};
+use cryptorun_view::client::{Client, query};
+use cryptorun_view::exit::Exit;
+use cryptorun_view::failure::Failure;
+use cryptorun_view::render::table::Table;
+use cryptorun_view::render::text::moment;
+use cryptorun_view::terminal::TerminalInfo;
+use futures_util::TryStreamExt;
+use std::str::FromStr;
+use std::time::Duration;
+
+/// How long a copy may take to reach `--min-position`: less than one attempt of the client.
+const WAIT: Duration = Duration::from_secs(8);
+const DEFAULT_LIMIT: u32 = 20;
+const RESPONSE_BYTES_MAX: usize = 64 << 20;
+const TITLES: [&str; 10] =
+    ["OPENED", "VENUE", "SYMBOL", "OPEN", "HIGH", "LOW", "CLOSE", "VOLUME", "TRADES", "STATE"];
+
+#[derive(Clone, Debug, Args)]
+pub struct Get {
+    /// Symbols, such as BTC/USD,ETH/USD
+    #[arg(long, alias = "symbols", required = true, value_delimiter = ',', value_parser = Symbol::from_str)]
+    symbol: Vec<Symbol>,
+    /// Venue [default: kraken]
+    #[arg(long)]
+    venue: Option<String>,
+    /// 1m, 5m, 15m, 1h, 4h or 1d; includes imported history
+    #[arg(long, conflicts_with = "min_position")]
+    interval: Option<Interval>,
+    /// Group of the symbol's scope
+    #[arg(long, default_value = "global", value_parser = cryptorun_view::args::warm_group)]
+    group: String,
+    #[command(flatten)]
+    copy: CopyArgs,
+    /// Start: a time, a date, or a span such as 1h
+    #[arg(long, value_name = "TIME", value_parser = cryptorun_view::args::past_time)]
+    since: Option<WallTime>,
+    /// End time
+    #[arg(long, value_name = "TIME", value_parser = cryptorun_view::args::past_time)]
+    until: Option<WallTime>,
+    /// Maximum number of rows per symbol: the latest, or with --interval and --since the first [default: 20, or all with --interval and --since]
+    #[arg(long)]
+    limit: Option<u32>,
+    /// Wait for this position from an earlier response
+    #[arg(long, value_name = "N")]
+    min_position: Option<u64>,
+    /// Refuse data older than this
+    #[arg(long, value_name = "SPAN", value_parser = cryptorun_view::args::span)]
+    max_staleness: Option<Duration>,
+}
+
+pub async fn run(args: Get, context: &mut Context) -> Ended {
+    let (worker, group) = args.copy.connect(Tier::Warm, &args.group, context).await?;
+    let (times, limit) = (
+        times([("since", args.since), ("until", args.until)]),
+        args.limit.unwrap_or(DEFAULT_LIMIT),
+    );
+    let ([symbol], None) = (&args.symbol[..], args.interval) else {
+        if args.min_position.is_some() {
+            return Err(Failure::usage("--min-position needs a single symbol"));
+        }
+        let sources = SourceArgs {
+            symbols: args.symbol,
+            venues: vec![args.venue.unwrap_or("kraken".to_owned())],
+        }
+        .query();
+        let limit = if args.limit.is_none() && args.since.is_some() {
+            String::new()
+        } else {
+            format!("&limit={limit}")
+        };
+        let interval = args.interval.unwrap_or(Interval::Minute).as_str();
+        let path = format!("/v1/data/candles?{group}{sources}&interval={interval}{times}{limit}");
+        let candles = read_whole(&worker, &path).await?;
+        if let Some(max) =
+            args.max_staleness.map(Millis::from).filter(|max| candles.origin.staleness > *max)
+        {
+            let detail = format!(
+                "the data is {} old, and the request allows at most {max}",
+                candles.origin.staleness
+            );
+            return Err(Failure::Refused(Box::new(Problem {
+                status: 409,
+                detail,
+                ..Problem::default()
+            })));
+        }
+        context.show(&candles, |candles, screen| interval_table(candles, &screen.facts))?;
+        return Ok(Exit::Done);
+    };
+    let (symbol, venue) = (
+        query(symbol.as_str()),
+        args.venue.map(|it| format!("&venue={}", query(&it.to_lowercase()))).unwrap_or_default(),
+    );
+    let mut path = format!("/v1/warm/candles?{group}&symbol={symbol}&limit={limit}{venue}{times}");
+    if let Some(position) = args.min_position {
+        path.push_str(&format!("&min_position={position}&wait_ms={}", WAIT.as_millis()));
+    }
+    if let Some(span) = args.max_staleness {
+        path.push_str(&format!("&max_staleness_ms={}", span.as_millis()));
+    }
+    let candles: Candles = worker.get(&path).await?;
+    context.show(&candles, |candles, screen| table(candles, &screen.facts))?;
+    Ok(Exit::Done)
+}
+
+async fn read_whole(worker: &Client, path: &str) -> Result<DataCandles, Failure> {
+    let (mut parts, mut body) = (worker.download(path).await?, Vec::new());
+    let incomplete = |cause| Failure::Check {
+        message: format!("the response is incomplete: {cause}"),
+        hint: None,
+    };
+    while let Some(part) = parts.try_next().await.map_err(incomplete)? {
+        body.extend(part);
+        if body.len() > RESPONSE_BYTES_MAX {
+            return Err(Failure::usage_hint(
+                "the candles take more than 64 MiB",
+                "use: cryptorun cold export --interval",
+            ));
+        }
+    }
+    serde_json::from_slice(&body).map_err(|error| incomplete(error.to_string()))
+}
+
+/// Returns the word for a row that is not complete. Workers before 0.4.0 give no reason.
+pub(super) fn incomplete(reason: &str) -> String {
+    if reason.is_empty() { "incomplete".to_owned() } else { format!("incomplete: {reason}") }
+}
+
+fn interval_table(candles: &DataCandles, facts: &TerminalInfo) -> String {
+    if candles.rows.is_empty() {
+        return origin_line(&candles.origin) + "no rows\n";
+    }
+    let mut table = TITLES.into_iter().fold(Table::default(), Table::column);
+    for it in &candles.rows {
+        let state = match (it.closed, it.complete) {
+            (false, _) => "open".to_owned(),
+            (true, true) => "closed".to_owned(),
+            (true, false) => format!("closed, {}", incomplete(&it.reason)),
+        };
+        let mut cells = vec![moment(it.time).into()];
+        cells.extend(
+            [&it.venue, &it.symbol, &it.open, &it.high, &it.low, &it.close, &it.volume]
+                .map(Into::into),
+        );
+        cells.extend([it.trades.into(), state.into()]);
+        table.row(cells);
+    }
+    origin_line(&candles.origin) + &table.draw(facts)
+}
+
+fn table(candles: &Candles, facts: &TerminalInfo) -> String {
+    let mut text = format!(
+        "{} · token {} · position {} · {} old · complete to {}\n",
+        candles.authority,
+        candles.token,
+        candles.position,
+        candles.staleness,
+        moment(candles.proven_to.unwrap_or(candles.watermark))
+    );
+    if let Some((first, last)) = candles.withheld.first().zip(candles.withheld.last()) {
+        let (count, first, last) = (candles.withheld.len(), moment(*first), moment(*last));
+        text.push_str(&format!(
+            "{count} damaged or quarantined candles are withheld, {first} to {last}\n"
+        ));
+    }
+    if candles.rows.is_empty() {
+        return text + "no rows\n";
+    }
+    let mut table = TITLES.into_iter().fold(Table::default(), Table::column);
+    for row in &candles.rows {
+        let mut state = match row.revision {
+            0 => row.state.clone(),
+            n => format!("{} ({n})", row.state),
+        };
+        if row.state != "open" && !row.complete {
+            state.push_str(&format!(", {}", incomplete(&row.reason)));
+        }
+        row.clock.iter().for_each(|clock| state.push_str(&format!(", clock {clock}")));
+        table.row(vec![
+            moment(row.open_time).into(),
+            (&row.venue).into(),
+            (&row.symbol).into(),
+            (&row.open).into(),
+            (&row.high).into(),
+            (&row.low).into(),
+            (&row.close).into(),
+            (&row.volume).into(),
+            row.trades.into(),
+            state.into(),
+        ]);
+    }
+    text.push_str(&table.draw(facts));
+    text
+}

@@ -1,0 +1,89 @@
+//! `warm scan`: the symbols that have moved most.
+
+use crate::Ended;
+use crate::commands::selection::{CopyArgs, SourceArgs, origin_line};
+use crate::invocation::Context;
+use clap::Args;
+use cryptorun_archive::responses::{DataFactors, FactorRow};
+use cryptorun_core::model::scope::Tier;
+use cryptorun_view::client::query;
+use cryptorun_view::exit::Exit;
+use cryptorun_view::render::table::{Cell, Table, Tone};
+use cryptorun_view::render::text::{change, price};
+use cryptorun_view::terminal::TerminalInfo;
+
+#[derive(Clone, Debug, Args)]
+pub struct Scan {
+    #[command(flatten)]
+    sources: SourceArgs,
+    /// Factor to rank by: 1h, 4h, 12h, 24h, 7d, rsi, atr, vwap, relative_volume or price
+    #[arg(long, value_name = "FACTOR", default_value = "24h", value_parser = factor)]
+    sort: String,
+    /// Highest first, lowest first, or largest absolute value first
+    #[arg(long, default_value = "desc", value_parser = ["desc", "asc", "abs"])]
+    order: String,
+    /// Maximum number of rows
+    #[arg(long, default_value_t = 20)]
+    limit: u32,
+    /// Group of the scope
+    #[arg(long, default_value = "global", value_parser = cryptorun_view::args::warm_group)]
+    group: String,
+    #[command(flatten)]
+    copy: CopyArgs,
+}
+
+/// Accepts the table's titles too. The worker knows which factors there are.
+fn factor(text: &str) -> Result<String, std::convert::Infallible> {
+    Ok(match text.trim().to_lowercase().replace('-', "_") {
+        name if name == "rvol" => "relative_volume".to_owned(),
+        name if name.starts_with(|c: char| c.is_ascii_digit()) => format!("return_{name}"),
+        name => name,
+    })
+}
+
+pub async fn run(args: Scan, context: &mut Context) -> Ended {
+    let (worker, group) = args.copy.connect(Tier::Warm, &args.group, context).await?;
+    let (sources, sort, Scan { order, limit, .. }) =
+        (args.sources.query(), query(&args.sort), &args);
+    let path = format!("/v1/data/factors?{group}{sources}&sort={sort}&order={order}&limit={limit}");
+    context.show(&worker.get(&path).await?, |factors, screen| table(factors, &screen.facts))?;
+    Ok(Exit::Done)
+}
+
+/// Returns whether a row is complete, or else the first of its reasons.
+fn input(row: &FactorRow) -> Cell {
+    let reason = match row.status.as_str() {
+        _ if row.complete => return "complete".into(),
+        "" | "trading" => row.reason.split(':').next().unwrap_or_default(),
+        status => status,
+    };
+    Cell::toned(super::get::incomplete(reason), Tone::Warn)
+}
+
+fn table(factors: &DataFactors, facts: &TerminalInfo) -> String {
+    if factors.rows.is_empty() {
+        return origin_line(&factors.origin) + "no symbol has a closed candle yet\n";
+    }
+    let titles = [
+        "VENUE", "SYMBOL", "PRICE", "1H", "4H", "12H", "24H", "7D", "RSI", "ATR", "VWAP", "RVOL",
+        "INPUT",
+    ];
+    let mut table = titles.into_iter().fold(Table::default(), Table::column);
+    let shown = |value: Option<f64>, text: fn(f64) -> String| {
+        Cell::from(value.map_or("–".to_owned(), text))
+    };
+    for it in &factors.rows {
+        let mut cells = vec![(&it.venue).into(), (&it.symbol).into(), price(it.price).into()];
+        let returns = [it.return_1h, it.return_4h, it.return_12h, it.return_24h, it.return_7d];
+        cells.extend(returns.map(|value| shown(value, change)));
+        cells.extend([
+            shown(it.rsi, |it| format!("{it:.0}")),
+            shown(it.atr, price),
+            shown(it.vwap, price),
+            shown(it.relative_volume, |it| format!("{it:.2}")),
+            input(it),
+        ]);
+        table.row(cells);
+    }
+    origin_line(&factors.origin) + &table.draw(facts)
+}

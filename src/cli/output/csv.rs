@@ -1,0 +1,60 @@
+//! `-o csv`: a result's list of rows as CSV, with the names and values of its JSON form.
+
+use cryptorun_archive::export::text::csv_text;
+use cryptorun_view::failure::Failure;
+use serde::Serialize;
+use serde_yaml_ng::Value;
+
+/// Returns the header line and the rows. Nested values are written as JSON.
+pub fn of<T: Serialize>(value: &T) -> Result<(String, String), Failure> {
+    // This type keeps the order of the fields.
+    let json = serde_json::to_string(value).map_err(std::io::Error::other)?;
+    let value: Value = serde_json::from_str(&json).map_err(std::io::Error::other)?;
+    let listed = ["rows", "sources", "scopes", "entries"]
+        .into_iter()
+        .find_map(|key| value.get(key)?.as_sequence());
+    let rows = value.as_sequence().or(listed).map_or(std::slice::from_ref(&value), Vec::as_slice);
+    let mut names: Vec<&Value> = Vec::new();
+    for name in rows.iter().filter_map(Value::as_mapping).flat_map(|row| row.keys()) {
+        if !names.contains(&name) {
+            names.push(name);
+        }
+    }
+    let cells = |row: &Value| match row.as_mapping() {
+        Some(row) => line(names.iter().map(|name| row.get(*name).unwrap_or(&Value::Null))),
+        None => line([row].into_iter()),
+    };
+    Ok((
+        if names.is_empty() { String::new() } else { line(names.iter().copied()) },
+        rows.iter().map(cells).collect(),
+    ))
+}
+
+fn line<'a>(cells: impl Iterator<Item = &'a Value>) -> String {
+    let is_decimal = |text: &str| {
+        let digits = text.strip_prefix('-').unwrap_or(text);
+        digits.bytes().all(|it| it.is_ascii_digit() || it == b'.') && digits.parse::<f64>().is_ok()
+    };
+    let mut out = Vec::new();
+    for (index, cell) in cells.enumerate() {
+        out.extend((index > 0).then_some(b','));
+        match cell {
+            Value::Null => {}
+            Value::Number(number) => out.extend(number.to_string().bytes()),
+            Value::String(text) if is_decimal(text) => out.extend(text.bytes()),
+            Value::String(text) => csv_text(&mut out, text),
+            other => csv_text(&mut out, &serde_json::to_string(other).unwrap_or_default()),
+        }
+    }
+    String::from_utf8_lossy(&out).into_owned() + "\n"
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn numbers_stay_numbers_and_text_stays_text() {
+        let rows = serde_json::json!({ "at": 1, "rows": [{ "a": "-1.5", "b": "=A1", "c": [1, 2] }, { "a": -2, "d": true }] });
+        let (header, rows) = super::of(&rows).unwrap();
+        assert_eq!(header + &rows, "a,b,c,d\n-1.5,'=A1,\"[1,2]\",\n-2,,,true\n");
+    }
+}

@@ -1,0 +1,61 @@
+//! JSON and YAML output for programs.
+
+use cryptorun_view::args::Format;
+use cryptorun_view::failure::Failure;
+use cryptorun_view::render::text;
+use serde::Serialize;
+
+/// A result for a program, ending with a newline.
+pub fn data<T: Serialize>(format: Format, value: &T) -> Result<String, Failure> {
+    if format == Format::Yaml {
+        let text = serde_yaml_ng::to_string(value).map_err(std::io::Error::other)?;
+        // YAML would write some of them as they are; JSON is YAML, too, and both have escapes for all.
+        if !text.chars().any(text::is_hidden) {
+            return Ok(text);
+        }
+        let text = serde_json::to_string_pretty(value).map_err(std::io::Error::other)?;
+        return Ok(escaped(&text, |c| format!("\\U{:08x}", u32::from(c))) + "\n");
+    }
+    let text = serde_json::to_string_pretty(value).map_err(std::io::Error::other)?;
+    Ok(escaped(&text, in_json) + "\n")
+}
+
+/// The same value in one line.
+pub fn json_line<T: Serialize>(value: &T) -> Result<String, Failure> {
+    Ok(escaped(&serde_json::to_string(value).map_err(std::io::Error::other)?, in_json))
+}
+
+/// The same value in other bytes: what a terminal would obey stands there escaped.
+fn escaped(text: &str, escape: impl Fn(char) -> String) -> String {
+    let mut shown = String::with_capacity(text.len());
+    for c in text.chars() {
+        match text::is_hidden(c) {
+            true => shown.push_str(&escape(c)),
+            false => shown.push(c),
+        }
+    }
+    shown
+}
+
+fn in_json(c: char) -> String {
+    c.encode_utf16(&mut [0; 2]).iter().map(|unit| format!("\\u{unit:04x}")).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn data_for_programs_keeps_its_values_and_hides_nothing() {
+        let reason = "a\u{1b}[2J\u{202e}b\u{e0041}\r\n\u{7f}";
+        for format in [Format::Json, Format::Yaml] {
+            let text = data(format, &[reason]).unwrap();
+            assert!(!text.chars().any(text::is_hidden), "{text:?}");
+            let read: Vec<String> = match format {
+                Format::Yaml => serde_yaml_ng::from_str(&text).unwrap(),
+                _ => serde_json::from_str(&text).unwrap(),
+            };
+            assert_eq!(read, [reason]);
+        }
+    }
+}

@@ -1,0 +1,92 @@
+//! Whom the cluster notifies, and how that went.
+
+use cryptorun_core::model::notify::Receipt;
+use cryptorun_core::wire::{DriverTried, NotifyStatus};
+use cryptorun_view::render::table::{Cell, Table, Tone};
+use cryptorun_view::render::text::{list, moment};
+use cryptorun_view::terminal::TerminalInfo;
+
+/// `notify list`.
+pub fn status(status: &NotifyStatus, facts: &TerminalInfo) -> String {
+    if status.drivers.is_empty() {
+        return "no notifications are sent: `notify` in cluster.yaml names no driver\n".to_owned();
+    }
+    let mut drivers = Table::default().column("DRIVER").column("WAY").column("TO").column("WHEN");
+    drivers = drivers.sentences("LAST");
+    for driver in &status.drivers {
+        let after: Vec<String> = status
+            .ladder
+            .iter()
+            .filter(|level| level.ring.iter().any(|name| *name == driver.name))
+            .map(|level| match level.after.0 {
+                0 => "at once".to_owned(),
+                _ => format!("after {}", level.after),
+            })
+            .collect();
+        drivers.row(vec![
+            driver.name.as_str().into(),
+            driver.way.as_str().into(),
+            driver.to.as_str().into(),
+            after.join(", ").into(),
+            driver.last.as_ref().map_or("–".into(), last),
+        ]);
+    }
+    let mut text = drivers.draw(facts);
+    for call in &status.due {
+        let why = call.failed.as_deref().unwrap_or("being notified");
+        text.push_str(&format!(
+            "due for {}: {} by {}: {why}\n  {}\n",
+            call.lasting, call.notice, call.driver, call.text
+        ));
+    }
+    if !status.receipts.is_empty() {
+        let mut table = Table::default().column("WHEN").column("DRIVER").column("ABOUT");
+        table = table.column("NEWS").sentences("HOW");
+        for receipt in &status.receipts {
+            let notice = &receipt.call.notice;
+            table.row(vec![
+                moment(receipt.at.wall).into(),
+                receipt.call.driver.as_str().into(),
+                notice.subject.as_str().into(),
+                notice.event.into(),
+                how(receipt),
+            ]);
+        }
+        text.push('\n');
+        text.push_str(&table.draw(facts));
+    }
+    text
+}
+
+fn last(receipt: &Receipt) -> Cell {
+    let when = moment(receipt.at.wall);
+    match &receipt.failed {
+        None => format!("{when} delivered").into(),
+        Some(why) => Cell::toned(format!("{when} failed: {why}"), Tone::Bad),
+    }
+}
+
+fn how(receipt: &Receipt) -> Cell {
+    match (&receipt.failed, receipt.tries) {
+        (None, 1) => "delivered".into(),
+        (None, tries) => format!("delivered on attempt {tries}").into(),
+        (Some(why), _) => Cell::toned(format!("delivery failed: {why}"), Tone::Bad),
+    }
+}
+
+/// `notify test`.
+pub fn tried(tried: &[DriverTried]) -> String {
+    let mut text = String::new();
+    for driver in tried {
+        let (sign, how) = match &driver.failed {
+            None if driver.delivered_by.is_empty() => ('✓', "delivered".to_owned()),
+            None => ('✓', format!("delivered from {}", list(&driver.delivered_by))),
+            Some(why) => ('✗', format!("delivery failed: {why}")),
+        };
+        text.push_str(&format!(
+            "{sign} {} ({}) {how}, {}\n",
+            driver.driver, driver.way, driver.took
+        ));
+    }
+    text
+}

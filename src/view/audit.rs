@@ -1,0 +1,148 @@
+//! Where entries come from: the cluster, a page at a time, or an export that was verified on the way.
+//!
+//! What always holds: *everything* means that every number was looked at, or that what was not is
+//! named as a gap.
+
+use crate::client::Client;
+use crate::client::query;
+use crate::failure::Failure;
+use cryptorun_core::model::audit::verify;
+use cryptorun_core::model::audit::{AuditEntry, Filter};
+use cryptorun_core::types::position::Position;
+use cryptorun_core::types::time::WallTime;
+use cryptorun_core::wire::AuditPage;
+use futures_util::stream::{self, StreamExt};
+use serde::Serialize;
+use std::pin::pin;
+
+/// Entries that are not to be had, first and last.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+pub struct Gap {
+    pub from: u64,
+    pub to: u64,
+}
+
+impl std::fmt::Display for Gap {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self.from == self.to {
+            true => write!(f, "entry {} is", self.from),
+            false => write!(f, "entries {} to {} are", self.from, self.to),
+        }
+    }
+}
+
+/// What was found, and among what.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Matches {
+    /// Oldest first.
+    pub entries: Vec<AuditEntry>,
+    /// Where the audit begins: see [`AuditPage`].
+    pub start: Position,
+    /// Number of the first that was looked at.
+    pub first: u64,
+    /// The end of what was looked at.
+    pub end: Position,
+    /// What was not to be had in between.
+    pub gaps: Vec<Gap>,
+}
+
+/// Returns the filter for a period. Refuses a reversed one, which would seem to have no entries.
+pub fn period(since: Option<WallTime>, until: Option<WallTime>) -> Result<Filter, Failure> {
+    match since.zip(until) {
+        Some((since, until)) if since > until => {
+            Err(Failure::usage(format!("the period's end, {until}, is before its start, {since}")))
+        }
+        _ => Ok(Filter { since, until, ..Filter::default() }),
+    }
+}
+
+/// All that a filter takes, from a number on up to another or the chain's end.
+pub async fn find(
+    filter: &Filter,
+    first: u64,
+    to: Option<u64>,
+    client: &Client,
+) -> Result<Matches, Failure> {
+    let asked = asked(filter);
+    let mut found = Matches { first, ..Matches::default() };
+    let mut next = first;
+    loop {
+        let path = format!("/v1/audit?from={next}&limit={PAGE_MAX}{asked}");
+        let page: AuditPage = client.get(&path).await?;
+        (found.start, found.end) = (page.start, page.end);
+        found.first = found.first.max(page.start.seq + 1);
+        let last = to.unwrap_or(u64::MAX).min(page.end.seq);
+        // A node before this version filters nothing and does not say how far it looked.
+        let through = page.through.unwrap_or_else(|| without_gap(&page.entries, next));
+        let seen = page.entries.into_iter().filter(|e| e.seq <= through.min(last));
+        found.entries.extend(seen.filter(|entry| filter.takes(entry)));
+        next = match through >= next {
+            true => through + 1,
+            false if next > last => return Ok(found),
+            false => {
+                let after = after_gap(next, client).await?.unwrap_or(last + 1);
+                found.gaps.push(Gap { from: next, to: last.min(after - 1) });
+                after
+            }
+        };
+        if next > last {
+            return Ok(found);
+        }
+    }
+}
+
+/// How far entries follow each other from number `next` on.
+fn without_gap(entries: &[AuditEntry], next: u64) -> u64 {
+    entries.iter().fold(next - 1, |at, entry| if entry.seq == at + 1 { at + 1 } else { at })
+}
+
+/// The first entry there is from `next` on.
+async fn after_gap(next: u64, client: &Client) -> Result<Option<u64>, Failure> {
+    let page: AuditPage = client.get(&format!("/v1/audit?from={next}&limit=1")).await?;
+    Ok(page.entries.first().map(|entry| entry.seq).filter(|seq| *seq > next))
+}
+
+fn asked(filter: &Filter) -> String {
+    let mut text = String::new();
+    let mut add = |name: &str, value: Option<String>| {
+        if let Some(value) = value {
+            text.push_str(&format!("&{name}={}", query(&value)));
+        }
+    };
+    add("by", filter.by.as_ref().map(ToString::to_string));
+    add("about", filter.about.clone());
+    add("search", filter.search.clone());
+    add("since", filter.since.map(|time| time.to_string()));
+    add("until", filter.until.map(|time| time.to_string()));
+    text
+}
+
+/// Downloads the entries after `at` up to `end`, and returns the first one that does not verify.
+pub async fn follow_chain(
+    mut at: Position,
+    end: Position,
+    client: &Client,
+) -> Result<Option<u64>, Failure> {
+    let page = async |from| {
+        client.get::<AuditPage>(&format!("/v1/audit?from={from}&limit={PAGE_MAX}")).await
+    };
+    // The next one is on its way while this one is looked at.
+    let starts = (at.seq + 1..=end.seq).step_by(PAGE_MAX as usize);
+    let mut pages = pin!(stream::iter(starts).map(page).buffered(2));
+    while let Some(page) = pages.next().await {
+        let mut page = page?;
+        page.entries.retain(|entry| entry.seq <= end.seq);
+        if page.entries.first().is_none_or(|first| first.seq != at.seq + 1) {
+            return Ok(Some(at.seq + 1));
+        }
+        match verify(at, &page.entries) {
+            Ok(reached) => at = reached,
+            Err(seq) => return Ok(Some(seq)),
+        }
+    }
+    let missing = (at.seq < end.seq).then_some(at.seq + 1);
+    Ok(missing.or((at != end).then_some(at.seq)))
+}
+
+/// Entries that a node hands out at once.
+pub const PAGE_MAX: u64 = 1000;

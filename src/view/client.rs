@@ -1,0 +1,94 @@
+//! Builds the API client from the command line's options.
+
+use crate::args::ClientArgs;
+use crate::failure::Failure;
+use cryptorun_platform::settings::parse_endpoint;
+use cryptorun_platform::tls::{TlsFiles, TlsStore};
+use std::error::Error;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+pub use cryptorun_client::api::query;
+
+/// The API client, with the command line's error type.
+pub type Client = cryptorun_client::api::Client<Failure>;
+
+/// A read waits this long for one node before it also asks the next.
+pub const HEDGE_AFTER: Duration = Duration::from_millis(1_500);
+
+const WHERE_FROM: &str = "add your bundle with `cryptorun context add FOLDER`, or set CRYPTORUN_ENDPOINTS, _CA, _CERT and _KEY";
+
+/// Builds a client from the options, the environment and the context.
+pub fn connect(args: &ClientArgs) -> Result<Client, Failure> {
+    let (endpoints, tls) = credentials(args)?;
+    Ok(Client::over_tls(endpoints, &tls)
+        .with_hedged_reads(HEDGE_AFTER)
+        .with_request(args.request.clone()))
+}
+
+/// Returns the endpoints and the certificate that the options, the environment and the context name.
+pub fn credentials(args: &ClientArgs) -> Result<(Vec<String>, Arc<TlsStore>), Failure> {
+    let args = &crate::contexts::resolve(args)?;
+    let endpoints = endpoints(&args.endpoints)?;
+    let files = TlsFiles {
+        ca: needed(&args.ca, "CRYPTORUN_CA", "--ca")?,
+        cert: needed(&args.cert, "CRYPTORUN_CERT", "--cert")?,
+        key: needed(&args.key, "CRYPTORUN_KEY", "--key")?,
+        crl: args.crl.clone().filter(|path| !path.as_os_str().is_empty()),
+    };
+    let tls = TlsStore::load(files).map_err(|e| {
+        let cause = e.source().map(|cause| format!(": {cause}")).unwrap_or_default();
+        Failure::usage_hint(format!("{e}{cause}"), WHERE_FROM)
+    })?;
+    for warning in tls.expiry_warnings() {
+        eprintln!("warning: your {warning}; ask for a renewed bundle");
+    }
+    Ok((endpoints, tls))
+}
+
+fn needed(path: &Option<PathBuf>, variable: &str, option: &str) -> Result<PathBuf, Failure> {
+    let path = path.clone().filter(|p| !p.as_os_str().is_empty()).ok_or_else(|| {
+        Failure::usage_hint(format!("neither {option} nor {variable} is given"), WHERE_FROM)
+    })?;
+    if path.as_os_str().as_encoded_bytes().ends_with(b"\r") {
+        return Err(Failure::usage_hint(
+            format!(
+                "{variable} ends in a carriage return: it was set by a file with Windows line ends"
+            ),
+            "write that file with Unix line ends, as by: sed -i 's/\\r$//' FILE",
+        ));
+    }
+    Ok(path)
+}
+
+/// Each as `host:port`.
+pub fn endpoints(given: &[String]) -> Result<Vec<String>, Failure> {
+    let given: Vec<&str> = given.iter().map(|e| e.trim()).filter(|e| !e.is_empty()).collect();
+    if given.is_empty() {
+        return Err(Failure::usage_hint(
+            "neither --endpoints nor CRYPTORUN_ENDPOINTS is given",
+            WHERE_FROM,
+        ));
+    }
+    let read = |endpoint: &&str| {
+        parse_endpoint(endpoint).map_err(|why| {
+            Failure::usage(format!("'{endpoint}' is not an endpoint like 10.0.0.1:7400: {why}"))
+        })
+    };
+    given.iter().map(read).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn settings_from_a_file_with_windows_line_ends_are_named_as_that() {
+        assert_eq!(endpoints(&["h:7400\r".to_owned()]).unwrap(), ["h:7400"]);
+        let ca = Some(PathBuf::from("/etc/cryptorun/ca.pem\r"));
+        let failure = needed(&ca, "CRYPTORUN_CA", "--ca").unwrap_err();
+        let text = format!("{failure:?}");
+        assert!(text.contains("CRYPTORUN_CA") && text.contains("Windows line ends"), "{text}");
+    }
+}

@@ -1,0 +1,166 @@
+//! `cryptorun context`: named sets of endpoints and certificate files.
+//!
+//! A context is a file in the user's configuration folder, or a link to the one in a user bundle, so a renewed
+//! bundle takes effect at once.
+
+use crate::args::ClientArgs;
+use crate::failure::Failure;
+use crate::failure::problem;
+use cryptorun_platform::disk::private;
+use cryptorun_platform::settings::Reader;
+use serde::Serialize;
+use std::path::{Path, PathBuf};
+
+/// The context's file in a user bundle.
+pub const BUNDLE_FILE: &str = "context.yaml";
+pub const CURRENT: &str = "current-context";
+
+/// The content of a context file.
+#[derive(Clone, Debug, Serialize)]
+pub struct Profile {
+    pub name: String,
+    pub endpoints: Vec<String>,
+    pub ca: PathBuf,
+    pub cert: PathBuf,
+    pub key: PathBuf,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub crl: Option<PathBuf>,
+}
+
+/// Adds the context of a user bundle and returns its name.
+///
+/// # Errors
+/// The bundle is unreadable, or the configuration folder is not writable.
+pub fn link(bundle: &Path, name: Option<String>) -> Result<String, Failure> {
+    let file = if bundle.is_dir() { bundle.join(BUNDLE_FILE) } else { bundle.to_owned() };
+    let name = name.unwrap_or(read(&file)?.name);
+    let (target, path) = (file.canonicalize().map_err(cannot_write(&file))?, prepare(&name)?);
+    let temporary = path.with_extension("new");
+    drop(std::fs::remove_file(&temporary));
+    let linked = std::os::unix::fs::symlink(target, &temporary);
+    linked.and_then(|()| std::fs::rename(&temporary, &path)).map_err(cannot_write(&path))?;
+    Ok(name)
+}
+
+/// Makes a context the current one and returns a confirmation.
+///
+/// # Errors
+/// There is no such context, or the configuration folder is not writable.
+pub fn make_current(name: &str) -> Result<String, Failure> {
+    read(&existing(name)?)?;
+    let path = folder()?.join(CURRENT);
+    private::write(&path, format!("{name}\n").as_bytes()).map_err(cannot_write(&path))?;
+    Ok(format!("the current context is {name}"))
+}
+
+/// Completes the client options from a context.
+///
+/// Options on the command line come first. A named context overrides the environment. The current context is used
+/// only if no certificate is given, so that two identities are never mixed.
+pub fn resolve(given: &ClientArgs) -> Result<ClientArgs, Failure> {
+    let named = given.context.clone().filter(|name| !name.is_empty());
+    let has_identity = given.cert.as_ref().is_some_and(|path| !path.as_os_str().is_empty());
+    let default = || (!has_identity).then(current)?.ok().flatten();
+    let Some(name) = named.clone().or_else(default) else { return Ok(given.clone()) };
+    let profile = read(&existing(&name)?)?;
+    let is_kept = |variable: &str, value: &str| {
+        !value.is_empty() && (named.is_none() || std::env::var(variable).as_deref() != Ok(value))
+    };
+    let path = |variable: &str, own: &Option<PathBuf>| {
+        own.clone().filter(|path| is_kept(variable, &path.to_string_lossy()))
+    };
+    Ok(ClientArgs {
+        endpoints: match is_kept("CRYPTORUN_ENDPOINTS", &given.endpoints.join(",")) {
+            true => given.endpoints.clone(),
+            false => profile.endpoints,
+        },
+        ca: path("CRYPTORUN_CA", &given.ca).or(Some(profile.ca)),
+        cert: path("CRYPTORUN_CERT", &given.cert).or(Some(profile.cert)),
+        key: path("CRYPTORUN_KEY", &given.key).or(Some(profile.key)),
+        crl: path("CRYPTORUN_CRL", &given.crl).or(profile.crl),
+        ..given.clone()
+    })
+}
+
+pub fn save(name: String, client: &ClientArgs) -> Result<String, Failure> {
+    let absolute = |path: &Option<PathBuf>| std::path::absolute(path.as_ref()?).ok();
+    let missing =
+        |option| Failure::usage(format!("a context needs a bundle, or the option {option}"));
+    let profile = Profile {
+        endpoints: crate::client::endpoints(&client.endpoints)?,
+        ca: absolute(&client.ca).ok_or_else(|| missing("--ca"))?,
+        cert: absolute(&client.cert).ok_or_else(|| missing("--cert"))?,
+        key: absolute(&client.key).ok_or_else(|| missing("--key"))?,
+        crl: absolute(&client.crl),
+        name,
+    };
+    let (path, text) =
+        (prepare(&profile.name)?, serde_yaml_ng::to_string(&profile).map_err(Failure::usage)?);
+    // Writing through a link would change a bundle.
+    drop(std::fs::remove_file(&path));
+    private::write(&path, text.as_bytes()).map_err(cannot_write(&path))?;
+    Ok(profile.name)
+}
+
+pub fn read(path: &Path) -> Result<Profile, Failure> {
+    let real = path.canonicalize().unwrap_or_else(|_| path.read_link().unwrap_or(path.to_owned()));
+    let base = real.parent().unwrap_or(Path::new(""));
+    let profile = Reader::open(&real).map_err(problem)?.build(|r| {
+        let [ca, cert, key] =
+            ["ca", "cert", "key"].map(|key| r.path(key).required().map(|it| base.join(it)));
+        let crl = r.path("crl").optional().map(|it| base.join(it));
+        let (name, endpoints) = (r.string("name").required(), r.strings("endpoints"));
+        Some(Profile { name: name?, endpoints, ca: ca?, cert: cert?, key: key?, crl })
+    });
+    profile.map_err(Failure::usage)
+}
+
+pub fn folder() -> Result<PathBuf, Failure> {
+    let variable = |name| std::env::var_os(name).filter(|it| !it.is_empty()).map(PathBuf::from);
+    let base = variable("XDG_CONFIG_HOME").or_else(|| Some(variable("HOME")?.join(".config")));
+    let missing = || Failure::usage("contexts need HOME or XDG_CONFIG_HOME to be set");
+    Ok(base.ok_or_else(missing)?.join("cryptorun"))
+}
+
+pub fn current() -> Result<Option<String>, Failure> {
+    let text = std::fs::read_to_string(folder()?.join(CURRENT)).unwrap_or_default();
+    Ok(Some(text.trim().to_owned()).filter(|name| !name.is_empty()))
+}
+
+pub fn names() -> Result<Vec<String>, Failure> {
+    let entries = std::fs::read_dir(folder()?.join("contexts")).into_iter().flatten().flatten();
+    let name = |entry: std::fs::DirEntry| {
+        Some(entry.file_name().to_str()?.strip_suffix(".yaml")?.to_owned())
+    };
+    let mut names: Vec<String> = entries.filter_map(name).collect();
+    names.sort();
+    Ok(names)
+}
+
+pub fn existing(name: &str) -> Result<PathBuf, Failure> {
+    let names = names()?;
+    if !names.iter().any(|known| known == name) {
+        let known = if names.is_empty() { "none".to_owned() } else { names.join(", ") };
+        return Err(Failure::usage(format!("unknown context '{name}'; known: {known}")));
+    }
+    Ok(folder()?.join("contexts").join(format!("{name}.yaml")))
+}
+
+/// Checks a new context's name, creates the folder and returns the file's path.
+fn prepare(name: &str) -> Result<PathBuf, Failure> {
+    if name.is_empty() || !name.chars().all(|c| c.is_ascii_alphanumeric() || "._-@".contains(c)) {
+        return Err(Failure::usage(
+            "a context's name may contain only letters, digits and . _ - @",
+        ));
+    }
+    let folder = folder()?.join("contexts");
+    private::create_folder(&folder).map_err(cannot_write(&folder))?;
+    Ok(folder.join(format!("{name}.yaml")))
+}
+
+pub fn cannot_write(path: &Path) -> impl FnOnce(std::io::Error) -> Failure {
+    move |error| Failure::Check {
+        message: format!("cannot update {}: {error}", path.display()),
+        hint: None,
+    }
+}

@@ -1,0 +1,17 @@
+//! The part of a client that the command line and the console share.
+//!
+//! [`args`], [`contexts`] and [`client`] connect to a cluster. [`workers`], [`slo`] and [`audit`] combine several
+//! requests into one result. [`render`] turns results into text, and [`failure`] and [`exit`] describe errors.
+
+pub mod args;
+pub mod audit;
+pub mod client;
+pub mod contexts;
+pub mod exit;
+pub mod failure;
+#[cfg(any(test, feature = "fixtures"))]
+pub mod fixtures;
+pub mod render;
+pub mod slo;
+pub mod terminal;
+pub mod workers;

@@ -1,0 +1,39 @@
+//! Renders incidents: the cause, the effect and the next action.
+
+use super::status::past_target_except;
+use super::table::{Tone, painted};
+use super::text::moment;
+use crate::terminal::TerminalInfo;
+use cryptorun_core::controller::incident::ActiveIncident;
+use cryptorun_core::model::severity::Severity;
+use cryptorun_core::types::time::Millis;
+use cryptorun_core::wire::Status;
+
+/// Renders each incident, and then the figures and steps that none of them explains.
+pub fn summary(status: &Status, facts: &TerminalInfo) -> String {
+    let mut lines = Vec::new();
+    for it in &status.incidents {
+        let since = (it.lasting > Millis::ZERO).then(|| format!(" (since {})", moment(it.since)));
+        lines.push(painted(&it.headline, tone(it), facts) + &since.unwrap_or_default());
+        lines.push(format!("  {}", it.effect));
+        let command = it.command.as_ref().map(|command| format!(": {command}"));
+        lines.push(format!("  YOU: {}{}", it.action, command.unwrap_or_default()));
+    }
+    let figures = past_target_except(status, &status.incidents);
+    lines.extend((!figures.is_empty()).then(|| painted(&figures.join("; "), Tone::Warn, facts)));
+    lines.extend(other_steps(status).map(|line| format!("YOU: {line}")));
+    lines.join("\n") + "\n"
+}
+
+/// Returns the lines of `todo` that no incident's action replaces.
+pub fn other_steps(status: &Status) -> impl Iterator<Item = &String> {
+    status.todo.iter().filter(|line| status.incidents.iter().all(|it| !it.steps.contains(line)))
+}
+
+pub fn tone(incident: &ActiveIncident) -> Tone {
+    match incident.severity {
+        Severity::Page if incident.confirmed => Tone::Bad,
+        Severity::Page | Severity::Ticket => Tone::Warn,
+        Severity::Info => Tone::Plain,
+    }
+}

@@ -1,0 +1,394 @@
+//! Renders `status`: the incidents first, then the table of scopes, and the symptoms on request.
+
+use super::incident;
+use super::table::{Cell, Table, Tone, painted};
+use super::text::{NONE, list, moment, or_none};
+use crate::terminal::TerminalInfo;
+use cryptorun_core::controller::incident::ActiveIncident;
+use cryptorun_core::machine::diagnose::{Class, Diagnosis};
+use cryptorun_core::model::application::{NOT_TRACKED, PROGRAM_CHECK};
+use cryptorun_core::model::scope::{Phase, Role};
+use cryptorun_core::model::severity::Severity;
+use cryptorun_core::model::slo::Level;
+use cryptorun_core::types::region::RegionName;
+use cryptorun_core::types::time::WallTime;
+use cryptorun_core::wire::{Consistency, ReadAt, ScopeStatus, SinkStatus, Status};
+use std::collections::BTreeSet;
+
+/// Renders all scopes, or the columns of one region.
+pub fn status(status: &Status, only: Option<&RegionName>, facts: &TerminalInfo) -> String {
+    let mut text = read_at(&status.at);
+    text.push_str(&match status.incidents.is_empty() {
+        true => truth(status, facts),
+        false => incident::summary(status, facts),
+    });
+    text.push('\n');
+    if status.scopes.is_empty() {
+        text.push_str("no scope matches\n");
+        return text;
+    }
+    let table = match only {
+        None => overview(&status.scopes),
+        Some(region) => of_region(&status.scopes, region),
+    };
+    text.push_str(&table.draw(facts));
+    text.push_str(&notes(status));
+    text
+}
+
+/// Renders what the incidents explain. Several symptoms are only counted, unless `all` are wanted.
+pub fn symptoms(status: &Status, all: bool, facts: &TerminalInfo) -> String {
+    match shown(status).count() {
+        _ if status.incidents.is_empty() => String::new(),
+        count if count > 1 && !all => format!("\n{count} symptoms: cryptorun status --symptoms\n"),
+        0 if !all => String::new(),
+        _ => format!("\n{}", truth(status, facts)),
+    }
+}
+
+/// The first line: who says so, how sure, how old.
+pub fn read_at(at: &ReadAt) -> String {
+    let leader = match &at.leader {
+        Some(region) => format!("leader {region}"),
+        None => "no leader".to_owned(),
+    };
+    let how = match at.consistency {
+        Consistency::Linearizable => "",
+        Consistency::Lease => " by its lease",
+        Consistency::Stale => " alone, unconfirmed",
+    };
+    format!(
+        "{} · {leader} · term {} · index {} · {}/{} voters · read {}, {}.{} s old, via {}{how}\n",
+        at.cluster,
+        at.term,
+        at.index,
+        at.voters_up,
+        at.voters,
+        moment(at.wall),
+        at.age.0 / 1000,
+        at.age.0 % 1000 / 100,
+        at.via,
+    )
+}
+
+/// The second: what is wrong, and what *you* must do.
+fn truth(status: &Status, facts: &TerminalInfo) -> String {
+    let mut wrong: Vec<String> =
+        shown(status).map(|found| diagnosis(found, status.at.wall, facts)).collect();
+    if let Some(figures) = joined(past_target(status)) {
+        wrong.push(painted(&figures, Tone::Warn, facts));
+    }
+    let calm = wrong.is_empty();
+    let mut todo = status.todo.iter();
+    // Figures past their target have no line of their own, and an older node sends fewer lines.
+    let otherwise = if is_healthy(status) { "nothing to do" } else { "for details: cryptorun slo" };
+    let first = todo.next().map_or(otherwise, String::as_str);
+    let mut lines = if calm { vec!["all within target".to_owned()] } else { wrong };
+    lines[0].push_str(&format!(" · YOU: {first}"));
+    lines.extend(todo.map(|line| format!("YOU: {line}")));
+    lines.join("\n") + "\n"
+}
+
+/// What is worth a line: not a blink, but every sign that somebody is going.
+pub fn shown(status: &Status) -> impl Iterator<Item = &Diagnosis> {
+    status.diagnoses.iter().filter(|found| found.is_shown())
+}
+
+/// A diagnosis in one line.
+pub fn diagnosis(found: &Diagnosis, now: WallTime, facts: &TerminalInfo) -> String {
+    let Cell { text, tone } = title(found);
+    format!("{} {}", painted(&text, tone, facts), circumstances(found, now))
+}
+
+/// Names a diagnosis, such as `LOST us-east-1`.
+pub fn title(found: &Diagnosis) -> Cell {
+    let what = match &found.class {
+        Class::RegionLost { region } if found.severity == Severity::Info => {
+            format!("down {region}")
+        }
+        Class::RegionLost { region } if found.confirmed => format!("LOST {region}"),
+        Class::RegionLost { region } => format!("silent {region}"),
+        Class::HolderLost { scope, region } => format!("HOLDER LOST {scope} in {region}"),
+        Class::IsolatedSelf => "isolated_self: this node has no quorum".to_owned(),
+        Class::LinkCut { a, b, .. } => format!("link_cut {a} ⇹ {b}"),
+        other => other.to_string(),
+    };
+    let tone = match found.severity {
+        Severity::Page if found.confirmed => Tone::Bad,
+        Severity::Page | Severity::Ticket => Tone::Warn,
+        Severity::Info => Tone::Plain,
+    };
+    Cell::toned(what, tone)
+}
+
+/// Returns a diagnosis' start and evidence.
+pub fn circumstances(found: &Diagnosis, now: WallTime) -> String {
+    let mut why = vec![found.lasting.to_string()];
+    why.extend(found.evidence.iter().cloned());
+    why.extend(found.doubt.iter().map(|why| format!("needs an operator: {why}")));
+    let relay = match &found.class {
+        Class::LinkCut { relayed_via: Some(region), .. } => format!(", relayed via {region}"),
+        _ => String::new(),
+    };
+    let when = match found.class {
+        // How long it has been so is not what matters of it.
+        Class::Flapping { .. } => String::new(),
+        _ => format!("since {} ", moment(now - found.lasting)),
+    };
+    format!("{when}({}){relay}", why.join("; "))
+}
+
+/// Returns a phrase for each scope, copy or credential that is outside its target.
+pub fn past_target(status: &Status) -> Vec<String> {
+    past_target_except(status, &[])
+}
+
+/// Returns the phrases of [`past_target`] that these incidents do not explain.
+pub fn past_target_except(status: &Status, incidents: &[ActiveIncident]) -> Vec<String> {
+    let is_faulty =
+        |region: &RegionName| incidents.iter().any(|it| it.region.as_ref() == Some(region));
+    let mut past = Vec::new();
+    for scope in status
+        .scopes
+        .iter()
+        .filter(|it| incidents.iter().all(|known| !known.scopes.contains(&it.scope)))
+    {
+        match &scope.phase {
+            Phase::Vacant if scope.job => {}
+            Phase::Vacant => past.push(format!("{} is vacant", scope.scope)),
+            Phase::Degraded { why } => past.push(format!("{} is degraded: {why}", scope.scope)),
+            Phase::Active | Phase::Draining | Phase::Sealing => {}
+        }
+        for (region, sink) in
+            scope.regions.iter().filter(|(region, s)| s.level != Level::Ok && !is_faulty(region))
+        {
+            if scope.scope.is_application() {
+                past.push(format!("{} in {region}: {}", scope.scope, candidate(sink)));
+                continue;
+            }
+            past.push(match sink.reported {
+                None => format!("{} in {region} {}", scope.scope, copy(scope, sink).text),
+                Some(_) => {
+                    format!(
+                        "{} in {region} {} {}{}",
+                        scope.scope,
+                        age(sink),
+                        sink.level,
+                        without(sink)
+                    )
+                }
+            });
+        }
+    }
+    let is_of_nodes =
+        |it: &ActiveIncident| it.region.is_some() || it.symptoms.contains(&Class::IsolatedSelf);
+    if status.at.voters_up < status.at.voters && !incidents.iter().any(is_of_nodes) {
+        past.push(format!("{} of {} voters respond", status.at.voters_up, status.at.voters));
+    }
+    if !status.expiring.is_empty() {
+        past.push("certificate renewal is due".to_owned());
+    }
+    past
+}
+
+fn joined(phrases: Vec<String>) -> Option<String> {
+    (!phrases.is_empty()).then(|| phrases.join("; "))
+}
+
+/// Returns whether nothing needs attention; `--check` exits 1 otherwise.
+pub fn is_healthy(status: &Status) -> bool {
+    problems(status).is_empty()
+}
+
+/// Returns a line for each thing that needs attention.
+pub fn problems(status: &Status) -> Vec<String> {
+    let serious = shown(status).filter(|found| found.severity != Severity::Info);
+    let lines = serious.map(|found| diagnosis(found, status.at.wall, &TerminalInfo::default()));
+    lines.chain(joined(past_target(status))).collect()
+}
+
+fn overview(scopes: &[ScopeStatus]) -> Table {
+    let regions: BTreeSet<&RegionName> = scopes.iter().flat_map(|s| s.regions.keys()).collect();
+    let mut table = Table::default();
+    for title in ["SCOPE", "MODE", "PHASE", "HOLDER", "EPOCH", "LEASE"] {
+        table = table.column(title);
+    }
+    for region in &regions {
+        table = table.column(region);
+    }
+    table = table.sentences("NEXT");
+    for scope in scopes {
+        let mut row = vec![
+            scope.scope.to_string().into(),
+            mode(scope).into(),
+            phase(scope),
+            or_none(scope.holder.as_ref()).into(),
+            scope.token.epoch.to_string().into(),
+            or_none(scope.lease).into(),
+        ];
+        let cell = |it: &SinkStatus| copy(scope, it);
+        row.extend(regions.iter().map(|region| scope.regions.get(*region).map_or_else(none, cell)));
+        row.push(next(scope).into());
+        table.row(row);
+    }
+    table
+}
+
+fn of_region(scopes: &[ScopeStatus], region: &RegionName) -> Table {
+    let mut table = Table::default();
+    for title in ["SCOPE", "REGION", "ROLE", "STATE", "AGE", "BEHIND", "POSITION", "REPORTED"] {
+        table = table.column(title);
+    }
+    for title in ["FENCED", "MODE", "PHASE", "HOLDER", "EPOCH", "LEASE"] {
+        table = table.column(title);
+    }
+    for scope in scopes {
+        let Some(sink) = scope.regions.get(region) else { continue };
+        let is_application = scope.scope.is_application();
+        let tracked =
+            |value: String| Cell::from(if is_application { NOT_TRACKED.to_owned() } else { value });
+        table.row(vec![
+            scope.scope.to_string().into(),
+            region.to_string().into(),
+            if is_application { candidate(sink) } else { sink.role.to_string() }.into(),
+            Cell::toned(sink.level, tone(sink.level)),
+            tracked(or_none(sink.age)),
+            tracked(or_none(sink.behind.as_ref())),
+            tracked(sink.end.to_string()),
+            sink.reported.map_or(NONE.to_owned(), |age| format!("{age} ago")).into(),
+            sink.fenced.to_string().into(),
+            mode(scope).into(),
+            phase(scope),
+            or_none(scope.holder.as_ref()).into(),
+            scope.token.epoch.to_string().into(),
+            or_none(scope.lease).into(),
+        ]);
+    }
+    table
+}
+
+fn none() -> Cell {
+    NONE.into()
+}
+
+pub fn tone(level: Level) -> Tone {
+    match level {
+        Level::Ok => Tone::Plain,
+        Level::Warn => Tone::Warn,
+        Level::Crit => Tone::Bad,
+    }
+}
+
+fn age(sink: &SinkStatus) -> String {
+    or_none(sink.age)
+}
+
+/// Batches are young while some symbols in them stand still.
+fn without(sink: &SinkStatus) -> String {
+    match sink.uncovered.is_empty() {
+        true => String::new(),
+        false => format!(", no feed of {}", sink.uncovered.join(", ")),
+    }
+}
+
+/// Describes a region's copy of a scope.
+pub fn copy(scope: &ScopeStatus, sink: &SinkStatus) -> Cell {
+    let text = match sink.role {
+        _ if scope.scope.is_application() => candidate(sink),
+        _ if sink.reported.is_none() => format!("no report {}", sink.level),
+        Role::Primary if sink.level == Level::Ok => "primary".to_owned(),
+        Role::Primary => format!("primary {}", sink.level),
+        Role::Replica => format!("{} {}", age(sink), sink.level),
+        Role::CatchingUp | Role::Fenced | Role::Rejoining => {
+            format!("{} {} {}", sink.role, age(sink), sink.level)
+        }
+    };
+    Cell::toned(text, tone(sink.level))
+}
+
+/// Describes a region's candidate for an application scope.
+fn candidate(sink: &SinkStatus) -> String {
+    let is_failing = sink.checks.iter().any(|it| it.check == PROGRAM_CHECK);
+    let text = match (sink.reported, sink.role) {
+        (None, _) => "absent",
+        _ if is_failing => "restarting",
+        _ if sink.level != Level::Ok => "silent",
+        (_, Role::Primary) => "running",
+        _ => "standby",
+    };
+    text.to_owned()
+}
+
+pub fn mode(scope: &ScopeStatus) -> String {
+    match &scope.pause {
+        Some(_) => format!("{}, paused", scope.mode),
+        None => scope.mode.to_string(),
+    }
+}
+
+pub fn phase(scope: &ScopeStatus) -> Cell {
+    let tone = match scope.phase {
+        Phase::Vacant if scope.job => return "idle".into(),
+        Phase::Vacant | Phase::Degraded { .. } => Tone::Bad,
+        Phase::Active | Phase::Draining | Phase::Sealing => Tone::Plain,
+    };
+    Cell::toned(&scope.phase, tone)
+}
+
+pub fn next(scope: &ScopeStatus) -> String {
+    if let Some(id) = scope.moving {
+        return format!("{id} is moving it");
+    }
+    if let (Some(home), true) = (&scope.residency, scope.next.iter().all(|c| !c.ready)) {
+        return format!("cannot move: data stays in {home}");
+    }
+    let candidates: Vec<String> = scope
+        .next
+        .iter()
+        .map(|c| match (&c.why, c.ready) {
+            (_, true) => format!("{} ready", c.region),
+            (Some(why), false) => format!("{}: {why}", c.region),
+            (None, false) => format!("{} not ready", c.region),
+        })
+        .collect();
+    match candidates.is_empty() {
+        true => NONE.to_owned(),
+        false => candidates.join(" · "),
+    }
+}
+
+/// What stands below the table: pauses, sinks not sealed, forks, open requests.
+fn notes(status: &Status) -> String {
+    let mut text = String::new();
+    for scope in &status.scopes {
+        if let Some(pause) = &scope.pause {
+            text.push_str(&format!(
+                "paused {} by {} until {}: {}\n",
+                scope.scope,
+                pause.owner,
+                moment(pause.until_wall),
+                pause.reason
+            ));
+        }
+        if !scope.unsealed.is_empty() {
+            text.push_str(&format!(
+                "unsealed {}: {}, sealed on first contact\n",
+                scope.scope,
+                list(&scope.unsealed)
+            ));
+        }
+        for fork in &scope.forks {
+            text.push_str(&format!(
+                "fork {} of {} rows kept in {}\n",
+                fork.fork.name, fork.fork.rows, fork.region
+            ));
+        }
+    }
+    if !status.open.is_empty() {
+        text.push_str(&format!("open: {}\n", list(&status.open)));
+    }
+    if !text.is_empty() {
+        text.insert(0, '\n');
+    }
+    text
+}

@@ -1,0 +1,328 @@
+//! `slo`: the service levels, each with what it is now and where that is worst.
+
+use crate::client::Client;
+use crate::failure::Failure;
+use crate::render::status::tone;
+use crate::render::table::{Cell, Tone};
+use crate::render::text::{NONE, list};
+use crate::workers::{Answers, ask_members};
+use cryptorun_core::model::scope::Tier;
+use cryptorun_core::model::slo::Level;
+use cryptorun_core::model::slo::{Objective, Unit, share};
+use cryptorun_core::types::link_stats::Reach;
+use cryptorun_core::types::region::RegionName;
+use cryptorun_core::types::time::Millis;
+use cryptorun_core::wire::{
+    ColdTable, HotStream, IdSpan, RegionStatus, SloSample, Status, WarmCache,
+};
+use serde::Serialize;
+use std::collections::BTreeSet;
+
+/// In five minutes; fewer say nothing about a cache.
+const READS_MIN: u64 = 100;
+
+/// The worst value, in milliseconds or parts per million, and where that is.
+type Found = Option<(u64, String)>;
+
+/// What is seen of all regions.
+struct Observations {
+    status: Status,
+    regions: Vec<RegionStatus>,
+    /// By the workers that answered.
+    streams: Vec<HotStream>,
+    tables: Vec<ColdTable>,
+    caches: Vec<WarmCache>,
+    samples: Vec<SloSample>,
+    /// Regions that keep a scope and whose workers did not answer.
+    silent: Vec<RegionName>,
+}
+
+/// The state of one objective.
+#[derive(Serialize)]
+pub struct SloStatus {
+    pub objective: Objective,
+    pub tier: &'static str,
+    pub what: &'static str,
+    pub now_ms: Option<u64>,
+    /// Of a share, in millionths.
+    pub now_ppm: Option<u64>,
+    /// The place with the worst value.
+    pub at: Option<String>,
+    /// Absent where nothing is measured, or where only the measured regions are within their levels.
+    pub level: Option<Level>,
+    pub unmeasured: Vec<RegionName>,
+    pub target: String,
+    pub warning: String,
+    pub critical: String,
+    pub recovery: String,
+    pub breached_for_ms: Option<u64>,
+    pub last_recovery_ms: Option<u64>,
+}
+
+/// Measures every objective in all regions.
+pub async fn measure(client: &Client) -> Result<[SloStatus; 8], Failure> {
+    let (status, regions) = (client.get("/v1/status").await?, client.get("/v1/regions").await?);
+    let (streams, caches, tables, samples) = tokio::join!(
+        ask_members("/v1/hot/streams", None, client),
+        ask_members("/v1/warm/cache", None, client),
+        ask_members("/v1/cold/tables", None, client),
+        ask_members("/v1/slo", None, client),
+    );
+    // A user whose grant covers one tier is refused the others, which are then not measured.
+    let silent = streams.iter().flat_map(|it| it.silent.keys()).cloned().collect();
+    let (streams, caches, tables, samples) =
+        (rows(streams), rows(caches), rows(tables), rows(samples));
+    let seen = Observations { status, regions, streams, tables, caches, samples, silent };
+    Ok(Objective::ALL.map(|objective| evaluate(objective, &seen)))
+}
+
+fn rows<T>(answers: Result<Answers<T>, Failure>) -> Vec<T> {
+    answers.map(|answers| answers.rows).unwrap_or_default()
+}
+
+fn evaluate(objective: Objective, seen: &Observations) -> SloStatus {
+    let thresholds = objective.thresholds();
+    let (value, mut at) = match objective {
+        Objective::HotLag => slowest(seen),
+        Objective::HotGaps => gaps(seen),
+        Objective::WarmLag => oldest(seen, Tier::Warm),
+        Objective::CacheHits => hits(seen),
+        Objective::ColdLag => oldest(seen, Tier::Cold),
+        Objective::Integrity => damaged(seen),
+        Objective::RoundTrip => longest_way(seen),
+        Objective::ClockSkew => widest_clock(seen),
+    }
+    .unzip();
+    let mut level = value.map(|value| thresholds.level(value));
+    if objective == Objective::CacheHits && value.is_none() && !seen.caches.is_empty() {
+        (level, at) = (Some(Level::Ok), Some(format!("fewer than {READS_MIN} reads")));
+    }
+    let unmeasured = match objective {
+        Objective::WarmLag => unreported(seen, Tier::Warm),
+        Objective::ColdLag => unreported(seen, Tier::Cold),
+        Objective::RoundTrip => Vec::new(),
+        _ => seen.silent.clone(),
+    };
+    let samples = || seen.samples.iter().filter(|sample| sample.objective == objective);
+    let is_time = thresholds.unit == Unit::Millis;
+    let text = |value: u64| if is_time { Millis(value).to_string() } else { percent(value) };
+    SloStatus {
+        objective,
+        tier: thresholds.tier.map_or("all", Tier::as_str),
+        what: thresholds.name,
+        now_ms: value.filter(|_| is_time),
+        now_ppm: value.filter(|_| !is_time),
+        at,
+        level: level.filter(|level| *level > Level::Ok || unmeasured.is_empty()),
+        unmeasured,
+        target: text(thresholds.target),
+        warning: text(thresholds.warning),
+        critical: text(thresholds.critical),
+        recovery: thresholds.recovery.map_or(NONE.to_owned(), limit),
+        breached_for_ms: samples().filter_map(|sample| sample.breached_for).max().map(|it| it.0),
+        last_recovery_ms: samples().filter_map(|sample| sample.last_recovery).max().map(|it| it.0),
+    }
+}
+
+/// Writes a recovery limit as the agreed table does.
+fn limit(span: Millis) -> String {
+    match span.0 / 1000 {
+        seconds @ ..=300 => format!("{seconds} s"),
+        seconds @ ..=3_600 => format!("{} min", seconds / 60),
+        seconds => format!("{} h", seconds / 3_600),
+    }
+}
+
+fn percent(ppm: u64) -> String {
+    let (whole, rest) = (ppm / 10_000, format!("{:04}", ppm % 10_000));
+    match rest.trim_end_matches('0') {
+        "" => format!("{whole} %"),
+        rest => format!("{whole}.{rest} %"),
+    }
+}
+
+impl SloStatus {
+    /// Returns the value with its unit.
+    pub fn value(&self) -> Option<String> {
+        self.now_ms.map(|now| Millis(now).to_string()).or(self.now_ppm.map(percent))
+    }
+
+    /// Returns the level, or where it is not measured.
+    pub fn verdict(&self) -> Cell {
+        match self.level {
+            None if self.unmeasured.is_empty() => Cell::from("not measured"),
+            None => Cell::toned(format!("not measured in {}", list(&self.unmeasured)), Tone::Warn),
+            Some(level) => Cell::toned(level, tone(level)),
+        }
+    }
+
+    /// Compares the current or last breach with its limit.
+    pub fn breach(&self) -> Option<Cell> {
+        let current = self.breached_for_ms.map(|ms| ("breached for", ms));
+        let (word, ms) = current.or(self.last_recovery_ms.map(|ms| ("took", ms)))?;
+        Some(match ms > self.objective.thresholds().recovery?.0 {
+            true => {
+                Cell::toned(format!("{word} {}, OVER {}", Millis(ms), self.recovery), Tone::Bad)
+            }
+            false => format!("{word} {} of {}", Millis(ms), self.recovery).into(),
+        })
+    }
+}
+
+/// The region that waits longest for trades that another one has.
+fn slowest(seen: &Observations) -> Found {
+    seen.streams.iter().map(|it| (it.lag.0, format!("{} in {}", it.symbol, it.region))).max()
+}
+
+/// The feed that lacks the largest part of its trades.
+fn gaps(seen: &Observations) -> Found {
+    let of = |it: &HotStream| {
+        let count = |spans: &[IdSpan]| -> u64 {
+            spans.iter().map(|ids| (ids.last - ids.first).saturating_add(1)).sum()
+        };
+        // Lost trades have an alert of their own; no action could bring this level back.
+        let missing = count(&it.missing).saturating_sub(count(&it.lost));
+        (
+            share(missing, it.trades.saturating_add(missing)),
+            format!("{} in {}", it.symbol, it.region),
+        )
+    };
+    seen.streams.iter().map(of).max()
+}
+
+/// The table with the largest part of its files missing or recently damaged.
+fn damaged(seen: &Observations) -> Found {
+    let of = |it: &ColdTable| {
+        (
+            share(it.missing.max(it.damaged), it.files),
+            format!("{} {} in {}", it.scope, it.table, it.region),
+        )
+    };
+    seen.tables.iter().map(of).max()
+}
+
+/// The region whose readers wait for its disk most often.
+fn hits(seen: &Observations) -> Found {
+    let asked = seen.caches.iter().filter(|it| it.reads >= READS_MIN);
+    asked.map(|it| (share(it.hits, it.reads), format!("{} in {}", it.scope, it.region))).min()
+}
+
+/// The oldest copy of a tier's data.
+fn oldest(seen: &Observations, tier: Tier) -> Found {
+    let scopes = seen.status.scopes.iter().filter(|scope| scope.scope.tier == tier);
+    let copies = scopes.flat_map(|scope| {
+        let copy = |(region, sink): (&_, &cryptorun_core::wire::SinkStatus)| {
+            Some((sink.age?.0, format!("{} in {region}", scope.scope)))
+        };
+        scope.regions.iter().filter_map(copy).collect::<Vec<_>>()
+    });
+    copies.max()
+}
+
+/// Returns the regions with a copy whose age the nodes do not know, because no live worker reports it.
+fn unreported(seen: &Observations, tier: Tier) -> Vec<RegionName> {
+    let scopes = seen.status.scopes.iter().filter(|scope| scope.scope.tier == tier);
+    let copies =
+        scopes.flat_map(|scope| &scope.regions).filter(|(_, sink)| sink.reported.is_none());
+    let regions: BTreeSet<&RegionName> = copies.map(|(region, _)| region).collect();
+    regions.into_iter().cloned().collect()
+}
+
+/// The slowest link between two nodes.
+fn longest_way(seen: &Observations) -> Found {
+    let ways = seen.regions.iter().flat_map(|region| {
+        let reports = region.report.iter().flat_map(|report| &report.control);
+        reports.filter_map(|(to, path)| match path.reach {
+            Reach::Up { rtt_us } => {
+                Some((rtt_us.div_ceil(1000), format!("{} to {to}", region.region)))
+            }
+            _ => None,
+        })
+    });
+    ways.max()
+}
+
+/// The two clocks that are certainly furthest apart. A node that disagrees with all others is named alone.
+fn widest_clock(seen: &Observations) -> Found {
+    let reports =
+        || seen.regions.iter().filter_map(|it| Some((&it.region, &it.report.as_ref()?.offsets)));
+    let target = Objective::ClockSkew.thresholds().target;
+    let is_outlier = |region: &RegionName| {
+        let measured: Vec<_> = reports().filter_map(|(_, offsets)| offsets.get(region)).collect();
+        let agree =
+            |sign| measured.iter().all(|it| it.certain_ms() > target && it.ms.signum() == sign);
+        measured.len() > 1 && (agree(1) || agree(-1))
+    };
+    let pairs = reports().flat_map(|(region, offsets)| {
+        offsets.iter().map(move |(other, offset)| {
+            let at = match (is_outlier(region), is_outlier(other)) {
+                (true, false) => format!("the node in {region}"),
+                (false, true) => format!("the node in {other}"),
+                _ => format!("{region} and {other}"),
+            };
+            (offset.certain_ms(), at)
+        })
+    });
+    let workers = seen.samples.iter().filter(|sample| sample.objective == Objective::ClockSkew);
+    pairs
+        .chain(workers.filter_map(|it| Some((it.value?, format!("a worker in {}", it.region)))))
+        .max()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fixtures;
+    use cryptorun_core::model::scope::ScopeId;
+
+    #[test]
+    fn lag_is_not_ok_while_a_copy_is_unreported() {
+        let mut seen = Observations {
+            status: fixtures::status(),
+            regions: vec![],
+            streams: vec![],
+            tables: vec![],
+            caches: vec![],
+            samples: vec![],
+            silent: vec![],
+        };
+        assert_eq!(evaluate(Objective::WarmLag, &seen).level, Some(Level::Ok));
+
+        let warm = seen.status.scopes.iter_mut().find(|it| it.scope.tier == Tier::Warm).unwrap();
+        let (region, sink) = warm.regions.iter_mut().next().unwrap();
+        (sink.age, sink.reported) = (None, None);
+        let region = region.clone();
+        let standing = evaluate(Objective::WarmLag, &seen);
+        assert_eq!((standing.level, standing.unmeasured), (None, vec![region]));
+    }
+
+    #[test]
+    fn of_cache_hits_fewer_are_worse_and_a_handful_of_reads_is_none() {
+        let judged = |reads: &[(u64, u64)]| {
+            let cache = |(reads, hits): &(u64, u64)| WarmCache {
+                scope: ScopeId::new(Tier::Warm, "global"),
+                region: "us-east-1".into(),
+                reads: *reads,
+                hits: *hits,
+            };
+            let caches = reads.iter().map(cache).collect();
+            let (status, regions) = (fixtures::status(), Vec::new());
+            let seen = Observations {
+                status,
+                regions,
+                streams: vec![],
+                tables: vec![],
+                caches,
+                samples: vec![],
+                silent: vec![],
+            };
+            let standing = evaluate(Objective::CacheHits, &seen);
+            (standing.now_ppm, standing.level)
+        };
+        assert_eq!(judged(&[]), (None, None));
+        assert_eq!(judged(&[(2, 1), (0, 0)]), (None, Some(Level::Ok)));
+        assert_eq!(judged(&[(2, 1), (1000, 900)]), (Some(900_000), Some(Level::Ok)));
+        assert_eq!(judged(&[(1000, 990), (1000, 800)]), (Some(800_000), Some(Level::Warn)));
+        assert_eq!(judged(&[(1000, 690)]), (Some(690_000), Some(Level::Crit)));
+    }
+}

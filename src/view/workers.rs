@@ -1,0 +1,231 @@
+//! The workers that are asked for data: their own APIs, as the cluster names them.
+
+use crate::client::Client;
+use crate::failure::Failure;
+use cryptorun_core::model::scope::{ScopeId, Tier};
+use cryptorun_core::types::region::{RegionName, resolve};
+use cryptorun_core::wire::{RegionStatus, SessionStatus, Status};
+use futures_util::future::join_all;
+use serde::de::DeserializeOwned;
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+/// How long a lookup waits for a quorum before one node's own view is used.
+const QUORUM_WITHIN: Duration = Duration::from_secs(3);
+
+/// Workers that together keep all that their region has.
+pub struct Workers {
+    pub region: RegionName,
+    pub all: Vec<Client>,
+}
+
+impl Workers {
+    /// What they answer together. Where there are several, each knows of its own scopes alone: a refusal counts
+    /// once all refuse.
+    pub async fn ask<T>(
+        &self,
+        ask: impl AsyncFn(&Client) -> Result<Vec<T>, Failure>,
+    ) -> Result<Vec<T>, Failure> {
+        self.merge(join_all(self.all.iter().map(|worker| ask(worker))).await)
+    }
+
+    /// Reads a list from each worker, as [`Self::ask`] does. Unlike that method's future, this one is `Send`.
+    pub async fn get<T: DeserializeOwned>(&self, path: &str) -> Result<Vec<T>, Failure> {
+        let requests: Vec<_> = self.all.iter().map(|worker| worker.get(path)).collect();
+        self.merge(join_all(requests).await)
+    }
+
+    fn merge<T>(&self, responses: Vec<Result<Vec<T>, Failure>>) -> Result<Vec<T>, Failure> {
+        let (mut found, mut refused) = (Vec::new(), Vec::new());
+        for response in responses {
+            match response {
+                Ok(rows) => found.extend(rows),
+                Err(Failure::Refused(problem)) => refused.push(problem),
+                Err(failure) => return Err(failure),
+            }
+        }
+        match refused.pop().filter(|_| refused.len() + 1 == self.all.len()) {
+            Some(problem) => Err(Failure::Refused(problem)),
+            None => Ok(found),
+        }
+    }
+}
+
+/// Reads a list that only tells where data is. Workers serve data without a quorum, so this needs none either.
+pub async fn lookup<T: DeserializeOwned>(path: &str, client: &Client) -> Result<T, Failure> {
+    match tokio::time::timeout(QUORUM_WITHIN, client.get(path)).await {
+        Ok(Err(Failure::Unreachable { .. })) | Err(_) => {
+            client.get(&format!("{path}?consistency=stale")).await
+        }
+        Ok(found) => found,
+    }
+}
+
+/// Returns the scope that was meant, by its own name.
+pub async fn scope_named(
+    asked: &ScopeId,
+    sessions: &[SessionStatus],
+    client: &Client,
+) -> Result<ScopeId, Failure> {
+    let held = sessions.iter().flat_map(|it| &it.holds).map(|lease| &lease.scope);
+    if let Ok(scope) = asked.resolve(held.chain(sessions.iter().flat_map(|it| &it.scopes))) {
+        return Ok(scope);
+    }
+    let status: Status = lookup("/v1/status", client).await?;
+    asked.resolve(status.scopes.iter().map(|it| &it.scope)).map_err(Failure::usage)
+}
+
+/// The region that was typed, by its own name.
+pub async fn named(
+    typed: Option<&RegionName>,
+    client: &Client,
+) -> Result<Option<RegionName>, Failure> {
+    let Some(typed) = typed else { return Ok(None) };
+    let regions: Vec<RegionStatus> = lookup("/v1/regions", client).await?;
+    let known = regions.into_iter().map(|r| (r.region, r.aliases)).collect();
+    resolve(typed.as_str(), &known).map(Some).map_err(Failure::usage)
+}
+
+/// The workers of each region, or of that one alone.
+pub async fn workers(
+    region: Option<&RegionName>,
+    client: &Client,
+) -> Result<Vec<Workers>, Failure> {
+    let region = named(region, client).await?;
+    let mut sessions: Vec<SessionStatus> = lookup("/v1/sessions", client).await?;
+    sessions.retain(|s| !s.barred && region.as_ref().is_none_or(|region| s.region == *region));
+    if sessions.is_empty() {
+        let of = region.map(|region| format!(" of {region}")).unwrap_or_default();
+        let message = format!("no worker{of} has a session");
+        let hint = Some("see: cryptorun replication status".to_owned());
+        return Err(Failure::Check { message, hint });
+    }
+    Ok(by_region(&sessions, client))
+}
+
+/// Returns, for each region, clients of the fewest workers that together keep all its scopes.
+pub fn by_region(sessions: &[SessionStatus], client: &Client) -> Vec<Workers> {
+    let all = needed(sessions).into_iter().map(|(region, sessions)| Workers {
+        region: region.clone(),
+        all: sessions.iter().map(|it| client.at(&it.addresses.api)).collect(),
+    });
+    all.collect()
+}
+
+/// What the regions that keep scopes answer.
+pub struct Answers<T> {
+    pub rows: Vec<T>,
+    /// The regions that gave no answer, and why. Nothing is known about their data.
+    pub silent: BTreeMap<RegionName, String>,
+}
+
+impl<T> Answers<T> {
+    /// Fails if a region gave no answer.
+    pub fn require_all(&self) -> Result<(), Failure> {
+        let silent: Vec<String> =
+            self.silent.iter().map(|(region, why)| format!("{region} ({why})")).collect();
+        if silent.is_empty() {
+            return Ok(());
+        }
+        let message = format!("nothing is known about the data in {}", silent.join(", "));
+        Err(Failure::Check { message, hint: Some("see: cryptorun replication status".to_owned()) })
+    }
+}
+
+/// Asks the workers of every region that keeps a scope, or of that one alone.
+pub async fn ask_members<T: DeserializeOwned>(
+    path: &str,
+    region: Option<&RegionName>,
+    client: &Client,
+) -> Result<Answers<T>, Failure> {
+    let reached = match workers(region, client).await {
+        Err(Failure::Check { .. }) => Vec::new(),
+        reached => reached?,
+    };
+    let mut answers =
+        Answers { rows: Vec::new(), silent: without_worker(&reached, region, client).await? };
+    let asked: Vec<_> = reached.iter().map(|workers| workers.get(path)).collect();
+    for (workers, answer) in reached.iter().zip(join_all(asked).await) {
+        match answer {
+            Ok(rows) => answers.rows.extend(rows),
+            Err(Failure::Refused(problem)) if problem.status == 403 => {
+                return Err(Failure::Refused(problem));
+            }
+            Err(Failure::Refused(problem)) => {
+                drop(answers.silent.insert(workers.region.clone(), problem.detail))
+            }
+            Err(_) => drop(
+                answers
+                    .silent
+                    .insert(workers.region.clone(), "its worker does not answer".to_owned()),
+            ),
+        }
+    }
+    Ok(answers)
+}
+
+/// Returns the regions that keep a scope and are not among `reached`.
+pub async fn without_worker(
+    reached: &[Workers],
+    only: Option<&RegionName>,
+    client: &Client,
+) -> Result<BTreeMap<RegionName, String>, Failure> {
+    let (only, status) =
+        (named(only, client).await?, lookup::<Status>("/v1/status", client).await?);
+    let data = status.scopes.into_iter().filter(|it| !it.scope.is_application());
+    let members = data.flat_map(|scope| scope.regions.into_keys());
+    let absent = members.filter(|region| {
+        only.as_ref().is_none_or(|only| only == region)
+            && reached.iter().all(|it| it.region != *region)
+    });
+    Ok(absent.map(|region| (region, "no worker has a session".to_owned())).collect())
+}
+
+/// As few as together keep all scopes of their region; of two that keep the same who renewed last.
+fn needed(sessions: &[SessionStatus]) -> BTreeMap<&RegionName, Vec<&SessionStatus>> {
+    // Whose feed is served is no data: every worker may keep that.
+    let data = |session: &SessionStatus| -> BTreeSet<ScopeId> {
+        session.scopes.iter().filter(|scope| scope.tier != Tier::Hot).cloned().collect()
+    };
+    let mut all: Vec<&SessionStatus> = sessions.iter().collect();
+    all.sort_by_key(|session| (Reverse(data(session).len()), session.renewed));
+    let mut needed: BTreeMap<&RegionName, (BTreeSet<ScopeId>, Vec<&SessionStatus>)> =
+        BTreeMap::new();
+    for session in all {
+        let (kept, workers) = needed.entry(&session.region).or_default();
+        let more = data(session);
+        if workers.is_empty() || !more.is_subset(kept) {
+            kept.extend(more);
+            workers.push(session);
+        }
+    }
+    needed.into_iter().map(|(region, (_, workers))| (region, workers)).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fixtures::sessions;
+    use cryptorun_core::types::time::Millis;
+
+    #[test]
+    fn each_scope_of_a_region_is_asked_of_one_worker() {
+        let mut sessions = sessions();
+        let one = sessions.remove(0);
+        let of = |renewed: u64, scopes: &[&str]| SessionStatus {
+            renewed: Millis(renewed),
+            scopes: scopes.iter().map(|scope| scope.parse().unwrap()).collect(),
+            ..one.clone()
+        };
+        let asked = |all: &[SessionStatus]| -> Vec<u64> {
+            needed(all).into_values().flatten().map(|session| session.renewed.0).collect()
+        };
+        let (majors, alts) = ("warm/majors", "warm/alts");
+        let share = [of(7, &["hot/us-east-1", majors]), of(3, &["hot/us-east-1", alts])];
+        assert_eq!(asked(&share), [3, 7]);
+        assert_eq!(asked(&[of(3, &[alts]), of(7, &[majors, alts])]), [7], "a worker joins");
+        assert_eq!(asked(&[of(7, &[majors]), of(3, &[majors])]), [3]);
+        assert_eq!(asked(&[of(7, &[]), of(3, &[])]), [3], "an older node names no scopes");
+    }
+}
