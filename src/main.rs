@@ -2,23 +2,11 @@
 //!
 //! Exit codes are listed in `docs/cli.md`.
 
-/// Prints a line. Unlike `println!`, it does not panic when the reader has closed the pipe.
-macro_rules! say {
-    ($($argument:tt)*) => {{
-        use std::io::Write as _;
-        let _ = writeln!(std::io::stdout(), $($argument)*);
-    }};
-}
-
-mod backup;
-mod deploy;
-mod files;
-mod inspect;
 mod manual;
-mod pki;
 mod roles;
 
 use clap::{CommandFactory, Parser, Subcommand};
+use cryptorun_admin::{backup, deploy, pki, settings_files};
 use cryptorun_cli::Host;
 use cryptorun_core::wire::Versions;
 use std::process::ExitCode;
@@ -97,7 +85,8 @@ fn run(command: Command) -> ExitCode {
         Command::Manual(args) => manual::run(&args, Program::command()),
         Command::Pki(args) => pki::run(&args),
         Command::Client(verb) => {
-            let host = Host { grammar: Program::command(), checker: Box::new(files::Files) };
+            let host =
+                Host { grammar: Program::command(), checker: Box::new(settings_files::Files) };
             cryptorun_cli::run(*verb, &host).into()
         }
     }

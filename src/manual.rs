@@ -1,7 +1,7 @@
 //! Generates `docs/cli-reference.md` and the man pages from the command definitions.
 
-use crate::roles::{CANNOT_START, fail};
 use clap::{Arg, Args, Command};
+use cryptorun_admin::process::{CANNOT_START, fail};
 use std::io::Write;
 use std::path::PathBuf;
 use std::process::ExitCode;

@@ -1,6 +1,7 @@
 //! The long-running roles: settings from a file, telemetry, a runtime, a clean end.
 
 use clap::Args;
+use cryptorun_admin::process::{CANNOT_START, USAGE, fail, runtime};
 use cryptorun_control::settings::read_node;
 use cryptorun_platform::Platform;
 use cryptorun_platform::shutdown::Shutdown;
@@ -12,34 +13,12 @@ use std::os::unix::process::CommandExt;
 use std::path::PathBuf;
 use std::process::{Command, ExitCode};
 
-/// Arguments or configuration that make no sense.
-pub const USAGE: u8 = 2;
-/// Something on this machine prevents the start.
-pub const CANNOT_START: u8 = 8;
-
 /// The options of `node` and `worker`.
 #[derive(Clone, Debug, Args)]
 pub struct RoleArgs {
     /// Settings file
     #[arg(long, short, value_name = "FILE")]
     config: PathBuf,
-}
-
-/// Says what went wrong, cause by cause.
-pub fn fail(error: &(dyn std::error::Error + 'static), code: u8) -> ExitCode {
-    let mut text = format!("error: {error}\n");
-    let mut cause = error.source();
-    while let Some(inner) = cause {
-        text += &format!("  {inner}\n");
-        cause = inner.source();
-    }
-    telemetry::write_error(&text);
-    ExitCode::from(code)
-}
-
-/// One thread: three nodes and their load share few cores, and one wakes the next fastest.
-pub fn runtime() -> std::io::Result<tokio::runtime::Runtime> {
-    tokio::runtime::Builder::new_current_thread().enable_all().build()
 }
 
 /// Runs a role that ends by itself.

@@ -1,6 +1,6 @@
 //! `cryptorun backup`: takes, lists and restores the backups of this host's worker.
 
-use crate::roles::runtime;
+use crate::process::runtime;
 use clap::{Args, Subcommand};
 use cryptorun_cli::invocation::show;
 use cryptorun_cli::output::screen::Screen;

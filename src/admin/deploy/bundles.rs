@@ -16,12 +16,12 @@ use serde_json::json;
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
-const INSTALL: &str = include_str!("../../packaging/install");
+const INSTALL: &str = include_str!("../../../packaging/install");
 const UNITS: [&str; 2] = [
-    include_str!("../../packaging/cryptorun-node.service"),
-    include_str!("../../packaging/cryptorun-worker.service"),
+    include_str!("../../../packaging/cryptorun-node.service"),
+    include_str!("../../../packaging/cryptorun-worker.service"),
 ];
-const ALERTS: &str = include_str!("../../config/prometheus/alerts.yaml");
+const ALERTS: &str = include_str!("../../../config/prometheus/alerts.yaml");
 /// In the identity of a user without a region, who cannot read resident data.
 const NO_REGION: &str = "any";
 /// The folders that hold one bundle per host, user or service.

@@ -1,7 +1,7 @@
 //! `cryptorun pki`: creates a CA, and issues, renews, revokes and checks certificates.
 
 use crate::deploy::{self, Location};
-use crate::roles::{CANNOT_START, fail};
+use crate::process::{CANNOT_START, fail};
 use clap::{Args, Subcommand};
 use cryptorun_core::types::time::WallTime;
 use cryptorun_platform::identity::SpiffeId;

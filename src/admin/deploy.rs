@@ -9,7 +9,7 @@ pub mod file;
 mod settings;
 mod state;
 
-use crate::roles::{CANNOT_START, USAGE, fail};
+use crate::process::{CANNOT_START, USAGE, fail};
 use bundles::Bundles;
 use certificates::Issuance;
 use clap::{Args, Subcommand};
@@ -26,7 +26,7 @@ use std::process::ExitCode;
 
 /// The deployment file's default name.
 pub const FILE: &str = "deploy.yaml";
-const TEMPLATE: &str = include_str!("../config/deploy.yaml");
+const TEMPLATE: &str = include_str!("../../config/deploy.yaml");
 
 #[derive(Clone, Debug, Args)]
 pub struct DeployArgs {

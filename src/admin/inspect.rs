@@ -8,7 +8,7 @@ mod tables;
 mod venues;
 
 use crate::deploy::{self, Location};
-use crate::files::{Files, Kind};
+use crate::settings_files::{Files, Kind};
 use cryptorun_cli::Checker;
 use cryptorun_cli::commands::doctor::{Finding, FindingLevel, Probe};
 use cryptorun_control::settings::{NodeSettings, read_cluster, read_node};

@@ -1,0 +1,16 @@
+//! The commands that work on a host's own files: deployment bundles, certificates, backups and settings checks.
+
+/// Prints a line. Unlike `println!`, it does not panic when the reader has closed the pipe.
+macro_rules! say {
+    ($($argument:tt)*) => {{
+        use std::io::Write as _;
+        let _ = writeln!(std::io::stdout(), $($argument)*);
+    }};
+}
+
+pub mod backup;
+pub mod deploy;
+mod inspect;
+pub mod pki;
+pub mod process;
+pub mod settings_files;
