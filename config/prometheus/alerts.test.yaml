@@ -403,7 +403,7 @@ tests:
       - { eval_time: 10m, alertname: CryptorunTradesLost, exp_alerts: [] }
 
   # Life cycles: one fault each. No alert fires before it, exactly the listed alerts fire during it, and none is left
-  # afterwards. A test in `chaos/scenarios/tests` fails if a shipped alert has no such case.
+  # afterwards. A test in `chaos/e2e/scenarios/tests` fails if a shipped alert has no such case.
   - name: a pending approval
     interval: 1m
     input_series:

@@ -1,4 +1,4 @@
-//! The console's router over a scripted cluster. `chaos/clients/console.py` runs it in a browser against real nodes.
+//! The console's router over a scripted cluster. `chaos/e2e/clients/console.py` runs it in a browser against real nodes.
 
 mod approvals;
 mod audit;

@@ -1,6 +1,6 @@
 //! Tests of the built program's arguments, files and exit codes, in one binary.
 //!
-//! Whole clusters are tested by `cryptorun demo` and `chaos/scenarios`.
+//! Whole clusters are tested by `cryptorun demo` and `chaos/e2e/scenarios`.
 
 mod bad_input;
 mod deploy;

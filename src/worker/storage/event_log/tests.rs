@@ -360,7 +360,11 @@ fn a_killed_process_loses_nothing_it_was_told_is_stored() {
     let dir = tempfile::tempdir().expect("a folder");
     let this = std::env::current_exe().expect("this program");
     let mut child = Command::new(this)
-        .args(["--exact", "storage::event_log::tests::a_child_that_appends_until_it_is_killed", "--nocapture"])
+        .args([
+            "--exact",
+            "storage::event_log::tests::a_child_that_appends_until_it_is_killed",
+            "--nocapture",
+        ])
         .env(CHILD, dir.path())
         .stdout(Stdio::piped())
         .spawn()

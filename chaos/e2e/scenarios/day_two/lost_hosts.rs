@@ -1,0 +1,93 @@
+//! Every host loses its disks, and the cluster and its data come back from one region's backup.
+
+use super::Book;
+use crate::Arguments;
+use crate::judge::case;
+use crate::verdict::Verdicts;
+use crate::world::{LEVEL_WITHIN, Trouble, Wish, World, page};
+use cryptorun_lab::protocol::ProcessState;
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+const NAME: &str = "lost-hosts";
+const TEXT: &str = include_str!("../../../../docs/runbooks/lost-hosts.md");
+/// No venue has these trades, so only the backup can bring them back.
+const IMPORTED: u64 = 500;
+/// Trades that only the lost disks and the venue have.
+const AFTER_BACKUP: Duration = Duration::from_secs(25);
+
+pub async fn run(arguments: &Arguments, verdicts: &mut Verdicts) -> Result<(), Trouble> {
+    let wish = Wish { tables: true, ..Wish::default() };
+    case(&wish, &format!("day-two {NAME}"), arguments, verdicts, async |world, verdicts| {
+        let (folder, site) = (&world.lab.folder, world.site("us-east-1")?);
+        let book = Book::new(NAME, TEXT)
+            .with_path("WORKER_CONFIG", &folder.join(format!("{}.yaml", site.worker_process())))
+            .with_path("STATE", &folder.join(site.worker_process()).join("cluster.backup"))
+            .with_path("FOLDER", &folder.join("vault"));
+        std::fs::create_dir(folder.join("vault"))?;
+        let file = world.recorded_trades(IMPORTED)?.display().to_string();
+        world
+            .types(world.ana(), &["cold", "import", &file, "--source", "kraken:SOL/USD"], &[0])
+            .await?;
+        let saved = trades(world).await?;
+        book.follow("Back up a region", world, verdicts).await?;
+        let metrics = page(site.worker_health, "/metrics").await.map_err(Trouble::new)?;
+        verdicts.check(
+            "the backup's age is exported",
+            metrics.contains("cryptorun_backup_age_seconds{"),
+            "",
+        );
+        tokio::time::sleep(AFTER_BACKUP).await;
+        let before = without_times(&trades(world).await?);
+
+        let processes =
+            world.lab.sites.iter().flat_map(|it| [it.worker_process(), it.node_process()]);
+        for process in processes.clone() {
+            world.lose_disk(&process).await?;
+        }
+        for process in processes {
+            world.lab.supervisor.start_again(&process)?;
+            world.lab.supervisor.until(&process, |it| it.state == ProcessState::Running).await?;
+        }
+        book.follow("Procedure", world, verdicts).await?;
+        let book =
+            book.with("SCOPE", "warm/eu").with("HOME_REGION", "eu-west-1").with("PROMOTION", "P-1");
+        book.follow("A scope without a restored copy", world, verdicts).await?;
+        book.follow("Verification", world, verdicts).await?;
+        let compare = async |world: &World| {
+            let after = trades(world).await.map_err(|it| it.to_string())?;
+            let refetched = without_times(&after);
+            let missing: Vec<&String> =
+                saved.difference(&after).chain(before.difference(&refetched)).collect();
+            match missing.first() {
+                None => Ok(Some(())),
+                Some(first) => {
+                    Err(format!("{} trades are missing or differ: {first}", missing.len()))
+                }
+            }
+        };
+        world.until("every trade from before the loss", LEVEL_WITHIN, compare).await?;
+        let text = format!("{} trades, {IMPORTED} of them imported", before.len());
+        verdicts.check(
+            "every trade from before the loss is back",
+            before.len() as u64 > IMPORTED,
+            text,
+        );
+        Ok(())
+    })
+    .await
+}
+
+/// Returns every stored trade as a line of CSV.
+async fn trades(world: &World) -> Result<BTreeSet<String>, Trouble> {
+    let said = world.types(world.ana(), &["cold", "export"], &[0]).await?;
+    Ok(said.out.lines().skip(1).map(str::to_owned).collect())
+}
+
+/// Kraken's history rounds times, so a trade that was fetched again may differ in them.
+fn without_times(trades: &BTreeSet<String>) -> BTreeSet<String> {
+    let others = |line: &String| {
+        line.split(',').filter(|it| !it.ends_with('Z')).collect::<Vec<_>>().join(",")
+    };
+    trades.iter().map(others).collect()
+}

@@ -1,0 +1,69 @@
+//! A venue that one region does not hear, and a copy that is lost: each by its runbook.
+
+use super::Book;
+use crate::Arguments;
+use crate::judge;
+use crate::verdict::Verdicts;
+use crate::world::{Trouble, Wish, World};
+use cryptorun_core::machine::diagnose::{Class, Diagnosis};
+use cryptorun_core::model::scope::{ScopeId, Tier};
+use cryptorun_core::types::time::Millis;
+use cryptorun_lab::demo::layout::REGIONS;
+use cryptorun_lab::demo::stages::scope_of;
+use cryptorun_lab::http;
+use cryptorun_lab::protocol::{VenueFault, VenueFaultAnswer};
+use std::time::Duration;
+
+const FEED_FAILS: &str = include_str!("../../../../docs/runbooks/feed-fails.md");
+const LOST_COPY: &str = include_str!("../../../../docs/runbooks/lost-copy.md");
+/// Where the scope is at home, and where it goes; then the first loses its copy.
+const HOME: &str = REGIONS[0];
+const TARGET: &str = REGIONS[1];
+/// Long enough for the page to be followed while it lasts.
+const DEAF_FOR: Millis = Millis::secs(60);
+const SAID_WITHIN: Millis = Millis::secs(50);
+const ANSWER_WITHIN: Duration = Duration::from_secs(2);
+
+pub async fn run(arguments: &Arguments, verdicts: &mut Verdicts) -> Result<(), Trouble> {
+    let wish = Wish { feeds: true, ..Wish::default() };
+    judge::case(&wish, "day-two playbooks", arguments, verdicts, async |world, verdicts| {
+        deaf(world, verdicts).await?;
+        let data = world.lab.folder.join(world.site(HOME)?.worker_process());
+        let book = Book::new("lost-copy", LOST_COPY).with_path("WORKER_DATA", &data);
+        book.follow("Procedure", world, verdicts).await?;
+        book.follow("Verification", world, verdicts).await
+    })
+    .await
+}
+
+/// The writer's region hears nothing of the venue.
+async fn deaf(world: &World, verdicts: &mut Verdicts) -> Result<(), Trouble> {
+    let control = world.lab.venue_control.ok_or_else(|| Trouble::new("no venue"))?;
+    let fault = VenueFault::Stall { ms: DEAF_FOR.0, client: Some(HOME.to_owned()) };
+    let _: VenueFaultAnswer = http::post(control, "/fault", &fault, ANSWER_WITHIN).await?;
+    world
+        .until("that the venue is not heard", SAID_WITHIN, async |world| {
+            let status = world.status().await.map_err(|trouble| trouble.to_string())?;
+            let deaf = |found: &Diagnosis| {
+                found.confirmed && matches!(found.class, Class::ProviderDegradedLocal { .. })
+            };
+            Ok(status.diagnoses.iter().any(deaf).then_some(()))
+        })
+        .await?;
+    let feed = ScopeId::new(Tier::Hot, HOME);
+    world
+        .until("a region that stands in", SAID_WITHIN, async |world| {
+            let status = world.status().await.map_err(|trouble| trouble.to_string())?;
+            let feed = scope_of(&status, &feed);
+            let holder = feed.and_then(|scope| scope.holder.as_ref());
+            Ok(holder.filter(|holder| holder.as_str() != HOME).map(drop))
+        })
+        .await?;
+    let next = format!("P-{}", world.promotions().await?.len() + 1);
+    let book = Book::new("feed-fails", FEED_FAILS)
+        .with("DEAF", HOME)
+        .with("TARGET", TARGET)
+        .with("PROMOTION", next);
+    book.follow("Procedure", world, verdicts).await?;
+    book.follow("Verification", world, verdicts).await
+}

@@ -1,0 +1,69 @@
+//! A region is drained, restarted and taken back, again and again, by its runbook: no user is paged, and
+//! there is no promotion but the drain's own.
+
+use crate::Arguments;
+use crate::judge;
+use crate::runbook::Runbook;
+use crate::verdict::Verdicts;
+use crate::world::{Trouble, Wish, World};
+use cryptorun_core::model::promotion::{Outcome, State};
+use cryptorun_core::types::time::Millis;
+use cryptorun_core::wire::NoticeSent;
+use std::collections::BTreeMap;
+
+const NAME: &str = "drain";
+const TEXT: &str = include_str!("../../../docs/runbooks/drain-region.md");
+/// Where the warm scope is at home, and where the runbook's hosts stand.
+const REGION: &str = "us-east-1";
+
+pub async fn run(arguments: &Arguments, verdicts: &mut Verdicts) -> Result<(), Trouble> {
+    let rounds = if arguments.quick { 2 } else { 20 };
+    let act = async |world: &World, verdicts: &mut Verdicts| case(world, rounds, verdicts).await;
+    judge::case(&Wish::default(), NAME, arguments, verdicts, act).await
+}
+
+async fn case(world: &World, rounds: usize, verdicts: &mut Verdicts) -> Result<(), Trouble> {
+    // Longer than it takes to call a region lost, and to ask people about what it held.
+    let away = Millis(world.options.detection().0 + 5_000);
+    for round in 1..=rounds {
+        let variables =
+            BTreeMap::from([("REGION", REGION.to_owned()), ("RULE", format!("R-{round}"))]);
+        for heading in ["Procedure", "When the machines are back", "Verification"] {
+            let section = Runbook::section(&format!("{NAME} {round}"), TEXT, heading)?;
+            section.follow(world, &variables, verdicts).await?;
+            if heading == "Procedure" {
+                tokio::time::sleep(away.to_duration()).await;
+            }
+        }
+    }
+    // The last one's scope is home; its remaining steps may still run.
+    let promotions = world
+        .until("the last promotion's end", Millis::secs(30), async |world| {
+            let promotions = world.ana().promotions().await?;
+            let all_ended = promotions.iter().all(|p| matches!(p.promotion.state, State::Ended(_)));
+            Ok(all_ended.then_some(promotions))
+        })
+        .await?;
+    let (own, others): (Vec<_>, Vec<_>) =
+        promotions.iter().map(|status| &status.promotion).partition(|promotion| {
+            promotion.was_agreed_before() && promotion.state == State::Ended(Outcome::Done)
+        });
+    let text =
+        format!("{} of {} are switchovers of a drain, and done", own.len(), promotions.len());
+    others.iter().for_each(|other| verdicts.note(format!("{}: {:?}", other.id, other.state)));
+    verdicts.check("no promotion but its own", others.is_empty() && own.len() == 2 * rounds, text);
+    let pages = std::fs::read_to_string(world.lab.pages()).unwrap_or_default();
+    let mut woken = Vec::new();
+    for line in pages.lines() {
+        let notice: NoticeSent = serde_json::from_str(line)
+            .map_err(|error| Trouble::new(format!("the pager was told '{line}': {error}")))?;
+        if !notice.subject.starts_with("R-") {
+            woken.push(notice.text);
+        }
+    }
+    let calls = pages.lines().count();
+    let text = format!("{} of {calls} calls are not about a drain's second person", woken.len());
+    verdicts.check("no user is paged", woken.is_empty(), text);
+    woken.iter().for_each(|text| verdicts.note(text.clone()));
+    Ok(())
+}

@@ -1,0 +1,207 @@
+//! Faults of the warm tier, most of them made by editing a running worker's SQLite file.
+
+use super::trial::{PATIENCE, Trial};
+use crate::candle_check::{MINUTE_MS, minute};
+use crate::reader::Reader;
+use crate::world::Trouble;
+use cryptorun_core::types::position::Hash;
+use cryptorun_core::wire::CandleRow;
+use cryptorun_lab::demo::layout::Site;
+use cryptorun_platform::clock::{Clock, SystemClock};
+use rusqlite::{Connection, params};
+
+const SYMBOL: &str = "BTC/USD";
+/// Kraken's code is the lowest.
+const ROW_KEY: &str =
+    "venue = (SELECT min(venue) FROM candle) AND symbol = 'BTC/USD' AND open_us = ?1";
+/// In a stored row, open, high, low and close follow the venue, the symbol, two times and two scales.
+const PRICES_OFFSET: usize = 2 + SYMBOL.len() + 16 + 2;
+const CLOSE: usize = 3;
+const CACHE_MISSES: usize = 200;
+
+/// A closed candle before it was edited.
+pub struct EditedCandle {
+    served: CandleRow,
+    stored: Vec<u8>,
+}
+
+/// Makes the close ten times the high, leaving the checksum as it was.
+pub async fn edit_and_switch_over(trial: &mut Trial<'_>) -> Result<(), Trouble> {
+    let mut row = choose_candle(trial).await?;
+    let checksum = checksum(&row);
+    scale_price(&mut row, CLOSE, 10);
+    write(trial, trial.replica, &row, checksum)?;
+    trial.promote_replica("switchover").await?;
+    let (original, served) =
+        (&edited(trial)?.served, served(trial, trial.replica).await.map_err(Trouble::new)?);
+    let is_safe = served.as_ref().is_none_or(|served| served == original);
+    trial.verdicts.check("the new holder does not serve the edit", is_safe, format!("{served:?}"));
+    Ok(())
+}
+
+pub async fn truncate(trial: &mut Trial<'_>) -> Result<(), Trouble> {
+    let row = choose_candle(trial).await?;
+    write(trial, trial.replica, &row[..PRICES_OFFSET], checksum(&row))
+}
+
+pub async fn forge_in_replica(trial: &mut Trial<'_>) -> Result<(), Trouble> {
+    let row = doubled(choose_candle(trial).await?);
+    write(trial, trial.replica, &row, checksum(&row))
+}
+
+/// The copies agree, so only the trades, the cache and the other venues contradict them.
+pub async fn forge_everywhere(trial: &mut Trial<'_>) -> Result<(), Trouble> {
+    choose_candle(trial).await?;
+    // Venues are compared on their newest closed minute, which must last until the next scheduled validation.
+    trial.wait_for_second(10..20).await;
+    let row = doubled(choose_candle(trial).await?);
+    trial.world.lab.sites.iter().try_for_each(|site| write(trial, site, &row, checksum(&row)))
+}
+
+pub async fn undo_everywhere(trial: &mut Trial<'_>) -> Result<(), Trouble> {
+    let row = &edited(trial)?.stored;
+    trial.world.lab.sites.iter().try_for_each(|site| write(trial, site, row, checksum(row)))
+}
+
+pub async fn is_restored(trial: &mut Trial<'_>) -> Result<(), Trouble> {
+    let original = edited(trial)?.served.clone();
+    for site in &trial.world.lab.sites {
+        let (stored, served) =
+            (read(trial, site, &original)?, served(trial, site).await.map_err(Trouble::new)?);
+        let is_original = served.as_ref() == Some(&original) && stored == edited(trial)?.stored;
+        let evidence = format!("{} serves the close {:?}", site.name, served.map(|row| row.close));
+        trial.verdicts.check("the candle is as it was", is_original, evidence);
+    }
+    Ok(())
+}
+
+pub async fn reject_inserts(trial: &mut Trial<'_>) -> Result<(), Trouble> {
+    let trigger =
+        "CREATE TRIGGER fault BEFORE INSERT ON candle BEGIN SELECT RAISE(ABORT, 'injected'); END";
+    Ok(open(trial, trial.replica)?.execute_batch(trigger)?)
+}
+
+pub async fn accept_inserts(trial: &mut Trial<'_>) -> Result<(), Trouble> {
+    Ok(open(trial, trial.replica)?.execute_batch("DROP TRIGGER fault")?)
+}
+
+/// A young store fits into the cache, so only a symbol without candles is looked up on disk every time.
+pub async fn read_absent_symbol(trial: &mut Trial<'_>) -> Result<(), Trouble> {
+    let reader = Reader::new(trial.world, trial.replica.name)?;
+    for _ in 0..CACHE_MISSES {
+        if reader.rows("XRP/USD", 1).await.is_ok_and(|rows| !rows.is_empty()) {
+            return Err(Trouble::new("the lab has candles of XRP/USD"));
+        }
+    }
+    Ok(())
+}
+
+pub async fn read_recent(trial: &mut Trial<'_>) -> Result<(), Trouble> {
+    let reader = Reader::new(trial.world, trial.replica.name)?;
+    for _ in 0..CACHE_MISSES * 15 {
+        reader.rows(SYMBOL, 1).await.map_err(Trouble::new)?;
+    }
+    Ok(())
+}
+
+/// Deletes a running replica's data. Its open files would go on accepting writes.
+pub async fn empty_data_folder(trial: &mut Trial<'_>) -> Result<(), Trouble> {
+    let (world, process) = (trial.world, trial.replica.worker_process());
+    let status = || world.lab.supervisor.status().into_iter().find(|it| it.name == process);
+    let starts = status().map(|it| it.starts);
+    world.lab.supervisor.freeze(&process)?;
+    let folder = world.lab.folder.join(&process);
+    let emptied = std::fs::remove_dir_all(&folder).and_then(|()| std::fs::create_dir(&folder));
+    world.lab.supervisor.thaw(&process)?;
+    emptied?;
+    let restarted = async |_: &_| Ok(status().filter(|it| Some(it.starts) > starts));
+    let end =
+        world.until("the worker's exit", PATIENCE, restarted).await?.last_end.unwrap_or_default();
+    let is_explained = world.log_of(&process).contains("is gone; start the worker again");
+    trial.verdicts.check("the worker stops and says why", is_explained && end != "exit 0", end);
+    Ok(())
+}
+
+/// In the middle of a minute, so that the new disk lacks the first trades of the open candle.
+pub async fn wipe_holder(trial: &mut Trial<'_>) -> Result<(), Trouble> {
+    choose_candle(trial).await?;
+    trial.candle = None;
+    trial.wait_for_second(20..35).await;
+    trial.world.lose_disk(&trial.holder.worker_process()).await?;
+    trial.start_worker(trial.holder)
+}
+
+/// Waits until the previous minute is closed in every region, reads it through each cache, and returns its bytes.
+async fn choose_candle(trial: &mut Trial<'_>) -> Result<Vec<u8>, Trouble> {
+    let closed = trial.world.until("a closed candle", PATIENCE, async |world| {
+        let (previous, mut found) = (minute(SystemClock.wall()) - 1, None);
+        for site in &world.lab.sites {
+            let rows =
+                Reader::new(world, site.name).map_err(|it| it.to_string())?.rows(SYMBOL, 3).await?;
+            let is_wanted =
+                |row: &CandleRow| row.open_time.0 == previous * MINUTE_MS && row.state != "open";
+            found = Some(
+                rows.into_iter().find(is_wanted).ok_or_else(|| format!("none in {}", site.name))?,
+            );
+        }
+        Ok(found.filter(|_| previous > minute(world.ready_at)))
+    });
+    let served = closed.await?;
+    let stored = read(trial, trial.replica, &served)?;
+    trial.candle = Some(EditedCandle { served, stored: stored.clone() });
+    Ok(stored)
+}
+
+fn edited<'a>(trial: &'a Trial<'_>) -> Result<&'a EditedCandle, Trouble> {
+    trial.candle.as_ref().ok_or_else(|| Trouble::new("no candle was edited"))
+}
+
+async fn served(trial: &Trial<'_>, site: &Site) -> Result<Option<CandleRow>, String> {
+    let open_time = edited(trial).map_err(|it| it.to_string())?.served.open_time;
+    let rows =
+        Reader::new(trial.world, site.name).map_err(|it| it.to_string())?.rows(SYMBOL, 20).await?;
+    Ok(rows.into_iter().find(|row| row.open_time == open_time))
+}
+
+fn open(trial: &Trial<'_>, site: &Site) -> rusqlite::Result<Connection> {
+    Connection::open(trial.scope_folder(site).join("candles.sqlite"))
+}
+
+fn read(trial: &Trial<'_>, site: &Site, candle: &CandleRow) -> rusqlite::Result<Vec<u8>> {
+    let select = format!("SELECT row FROM candle WHERE {ROW_KEY}");
+    open(trial, site)?.query_row(&select, [open_us(candle)], |row| row.get(0))
+}
+
+fn write(trial: &Trial<'_>, site: &Site, row: &[u8], checksum: i64) -> Result<(), Trouble> {
+    let update = format!("UPDATE candle SET row = ?2, sum = ?3 WHERE {ROW_KEY}");
+    match open(trial, site)?
+        .execute(&update, params![open_us(&edited(trial)?.served), row, checksum])?
+    {
+        1 => Ok(()),
+        count => Err(Trouble::new(format!("{count} rows edited in {}", site.name))),
+    }
+}
+
+fn open_us(candle: &CandleRow) -> i64 {
+    (candle.open_time.0 * 1_000).cast_signed()
+}
+
+fn checksum(row: &[u8]) -> i64 {
+    let Hash(hash) = Hash::of(row);
+    i64::from_le_bytes(std::array::from_fn(|at| hash[at]))
+}
+
+/// Doubles all prices and the quote volume, which follows the volume, so that the candle stays possible.
+fn doubled(mut row: Vec<u8>) -> Vec<u8> {
+    (0..=CLOSE).for_each(|index| scale_price(&mut row, index, 2));
+    let at = PRICES_OFFSET + 4 * 8 + 16;
+    let quote_volume = i128::from_le_bytes(std::array::from_fn(|byte| row[at + byte]));
+    row[at..at + 16].copy_from_slice(&(quote_volume * 2).to_le_bytes());
+    row
+}
+
+fn scale_price(row: &mut [u8], index: usize, factor: i64) {
+    let at = PRICES_OFFSET + index * 8;
+    let price = i64::from_le_bytes(std::array::from_fn(|byte| row[at + byte]));
+    row[at..at + 8].copy_from_slice(&(price * factor).to_le_bytes());
+}

@@ -1,0 +1,245 @@
+//! One row of the table on a running lab, and the operations that its faults share.
+
+use super::candles::EditedCandle;
+use super::indicator::{Indicator, Reading, error_counts};
+use super::table::{Role, Row, Step};
+use crate::candle_check::{counted_once, minute};
+use crate::random_faults::time_shim::Bends;
+use crate::reader::Reader;
+use crate::stored;
+use crate::verdict::Verdicts;
+use crate::world::{Trouble, World, now, since};
+use cryptorun_core::model::promotion::{Outcome, State};
+use cryptorun_core::model::scope::{ScopeId, Tier};
+use cryptorun_core::types::time::{Millis, WallTime};
+use cryptorun_lab::demo::layout::Site;
+use cryptorun_lab::protocol::{KillSignal, ProcessState, ProcessStatus};
+use cryptorun_platform::clock::{Clock, SystemClock};
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::time::Duration;
+
+/// Only detects a hang.
+pub const PATIENCE: Millis = Millis::secs(150);
+/// Most readings start a process, so they are paced.
+const READING_INTERVAL: Duration = Duration::from_millis(700);
+
+pub struct Trial<'a> {
+    pub world: &'a World,
+    pub bends: &'a Bends,
+    pub verdicts: &'a mut Verdicts,
+    pub scope: ScopeId,
+    /// The roles when the row began. The replica is never the third region, whose `warm/eu` has no other copy.
+    pub holder: &'a Site,
+    pub replica: &'a Site,
+    pub watched: &'a Site,
+    /// The values that `Indicator::Errors` compares with.
+    pub error_counts: BTreeMap<String, u64>,
+    pub candle: Option<EditedCandle>,
+    /// The history file that was damaged, relative to its table.
+    pub file: PathBuf,
+    audit_start: u64,
+}
+
+impl<'a> Trial<'a> {
+    pub async fn run(
+        world: &'a World,
+        bends: &'a Bends,
+        row: &Row,
+        verdicts: &'a mut Verdicts,
+    ) -> Result<(), Trouble> {
+        let scope = ScopeId::new(row.tier.max(Tier::Warm), "global");
+        let before = world.before().await?;
+        let holder = world.site(&before.holder(&scope).unwrap_or_default())?;
+        let replica = world.lab.sites.iter().find(|site| site.name != holder.name);
+        let replica = replica.ok_or_else(|| Trouble::new("there is no replica"))?;
+        let mut trial = Self {
+            world,
+            bends,
+            verdicts,
+            scope,
+            holder,
+            replica,
+            watched: match row.watched {
+                Role::Holder => holder,
+                Role::Replica => replica,
+            },
+            error_counts: BTreeMap::new(),
+            candle: None,
+            file: PathBuf::new(),
+            audit_start: before.audit,
+        };
+        trial.expect_not_red("is silent", row, true).await?;
+        trial.audit_start = world.audit_end().await?;
+        trial.step(row.inject).await?;
+        trial.expect_red(row).await;
+        trial.step(row.remove).await?;
+        trial.settle().await?;
+        trial.expect_not_red("clears", row, false).await?;
+        trial.step(row.verify).await?;
+        trial.compare_with_venue(row.tier).await
+    }
+
+    async fn step(&mut self, step: Option<Step>) -> Result<(), Trouble> {
+        match step {
+            Some(step) => step(self).await,
+            None => Ok(()),
+        }
+    }
+
+    /// Waits for each indicator in the row's order, so that a general one is read only after a specific one has fired.
+    async fn expect_red(&mut self, row: &Row) {
+        let begun = now();
+        for indicator in row.indicators {
+            let (has_fired, evidence) = loop {
+                match indicator.has_fired(self).await {
+                    Ok(evidence) => break (true, format!("after {}: {evidence}", since(begun))),
+                    Err(seen) if since(begun) > row.fires_within => break (false, seen),
+                    Err(_) => tokio::time::sleep(READING_INTERVAL).await,
+                }
+            };
+            self.verdicts.check(&format!("{indicator} fires"), has_fired, evidence);
+        }
+    }
+
+    /// Waits until each indicator is green, in the row's order. A counter is green once it stands still.
+    async fn expect_not_red(
+        &mut self,
+        what: &str,
+        row: &Row,
+        may_be_unknown: bool,
+    ) -> Result<(), Trouble> {
+        for indicator in row.indicators {
+            let begun = now();
+            let (is_green, evidence) = loop {
+                if let Indicator::Errors(_) = indicator {
+                    self.error_counts = error_counts(self).await.map_err(Trouble::new)?;
+                    tokio::time::sleep(READING_INTERVAL * 4).await;
+                }
+                match indicator.read(self).await {
+                    Ok(Reading::Green(evidence)) => break (true, evidence),
+                    Ok(Reading::Unknown(evidence)) if may_be_unknown => break (true, evidence),
+                    Ok(Reading::Red(seen) | Reading::Unknown(seen)) | Err(seen)
+                        if since(begun) > PATIENCE =>
+                    {
+                        break (false, seen);
+                    }
+                    _ => tokio::time::sleep(READING_INTERVAL).await,
+                }
+            };
+            self.verdicts.check(&format!("{indicator} {what}"), is_green, evidence);
+        }
+        Ok(())
+    }
+
+    /// Compares all regions' tables with the venue since the lab started, and for a warm row their candles too.
+    async fn compare_with_venue(&mut self, tier: Tier) -> Result<(), Trouble> {
+        let (world, end) = (self.world, SystemClock.wall());
+        stored::judge_tables(world, &(world.ready_at..end), self.verdicts).await?;
+        if tier != Tier::Warm {
+            return Ok(());
+        }
+        // The first minute is incomplete, and a minute that is still open needs a wait of its own.
+        let first = minute(world.ready_at) + 1;
+        let last = first.max(minute(end) - u64::from(self.candle.is_some()));
+        for symbol in world.options.symbols() {
+            let read = async |region: &str, count| {
+                Reader::new(world, region).map_err(|it| it.to_string())?.rows(symbol, count).await
+            };
+            counted_once(world, symbol, first..=last, read, self.verdicts).await?;
+        }
+        Ok(())
+    }
+
+    /// Approves every request of the controller until all scopes are written and in sync.
+    pub async fn settle(&self) -> Result<(), Trouble> {
+        let before = self.world.before().await?;
+        let settled = self.world.until("all scopes in sync", PATIENCE, async |world| {
+            for asked in world.ana().promotions().await? {
+                if asked.promotion.state == State::Waiting {
+                    for who in [&world.people.ben, &world.people.eve] {
+                        world
+                            .approve(who, asked.promotion.id)
+                            .await
+                            .map_err(|it| it.to_string())?;
+                    }
+                }
+            }
+            world.look(&before).await.map(Some)
+        });
+        settled.await.map(drop)
+    }
+
+    /// Moves the scope to the replica by `switchover` or `failover`, joining a request that is already open.
+    pub async fn promote_replica(&mut self, verb: &str) -> Result<(), Trouble> {
+        let (world, tier, target) = (self.world, self.scope.tier.as_str(), self.replica.name);
+        let words = [
+            "replication",
+            verb,
+            "--tier",
+            tier,
+            "--to",
+            target,
+            "--execute",
+            "--reason",
+            "scenario",
+        ];
+        let opened = world.until(verb, PATIENCE, async |world| {
+            let all = world.ana().promotions().await?.into_iter().map(|it| it.promotion);
+            if let Some(open) = all.filter(|it| it.scope == self.scope).find(|it| it.is_open()) {
+                return Ok(Some(open.id));
+            }
+            let output = world.ana().types(&words).await.map_err(|it| it.to_string())?;
+            tokio::time::sleep(READING_INTERVAL).await;
+            Err(format!("exit {}: {}{}", output.code, output.out, output.err))
+        });
+        let id = opened.await?;
+        for who in [&world.people.ben, &world.people.eve] {
+            if world.promotion(id).await?.promotion.state == State::Waiting {
+                world.approve(who, id).await?;
+            }
+        }
+        let ended = world.ended(id, PATIENCE).await?.promotion;
+        let evidence = format!("{id} to {}: {:?}", ended.to, ended.state);
+        self.verdicts.check(
+            &format!("the {verb} is done"),
+            ended.state == State::Ended(Outcome::Done),
+            evidence,
+        );
+        Ok(())
+    }
+
+    /// Returns the first audit entry of this row and scope with that action whose detail contains `text`.
+    pub async fn audited(&self, action: &str, text: &str) -> Result<String, String> {
+        let entries = self.world.audited(self.audit_start).await.map_err(|it| it.to_string())?;
+        let mut of_scope = entries.into_iter().filter(|it| it.subject == self.scope.to_string());
+        let entry = of_scope.find(|it| it.action == action && it.detail.contains(text));
+        let entry = entry.ok_or_else(|| format!("no `{action}` entry mentions {text}"))?;
+        Ok(format!("{} {}: {}", entry.actor, entry.action, entry.detail))
+    }
+
+    pub async fn stop_worker(&self, site: &Site, signal: KillSignal) -> Result<(), Trouble> {
+        let (supervisor, process) = (&self.world.lab.supervisor, site.worker_process());
+        supervisor.kill(&process, signal, true)?;
+        supervisor.until(&process, |it: &ProcessStatus| it.state == ProcessState::Down).await?;
+        Ok(())
+    }
+
+    pub fn start_worker(&self, site: &Site) -> Result<(), Trouble> {
+        Ok(self.world.lab.supervisor.start_again(&site.worker_process()).map(drop)?)
+    }
+
+    /// Returns the folder of the row's scope in a region's data folder.
+    pub fn scope_folder(&self, site: &Site) -> PathBuf {
+        let folder = format!("{}-{}", self.scope.tier.as_str(), self.scope.group.as_str());
+        self.world.lab.folder.join(site.worker_process()).join(folder)
+    }
+
+    /// Waits until the current second of the minute is within `seconds`.
+    pub async fn wait_for_second(&self, seconds: std::ops::Range<u64>) {
+        let second = |WallTime(ms)| ms / 1_000 % 60;
+        while !seconds.contains(&second(SystemClock.wall())) {
+            tokio::time::sleep(READING_INTERVAL).await;
+        }
+    }
+}

@@ -1,0 +1,95 @@
+//! One switchover after the other, there and back, while trades come in and people write.
+//!
+//! What was lost or counted twice is judged by the venue's own books: every trade of every full minute,
+//! as its REST history has it, against the candles that each region serves. Nothing that the product
+//! says of its own promotions enters that.
+
+use crate::Arguments;
+use crate::candle_check::{MINUTE_MS, counted_once, minute};
+use crate::judge;
+use crate::reader::Reader;
+use crate::verdict::Verdicts;
+use crate::world::{Trouble, Wish, World};
+use crate::writes::{self, Pace};
+use cryptorun_core::model::promotion::{Outcome, State};
+use cryptorun_core::types::time::{Millis, WallTime};
+use cryptorun_lab::demo::layout::REGIONS;
+use cryptorun_platform::clock::{Clock, SystemClock};
+use std::cell::Cell;
+use std::time::Duration;
+
+const NAME: &str = "back-and-forth";
+const SYMBOLS: [&str; 2] = ["BTC/USD", "ETH/USD"];
+const ENDS_WITHIN: Millis = Millis::secs(60);
+/// Write pauses, on loopback and at 150 ms: what one in two must keep.
+const PAUSE_AIM_MS: (u64, u64) = (200, 1000);
+/// Seven processes share few cores with whatever else runs there: no pause may be so many times longer.
+const LONGEST: u64 = 5;
+const WRITES_EVERY: Duration = Duration::from_millis(50);
+
+pub async fn run(arguments: &Arguments, verdicts: &mut Verdicts) -> Result<(), Trouble> {
+    let rounds = if arguments.quick { 10 } else { 100 };
+    let act = async |world: &World, verdicts: &mut Verdicts| case(world, rounds, verdicts).await;
+    judge::case(&Wish::default(), NAME, arguments, verdicts, act).await
+}
+
+async fn case(world: &World, rounds: usize, verdicts: &mut Verdicts) -> Result<(), Trouble> {
+    // The minute in which the feeds began is not whole.
+    let first_minute = minute(SystemClock.wall()) + 1;
+    let begins = WallTime(first_minute * MINUTE_MS);
+    tokio::time::sleep(begins.since(SystemClock.wall()).to_duration()).await;
+    let over = Cell::new(false);
+    let moves = async {
+        let moved = there_and_back(world, rounds).await;
+        over.set(true);
+        moved
+    };
+    let load = writes::write(world.ana(), NAME, Pace::Every(WRITES_EVERY), &over);
+    let (moved, written) = tokio::join!(moves, load);
+    let (mut pauses, written) = (moved?, written?);
+    pauses.sort_unstable();
+    let aim = if world.options.fast { PAUSE_AIM_MS.0 } else { PAUSE_AIM_MS.1 };
+    let least = pauses.first().copied().unwrap_or_default();
+    let median = pauses.get(pauses.len() / 2).copied().unwrap_or(u64::MAX);
+    let longest = pauses.last().copied().unwrap_or(u64::MAX);
+    verdicts.check(
+        "writes pause no longer than they may",
+        median <= aim && longest <= aim * LONGEST,
+        format!(
+            "{} switchovers: {least} ms, median {median} ms of {aim}, {longest} ms at most; {} writes beside \
+             them",
+            pauses.len(),
+            written.len()
+        ),
+    );
+    let last_minute = minute(SystemClock.wall()).max(first_minute);
+    for symbol in SYMBOLS {
+        let read = async |region: &str, count| {
+            let reader = Reader::new(world, region).map_err(|trouble| trouble.to_string())?;
+            reader.rows(symbol, count).await
+        };
+        counted_once(world, symbol, first_minute..=last_minute, read, verdicts).await?;
+    }
+    Ok(())
+}
+
+/// Each asked by ana and approved by ben; the write pauses in ms.
+async fn there_and_back(world: &World, rounds: usize) -> Result<Vec<u64>, Trouble> {
+    let mut pauses = Vec::new();
+    for round in 0..rounds {
+        let to = REGIONS[(round + 1) % 2];
+        let id = world.ask_switchover(to).await?;
+        world.approve(&world.people.ben, id).await?;
+        let ended = world.ended(id, ENDS_WITHIN).await?;
+        let promotion = &ended.promotion;
+        if promotion.state != State::Ended(Outcome::Done) {
+            return Err(Trouble::new(format!("{id}, number {round}: {:?}", promotion.state)));
+        }
+        if promotion.measured.lost_rows != Some(0) {
+            return Err(Trouble::new(format!("{id} says it lost: {:?}", promotion.measured)));
+        }
+        let pause = promotion.measured.write_pause_ms;
+        pauses.push(pause.ok_or_else(|| Trouble::new(format!("{id} measured no pause")))?);
+    }
+    Ok(pauses)
+}

@@ -1,0 +1,652 @@
+//! The simulator's command line: `run` simulates seeds, `replay` and `explain` print one run, `mutants` checks that
+//! seeded bugs are caught, and `crash` enumerates the crashes and damage of one disk.
+
+use clap::{Parser, Subcommand};
+use cryptorun_chaos::boundaries::{self, Boundary};
+use cryptorun_chaos::crash::power;
+use cryptorun_chaos::diagnosis::{self, Confusion, Label};
+use cryptorun_chaos::stories::{self, Story};
+use cryptorun_chaos::{
+    Batch, Mutant, Options, Outcome, Pace, Table, Theme, corrupt_input, crash, explain, mutants,
+    run, run_directed, run_seeds, spread, tally,
+};
+use cryptorun_platform::settings::parse_duration;
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::process::ExitCode;
+use std::sync::{Mutex, PoisonError};
+use std::time::{Duration, Instant};
+
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
+/// From so many seeds on, what was never reached makes a run red. The rarest state comes about once in
+/// 130 seeds: 200 of them miss it in one run of five, a thousand hardly ever.
+const ENOUGH_SEEDS: u64 = 1000;
+/// The median of the mutants' medians may be so many seeds.
+const MEDIAN_MAX: u64 = 100;
+/// A mutant that survives so many seeds of a start is not caught from there.
+const SEEDS_EACH_MAX: u64 = 250;
+/// The exit code of a run in which nothing failed and something was skipped, as in Automake.
+const EXIT_SKIPPED: u8 = 77;
+/// Starts far from each other: the median is over these.
+const STARTS: [u64; 5] = [1, 10_000, 20_000, 30_000, 40_000];
+
+#[derive(Parser)]
+#[command(about = "Deterministic simulation of the whole product in one thread a seed")]
+struct Arguments {
+    #[command(subcommand)]
+    verb: Verb,
+}
+
+#[derive(clap::Args, Clone, Copy)]
+struct Setting {
+    /// Simulated seconds of faults in each seed; healing comes after.
+    #[arg(long, default_value_t = 60)]
+    seconds: u64,
+    /// Put a bug in, by its name in `mutants`.
+    #[arg(long, value_parser = mutant)]
+    mutant: Option<&'static Mutant>,
+    /// One fault of this class, as `detect` runs it.
+    #[arg(long)]
+    label: Option<Label>,
+    /// The leader's death at this boundary of a promotion, as `boundaries` runs it.
+    #[arg(long)]
+    boundary: Option<Boundary>,
+    /// This story, as `stories` tells it.
+    #[arg(long)]
+    story: Option<Story>,
+}
+
+impl Setting {
+    fn options(self, keep_trace: bool) -> Options {
+        let Self { seconds, mutant, label, boundary, story } = self;
+        let label = label.map(Theme::Label);
+        let theme = label.or(boundary.map(Theme::Boundary)).or(story.map(Theme::Story));
+        Options { seconds, mutant, theme, keep_trace }
+    }
+}
+
+/// Returns the command that shows a failed run again.
+fn explain_command(seed: u64, theme: Option<Theme>, mutant: Option<&Mutant>) -> String {
+    let theme = match theme {
+        Some(Theme::Label(label)) => format!(" --label {label}"),
+        Some(Theme::Boundary(boundary)) => format!(" --boundary {boundary}"),
+        Some(Theme::Story(story)) => format!(" --story {story}"),
+        _ => String::new(),
+    };
+    let mutant = mutant.map(|it| format!(" --mutant {}", it.name)).unwrap_or_default();
+    format!("cargo run --release -p cryptorun-chaos -- explain {seed}{theme}{mutant}")
+}
+
+/// Runs that are each about one thing by its name.
+#[derive(clap::Args)]
+struct Directed {
+    /// The first seed.
+    #[arg(long, default_value_t = 1)]
+    from: u64,
+    /// Only those whose names contain this.
+    #[arg(long)]
+    only: Option<String>,
+    /// Put a bug in, by its name in `mutants`.
+    #[arg(long, value_parser = mutant)]
+    mutant: Option<&'static Mutant>,
+    /// At a time.
+    #[arg(long, default_value_t = 2)]
+    jobs: usize,
+    /// Say what each came to.
+    #[arg(long)]
+    table: bool,
+}
+
+impl Directed {
+    fn wanted<T: ToString>(&self, all: impl IntoIterator<Item = T>) -> Vec<T> {
+        let named = |it: &T| self.only.as_ref().is_none_or(|only| it.to_string().contains(only));
+        all.into_iter().filter(named).collect()
+    }
+
+    /// So many runs of each, in turn. A seed of its own for each run: one that all shared would draw the
+    /// same cluster for all.
+    fn list(&self, wanted: impl IntoIterator<Item = Theme>, each: u64) -> Vec<(u64, Theme)> {
+        let wanted: Vec<Theme> = wanted.into_iter().collect();
+        let count = wanted.len() as u64 * each;
+        (self.from..self.from + count).zip(wanted.into_iter().cycle()).collect()
+    }
+
+    /// Runs them, says how far it is and what each broke; what all came to, and how many were bad.
+    fn run<T: Table + std::fmt::Display>(
+        &self,
+        list: &[(u64, Theme)],
+        each: impl Fn(&Outcome) + Sync,
+    ) -> (T, u64) {
+        let progress = Progress::new(list.len() as u64);
+        let (table, bad) = run_directed(list, self.jobs, self.mutant, |outcome, theme| {
+            progress.done_with_one();
+            each(outcome);
+            if !outcome.violations.is_empty() {
+                self.complain(outcome, theme);
+            }
+        });
+        if self.table {
+            println!("{table}");
+        }
+        (table, bad)
+    }
+
+    /// Says what a run broke, and how to look at it.
+    fn complain(&self, outcome: &Outcome, theme: Theme) {
+        let seed = outcome.seed;
+        println!("seed {seed} {theme}: {}", outcome.violations.join("\n    "));
+        println!("    {}", explain_command(seed, Some(theme), self.mutant));
+    }
+}
+
+#[derive(Subcommand)]
+enum Verb {
+    /// Runs seeds and names those that break an invariant.
+    Run {
+        /// How many.
+        #[arg(long, default_value_t = 200)]
+        seeds: u64,
+        /// The first.
+        #[arg(long, default_value_t = 1)]
+        from: u64,
+        #[command(flatten)]
+        setting: Setting,
+        /// Run each seed twice and compare the traces' hashes.
+        #[arg(long)]
+        twice: bool,
+        /// Seeds at a time.
+        #[arg(long, default_value_t = 2)]
+        jobs: usize,
+        /// Begin no seed after this long, as `12m`: a slow machine runs fewer, and says so.
+        #[arg(long, value_parser = parse_duration)]
+        within: Option<Duration>,
+        /// Say how often each fault and each rare state was reached.
+        #[arg(long)]
+        table: bool,
+    },
+    /// Runs one fault of a known class each, and says what it was called: the confusion matrix.
+    Detect {
+        /// So many of each; without it the held-out list.
+        #[arg(long)]
+        seeds: Option<u64>,
+        #[command(flatten)]
+        directed: Directed,
+    },
+    /// Kills the leader at every boundary of every step of every kind of promotion; exit 1 where one does
+    /// not end, is told wrongly or leaves something half, and where a boundary was never reached. A name is
+    /// `switchover/seal.start/applied`.
+    Boundaries {
+        /// So many of each.
+        #[arg(long, default_value_t = 2)]
+        seeds: u64,
+        #[command(flatten)]
+        directed: Directed,
+    },
+    /// Tells stories that everybody knows; exit 1 where what they demand is not so, and where one never
+    /// came about. A name is `cut_43s`.
+    Stories {
+        /// So many of each.
+        #[arg(long, default_value_t = 10)]
+        seeds: u64,
+        #[command(flatten)]
+        directed: Directed,
+    },
+    /// Prints a seed's whole trace.
+    Replay {
+        /// The seed.
+        seed: u64,
+        #[command(flatten)]
+        setting: Setting,
+    },
+    /// Prints what a person needs to see of a seed: faults, leaders, grants, promotions, violation.
+    Explain {
+        /// The seed.
+        seed: u64,
+        /// Also what the product's processes log, on stderr, in the order it happened.
+        #[arg(long)]
+        logs: bool,
+        #[command(flatten)]
+        setting: Setting,
+    },
+    /// Crashes everything that keeps something, at every change of its disk and every byte of the last
+    /// write, then damages what it kept; exit 1 on a loss, a refusal without cause or a panic.
+    Crash {
+        /// Threads.
+        #[arg(long, default_value_t = 2)]
+        jobs: usize,
+        /// Tear the last write at every so many bytes.
+        #[arg(long, default_value_t = 1)]
+        step: usize,
+        /// Crash at every so many changes only.
+        #[arg(long, default_value_t = 1)]
+        every: u64,
+        /// Only parts whose names contain this: node, machine, queue, sink.
+        #[arg(long)]
+        only: Option<String>,
+    },
+    /// Gives every decoder bent forms of the kept corpus; exit 1 on a panic.
+    Bend {
+        /// For each decoder.
+        #[arg(long, default_value_t = 20_000)]
+        runs: u64,
+        /// Decides how they are bent.
+        #[arg(long, default_value_t = 1)]
+        seed: u64,
+    },
+    /// Cuts the power of a real file system under a working log, and looks what is there afterwards.
+    PowerCut {
+        /// How often.
+        #[arg(long, default_value_t = 20)]
+        cuts: u64,
+        /// Decides when.
+        #[arg(long, default_value_t = 1)]
+        seed: u64,
+    },
+    /// Works in a folder until its disk is cut off: for `power-cut`.
+    #[command(hide = true)]
+    PowerChild {
+        /// Where.
+        dir: PathBuf,
+        /// Past the page cache.
+        #[arg(long)]
+        direct: bool,
+    },
+    /// Runs mutants until each is caught: by what, and after how many seeds.
+    Mutants {
+        /// Only so many of them, evenly spread over the list.
+        #[arg(long)]
+        sample: Option<usize>,
+        /// Only those whose names contain this.
+        #[arg(long)]
+        only: Option<String>,
+        /// Simulated seconds of faults in each seed.
+        #[arg(long, default_value_t = 60)]
+        seconds: u64,
+        /// From so many different first seeds each; the median is over them.
+        #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u8).range(1..=5))]
+        starts: u8,
+        /// Mutants at a time.
+        #[arg(long, default_value_t = 2)]
+        jobs: usize,
+    },
+}
+
+fn mutant(name: &str) -> Result<&'static Mutant, String> {
+    let mutant = mutants::named(name).ok_or_else(|| {
+        let names: Vec<_> = mutants::ALL.iter().map(|mutant| mutant.name).collect();
+        format!("no mutant '{name}'; known: {}", names.join(", "))
+    })?;
+    match mutants::is_built(mutant) {
+        true => Ok(mutant),
+        false => Err(format!(
+            "'{name}' is a patch of the product: chaos/sim/mutants/build makes a program that has it"
+        )),
+    }
+}
+
+fn main() -> ExitCode {
+    match Arguments::parse().verb {
+        Verb::Run { seeds, from, setting, twice, jobs, within, table } => {
+            runs(from..from + seeds, setting, Pace { jobs, twice, within }, table)
+        }
+        Verb::Detect { seeds, directed } => code(detect(seeds, &directed)),
+        Verb::Boundaries { seeds, directed } => code(all_boundaries(seeds, &directed)),
+        Verb::Stories { seeds, directed } => code(all_stories(seeds, &directed)),
+        Verb::Replay { seed, setting } => {
+            let outcome = run(seed, setting.options(true));
+            print!("{}", outcome.trace);
+            let (hash, violations) = (outcome.hash, &outcome.violations);
+            println!("seed {seed} hash {hash:016x} violations {violations:?}");
+            code(violations.is_empty())
+        }
+        Verb::Explain { seed, logs, setting } => {
+            if logs {
+                let level = tracing::Level::DEBUG;
+                let lines = tracing_subscriber::fmt().with_max_level(level).without_time();
+                lines.with_writer(std::io::stderr).with_ansi(false).init();
+            }
+            let outcome = run(seed, setting.options(true));
+            print!("{}", explain::story(&outcome));
+            code(outcome.violations.is_empty())
+        }
+        Verb::Crash { jobs, step, every, only } => {
+            code(crashes(crash::Extent { jobs, step, every }, only.as_deref()))
+        }
+        Verb::Bend { runs, seed } => code(bends(runs, seed)),
+        Verb::PowerCut { cuts, seed } => power_cuts(cuts, seed),
+        // An error is what it waits for.
+        Verb::PowerChild { dir, direct } => code(power::child(&dir, direct).is_ok()),
+        Verb::Mutants { sample, only, seconds, starts, jobs } => {
+            let chosen = chosen(sample, only.as_deref());
+            if chosen.is_empty() {
+                eprintln!("error: this program has no mutant of that name");
+                return ExitCode::FAILURE;
+            }
+            code(hunt(&chosen, seconds, usize::from(starts), jobs))
+        }
+    }
+}
+
+fn code(good: bool) -> ExitCode {
+    if good { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+}
+
+/// So many runs, in permille, must be called right.
+const RIGHT_MIN_PERMILLE: u64 = 980;
+
+/// True when enough were called right, nobody was called lost wrongly, and nothing else broke.
+fn detect(seeds: Option<u64>, directed: &Directed) -> bool {
+    let begun = Instant::now();
+    let wanted = directed.wanted(Label::ALL);
+    let list = match seeds {
+        Some(each) => directed.list(wanted.into_iter().map(Theme::Label), each),
+        None => {
+            let held_out = diagnosis::held_out().into_iter();
+            let held_out = held_out.filter(|(_, label)| wanted.contains(label));
+            held_out.map(|(seed, label)| (seed, Theme::Label(label))).collect()
+        }
+    };
+    let (confusion, bad): (Confusion, u64) = directed.run(&list, |outcome| {
+        let Some(called) = outcome.called.as_ref().filter(|called| !called.right) else { return };
+        println!(
+            "seed {} was {} and was called {}: explain {0} --label {1}",
+            outcome.seed, called.label, called.class
+        );
+    });
+    let permille = confusion.right_permille();
+    println!(
+        "{} of {} runs called right, {}.{} %; {bad} bad; {:.1} s",
+        confusion.right,
+        confusion.runs,
+        permille / 10,
+        permille % 10,
+        begun.elapsed().as_secs_f64()
+    );
+    permille >= RIGHT_MIN_PERMILLE && bad == 0 && confusion.runs == list.len() as u64
+}
+
+/// True when every promotion ended and is told, nothing was left half, and every boundary was reached.
+fn all_boundaries(each: u64, directed: &Directed) -> bool {
+    let begun = Instant::now();
+    let wanted = directed.wanted(boundaries::all());
+    let list = directed.list(wanted.iter().copied().map(Theme::Boundary), each);
+    let (ends, bad): (boundaries::Table, u64) = directed.run(&list, |_| {});
+    println!(
+        "{} runs at {} boundaries in {:.1} s: {bad} bad, {} in which nobody died there",
+        list.len(),
+        wanted.len(),
+        begun.elapsed().as_secs_f64(),
+        ends.missed
+    );
+    bad == 0 && all_reached("reached", &wanted, ends.missing(&wanted))
+}
+
+/// True when nothing that a story demands was broken, and each came about.
+fn all_stories(each: u64, directed: &Directed) -> bool {
+    let begun = Instant::now();
+    let wanted = directed.wanted(Story::ALL);
+    let list = directed.list(wanted.iter().copied().map(Theme::Story), each);
+    let (told, bad): (stories::Table, u64) = directed.run(&list, |_| {});
+    let took = begun.elapsed().as_secs_f64();
+    println!("{} runs of {} stories in {took:.1} s: {bad} bad", list.len(), wanted.len());
+    bad == 0 && all_reached("came about", &wanted, told.missing(&wanted))
+}
+
+/// Names what is missing; true where nothing is, and something was wanted.
+fn all_reached<T: ToString>(word: &str, wanted: &[T], missing: impl Iterator<Item = T>) -> bool {
+    let missing: Vec<String> = missing.map(|it| it.to_string()).collect();
+    if !missing.is_empty() {
+        println!("never {word}: {}", missing.join(", "));
+    }
+    missing.is_empty() && !wanted.is_empty()
+}
+
+/// Says now and then how far a long run is, on stderr.
+struct Progress {
+    all: u64,
+    begun: Instant,
+    /// Done, and said so many times.
+    done: Mutex<(u64, u32)>,
+}
+
+impl Progress {
+    const EVERY: Duration = Duration::from_secs(30);
+
+    fn new(all: u64) -> Self {
+        Self { all, begun: Instant::now(), done: Mutex::default() }
+    }
+
+    fn done_with_one(&self) {
+        let mut done = self.done.lock().unwrap_or_else(PoisonError::into_inner);
+        let (done, said) = &mut *done;
+        *done += 1;
+        let took = self.begun.elapsed();
+        if took >= Self::EVERY * (*said + 1) {
+            *said += 1;
+            let left = took.as_secs_f64() / *done as f64 * (self.all - *done) as f64;
+            eprintln!("{done} of {} seeds, some {left:.0} s to go", self.all);
+        }
+    }
+}
+
+fn runs(seeds: std::ops::Range<u64>, setting: Setting, pace: Pace, table: bool) -> ExitCode {
+    let begun = Instant::now();
+    let (options, Setting { seconds, mutant, .. }) = (setting.options(false), setting);
+    let asked = seeds.end - seeds.start;
+    let progress = Progress::new(asked);
+    let batch = run_seeds(seeds, pace, options, |outcome: &Outcome| {
+        progress.done_with_one();
+        if outcome.violations.is_empty() {
+            return;
+        }
+        println!("seed {}: {}", outcome.seed, outcome.violations.join("\n    "));
+        let command = explain_command(outcome.seed, options.theme, mutant);
+        println!("    {command} --seconds {seconds}");
+    });
+    let took = begun.elapsed().as_secs_f64();
+    let Batch { seeds, bad, tally, events } = batch;
+    if table {
+        print_table(&tally);
+    }
+    let gave_up = tally.get("checker_gave_up");
+    let figures: Vec<String> =
+        tally::FIGURES.iter().map(|what| format!("{} {what}", tally.get(what))).collect();
+    let gap = tally.1.get("gap_ms").map_or("none".to_owned(), |ms| format!("{ms} ms"));
+    println!(
+        "{seeds} seeds of {seconds} s in {took:.1} s ({:.0} a minute, {:.0} simulated s a s): {} bad; \
+         {events} events, {}; smallest gap between two holders in true time: {gap}",
+        60.0 * seeds as f64 / took,
+        (seeds * seconds) as f64 / took,
+        bad.len(),
+        figures.join(", ")
+    );
+    let reached = tally::FAULTS.iter().filter(|(what, _)| tally.get(what) > 0).count();
+    let rare = tally::RARE.iter().filter(|(what, _)| tally.get(what) > 0).count();
+    println!(
+        "{reached} of {} kinds of faults had an effect, {rare} of {} rare states were reached",
+        tally::FAULTS.len(),
+        tally::RARE.len()
+    );
+    if seeds < asked {
+        println!(
+            "SKIPPED: {} of {asked} seeds, for which this machine was too slow",
+            asked - seeds
+        );
+    }
+    let missing = tally.missing();
+    if !missing.is_empty() {
+        println!("never reached: {}", missing.join(", "));
+    }
+    let enough = seeds < ENOUGH_SEEDS || mutant.is_some() || missing.is_empty();
+    match bad.is_empty() && enough && gave_up == 0 {
+        true if seeds < asked => ExitCode::from(EXIT_SKIPPED),
+        passed => code(passed),
+    }
+}
+
+fn print_table(tally: &tally::Tally) {
+    for (title, rows) in [("fault", tally::FAULTS), ("rare state", tally::RARE)] {
+        println!("| {title} | times | counts when |\n| --- | --- | --- |");
+        for (what, when) in rows {
+            println!("| `{what}` | {} | {when} |", tally.get(what));
+        }
+        println!();
+    }
+}
+
+/// A run that tries fewer points than this proves too little.
+const ENOUGH_POINTS: u64 = 5_000;
+
+/// True when nothing was lost, and enough was tried to say so.
+fn crashes(extent: crash::Extent, only: Option<&str>) -> bool {
+    let begun = Instant::now();
+    let report = crash::run(extent, only);
+    println!("| part | kind | points |\n| --- | --- | --- |");
+    for ((part, kind), count) in &report.points {
+        println!("| {part} | {kind} | {count} |");
+    }
+    for what in &report.shown {
+        println!("WRONG {what}");
+    }
+    let total = report.total();
+    println!(
+        "{total} points in {:.1} s: {} wrong, {} damages refused with a reason",
+        begun.elapsed().as_secs_f64(),
+        report.wrong,
+        report.refused
+    );
+    let enough = total >= ENOUGH_POINTS || only.is_some() || extent.step > 1 || extent.every > 1;
+    if !enough {
+        println!("fewer than {ENOUGH_POINTS} points: too few to say anything");
+    }
+    report.wrong == 0 && enough
+}
+
+/// True when no decoder panicked.
+fn bends(runs: u64, seed: u64) -> bool {
+    let begun = Instant::now();
+    let all = match corrupt_input::bend(&corrupt_input::corpus(), runs, seed) {
+        Ok(all) => all,
+        Err(error) => {
+            println!("WRONG the corpus cannot be read: {error}");
+            return false;
+        }
+    };
+    for bent in &all {
+        if let Some((input, why)) = &bent.wrong {
+            let hex: String = input.iter().map(|byte| format!("{byte:02x}")).collect();
+            println!("WRONG {}: {why}\n    {hex}", bent.name);
+        }
+    }
+    let wrong = all.iter().filter(|bent| bent.wrong.is_some()).count();
+    let runs: u64 = all.iter().map(|bent| bent.runs).sum();
+    let took = begun.elapsed().as_secs_f64();
+    println!("{} decoders, {runs} inputs in {took:.1} s: {wrong} wrong", all.len());
+    wrong == 0
+}
+
+/// Succeeds if nothing acknowledged was lost.
+fn power_cuts(cuts: u64, seed: u64) -> ExitCode {
+    let begun = Instant::now();
+    let scratch = std::env::temp_dir().join(format!("cryptorun-power-{}", std::process::id()));
+    let ran = std::env::current_exe().and_then(|this| power::run(cuts, seed, &this, &scratch));
+    drop(std::fs::remove_dir_all(&scratch));
+    match ran {
+        Ok(power::Outcome::Skipped(why)) => {
+            println!("SKIPPED: no file system can be cut here: {why}");
+            ExitCode::from(EXIT_SKIPPED)
+        }
+        Ok(power::Outcome::Done { cuts, acked, wrong }) => {
+            wrong.iter().for_each(|what| println!("WRONG {what}"));
+            println!(
+                "{cuts} power cuts of ext4 in {:.1} s: {acked} records acknowledged, {} wrong",
+                begun.elapsed().as_secs_f64(),
+                wrong.len()
+            );
+            code(wrong.is_empty())
+        }
+        Err(error) => {
+            println!("WRONG the test itself: {error}");
+            ExitCode::FAILURE
+        }
+    }
+}
+
+fn chosen(sample: Option<usize>, only: Option<&str>) -> Vec<&'static Mutant> {
+    let built = mutants::ALL.iter().filter(|mutant| mutants::is_built(mutant));
+    let all: Vec<&Mutant> =
+        built.filter(|mutant| only.is_none_or(|text| mutant.name.contains(text))).collect();
+    match sample {
+        Some(few) if few > 0 && few < all.len() => {
+            let soon: Vec<_> = all.into_iter().filter(|mutant| !mutant.slow).collect();
+            (0..few.min(soon.len())).map(|n| soon[n * soon.len() / few]).collect()
+        }
+        _ => all,
+    }
+}
+
+/// How a mutant was caught from one start.
+struct Caught {
+    seeds: u64,
+    by: String,
+}
+
+fn catch(mutant: &'static Mutant, start: u64, seconds: u64) -> Option<Caught> {
+    let theme = mutant.story.map(Theme::Story);
+    let options = Options { seconds, mutant: Some(mutant), theme, ..Options::default() };
+    (start..start + SEEDS_EACH_MAX).find_map(|seed| {
+        let outcome = run(seed, options);
+        let first = outcome.violations.first()?;
+        let by = first.split(':').next().unwrap_or("?").to_owned();
+        Some(Caught { seeds: seed - start + 1, by })
+    })
+}
+
+/// Runs each mutant from each start; prints the table. True when each was caught from most
+/// starts, and half of them soon enough.
+fn hunt(mutants: &[&'static Mutant], seconds: u64, starts: usize, jobs: usize) -> bool {
+    let rows = Mutex::new(BTreeMap::new());
+    spread(0..mutants.len() as u64, jobs, |at| {
+        let Some((at, mutant)) =
+            usize::try_from(at).ok().and_then(|at| Some((at, mutants.get(at)?)))
+        else {
+            return;
+        };
+        let begun = Instant::now();
+        let caught: Vec<Option<Caught>> =
+            STARTS[..starts].iter().map(|s| catch(mutant, *s, seconds)).collect();
+        let seeds = caught.iter().map(|caught| caught.as_ref().map(|c| c.seeds));
+        let (seeds, took): (Vec<_>, _) = (seeds.collect(), begun.elapsed());
+        eprintln!("{}: {seeds:?} seeds in {:.0} s", mutant.name, took.as_secs_f64());
+        rows.lock().unwrap_or_else(PoisonError::into_inner).insert(at, caught);
+    });
+    let rows = rows.into_inner().unwrap_or_else(PoisonError::into_inner);
+    println!("| mutant | what is wrong | caught by | seeds, median | most |");
+    println!("| --- | --- | --- | --- | --- |");
+    let (mut all, mut medians) = (true, Vec::new());
+    for (at, caught) in rows {
+        let mutant = mutants[at];
+        let mut by: Vec<&str> = caught.iter().flatten().map(|c| c.by.as_str()).collect();
+        by.sort_unstable();
+        by.dedup();
+        let mut seeds: Vec<u64> = caught.iter().flatten().map(|c| c.seeds).collect();
+        seeds.sort_unstable();
+        let escaped = caught.len() - seeds.len();
+        // From a start that did not catch it in time it would have taken longer than from the others.
+        let median = seeds.get(caught.len() / 2).copied();
+        let shown = median.map_or("-".to_owned(), |n| n.to_string());
+        let most = match escaped {
+            0 => seeds.last().map_or("-".to_owned(), u64::to_string),
+            n => format!("{n} of {} not within {SEEDS_EACH_MAX}", caught.len()),
+        };
+        println!("| `{}` | {} | {} | {shown} | {most} |", mutant.name, mutant.bug, by.join(", "));
+        all &= median.is_some();
+        medians.extend(median);
+    }
+    medians.sort_unstable();
+    let middle = medians.get(medians.len() / 2).copied().unwrap_or(0);
+    println!("\n{} mutants, median of medians {middle} seeds", mutants.len());
+    all && middle <= MEDIAN_MAX
+}
