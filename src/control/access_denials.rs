@@ -1,13 +1,11 @@
-//! Whom this node turned away before anything came to the log, on their way into the audit: a role that
-//! is missing, a certificate that is not let in, a command in somebody else's name.
+//! Audits requests that this node rejected before they reached the log: a missing role, a rejected certificate, or a
+//! command in another identity's name. The state machine audits its own refusals.
 //!
-//! What always holds:
-//!  1. nobody waits for it: a refusal is answered at once, and told to the log by a task of its own;
-//!  2. each identity is told of [`MOST`] times in [`WINDOW`], the same refusal once: whoever knocks all
-//!     day fills neither the log nor the audit; how many were left out stands with the next;
-//!  3. without a leader the newest wait, [`WAITING_MAX`] of them.
-//!
-//! The machine itself audits what it refuses (`core/machine/audit_entries.rs`).
+//! Invariants:
+//!  1. The response never waits for the audit. A separate task proposes the entries.
+//!  2. An identity gets at most [`MAX_PER_WINDOW`] distinct entries per [`WINDOW`], so that repeated attempts cannot
+//!     fill the log. The first entry of its next window says how many were dropped.
+//!  3. Without a leader, only the newest [`MAX_PENDING`] denials are kept.
 
 use crate::api::Api;
 use cryptorun_core::model::command::{Command, TurnedAway};
@@ -23,12 +21,11 @@ use tokio::sync::{Notify, mpsc};
 const WINDOW: Duration = Duration::from_secs(60);
 const MOST: usize = 10;
 const WAITING_MAX: usize = 256;
-/// Identities are remembered for a window; a cluster has fewer.
+/// Number of tracked identities at which expired windows are evicted. A cluster has fewer identities.
 const IDENTITIES_MAX: usize = 1024;
-/// Between attempts while nobody takes it.
 const RETRY: Duration = Duration::from_secs(1);
 
-/// What was turned away and is not in the log yet. Plain data behind one lock.
+/// Access denials that are not in the log yet.
 #[derive(Default)]
 pub(crate) struct AccessDenialLog {
     state: Mutex<State>,
@@ -41,7 +38,7 @@ struct State {
     waiting: VecDeque<TurnedAway>,
 }
 
-/// Of one identity, since its window began.
+/// One identity's denials in its current window.
 struct RecentDenials {
     since: BootTime,
     said: BTreeSet<(String, String)>,
@@ -96,19 +93,19 @@ impl AccessDenialLog {
 }
 
 impl Api {
-    /// Somebody was turned away here, for the audit.
+    /// Queues an access denial for the audit log.
     pub(crate) fn record_denial(&self, who: Actor, subject: &str, why: &str) {
         self.access_denials().note(self.parts().platform.clock.boot(), who, subject, why);
     }
 }
 
-/// Tells the log of everybody who is turned away, until it is aborted.
+/// Proposes queued denials to the log until the task is aborted.
 #[boxed]
 pub async fn run(api: Api) {
     let me = Actor::Node(api.log().node());
     loop {
         let command = Command::TurnedAway(api.access_denials().next().await);
-        // Said twice where the outcome was unknown, it is audited once.
+        // A retry after an unknown outcome is safe: the denial is audited only once.
         while let Err(error) = api.propose(me.clone(), None, command.clone()).await {
             if !error.may_pass() {
                 tracing::warn!(%error, "cannot audit an access denial");
@@ -119,7 +116,7 @@ pub async fn run(api: Api) {
     }
 }
 
-/// Certificates that were not let in at any of this process's ports, until their channel ends.
+/// Queues an audit entry for each certificate rejected at this process's ports, until the channel closes.
 pub async fn watch_logins(api: Api, mut logins: mpsc::Receiver<DeniedLogin>) {
     let me = Actor::Node(api.log().node());
     while let Some(login) = logins.recv().await {

@@ -1,10 +1,8 @@
-//! The operations of the admin API, free of transport: HTTP calls them, and so does the simulator.
+//! The admin API's operations, independent of HTTP and TLS. The HTTP handlers and the simulator both call them.
 //!
-//! Each takes a [`Caller`] whose certificate was verified, looks up what the operation needs, and
-//! either answers from the machine or puts a command into the log. What it answers has been applied
-//! by a quorum; an unknown outcome is said to be unknown.
-//!
-//! Deliberately absent: HTTP, TLS, JSON, and any state that a restart could lose.
+//! An operation takes a [`Caller`] with a verified certificate, and either reads the state machine or proposes a
+//! command. A successful response reflects committed state, and an unknown outcome is reported as unknown. This module
+//! keeps no state that must survive a restart.
 
 mod audit;
 mod backup;
@@ -55,58 +53,46 @@ use cryptorun_platform::tls::TlsStore;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-/// What the operations work with. Cheap to clone.
+/// Handle to the admin API's operations. Cheap to clone.
 #[derive(Clone)]
 pub struct Api(Arc<Inner>);
 
 struct Inner {
     parts: ApiParts,
     decided: CandidateCache,
-    /// When other nodes' probes last came in, by number.
+    /// When the last probe from each other node arrived, by node id.
     heard: Mutex<BTreeMap<u64, BootTime>>,
     access_denials: AccessDenialLog,
     expiries: Expiries,
 }
 
-/// See [`Api::new`]. Plain data.
 pub struct ApiParts {
-    /// The replicated log.
     pub log: Arc<dyn Log>,
-    /// Clock, randomness, tasks, disk.
     pub platform: Platform,
-    /// This node's region.
     pub region: RegionName,
     /// The id in this node's certificate.
     pub name: String,
-    /// The timings its Raft runs on.
+    /// The timing profile of this node's Raft instance.
     pub profile: Profile,
-    /// The ways to the other nodes.
     pub peer_directory: Arc<dyn PeerDirectory>,
-    /// What this node presents and trusts; none where nothing is encrypted.
+    /// This node's certificate and trusted CAs; `None` without TLS.
     pub tls: Option<Arc<TlsStore>>,
-    /// The other nodes' admin APIs as clients reach them, by number.
+    /// The other nodes' client-facing addresses, by node id.
     pub peers: BTreeMap<u64, PeerAddress>,
-    /// Changes of leases, for watchers.
     pub leases: LeaseWatch,
-    /// Recorded reports, for simulations.
     pub history: Arc<History>,
-    /// Counters.
     pub metrics: Metrics,
-    /// What notifies people.
     pub notification_sender: Arc<dyn NotificationSender>,
 }
 
-/// How another node is reached.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PeerAddress {
-    /// Its region.
     pub region: RegionName,
-    /// Its admin API, `host:port`.
+    /// The admin API's address, as `host:port`.
     pub api: String,
 }
 
 impl Api {
-    /// Builds the operations.
     pub fn new(parts: ApiParts) -> Self {
         Self(Arc::new(Inner {
             parts,
@@ -117,12 +103,10 @@ impl Api {
         }))
     }
 
-    /// The log underneath.
     pub fn log(&self) -> &dyn Log {
         &*self.0.parts.log
     }
 
-    /// This node's region.
     pub fn region(&self) -> &RegionName {
         &self.0.parts.region
     }
@@ -148,30 +132,29 @@ impl Api {
         &self.0.access_denials
     }
 
-    /// Another node's probe came in.
+    /// Records that a probe from `node` has arrived.
     pub(crate) fn record_probe(&self, node: u64) {
         let now = self.0.parts.platform.clock.boot();
         self.heard().insert(node, now);
     }
 
-    /// Nodes whose probes came in lately.
+    /// Returns the ids of the nodes that have probed this node recently.
     pub(crate) fn recent_probers(&self) -> Vec<u64> {
         let now = self.0.parts.platform.clock.boot();
         let within = HEARD_WITHIN.to_duration();
         self.heard().iter().filter(|(_, at)| now - **at <= within).map(|(node, _)| *node).collect()
     }
 
-    /// When other nodes' probes last came in, by number.
     pub(crate) fn heard(&self) -> MutexGuard<'_, BTreeMap<u64, BootTime>> {
         self.0.heard.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Looks at the machine and its index.
+    /// Calls `with` on the local state machine and its applied index.
     pub(crate) fn read_machine<R>(&self, with: impl FnOnce(&Machine, u64) -> R) -> R {
         read_machine(&*self.0.parts.log, with)
     }
 
-    /// Where a node's admin API is, as far as this node knows.
+    /// Returns the address of a node's admin API, from `node.yaml` or else the cluster configuration.
     pub(crate) fn api_of(&self, node: u64) -> Option<String> {
         self.0.parts.peers.get(&node).map(|peer| peer.api.clone()).or_else(|| {
             self.read_machine(|machine, _| {
@@ -181,12 +164,12 @@ impl Api {
         })
     }
 
-    /// Completes "elsewhere" with the leader's address.
+    /// Returns the error that redirects a client to the leader `node`.
     pub(crate) fn elsewhere(&self, node: u64) -> ApiError {
         ApiError::Elsewhere { node, api: self.api_of(node) }
     }
 
-    /// For operations whose right is verified where it counts.
+    /// Fails unless this node is the leader, for operations that must be authorized against the latest state.
     pub(crate) fn leader_only(&self) -> Result<(), ApiError> {
         let leadership = *self.0.parts.log.leadership().borrow();
         match leadership.leader {
@@ -197,13 +180,13 @@ impl Api {
     }
 }
 
-/// A region by name or alias, or the error that lists the known ones.
+/// Resolves a region's name or alias. The error lists the known regions.
 pub(crate) fn region_named(machine: &Machine, typed: &str) -> Result<RegionName, ApiError> {
     let cluster = machine.cluster().ok_or_else(ApiError::no_local_state)?;
     resolve(typed, &cluster.config.names()).map_err(ApiError::bad)
 }
 
-/// A scope by tier and group, or the error that lists the known ones.
+/// Resolves a scope by tier and group. The error lists the known scopes.
 pub(crate) fn scope_named(machine: &Machine, tier: Tier, group: &str) -> Result<ScopeId, ApiError> {
     let id = ScopeId::new(tier, group);
     if let Ok(named) = id.resolve(machine.scopes().keys()) {
@@ -215,7 +198,7 @@ pub(crate) fn scope_named(machine: &Machine, tier: Tier, group: &str) -> Result<
         .into())
 }
 
-/// Checks a caller against the local machine.
+/// Checks a caller's permission against the local state machine.
 pub(crate) fn check(
     api: &Api,
     caller: &Caller,

@@ -62,9 +62,6 @@ pub fn is_forwardable(command: &Command) -> bool {
 }
 
 /// Checks the actor's role for a command's scope and region. The state machine checks everything else.
-///
-/// # Errors
-/// The actor lacks the role.
 pub fn authorize(machine: &Machine, actor: &Actor, command: &Command) -> Result<(), ApiError> {
     let needs = |route: &Route| match route.need {
         Permission::Role(role) if route.everywhere => everywhere(machine, actor, role),
@@ -93,7 +90,7 @@ pub fn authorize(machine: &Machine, actor: &Actor, command: &Command) -> Result<
             }
             _ => Err(ApiError::not_allowed(actor, Role::Admin)),
         },
-        // Its route is open to readers, who may try it.
+        // The route admits readers for dry runs, but a real request needs an operator.
         Command::RequestPromotion(c) => {
             check(actor, machine, Permission::Role(Role::Operator), Some(&c.scope), Some(&c.to))
         }
@@ -121,7 +118,7 @@ pub fn authorize(machine: &Machine, actor: &Actor, command: &Command) -> Result<
         Command::Reconcile(c) => {
             about(const { route("post", "/v1/reconciliations") }, Some(&c.scope))
         }
-        // Who may ask depends on what for: some of it has a route of its own.
+        // The required role depends on the kind of change, and some kinds have their own route.
         Command::ProposeRules(c) => everywhere(machine, actor, c.change.asked_by()),
         Command::ApproveRules(_) => needs(const { route("post", "/v1/rules/{id}/approve") }),
         Command::DenyRules(_) => needs(const { route("post", "/v1/rules/{id}/deny") }),
@@ -132,7 +129,7 @@ pub fn authorize(machine: &Machine, actor: &Actor, command: &Command) -> Result<
         }
         Command::RemoveNode(_) => needs(const { route("delete", "/v1/cluster/members/{node}") }),
         Command::PreferLeader(_) => needs(const { route("post", "/v1/cluster/preference") }),
-        // The machine holds them to the backup's own people.
+        // The state machine checks the caller against the user table in the backup.
         Command::Restore(_) => match actor {
             Actor::Person(_) => Ok(()),
             _ => Err(ApiError::not_allowed(actor, Role::Admin)),
@@ -151,7 +148,7 @@ pub fn authorize(machine: &Machine, actor: &Actor, command: &Command) -> Result<
             Actor::Node(_) => Ok(()),
             _ => Err(ApiError::forbidden(format!("{actor} is not a node"))),
         },
-        // A person tries the drivers; the machine tells the two apart.
+        // A user submits the result of a driver test. The state machine tells it apart from a real delivery.
         Command::NotificationResult(_) if matches!(actor, Actor::Person(_)) => {
             needs(const { route("post", "/v1/notify/test") })
         }
@@ -202,7 +199,7 @@ fn own(
     Err(ApiError::forbidden(format!("{actor} may not act for {kind} {owner}")))
 }
 
-/// Requires a person whose role is not limited to a tier or region.
+/// Requires a user whose role is not limited to a tier or region.
 fn everywhere(machine: &Machine, actor: &Actor, role: Role) -> Result<(), ApiError> {
     check(actor, machine, Permission::Role(role), None, None)?;
     let people = machine.cluster().map(|cluster| &cluster.config.people);
@@ -229,7 +226,7 @@ fn about_scope(
     members.try_for_each(|region| check(actor, machine, need, scope, Some(region)))
 }
 
-/// Roles for a promotion are those for its scope and target.
+/// Requires a role that covers the promotion's scope and target region.
 fn about_promotion(
     machine: &Machine,
     actor: &Actor,

@@ -1,8 +1,7 @@
-//! Who calls, and whether they may: one table of what each operation needs, deny by default.
+//! Caller identities and permission checks. Access is denied by default.
 //!
-//! The certificate says who; the people table in the machine says what they may do. Before the
-//! cluster is founded there is no table: people may look, and an admin of the table that is being
-//! founded may found it.
+//! The certificate gives the identity, and the replicated user table gives the roles. Before initialization there is no
+//! table: any user may read, and an admin of the submitted configuration may initialize the cluster.
 
 use crate::problem::ApiError;
 use cryptorun_core::machine::Machine;
@@ -12,37 +11,37 @@ use cryptorun_core::types::region::RegionName;
 use cryptorun_platform::identity::{Class, SpiffeId};
 use std::sync::Arc;
 
-/// Whoever stands behind a request, verified by certificate.
+/// The sender of a request, authenticated by its certificate.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Caller {
-    /// As the log names them.
+    /// The caller's identity in the log.
     pub actor: Actor,
-    /// As their certificate names them.
+    /// The identity in the caller's certificate.
     pub spiffe: Arc<SpiffeId>,
-    /// The certificate's serial in hex, for the audit.
+    /// The certificate's serial number in hex, for the audit log.
     pub certificate: Option<Arc<str>>,
 }
 
-/// What an operation takes.
+/// The permission that an operation requires.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Permission {
     /// Any certificate of this cluster.
     Any,
-    /// At least this role; workers may not.
+    /// A user or service with at least this role. Workers are rejected.
     Role(Role),
     /// At least this role, a worker, or a service that is granted an application scope.
     RoleOrWorker(Role),
-    /// A worker, and only about its own session.
+    /// A worker, acting on its own session.
     Worker,
-    /// A worker or a service, and only about its own session.
+    /// A worker or a service, acting on its own session.
     SessionOwner,
 }
 
 impl Caller {
-    /// From a verified certificate.
+    /// Creates a caller from a verified certificate.
     ///
     /// # Errors
-    /// A node whose certificate does not carry its number.
+    /// Fails if a node's certificate does not contain a node id.
     pub fn new(spiffe: Arc<SpiffeId>, certificate: Option<Arc<str>>) -> Result<Self, ApiError> {
         let actor = match spiffe.class {
             Class::Person => Actor::Person(OperatorId(spiffe.id.clone())),
@@ -55,12 +54,12 @@ impl Caller {
         Ok(Self { actor, spiffe, certificate })
     }
 
-    /// Its line in the people table.
+    /// Returns the caller's entry in the user table.
     pub fn person<'m>(&self, machine: &'m Machine) -> Option<&'m Person> {
         person(&self.actor, machine)
     }
 
-    /// The person behind it, if it is one.
+    /// Returns the user id, or `None` if the caller is not a human user.
     pub fn operator(&self) -> Option<&OperatorId> {
         match &self.actor {
             Actor::Person(id) => Some(id),
@@ -72,10 +71,7 @@ impl Caller {
         }
     }
 
-    /// Whether it may do what needs `need`.
-    ///
-    /// # Errors
-    /// What it lacks.
+    /// Checks that the caller has permission `need`, for the scope and region if they are given.
     pub fn check(
         &self,
         machine: &Machine,
@@ -87,7 +83,7 @@ impl Caller {
     }
 }
 
-/// A node's number as its certificate carries it: `3` or `n3`.
+/// Parses a node id from the name in a certificate: `3`, `n3` or `node-3`.
 pub fn node_number(id: &str) -> Option<u64> {
     let digits = id.strip_prefix("node-").or_else(|| id.strip_prefix('n')).unwrap_or(id);
     digits.parse().ok().filter(|number| *number > 0)
@@ -97,10 +93,7 @@ fn person<'m>(actor: &Actor, machine: &'m Machine) -> Option<&'m Person> {
     line_of(&machine.cluster()?.config.people, actor)
 }
 
-/// See [`Caller::check`]; the leader checks again what another node forwards.
-///
-/// # Errors
-/// What the actor lacks.
+/// Like [`Caller::check`], but for a bare actor, so that the leader can recheck a forwarded command.
 pub fn check(
     actor: &Actor,
     machine: &Machine,

@@ -1,7 +1,7 @@
-//! Has a wall clock of this region set right while the others find it off.
+//! Corrects this host's wall clock when the other regions report it as wrong.
 //!
-//! Whose clock is off `core::diagnose` tells; what sets it right only its host knows, so `node.yaml` names a
-//! program (`set_clock`). It may step the clock: leases count on clocks that nobody sets.
+//! The method depends on the host, so `set_clock` in `node.yaml` names the program to run. It may step the clock,
+//! because leases use monotonic time.
 
 use crate::api::Api;
 use crate::drivers::command;
@@ -13,13 +13,12 @@ use cryptorun_platform::clock::BootTime;
 use std::time::Duration;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
-/// Time daemons that slew take minutes.
+/// Time daemons that slew the clock need minutes to take effect.
 const AGAIN_AFTER: Duration = Duration::from_secs(600);
-/// Such a program may wait for an answer of its time servers.
+/// The program may have to wait for its time servers.
 const SET_WITHIN: Duration = Duration::from_secs(60);
 
-/// Runs `program` when it is due, for ever; at most once every ten minutes. Where none is named it has
-/// nothing to do.
+/// Runs `program` whenever this region's clock is wrong, at most every ten minutes. Returns if it is empty.
 pub async fn run(api: Api, program: Vec<String>) {
     let mut last: Option<BootTime> = None;
     while !program.is_empty() {
@@ -49,7 +48,7 @@ pub(crate) fn is_clock_wrong(machine: &Machine, region: &RegionName) -> bool {
     offset(machine, region).is_some_and(|it| it.certain_ms() > CLOCK_CRITICAL_MS)
 }
 
-/// What is said of this region's clocks, where it is far enough off to wake somebody.
+/// Returns the text of a confirmed diagnosis that the `own` region's clock is wrong enough to page.
 fn off(found: &[Diagnosis], own: &RegionName) -> Option<String> {
     let is_ours = |class: &Class| matches!(class, Class::ClockBad { region } if region == own);
     let bad = found

@@ -1,11 +1,11 @@
-//! What the leader does: carry promotions on, regrant, ask when somebody is lost.
+//! The leader's control loop: advances promotions, regrants leases and requests failovers.
 //!
-//! It keeps nothing that matters: [`advance`] computes the next commands from the machine alone, so
-//! whoever leads next goes on where this one stopped, and proposing a command twice is refused. What
-//! it remembers is only what is on its way, or was just refused, so that it is not asked again at once.
+//! [`advance`] computes the next commands from the state machine alone, so a new leader continues where the old one
+//! stopped, and a duplicate command is refused. The loop remembers only pending and recently refused commands, to avoid
+//! repeating them immediately.
 //!
-//! While a promotion is under way it does not wait for a report to be committed: what follows from it
-//! is proposed as soon as it is appended ([`ahead`]).
+//! During a promotion, commands that follow from a report are proposed as soon as the report is appended, without
+//! waiting for its commit ([`ahead`]).
 
 use crate::log::{Committed, Log, Proposal, ProposeError, read_machine};
 use cryptorun_core::controller::steps::{advance, ahead, is_under_way};
@@ -25,15 +25,15 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// It looks at least so often, whatever happened: deadlines pass in between.
+/// Maximum time between evaluations, because deadlines can pass without any new log entry.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
-/// A log that says it leads and takes nothing (it is on its way down, or has just lost) is left alone
-/// for so long: asking it again at once would spin.
+/// Prevents a busy loop while the log still reports leadership but rejects proposals, as during shutdown or just after
+/// losing an election.
 const STEP_BACK: Duration = Duration::from_millis(50);
-/// A refused command is not proposed again before.
+/// Minimum delay before a refused command is proposed again.
 const AFTER_REFUSAL: Duration = Duration::from_secs(1);
 
-/// Acts while this node leads, until the log stops.
+/// Runs the controller whenever this node is the leader, until the log stops.
 #[boxed]
 pub async fn control(log: Arc<dyn Log>, platform: Platform) {
     let mut leadership = log.leadership();
@@ -52,11 +52,11 @@ pub async fn control(log: Arc<dyn Log>, platform: Platform) {
     }
 }
 
-/// Why [`lead`] ended.
+/// The reason why [`lead`] returned.
 enum Over {
     /// The log has stopped.
     Stopped,
-    /// Somebody else leads, or nobody.
+    /// This node is no longer the leader.
     Deposed,
 }
 
@@ -79,7 +79,7 @@ async fn lead(log: &dyn Log, platform: &Platform) -> Result<Infallible, Over> {
             });
             (commands, is_under_way(machine))
         });
-        // All at once: they are appended in this order, and a chain of steps waits for one commit.
+        // Propose without waiting: the commands are appended in order, so a chain of steps needs one commit.
         for command in commands {
             memory.asked(&command);
             under_way.push(propose(log, command));
@@ -114,7 +114,7 @@ async fn lead(log: &dyn Log, platform: &Platform) -> Result<Infallible, Over> {
     }
 }
 
-/// Whether something was appended behind `seen` that the controller did not ask for and may go by.
+/// Returns whether another actor appended an entry after `seen` that may change the state. Advances `seen`.
 fn has_news(log: &dyn Log, seen: &mut u64) -> bool {
     let mut in_flight = log.in_flight();
     let new = in_flight.split_off(&(*seen + 1));
@@ -125,7 +125,7 @@ fn has_news(log: &dyn Log, seen: &mut u64) -> bool {
     })
 }
 
-/// Takes an answer in.
+/// Records the result of a proposal. Fails if leadership was lost or the log has stopped.
 fn settle(
     memory: &mut Memory,
     tried: Tried,
@@ -156,7 +156,7 @@ fn settle(
     Ok(())
 }
 
-/// A command that was proposed, by what is remembered of it.
+/// The name and deduplication key of a proposed command.
 struct Tried {
     word: &'static str,
     key: String,
@@ -174,12 +174,12 @@ fn all_commands(machine: &Machine) -> Vec<Command> {
     commands
 }
 
-/// How regions stand toward their peers, where that changed: lost is isolated; talking again is
-/// reconciling until its workers' queues are short and their copies are verified; then connected.
+/// Returns a command for each region whose link state has changed. A lost region is isolated. Once it reports again it
+/// is reconciling, and it is connected when its workers' backlog is small and their copies are verified.
 fn links(machine: &Machine) -> Vec<Command> {
-    /// What is on its way at any moment; beyond it a region is still draining.
+    /// The normal amount of data in transit. A region with a larger backlog is still catching up.
     const QUEUE_SMALL_BYTES: u64 = 1 << 20;
-    /// Without progress for so long a reconciling region counts as isolated again.
+    /// A reconciling region that makes no progress for this long counts as isolated again.
     const STUCK: Millis = Millis::mins(10);
     let is_lost = |region: &RegionName| {
         region_lost(machine, region).is_some_and(|diagnosis| diagnosis.confirmed)
@@ -221,7 +221,7 @@ fn links(machine: &Machine) -> Vec<Command> {
     commands
 }
 
-/// What is on its way, and what was refused a moment ago.
+/// Pending and recently refused commands, which must not be proposed again yet.
 #[derive(Default)]
 struct Memory {
     under_way: BTreeSet<String>,
@@ -249,7 +249,7 @@ impl Memory {
     }
 }
 
-/// The command without what changes by the moment: durations in reasons, times.
+/// Returns a key that identifies a command, ignoring fields that change constantly, such as times and reasons.
 fn memory_key(command: &Command) -> String {
     let word = command.as_str();
     match command {

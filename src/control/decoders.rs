@@ -1,4 +1,4 @@
-//! Every decoder of this crate by name, for whoever feeds them arbitrary bytes (`chaos/fuzz`).
+//! This crate's decoders by name, for the fuzzer in `chaos/fuzz`.
 
 use crate::peer_rpc::{Forwarded, Reply};
 use crate::settings::{read_cluster_text, read_node_text, read_sources_text};

@@ -1,15 +1,12 @@
-//! What this region sees of the others, reported through the log.
+//! Failure detector: reports this region's observations of the other regions through the log.
 //!
-//! Two paths, because one alone is not a witness: the control path (this node asks every other node)
-//! and the data path (what this region's workers report of other regions' workers and data). Facts
-//! only; `core::diagnose` makes sense of them.
+//! It observes two paths, because one alone is not enough evidence: the control path (probes between nodes) and the
+//! data path (workers' reports about other regions). It only collects facts, which `diagnose` interprets.
 //!
-//! What always holds:
-//!  1. at most one report a second, and one at least every [`REPORT_EVERY`] or half of what counts as
-//!     fresh;
-//!  2. a report that no quorum takes is kept in the history all the same: after a partition one can
-//!     see what the cut-off side saw;
-//!  3. a node that stood still says so, and does not count that time as others' silence.
+//! Invariants:
+//!  1. It reports at most once a second, and at least every [`REPORT_EVERY`] or half of `limits.report_fresh`.
+//!  2. An uncommitted report is still written to the history, which keeps the isolated side's view of a partition.
+//!  3. A node reports its own stalls, and does not count them as silence from other nodes.
 
 mod probes;
 mod stalls;
@@ -41,7 +38,7 @@ const PROBE_EVERY: Duration = Duration::from_secs(1);
 const REPORT_EVERY: Duration = Duration::from_secs(5);
 /// Workers renew more often, so a state without a newer entry has fallen behind.
 const STATE_CURRENT_FOR: Millis = Millis::secs(5);
-/// Putting a report into the log may take a while; the next one comes anyway.
+/// A proposal that takes longer is abandoned, because the next report replaces it.
 const PROPOSE_WITHIN: Duration = Duration::from_secs(3);
 
 /// Probes and reports until the log stops.
@@ -79,7 +76,7 @@ async fn look_around(api: &Api, stalls: &Stalls) {
         });
         if let Some(report) = report {
             let shape = Shape::of(&report);
-            // While something is down its duration grows, and others wait for it to be long enough.
+            // Report every round during an outage, because decisions wait for its duration to reach a threshold.
             let due = match &last {
                 Some((at, known)) => {
                     *known != shape || shape.trouble || clock.boot() - *at >= every
@@ -89,7 +86,7 @@ async fn look_around(api: &Api, stalls: &Stalls) {
             if due {
                 let telling = clock.boot();
                 let told = propose(api, report).await;
-                // What no quorum took is told again at the next look.
+                // If the report was not committed, report again in the next round.
                 last = told.committed.is_some().then_some((telling, shape));
                 match told.committed {
                     Some(_) => unsent.send(api, |node| probes.answers(node)).await,
@@ -99,12 +96,12 @@ async fn look_around(api: &Api, stalls: &Stalls) {
         }
         tokio::time::sleep(PROBE_EVERY.saturating_sub(clock.boot() - began)).await;
         if leadership.has_changed().is_err() {
-            return; // The log is gone.
+            return; // The log has stopped.
         }
     }
 }
 
-/// Answers of the API over the last minute.
+/// Samples of the API's response counters over the last minute.
 #[derive(Default)]
 struct Counted(VecDeque<(BootTime, Answers)>);
 
@@ -129,7 +126,7 @@ fn report_every(machine: &Machine) -> Duration {
     fresh.map_or(REPORT_EVERY, |fresh| REPORT_EVERY.min(fresh.to_duration() / 2))
 }
 
-/// None before the cluster is founded.
+/// Builds this region's report. Returns `None` before the cluster is initialized.
 fn compose(
     api: &Api,
     machine: &Machine,
@@ -161,13 +158,13 @@ fn compose(
     })
 }
 
-/// What makes a report worth sending before its time.
+/// The parts of a report whose change triggers an early report.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Shape {
     up: Vec<(RegionName, bool, bool)>,
     feeds: Vec<(String, bool)>,
     disk: DiskState,
-    /// Something is down now.
+    /// Whether any control or data path is down.
     trouble: bool,
 }
 
@@ -191,7 +188,7 @@ impl Shape {
     }
 }
 
-/// Puts a report into the log and into the history, whether or not a quorum takes it.
+/// Proposes a report, and appends it to the history whether or not it is committed.
 async fn propose(api: &Api, report: RegionReport) -> OwnReport {
     let region = api.region().clone();
     let command = Command::Report(Report { region: region.clone(), report: report.clone() });
@@ -209,7 +206,7 @@ async fn propose(api: &Api, report: RegionReport) -> OwnReport {
     };
     let at = report.wall;
     let own = OwnReport { region, report, committed };
-    // The recorder says so when the disk does not take history.
+    // The recorder logs failures to write the history.
     let _ = api.parts().history.append(&Line { at, what: LineBody::Report(Box::new(own.clone())) });
     own
 }

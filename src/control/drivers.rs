@@ -1,8 +1,7 @@
-//! Ways out of the cluster, carried out by whoever leads: to people's telephones, and to whatever leads
-//! clients to the region that writes.
+//! Drivers that deliver notices outside the cluster: to pagers and chat, and to load balancers that route clients.
 //!
-//! A driver is configured in `cluster.yaml` and agreed on; what it takes to be let in stands in files on
-//! each node, never in the log. Each call is bounded in time and says in a sentence why it failed.
+//! Drivers are configured in `cluster.yaml`. Their credentials are in files on each node, never in the log. Every
+//! delivery has a timeout, and a failure is described in one sentence.
 
 mod alertmanager;
 pub(crate) mod command;
@@ -24,19 +23,18 @@ use std::path::{Component, Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// From dialling to the answer; a pager that takes longer is tried again. Less than an attempt of the
-/// client that tries it.
+/// Limit from connecting to the response. Shorter than the request timeout of a client that tests a driver.
 pub const CALL_MAX: Duration = Duration::from_secs(7);
-/// In a URL's place: the file on each node that holds it.
+/// Prefix of a driver URL that names a local file with the real URL, which may be secret.
 const FILE_SCHEME: &str = "file://";
 
-/// Why a call was not taken, in a sentence.
+/// The cause of a failed delivery.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum DeliveryError {
-    /// It will be tried again.
+    /// The delivery failed and will be retried.
     #[error("{0}")]
     Failed(String),
-    /// Somebody heard it, and says no: a webhook by 409, a program by exit code 3.
+    /// The receiver rejected the notice: a webhook with status 409, or a program with exit code 3.
     #[error("{0}")]
     Refused(String),
 }
@@ -47,19 +45,13 @@ impl From<String> for DeliveryError {
     }
 }
 
-/// Carries notices to people.
+/// Delivers notices through drivers.
 #[async_trait]
 pub trait NotificationSender: Send + Sync + 'static {
-    /// Tells it through that driver.
-    ///
-    /// # Errors
-    /// Why it was not taken.
+    /// Sends one notice through `driver`.
     async fn send(&self, driver: &Driver, notice: &NoticeSent) -> Result<(), DeliveryError>;
 
-    /// Tells a driver that forgets what stands, and what is over.
-    ///
-    /// # Errors
-    /// Why it was not taken.
+    /// Repeats the active and the resolved notices to a receiver that does not persist them, such as Alertmanager.
     async fn remind(
         &self,
         driver: &Driver,
@@ -68,15 +60,12 @@ pub trait NotificationSender: Send + Sync + 'static {
     ) -> Result<(), DeliveryError>;
 
     /// Checks, without sending anything, that this node has the files and the program that a driver needs.
-    ///
-    /// # Errors
-    /// The cause.
     fn check(&self, _driver: &Driver) -> Result<(), String> {
         Ok(())
     }
 }
 
-/// The real one.
+/// The production [`NotificationSender`], which sends HTTP requests and runs local programs.
 pub struct Drivers {
     web: Arc<dyn Web>,
     clock: Arc<dyn Clock>,
@@ -84,11 +73,10 @@ pub struct Drivers {
 }
 
 impl Drivers {
-    /// Over this machine's network, and by `programs` of this machine: files, or folders with all that is in
-    /// them. The cluster's configuration says what to run, this machine's what may be.
+    /// Creates the sender. `programs` lists the files and folders that command drivers may run on this host.
     ///
     /// # Errors
-    /// The TLS library has no usable cipher.
+    /// Fails if the TLS library has no usable cipher.
     pub fn new(clock: Arc<dyn Clock>, programs: Vec<PathBuf>) -> std::io::Result<Self> {
         Ok(Self { web: Arc::new(WebClient::new()?), clock, programs })
     }
@@ -217,7 +205,7 @@ async fn in_time(
     tokio::time::timeout(CALL_MAX, call).await.unwrap_or_else(late)
 }
 
-/// What a script wants to know without reading JSON.
+/// Returns environment variables with the notice's main fields, so that a script need not parse JSON.
 fn variables(notice: &NoticeSent) -> Vec<(&'static str, String)> {
     let mut known = vec![("CRYPTORUN_EVENT", notice.event.clone())];
     known.extend(notice.scope.clone().map(|scope| ("CRYPTORUN_SCOPE", scope)));
@@ -229,7 +217,7 @@ fn variables(notice: &NoticeSent) -> Vec<(&'static str, String)> {
     known
 }
 
-/// Where to, where that may be secret itself.
+/// Returns the URL itself or, for a `file://` URL, the secret URL stored in that file.
 fn place(url: &str) -> Result<String, String> {
     match url.strip_prefix(FILE_SCHEME) {
         Some(path) => secret(path).map(|url| url.trim_end_matches('/').to_owned()),
@@ -237,8 +225,7 @@ fn place(url: &str) -> Result<String, String> {
     }
 }
 
-/// A driver's place as anybody may see it: a host, a file, a program. Paths of webhooks often are
-/// secrets.
+/// Returns a driver's host, file or program for display. URL paths are omitted, because they are often secret.
 pub fn shown(way: &Way) -> String {
     match (way, way.url()) {
         (Way::Command { argv }, _) => argv.first().cloned().unwrap_or_default(),
@@ -250,10 +237,7 @@ pub fn shown(way: &Way) -> String {
     }
 }
 
-/// Whether a driver's place can be one: a URL of `http` or `https`, or a file that holds it.
-///
-/// # Errors
-/// Why not.
+/// Checks that `url` is an `http` or `https` URL, or a `file://` URL with an absolute path.
 pub fn check_place(url: &str) -> Result<(), String> {
     let wrong = || Err("must be an http://, https:// or file:// URL".to_owned());
     match url.strip_prefix(FILE_SCHEME) {

@@ -1,9 +1,8 @@
-//! Health for load balancers, and metrics: plain HTTP on its own port, the same under mutual TLS.
+//! Health checks for load balancers, and metrics. Served over plain HTTP on their own port, and over mutual TLS.
 //!
-//! Everything here is this node's own view, at once and without a quorum: a load balancer must get an
-//! answer from a node that is cut off, above all then. 200 is yes, 503 is no; the body says why.
-//!
-//! Deliberately absent: names of people, reasons, positions: this port knows no identities.
+//! Responses use only this node's state, so an isolated node still responds immediately. Status 200 means yes, 503
+//! means no, and the body gives the cause. The plain port is unauthenticated, so responses contain no user names,
+//! request reasons or data positions.
 
 use crate::api::Api;
 use crate::http::json::Json;
@@ -22,16 +21,13 @@ use cryptorun_platform::settings::parse_seconds;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// What the health routes work with.
+/// Shared state of the health handlers.
 #[derive(Clone)]
 pub struct Health {
-    /// The operations, for what they know.
     pub api: Api,
-    /// The page.
     pub metrics: Metrics,
 }
 
-/// The health routes.
 pub fn routes(health: Health) -> Router {
     Router::new()
         .route("/live", get(live))
@@ -45,25 +41,25 @@ pub fn routes(health: Health) -> Router {
         .with_state(health)
 }
 
-/// `GET /health`.
+/// The response to `GET /health`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct HealthReport {
-    /// Whether this node can do its work.
+    /// Whether this node is initialized, and has a quorum, a leader and free disk space.
     pub ready: bool,
-    /// Whether it leads.
+    /// Whether this node is the leader.
     pub leader: bool,
-    /// Whether the cluster was founded.
+    /// Whether the cluster is initialized.
     pub founded: bool,
-    /// Its region and quorum.
+    /// This node's region, and whether it has lost the quorum.
     #[serde(flatten)]
     pub partition: PartitionState,
-    /// Applied index.
+    /// The applied log index.
     pub index: u64,
     /// Phase and holder of each scope, as this node knows it.
     pub scopes: BTreeMap<String, String>,
-    /// What is diagnosed.
+    /// The class of each current diagnosis.
     pub diagnoses: Vec<String>,
-    /// Where this host's file and the cluster disagree.
+    /// Differences between `node.yaml` and the replicated configuration.
     pub config_drift: Vec<String>,
 }
 
@@ -101,7 +97,7 @@ async fn holder(State(health): State<Health>, Query(query): Query<HolderQuery>) 
         return (StatusCode::BAD_REQUEST, "scope must be like warm/global\n").into_response();
     };
     let region = health.api.region().clone();
-    // Without a quorum a lease that was live may have been given to somebody else.
+    // Without a quorum, a lease that looks live here may already belong to another region.
     let partitioned = health.api.partition().partition_mode;
     let holder = health.api.read_machine(|machine, _| {
         let scope = machine.scopes().get(&id)?;
@@ -187,15 +183,15 @@ async fn metrics(State(health): State<Health>) -> Response {
     ([(header::CONTENT_TYPE, CONTENT_TYPE)], health.metrics.render()).into_response()
 }
 
-/// A leader that lost its followers needs no longer than two elections to be sure.
+/// Returns how long the quorum must be lost before partition mode begins: two election timeouts.
 fn partition_after(machine: &Machine) -> Millis {
     machine.timing().map_or(Millis::secs(5), |timing| Millis(timing.election_max.0 * 2))
 }
 
 impl Api {
-    /// Whether this region has a quorum.
+    /// Returns whether this node is in partition mode, and for how long.
     pub fn partition(&self) -> PartitionState {
-        // Asked before looking: the log may hold its machine while it is looked at.
+        // Call this outside `read_machine`, because the log may hold a lock during that closure.
         let lost = self.log().quorum_lost_for();
         self.read_machine(|machine, _| self.partition_of(machine, lost))
     }
@@ -210,7 +206,7 @@ impl Api {
         }
     }
 
-    /// Whether this node can do its work, and why not.
+    /// Returns whether this node is ready, with a short explanation.
     fn readiness(&self) -> (bool, &'static str) {
         let full = self.log().no_space().is_some();
         let leader = self.log().leadership().borrow().leader.is_some();

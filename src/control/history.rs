@@ -1,15 +1,14 @@
-//! What was seen and decided, kept on this node's disk for replaying: `history/2025-01-01.jsonl`.
+//! This node's on-disk history of reports and state, for replay: `history/2025-01-01.jsonl`.
 //!
-//! One file a day, one JSON object a line: this node's own reports, committed or not, those of others
-//! that came late, and the records of the machine that bear on decisions, whenever they changed. From
-//! these `simulate` rebuilds the machine as it stood and asks the deciding code again. A line says what
-//! differs from the ones before it (`history/delta.rs`), and a day that is over is packed.
+//! Each day has one file with one JSON object per line: this node's reports (committed or not), late reports from other
+//! nodes, and changes to the state machine records that affect decisions. `simulate` rebuilds past states from them.
+//! Lines are delta-encoded, and past days are compressed.
 //!
-//! What always holds:
-//!  1. a line is written whole or, after a crash, cut off at the end of a file; readers skip it;
-//!  2. the first records of a file are whole: no day needs the one before it;
-//!  3. nothing here is needed for a decision: a full disk loses history, says so, and stops nothing;
-//!  4. files older than [`DAYS_MAX`], and the oldest beyond the byte bound, are removed.
+//! Invariants:
+//!  1. A crash can only truncate the last line of a file, and readers skip that line.
+//!  2. The first records in a file are a full snapshot, so no day depends on the previous one.
+//!  3. No decision depends on the history. A full disk loses history and logs a warning, but stops nothing.
+//!  4. The oldest files are removed beyond [`DAYS_MAX`] days or the size limit.
 
 mod delta;
 mod difference;
@@ -32,61 +31,53 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tokio_util::sync::CancellationToken;
 
-/// How long history is kept.
 pub const DAYS_MAX: usize = 90;
 const DIR: &str = "history";
 const DAY_MS: u64 = 86_400_000;
 const READ_AT_ONCE: usize = 1 << 20;
-/// How lines with differences go on after their time.
+/// The keys that follow the timestamp in a delta-encoded line.
 const REPORT_CHANGES: &[u8] = b",\"report_changes\":";
 const CHANGES: &[u8] = b",\"changes\":";
 
-/// One line.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Line {
-    /// When, by this node's wall clock.
+    /// The time at which this node recorded the line.
     pub at: WallTime,
-    /// What.
     #[serde(flatten)]
     pub what: LineBody,
 }
 
-/// What a line says.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum LineBody {
     /// This node's own report.
     Report(Box<OwnReport>),
-    /// A report of another node that no quorum took, as it told when there was one again.
+    /// Another node's uncommitted report, received after the quorum returned.
     Late(Box<OwnReport>),
-    /// Records as they stand now; others are as they were. The first of a file has all.
+    /// State machine records that have changed. The first such line in a file has all records.
     Records(Box<Records>),
 }
 
-/// What a line is, told by its first bytes.
+/// A line's time and kind, parsed from its first bytes without decoding the rest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LineHeader {
-    /// When.
     pub at: WallTime,
-    /// What it says.
     pub kind: LineKind,
 }
 
-/// See [`LineBody`].
+/// The variant of a line's [`LineBody`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LineKind {
-    /// [`LineBody::Report`].
     Report,
-    /// [`LineBody::Late`].
     Late,
-    /// [`LineBody::Records`] that say what changed.
+    /// [`LineBody::Records`] with only the changed records.
     Records,
-    /// [`LineBody::Records`] that say everything.
+    /// [`LineBody::Records`] with a full snapshot.
     Whole,
 }
 
 impl LineHeader {
-    /// None of a line that was cut off, or that this version does not write.
+    /// Parses a header. Returns `None` if it is truncated or of an unknown kind.
     fn of(line: &[u8]) -> Option<Self> {
         let rest = line.strip_prefix(b"{\"at\":")?;
         let digits = rest.iter().take_while(|byte| byte.is_ascii_digit()).count();
@@ -107,48 +98,40 @@ impl LineHeader {
     }
 }
 
-/// This node's own report.
+/// A region's report, as recorded by the node that made it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OwnReport {
-    /// Whose.
     pub region: RegionName,
-    /// What it saw.
     pub report: RegionReport,
-    /// The log index that carries it; none when no quorum took it.
+    /// The report's log index, or `None` if it was not committed.
     pub committed: Option<u64>,
 }
 
-/// Records of the machine at an index.
+/// State machine records at one log index.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Records {
-    /// The applied index.
     pub index: u64,
-    /// Whether what is not listed is gone, rather than unchanged.
+    /// Whether this is a full snapshot, in which an unlisted record is deleted rather than unchanged.
     pub whole: bool,
-    /// The machine's time and counters.
+    /// The state machine's time and counters.
     pub clock: MachineClock,
-    /// The cluster.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cluster: Option<Cluster>,
-    /// Regions.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub regions: Vec<RegionRecord>,
-    /// Sessions.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub sessions: Vec<Session>,
-    /// Sessions that are no more.
+    /// Sessions that were removed.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub ended: Vec<SessionKey>,
-    /// Scopes.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub scopes: Vec<Scope>,
-    /// Promotions.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub promotions: Vec<Promotion>,
 }
 
 impl Records {
-    /// Everything in a machine that bears on decisions.
+    /// Returns a full snapshot of the records that affect decisions.
     pub fn all(machine: &Machine, index: u64) -> Self {
         Self {
             index,
@@ -164,12 +147,12 @@ impl Records {
     }
 }
 
-/// The files.
+/// Reads and writes the daily history files.
 pub struct History {
     disk: Arc<dyn Disk>,
     bytes_max: u64,
     current: Mutex<Option<Current>>,
-    /// Who reads has left.
+    /// Aborts reads in progress.
     left: CancellationToken,
 }
 
@@ -177,22 +160,19 @@ struct Current {
     day: String,
     file: Box<dyn DiskFile>,
     end: u64,
-    /// Whether whole records stand in it since it was opened.
+    /// Whether a full snapshot has been written since the file was opened.
     whole: bool,
-    /// What the lines since then say.
+    /// The base against which the next line is delta-encoded.
     known: DeltaBase,
 }
 
 impl History {
-    /// Opens the folder, making it if missing.
-    ///
-    /// # Errors
-    /// It cannot be made.
+    /// Opens the history folder, creating it if necessary.
     pub fn open(disk: Arc<dyn Disk>, bytes_max: u64) -> io::Result<Self> {
         disk.create_dir_all(&PathBuf::from(DIR))?;
         let this = Self { bytes_max, ..Self::of_others(disk) };
         for day in this.days()? {
-            // A crash came between the two.
+            // A crash after compressing a day left the uncompressed file behind.
             if this.disk.exists(&packed_path(&day))? && this.disk.exists(&path_of(&day))? {
                 this.disk.remove(&path_of(&day))?;
             }
@@ -200,28 +180,24 @@ impl History {
         Ok(this)
     }
 
-    /// Whether the next records must carry everything: none stand in the day's file yet, whatever else
-    /// does.
+    /// Returns whether the next records must be a full snapshot, because the day's file has had none since it was
+    /// opened.
     pub fn needs_full_records(&self, at: WallTime) -> bool {
         let day = day_of(at);
         self.current().as_ref().is_none_or(|current| current.day != day || !current.whole)
     }
 
-    /// What somebody else recorded, to be read.
+    /// Opens existing history for reading, such as an incident exported by another node.
     pub fn of_others(disk: Arc<dyn Disk>) -> Self {
         let left = CancellationToken::new();
         Self { disk, bytes_max: u64::MAX, current: Mutex::new(None), left }
     }
 
-    /// The same files for somebody who may leave before they are read.
+    /// Returns a reader of the same files whose reads fail once the token is cancelled.
     pub fn until(&self, left: CancellationToken) -> Self {
         Self { left, ..Self::of_others(Arc::clone(&self.disk)) }
     }
 
-    /// Appends a line.
-    ///
-    /// # Errors
-    /// The disk does not take it.
     pub fn append(&self, line: &Line) -> io::Result<()> {
         let day = day_of(line.at);
         let mut current = self.current();
@@ -232,16 +208,16 @@ impl History {
         let Some(open) = current.as_mut() else { return Ok(()) };
         let written = open.write(line);
         if written.is_err() {
-            // Part of it may be there: begin anew after it, on a line of its own.
+            // The line may be partly written. Reopen the file, so that the next write starts a new line.
             *current = None;
         }
         written
     }
 
-    /// Packs days that are over. It takes seconds: not for a thread on which others wait.
+    /// Compresses past days. This blocks for seconds, so call it on a blocking thread.
     ///
     /// # Errors
-    /// The disk does not take it; the days stay as they are.
+    /// Fails on a disk error, without losing any day.
     pub fn pack(&self, now: WallTime) -> io::Result<()> {
         let open = self.current().as_ref().map(|current| current.day.clone());
         let over = |day: &String| *day < day_of(now) && Some(day) != open.as_ref();
@@ -296,11 +272,11 @@ impl History {
             plain.strip_suffix(".jsonl").map(str::to_owned)
         };
         let mut days: Vec<String> = names.iter().filter_map(day).collect();
-        days.dedup(); // A clock went back, and a day that was over went on.
+        days.dedup(); // A day has two files if the clock went back after it was compressed.
         Ok(days)
     }
 
-    /// A day's files, the older first.
+    /// Returns a day's files, oldest first.
     fn files(&self, day: &str) -> io::Result<Vec<PathBuf>> {
         let mut files = Vec::new();
         for path in [packed_path(day), path_of(day)] {
@@ -311,11 +287,8 @@ impl History {
         Ok(files)
     }
 
-    /// Hands every readable line of the days from `start` to `end` that is wanted to `each`, oldest
-    /// first. Records may say what differs from those before: whoever wants some begins with whole ones.
-    ///
-    /// # Errors
-    /// A file cannot be read.
+    /// Calls `each` for every readable line that `wanted` accepts in the days from `start` to `end`, oldest first.
+    /// Records are delta-encoded, so a caller that wants any must accept them from a full snapshot on.
     pub fn read(
         &self,
         (start, end): (WallTime, WallTime),
@@ -329,7 +302,7 @@ impl History {
             self.lines(day, |line| {
                 let Some(head) = LineHeader::of(line) else { return };
                 let wanted = wanted(head);
-                // The next report may say what differs from this one.
+                // Decode unwanted reports too, because the next report may be a delta against this one.
                 let line = (wanted || head.kind == LineKind::Report).then(|| known.read(line));
                 if let Some(line) = line.flatten().filter(|_| wanted) {
                     each(line);
@@ -339,10 +312,7 @@ impl History {
         Ok(())
     }
 
-    /// When the newest whole records up to `at` were written, if that was after `since`.
-    ///
-    /// # Errors
-    /// A file cannot be read.
+    /// Returns the time of the newest full snapshot up to `at`, searching back to the day of `since`.
     pub fn last_whole(&self, since: WallTime, at: WallTime) -> io::Result<Option<WallTime>> {
         let (first, last) = (day_of(since), day_of(at));
         let days = self.days()?;
@@ -360,7 +330,7 @@ impl History {
         Ok(None)
     }
 
-    /// A day's lines. A busy day has hundreds of megabytes: they pass through one buffer.
+    /// Streams a day's lines through one buffer, because a busy day has hundreds of megabytes.
     fn lines(&self, day: &str, mut each: impl FnMut(&[u8])) -> io::Result<()> {
         for path in self.files(day)? {
             self.lines_of(packed::open(&*self.disk, &path)?, &mut each)?;
@@ -376,7 +346,7 @@ impl History {
                 return Err(io::ErrorKind::Interrupted.into());
             }
             if filled == buffer.len() {
-                buffer.resize(2 * filled, 0); // A line that is longer.
+                buffer.resize(2 * filled, 0); // The line is longer than the buffer.
             }
             let read = file.read(&mut buffer[filled..])?;
             if read == 0 {
@@ -417,12 +387,11 @@ fn path_of(day: &str) -> PathBuf {
     PathBuf::from(DIR).join(format!("{day}.jsonl"))
 }
 
-/// Once it is over.
 fn packed_path(day: &str) -> PathBuf {
     PathBuf::from(DIR).join(format!("{day}.jsonl.gz"))
 }
 
-/// `2025-01-01`, in UTC.
+/// Formats the UTC date, such as `2025-01-01`.
 pub(crate) fn day_of(at: WallTime) -> String {
     WallTime(at.0 - at.0 % DAY_MS).to_string()[..10].to_owned()
 }

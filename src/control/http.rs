@@ -1,7 +1,7 @@
-//! The admin API over HTTP and mutual TLS: bounds, and errors as RFC 9457. Its routes are in `http/routes.rs`.
+//! Serves the admin API over HTTP and mutual TLS, with RFC 9457 errors.
 //!
-//! Handlers only translate: the operations are [`crate::api`]'s. Every request has an identity from
-//! its connection's certificate; headers, bodies, rates and waits are bounded here.
+//! Handlers only translate between HTTP and the operations in [`crate::api`]. A request's identity comes from its
+//! connection's certificate. This layer limits headers, bodies, request rates and response times.
 
 mod answer;
 mod audit;
@@ -40,20 +40,20 @@ use std::ops::Deref;
 use std::sync::Arc;
 use tokio_util::sync::CancellationToken;
 
-/// The largest body any request needs, with room.
+/// Well above the largest body that any request needs.
 pub const BODY_BYTES_MAX: usize = 1 << 20;
 
-/// Of the API, as served: kept up by `tests/openapi.rs`.
+/// The OpenAPI document that the node serves. `tests/openapi.rs` keeps it up to date.
 pub(crate) const OPENAPI: &str = include_str!("../../docs/openapi.json");
 
-/// What handlers work with. Cheap to clone: each layer of a request has one.
+/// Shared state of the handlers. Cheap to clone, because every middleware layer holds a copy.
 #[derive(Clone)]
 pub(crate) struct HttpState(Arc<HttpParts>);
 
 pub(crate) struct HttpParts {
     pub api: Api,
     pub limiter: Limiter,
-    /// Ends streams when the node goes down.
+    /// Ends streaming responses when the node shuts down.
     pub stop: CancellationToken,
     pub rendered: reads::ScopeCache,
 }
@@ -66,12 +66,12 @@ impl Deref for HttpState {
     }
 }
 
-/// The API, with the health routes beside it.
+/// Builds a router with the admin API and the health routes.
 pub fn router(api: Api, health: Health, limiter: Limiter, stop: CancellationToken) -> Router {
     dispatcher(api, health, limiter, stop).into_router()
 }
 
-/// The same with the fast path.
+/// Like [`router`], but with a fast path for the most frequent requests.
 pub fn dispatcher(
     api: Api,
     health: Health,
@@ -95,7 +95,7 @@ fn routes(web: HttpState, health: Health) -> Router {
         .layer(middleware::from_fn_with_state(web, answer::middleware))
 }
 
-/// Rejects a certificate without a role. It asks only this node's state, so that a node without a quorum is still scraped.
+/// Rejects a certificate without a role. Reads only local state, so that a node without a quorum can be scraped.
 async fn guard_health(State(web): State<HttpState>, request: Request, next: Next) -> Response {
     let may_read = |peer: &Peer| {
         let caller = Caller::new(Arc::clone(&peer.id), None)?;

@@ -1,14 +1,12 @@
-//! The replicated log as this crate needs it: propose, read, look at the machine, talk to peers.
+//! This crate's interface to the replicated log: proposals, reads, state machine access and peer requests.
 //!
-//! Production hands in the Raft node ([`crate::raft_log`]), the simulator its own; everything above
-//! (API, detector, controller) cannot tell them apart.
+//! Production uses the Raft node ([`crate::raft_log`]), and the simulator has its own implementation.
 //!
-//! What always holds:
-//!  1. `propose` returns `Ok` only for an entry that a quorum has on disk;
-//!  2. [`ProposeError::OutcomeUnknown`] is never returned where it is known that nothing happened,
-//!     nor the other way round;
-//!  3. `propose` is refused with `NotLeader` on a node that does not lead: who forwards is
-//!     [`crate::forward`], where the sender's right to speak for an actor is looked at.
+//! Invariants:
+//!  1. `propose` returns `Ok` only for an entry that a quorum has on disk.
+//!  2. It returns [`ProposeError::OutcomeUnknown`] if and only if a failed proposal may still take effect.
+//!  3. On a follower it fails with `NotLeader`. Forwarding is done by [`crate::peer_rpc`], which checks that the sender
+//!     may act for the actor.
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -31,134 +29,125 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// How many decide, and how many of them are heard of.
+/// The number of reachable and of all voters.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Voters {
-    /// That answer the leader, or, seen from elsewhere, that report through the log.
+    /// Voters that respond to the leader or, on a follower, that have recently reported through the log.
     pub up: u32,
-    /// All.
     pub all: u32,
 }
 
-/// A member as the leader sees it.
+/// A Raft member and its replication progress.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MemberView {
-    /// Its number.
     pub node: u64,
-    /// Whether it votes.
     pub voter: bool,
-    /// Highest index known to be on its disk; only the leader knows.
+    /// The highest index known to be on the member's disk. Only the leader knows it.
     pub matched: Option<u64>,
-    /// How long ago it last answered; only the leader knows.
+    /// Time since the member last responded. Only the leader knows it.
     pub answered: Option<Millis>,
-    /// Where it stands, and with which disk.
+    /// The member's region, addresses and disk id.
     pub at: Member,
 }
 
-/// How far one node's log and machine reach. Plain data.
+/// One node's Raft term and log indexes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct LogPositions {
-    /// Raft term it knows.
     pub term: u64,
-    /// Last entry it applied.
     pub applied: u64,
-    /// Last entry it knows to be committed.
     pub committed: u64,
-    /// Term and index of the last entry in its log, committed or not.
+    /// The term and index of the last entry in the node's log, committed or not.
     pub last: (u64, u64),
 }
 
-/// See the module's header.
+/// The replicated log and its state machine, as seen from one node.
 #[async_trait]
 pub trait Log: Send + Sync + 'static {
-    /// This node's number.
+    /// Returns this node's id.
     fn node(&self) -> u64;
     /// Returns the clock on which the nodes agree.
     fn clock(&self) -> &ClusterClock;
-    /// Puts a command into the log and waits for what applying it answered.
+    /// Appends a command to the log and waits for the result of applying it.
     async fn propose(&self, proposal: Proposal) -> Result<Committed, ProposeError>;
-    /// Makes the local machine good for a read.
+    /// Waits until the local state machine is current enough for a read with this consistency.
     async fn read(&self, consistency: Consistency) -> Result<ReadInfo, ReadError>;
-    /// Looks at the machine. Short, and without asking the log anything meanwhile: applying waits.
-    /// [`read_machine`] is the pleasant form.
+    /// Calls `read` with the state machine and its applied index. This blocks applying, so `read` must be quick and
+    /// must not call the log. [`read_machine`] is more convenient.
     fn with_machine(&self, look: &mut dyn FnMut(&Machine, u64));
-    /// The applied index as it grows.
+    /// Watches the applied index.
     fn applied(&self) -> watch::Receiver<u64>;
-    /// The applied index that last changed more than the time and what sessions report of themselves:
-    /// for those who need not look after each renewal.
+    /// Watches the index of the last entry that changed more than the time and the sessions' reports, so that a watcher
+    /// is not woken by every renewal.
     fn last_change(&self) -> watch::Receiver<u64>;
-    /// From now on, which records of those `of` chooses change: to be asked within a look.
+    /// Subscribes to future changes of the records that `of` selects. Poll the result inside `with_machine`.
     fn changes(&self, of: fn(&RecordKey) -> bool) -> Changes;
-    /// What this node has appended as leader and neither seen applied nor given up, in the log's order,
-    /// by numbers that grow. Asked before a look at the machine, the two leave nothing out between
-    /// them; some of it may be applied by then.
+    /// Returns the entries that this node appended as leader and has neither applied nor abandoned, in log order. Call
+    /// it before reading the state machine: then no entry is missed, though some may appear in both.
     fn in_flight(&self) -> InFlight;
-    /// The number of what was appended last, as it grows.
+    /// Watches the sequence number of the last entry added to [`Self::in_flight`].
     fn appended(&self) -> watch::Receiver<u64>;
-    /// Who leads, as it changes.
+    /// Watches the current leader and term.
     fn leadership(&self) -> watch::Receiver<Leadership>;
     /// Returns the current LogTime, which only the leader knows.
     fn log_time(&self) -> Option<LogTime>;
-    /// For how long this node has been without a quorum; none while it has one.
+    /// Returns how long this node has been without a quorum, or `None` if it has one.
     fn quorum_lost_for(&self) -> Option<Millis>;
-    /// Whether this node's disk holds no log at all.
+    /// Returns whether this node's disk holds no log at all.
     fn is_empty(&self) -> bool;
-    /// Voters, and those who answer.
     fn voters(&self) -> Voters;
-    /// Members as far as known here.
+    /// Returns the Raft members known to this node.
     fn members(&self) -> Vec<MemberView>;
     /// Returns the nodes, including this one, that respond but do not count as voters.
     fn conditions(&self) -> BTreeMap<u64, NodeCondition>;
-    /// Whether a change of members is half done.
+    /// Returns whether a membership change is in its joint consensus phase.
     fn members_joint(&self) -> bool;
-    /// The id of this node's disk.
+    /// Returns the id of this node's disk.
     fn disk(&self) -> Option<u64>;
-    /// Why this node's disk takes nothing more, while it does not.
+    /// Describes the lack of disk space while this node cannot write, and returns `None` otherwise.
     fn no_space(&self) -> Option<String>;
-    /// Chained hash of the machine at its index.
+    /// Returns the applied index and the state machine's chained hash at that index.
     fn state_hash(&self) -> (u64, Hash);
-    /// The same as it was at an index, while that is remembered.
+    /// Returns the state hash at an earlier index, if it is still retained.
     fn state_hash_at(&self, index: u64) -> Option<Hash>;
-    /// How far this node's log and machine reach.
     fn extent(&self) -> LogPositions;
-    /// What this node has, whether or not anybody else has it.
+    /// Returns this node's state, including uncommitted entries.
     async fn local_snapshot(&self) -> io::Result<LocalSnapshot>;
-    /// Audit entries from `from` on, or from the oldest there is, oldest first.
+    /// Returns up to `max` audit entries, starting at `from` or at the oldest retained entry.
     async fn audit(&self, from: u64, max: usize) -> io::Result<Vec<AuditEntry>>;
     /// Hands leadership to another voter.
     async fn transfer_leader(&self, to: u64) -> Result<(), MemberError>;
-    /// Starts the cluster with these voters; once, on empty disks.
+    /// Starts the cluster with these voters. Call it once, with empty disks.
     async fn initialize(&self, voters: BTreeMap<u64, Member>) -> Result<(), MemberError>;
-    /// Adds a member that follows without a vote.
+    /// Adds a non-voting member.
     async fn add_learner(&self, node: u64, at: Member) -> Result<(), MemberError>;
-    /// Gives a member that has caught up a vote.
+    /// Makes a caught-up learner a voter.
     async fn promote(&self, node: u64) -> Result<(), MemberError>;
-    /// Gives one that has caught up the place of a voter, in one change.
+    /// Replaces voter `old` with the caught-up learner `new` in one membership change.
     async fn replace(&self, old: u64, new: u64) -> Result<(), MemberError>;
-    /// Takes a member out.
+    /// Removes a member.
     async fn remove(&self, node: u64) -> Result<(), MemberError>;
-    /// Ends a change of members that a leader did not live to finish. True when there was one.
+    /// Completes a membership change that an earlier leader left unfinished. Returns whether there was one.
     async fn settle_members(&self) -> Result<bool, MemberError>;
     /// Writes a snapshot now.
     async fn snapshot(&self) -> Result<(), MemberError>;
-    /// Asks another node's [`ForwardHandler`].
+    /// Sends a request to another node's [`ForwardHandler`].
     async fn forward(&self, to: u64, body: Bytes, ttl: Duration) -> Result<Bytes, CallError>;
-    /// Who answers what others forward.
+    /// Sets the handler for requests from other nodes.
     fn set_forward_handler(&self, handler: Arc<dyn ForwardHandler>);
 }
 
-/// Looks at the machine and its index.
+/// Calls `read` with the state machine and its applied index, and returns the result.
 pub fn read_machine<R>(log: &dyn Log, look: impl FnOnce(&Machine, u64) -> R) -> R {
     let mut look = Some(look);
     let mut seen = None;
     log.with_machine(&mut |machine, index| {
         seen = look.take().map(|look| look(machine, index));
     });
-    // `with_machine` calls exactly once; a `Log` that does not is broken beyond repair.
+    // `with_machine` must call its closure exactly once. Anything else is a bug in the implementation.
     seen.unwrap_or_else(|| panic!("the log did not show its machine"))
 }
 
-/// Waits until the local machine has applied `index`, at most so long.
+/// Waits until this node has applied `index`. Returns false on timeout or if the log stops.
 pub async fn wait_applied(log: &dyn Log, index: u64, patience: Duration) -> bool {
     let mut applied = log.applied();
     let reached = tokio::time::timeout(patience, applied.wait_for(|at| *at >= index)).await;

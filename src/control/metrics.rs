@@ -1,10 +1,10 @@
-//! The metrics page's figures, taken from the machine at each rendering.
+//! Control plane metrics, computed from the state machine on every scrape.
 //!
-//! Every node shows the same machine; what only the leader does (steps carried out) is counted from
-//! the records too, so that a change of leader loses no count.
+//! Work that only the leader does, such as promotion steps, is also counted from the replicated records, so a leader
+//! change loses no counts.
 //!
-//! A counter that alerts watch is on the page at 0 before anything happened, with each label value
-//! that may come: Prometheus sees no growth in a series that appears at 1.
+//! Counters that alerts use start at 0 for every possible label value, because Prometheus sees no increase in a series
+//! that first appears at 1.
 
 use crate::api::Api;
 use crate::peer_rpc::RejectReason;
@@ -22,7 +22,7 @@ use cryptorun_platform::metrics::Metrics;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, PoisonError};
 
-/// Has the figures on the page from now on; counters count from now on as well.
+/// Registers the control plane metrics. Counters include only events after this call.
 pub fn export(api: &Api, metrics: &Metrics) {
     for reason in RejectReason::ALL {
         metrics.forwards_refused_total.add([reason.as_str()], 0);
@@ -85,15 +85,15 @@ fn scopes(machine: &Machine, wall: WallTime, metrics: &Metrics) {
     metrics.no_progress_seconds.clear();
     metrics.behind_seconds.clear();
     metrics.replication_lag_seconds.clear();
-    // Scopes of one tier share a series: the worst of them counts.
+    // Scopes of one tier share a series, which shows their worst lag.
     let mut lags: BTreeMap<[&str; 3], Millis> = BTreeMap::new();
     for scope in machine.scopes().values() {
         let (tier, group) = (scope.id.tier.as_str(), scope.id.group.as_str());
         let epoch = scope.epoch().map_or(0, |epoch| epoch.token.epoch);
-        // Exact below 2^53 epochs.
+        // The conversion to `f64` is exact below 2^53.
         metrics.authority_epoch.set([tier, group], epoch as f64);
         match views::lease_left(machine, scope) {
-            // Nobody holds what stays in a drained region while it is switched off, and that is well.
+            // A scope that stays in a drained region is expected to have no holder.
             None if machine.quiet(&scope.assigned).is_some() => {}
             // An application scope is configured before its program is deployed.
             None if scope.id.is_application() && scope.history.is_empty() => {}
@@ -148,7 +148,7 @@ fn regions(machine: &Machine, metrics: &Metrics) {
     }
 }
 
-/// What `status` says first, for whoever is notified.
+/// Exports the number of confirmed diagnoses by class and severity, for alerting.
 fn diagnoses(found: &[Diagnosis], metrics: &Metrics) {
     metrics.diagnoses.clear();
     let mut counts: BTreeMap<[&str; 2], u32> = BTreeMap::new();
@@ -161,8 +161,8 @@ fn diagnoses(found: &[Diagnosis], metrics: &Metrics) {
     }
 }
 
-/// What the machine tells of, as this process saw it last. Counters grow by what is new, so that a
-/// record that is forgotten and a worker that counts from 0 again hide nothing.
+/// The finished steps and fenced writes seen at the last scrape. Counters grow by the difference, so they survive the
+/// pruning of a record and a worker that restarts its count.
 struct Counted {
     at: LogTime,
     steps: BTreeSet<StepEnd>,
@@ -177,7 +177,7 @@ struct StepEnd {
 }
 
 impl Counted {
-    /// What ended before the last look was counted then.
+    /// Collects the current values, skipping promotions that ended before `last` because they are already counted.
     fn since(last: LogTime, machine: &Machine) -> Self {
         let at = machine.now().log;
         let recent = machine.recent_promotions(at.since(last));
@@ -207,7 +207,7 @@ impl Counted {
             let tier = promotion.scope.tier.as_str();
             let (from, to) = (promotion.from.as_str(), promotion.to.as_str());
             if end.failed {
-                // The reason is the step, a closed set; the sentence is in the history.
+                // The `reason` label is the step name, which keeps cardinality bounded. The history has the full cause.
                 metrics.replication_step_failures_total.inc([tier, from, to, end.step.as_str()]);
             } else {
                 metrics.replication_plan_steps_total.inc([tier, from, to]);
@@ -223,7 +223,7 @@ impl Counted {
     }
 }
 
-/// Counters of what may happen next to a scope: it can only move from where it is.
+/// Initializes a scope's counters to 0 for each possible move from its assigned region.
 fn begin(scope: &Scope, metrics: &Metrics) {
     let (tier, from) = (scope.id.tier.as_str(), scope.assigned.as_str());
     for region in &scope.policy.members {

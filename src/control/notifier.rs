@@ -1,13 +1,10 @@
-//! Notifies people while this node leads, and has traffic follow: what is due by the machine
-//! ([`cryptorun_core::model::notify`], [`cryptorun_core::machine::traffic`]), each through its driver, until it is taken.
+//! Delivers due notifications and traffic updates through their drivers while this node is the leader.
 //!
-//! What always holds:
-//!  1. a call that was taken is told to the log before anything else is tried, and not sent again by this
-//!     node; by the next leader only where the receipt did not get there, under the same id;
-//!  2. a call that failed is tried again after [`RETRY`], each time later, [`RETRY_MAX`] at most;
-//!  3. [`AT_ONCE`] calls run at a time; a slow driver holds up nobody else's.
-//!
-//! Next: `reminder.rs` for drivers that forget what they were told.
+//! Invariants:
+//!  1. After a successful delivery, this node records a receipt in the log and does not send the notice again. A new
+//!     leader resends it, with the same id, only if the receipt was not committed.
+//!  2. A failed delivery is retried with exponential backoff, from [`INITIAL_BACKOFF`] to [`MAX_BACKOFF`].
+//!  3. Up to [`MAX_CONCURRENT_DELIVERIES`] deliveries run at once, so a slow driver does not delay the others.
 
 pub(crate) mod every_node;
 mod incidents;
@@ -29,7 +26,7 @@ use futures_util::stream::{FuturesUnordered, StreamExt};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-/// Deadlines of the ladder pass in between.
+/// Escalation steps become due without any new log entry, so the loop must poll.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const AT_ONCE: usize = 8;
 const RETRY: Duration = Duration::from_secs(5);
@@ -51,7 +48,7 @@ async fn while_leading(api: &Api) {
         if leadership.wait_for(|now| now.may_propose).await.is_err() {
             return;
         }
-        // What is under way is dropped with the lead: the next leader knows what has no receipt.
+        // Losing leadership drops pending deliveries. The next leader retries those without a receipt.
         tokio::select! {
             () = async { tokio::join!(lead(api), reminder::remind(api)); } => {}
             changed = leadership.wait_for(|now| !now.may_propose) => {
@@ -63,11 +60,11 @@ async fn while_leading(api: &Api) {
     }
 }
 
-/// What this leadership remembers of a call.
+/// The retry state of one delivery, kept while this node is the leader.
 #[derive(Clone, Copy, Default)]
 struct Tried {
     tries: u32,
-    /// Somebody took it, and the log may not know yet.
+    /// The delivery succeeded, but its receipt may not be committed yet.
     taken: bool,
     not_before: BootTime,
 }
@@ -79,7 +76,7 @@ async fn lead(api: &Api) {
     let mut last_change = api.log().last_change();
     let mut incidents = incidents::IncidentTracker::default();
     loop {
-        // First, so that a request that follows from an incident does not page by itself.
+        // Record incidents first, so that a request caused by an incident does not send a separate page.
         incidents.update(api).await;
         last_change.mark_unchanged();
         let now = api.parts().platform.clock.boot();
@@ -90,7 +87,7 @@ async fn lead(api: &Api) {
             (due, is_recorded)
         });
         tried.retain(|key, _| due.iter().any(|call| call.key() == *key));
-        // If an incident has been confirmed since, its request waits one turn for the record.
+        // Hold back approval requests for one round if a newly confirmed incident is not recorded yet.
         for call in due.into_iter().filter(|it| is_recorded || it.notice.key.event != Event::Asked)
         {
             let before = tried.get(&call.key()).copied().unwrap_or_default();
@@ -103,14 +100,14 @@ async fn lead(api: &Api) {
                 busy.remove(&key);
                 tried.insert(key, after);
             }
-            // Clients are led astray until they are led on.
+            // Wake immediately on a state change: clients use the old region until traffic is redirected.
             Ok(()) = last_change.changed() => {}
             () = tokio::time::sleep(POLL_INTERVAL) => {}
         }
     }
 }
 
-/// One try of one call, and its receipt.
+/// Makes one delivery attempt and proposes its receipt. Returns the new retry state.
 async fn one(api: &Api, call: Call, before: Tried) -> (CallKey, Tried) {
     let key = call.key();
     let tries = if before.taken { before.tries } else { before.tries + 1 };
@@ -147,7 +144,7 @@ async fn one(api: &Api, call: Call, before: Tried) -> (CallKey, Tried) {
     (key, Tried { tries, taken: told.is_ok(), not_before: now + wait })
 }
 
-/// Through its driver.
+/// Sends a notice through its driver, with a signed audit checkpoint attached.
 async fn send(api: &Api, call: &Call) -> Result<(), DeliveryError> {
     let notice = read_machine(api.log(), |machine, _| {
         Some(NoticeSent::of(&call.notice, machine.cluster()?))

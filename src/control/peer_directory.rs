@@ -1,8 +1,8 @@
-//! The ways to the other nodes: those that the host's file names, and those that the membership has.
+//! Keeps the addresses of the other nodes up to date, from `node.yaml` and the Raft membership.
 //!
-//! A host's file says how a region is reached from here, which behind a relay or a load balancer is
-//! not where the membership has it. A member is tried on both ways, unless the file says that there is no
-//! way past a relay; its certificate says whether it is the one. Whoever is in neither is forgotten.
+//! Behind a relay or load balancer, the address in `node.yaml` differs from the one in the membership. Both are tried,
+//! unless `node.yaml` marks the region as reachable only by relay. The certificate proves the peer's identity. A node
+//! that appears in neither source is removed.
 
 use crate::log::{Log, read_machine};
 use cryptorun_core::types::region::RegionName;
@@ -11,36 +11,36 @@ use cryptorun_raft::{Member, Members, Node};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, PoisonError};
 
-/// Whoever keeps connections to the other nodes.
+/// Manages the connections to other nodes.
 pub trait PeerDirectory: Send + Sync + 'static {
-    /// Finds a node that is no member yet.
+    /// Registers the address of a node that is not a member yet.
     fn meet(&self, node: u64, at: &Member);
 }
 
-/// For those who reach everybody without being told where.
+/// A no-op directory for transports that need no addresses.
 impl PeerDirectory for () {
     fn meet(&self, _node: u64, _at: &Member) {}
 }
 
-/// The connections of a node in production.
+/// The production [`PeerDirectory`].
 pub struct AddressBook {
     peers: Arc<FramedPeers>,
     own: u64,
     ways: PeerRoutes,
-    /// Met on somebody's word, until they are members.
+    /// Nodes that are being added but are not members yet.
     met: Mutex<BTreeMap<u64, Member>>,
 }
 
-/// How the others are reached from this host.
+/// This host's own routes to the other nodes.
 pub struct PeerRoutes {
-    /// As its file has them.
+    /// The nodes listed in `node.yaml`, by id.
     pub file: BTreeMap<u64, Member>,
-    /// Regions that are reached only so.
+    /// Regions that are reachable only at the address in `node.yaml`.
     pub relays: BTreeSet<RegionName>,
 }
 
 impl PeerRoutes {
-    /// By its own way first, then by its region's, then where the membership has it.
+    /// Returns the addresses to try, in order: the node's in `node.yaml`, its region's there, and the member's own.
     fn to(&self, node: u64, at: &Member) -> Target {
         let own_way = self.file.get(&node);
         let region_way = self.file.values().find(|way| way.region == at.region);

@@ -1,7 +1,7 @@
-//! How the API says no: one error for every way a request can end badly, shown as RFC 9457.
+//! The admin API's error type, and its representation as an RFC 9457 problem document.
 //!
-//! `type` is stable and ends in a word a program may branch on; the status groups them:
-//! 4xx is answered and stays so, 503 did nothing and may be tried again, 504 may have happened.
+//! `type` is stable, and ends in a code that programs may match on. A 4xx status is a definite rejection, 503 means
+//! that nothing changed and a retry is safe, and 504 means that the outcome is unknown.
 
 use crate::log::{ProposeError, ReadError};
 use cryptorun_core::model::refusal::Refusal;
@@ -9,103 +9,89 @@ use cryptorun_core::model::scope::ScopeId;
 use cryptorun_core::model::users::{Actor, Role};
 use cryptorun_core::wire::Problem;
 
-/// Stands before each problem's word.
+/// The prefix of every problem's `type`.
 pub const PROBLEM_BASE: &str = "https://cryptorun.dev/problems/";
 
-/// Why a request did not end well.
+/// The reason why an API request failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ApiError {
-    /// The machine said no.
+    /// The state machine refused the command.
     #[error("{}", .0.explanation())]
     Refused(Refusal),
-    /// The caller lacks a role; the machine was not asked.
+    /// The caller lacks a role, so the command was not proposed.
     #[error("{}", lacking(who, *role))]
     NotAllowed {
-        /// Who.
         who: String,
-        /// Which.
         role: Role,
     },
-    /// The caller may not.
+    /// Access is denied for a reason other than a missing role.
     #[error("{why}")]
     Forbidden {
-        /// Who lacks what.
         why: String,
     },
-    /// The request makes no sense.
+    /// The request is malformed or invalid.
     #[error("{why}")]
     Bad {
-        /// What is wrong with it.
         why: String,
     },
-    /// There is no such thing.
     #[error("{what}")]
     NotFound {
-        /// What was asked for.
         what: String,
     },
-    /// The thing is in another state.
+    /// The request conflicts with the current state.
     #[error("{why}")]
     Conflict {
-        /// How it stands.
         why: String,
     },
-    /// Only the leader answers this, and it is elsewhere.
+    /// Only the leader serves this request, and another node is the leader.
     #[error("node {node} is the leader; send the request there")]
     Elsewhere {
-        /// Which node.
         node: u64,
-        /// Its API, `host:port`, if known here.
+        /// The leader's API address as `host:port`, if known.
         api: Option<String>,
     },
-    /// The data is at another process.
+    /// Another process serves the requested data.
     #[error("this is served by {at}")]
     Moved {
-        /// Its API, `host:port`.
+        /// The API address to redirect to, as `host:port`.
         at: String,
-        /// Path and query there.
+        /// The path and query to redirect to.
         path: String,
     },
-    /// Nobody leads; nothing happened.
+    /// No leader is known. Nothing was changed.
     #[error("no leader is known to this node; nothing was changed")]
     NoLeader,
-    /// The leader's disk is full; nothing happened.
+    /// The leader's disk is full. Nothing was changed.
     #[error("{why}; nothing was changed")]
     NoSpace {
-        /// Which, and how full.
         why: String,
     },
-    /// Too much is in flight; nothing happened.
+    /// Too many proposals are pending. Nothing was changed.
     #[error("too many requests are waiting; nothing was changed")]
     Overloaded,
-    /// This identity asks too often; nothing happened.
+    /// The caller exceeded its rate limit. Nothing was changed.
     #[error("more than {per_second} requests a second; nothing was changed")]
     TooMany {
-        /// The bound.
         per_second: u32,
     },
-    /// The body is larger than any request needs.
+    /// The request body exceeds the size limit.
     #[error("the body is larger than {max} bytes")]
     TooLarge {
-        /// The bound.
         max: usize,
     },
-    /// It may have happened.
+    /// The command may or may not have been committed.
     #[error("the outcome is unknown: the command was sent and no response arrived")]
     OutcomeUnknown,
-    /// A quorum did not confirm a read, or an index did not arrive in time.
+    /// This node cannot serve the request yet, for example because no quorum confirmed the read.
     #[error("{why}")]
     NotReady {
-        /// What was waited for.
         why: String,
     },
-    /// This node is going down.
+    /// This node is shutting down.
     #[error("this node is stopping; nothing was changed")]
     Stopping,
-    /// A fault of ours.
     #[error("{why}")]
     Internal {
-        /// What happened.
         why: String,
     },
 }
@@ -143,34 +129,30 @@ impl From<ReadError> for ApiError {
 }
 
 impl ApiError {
-    /// The caller's certificate is not enough.
     pub fn forbidden(why: impl Into<String>) -> Self {
         Self::Forbidden { why: why.into() }
     }
 
-    /// The caller lacks a role.
     pub fn not_allowed(actor: &Actor, role: Role) -> Self {
         Self::NotAllowed { who: actor.to_string(), role }
     }
 
-    /// This node has nothing to judge by: not founded yet, or its disk is new. Others may.
+    /// Returns the error for a node that is not initialized or has a new disk. Another node may serve the request.
     pub fn no_local_state() -> Self {
         let why = "the cluster is not initialized, or this node has not joined it yet; \
                    to create one, run: cryptorun cluster init";
         Self::NotReady { why: why.to_owned() }
     }
 
-    /// The request makes no sense.
     pub fn bad(why: impl Into<String>) -> Self {
         Self::Bad { why: why.into() }
     }
 
-    /// There is no such thing.
     pub fn not_found(what: impl Into<String>) -> Self {
         Self::NotFound { what: what.into() }
     }
 
-    /// The word that ends `type`.
+    /// Returns the error code that ends the problem's `type`.
     pub fn kind(&self) -> &'static str {
         match self {
             Self::Refused(refusal) => refusal.kind(),
@@ -193,7 +175,7 @@ impl ApiError {
         }
     }
 
-    /// The HTTP status.
+    /// Returns the HTTP status code.
     pub fn status(&self) -> u16 {
         match self {
             Self::Refused(refusal) => refusal_status(refusal),
@@ -214,12 +196,12 @@ impl ApiError {
         }
     }
 
-    /// Whether the same may succeed later: nothing was done, or that is not known.
+    /// Returns whether the same request may succeed later.
     pub fn may_pass(&self) -> bool {
         matches!(self.status(), 307 | 503 | 504)
     }
 
-    /// What to do about it, where that is not in the message.
+    /// Returns advice on what to do next, unless the message already has it.
     fn hint(&self) -> Option<String> {
         let text = match self {
             Self::NoLeader => "retry, or read this node's own state with ?consistency=stale",
@@ -254,7 +236,7 @@ impl ApiError {
         Some(text.to_owned())
     }
 
-    /// As RFC 9457 shows it.
+    /// Converts the error to an RFC 9457 problem document.
     pub fn problem(&self) -> Problem {
         let kind = self.kind();
         let mut title = kind.replace('_', " ");
@@ -281,7 +263,7 @@ impl ApiError {
     }
 }
 
-/// As the machine says it.
+/// Returns the state machine's refusal for a missing role, so that both errors have the same text and code.
 fn lacking(who: &str, role: Role) -> Refusal {
     Refusal::NotAllowed { who: who.to_owned(), role }
 }

@@ -1,4 +1,4 @@
-//! The log in production: the Raft node of this process.
+//! The production log implementation, backed by this process's Raft node.
 
 use crate::log::{
     CallError, Changes, ClusterClock, Committed, ForwardHandler, InFlight, Leadership,
@@ -21,7 +21,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// What a node answers by itself has the same name there.
+/// Calls such as `self.clock()` resolve to the inherent methods of [`Node`], so they do not recurse.
 #[async_trait]
 impl Log for Node {
     fn node(&self) -> u64 {
@@ -45,7 +45,7 @@ impl Log for Node {
         let all = self.members().voters.len();
         let up = match figures.leader == Some(self.id()) {
             true => figures.voters_up.len(),
-            // Only the leader hears everybody; the others go by who reports through the log.
+            // Only the leader is in contact with all voters. A follower counts their reports in the log.
             false => {
                 let conditions = self.conditions();
                 self.with_machine(|machine| reporting(machine, &conditions)).min(all)

@@ -1,9 +1,8 @@
-//! Writes the machine's changes into [`crate::history`]: at once when authority changed, else every
-//! five seconds, because positions and reports change with every renewal and nobody replays those
-//! one by one.
+//! Records state machine changes in [`crate::history`].
 //!
-//! The log says which records changed. Only those are looked at and copied, and nothing else is done
-//! while applying waits: what a cluster has gathered in years costs nothing here.
+//! Changes of phases, leases, promotions and links are written immediately. Positions and reports change with every
+//! renewal, so they are written every five seconds. Only the changed records are copied while applying is blocked, so
+//! the cost does not grow with the cluster's age.
 
 use crate::history::{History, Line, LineBody, Records};
 use crate::log::{Changes, Log, read_machine};
@@ -20,7 +19,7 @@ use std::io;
 use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
-/// How often figures that only grow are written.
+/// How often non-urgent changes, such as positions and reports, are written.
 const EVERY: Duration = Duration::from_secs(5);
 
 const AT_MOST_EVERY: Duration = Duration::from_millis(50);
@@ -59,7 +58,7 @@ pub async fn record(log: Arc<dyn Log>, platform: Platform, history: Arc<History>
                 }
             }
         }
-        // Under load the machine changes with every breath: look at most so often.
+        // Limit the polling rate, because the state changes constantly under load.
         tokio::time::sleep(AT_MOST_EVERY).await;
         tokio::select! {
             changed = last_change.changed() => if changed.is_err() { return },
@@ -68,7 +67,7 @@ pub async fn record(log: Arc<dyn Log>, platform: Platform, history: Arc<History>
     }
 }
 
-/// Everything that a machine holds takes its time to write: nobody is kept waiting meanwhile.
+/// Appends a line on a blocking thread, because writing a full snapshot is slow.
 async fn append_beside(platform: &Platform, history: &Arc<History>, line: Line) -> io::Result<()> {
     let (tell, told) = mpsc::channel();
     let history = Arc::clone(history);
@@ -77,7 +76,7 @@ async fn append_beside(platform: &Platform, history: &Arc<History>, line: Line) 
     told.try_recv().unwrap_or_else(|_| Err(io::Error::other("the history writer stopped")))
 }
 
-/// A day may have ended. Whoever records does not wait.
+/// Compresses past days in the background, in case a day has just ended.
 fn pack(platform: &Platform, history: &Arc<History>, now: WallTime) {
     let history = Arc::clone(history);
     let work = move || {
@@ -93,26 +92,26 @@ fn bears_on_decisions(key: &RecordKey) -> bool {
     matches!(key, Cluster | Region(_) | Session(_) | Scope(_) | Promotion(_))
 }
 
-/// What the history wants of a look.
+/// Options for collecting the next line's records.
 #[derive(Clone, Copy)]
 struct Asked {
-    /// Figures have waited long enough.
+    /// Non-urgent changes are due to be written.
     due: bool,
-    /// Everything, as a file begins.
+    /// A full snapshot is needed, as at the start of a file.
     whole: bool,
 }
 
-/// What changed since the last line.
+/// Tracks the records that have changed since the last line.
 struct Unwritten {
     changes: Changes,
-    /// Anything may differ from what was written.
+    /// Any record may have changed, so the next line must be a full snapshot.
     all: bool,
     keys: BTreeSet<RecordKey>,
     scopes: BTreeMap<ScopeId, Authority>,
     links: BTreeMap<RegionName, Link>,
 }
 
-/// What of a scope may not wait.
+/// The fields of a scope whose change is recorded immediately.
 type Authority = (Phase, Option<Lease>, Option<PromotionId>, Option<Pause>);
 
 fn authority(scope: &Scope) -> Authority {
@@ -125,7 +124,7 @@ impl Unwritten {
         Self { changes, all: true, keys: BTreeSet::new(), scopes, links }
     }
 
-    /// The next line's records; none while there is nothing that may not wait.
+    /// Returns the records for the next line, or `None` if no change is urgent or due.
     fn take(&mut self, machine: &Machine, index: u64, asked: Asked) -> Option<Records> {
         let changed = self.changes.take();
         self.all |= changed.all;
@@ -143,7 +142,7 @@ impl Unwritten {
         Some(if whole { Records::all(machine, index) } else { records(machine, index, keys) })
     }
 
-    /// Phases, leases, promotions, links.
+    /// Returns whether a record's change must be written immediately: a phase, lease, pause, promotion or link.
     fn may_not_wait(&mut self, machine: &Machine, key: &RecordKey) -> bool {
         match key {
             RecordKey::Promotion(_) => true,
@@ -159,8 +158,8 @@ impl Unwritten {
     }
 }
 
-/// The records of these names. One that the machine has forgotten bears on nothing any more; of sessions
-/// it is said.
+/// Copies the records with these keys. Deleted sessions are listed as ended, and other deleted records are skipped
+/// because they no longer affect decisions.
 fn records(machine: &Machine, index: u64, keys: BTreeSet<RecordKey>) -> Records {
     let mut found = Records { index, clock: machine.clock(), ..Records::default() };
     for key in keys {
@@ -230,9 +229,9 @@ mod tests {
         machine.load(region(WEST, 2));
         let east = BTreeSet::from([RecordKey::Clock, RecordKey::Region(EAST.into())]);
         followers.record(&east);
-        assert!(names(unwritten.take(&machine, 2, LATER)).is_some(), "its link is new to it");
+        assert!(names(unwritten.take(&machine, 2, LATER)).is_some(), "the first link state is urgent");
         followers.record(&east);
-        assert_eq!(names(unwritten.take(&machine, 3, LATER)), None, "a figure waits");
+        assert_eq!(names(unwritten.take(&machine, 3, LATER)), None, "a non-urgent change is deferred");
         assert_eq!(names(unwritten.take(&machine, 3, DUE)).unwrap(), [EAST]);
         assert_eq!(names(unwritten.take(&machine, 3, DUE)).unwrap(), [""; 0]);
         followers.record_all();

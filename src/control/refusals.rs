@@ -1,4 +1,4 @@
-//! The refusal ledger of a window, from what this node recorded.
+//! Builds the refusal ledger for a time window from this node's history.
 
 use crate::history::History;
 use crate::replay::{ReplayEvent, replay};
@@ -8,10 +8,7 @@ use cryptorun_core::types::time::WallTime;
 use cryptorun_core::wire::Refusals;
 use std::io;
 
-/// Why the scope did not move between the two.
-///
-/// # Errors
-/// The files cannot be read.
+/// Returns the reasons why `scope` did not move between `start` and `end`.
 pub fn refusals(
     history: &History,
     scope: &ScopeId,

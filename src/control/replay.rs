@@ -1,7 +1,7 @@
-//! Recorded history, read back: the machine as it stood, one state after another.
+//! Replays recorded history as a sequence of state machine states.
 //!
-//! A window begins with the newest whole records before it; what changed since is put on top. Lines that
-//! nobody asks for are told by their first bytes and not parsed: a day has a hundred thousand.
+//! A replay starts at the newest full snapshot before the window and applies the later changes. A day has about 100,000
+//! lines, so irrelevant ones are skipped by their header without being parsed.
 
 use crate::history::{History, Line, LineBody, LineHeader, LineKind, OwnReport, Records};
 use cryptorun_core::machine::Machine;
@@ -9,25 +9,21 @@ use cryptorun_core::model::record::Record;
 use cryptorun_core::types::time::{Millis, WallTime};
 use std::io;
 
-/// Whole records are written each day.
+/// Every day's file has a full snapshot.
 const LOOK_BACK: Millis = Millis::mins(24 * 60);
-/// What a region saw without a quorum is told by the others' histories once there is one again.
+/// How long after a window's end to search for late reports, which arrive only once the quorum is back.
 const TOLD_WITHIN: Millis = Millis::mins(24 * 60);
 
-/// What history shows, in order.
 pub(crate) enum ReplayEvent<'a> {
-    /// The machine changed in what bears on decisions; so many reports of regions and workers came.
+    /// The state changed. `reports` counts the region and session records in the change.
     State { at: WallTime, machine: &'a Machine, reports: usize },
     /// This node's own report.
     Report { at: WallTime, own: &'a OwnReport },
-    /// Another's report that no quorum took, told within a day after the window's end.
+    /// Another node's uncommitted report, received at most a day after the window's end.
     Late(&'a OwnReport),
 }
 
-/// Shows a window.
-///
-/// # Errors
-/// The files cannot be read.
+/// Calls `each` for every event in the window, in order.
 pub(crate) fn replay(
     history: &History,
     (start, end): (WallTime, WallTime),
@@ -47,10 +43,7 @@ pub(crate) fn replay(
     })
 }
 
-/// The machine as it stood when a window began; none where nothing was recorded before it.
-///
-/// # Errors
-/// The files cannot be read.
+/// Returns the state machine as of `start`, or `None` if nothing was recorded before then.
 pub(crate) fn begin(history: &History, start: WallTime) -> io::Result<Option<Machine>> {
     let mut rebuilt = Rebuilt::default();
     lines(history, (start, start), |line| {
@@ -61,17 +54,13 @@ pub(crate) fn begin(history: &History, start: WallTime) -> io::Result<Option<Mac
     Ok(Some(rebuilt.machine).filter(|machine| machine.cluster().is_some()))
 }
 
-/// What it takes to replay a window elsewhere: everything as it stood just before, then what happened. A
-/// window in which nothing did has the first alone.
-///
-/// # Errors
-/// The files cannot be read.
+/// Emits the lines needed to replay a window offline: a full snapshot from just before it, then its own lines.
 pub(crate) fn incident(
     history: &History,
     (start, end): (WallTime, WallTime),
     mut each: impl FnMut(&Line),
 ) -> io::Result<()> {
-    let at = start - Millis(1); // Not part of the window: nothing is decided on it.
+    let at = start - Millis(1); // Outside the window, so the snapshot triggers no decision.
     let all = |before: Rebuilt| {
         let records = Box::new(Records::all(&before.machine, before.index));
         Line { at, what: LineBody::Records(records) }
@@ -95,7 +84,7 @@ pub(crate) fn incident(
     Ok(())
 }
 
-/// The lines that bear on a window.
+/// Reads the lines needed to replay a window.
 fn lines(
     history: &History,
     (start, end): (WallTime, WallTime),
@@ -110,7 +99,7 @@ fn lines(
     history.read((first, end + TOLD_WITHIN), wanted, each)
 }
 
-/// The machine as it stood, as far as decisions need it: each line changes a few records of it.
+/// A state machine rebuilt from history, with only the records that decisions need.
 #[derive(Default)]
 struct Rebuilt {
     index: u64,
@@ -118,7 +107,6 @@ struct Rebuilt {
 }
 
 impl Rebuilt {
-    /// Takes the next line's records.
     fn take(&mut self, records: Records) {
         if records.whole {
             self.machine = Machine::default();

@@ -1,4 +1,4 @@
-//! `cryptorun node`: one control-plane node, from its settings to its clean end.
+//! `cryptorun node`: starts, runs and shuts down one control plane node.
 
 use crate::api::{Api, ApiParts, PeerAddress};
 use crate::caller::node_number;
@@ -34,64 +34,49 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use tokio_util::sync::CancellationToken;
 
-/// Why a node does not start, or stopped by itself. The program ends with exit code 8.
+/// The reason why a node failed to start or had to stop.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
-    /// Its certificate, key or roots.
+    /// The certificate, key or CA file is unusable.
     #[error("the node's certificate cannot be used")]
     Tls(#[from] TlsError),
-    /// A certificate that is not this node's.
+    /// The certificate belongs to another identity than the one in the settings.
     #[error("{found} is not node {node} of {region}: the certificate and the settings disagree")]
     Identity {
-        /// As certified.
         found: String,
-        /// As configured.
         node: u64,
-        /// As configured.
         region: RegionName,
     },
-    /// Its data folder.
     #[error("cannot use the data folder {}", path.display())]
     Data {
-        /// Which.
         path: PathBuf,
-        /// Why.
         #[source]
         source: std::io::Error,
     },
-    /// Another process has it.
     #[error("the data folder {} is in use by another process", path.display())]
     InUse {
-        /// Which.
         path: PathBuf,
     },
-    /// The materialised machine's store.
     #[error("cannot open the state store in {}", path.display())]
     Store {
-        /// Where.
         path: PathBuf,
-        /// Why.
         #[source]
         source: cryptorun_raft::state_store::StoreError,
     },
-    /// Its log.
     #[error("cannot open the Raft log")]
     Raft(#[from] cryptorun_raft::StartError),
-    /// A port.
+    /// A listening port cannot be bound.
     #[error(transparent)]
     Listen(#[from] ListenError),
-    /// Its client for those outside.
+    /// The HTTPS client for notification drivers cannot be created.
     #[error("cannot create a TLS client")]
     Client(#[source] io::Error),
-    /// The disk failed while it ran.
+    /// The disk failed while the node was running.
     #[error("stopped: {0}")]
     Disk(String),
 }
 
-/// Runs until told to stop, or until the disk fails.
-///
-/// # Errors
-/// The reason why a node cannot start.
+/// Runs the node until shutdown is requested or the disk fails.
 #[boxed]
 pub async fn run(settings: NodeSettings, shutdown: Shutdown) -> Result<(), StartError> {
     let platform = Platform::real(settings.data.clone());
@@ -126,7 +111,7 @@ pub async fn run(settings: NodeSettings, shutdown: Shutdown) -> Result<(), Start
     let peers = FramedPeers::new(
         &tls,
         nodes,
-        BTreeMap::new(), // The book meets them.
+        BTreeMap::new(), // The address book adds the peers.
         framed::Timing::default(),
         platform.spawn.clone(),
         platform.random.clone(),
@@ -164,7 +149,7 @@ pub async fn run(settings: NodeSettings, shutdown: Shutdown) -> Result<(), Start
 }
 
 impl StartError {
-    /// What a script may branch on (`docs/cli.md`).
+    /// Returns the process exit code, as documented in `docs/cli.md`.
     pub fn exit_code(&self) -> u8 {
         match self {
             Self::Identity { .. } => 2,
@@ -180,7 +165,7 @@ impl StartError {
     }
 }
 
-/// Makes the data folder ours.
+/// Creates the data folder and locks it against other processes.
 fn claim(platform: &Platform, path: &Path) -> Result<Box<dyn DiskLock>, StartError> {
     let failed = |source| StartError::Data { path: path.to_owned(), source };
     platform.disk.create_dir_all(Path::new("")).map_err(failed)?;
@@ -190,9 +175,9 @@ fn claim(platform: &Platform, path: &Path) -> Result<Box<dyn DiskLock>, StartErr
     })
 }
 
-/// Everybody that the host's file names, this node too. Until it belongs to a membership, these may speak.
+/// Returns the nodes in `node.yaml`, including this one. They may connect before this node has a membership.
 fn known(settings: &NodeSettings, own: &str) -> BTreeMap<u64, Member> {
-    // Certificates of a cluster are named alike: `1, 2, 3` or `n1, n2, n3`.
+    // A cluster's node certificates share one naming scheme: `1, 2, 3` or `n1, n2, n3`.
     let prefix = own.trim_end_matches(|c: char| c.is_ascii_digit());
     let mut known: BTreeMap<u64, Member> = settings
         .peers
@@ -241,7 +226,7 @@ async fn open(
     Ok(Arc::new(Node::start(raft, platform.clone(), peers, Arc::new(store)).await?))
 }
 
-/// Everything of one node, put together.
+/// The components of a running node.
 struct Service {
     api: Api,
     log: Arc<dyn Log>,
@@ -309,7 +294,7 @@ impl Service {
             failure = self.node.failed() => Some(failure),
         };
         if let Some(failure) = failure {
-            // Without its log it can promise nothing: the supervisor starts it again.
+            // The node cannot work without its log. Exit, so that the supervisor restarts it.
             return Err(StartError::Disk(failure));
         }
         tracing::info!("transferring leadership");

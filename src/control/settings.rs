@@ -1,11 +1,10 @@
-//! What a person writes for a node and for a cluster, read as written and checked into values.
+//! Parses and validates the node and cluster configuration files.
 //!
-//! A host's file says who it is, where its files are, what it listens on and how it reaches its
-//! peers ([`node`]). What the cluster must agree on starts from `cluster.yaml` and
-//! `data_sources.yaml` ([`cluster`], [`sources`]) and lives in the log from then on: a host's file
-//! that disagrees shows as drift, it never wins.
+//! `node.yaml` has one host's identity, paths, listeners and peers ([`node`]). `cluster.yaml` and `data_sources.yaml`
+//! have the initial cluster configuration ([`cluster`], [`sources`]), which then lives in the log. A local file never
+//! overrides the log: a difference is reported as drift.
 //!
-//! Every problem of a file is reported at once, with its key and an example.
+//! All problems in a file are reported together, each with its key and an example.
 
 mod cluster;
 mod node;

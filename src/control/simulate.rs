@@ -1,9 +1,7 @@
-//! Simulations: recorded history through the deciding code, as if it were now.
+//! Simulations: replays recorded history through the decision logic.
 //!
-//! The machine is rebuilt line by line as it stood, and [`decide`] is asked whenever it changed. A
-//! moment is listed when the choice, the kind or a predicate's verdict differs from the one before,
-//! or when history shows that a promotion of the scope was opened there. Where somebody else held
-//! the scope than the simulation names, the decision says so by its own predicates.
+//! The state machine is rebuilt line by line, and [`decide`] runs after every change. A moment is listed if the choice,
+//! the kind or a predicate's verdict changed, or if a promotion of the scope was opened then.
 
 mod requests;
 
@@ -23,27 +21,21 @@ use requests::RequestTracker;
 use std::collections::BTreeMap;
 use std::io;
 
-/// What to replay.
+/// The move and the time window to simulate.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Window {
-    /// The scope.
     pub scope: ScopeId,
-    /// The region that would lose it.
+    /// The source region, which is only echoed in the result. Decisions use the recorded holder.
     pub from: RegionName,
-    /// The region that would get it.
+    /// The region that would get the scope.
     pub to: RegionName,
-    /// From this moment.
     pub start: WallTime,
-    /// To this one.
     pub end: WallTime,
-    /// Compared with these rules.
+    /// An alternative configuration to compare with the recorded one.
     pub policy: Option<Box<ClusterConfig>>,
 }
 
-/// Replays a window.
-///
-/// # Errors
-/// The files cannot be read.
+/// Simulates the move over the window. Fails if the history cannot be read.
 pub fn replay(history: &History, window: &Window) -> io::Result<Simulation> {
     let mut run = Run::new(window);
     replay::replay(history, (window.start, window.end), |seen| match seen {
@@ -74,7 +66,7 @@ struct Run<'w> {
     covered: Option<(WallTime, WallTime)>,
     last: Option<Shape>,
     opened: Option<PromotionId>,
-    /// Number of the next promotion, as it was last.
+    /// The state machine's next promotion id, as last seen.
     next: u64,
     moments: Vec<SimulatedMoment>,
     hasher: blake3::Hasher,
@@ -83,7 +75,7 @@ struct Run<'w> {
     by_policy: Option<RequestTracker<'w>>,
 }
 
-/// What makes a decision another one; values move all the time.
+/// The parts of a decision that count as a change. Measured values are left out, because they always change.
 type Shape = (Choice, Kind, Vec<(PredicateName, Verdict)>);
 
 impl<'w> Run<'w> {
@@ -112,7 +104,7 @@ impl<'w> Run<'w> {
         self.covered = Some((first, at));
     }
 
-    /// A report that no quorum took, by when it was written.
+    /// Counts an uncommitted report if it was made within the window.
     fn late(&mut self, own: &OwnReport) {
         let at = own.report.wall;
         if at < self.window.start || at > self.window.end {
@@ -124,7 +116,7 @@ impl<'w> Run<'w> {
             span: (at, at),
             unreached: BTreeMap::new(),
         });
-        // Told twice when the answer to the first time was lost.
+        // Do not count a duplicate, which is sent when the first acknowledgement was lost.
         if late.reports == 0 || at > late.span.1 {
             late.reports += 1;
         }
@@ -141,7 +133,7 @@ impl<'w> Run<'w> {
     fn look(&mut self, at: WallTime, machine: &Machine) {
         let opened = self.newly_opened(machine);
         let ask = match opened.and_then(|id| machine.promotions().get(&id)) {
-            // What was opened then is judged as what it was.
+            // Evaluate a promotion opened at this moment with its actual kind and target.
             Some(promotion) => MoveRequest {
                 kind: promotion.kind,
                 scope: promotion.scope.clone(),
@@ -170,7 +162,7 @@ impl<'w> Run<'w> {
         self.moments.push(SimulatedMoment { at, decision, opened });
     }
 
-    /// A promotion of the scope that history shows for the first time.
+    /// Returns a promotion of the scope that has appeared since the previous call.
     fn newly_opened(&mut self, machine: &Machine) -> Option<PromotionId> {
         let next = machine.clock().next_promotion;
         if std::mem::replace(&mut self.next, next) == next {

@@ -1,4 +1,4 @@
-//! Operations over a log of one node and the real machine: who may, what comes back, what travels.
+//! Tests of the API's operations, using a single-node log and the real state machine.
 
 mod applications;
 mod approvals;

@@ -1,5 +1,5 @@
-//! What a leader sees to by itself, beside deciding: changes of members that nobody finished, who
-//! should lead, and whether all nodes are in the same state.
+//! The leader's maintenance loop: completes interrupted membership changes, moves leadership to the preferred region,
+//! and checks that all nodes have the same state.
 
 use crate::api::Api;
 use cryptorun_core::controller::leader_preference::PreferenceTracker;
@@ -9,22 +9,21 @@ use cryptorun_core::types::time::Millis;
 use std::time::Duration;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// A change of members has that long before its leader's successor ends it: a change takes two
-/// commits, and a client may still be waiting for the second.
+/// How long joint consensus may last before the leader completes the change itself. A change takes two commits, and a
+/// client may still be waiting for the second.
 const JOINT_AT_MOST: Millis = Millis::secs(30);
-/// States are compared this often.
 const COMPARE_EVERY: Millis = Millis::secs(30);
-/// Entries that a node may lack and still take over without a pause.
+/// Number of entries that a node may lag behind and still take over leadership without a pause.
 const NEARLY_ALL: u64 = 64;
 
-/// What is remembered of one leadership.
+/// State that is kept while this node remains the leader.
 struct Lead {
     watch: PreferenceTracker,
     joint_since: Option<Millis>,
     compared: Millis,
 }
 
-/// Sees to it while this node leads, for ever.
+/// Runs maintenance forever, acting only while this node is the leader.
 pub async fn run(api: Api) {
     let mut lead: Option<Lead> = None;
     loop {
@@ -89,7 +88,7 @@ impl Lead {
                     && member.matched.is_some_and(|at| at + NEARLY_ALL >= target)
             })
         };
-        // Who is about to be switched off does not wait for the one that is wanted most.
+        // A leader in a drained region hands over to any healthy voter if no preferred region is ready.
         let anybody = || {
             let others = members.iter().map(|member| &member.at.region);
             others.filter(|region| *region != api.region()).find(|region| well(region)).cloned()
@@ -109,8 +108,8 @@ impl Lead {
     }
 }
 
-/// A node in another state than this one applied something else, or remembers it wrongly: nothing it
-/// says may be trusted until it has been replaced.
+/// Compares each member's state hash with the leader's. A node that differs has applied other entries or has corrupt
+/// state, and cannot be trusted until it is replaced.
 async fn compare(api: &Api) {
     let members = api.log().members();
     let level = members.iter().filter(|m| m.answered.is_some()).filter_map(|m| m.matched).min();

@@ -1,7 +1,7 @@
-//! How long each lease is valid from now on, for watchers.
+//! Computes the remaining validity of each lease, for watchers.
 //!
-//! A node's machine shows the time of the last entry, which stands still without a quorum. So the node asks the leader
-//! for the current LogTime and counts on from before it asked.
+//! The state machine has only the time of the last entry, which stops without a quorum. So the node requests the
+//! current LogTime from the leader, and counts elapsed time from before it sent the request.
 //!
 //! Invariant: a lease is never reported as valid when it could have expired.
 
@@ -15,20 +15,20 @@ use cryptorun_platform::clock::{BootTime, Clock};
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
-/// One reading serves all watchers for this long.
+/// One reading of the leader's time serves all watchers for this long.
 const READING_REUSED_FOR: Duration = Duration::from_secs(1);
 const LEADER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// An upper bound of the cluster's LogTime.
 #[derive(Default)]
 pub struct LogClock {
-    /// LogTime was at most this at that moment.
+    /// The leader's LogTime, and the local time just before it was requested.
     reading: Mutex<Option<(LogTime, BootTime)>>,
     refreshing: tokio::sync::Mutex<()>,
 }
 
 impl LogClock {
-    /// Asks the leader for its time, unless the last reading is recent. A failure leaves the last reading.
+    /// Requests the leader's time, unless the last reading is recent. A failure keeps the last reading.
     pub async fn refresh(&self, log: &dyn Log, clock: &dyn Clock) {
         let Ok(_alone) = tokio::time::timeout(LEADER_TIMEOUT, self.refreshing.lock()).await else {
             return;

@@ -1,7 +1,7 @@
-//! What the API shows, computed from the machine alone: the same machine gives the same view.
+//! Builds the API's read responses as pure functions of the state machine.
 //!
-//! Nothing here decides: [`cryptorun_core::machine::decide`] and its neighbours do. A view only adds what a
-//! reader needs to judge an answer: how old it is, who says so, what *you* must do.
+//! Decisions are made in [`cryptorun_core::machine::decide`]. A view only adds context for the reader: the age and
+//! source of the data, and the caller's next steps.
 
 mod next_steps;
 mod promotions;
@@ -29,28 +29,24 @@ use cryptorun_core::types::region::RegionName;
 use cryptorun_core::types::time::{Millis, WallTime};
 use cryptorun_core::wire::{Consistency, ReadAt, RegionStatus, SessionStatus, Status};
 
-/// How an answer came about, for [`read_at`]. Plain data.
+/// Metadata about a read, from which [`read_at`] builds the response's header.
 #[derive(Clone, Debug)]
 pub struct ReadContext {
-    /// The read itself.
     pub info: ReadInfo,
-    /// Who decides.
     pub voters: Voters,
-    /// The answering node's region.
+    /// The responding node's region.
     pub via: RegionName,
-    /// Its wall clock.
     pub wall: WallTime,
-    /// How it was read.
     pub consistency: Consistency,
-    /// For how long this node has been without a quorum.
+    /// How long this node has been without a quorum.
     pub quorum_lost: Option<Millis>,
 }
 
-/// What every read says of itself.
+/// Returns the metadata that a read response carries: the leader, index, age and consistency.
 pub fn read_at(machine: &Machine, index: u64, seen: &ReadContext) -> ReadAt {
     let cluster = machine.cluster();
     let region_of = |node| cluster.and_then(|c| c.config.region_of(node)).cloned();
-    // A follower counts voters by their reports in the log, which stands still without a quorum.
+    // A follower counts voters by their reports in the log, which does not advance without a quorum.
     let is_alone = seen.consistency == Consistency::Stale && seen.quorum_lost.is_some();
     ReadAt {
         cluster: cluster.map(|c| c.config.name.clone()).unwrap_or_default(),
@@ -67,7 +63,7 @@ pub fn read_at(machine: &Machine, index: u64, seen: &ReadContext) -> ReadAt {
     }
 }
 
-/// `GET /v1/status`.
+/// Builds the response to `GET /v1/status`.
 pub fn status(
     machine: &Machine,
     index: u64,
@@ -115,7 +111,7 @@ fn is_about(incident: &ActiveIncident, line: &str, open: &[&Promotion]) -> bool 
         || region.is_some_and(|region| line.contains(&format!(" has no standby in {region}:")))
 }
 
-/// The machine's diagnoses, and what this node alone can know: that it has no quorum.
+/// Returns the state machine's diagnoses, preceded by this node's loss of quorum, which only it can know.
 pub fn diagnoses(machine: &Machine, quorum_lost: Option<Millis>) -> Vec<Diagnosis> {
     let mut found = diagnose(machine);
     if let Some(lasting) = quorum_lost {
@@ -134,7 +130,7 @@ pub fn diagnoses(machine: &Machine, quorum_lost: Option<Millis>) -> Vec<Diagnosi
     found
 }
 
-/// What is left for people to do; lines for this caller first.
+/// Returns the pending actions for users, with those that this caller can take first.
 fn todo(
     machine: &Machine,
     open: &[&Promotion],
@@ -200,7 +196,7 @@ fn todo(
     mine
 }
 
-/// Whether this caller's word would count for it now.
+/// Returns whether the caller's approval would count for this promotion now.
 pub fn can_approve(machine: &Machine, promotion: &Promotion, caller: &Caller) -> bool {
     let Some(operator) = caller.operator() else { return false };
     let person = machine.cluster().and_then(|c| c.config.people.get(operator));
@@ -210,7 +206,7 @@ pub fn can_approve(machine: &Machine, promotion: &Promotion, caller: &Caller) ->
             .is_some_and(|p| p.has(Role::Approver, Some(&promotion.scope), Some(&promotion.to)))
 }
 
-/// Who else could stand behind it.
+/// Returns the users who may approve the promotion and have not yet done so.
 fn approvers(machine: &Machine, promotion: &Promotion) -> Vec<String> {
     machine
         .cluster()
@@ -225,7 +221,7 @@ fn approvers(machine: &Machine, promotion: &Promotion) -> Vec<String> {
         .collect()
 }
 
-/// `GET /v1/regions`.
+/// Builds the response to `GET /v1/regions`.
 pub fn regions(machine: &Machine) -> Vec<RegionStatus> {
     let Some(cluster) = machine.cluster() else { return Vec::new() };
     cluster
@@ -249,7 +245,7 @@ pub fn regions(machine: &Machine) -> Vec<RegionStatus> {
         .collect()
 }
 
-/// `GET /v1/sessions`.
+/// Builds the response to `GET /v1/sessions`.
 pub fn sessions(machine: &Machine) -> Vec<SessionStatus> {
     machine
         .sessions()

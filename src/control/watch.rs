@@ -1,13 +1,11 @@
-//! Changes of leases, for whoever routes traffic by them.
+//! Tracks lease changes for clients that route traffic by them.
 //!
-//! A [`LeaseWatch`] compares what the machine says after each applied run of entries with what it said
-//! before, and keeps the last [`EVENTS_MAX`] changes with the index they were seen at. A watcher that
-//! comes back after longer than that is told the whole state anew instead of being left with a gap.
+//! A [`LeaseWatch`] compares the leases after each batch of applied entries, and keeps the last [`EVENTS_MAX`] changes
+//! with their indexes. A watcher that resumes from an older index gets the full state instead of a gap. Renewals are
+//! not changes.
 //!
-//! What always holds: an event's index is one at which the machine was exactly so; indexes only grow;
-//! a change that was undone within one run of entries may be left out, the state after it never is.
-//!
-//! Renewals are no events: a lease that goes on has not changed.
+//! Invariants: an event shows the exact state at its index, and indexes never decrease. A change that is undone within
+//! one batch may be omitted, but the resulting state never is.
 
 use crate::log::{Log, read_machine};
 use crate::validity::LogClock;
@@ -21,19 +19,19 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// Changes kept for watchers that come back.
+/// Number of changes kept for watchers that reconnect.
 pub const EVENTS_MAX: usize = 4096;
 
-/// The index that watchers are told of grows at least so often.
+/// Maximum time between updates of the index that watchers see.
 const SEEN_EVERY: Duration = Duration::from_secs(1);
 
-/// Changes of leases at this node. Clones share.
+/// This node's recent lease changes. Clones share the same state.
 #[derive(Clone)]
 pub struct LeaseWatch(Arc<Shared>);
 
 struct Shared {
     kept: Mutex<Kept>,
-    /// The index that has been looked at.
+    /// The last log index that was checked for changes.
     seen: watch::Sender<u64>,
     clock: LogClock,
 }
@@ -46,14 +44,14 @@ struct Kept {
     complete_from: u64,
 }
 
-/// What a watcher gets on coming.
+/// The first data that a watcher receives.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Start {
-    /// Every change after the index it named.
+    /// Every change after the requested index.
     Changes(Vec<(u64, LeaseState)>),
-    /// The whole state: it named no index.
+    /// The full state, because the watcher gave no index.
     Fresh(u64, Vec<LeaseState>),
-    /// The whole state: the index it named is no longer covered.
+    /// The full state, because the requested index is too old.
     Gone(u64, Vec<LeaseState>),
 }
 
@@ -68,7 +66,7 @@ impl Default for LeaseWatch {
 }
 
 impl LeaseWatch {
-    /// Follows the log until it stops.
+    /// Spawns a task that tracks lease changes until the log stops.
     pub fn follow(&self, log: Arc<dyn Log>, spawn: &dyn Spawn) {
         let this = self.clone();
         let first = read_machine(&*log, |machine, index| (index, states(machine)));
@@ -92,7 +90,7 @@ impl LeaseWatch {
         spawn.spawn("lease watch", Box::pin(task));
     }
 
-    /// Takes the state at an index and keeps what changed.
+    /// Records the lease states at `index`, and adds an event for each one that changed.
     pub fn note(&self, index: u64, now: BTreeMap<ScopeId, LeaseState>) {
         let mut kept = self.kept();
         let changed: Vec<LeaseState> = now
@@ -113,7 +111,7 @@ impl LeaseWatch {
         self.0.seen.send_replace(index);
     }
 
-    /// What to tell a watcher that has seen everything up to `from`.
+    /// Returns the data for a watcher that has seen every change up to `from`.
     pub fn start(&self, from: Option<u64>) -> Start {
         let kept = self.kept();
         let index = *self.0.seen.borrow();
@@ -127,7 +125,7 @@ impl LeaseWatch {
         }
     }
 
-    /// The index up to which changes are known, as it grows.
+    /// Watches the index up to which changes are known.
     pub fn seen(&self) -> watch::Receiver<u64> {
         self.0.seen.subscribe()
     }
@@ -142,7 +140,7 @@ impl LeaseWatch {
     }
 }
 
-/// Each scope's lease as a watcher cares about it.
+/// Returns the lease state of every scope.
 pub fn states(machine: &Machine) -> BTreeMap<ScopeId, LeaseState> {
     machine
         .scopes()

@@ -1,4 +1,4 @@
-//! The audit: pages of it, and whether its chain holds.
+//! Audit log operations: paging, signed checkpoints, inclusion proofs and hash chain verification.
 
 use super::{Api, ReadQuery};
 use crate::problem::ApiError;
@@ -11,25 +11,23 @@ use cryptorun_platform::boxed;
 use futures_util::stream::{self, StreamExt};
 use std::pin::pin;
 
-/// Which entries.
+/// Selects a page of audit entries.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct AuditQuery {
-    /// First entry's number; the newest page when absent, the first of all with a filter.
+    /// The first sequence number. Defaults to the newest page, or to the oldest entry if a filter is set.
     pub from: Option<u64>,
-    /// How many.
     pub limit: Option<usize>,
-    /// Only these.
     pub filter: Filter,
 }
 
-/// Entries in one answer.
+/// Maximum number of entries in one response.
 const PAGE_MAX: usize = 1000;
 const PAGE_DEFAULT: usize = 100;
-/// Entries looked at for one filtered answer: ten pages, some 3 MB read from disk in the worst case.
+/// Maximum number of entries scanned for one filtered response: about 3 MB of disk reads at worst.
 const SCAN_MAX: usize = 10 * PAGE_MAX;
 
 impl Api {
-    /// `GET /v1/audit`.
+    /// Handles `GET /v1/audit`.
     pub async fn audit(&self, which: AuditQuery, query: ReadQuery) -> Result<AuditPage, ApiError> {
         self.ready(query).await?;
         let (start, end) = self.audit_span();
@@ -44,13 +42,12 @@ impl Api {
         Ok(AuditPage { entries, start, end, through: None })
     }
 
-    /// The entry before the oldest that is kept, and the newest.
+    /// Returns the positions of the entry before the oldest retained one, and of the newest entry.
     fn audit_span(&self) -> (Position, Position) {
         self.read_machine(|machine, _| (machine.audit_start().end, machine.audit_head().end))
     }
 
-    /// What the filter takes of the next [`SCAN_MAX`] entries. It stops at a gap, so that whoever
-    /// asks learns of it.
+    /// Returns the matches among the next [`SCAN_MAX`] entries. Stops at a gap, so that the client notices it.
     async fn filtered(
         &self,
         from: u64,
@@ -74,13 +71,13 @@ impl Api {
                 }
             }
             if through == before {
-                break; // Full, or a gap.
+                break; // The page is full, or the log has a gap.
             }
         }
         Ok(AuditPage { entries, start, end, through: Some(through) })
     }
 
-    /// The newest are in the machine, the older ones in this node's audit files.
+    /// Reads recent entries from the state machine and older ones from this node's audit files.
     async fn entries(&self, from: u64, max: usize) -> Result<Vec<AuditEntry>, ApiError> {
         let from = from.max(1);
         let (oldest, mut kept) = self.read_machine(|machine, _| {
@@ -102,7 +99,7 @@ impl Api {
         Ok(entries)
     }
 
-    /// `GET /v1/audit/checkpoint`: how far the audit goes, signed by this node.
+    /// Handles `GET /v1/audit/checkpoint`: returns the end of the audit log, signed by this node.
     pub async fn audit_checkpoint(&self, query: ReadQuery) -> Result<Signed, ApiError> {
         self.ready(query).await?;
         self.checkpoint().ok_or_else(|| ApiError::Conflict {
@@ -110,7 +107,7 @@ impl Api {
         })
     }
 
-    /// The same for whatever leaves the cluster; none where nothing can be signed.
+    /// Signs the current end of the audit log. Returns `None` without TLS or before initialization.
     pub(crate) fn checkpoint(&self) -> Option<Signed> {
         let checkpoint = self.read_machine(|machine, _| {
             let (cluster, head) = (machine.cluster()?.id, machine.audit_head());
@@ -120,10 +117,10 @@ impl Api {
         self.parts().tls.as_ref()?.sign(checkpoint)
     }
 
-    /// `GET /v1/audit/{seq}/proof`: every entry up to the checkpoint is looked at, a page at a time.
+    /// Handles `GET /v1/audit/{seq}/proof`. Reads every entry up to the checkpoint, one page at a time.
     #[boxed]
     pub async fn audit_proof(&self, seq: u64, query: ReadQuery) -> Result<Proof, ApiError> {
-        // Before the checkpoint: what it covers goes on from here, whatever is given up meanwhile.
+        // Read the start first, so that the checkpoint extends it even if old entries are pruned in between.
         let start = self.read_machine(|machine, _| machine.audit_start());
         let under = self.audit_checkpoint(query).await?;
         let (first, end) = (start.end.seq + 1, under.checkpoint.end.seq);
@@ -158,7 +155,7 @@ impl Api {
         Ok(Proof { entry, before, beside, under })
     }
 
-    /// `GET /v1/audit/verify`: follows the chain from where it begins to its end.
+    /// Handles `GET /v1/audit/verify`: verifies the hash chain from its oldest retained entry to its end.
     #[boxed]
     pub async fn audit_verify(&self, query: ReadQuery) -> Result<AuditVerdict, ApiError> {
         self.ready(query).await?;
@@ -167,7 +164,7 @@ impl Api {
         let verdict = |at: Position, broken_at| {
             Ok(AuditVerdict { checked: at.seq - start.seq, start, end, broken_at })
         };
-        // The next one is read while this one is looked at.
+        // Prefetch the next page while this one is verified.
         let starts = (start.seq + 1..=end.seq).step_by(PAGE_MAX);
         let pages = stream::iter(starts).map(|from| self.entries(from, PAGE_MAX)).buffered(2);
         let mut pages = pin!(pages);
@@ -175,8 +172,8 @@ impl Api {
             let mut page = page?;
             page.retain(|entry| entry.seq <= end.seq);
             match page.first() {
-                None => return verdict(at, Some(at.seq + 1)), // It should be there.
-                // A new node fetches the older ones for a while.
+                None => return verdict(at, Some(at.seq + 1)), // An expected entry is missing.
+                // A new node may still be fetching the older entries.
                 Some(first) if at == start && first.seq > at.seq + 1 => {
                     return Err(not_here_yet(at.seq + 1));
                 }

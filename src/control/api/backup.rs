@@ -1,10 +1,8 @@
-//! A backup of the cluster, and a cluster from one.
+//! Cluster backup and restore.
 //!
-//! What a backup holds is written as the log writes it, so that whatever read the log reads it. A
-//! restore is asked of any node with an empty disk, as founding is: it waits for the others, starts
-//! Raft, and puts the backup into the log part by part.
-//!
-//! Next: `cryptorun_core::model::restore` for what comes of it.
+//! A backup encodes its records as the log does, so any version that can read the log can read the backup. Like
+//! initialization, a restore may be sent to any node with an empty disk. That node waits for the others, starts Raft
+//! and proposes the backup in parts.
 
 use super::init::InitialVoters;
 use super::{Api, ReadQuery};
@@ -23,12 +21,12 @@ use cryptorun_core::wire::{
 };
 use cryptorun_raft::codec::record;
 
-/// The shape of a backup.
+/// Version of the backup format.
 const FORMAT: u32 = 1;
 
 impl Api {
-    /// `GET /v1/cluster/backup`: a moment that a quorum confirms, or, `alone`, everything that this
-    /// node has, committed or not.
+    /// Handles `GET /v1/cluster/backup`: returns state confirmed by a quorum or, with `alone`, this node's state
+    /// including uncommitted entries.
     pub async fn backup(&self, alone: bool) -> Result<Backup, ApiError> {
         if alone {
             let cannot =
@@ -40,7 +38,7 @@ impl Api {
         self.read_machine(|machine, index| written(machine, index, index))
     }
 
-    /// `POST /v1/cluster/restore`: once, to any node.
+    /// Handles `POST /v1/cluster/restore`: starts a restore. Any one node may receive it.
     pub async fn restore(
         &self,
         caller: &Caller,
@@ -77,7 +75,7 @@ impl Api {
             });
         }
         self.start(&gathered).await?;
-        // Asked again, it goes on where it was.
+        // A repeated request resumes the restore in progress.
         let next = self.read_machine(|machine, _| match machine.restored() {
             Some(restored)
                 if restored.backup == request.backup && Some(&restored.by) == caller.operator() =>
@@ -99,7 +97,7 @@ impl Api {
         Ok(Accepted { index, outcome })
     }
 
-    /// `POST /v1/cluster/restore/parts`.
+    /// Handles `POST /v1/cluster/restore/parts`.
     pub async fn restore_part(
         &self,
         caller: &Caller,
@@ -114,7 +112,7 @@ impl Api {
         self.submit_accepted(caller, None, command).await
     }
 
-    /// `POST /v1/cluster/restore/finish`.
+    /// Handles `POST /v1/cluster/restore/finish`.
     pub async fn restore_finish(
         &self,
         caller: &Caller,
@@ -139,8 +137,8 @@ impl Api {
         Ok(accepted)
     }
 
-    /// An address for each of the backup's regions: the node that this host's file names there, where
-    /// the backup had one or where it was said to stand now.
+    /// Returns a node address for each region in the backup: its entry in `moved`, or else the backup's address with
+    /// the node id from `node.yaml`.
     fn node_addresses_of(
         &self,
         begin: &Begin,

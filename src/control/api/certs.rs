@@ -1,4 +1,4 @@
-//! What nodes present and trust.
+//! Operations that list the nodes' certificates and trusted CAs.
 
 use super::Api;
 use crate::peer_rpc::{self, Forwarded, Reply};
@@ -7,21 +7,18 @@ use cryptorun_core::wire::{Credentials, NodeCredentials};
 use futures_util::future::join_all;
 use std::time::Duration;
 
-/// Three round trips across an ocean.
+/// Allows for three intercontinental round trips.
 const TTL: Duration = Duration::from_millis(1500);
 
 impl Api {
-    /// `GET /v1/certs`: this process alone.
-    ///
-    /// # Errors
-    /// Nothing is encrypted here.
+    /// Handles `GET /v1/certs`: returns this process's certificates, or an error if it runs without TLS.
     pub fn node_certs(&self) -> Result<Credentials, ApiError> {
         self.own_credentials().ok_or_else(|| ApiError::Conflict {
             why: "this node runs without certificates".to_owned(),
         })
     }
 
-    /// `GET /v1/cluster/certs`: every member asked.
+    /// Handles `GET /v1/cluster/certs`: collects the certificates of every member.
     pub async fn certs(&self) -> Result<Vec<NodeCredentials>, ApiError> {
         let members = self.log().members();
         let asked = members.iter().map(|member| self.credentials_of(member.node));

@@ -1,6 +1,4 @@
-//! Operating the cluster: looking at it, moving its leader, writing its state down.
-//!
-//! Next: `init.rs`, `members.rs`, `backup.rs`, `nodes.rs`, `rules.rs`.
+//! Cluster operations: status, leadership transfer, snapshots and configuration drift.
 
 use super::nodes::STANDING_TTL;
 use super::{Api, ReadQuery, region_named};
@@ -18,10 +16,10 @@ use cryptorun_core::wire::{Accepted, ClusterStatus, Consistency, Member, Transfe
 use cryptorun_platform::boxed;
 
 impl Api {
-    /// `GET /v1/cluster`.
+    /// Handles `GET /v1/cluster`.
     pub async fn cluster(&self, query: ReadQuery) -> Result<ClusterStatus, ApiError> {
         let mut seen = match self.seen(query).await {
-            // Before founding there is no quorum to ask, and nothing that could be stale.
+            // An uninitialized cluster has no quorum to confirm a read, and no state that could be stale.
             Err(_) if self.read_machine(|machine, _| machine.cluster().is_none()) => {
                 self.ensure_peers_are_uninitialized().await?;
                 self.seen(ReadQuery { consistency: Consistency::Stale, wait_index: None }).await?
@@ -51,8 +49,8 @@ impl Api {
         }))
     }
 
-    /// The members with what only the leader knows of them: it is asked for it, unless the answer may
-    /// be stale. Where it does not say, this node's own view stays.
+    /// Returns the members with their replication progress, fetched from the leader. Uses this node's own view for a
+    /// stale read or if the leader does not respond.
     async fn members_seen(&self, seen: &mut ReadContext) -> Vec<MemberView> {
         let mut members = self.log().members();
         let leadership = *self.log().leadership().borrow();
@@ -76,7 +74,7 @@ impl Api {
         members
     }
 
-    /// `POST /v1/cluster/transfer-leader`: at the leader only.
+    /// Handles `POST /v1/cluster/transfer-leader`. Leader only.
     #[boxed]
     pub async fn transfer_leader(
         &self,
@@ -100,14 +98,14 @@ impl Api {
         Ok(Accepted { index: *self.log().applied().borrow(), outcome: Outcome::Done })
     }
 
-    /// `POST /v1/cluster/snapshot`: on this node.
+    /// Handles `POST /v1/cluster/snapshot`: writes a snapshot on this node.
     pub async fn snapshot(&self) -> Result<Accepted, ApiError> {
         let written = self.log().snapshot().await;
         written.map_err(|error| ApiError::Conflict { why: error.to_string() })?;
         Ok(Accepted { index: *self.log().applied().borrow(), outcome: Outcome::Done })
     }
 
-    /// Where this host's file and the replicated configuration disagree.
+    /// Describes each difference between `node.yaml` and the replicated configuration.
     pub fn drift(&self) -> Vec<String> {
         let (node, region) = (self.log().node(), &self.parts().region);
         self.read_machine(|machine, _| {

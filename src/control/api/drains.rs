@@ -1,4 +1,4 @@
-//! Draining a region and taking it back into use.
+//! Operations that drain a region and return it to service.
 
 use super::promotions::reason_fits;
 use super::{Api, ReadQuery, region_named};
@@ -12,7 +12,7 @@ use cryptorun_core::types::time::Millis;
 use cryptorun_core::wire::{Accepted, DrainRequest, DrainStatus};
 
 impl Api {
-    /// `GET /v1/regions/{region}/drain`: how far a drain is, or what one would do.
+    /// Handles `GET /v1/regions/{region}/drain`: returns a drain's progress, or the plan for a new drain.
     pub async fn drain_status(
         &self,
         caller: &Caller,
@@ -23,7 +23,7 @@ impl Api {
         self.read_machine(|machine, _| {
             let region = region_named(machine, region)?;
             let drain = machine.drains().get(&region).cloned();
-            // Who only looks learns what an operator would.
+            // A caller that is not a user sees the plan that an operator would get.
             let nobody = OperatorId::from("");
             let by = drain.as_ref().map(|drain| &drain.by).or(caller.operator());
             let moves = drain_plan::planned(machine, &region, by.unwrap_or(&nobody));
@@ -31,7 +31,7 @@ impl Api {
         })
     }
 
-    /// `POST /v1/regions/{region}/drain`: asks people for it.
+    /// Handles `POST /v1/regions/{region}/drain`: requests approval for a drain.
     pub async fn drain(
         &self,
         caller: &Caller,
@@ -46,7 +46,7 @@ impl Api {
         self.submit_accepted(caller, key, command).await
     }
 
-    /// `DELETE /v1/regions/{region}/drain`: the work there is over.
+    /// Handles `DELETE /v1/regions/{region}/drain`: ends the drain.
     pub async fn restore_region(
         &self,
         caller: &Caller,

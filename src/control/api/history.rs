@@ -1,4 +1,4 @@
-//! What this node's recorded history tells: simulations and the refusal ledger.
+//! Operations on this node's recorded history: simulations, incident exports and the refusal ledger.
 
 use super::{Api, region_named, scope_named};
 use crate::caller::Caller;
@@ -17,11 +17,11 @@ use std::path::Path;
 use std::sync::Arc;
 use tokio_util::sync::CancellationToken;
 
-/// Half a day of three regions.
+/// About half a day of history for three regions.
 const INCIDENT_BYTES_MAX: usize = 64 << 20;
 
 impl Api {
-    /// `POST /v1/simulations`: what would have been decided, from what this node recorded.
+    /// Handles `POST /v1/simulations`: replays this node's history to show what would have been decided.
     pub async fn simulate(
         &self,
         _: &Caller,
@@ -31,13 +31,13 @@ impl Api {
         self.read_history(move |history| simulate::replay(history, &window)).await
     }
 
-    /// `GET /v1/incident`: what this node recorded of a window, to be replayed elsewhere.
+    /// Handles `GET /v1/incident`: exports a time window of this node's history for offline replay.
     pub async fn incident(&self, (start, end): (WallTime, WallTime)) -> Result<Incident, ApiError> {
         check_window(start, end)?;
         let (mut days, mut bytes) = (BTreeMap::<String, Vec<String>>::new(), 0);
         let days = self.read_history(move |history| {
             replay::incident(history, (start, end), |line| {
-                // A line that was read can be written.
+                // Serializing cannot fail for a line that was just parsed.
                 let text = serde_json::to_string(line).unwrap_or_default();
                 bytes += text.len();
                 if bytes <= INCIDENT_BYTES_MAX {
@@ -53,7 +53,7 @@ impl Api {
         Ok(Incident { start, end, days })
     }
 
-    /// `GET /v1/refusals`: why a scope that was not well did not move, from what this node recorded.
+    /// Handles `GET /v1/refusals`: explains from this node's history why an unhealthy scope did not move.
     pub async fn refusals(
         &self,
         (tier, group): (Tier, &str),
@@ -67,8 +67,7 @@ impl Api {
         self.read_history(move |history| refusals(history, &scope, (start, end))).await
     }
 
-    /// Reading and replaying a day takes seconds: off the threads that answer everybody else, and not a
-    /// moment longer than somebody waits for it.
+    /// Runs `read` on a blocking thread, because replaying a day takes seconds. Dropping the future cancels it.
     async fn read_history<T: Send + 'static>(
         &self,
         read: impl FnOnce(&History) -> io::Result<T> + Send + 'static,
@@ -85,7 +84,7 @@ impl Api {
     }
 }
 
-/// What a request means to a machine.
+/// Validates a simulation request and resolves its names against `machine`.
 fn window(machine: &Machine, request: &SimulationRequest) -> Result<simulate::Window, ApiError> {
     let scope = scope_named(machine, request.tier, &request.group)?;
     let from = region_named(machine, &request.from)?;
@@ -99,10 +98,10 @@ fn window(machine: &Machine, request: &SimulationRequest) -> Result<simulate::Wi
     Ok(simulate::Window { scope, from, to, start, end, policy })
 }
 
-/// Replays an incident that a node gave out, without a cluster.
+/// Replays an exported incident without a cluster.
 ///
 /// # Errors
-/// There is none in the folder, or the request does not fit it.
+/// Fails if the folder has no incident that covers the start, or the request is invalid for the incident.
 pub fn simulate_elsewhere(
     folder: &Path,
     request: &SimulationRequest,

@@ -1,8 +1,7 @@
-//! Founding the cluster: asked of any one node, once.
+//! Cluster initialization, which is requested once from any one node.
 //!
-//! It waits until every node that the configuration names answers with an empty disk, starts Raft with
-//! them as voters, and makes `Found` the first command. A founding that was cut off in the middle is
-//! finished by asking again.
+//! That node waits until every configured node responds, starts Raft with them as voters, and proposes the initial
+//! configuration. Repeating the request completes an interrupted initialization.
 
 use super::Api;
 use crate::authz::authorize;
@@ -20,24 +19,24 @@ use cryptorun_raft::DiskId;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// How long founding waits for the other nodes to answer.
+/// How long initialization waits for the other nodes to respond.
 pub const INIT_TIMEOUT: Duration = Duration::from_secs(60);
 pub(super) const ASK_AGAIN: Duration = Duration::from_millis(500);
 const HELLO_TTL: Duration = Duration::from_secs(2);
-/// The first election and the first commit.
+/// Time allowed for the first election and the first commit.
 const FIRST_COMMIT: Duration = Duration::from_secs(20);
 
-/// The nodes that will vote, by number.
+/// The voters of a new cluster, by node id.
 pub(super) struct InitialVoters {
     pub voters: BTreeMap<u64, Member>,
-    /// An earlier attempt has started Raft already.
+    /// Whether an earlier attempt has already started Raft.
     pub started: bool,
-    /// The highest cluster version that all of them take part in.
+    /// The highest cluster version that all voters support.
     pub version: u32,
 }
 
 impl Api {
-    /// `POST /v1/cluster/init`: once, to any node.
+    /// Handles `POST /v1/cluster/init`.
     #[boxed]
     pub async fn init(&self, caller: &Caller, request: InitRequest) -> Result<Accepted, ApiError> {
         let config = request.config;
@@ -81,7 +80,7 @@ impl Api {
         ClusterId(u128::from(random.next_u64()) << 64 | u128::from(random.next_u64()))
     }
 
-    /// Starts Raft with these voters, unless it has been.
+    /// Starts Raft with these voters, unless an earlier attempt already did.
     pub(super) async fn start(&self, gathered: &InitialVoters) -> Result<(), ApiError> {
         if gathered.started {
             return Ok(());
@@ -90,7 +89,7 @@ impl Api {
         started.map_err(|error| ApiError::Conflict { why: error.to_string() })
     }
 
-    /// A cluster's first commands wait for its first leader.
+    /// Submits one of a new cluster's first commands, retrying until a leader is elected.
     pub(super) async fn first(
         &self,
         caller: &Caller,
@@ -109,7 +108,7 @@ impl Api {
         tokio::time::timeout(FIRST_COMMIT, first).await.map_err(|_| ApiError::NoLeader)?
     }
 
-    /// Whether this node can found what the configuration describes.
+    /// Checks that the configuration has `expect` nodes and lists this node in its own region.
     fn fits(&self, config: &ClusterConfig, expect: u32) -> Result<(), ApiError> {
         let named = config.regions.len();
         if usize::try_from(expect) != Ok(named) {
@@ -132,7 +131,7 @@ impl Api {
         }
     }
 
-    /// Waits for every node's hello.
+    /// Waits for a [`Hello`] from every node, and checks its identity and that it belongs to no cluster.
     pub(super) async fn gather(
         &self,
         addresses: &[NodeAddress],
@@ -195,7 +194,7 @@ impl Api {
         }
     }
 
-    /// What this node says of itself.
+    /// Returns this node's identity, disk state and supported versions.
     pub(crate) fn hello(&self) -> Hello {
         Hello {
             node: self.log().node(),
@@ -209,7 +208,6 @@ impl Api {
     }
 }
 
-/// Where the configuration has its nodes.
 pub(super) fn node_addresses(config: &ClusterConfig) -> Vec<NodeAddress> {
     let regions = config.regions.iter();
     regions

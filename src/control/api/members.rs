@@ -1,12 +1,11 @@
-//! Who belongs to the cluster: joining, leaving, taking another's place.
+//! Membership changes: adding, removing and replacing nodes.
 //!
-//! A node follows first and votes once it has what the others have. A replacement is one change: at no
-//! moment do fewer decide than before. Asking again goes on where an earlier attempt stopped.
+//! A new node joins as a learner and becomes a voter once it has caught up. A replacement is a single change, so the
+//! number of voters never drops. Repeating a request resumes an interrupted attempt.
 //!
-//! What always holds:
-//!  1. nobody is taken out when those who are left would not be enough to decide;
-//!  2. Raft changes nothing for whom the machine would refuse it afterwards: it is asked first
-//!     ([`Api::change_members`]).
+//! Invariants:
+//!  1. A voter is not removed if the remaining voters could not form a quorum.
+//!  2. Raft's membership changes only if the state machine would accept the change ([`Api::change_members`]).
 
 use super::init::{ASK_AGAIN, member};
 use super::{Api, region_named};
@@ -22,13 +21,12 @@ use cryptorun_raft::DiskId;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-/// How long a new member may take to catch up before it votes.
 const CATCH_UP: Duration = Duration::from_secs(90);
-/// How long a new member may take to be found.
+/// How long to wait for a new member's first response.
 const MEET: Duration = Duration::from_secs(15);
 
 impl Api {
-    /// `POST /v1/cluster/members`: at the leader only.
+    /// Handles `POST /v1/cluster/members`. Leader only.
     pub async fn add_member(
         &self,
         caller: &Caller,
@@ -50,7 +48,7 @@ impl Api {
             self.fits_beside(&address, request.replaces)?;
             self.follow(&address, member.and_then(|member| member.at.disk).map(DiskId::number))
                 .await?;
-            // Catching up takes its time, and rights may be gone by then.
+            // Catching up is slow, so the caller may have lost the admin role in the meantime.
             self.may_change(caller, &Command::SetNodeAddress(address.clone()))?;
             let voted = match request.replaces {
                 None => self.log().promote(address.node).await,
@@ -58,15 +56,15 @@ impl Api {
             };
             voted.map_err(|error| ApiError::Conflict { why: error.to_string() })
         };
-        // The log says who stands in a region from here on; asked again, it says so again.
+        // Record the region's new node in the log. A repeated request records it again.
         let told = Command::SetNodeAddress(address.clone());
         let accepted = self.change_members(caller, told, join).await?;
         tracing::info!(actor = %caller.actor, node = request.node, %region, "a member was added");
         Ok(accepted)
     }
 
-    /// The one way to Raft's members: whether the log may be told of it afterwards comes first, then the
-    /// change, then the log is told.
+    /// Checks that the state machine would accept `command`, runs the Raft membership `change`, and then proposes
+    /// `command`. Every membership change requested through the API goes through here.
     async fn change_members(
         &self,
         caller: &Caller,
@@ -78,7 +76,7 @@ impl Api {
         self.submit_accepted(caller, None, told).await
     }
 
-    /// Whether the machine would take this command of that caller.
+    /// Checks that the state machine would accept this membership command from the caller.
     fn may_change(&self, caller: &Caller, told: &Command) -> Result<(), ApiError> {
         let denied = || ApiError::not_allowed(&caller.actor, Role::Admin);
         let who = caller.operator().ok_or_else(denied)?;
@@ -91,7 +89,7 @@ impl Api {
         })
     }
 
-    /// A region has one node: another may come only in its place.
+    /// Rejects a second node in a region, unless it replaces the existing one.
     fn fits_beside(&self, address: &NodeAddress, replaces: Option<u64>) -> Result<(), ApiError> {
         let members = self.log().members();
         if let Some(old) = replaces {
@@ -124,7 +122,7 @@ impl Api {
         }
     }
 
-    /// Lets a node take in what the others have.
+    /// Adds a node as a learner and waits until it has caught up.
     async fn follow(&self, address: &NodeAddress, joined: Option<u64>) -> Result<(), ApiError> {
         let hello = self.meet(address).await?;
         if hello.node != address.node {
@@ -135,7 +133,7 @@ impl Api {
             );
             return Err(ApiError::Conflict { why });
         }
-        // One that has begun to follow is not empty any more, and is the one that began.
+        // A learner from an earlier attempt has a non-empty disk, so it is recognized by its disk id.
         let begun = joined.is_some() && hello.disk == joined;
         if hello.region != address.region || !(hello.empty || begun) {
             return Err(ApiError::Conflict {
@@ -156,7 +154,7 @@ impl Api {
         self.caught_up(address.node).await
     }
 
-    /// Finds the node at the address it was named with.
+    /// Connects to the node at `address` and waits for its [`Hello`].
     async fn meet(&self, address: &NodeAddress) -> Result<Hello, ApiError> {
         self.parts().peer_directory.meet(address.node, &Member::from(address));
         let asking = async {
@@ -212,7 +210,7 @@ impl Api {
         })
     }
 
-    /// `DELETE /v1/cluster/members/{node}`: at the leader only.
+    /// Handles `DELETE /v1/cluster/members/{node}`. Leader only.
     pub async fn remove_member(&self, caller: &Caller, node: u64) -> Result<Accepted, ApiError> {
         self.leader_only()?;
         let members = self.log().members();
@@ -239,7 +237,7 @@ impl Api {
         Ok(accepted)
     }
 
-    /// Whether those who stay and answer are more than half of those who stay.
+    /// Checks that a majority of the remaining voters is responding.
     fn enough_without(&self, node: u64) -> Result<(), ApiError> {
         let members = self.log().members();
         let staying: BTreeSet<u64> =

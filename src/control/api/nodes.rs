@@ -1,4 +1,4 @@
-//! What nodes say of themselves, and whether their states agree.
+//! Operations that collect each node's status and compare the nodes' state hashes.
 
 use super::Api;
 use crate::log::CallError;
@@ -11,11 +11,11 @@ use cryptorun_core::wire::{NodeSeen, NodeStatus, Versions};
 use futures_util::future::join_all;
 use std::time::Duration;
 
-/// Three round trips across an ocean.
+/// Allows for three intercontinental round trips.
 pub(super) const STANDING_TTL: Duration = Duration::from_millis(1500);
 
 impl Api {
-    /// `GET /v1/cluster/node`: this node alone, with or without a quorum.
+    /// Handles `GET /v1/cluster/node`: returns this node's status. Needs no quorum.
     pub async fn node_status(&self) -> Result<NodeStatus, ApiError> {
         Ok(self.local_status())
     }
@@ -58,7 +58,7 @@ impl Api {
             .collect()
     }
 
-    /// `GET /v1/cluster/nodes`: every member asked, and their states compared.
+    /// Handles `GET /v1/cluster/nodes`: collects every member's status and compares their state hashes.
     pub async fn nodes(&self) -> Result<Vec<NodeSeen>, ApiError> {
         self.ensure_current()?;
         let (members, conditions) = (self.log().members(), self.log().conditions());
@@ -125,7 +125,7 @@ impl Api {
         Ok(())
     }
 
-    /// Whether a node's state at an index is this one; none where it does not remember.
+    /// Returns whether a node's state hash at `index` equals `own`, or `None` if that hash is unavailable.
     pub(crate) async fn agrees(&self, node: u64, index: u64, own: Hash) -> Option<bool> {
         let (_, hash) = self.standing_of(node, Some(index)).await.ok()?;
         hash.map(|hash| hash == own)
@@ -149,7 +149,7 @@ impl Api {
         }
     }
 
-    /// Members whose program does not take part in a cluster version, with what it does take part in.
+    /// Returns the members that do not support cluster `version` or do not respond, with their supported versions.
     pub(crate) async fn lacking(&self, version: u32) -> Vec<(u64, RegionName, Option<Versions>)> {
         let members = self.log().members();
         let asked = members.iter().map(|member| self.hello_of(member.node));

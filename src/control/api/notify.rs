@@ -1,4 +1,4 @@
-//! How notifying people stands, and trying it.
+//! Operations that show the status of notifications and send test notifications.
 
 use super::{Api, ReadQuery};
 use crate::caller::Caller;
@@ -19,11 +19,11 @@ use cryptorun_core::wire::{
 };
 use futures_util::future::join_all;
 
-/// Receipts on one page, the newest.
+/// Number of recent delivery receipts in a response.
 const RECEIPTS_SHOWN: usize = 100;
 
 impl Api {
-    /// `GET /v1/notify`.
+    /// Handles `GET /v1/notify`.
     pub async fn notify(&self, query: ReadQuery) -> Result<NotifyStatus, ApiError> {
         let seen = self.seen(query).await?;
         self.read_machine(|machine, index| {
@@ -52,7 +52,7 @@ impl Api {
         })
     }
 
-    /// `POST /v1/notify/test`: at the leader, which has every node deliver it.
+    /// Handles `POST /v1/notify/test`: has every node deliver a test notification. Leader only.
     pub async fn notify_test(
         &self,
         caller: &Caller,
@@ -60,7 +60,7 @@ impl Api {
     ) -> Result<Vec<DriverTried>, ApiError> {
         self.leader_only()?;
         if request.driver.is_none() {
-            // That notifies everybody.
+            // Testing all drivers notifies every recipient, so the role must cover all tiers and regions.
             self.read_machine(|machine, _| reaches_all(machine, caller, Role::Operator))?;
         }
         let who = caller

@@ -1,4 +1,4 @@
-//! Requests, approvals, pauses.
+//! Operations that request, approve, deny and cancel promotions, and that pause scopes.
 
 use super::{Api, ReadQuery, region_named, scope_named};
 use crate::caller::Caller;
@@ -22,17 +22,17 @@ use cryptorun_core::wire::{
     Accepted, DryRun, PauseRequest, PromotionRequest, PromotionStatus, ReasonRequest,
 };
 
-/// A reason is a sentence, not an attachment.
+/// Long enough for a sentence or two.
 const REASON_BYTES_MAX: usize = 500;
 
-/// A request with its names resolved.
+/// A promotion request with its scope and region names resolved.
 struct Asked {
     ask: MoveRequest,
     from: Option<RegionName>,
 }
 
 impl Api {
-    /// `POST /v1/promotions` with `dry_run`, the default: changes nothing.
+    /// Handles `POST /v1/promotions` with `dry_run`, which is the default. Changes nothing.
     pub async fn promotion_dry_run(
         &self,
         caller: &Caller,
@@ -45,7 +45,7 @@ impl Api {
             let decision = decide(machine, &asked.ask)?;
             let plan = request.plan.as_deref();
             let plan = plan.map(|named| same_plan(named, decision.plan.hash())).transpose()?;
-            // Why, people are asked when they do it.
+            // Only the real request needs a reason.
             let reason = request.reason.clone().or_else(|| Some("a dry run".to_owned()));
             let command = command(asked, request.at, reason, plan)?;
             let refusal = dry_run::answer(machine, &caller.actor, command).err();
@@ -53,7 +53,7 @@ impl Api {
         })
     }
 
-    /// `POST /v1/promotions` for real.
+    /// Handles `POST /v1/promotions` without `dry_run`.
     pub async fn request_promotion(
         &self,
         caller: &Caller,
@@ -61,7 +61,7 @@ impl Api {
         request: &PromotionRequest,
     ) -> Result<Accepted, ApiError> {
         reason_fits(request.reason.as_deref())?;
-        // What the request names must be looked up where it is true.
+        // Resolve the request's names against up-to-date state.
         self.ready(ReadQuery::default()).await?;
         let command = self.read_machine(|machine, _| {
             let asked = asked(machine, caller, request)?;
@@ -74,7 +74,7 @@ impl Api {
         self.submit_accepted(caller, key, command).await
     }
 
-    /// `GET /v1/promotions`, newest first.
+    /// Handles `GET /v1/promotions`: lists promotions, newest first.
     pub async fn promotions(
         &self,
         caller: &Caller,
@@ -87,7 +87,7 @@ impl Api {
         }))
     }
 
-    /// `GET /v1/promotions/{id}`.
+    /// Handles `GET /v1/promotions/{id}`.
     pub async fn promotion(
         &self,
         caller: &Caller,
@@ -102,7 +102,7 @@ impl Api {
         })
     }
 
-    /// `POST /v1/promotions/{id}/approve`: at the leader only.
+    /// Handles `POST /v1/promotions/{id}/approve`. Leader only.
     pub async fn approve(
         &self,
         caller: &Caller,
@@ -117,7 +117,7 @@ impl Api {
         self.submit_accepted(caller, key, command).await
     }
 
-    /// `POST /v1/promotions/{id}/break-glass`: at the leader only.
+    /// Handles `POST /v1/promotions/{id}/break-glass`. Leader only.
     pub async fn break_glass(
         &self,
         caller: &Caller,
@@ -131,7 +131,7 @@ impl Api {
         self.submit_accepted(caller, key, command).await
     }
 
-    /// `POST /v1/promotions/{id}/review`: at the leader only.
+    /// Handles `POST /v1/promotions/{id}/review`. Leader only.
     pub async fn review(
         &self,
         caller: &Caller,
@@ -144,7 +144,7 @@ impl Api {
         self.submit_accepted(caller, key, command).await
     }
 
-    /// A reason that must be there, at the leader.
+    /// Returns the request's reason. Fails if it is blank or too long, or if this node is not the leader.
     fn word(&self, word: ReasonRequest, what: &str) -> Result<String, ApiError> {
         self.leader_only()?;
         reason_fits(word.reason.as_deref())?;
@@ -152,7 +152,7 @@ impl Api {
         Ok(word.reason.filter(|reason| !reason.trim().is_empty()).ok_or_else(missing)?)
     }
 
-    /// `POST /v1/promotions/{id}/deny`: at the leader only.
+    /// Handles `POST /v1/promotions/{id}/deny`. Leader only.
     pub async fn deny(
         &self,
         caller: &Caller,
@@ -164,7 +164,7 @@ impl Api {
         self.submit_accepted(caller, key, Command::Deny(Deny { promotion, reason })).await
     }
 
-    /// `POST /v1/promotions/{id}/cancel`.
+    /// Handles `POST /v1/promotions/{id}/cancel`.
     pub async fn cancel(
         &self,
         caller: &Caller,
@@ -174,7 +174,7 @@ impl Api {
         self.submit_accepted(caller, key, Command::Cancel(Cancel { promotion })).await
     }
 
-    /// `POST /v1/pauses`.
+    /// Handles `POST /v1/pauses`.
     pub async fn pause(
         &self,
         caller: &Caller,
@@ -194,7 +194,7 @@ impl Api {
         self.submit_accepted(caller, key, command).await
     }
 
-    /// `DELETE /v1/pauses?tier=&group=`.
+    /// Handles `DELETE /v1/pauses?tier=&group=`.
     pub async fn unpause(
         &self,
         caller: &Caller,
@@ -210,7 +210,7 @@ impl Api {
     }
 }
 
-/// What a request proposes, tried or in earnest; with `at` people agree to it now, and it goes then.
+/// Builds the command for a dry run or a real request. With `at`, it proposes a scheduled switchover.
 fn command(
     Asked { ask, from }: Asked,
     at: Option<WallTime>,
@@ -245,7 +245,7 @@ fn asked(
     Ok(Asked { ask: MoveRequest { kind, scope, to, by, promotion: None }, from })
 }
 
-/// A plan named in full or by its first digits.
+/// Checks that `named` is the current plan's hash or a prefix of it, and returns the full hash.
 fn same_plan(named: &str, current: Hash) -> Result<Hash, ApiError> {
     const DIGITS_MIN: usize = 4;
     if named.len() < DIGITS_MIN {

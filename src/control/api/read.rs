@@ -1,4 +1,4 @@
-//! Reading: linearizable unless somebody asks for this node's own view.
+//! Read operations. They are linearizable unless the client requests weaker consistency.
 
 use super::{Api, region_named, scope_named};
 use crate::caller::Caller;
@@ -17,12 +17,11 @@ use cryptorun_core::wire::{
 use cryptorun_platform::boxed;
 use std::time::Duration;
 
-/// How a read is to be made.
+/// The consistency options of a read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ReadQuery {
-    /// Confirmed by a quorum, or this node's own view.
     pub consistency: Consistency,
-    /// Not before this index is applied here.
+    /// A log index that this node must have applied before it responds.
     pub wait_index: Option<u64>,
 }
 
@@ -32,19 +31,18 @@ impl Default for ReadQuery {
     }
 }
 
-/// What a scope's status depends on. Plain data.
+/// The inputs that determine a scope's status, used as a cache key.
 pub(crate) struct StatusInputs {
-    /// The index and the wall clock: the age of what sinks have grows with it.
+    /// The applied index and the wall time. The age of each sink's data depends on the time.
     pub moment: (u64, WallTime),
-    /// The scope, and who asks: a rest of the controller binds no person.
+    /// The scope and the calling user. The user matters because the controller's cooldown does not apply to users.
     pub of: (ScopeId, Option<OperatorId>),
 }
 
-/// How long `wait_index` waits.
 const WAIT_INDEX: Duration = Duration::from_secs(5);
 
 impl Api {
-    /// Makes the local machine good for this read.
+    /// Waits until the local state machine satisfies the query's consistency and `wait_index`.
     #[boxed]
     pub(crate) async fn ready(&self, query: ReadQuery) -> Result<ReadInfo, ApiError> {
         if query.consistency != Consistency::Stale {
@@ -62,7 +60,7 @@ impl Api {
             let confirmed = self.log().read(Consistency::Linearizable).await;
             last = confirmed.ok().map(|info| info.index);
         }
-        // Whoever was told of an index was told once a quorum had it.
+        // Clients learn only committed indexes, so an index beyond a confirmed read is a client error.
         Err(match last.filter(|last| *last < index) {
             Some(last) => ApiError::bad(format!("there is no index {index}: the last is {last}")),
             None => {
@@ -74,7 +72,7 @@ impl Api {
         })
     }
 
-    /// The same, with what the answer says of itself.
+    /// Like [`Self::prepare_read`], but also returns the metadata that the response reports about the read.
     pub(crate) async fn seen(&self, query: ReadQuery) -> Result<ReadContext, ApiError> {
         let info = self.ready(query).await?;
         let parts = self.parts();
@@ -94,7 +92,7 @@ impl Api {
         LocalView { region, wall: self.cluster_time(), conditions }
     }
 
-    /// `GET /v1/status`.
+    /// Handles `GET /v1/status`.
     pub async fn status(&self, caller: &Caller, query: ReadQuery) -> Result<Status, ApiError> {
         let seen = self.seen(query).await?;
         let (drift, local) = (self.drift(), self.local_view());
@@ -108,7 +106,7 @@ impl Api {
         }))
     }
 
-    /// `GET /v1/scopes`.
+    /// Handles `GET /v1/scopes`.
     pub async fn scopes(
         &self,
         caller: &Caller,
@@ -125,7 +123,7 @@ impl Api {
         }))
     }
 
-    /// `GET /v1/scopes/{tier}/{group}`.
+    /// Handles `GET /v1/scopes/{tier}/{group}`.
     pub async fn scope(
         &self,
         caller: &Caller,
@@ -136,7 +134,7 @@ impl Api {
         self.scope_shown(caller, tier, group, query, |_, status| status()).await
     }
 
-    /// The same, by `show`, which may know already how the scope looks at that moment.
+    /// Passes `show` the cache key of a scope's status and a closure that computes the status on a cache miss.
     pub(crate) async fn scope_shown<R>(
         &self,
         caller: &Caller,
@@ -156,13 +154,13 @@ impl Api {
         })
     }
 
-    /// `GET /v1/regions`.
+    /// Handles `GET /v1/regions`.
     pub async fn regions(&self, query: ReadQuery) -> Result<Vec<RegionStatus>, ApiError> {
         self.ready(query).await?;
         Ok(self.read_machine(|machine, _| views::regions(machine)))
     }
 
-    /// `GET /v1/sessions`.
+    /// Handles `GET /v1/sessions`.
     pub async fn sessions(
         &self,
         _: &Caller,
@@ -172,7 +170,7 @@ impl Api {
         Ok(self.read_machine(|machine, _| views::sessions(machine)))
     }
 
-    /// `GET /v1/requests/{key}`: only one's own.
+    /// Handles `GET /v1/requests/{key}`. Callers can see only their own requests.
     pub async fn request(
         &self,
         caller: &Caller,
@@ -186,7 +184,7 @@ impl Api {
         })
     }
 
-    /// `GET /v1/explain`.
+    /// Handles `GET /v1/explain`.
     pub async fn explain(
         &self,
         caller: &Caller,
@@ -210,7 +208,7 @@ impl Api {
         })
     }
 
-    /// `GET /v1/whoami`.
+    /// Handles `GET /v1/whoami`.
     pub async fn whoami(&self, caller: &Caller) -> Result<WhoAmI, ApiError> {
         Ok(self.read_machine(|machine, _| WhoAmI {
             spiffe: caller.spiffe.to_string(),
@@ -230,7 +228,7 @@ impl Api {
         }))
     }
 
-    /// `GET /v1/journal`: a worker's, so the answer is where that worker is.
+    /// Handles `GET /v1/journal` by redirecting to the worker that has the journal.
     pub async fn journal(
         &self,
         (tier, group): (Tier, &str),

@@ -14,7 +14,7 @@ use cryptorun_core::types::region::RegionName;
 use cryptorun_core::wire::{Accepted, RegionFailover, RegionFailoverRequest};
 
 impl Api {
-    /// `GET /v1/regions/{region}/failover`.
+    /// Handles `GET /v1/regions/{region}/failover`.
     pub async fn region_failover(
         &self,
         caller: &Caller,
@@ -28,7 +28,7 @@ impl Api {
         })
     }
 
-    /// `POST /v1/regions/{region}/failover`. Repeating it is harmless: an approval counts once.
+    /// Handles `POST /v1/regions/{region}/failover`. Repeating the request is harmless: an approval counts once.
     pub async fn fail_region_over(
         &self,
         caller: &Caller,

@@ -1,4 +1,4 @@
-//! What only a person may settle: what was cut off when a scope moved.
+//! Operations that review and merge the writes that diverged during a failover.
 
 use super::promotions::reason_fits;
 use super::{Api, ReadQuery};
@@ -10,13 +10,13 @@ use cryptorun_core::model::record::Review;
 use cryptorun_core::wire::{Accepted, ReasonRequest, ReconcileRequest};
 
 impl Api {
-    /// `GET /v1/reviews`, newest first.
+    /// Handles `GET /v1/reviews`: lists reviews, newest first.
     pub async fn reviews(&self, query: ReadQuery) -> Result<Vec<Review>, ApiError> {
         self.ready(query).await?;
         Ok(self.read_machine(|machine, _| machine.reviews().values().rev().cloned().collect()))
     }
 
-    /// `POST /v1/reviews/{id}/claim`.
+    /// Handles `POST /v1/reviews/{id}/claim`.
     pub async fn claim_review(
         &self,
         caller: &Caller,
@@ -26,13 +26,13 @@ impl Api {
         self.submit_accepted(caller, key, Command::ClaimReview(ClaimReview { review })).await
     }
 
-    /// `GET /v1/reconciliations`, one a scope.
+    /// Handles `GET /v1/reconciliations`: lists each scope's last fork merge.
     pub async fn reconciliations(&self, query: ReadQuery) -> Result<Vec<Reconciliation>, ApiError> {
         self.ready(query).await?;
         Ok(self.read_machine(|machine, _| machine.reconciliations().values().cloned().collect()))
     }
 
-    /// `POST /v1/reconciliations`: the scope's holder does it, and says what came of it.
+    /// Handles `POST /v1/reconciliations`. The scope's holder merges the forks and reports the result.
     pub async fn reconcile(
         &self,
         caller: &Caller,
@@ -46,7 +46,7 @@ impl Api {
         self.submit_accepted(caller, key, command).await
     }
 
-    /// `POST /v1/reviews/{id}/decide`.
+    /// Handles `POST /v1/reviews/{id}/decide`.
     pub async fn decide_review(
         &self,
         caller: &Caller,

@@ -1,4 +1,4 @@
-//! Rule changes: asked for, approved, denied, withdrawn.
+//! Operations that read the configuration and that request, approve, deny and cancel rule changes.
 
 use super::promotions::reason_fits;
 use super::{Api, ReadQuery, region_named};
@@ -20,7 +20,7 @@ use cryptorun_core::wire::{
 };
 
 impl Api {
-    /// `GET /v1/config`: what the cluster agreed on, without what is secret in it.
+    /// Handles `GET /v1/config`: returns the replicated configuration with its secrets redacted.
     pub async fn config(&self, query: ReadQuery) -> Result<ClusterConfig, ApiError> {
         self.ready(query).await?;
         self.read_machine(|machine, _| {
@@ -28,8 +28,8 @@ impl Api {
         })
     }
 
-    /// `POST /v1/config/diff`: what another configuration would change, told without what is secret. Whether
-    /// a secret is another one is told to those alone who may change it: nobody else can try them out.
+    /// Handles `POST /v1/config/diff`: returns the edits that lead to `wanted`, with secrets redacted. Only admins
+    /// learn whether a secret differs, so that other users cannot test guesses.
     pub fn config_diff(
         &self,
         caller: &Caller,
@@ -46,7 +46,7 @@ impl Api {
         })
     }
 
-    /// `GET /v1/rules`, newest first.
+    /// Handles `GET /v1/rules`: lists rule changes, newest first.
     pub async fn rules(
         &self,
         caller: &Caller,
@@ -58,7 +58,7 @@ impl Api {
         }))
     }
 
-    /// `GET /v1/rules/{id}`.
+    /// Handles `GET /v1/rules/{id}`.
     pub async fn rule(
         &self,
         caller: &Caller,
@@ -72,7 +72,7 @@ impl Api {
         })
     }
 
-    /// `POST /v1/rules`: at the leader, which asks the others what they can do.
+    /// Handles `POST /v1/rules`. Leader only; before an upgrade, it checks the versions that the members support.
     pub async fn propose_rule(
         &self,
         caller: &Caller,
@@ -114,7 +114,7 @@ impl Api {
         self.submit_accepted(caller, key, command).await
     }
 
-    /// `POST /v1/rules/{id}/approve`: at the leader only.
+    /// Handles `POST /v1/rules/{id}/approve`. Leader only.
     pub async fn approve_rule(
         &self,
         caller: &Caller,
@@ -137,7 +137,7 @@ impl Api {
         self.submit_accepted(caller, key, Command::ApproveRules(approve)).await
     }
 
-    /// `POST /v1/rules/{id}/deny`: at the leader only.
+    /// Handles `POST /v1/rules/{id}/deny`. Leader only.
     pub async fn deny_rule(
         &self,
         caller: &Caller,
@@ -152,7 +152,7 @@ impl Api {
         self.submit_accepted(caller, key, Command::DenyRules(DenyRules { rule, reason })).await
     }
 
-    /// `POST /v1/rules/{id}/cancel`.
+    /// Handles `POST /v1/rules/{id}/cancel`.
     pub async fn cancel_rule(
         &self,
         caller: &Caller,
@@ -162,7 +162,7 @@ impl Api {
         self.submit_accepted(caller, key, Command::CancelRules(CancelRules { rule })).await
     }
 
-    /// `POST /v1/cluster/preference`.
+    /// Handles `POST /v1/cluster/preference`.
     pub async fn prefer_leader(
         &self,
         caller: &Caller,
@@ -194,7 +194,7 @@ impl Api {
         Ok(())
     }
 
-    /// Whether every member's program takes part in that version; one that cannot be asked may not.
+    /// Checks that every member supports cluster `version`. An unreachable member fails the check.
     async fn check_all_nodes_support(&self, version: u32) -> Result<(), ApiError> {
         let lacking = self.lacking(version).await;
         if lacking.is_empty() {
@@ -225,7 +225,7 @@ fn shown(machine: &Machine, rule: &RuleChange, caller: &Caller) -> RuleStatus {
     }
 }
 
-/// Whether this caller's word would count for it now.
+/// Returns whether the caller's approval would count for this rule change now.
 pub(crate) fn can_approve(machine: &Machine, rule: &RuleChange, caller: &Caller) -> bool {
     let Some(operator) = caller.operator() else { return false };
     let person = machine.cluster().and_then(|c| c.config.people.get(operator));

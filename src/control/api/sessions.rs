@@ -28,22 +28,22 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::mpsc;
 
-/// How long an answer waits for this node to have applied what the leader has.
+/// How long opening a session waits for this node to apply the committed entry.
 const CATCH_UP: Duration = Duration::from_millis(500);
-/// Sets of directives that wait for a slow reader; each replaces the one before it.
+/// Number of directive sets buffered for a slow reader. Each set supersedes the previous one.
 const DIRECTIVES_BOUND: usize = 4;
 
-/// What a worker that renews has been told before.
+/// The versions that a renewing worker already has, so that unchanged data is not sent again.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct KnownVersions {
-    /// The index of its directives.
+    /// The log index of the worker's directives.
     pub directed: Option<u64>,
-    /// The version of its people table.
+    /// The version of the worker's user table.
     pub people: Option<u64>,
 }
 
 impl Api {
-    /// `POST /v1/sessions`.
+    /// Handles `POST /v1/sessions`.
     pub async fn open_session(
         &self,
         caller: &Caller,
@@ -90,8 +90,7 @@ impl Api {
         })
     }
 
-    /// `POST /v1/sessions/{id}/renew`. What has not changed since what the worker knows it is not told
-    /// again.
+    /// Handles `POST /v1/sessions/{id}/renew`. The response omits data that has not changed since `known`.
     pub async fn renew(
         &self,
         caller: &Caller,
@@ -112,7 +111,7 @@ impl Api {
         });
         let (index, outcome) = self.submit_renewal(caller, command).await?;
         let renewed = renewed(outcome)?;
-        // Directives say by `rev` how new they are: no waiting on the renewal's path.
+        // Do not wait for the local apply: each directive's `rev` tells the worker how recent it is.
         Ok(self.read_machine(|machine, at| RenewAnswer {
             index,
             wall: self.cluster_time(),
@@ -127,9 +126,8 @@ impl Api {
         }))
     }
 
-    /// The same renewal in the log twice changes nothing and is answered alike. So one that was handed
-    /// to a leader that has died since is handed to the next as soon as that is known, not when its
-    /// worker tries again: by then a lease may be over.
+    /// Submits a renewal, and resubmits it as soon as the leader changes, because the lease could expire before the
+    /// worker retries. This is safe: a duplicate renewal changes nothing and gets the same response.
     async fn submit_renewal(
         &self,
         caller: &Caller,
@@ -149,7 +147,7 @@ impl Api {
         }
     }
 
-    /// `DELETE /v1/sessions/{id}`.
+    /// Handles `DELETE /v1/sessions/{id}`.
     pub async fn end_session(
         &self,
         caller: &Caller,
@@ -158,7 +156,7 @@ impl Api {
         self.submit_accepted(caller, None, Command::EndSession(EndSession { session })).await
     }
 
-    /// `POST /v1/sessions/{id}/release`.
+    /// Handles `POST /v1/sessions/{id}/release`.
     pub async fn release(
         &self,
         caller: &Caller,
@@ -170,7 +168,7 @@ impl Api {
         self.submit_accepted(caller, None, command).await
     }
 
-    /// `POST /v1/sessions/{id}/handover`.
+    /// Handles `POST /v1/sessions/{id}/handover`.
     pub async fn handover(
         &self,
         caller: &Caller,
@@ -181,7 +179,7 @@ impl Api {
         self.submit_accepted(caller, None, command).await
     }
 
-    /// `POST /v1/sessions/{id}/comparisons`.
+    /// Handles `POST /v1/sessions/{id}/comparisons`.
     pub async fn compared_trades(
         &self,
         caller: &Caller,
@@ -193,7 +191,7 @@ impl Api {
         self.submit_accepted(caller, key, command).await
     }
 
-    /// `POST /v1/sessions/{id}/acts`.
+    /// Handles `POST /v1/sessions/{id}/acts`.
     pub async fn audit_data_act(
         &self,
         caller: &Caller,
@@ -205,11 +203,11 @@ impl Api {
             .await
     }
 
-    /// `GET /v1/sessions/{id}/directives`: what to be now, and again whenever that changes. Ends with
-    /// the receiver, or when the session is gone.
+    /// Handles `GET /v1/sessions/{id}/directives`: streams the session's directives now and on every change, until the
+    /// receiver is dropped or the session ends.
     ///
     /// # Errors
-    /// The session is not the caller's.
+    /// Fails if the session does not exist or belongs to another caller.
     pub fn directives(
         &self,
         caller: &Caller,
@@ -260,7 +258,7 @@ impl Api {
     }
 }
 
-/// The people table, if it is newer than that version.
+/// Returns the user table for a worker, if it is newer than version `known`.
 fn people_since(machine: &Machine, caller: &Caller, known: Option<u64>) -> Option<PeopleTable> {
     let ClusterConfig { version, people, .. } = &machine.cluster()?.config;
     let is_newer = is_worker(caller) && known.is_none_or(|known| *version > known);

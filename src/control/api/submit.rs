@@ -1,4 +1,4 @@
-//! Putting a command into the log: here when this node leads, through the leader when it does not.
+//! Proposes commands to the log, directly on the leader and by forwarding on a follower.
 
 use super::Api;
 use crate::authz::{authorize, is_forwardable};
@@ -16,16 +16,16 @@ use cryptorun_core::wire::Accepted;
 use cryptorun_platform::boxed;
 use std::time::Duration;
 
-/// How long a proposal waits for a leader to appear: an election of the profile `wan` fits.
+/// How long a proposal waits for a leader. Long enough for an election in the `wan` profile.
 const LEADER_PATIENCE: Duration = Duration::from_secs(3);
-/// Keys are chosen by clients; longer ones serve nobody.
+/// Maximum length of a client's idempotency key.
 const KEY_BYTES_MAX: usize = 128;
 
-/// An answer that was applied, with where it stands.
+/// The log index and the outcome of an applied command.
 pub type Submitted = (u64, Outcome);
 
 impl Api {
-    /// Checks, proposes and waits for the answer; a refusal is an error here.
+    /// Authorizes and proposes a command, and waits for its outcome. A refusal is returned as an error.
     #[boxed]
     pub(crate) async fn submit(
         &self,
@@ -49,7 +49,7 @@ impl Api {
         Ok((committed.index, committed.answer?))
     }
 
-    /// The same as an answer for the wire.
+    /// Like [`Self::submit`], but returns the API's response type.
     pub(crate) async fn submit_accepted(
         &self,
         caller: &Caller,
@@ -60,12 +60,12 @@ impl Api {
         Ok(Accepted { index, outcome })
     }
 
-    /// How the log names a caller.
+    /// Returns the actor that represents the caller in the log.
     pub(crate) fn named_in_log(&self, caller: &Caller) -> Actor {
         self.read_machine(|machine, _| in_log(machine, caller))
     }
 
-    /// Proposes in an actor's name, forwarding where that is allowed.
+    /// Proposes a command on behalf of `actor`. A follower forwards it to the leader if the command allows that.
     pub(crate) async fn propose(
         &self,
         actor: Actor,
@@ -85,7 +85,7 @@ impl Api {
             Some(leader) if leader != log.node() => self.propose_at(leader, proposal).await,
             _ => match log.propose(proposal.clone()).await {
                 Ok(committed) => Ok(committed),
-                // It stepped down between the look and the proposal; nothing happened here.
+                // This node stepped down before appending the proposal, so forwarding it is safe.
                 Err(ProposeError::NotLeader { leader }) if leader != log.node() => {
                     self.propose_at(leader, proposal).await
                 }
@@ -108,7 +108,7 @@ impl Api {
     }
 }
 
-/// Who calls, a worker with its region: the same id in another region is another worker.
+/// Returns the caller's actor, qualifying a worker with its region: worker ids are unique only per region.
 fn in_full(caller: &Caller) -> Actor {
     match &caller.actor {
         Actor::Worker(id) => Actor::Worker(worker_name(&caller.spiffe.region, id)),
@@ -130,7 +130,8 @@ fn as_candidate(caller: &Caller, command: &Command) -> Option<Actor> {
     (!session.is_worker()).then(|| Actor::Service(worker_name(&caller.spiffe.region, name)))
 }
 
-/// As the log names them: older programs take a worker's region for a part of its id.
+/// Returns the actor to write to the log. Before cluster version 3 it has no region, because older nodes would treat
+/// the region as part of a worker's id.
 fn in_log(machine: &Machine, caller: &Caller) -> Actor {
     if machine.has_cluster_version(3) { in_full(caller) } else { caller.actor.clone() }
 }

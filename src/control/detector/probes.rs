@@ -1,4 +1,4 @@
-//! The control path: this node asks every other node once a second.
+//! Probes of the control path: this node pings every other node once a second.
 
 use crate::api::Api;
 use crate::clock_sync::is_clock_wrong;
@@ -14,7 +14,7 @@ use std::time::Duration;
 /// A probe that takes longer has failed; the largest round trip that is meant to work is 300 ms.
 const PROBE_WITHIN: Duration = Duration::from_millis(900);
 
-/// What is remembered of the other nodes between probes.
+/// The probe state of each other node, by node id.
 #[derive(Default)]
 pub(super) struct Probes(BTreeMap<u64, Probed>);
 
@@ -22,12 +22,12 @@ pub(super) struct Probes(BTreeMap<u64, Probed>);
 struct Probed {
     watch: PathMonitor,
     clock: OffsetFilter,
-    /// Nodes that it heard when it last answered.
+    /// The nodes that had recently probed this peer, according to its last response.
     hears: Vec<u64>,
 }
 
 impl Probes {
-    /// Asks every other node once.
+    /// Probes every other node once.
     pub async fn ask(&mut self, api: &Api) {
         let clock = &api.parts().platform.clock;
         let me = api.log().node();
@@ -66,22 +66,22 @@ impl Probes {
         }
     }
 
-    /// The nodes that are asked.
+    /// Returns the ids of the probed nodes.
     pub fn nodes(&self) -> impl Iterator<Item = u64> {
         self.0.keys().copied()
     }
 
-    /// Whether it answered when it was last asked.
+    /// Returns whether a node responded to its last probe.
     pub fn answers(&self, node: u64) -> bool {
         self.0.get(&node).is_some_and(|probed| probed.watch.is_up())
     }
 
-    /// This node stood still for so long: it did not look.
+    /// Records that this node was stalled for `span`, which must not count as silence from its peers.
     pub fn record_stall(&mut self, span: Duration) {
         self.0.values_mut().for_each(|probed| probed.watch.record_stall(span.into()));
     }
 
-    /// The ways there.
+    /// Returns the state of the control path to each other region.
     pub fn paths(
         &self,
         region_of: impl Fn(u64) -> Option<RegionName>,
@@ -93,7 +93,7 @@ impl Probes {
         self.0.iter().filter_map(way).collect()
     }
 
-    /// Whom those that answer say that they hear.
+    /// Returns, for each responding region, the regions from which it receives probes.
     pub fn hears(
         &self,
         region_of: impl Fn(u64) -> Option<RegionName>,
@@ -103,7 +103,7 @@ impl Probes {
         answering.filter_map(|(node, probed)| Some((region_of(*node)?, said(probed)))).collect()
     }
 
-    /// Their wall clocks minus this one's.
+    /// Returns each other region's wall clock minus this node's.
     pub fn offsets(
         &self,
         region_of: impl Fn(u64) -> Option<RegionName>,

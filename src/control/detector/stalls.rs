@@ -1,33 +1,32 @@
-//! When this node itself stood still: what it did not look at, it must not say that it saw.
+//! Detects stalls of this process, so that the failure detector does not blame them on other nodes.
 //!
-//! A pulse that should come four times a second is late by as long as nothing here ran: a frozen
-//! process, a stolen processor, a machine asleep.
+//! A timer fires four times a second. It is late by as long as the process did not run, for example because it was
+//! frozen or starved of CPU, or the host was suspended.
 
 use cryptorun_platform::clock::{BootTime, Clock};
 use std::collections::VecDeque;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-/// How long a stall is remembered.
 const KEPT: Duration = Duration::from_secs(60);
 const PULSE: Duration = Duration::from_millis(250);
-/// A pulse that is late by less is an ordinary timer.
+/// A smaller delay is ordinary timer jitter.
 const LATE: Duration = Duration::from_millis(50);
 
-/// Stalls of the last minute.
+/// The stalls of this process during the last minute.
 #[derive(Default)]
 pub(super) struct Stalls(Mutex<Lately>);
 
 #[derive(Default)]
 struct Lately {
-    /// When each ended, and how long it was.
+    /// The end time and duration of each stall.
     stalls: VecDeque<(BootTime, Duration)>,
-    /// What nobody has asked for yet.
+    /// Total stall time since the last call of [`Stalls::take_unreported`].
     new: Duration,
 }
 
 impl Stalls {
-    /// Beats for ever.
+    /// Measures timer delays forever.
     pub async fn run(&self, clock: &dyn Clock) {
         loop {
             let rests = clock.boot();
@@ -36,7 +35,7 @@ impl Stalls {
         }
     }
 
-    /// A pulse begun at `rests` has come.
+    /// Records a stall if the sleep that began at `started` ended late.
     fn beat(&self, rests: BootTime, now: BootTime) {
         let late = (now - rests).saturating_sub(PULSE);
         if late > LATE {
@@ -46,12 +45,12 @@ impl Stalls {
         }
     }
 
-    /// How long this node stood still since this was last asked.
+    /// Returns the total stall time since the previous call.
     pub fn since_asked(&self) -> Duration {
         std::mem::take(&mut self.lately().new)
     }
 
-    /// The longest stall of the last minute, and all of them together.
+    /// Returns the longest stall and the total stall time of the last minute.
     pub fn recent(&self, now: BootTime) -> (Duration, Duration) {
         let mut lately = self.lately();
         while lately.stalls.front().is_some_and(|(at, _)| now - *at > KEPT) {

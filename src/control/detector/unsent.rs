@@ -1,8 +1,7 @@
-//! Reports that no quorum took, for the others' histories: sent once there is a quorum again, so that
-//! `simulate` can show on every node what the side that was cut off saw. Nothing is decided by them.
+//! Buffers uncommitted reports, and sends them to the other nodes' histories once the quorum is back.
 //!
-//! Bounded: of a long cut the newest [`KEPT`] reports are sent. A node that is started anew has them in
-//! its own history only.
+//! This lets `simulate` show the isolated side's view on every node. No decision depends on these reports. Only the
+//! newest [`MAX_BUFFERED`] are kept, and after a restart they exist only in this node's own history.
 
 use crate::api::Api;
 use crate::history::OwnReport;
@@ -11,19 +10,19 @@ use futures_util::future::join_all;
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-/// Two hours of a report a second.
+/// Two hours at one report per second.
 const KEPT: usize = 7200;
-/// Sent at once; each has about a kilobyte.
+/// Reports per request. Each is about 1 KB.
 const AT_ONCE: usize = 100;
-/// Probes wait meanwhile.
+/// Kept short, because sending delays the next probe.
 const SEND_WITHIN: Duration = Duration::from_millis(900);
 
-/// What each other node has still to be told, oldest first.
+/// The reports that each other node has yet to receive, oldest first.
 #[derive(Default)]
 pub(super) struct UnsentReports(BTreeMap<u64, VecDeque<OwnReport>>);
 
 impl UnsentReports {
-    /// No quorum took this one.
+    /// Buffers an uncommitted report for each of the other nodes.
     pub fn keep(&mut self, others: impl Iterator<Item = u64>, report: &OwnReport) {
         for node in others {
             let waiting = self.0.entry(node).or_default();
@@ -34,8 +33,7 @@ impl UnsentReports {
         }
     }
 
-    /// A quorum is there: tells each node that answers the next few. What is not acknowledged is told
-    /// again.
+    /// Sends the next batch to each responding node. An unacknowledged batch is sent again by the next call.
     pub async fn send(&mut self, api: &Api, answers: impl Fn(u64) -> bool) {
         let reached = self.0.iter_mut().filter(|(node, _)| answers(**node));
         join_all(reached.map(async |(node, waiting)| {

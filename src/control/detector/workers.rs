@@ -1,4 +1,4 @@
-//! What this region's workers say of the others, of venues and of themselves, taken together.
+//! Merges the reports of this region's workers about other regions, venue feeds and disks.
 
 use cryptorun_core::model::report::{DiskState, FeedState};
 use cryptorun_core::model::session::Session;
@@ -7,7 +7,8 @@ use cryptorun_core::types::region::RegionName;
 use cryptorun_core::types::time::Millis;
 use std::collections::BTreeMap;
 
-/// A region is reached when any worker reaches it; who did not reach it has not since.
+/// Merges the workers' paths. A region is reachable if any worker reaches it, and a path that was reported as down is
+/// assumed to have stayed down since.
 pub(super) fn best_paths(workers: &[(&Session, Millis)]) -> BTreeMap<RegionName, Path> {
     let mut best: BTreeMap<RegionName, Path> = BTreeMap::new();
     for (session, age) in workers {
@@ -23,7 +24,7 @@ pub(super) fn best_paths(workers: &[(&Session, Millis)]) -> BTreeMap<RegionName,
     best
 }
 
-/// How long ago data of a region came to any worker, counted on since that worker's report.
+/// Returns the time since any worker received data from each region, including the age of its report.
 pub(super) fn last_arrivals(workers: &[(&Session, Millis)]) -> BTreeMap<RegionName, Millis> {
     let mut last: BTreeMap<RegionName, Millis> = BTreeMap::new();
     for (session, age) in workers {
@@ -85,7 +86,7 @@ mod tests {
         let late = Path::down(Millis(60_500));
         assert_eq!(seen(&[(&down, Millis(2_500))]), Some(late));
         let up = session(Path::up(70_000));
-        // It fell silent for one of them: the way is there, and not steady.
+        // The path is up, but counts as unstable because one worker lost it.
         let both = Path { changes: 1, ..Path::up(70_000) };
         assert_eq!(seen(&[(&down, Millis(2_500)), (&up, Millis(900))]), Some(both));
     }

@@ -1,12 +1,10 @@
-//! Notices as alerts of Alertmanager's API, version 2.
+//! Converts notices to alerts for Alertmanager's API v2.
 //!
-//! One alert for each thing that stands: a promotion or a rule change that waits for people, a region that is
-//! cut off, a scope that somebody moved alone. An Alertmanager keeps no alert over a restart, so each is sent
-//! again every minute (`notifier/reminder.rs`) and lasts a few minutes by itself: should nobody send it any
-//! more, it ends.
+//! Each active condition, such as a pending approval or an isolated region, is one alert. Alertmanager loses alerts on
+//! restart, so they are resent every minute. An alert that is not resent expires after a few minutes.
 //!
-//! Its clock is not ours. An end at our own moment may lie ahead of its clock, and then the alert would go on
-//! until the latest end that it was ever given; so an end lies well in the past.
+//! A resolved alert gets an end time well in the past. If Alertmanager's clock is behind, it would see the current time
+//! as a future end, and keep the alert until the latest end that it has received.
 
 use cryptorun_core::model::rules::RuleId;
 use cryptorun_core::model::severity::Severity;
@@ -15,9 +13,9 @@ use cryptorun_core::wire::NoticeSent;
 use serde::Serialize;
 use std::collections::BTreeMap;
 
-/// An alert that is not sent again ends by then. Prometheus gives its own four minutes.
+/// An alert that is not resent expires after this long. Prometheus uses four minutes.
 const STANDS: Millis = Millis::mins(5);
-/// How far its clock may trail ours.
+/// How far Alertmanager's clock may lag behind this node's.
 const TRAILS: Millis = Millis::mins(5);
 
 type Labels = BTreeMap<&'static str, String>;
@@ -31,8 +29,7 @@ pub(super) struct Alert {
     ends_at: String,
 }
 
-/// What a notice makes of alerts at the moment it is news; nothing where it only changes what one says, which
-/// the next repetition does.
+/// Returns the alerts for a new notice. A notice that only changes an alert's text waits for the next repeat.
 pub(super) fn news(notice: &NoticeSent, now: WallTime) -> Vec<Alert> {
     match notice.event.as_str() {
         "approved" => Vec::new(),
@@ -49,10 +46,10 @@ pub(super) fn news(notice: &NoticeSent, now: WallTime) -> Vec<Alert> {
     }
 }
 
-/// What stands and what is over, each alert once.
+/// Returns the active and the resolved alerts to repeat, without duplicates.
 pub(super) fn repeated(standing: &[NoticeSent], ended: &[NoticeSent], now: WallTime) -> Vec<Alert> {
     let ended = ended.iter().map(|notice| over(notice, now));
-    // What began again stands.
+    // Active alerts come last, so that an alert that fired again overrides its resolution.
     let all = ended.chain(standing.iter().map(|notice| firing(notice, now)));
     let by_labels: BTreeMap<Labels, Alert> = all.map(|it| (it.labels.clone(), it)).collect();
     by_labels.into_values().collect()
@@ -64,17 +61,17 @@ fn firing(notice: &NoticeSent, now: WallTime) -> Alert {
 
 fn over(notice: &NoticeSent, now: WallTime) -> Alert {
     let end = now - TRAILS;
-    alert(notice, notice.at.min(end), end) // An end before the beginning is refused.
+    alert(notice, notice.at.min(end), end) // Alertmanager rejects an end before the start.
 }
 
-/// Its name and how serious it is. Together with the subject that is what tells alerts apart.
+/// Returns the alert's name and severity, which identify the alert together with its subject.
 fn kind(notice: &NoticeSent) -> (&'static str, &'static str) {
     let (name, released) = match notice.event.as_str() {
         "incident" => ("CryptorunIncident", "critical"),
         "asked" | "expiring" if notice.subject.parse::<RuleId>().is_ok() => {
             ("CryptorunRuleWaitsForPeople", "critical")
         }
-        // Its incident pages for it.
+        // The related incident already pages for this request.
         "asked" if !notice.urgent => ("CryptorunWaitsForPeople", "info"),
         "asked" | "expiring" => ("CryptorunWaitsForPeople", "critical"),
         "ended" => ("CryptorunWentWrong", "critical"),

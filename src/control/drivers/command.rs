@@ -1,4 +1,4 @@
-//! A program of this machine: the notice on its standard input, the most of it in its environment.
+//! Command driver: runs a local program with the notice on stdin and its main fields in the environment.
 
 use super::DeliveryError;
 use std::fmt;
@@ -7,17 +7,16 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
 use tokio::process::Command;
 
-/// The last of what it complained of is worth a line.
+/// Maximum number of characters of the program's last output line that an error quotes.
 const SAID_MAX: usize = 200;
-/// The end of what it printed is worth a place in the log.
+/// Number of trailing bytes of each output stream that are kept for the log.
 const PRINTED_MAX: usize = 2048;
-/// What it started and left behind may hold its output open for as long as it likes.
+/// How long to keep reading after the program exits. A child process may keep the pipes open indefinitely.
 const LEFT_OPEN_MAX: Duration = Duration::from_millis(200);
-/// As our own programs say no.
+/// The exit code that means "refused", as in cryptorun's own commands.
 const REFUSED: i32 = 3;
 
-/// Runs it; exit 0 took it. Ended with the call: whoever drops this kills it. Of one that failed the log has
-/// what it printed.
+/// Runs the program, and logs its output if it exits with an error. Dropping the future kills the program.
 pub(crate) async fn run(
     argv: &[String],
     variables: &[(&'static str, String)],
@@ -41,7 +40,7 @@ pub(crate) async fn run(
     let status = {
         let told = async {
             if let Some(mut input) = input {
-                // It may not want to know: its exit code says whether it told anybody.
+                // The program need not read its input. Only its exit code decides whether the delivery succeeded.
                 let _ = input.write_all(body.as_bytes()).await;
             }
         };
@@ -69,7 +68,7 @@ pub(crate) async fn run(
     })
 }
 
-/// The end of what a program printed, with every control character made visible.
+/// The tail of a program's output, displayed with control characters escaped.
 #[derive(Default)]
 struct Printed {
     end: Vec<u8>,
@@ -77,7 +76,7 @@ struct Printed {
 }
 
 impl Printed {
-    /// Reads until it is closed: who is not read from stands still.
+    /// Reads until the stream closes, because a full pipe would block the program.
     async fn take(&mut self, from: Option<impl AsyncRead + Unpin>) {
         let Some(mut from) = from else { return };
         let mut piece = [0; 4096];
@@ -89,7 +88,7 @@ impl Printed {
         }
     }
 
-    /// What a person would read first.
+    /// Returns the last non-empty line, escaped and truncated.
     fn last_line(&self) -> Option<String> {
         let text = String::from_utf8_lossy(&self.end);
         let line = text.lines().map(str::trim).rfind(|line| !line.is_empty())?;
@@ -104,7 +103,7 @@ impl fmt::Display for Printed {
     }
 }
 
-/// `\n` for a line's end, `\u{1b}` for what would move a terminal's cursor.
+/// Escapes control characters, so that the text stays on one line and cannot control a terminal.
 fn visible(text: &str) -> String {
     let shown = |c: char| match c.is_control() {
         true => c.escape_default().to_string(),
@@ -151,7 +150,7 @@ mod tests {
     async fn neither_much_output_nor_a_process_left_behind_holds_up_a_call() {
         let folder = tempfile::tempdir().unwrap();
         let gate = folder.path().join("gate");
-        // Who is left behind keeps the output open until the gate is.
+        // The background process keeps stdout open until the test writes to the FIFO.
         let script = format!(
             "head -c 300000 /dev/zero; mkfifo {gate}; cat {gate} >/dev/null & exit 0",
             gate = gate.display()

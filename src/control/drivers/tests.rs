@@ -1,4 +1,4 @@
-//! Against real sockets on loopback and real programs.
+//! Tests of the drivers against real loopback sockets and real programs.
 
 use super::*;
 use cryptorun_core::model::config::ClusterId;
@@ -44,7 +44,7 @@ fn driver(way: Way) -> Driver {
     Driver { way, bearer_file: None, may_refuse: false }
 }
 
-/// Answers one request with that status and body; gives back what it was sent.
+/// Starts a server that responds to one request with this status and body. Its task returns the request.
 async fn answering(status: &str, body: &str) -> (SocketAddr, JoinHandle<String>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let at = listener.local_addr().unwrap();
@@ -56,7 +56,7 @@ async fn answering(status: &str, body: &str) -> (SocketAddr, JoinHandle<String>)
         loop {
             let n = stream.read(&mut buffer).await.unwrap();
             seen.extend_from_slice(&buffer[..n]);
-            // The body is one JSON value, and its end is the request's.
+            // The body is one JSON value, so its closing bracket ends the request.
             if n == 0 || seen.ends_with(b"}") || seen.ends_with(b"]") {
                 break;
             }
@@ -107,8 +107,7 @@ async fn what_was_not_taken_says_why_without_the_path() {
     let why = drivers().send(&driver(way), &notice("asked")).await.unwrap_err().to_string();
     assert_eq!(why, format!("{at} answered 503 Service Unavailable: try later"));
     server.await.unwrap();
-    // Bound and never listening: a listener that was dropped would live on for a moment in what
-    // another test forks.
+    // Bind without listening. A dropped listener could briefly survive in a process that another test forks.
     let deaf = TcpSocket::new_v4().unwrap();
     deaf.bind("127.0.0.1:0".parse().unwrap()).unwrap();
     let at = deaf.local_addr().unwrap();
@@ -159,17 +158,17 @@ async fn an_alert_stands_from_asking_to_the_end() {
     assert!(head.starts_with("POST /api/v2/alerts HTTP/1.1\r\n"), "{head}");
     let asked: serde_json::Value = serde_json::from_str(body).unwrap();
     assert_eq!(asked[0]["labels"]["alertname"], "CryptorunWaitsForPeople");
-    assert_eq!(asked[0]["endsAt"], "2025-01-01T00:06:00Z", "unless it is told again");
+    assert_eq!(asked[0]["endsAt"], "2025-01-01T00:06:00Z", "the alert expires unless it is resent");
     assert_eq!(asked[0]["annotations"]["command"], "cryptorun replication approve P-3");
-    // Nobody listens there any more, and nobody has to: the next repetition says it.
+    // The server is gone, but an approval sends no request: the next repeat carries the new text.
     drivers().send(&driver(way), &notice("approved")).await.unwrap();
     let over = |urgent| {
         let ended = NoticeSent { urgent, until: None, ..notice("ended") };
         serde_json::to_value(alertmanager::news(&ended, NOW)).unwrap()
     };
     let done = over(false);
-    assert_eq!(done[0]["labels"], asked[0]["labels"], "the same alert, and over");
-    assert_eq!(done[0]["endsAt"], "2024-12-31T23:56:00Z", "by a clock that trails too");
+    assert_eq!(done[0]["labels"], asked[0]["labels"], "the same alert is resolved");
+    assert_eq!(done[0]["endsAt"], "2024-12-31T23:56:00Z", "the end is in the past even for a lagging clock");
     assert_eq!(done[0]["startsAt"], done[0]["endsAt"]);
     assert_eq!(done.as_array().unwrap().len(), 1);
     assert_eq!(over(true)[1]["labels"]["alertname"], "CryptorunWentWrong");

@@ -1,9 +1,9 @@
-//! A line as it stands in a file: what was written before is told by what differs.
+//! Delta encoding of history lines: a report or record that was written before is stored as its differences.
 //!
-//! What always holds:
-//!  1. a file can be read from its first line on, and its records from any whole ones;
-//!  2. a line that tells a difference from something that is not known is none: nobody guesses;
-//!  3. lines without differences, as older programs wrote them, are read as they are.
+//! Invariants:
+//!  1. A file can be decoded from its first line, and its records from any full snapshot.
+//!  2. A delta whose base is unknown is skipped, never guessed.
+//!  3. Lines without delta encoding, as older versions wrote them, remain readable.
 
 use super::{Line, LineBody, OwnReport, Records, difference};
 use cryptorun_core::model::promotion::{Promotion, PromotionId};
@@ -17,21 +17,21 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use std::collections::BTreeMap;
 
-/// A line with differences; one of the two.
+/// A delta-encoded line. Exactly one of `report_changes` and `changes` is set.
 #[derive(Serialize, Deserialize)]
 struct Shorter {
     at: WallTime,
-    /// What differs from this node's last report.
+    /// The differences from this node's previous report.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     report_changes: Option<Value>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     changes: Option<Box<Changes>>,
 }
 
-/// Records of which some were written before.
+/// Delta-encoded state machine records.
 #[derive(Serialize, Deserialize)]
 struct Changes {
-    /// The others.
+    /// Records without an earlier version, stored in full.
     new: Records,
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     regions: Differing<RegionName>,
@@ -43,10 +43,10 @@ struct Changes {
     promotions: Differing<PromotionId>,
 }
 
-/// What differs from each record as it was written last.
+/// Each record's differences from its last written version.
 type Differing<K> = BTreeMap<K, Value>;
 
-/// What the lines so far say, for whoever writes or reads the next one.
+/// The latest report and records, against which the next line is encoded or decoded.
 #[derive(Default)]
 pub(super) struct DeltaBase {
     own: Option<Value>,
@@ -57,7 +57,7 @@ pub(super) struct DeltaBase {
 }
 
 impl DeltaBase {
-    /// The next line's bytes.
+    /// Encodes the next line and updates the base.
     pub fn write(&mut self, line: &Line) -> serde_json::Result<Vec<u8>> {
         let shorter = |report_changes, changes| Shorter { at: line.at, report_changes, changes };
         match &line.what {
@@ -84,8 +84,7 @@ impl DeltaBase {
         }
     }
 
-    /// The line that such bytes stand for; none where they were cut off, or tell a difference from what is
-    /// not known.
+    /// Decodes the next line. Returns `None` if it is truncated or its base is unknown.
     pub fn read(&mut self, bytes: &[u8]) -> Option<Line> {
         if !is_shorter(bytes) {
             let line = serde_json::from_slice::<Line>(bytes).ok()?;
@@ -123,7 +122,7 @@ impl DeltaBase {
         records.regions.iter().for_each(|it| self.regions.learn(&it.name, it));
         records.sessions.iter().for_each(|it| self.sessions.learn(&it.key, it));
         records.scopes.iter().for_each(|it| self.scopes.learn(&it.id, it));
-        // What has ended stays as it is, and there are many.
+        // Finished promotions are numerous and never change, so they need no base.
         let open = records.promotions.iter().filter(|promotion| promotion.is_open());
         open.for_each(|it| self.promotions.learn(&it.id, it));
     }
@@ -172,7 +171,7 @@ impl DeltaBase {
     }
 }
 
-/// Records of one kind as they were written last.
+/// The last written version of each record of one kind.
 struct Each<K>(BTreeMap<K, Value>);
 
 impl<K> Default for Each<K> {
@@ -185,11 +184,11 @@ impl<K: Ord + Clone> Each<K> {
     fn learn<T: Serialize>(&mut self, key: &K, record: &T) {
         match serde_json::to_value(record) {
             Ok(value) => drop(self.0.insert(key.clone(), value)),
-            Err(_) => drop(self.0.remove(key)), // Then it is written whole the next time, too.
+            Err(_) => drop(self.0.remove(key)), // Without a base, the record is written in full next time.
         }
     }
 
-    /// Parts records into new ones and what differs of the others.
+    /// Splits records into new ones and deltas of known ones.
     fn shorten<T: Serialize + Clone>(
         &mut self,
         records: &[T],
@@ -220,7 +219,7 @@ impl<K: Ord + Clone> Each<K> {
     }
 }
 
-/// Told by its first bytes.
+/// Returns whether a line is delta-encoded, judging by its first bytes.
 fn is_shorter(line: &[u8]) -> bool {
     let rest = line.strip_prefix(b"{\"at\":").unwrap_or_default();
     let digits = rest.iter().take_while(|byte| byte.is_ascii_digit()).count();
@@ -285,7 +284,7 @@ mod tests {
         assert_eq!(
             DeltaBase::default().read(&again),
             None,
-            "a difference from nothing that is known"
+            "the delta has no base"
         );
         assert_eq!(reader.read(&again[..20]), None, "cut off");
         let short = writer.write(&records(9, false, &["us-west-2"])).unwrap();

@@ -1,15 +1,14 @@
-//! What differs between two JSON values, as a third: most of a report is as it was a second before.
+//! JSON diff and patch, used because a report barely changes from one second to the next.
 //!
-//! Of an object the members that changed are written, an object within it likewise; the names of those
-//! that are gone stand in a list under the empty name, which no record uses. Everything else, lists too,
-//! is written as it is now.
+//! An object's diff recursively holds the members that changed. Removed members are listed under the empty key, which
+//! no record uses. Any other value, including an array, is replaced as a whole.
 
 use serde_json::{Map, Value};
 
-/// Holds the names of members that are gone.
+/// The key that lists the names of removed members.
 const GONE: &str = "";
 
-/// What makes `now` of `before`.
+/// Returns the diff that turns `before` into `now`.
 pub(super) fn between(before: &Value, now: &Value) -> Value {
     let (Value::Object(before), Value::Object(now)) = (before, now) else { return now.clone() };
     let gone = before.keys().filter(|name| !now.contains_key(*name));
@@ -28,7 +27,7 @@ pub(super) fn between(before: &Value, now: &Value) -> Value {
     Value::Object(differing)
 }
 
-/// Makes what is `now` of what was before.
+/// Applies a diff from [`between`] to an object in place.
 pub(super) fn apply(now: &mut Value, difference: Value) {
     let (Value::Object(members), Value::Object(mut differing)) = (&mut *now, difference) else {
         return;

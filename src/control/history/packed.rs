@@ -1,4 +1,4 @@
-//! Finished days, packed: a day's lines are much alike, and take a tenth.
+//! Gzip compression of past days' history files, which shrinks them to about a tenth.
 
 use cryptorun_platform::disk::{Disk, DiskFile, Open};
 use flate2::Compression;
@@ -7,7 +7,7 @@ use flate2::write::GzEncoder;
 use std::io::{self, Read, Write};
 use std::path::Path;
 
-/// A file from its beginning to its end.
+/// Adapts a [`DiskFile`] to sequential [`Read`] and [`Write`].
 struct Whole {
     file: Box<dyn DiskFile>,
     at: u64,
@@ -39,7 +39,7 @@ impl Write for Whole {
     }
 }
 
-/// What a file holds, packed or not.
+/// Opens a history file, decompressing it if its name ends in `.gz`.
 pub(super) fn open(disk: &dyn Disk, path: &Path) -> io::Result<Box<dyn Read>> {
     let file = Whole::open(disk, path, Open::Read)?;
     Ok(match path.extension().is_some_and(|extension| extension == "gz") {
@@ -48,7 +48,7 @@ pub(super) fn open(disk: &dyn Disk, path: &Path) -> io::Result<Box<dyn Read>> {
     })
 }
 
-/// Puts a packed file in a plain one's place. A crash leaves one of them, or both whole.
+/// Replaces `plain` with its compressed form. After a crash, one or both files exist and are complete.
 pub(super) fn pack(disk: &dyn Disk, plain: &Path, packed: &Path) -> io::Result<()> {
     let part = packed.with_extension("part");
     if disk.exists(&part)? {
@@ -56,7 +56,7 @@ pub(super) fn pack(disk: &dyn Disk, plain: &Path, packed: &Path) -> io::Result<(
     }
     let written = write(disk, plain, &part);
     if let Err(error) = written.and_then(|()| disk.rename(&part, packed)) {
-        let _ = disk.remove(&part); // Gives the space back; the next call would too.
+        let _ = disk.remove(&part); // Free the space now instead of at the next call.
         return Err(error);
     }
     disk.sync_dir(packed.parent().unwrap_or(Path::new("")))?;

@@ -1,4 +1,4 @@
-//! What surrounds every handler: identity, rate, time, and how a no is written.
+//! Middleware for every handler: rate limits, timeouts, auditing of denials and error responses.
 
 use super::HttpState;
 use super::extract::{peer_of, read_body};
@@ -19,18 +19,18 @@ use std::num::NonZeroU32;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Longer than any operation but founding and catching up takes.
+/// Longer than any ordinary operation. Cluster operations and history replays get the long timeout.
 const ANSWER_WITHIN: Duration = Duration::from_secs(30);
 const LONG_ANSWER_WITHIN: Duration = Duration::from_secs(120);
 
-/// Requests of one identity. Identities come from certificates, so there are only so many.
+/// Per-identity rate limiter. Its size is bounded because identities come from certificates.
 pub struct Limiter {
     per_second: NonZeroU32,
     of: RateLimiter<Arc<SpiffeId>, HashMapStateStore<Arc<SpiffeId>>, DefaultClock>,
 }
 
 impl Limiter {
-    /// So many requests a second, and as many at once.
+    /// Allows `per_second` requests per second, in bursts of up to the same number.
     pub fn new(per_second: u32) -> Self {
         let per_second = NonZeroU32::new(per_second).unwrap_or(NonZeroU32::MIN);
         Self { per_second, of: RateLimiter::hashmap(Quota::per_second(per_second)) }
@@ -42,14 +42,14 @@ impl Limiter {
     }
 }
 
-/// Where a 307 points; the request's path is put to it.
+/// The target of a 307 redirect. Without `path`, the request's own path is used.
 #[derive(Clone)]
 struct PointsTo {
     authority: String,
     path: Option<String>,
 }
 
-/// The caller was turned away before anything came to the log; why.
+/// Response extension with the cause of an access denial, for the audit log.
 #[derive(Clone)]
 struct TurnedAway(String);
 
@@ -80,7 +80,7 @@ impl IntoResponse for ApiError {
     }
 }
 
-/// Every request that finds its way by the router passes here.
+/// Reads the body and applies [`with_request_limits`] to every request that goes through the router.
 pub(super) async fn middleware(
     State(web): State<HttpState>,
     request: Request,
@@ -98,8 +98,8 @@ pub(super) async fn middleware(
     guarded(&web, &asked, identity.as_ref(), answer).await
 }
 
-/// What every request passes, whichever way it takes: the rate of its identity, the time it may take,
-/// and what is told and counted of its answer.
+/// Applies the rate limit and timeout to a request, then audits a denial, completes a redirect and counts the response.
+/// Both the router and the fast path use it.
 pub(super) async fn guarded(
     web: &HttpState,
     asked: &Uri,
@@ -113,7 +113,7 @@ pub(super) async fn guarded(
     let within = if long { LONG_ANSWER_WITHIN } else { ANSWER_WITHIN };
     let mut response = match refused {
         Some(error) => error.into_response(),
-        // Streams answer at once and then go on: only the head is awaited here.
+        // The timeout covers only the response head, so it does not end streams.
         None => match tokio::time::timeout(within, answer).await {
             Ok(response) => response,
             Err(_) => ApiError::OutcomeUnknown.into_response(),
@@ -124,7 +124,7 @@ pub(super) async fn guarded(
     }
     let away = response.extensions_mut().remove::<TurnedAway>();
     if let (Some(TurnedAway(why)), Some(identity)) = (away, identity) {
-        // Whose certificate names nobody was told so in `why`; there is nobody to audit.
+        // A certificate without a valid identity has no actor to audit.
         if let Ok(caller) = Caller::new(Arc::clone(identity), None) {
             let actor = web.api.named_in_log(&caller);
             web.api.record_denial(actor, about(asked.path()), &why);
@@ -148,7 +148,7 @@ pub(super) async fn guarded(
     response
 }
 
-/// What a path is about, as the audit names it: the promotion or rule change in it, or the path.
+/// Returns the audit subject for a path: the promotion or rule change id in it, or else the path itself.
 fn about(path: &str) -> &str {
     let id = ["/v1/promotions/", "/v1/rules/"].iter().find_map(|of| path.strip_prefix(of));
     id.and_then(|rest| rest.split('/').next()).filter(|id| !id.is_empty()).unwrap_or(path)

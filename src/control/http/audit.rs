@@ -1,4 +1,4 @@
-//! The audit's routes.
+//! HTTP handlers for the audit log.
 
 use super::HttpState;
 use super::extract::{Number, PathParam, QueryParams, Read, time};
@@ -10,7 +10,7 @@ use cryptorun_core::model::audit::{Filter, Proof, Signed};
 use cryptorun_core::wire::{AuditPage, AuditVerdict};
 use serde::Deserialize;
 
-/// The words are compared with up to 10 000 entries per request.
+/// Limits the cost of a search, which is matched against up to 10,000 entries per request.
 const SEARCH_BYTES_MAX: usize = 200;
 
 #[derive(Deserialize)]

@@ -1,4 +1,4 @@
-//! Routes for operating the cluster.
+//! HTTP handlers for cluster status, membership, backup and restore.
 
 use super::HttpState;
 use super::extract::{Authorized, Body, IdempotencyKey, PathParam, QueryParams, Read};
@@ -112,7 +112,7 @@ pub(super) async fn remove_member(
     web.api.remove_member(&caller, node).await.map(Json)
 }
 
-/// A node's number in a path.
+/// A node id parsed from a URL path.
 pub(super) struct NodeNumber(u64);
 
 impl FromStr for NodeNumber {

@@ -1,9 +1,8 @@
-//! Dispatch of the admin API. Two requests come all the time, a worker's renewal and a look at one
-//! scope, and take a fast path past the router.
+//! Request dispatch for the admin API. Renewals and reads of one scope are the most frequent requests, so they take a
+//! fast path that bypasses the router.
 //!
-//! What always holds: both paths pass the same checks in the same order (rate, time, identity, role,
-//! path, query, body) and are answered and counted alike. A path that is written in an unusual way goes
-//! through the router.
+//! Invariant: both paths apply the same checks in the same order (rate, timeout, identity, role, path, query, body),
+//! and produce the same responses and metrics. An unusually written URL goes through the router.
 
 use super::answer::guarded;
 use super::extract::{QueryParams, Read, parsed, read_body};
@@ -21,14 +20,14 @@ use cryptorun_platform::listener::{Handler, RequestBody};
 use cryptorun_platform::net::Peer;
 use std::pin::pin;
 
-/// Answers whatever the admin API's port is asked.
+/// Sends each request on the admin API's port to the fast path or the router.
 #[derive(Clone)]
 pub struct Dispatcher {
     web: HttpState,
     router: Router,
 }
 
-/// What takes the fast path.
+/// A request that takes the fast path.
 #[derive(Debug, PartialEq, Eq)]
 enum FastRoute<'a> {
     Renew { session: &'a str },
@@ -56,7 +55,7 @@ impl Dispatcher {
         Self { web, router }
     }
 
-    /// The router alone.
+    /// Returns the router without the fast path.
     pub fn into_router(self) -> Router {
         self.router
     }
@@ -68,7 +67,7 @@ impl Dispatcher {
             let answer = self.handle_fast(&head, body, from).await;
             answer.unwrap_or_else(ApiError::into_response)
         };
-        // In its place: handed on by value it would be in this future twice.
+        // Pin the future in place. Passing it by value would store it twice in this function's future.
         guarded(&self.web, &head.uri, Some(&identity), pin!(answer)).await
     }
 

@@ -1,4 +1,4 @@
-//! From a request to checked values: who calls, under which key, how to read, and the body.
+//! Axum extractors for the caller, the idempotency key, read options, parameters and the body.
 
 use super::{BODY_BYTES_MAX, HttpState};
 use crate::api::ReadQuery;
@@ -17,12 +17,12 @@ use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use std::str::FromStr;
 
-/// Whose connection a request came over; put there by the listener.
+/// Returns the connection's authenticated peer, which the listener stores in the request.
 pub(super) fn peer_of(extensions: &Extensions) -> Option<&Peer> {
     extensions.get::<ConnectInfo<Peer>>().map(|ConnectInfo(peer)| peer)
 }
 
-/// The caller, once the route let it in.
+/// A caller that has passed the route's permission check.
 #[derive(Clone)]
 pub(super) struct Authorized(pub Caller);
 
@@ -35,7 +35,7 @@ impl FromRequestParts<HttpState> for Authorized {
     }
 }
 
-/// The `Idempotency-Key`.
+/// The optional `Idempotency-Key` header.
 pub(super) struct IdempotencyKey(Option<String>);
 
 impl IdempotencyKey {
@@ -55,7 +55,7 @@ impl FromRequestParts<HttpState> for IdempotencyKey {
     }
 }
 
-/// `?consistency=` and `?wait_index=`.
+/// The `consistency` and `wait_index` query parameters.
 pub(super) struct Read(pub ReadQuery);
 
 #[derive(Deserialize)]
@@ -82,7 +82,7 @@ impl FromRequestParts<HttpState> for Read {
     }
 }
 
-/// The query string as a struct.
+/// The query string, deserialized into `T`.
 pub(super) struct QueryParams<T>(pub T);
 
 impl<T: DeserializeOwned> FromRequestParts<HttpState> for QueryParams<T> {
@@ -104,7 +104,7 @@ impl<T: DeserializeOwned> QueryParams<T> {
     }
 }
 
-/// A path's parameter that reads itself from text.
+/// A path parameter, parsed with `FromStr`.
 pub(super) struct PathParam<T>(pub T);
 
 impl<T> FromRequestParts<HttpState> for PathParam<T>
@@ -121,7 +121,7 @@ where
     }
 }
 
-/// A number in a path: a review's, an audit entry's.
+/// A numeric path parameter, such as a review id or an audit sequence number.
 pub(super) struct Number(pub u64);
 
 impl FromStr for Number {
@@ -131,7 +131,7 @@ impl FromStr for Number {
     }
 }
 
-/// The body as JSON; `T` refuses unknown fields itself.
+/// A JSON request body. Rejecting unknown fields is up to `T`.
 pub(super) struct Body<T>(pub T);
 
 impl<T: DeserializeOwned> FromRequest<HttpState> for Body<T> {
@@ -148,8 +148,8 @@ impl<T: DeserializeOwned> FromRequest<HttpState> for Body<T> {
     }
 }
 
-/// A body that fits, read to its end before anything is answered: who is answered while still sending may
-/// find the connection closed and never see the answer.
+/// Reads a body up to the size limit. Responding before the client has finished sending could close the connection
+/// before the client sees the response.
 pub(super) async fn read_body<B>(body: B) -> Result<Bytes, ApiError>
 where
     B: HttpBody<Data = Bytes, Error: Into<BoxError>>,
@@ -163,15 +163,15 @@ where
     }
 }
 
-/// A whole body as what an operation takes.
+/// Deserializes a JSON request body.
 pub(super) fn parsed<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, ApiError> {
-    // An operation without anything to say may come without a body.
+    // A request without arguments may omit the body.
     let bytes = if bytes.is_empty() { b"{}" } else { bytes };
     serde_json::from_slice(bytes)
         .map_err(|error| ApiError::bad(format!("invalid request body: {error}")))
 }
 
-/// A time of a query, which may be absent.
+/// Parses an optional timestamp from a query parameter.
 pub(super) fn time(text: Option<&str>) -> Result<Option<WallTime>, String> {
     text.map(WallTime::parse).transpose()
 }

@@ -1,4 +1,4 @@
-//! What recorded history tells.
+//! HTTP handlers for simulations, incident exports and the refusal ledger.
 
 use super::HttpState;
 use super::extract::{Authorized, Body, QueryParams, time};

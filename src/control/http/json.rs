@@ -1,4 +1,4 @@
-//! Answers as JSON, by the same writer as everything else: each further one would compile all shapes again.
+//! JSON responses that use `serde_json::to_vec`. Another writer type would compile every serializer a second time.
 
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};

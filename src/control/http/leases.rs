@@ -1,8 +1,8 @@
-//! `GET /v1/leases?watch_from=`: changes of leases as events.
+//! Streams lease changes as server-sent events: `GET /v1/leases?watch_from=`.
 //!
-//! `state` carries all leases and comes first when no index is named; `change` carries one; `progress` names the
-//! index up to which nothing was missed. Every event lists the leases that are valid. An index that is no longer
-//! covered is answered 410, with one `state` event as its body.
+//! A `state` event has all leases, and comes first if no index is given. A `change` event has one lease. A `progress`
+//! event gives the index up to which no change was missed. Every event lists the valid leases. An index that is too old
+//! gets status 410, with one `state` event as the body.
 //!
 //! A node without a quorum would miss changes, so it ends its streams and opens none.
 
@@ -25,10 +25,10 @@ use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
-/// Until the cluster is initialized and has timings.
+/// Used until the cluster is initialized and has timings.
 const DEFAULT_PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 const QUORUM_POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// Events that wait for a slow reader before following pauses; the watch itself keeps 4096.
+/// Number of events buffered for a slow reader. Further changes wait in the [`LeaseWatch`].
 const READER_BOUND: usize = 64;
 
 #[derive(Deserialize)]
@@ -87,7 +87,7 @@ async fn follow(api: &Api, mut from: u64, tx: &mpsc::Sender<Queued>) {
         tokio::select! {
             changed = seen.changed() => if changed.is_err() { return },
             _ = progress.tick() => {
-                // Read before the changes, so that every change up to it has been sent.
+                // Read the index first, so that every change up to it is sent before the progress event.
                 let index = *seen.borrow_and_update();
                 if !send_changes(leases, &mut from, tx).await { return }
                 if tx.send(("progress", index.max(from), vec![])).await.is_err() { return }
@@ -116,7 +116,7 @@ async fn send_changes(leases: &LeaseWatch, from: &mut u64, tx: &mpsc::Sender<Que
     }
 }
 
-/// Twice per renewal, so that a live lease's validity is extended well before it ends.
+/// Returns half the renewal interval, so that a live lease's validity is extended well before it ends.
 fn progress_interval(api: &Api) -> Duration {
     let every = api.read_machine(|machine, _| machine.timing().map(|timing| timing.renew_every));
     every.map_or(DEFAULT_PROGRESS_INTERVAL, |every| every.to_duration() / 2)

@@ -1,4 +1,4 @@
-//! Routes for notifying people.
+//! HTTP handlers for notification status and test notifications.
 
 use super::HttpState;
 use super::extract::{Authorized, Body, Read};

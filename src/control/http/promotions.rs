@@ -1,4 +1,4 @@
-//! Promotions and pauses.
+//! HTTP handlers for promotions and pauses.
 
 use super::HttpState;
 use super::extract::{Authorized, Body, IdempotencyKey, PathParam, QueryParams, Read};
@@ -18,7 +18,7 @@ use serde::Deserialize;
 
 type Answer<T> = Result<Json<T>, ApiError>;
 
-/// 200 with what would happen, or 202 with where to look.
+/// Responds with 200 and the plan for a dry run, or with 202 and the promotion's `Location` for a real request.
 pub(super) async fn create(
     State(web): State<HttpState>,
     Authorized(caller): Authorized,

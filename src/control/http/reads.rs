@@ -1,4 +1,4 @@
-//! `GET` routes that answer from the machine.
+//! HTTP handlers for `GET` routes that read the state machine.
 
 use super::HttpState;
 use super::extract::{Authorized, QueryParams, Read};
@@ -46,7 +46,7 @@ pub(super) async fn scope(
     one_scope(&web, &caller, &tier, &group, read).await
 }
 
-/// One scope, by whichever way it was asked for.
+/// Responds with one scope's status. Shared by the router and the fast path.
 pub(super) async fn one_scope(
     web: &HttpState,
     caller: &Caller,
@@ -60,19 +60,18 @@ pub(super) async fn one_scope(
     Ok(([(header::CONTENT_TYPE, "application/json")], json).into_response())
 }
 
-/// Scopes as they were written out for the moment that was asked about last: at tens of thousands of
-/// reads a second many fall into one.
+/// Caches scope statuses as JSON for the latest log index and millisecond. At tens of thousands of reads per second,
+/// many reads share both.
 #[derive(Default)]
 pub(crate) struct ScopeCache(Mutex<Moment>);
 
-/// Scopes of one moment, each for whoever asked.
+/// The cached responses for one log index and wall time, by scope and user.
 #[derive(Default)]
 struct Moment {
     at: (u64, WallTime),
     texts: BTreeMap<(ScopeId, Option<OperatorId>), Bytes>,
 }
 
-/// Texts kept for one moment.
 const RENDERED_MAX: usize = 256;
 
 impl ScopeCache {
@@ -140,7 +139,7 @@ pub(super) struct JournalQuery {
     region: Option<String>,
 }
 
-/// Never answers itself: the journal is at the worker.
+/// Redirects to the worker that has the journal, or returns an error.
 pub(super) async fn journal(
     State(web): State<HttpState>,
     QueryParams(asked): QueryParams<JournalQuery>,

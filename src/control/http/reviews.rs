@@ -1,4 +1,4 @@
-//! Routes for what only a person may settle.
+//! HTTP handlers for reviewing and merging diverged writes.
 
 use super::HttpState;
 use super::extract::{Authorized, Body, IdempotencyKey, Number, PathParam, Read};

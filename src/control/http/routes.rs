@@ -1,9 +1,8 @@
-//! The admin API's routes: what each is called by, who may call it, and what answers.
+//! The admin API's route table: each route's method, path, required permission and handler.
 //!
-//! There is this one table. The router is made of it, and so are the OpenAPI document and the tests; what a
-//! forwarded command needs is looked up here as well ([`need`]). So a route without a role cannot be written,
-//! and who calls is checked before a handler sees the request ([`HttpState::admit`]): handlers and operations look
-//! closer, at the scope and the region that it is about.
+//! The router, the OpenAPI document, the tests and the authorization of forwarded commands all use this table, so every
+//! route has a permission. [`HttpState::admit`] checks it before the handler runs. Operations then check the caller's
+//! role for the specific scope and region.
 
 use super::extract::{Authorized, peer_of};
 use super::{
@@ -22,20 +21,20 @@ use cryptorun_core::machine::Machine;
 use cryptorun_core::model::users::Role;
 use cryptorun_platform::net::Peer;
 
-/// One route as the documents, the tests and the router know it.
+/// One entry of the route table.
 #[derive(Clone, Copy, Debug)]
 pub struct Route {
     /// `get`, `post` or `delete`.
     pub method: &'static str,
-    /// With `{parameters}`.
+    /// The path template, with `{parameters}`.
     pub path: &'static str,
-    /// Who may call it; operations on one scope look closer.
+    /// The required permission. Operations on one scope also check that the role covers that scope.
     pub need: Permission,
-    /// Whether it concerns everybody: a role that a tier or a region limits is not enough.
+    /// Whether the route affects the whole cluster, so that a role limited to a tier or region is not enough.
     pub everywhere: bool,
-    /// Whether the leader alone answers, where rights are as new as can be; other nodes say where it is.
+    /// Whether only the leader, which has the latest roles, serves the route. Other nodes redirect to it.
     pub at_leader: bool,
-    /// One line.
+    /// The one-line summary in the OpenAPI document.
     pub what: &'static str,
     answer: fn() -> MethodRouter<HttpState>,
 }
@@ -217,7 +216,7 @@ routes! {
     get "/v1/openapi.json" ANY_IDENTITY => reads::openapi;
 }
 
-/// The router that the table describes.
+/// Builds the router from [`ROUTES`].
 pub(super) fn router(web: &HttpState) -> Router<HttpState> {
     ROUTES.iter().fold(Router::new(), |router, route| {
         let access_denials =
@@ -239,7 +238,7 @@ async fn authorize_request(
 }
 
 impl HttpState {
-    /// Whoever calls, if the route is open to them: the one place where that is decided.
+    /// Checks that the peer may call `route`, and returns it as a caller. Every API request passes this check.
     pub(super) fn admit(&self, peer: &Peer, route: &Route) -> Result<Caller, ApiError> {
         let caller = Caller::new(peer.id.clone(), peer.serial.clone())?;
         if route.at_leader {
@@ -253,7 +252,7 @@ impl HttpState {
     }
 }
 
-/// Whether a role is held for every tier and region.
+/// Checks that the caller has `role` for every tier and region.
 pub(crate) fn reaches_all(machine: &Machine, caller: &Caller, role: Role) -> Result<(), ApiError> {
     match caller.person(machine).is_some_and(|line| line.has_everywhere(role)) {
         true => Ok(()),
@@ -261,7 +260,7 @@ pub(crate) fn reaches_all(machine: &Machine, caller: &Caller, role: Role) -> Res
     }
 }
 
-/// The route with this method and path; one that is not in the table does not compile in a `const`.
+/// Looks up a route. Panics if it is not in the table, which is a compile error in a `const` context.
 pub(crate) const fn route(method: &str, path: &str) -> &'static Route {
     let mut at = 0;
     while at < ROUTES.len() {

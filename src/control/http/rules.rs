@@ -1,4 +1,4 @@
-//! Routes for rule changes.
+//! HTTP handlers for the configuration and rule changes.
 
 use super::HttpState;
 use super::extract::{Authorized, Body, IdempotencyKey, PathParam, Read};

@@ -1,4 +1,4 @@
-//! Workers' routes. Directives are events named `directives`, each a whole list that replaces the last.
+//! HTTP handlers for sessions. Each streamed `directives` event is a full list that replaces the previous one.
 
 use super::HttpState;
 use super::extract::{Authorized, Body, IdempotencyKey, PathParam, QueryParams, Read};
@@ -20,7 +20,7 @@ use std::convert::Infallible;
 use std::time::Duration;
 use tokio_stream::wrappers::ReceiverStream;
 
-/// Keeps relays and clients from taking a quiet stream for a dead one.
+/// Stops proxies and clients from treating an idle stream as dead.
 pub(super) const SSE_ALIVE: Duration = Duration::from_secs(5);
 
 type Answer<T> = Result<Json<T>, ApiError>;
@@ -53,9 +53,9 @@ pub(super) async fn renew(
 
 #[derive(Deserialize)]
 pub(super) struct RenewQuery {
-    /// The index of the directives that the worker has.
+    /// The log index of the directives that the worker has.
     directed: Option<u64>,
-    /// The version of the people table that it has.
+    /// The version of the user table that the worker has.
     people: Option<u64>,
 }
 

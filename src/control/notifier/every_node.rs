@@ -14,11 +14,11 @@ use std::time::Duration;
 
 const DELIVERY_TTL: Duration = CALL_MAX.saturating_add(Duration::from_secs(1));
 
-/// The result on one node.
+/// The result of a delivery on one node.
 pub(crate) enum NodeResult {
     Delivered,
     Failed(String),
-    /// The node does not respond, or its program cannot deliver for the leader.
+    /// The node does not respond, or its version cannot deliver for the leader.
     Unavailable,
 }
 
@@ -35,7 +35,7 @@ pub(super) async fn deliver(
     if !is_command || notice.event != Event::Leads.as_str() {
         return deliver_here(api, driver, notice).await;
     }
-    // A node that is away gets the notice with the next reminder.
+    // An unavailable node gets the notice with the next reminder.
     let results = deliver_everywhere(api, driver, notice).await;
     failures(&results, None).map_or(Ok(()), |why| Err(DeliveryError::Failed(why)))
 }

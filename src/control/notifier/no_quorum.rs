@@ -59,7 +59,7 @@ fn confirmed_loss(api: &Api) -> Option<IncidentRecord> {
     })
 }
 
-/// Climbs the ladder until the quorum is back. Returns the drivers that delivered the page.
+/// Follows the escalation ladder until the quorum is back. Returns the drivers that delivered the page.
 async fn page_until_back(api: &Api, record: &IncidentRecord) -> BTreeSet<Name> {
     let (notice, clock) = (page(&record.opening, record.opened), &api.parts().platform.clock);
     let (begun, mut paged) = (clock.boot(), BTreeSet::new());

@@ -1,9 +1,8 @@
-//! Tells drivers that forget what still stands, again and again, and for a while what is over; and drivers
-//! that lead clients where to.
+//! Periodically repeats alerts to receivers that do not persist them, and each scope's holder to traffic drivers.
 //!
-//! What stands follows from the machine ([`cryptorun_core::machine::notify::firing`]), so the next leader goes on
-//! with it. What was over just before it led it does not know: an alert that nobody repeats ends by itself.
-//! A repetition leaves no receipt: neither the log nor the audit grows by it.
+//! Active alerts follow from the state machine ([`cryptorun_core::controller::notify::firing`]), so a new leader keeps
+//! repeating them. It does not know the alerts resolved just before it took over, but those expire once they are not
+//! repeated. Reminders add nothing to the Raft log or the audit log.
 
 use crate::api::Api;
 use crate::drivers::DeliveryError;
@@ -19,14 +18,14 @@ use futures_util::future::join_all;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-/// What began or ended is told after so long at most.
+/// Maximum delay before a new or resolved alert is sent.
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
-/// As often as Prometheus repeats an alert.
+/// Matches the interval at which Prometheus repeats an alert.
 const REPEAT_EVERY: Duration = Duration::from_secs(60);
-/// As long as Prometheus repeats an end: whoever restarts meanwhile learns of it as well.
+/// Matches how long Prometheus repeats a resolved alert, so that a restarting receiver still gets it.
 const ENDS_TOLD_FOR: Duration = Duration::from_secs(15 * 60);
 
-/// What one driver was told.
+/// The alerts that are being repeated to one driver.
 #[derive(Default)]
 struct Told {
     firing: BTreeMap<NoticeKey, NoticeSent>,
@@ -35,7 +34,7 @@ struct Told {
 }
 
 impl Told {
-    /// Takes what stands now; says whether anything began or ended.
+    /// Replaces the active alerts. Returns whether any alert started or ended.
     fn renew(&mut self, firing: BTreeMap<NoticeKey, NoticeSent>, now: BootTime) -> bool {
         let news = !self.firing.keys().eq(firing.keys());
         for (key, notice) in std::mem::replace(&mut self.firing, firing) {
@@ -50,12 +49,12 @@ impl Told {
     }
 }
 
-/// While this node leads.
+/// Sends reminders forever. Run it only while this node is the leader.
 pub(super) async fn remind(api: &Api) {
     tokio::join!(what_stands(api), who_leads(api));
 }
 
-/// Repetitions that fail, each said once.
+/// The driver and subject of each failing reminder, so that a failure is logged only once.
 #[derive(Default)]
 struct Failing(BTreeSet<(Name, Name)>);
 
@@ -77,7 +76,8 @@ impl Failing {
     }
 }
 
-/// A driver that has followed does nothing by it, one that was reloaded leads clients there again.
+/// Repeats each scope's holder to the traffic drivers. This is a no-op unless a load balancer was reloaded and lost its
+/// routing.
 async fn who_leads(api: &Api) {
     let mut failing = Failing::default();
     loop {
@@ -124,7 +124,7 @@ async fn what_stands(api: &Api) {
     }
 }
 
-/// Drivers that have to be told again, each with what stands.
+/// Returns the drivers that need reminders, each with its active alerts.
 fn forgetful(machine: &Machine) -> BTreeMap<Name, (Driver, BTreeMap<NoticeKey, NoticeSent>)> {
     let Some(cluster) = machine.cluster() else { return BTreeMap::new() };
     let forget = cluster.config.notify.drivers.iter().filter(|(_, driver)| driver.way.forgets());

@@ -6,13 +6,10 @@ use crate::problem::ApiError;
 use bytes::Bytes;
 use std::time::Duration;
 
-/// A proposal's way to the leader, its commit and the way back.
+/// Covers forwarding a proposal to the leader, its commit and the response.
 pub const PROPOSE_TTL: Duration = Duration::from_secs(5);
 
-/// Forwards a proposal to the leader.
-///
-/// # Errors
-/// Nothing was done, or it is not known whether it was.
+/// Forwards a proposal to the leader. The error tells whether the proposal may still have taken effect.
 pub async fn propose(
     log: &dyn Log,
     leader: u64,
@@ -27,10 +24,7 @@ pub async fn propose(
     send(log, leader, body, PROPOSE_TTL).await?.committed()
 }
 
-/// Sends a request to another node.
-///
-/// # Errors
-/// Nothing was done, or it is not known whether it was.
+/// Sends a request to another node. The error tells whether the node may still have handled it.
 pub async fn ask(
     log: &dyn Log,
     to: u64,
@@ -40,7 +34,7 @@ pub async fn ask(
     send(log, to, encode(message)?, ttl).await
 }
 
-/// Like [`ask`], for a caller that must tell a rejection from an unreachable node.
+/// Like [`ask`], for a caller that must distinguish a rejection from an unreachable node.
 pub(crate) async fn call(
     log: &dyn Log,
     to: u64,
@@ -56,7 +50,7 @@ async fn send(log: &dyn Log, to: u64, body: Bytes, ttl: Duration) -> Result<Repl
         Ok(reply) => decode(&reply).map_err(|_| ApiError::OutcomeUnknown),
         Err(CallError::Unreachable) => Err(ApiError::NoLeader),
         Err(CallError::TimedOut) => Err(ApiError::OutcomeUnknown),
-        // One of the two nodes was wiped or replaced, so that node is not this one's leader.
+        // One of the two nodes was wiped or replaced, so the peer cannot be this node's leader.
         Err(CallError::Refused(why)) => {
             tracing::warn!(to, why, "the leader rejected this node");
             Err(ApiError::NoLeader)

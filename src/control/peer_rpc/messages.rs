@@ -19,9 +19,10 @@ use cryptorun_core::wire::{Credentials, NodeStatus, NoticeSent, Versions};
 use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
 
-/// Before the JSON.
+/// The version byte of a JSON message.
 const VERSION: u8 = 1;
-/// Before a proposal: the length of its head u32, the head as JSON, the command as the log has it.
+/// The version byte of a binary proposal. It is followed by the length of [`Head`] as a `u32`, the head as JSON, and
+/// the command in the log's encoding.
 const PROPOSAL_VERSION: u8 = 2;
 
 /// A message to another node.
@@ -36,7 +37,7 @@ pub enum Forwarded {
     Hello,
     /// Requests the node's status and its state hash at an index.
     Standing {
-        /// Whose state hash is wanted, if any.
+        /// The log index at which to return the state hash, if any.
         hash_at: Option<u64>,
     },
     /// Requests the node's certificates.
@@ -49,44 +50,39 @@ pub enum Forwarded {
     LogTime,
     /// Asks the node to deliver a test or a traffic notice for the leader.
     Deliver {
-        /// The configured driver.
         driver: Name,
-        /// The body.
         notice: Box<NoticeSent>,
     },
 }
 
-/// See [`Forwarded::Propose`].
+/// A proposal that is forwarded to the leader.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Propose {
-    /// Verified by the sender.
+    /// The actor, as authenticated by the forwarding node.
     pub actor: Actor,
-    /// Idempotency.
+    /// The idempotency key.
     pub request: Option<RequestKey>,
-    /// What to do.
     pub command: Command,
 }
 
-/// The response to a [`Forwarded`] message.
+/// The response to a [`PeerRequest`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Reply {
     /// The proposal was committed.
     Committed {
-        /// Where.
         index: u64,
-        /// When.
         stamp: Stamp,
-        /// What the machine said.
+        /// The result of applying the command.
         answer: Answer,
     },
     /// The proposal failed, or its outcome is unknown.
     Failed(ForwardError),
     /// The response to a probe.
     Pong {
-        /// The wall clock.
+        /// The responding node's wall clock.
         wall: WallTime,
-        /// Nodes whose own probes came in lately.
+        /// The nodes that have recently probed the responding node.
         hears: Vec<u64>,
     },
     /// The reports were recorded.
@@ -95,9 +91,8 @@ pub enum Reply {
     Hello(Hello),
     /// The node's status.
     Standing {
-        /// In full.
         standing: Box<NodeStatus>,
-        /// The state hash asked for, while it is remembered.
+        /// The requested state hash, if it is still retained.
         hash: Option<Hash>,
     },
     /// The node's certificates; `None` without TLS.
@@ -113,47 +108,41 @@ pub enum Reply {
     },
 }
 
-/// How far a member has come, as the leader sees it.
+/// A member's replication progress, as seen by the leader.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MemberProgress {
-    /// Which.
     pub node: u64,
-    /// Highest index known to be on its disk.
+    /// The highest index known to be on the member's disk.
     pub matched: Option<u64>,
-    /// How long ago it last answered.
+    /// Time since the member last responded.
     pub answered: Option<Millis>,
 }
 
-/// Why a forwarded proposal has no answer.
+/// The reason why a forwarded request failed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum ForwardError {
     /// Another node leads now.
     NotLeader {
-        /// Which.
         leader: u64,
     },
-    /// There is no leader.
     NoLeader,
-    /// Too much is waiting.
+    /// Too many proposals are pending.
     Overloaded,
-    /// It does not fit a log entry.
+    /// The proposal does not fit in a log entry.
     TooLarge {
-        /// How so.
         why: String,
     },
-    /// It may have happened.
+    /// The proposal may or may not have been committed.
     OutcomeUnknown,
-    /// The leader is going down.
+    /// The leader is shutting down.
     Stopped,
-    /// Its disk is full.
+    /// The receiving node's disk is full.
     NoSpace {
-        /// Which, and how full.
         why: String,
     },
-    /// It may not be forwarded, or its actor may not.
+    /// The request is malformed, cannot be forwarded, or is not authorized.
     Refused {
-        /// Why.
         why: String,
     },
 }
@@ -161,20 +150,18 @@ pub enum ForwardError {
 /// A node's identity, available before initialization.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Hello {
-    /// Its number.
     pub node: u64,
-    /// Its region.
     pub region: RegionName,
-    /// The id in its certificate.
+    /// The id in the node's certificate.
     pub name: String,
-    /// Whether its disk holds no log.
+    /// Whether the node's disk holds no log.
     pub empty: bool,
-    /// The cluster it belongs to, once founded.
+    /// The node's cluster, or `None` before initialization.
     pub cluster: Option<ClusterId>,
-    /// The id of its disk.
+    /// The id of the node's disk.
     #[serde(default)]
     pub disk: Option<u64>,
-    /// Cluster versions that its program takes part in.
+    /// The cluster versions that the node supports.
     #[serde(default)]
     pub versions: Versions,
 }
@@ -192,10 +179,7 @@ impl MemberProgress {
 }
 
 impl Reply {
-    /// The answer to a proposal.
-    ///
-    /// # Errors
-    /// Why there is none.
+    /// Converts the reply to a forwarded proposal into its result.
     pub fn committed(self) -> Result<Committed, ApiError> {
         match self {
             Self::Committed { index, stamp, answer } => Ok(Committed { index, stamp, answer }),
@@ -208,7 +192,7 @@ impl Reply {
                 ForwardError::Overloaded => ApiError::Overloaded,
                 ForwardError::TooLarge { why } => ApiError::bad(why),
                 ForwardError::OutcomeUnknown => ApiError::OutcomeUnknown,
-                // Another leader will be found by trying again.
+                // A retry will find the new leader.
                 ForwardError::Stopped => ApiError::NoLeader,
                 ForwardError::Refused { why } => ApiError::forbidden(why),
             }),

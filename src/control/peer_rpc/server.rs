@@ -10,7 +10,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use cryptorun_core::model::users::Actor;
 
-/// Why a node's forwarded command was rejected; the label of its counter.
+/// The reason why a forwarded command was rejected, used as a metric label.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum RejectReason {
     LeaderOnly,
@@ -43,13 +43,13 @@ impl ForwardHandler for PeerHandler {
             Ok(message) => self.answer(from, message).await,
             Err(why) => Reply::Failed(ForwardError::Refused { why }),
         };
-        // A reply that cannot be written is an answer that did not come.
+        // If encoding fails, the sender gets an empty reply and treats the outcome as unknown.
         encode(&reply).unwrap_or_default()
     }
 }
 
 impl PeerHandler {
-    /// Another node's reports of a time without a quorum: its own alone.
+    /// Records the reports that another node made without a quorum. Rejects reports for any region but its own.
     fn keep_late(&self, from: u64, reports: Vec<OwnReport>) -> Reply {
         let region =
             self.0.read_machine(|machine, _| machine.cluster()?.config.region_of(from).cloned());
@@ -106,7 +106,7 @@ impl PeerHandler {
         }
     }
 
-    /// Counts, logs and audits a rejection. The entry names the node, because the actor is only its claim.
+    /// Counts, logs and audits a rejection. The audit entry names the sending node, because the actor is unverified.
     fn reject(&self, from: u64, propose: &Propose, reason: RejectReason, why: &str) {
         let reason = reason.as_str();
         let Propose { actor, command, .. } = propose;

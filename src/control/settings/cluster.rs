@@ -1,4 +1,4 @@
-//! `cluster.yaml`: what the cluster starts from and agrees on ever after.
+//! Parses `cluster.yaml`, the source of the replicated configuration.
 
 use super::node::{host_port, is_name, region_field};
 use super::notify::{check_on_silence, notify, on_silence, traffic};
@@ -20,37 +20,31 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
 
-/// A sync of the log that the timings must leave room for.
+/// The log fsync latency that the Raft timings must allow for.
 const FSYNC: Millis = Millis(5);
-/// Shorter would mistake an election for a loss.
+/// A shorter detection time would mistake an election for a lost region.
 const DETECTION_MIN: Millis = Millis::secs(5);
-/// Two reports must fit, or every fact would be stale half of the time.
+/// Must span two reports, or every report would be stale half of the time.
 const REPORT_FRESH_MIN: Millis = Millis::secs(2);
-/// Of what must be there for two years.
+/// Audit entries must be retained for two years.
 const AUDIT_KEPT_MIN: Millis = Millis::days(730);
 
-/// The file beside `cluster.yaml` that says where data comes from.
+/// The optional file next to `cluster.yaml` that describes the data sources.
 const SOURCES: &str = "data_sources.yaml";
 
-/// Reads and checks `cluster.yaml`, with the `data_sources.yaml` beside it where there is one.
-///
-/// # Errors
-/// A file cannot be read, or every problem in it.
+/// Reads and validates `cluster.yaml`, together with `data_sources.yaml` if that is in the same folder.
 pub fn read_cluster(path: &Path) -> Result<ClusterConfig, SettingsError> {
     let sources = sources_beside(path).map(|beside| read_sources(&beside)).transpose()?;
     Ok(cluster_of(Reader::open(path)?, sources.as_ref())?)
 }
 
-/// The `data_sources.yaml` that stands beside a cluster's file, if one does.
+/// Returns the path of the `data_sources.yaml` next to a cluster file, if there is one.
 pub fn sources_beside(path: &Path) -> Option<PathBuf> {
     let beside = path.with_file_name(SOURCES);
     (path.is_file() && beside.exists()).then_some(beside)
 }
 
-/// The same from a file that is open already: as people write it, or as `config show` prints it.
-///
-/// # Errors
-/// Every problem in it.
+/// Validates an open cluster file, in either the `cluster.yaml` format or the output format of `config show`.
 pub fn cluster_of(file: Reader, sources: Option<&DataSources>) -> Result<ClusterConfig, Problems> {
     match printed::is_printed(&file) {
         true => printed::read(&file),
@@ -58,10 +52,7 @@ pub fn cluster_of(file: Reader, sources: Option<&DataSources>) -> Result<Cluster
     }
 }
 
-/// The same from text.
-///
-/// # Errors
-/// Every problem in it.
+/// Like [`cluster_of`], but parses `text`. `file` is the name used in errors.
 pub fn read_cluster_text(
     file: &str,
     text: &str,
@@ -251,7 +242,7 @@ fn scopes(
     for (name, entry) in r.entries("scopes") {
         let mut home = None;
         let id = match name.parse::<ScopeId>() {
-            // A feed's scope is called after its region.
+            // A hot scope is named after its region.
             Ok(id) if id.tier == Tier::Hot => {
                 let region = named(regions, id.group.as_str().into());
                 home = regions.contains_key(&region).then(|| region.clone());
@@ -389,7 +380,7 @@ fn services(scope: &Reader, tier: Option<Tier>) -> Option<BTreeSet<String>> {
     Some(names)
 }
 
-/// The region that somebody means, in any letter case or by another of its names.
+/// Resolves a region's name or alias, ignoring case. Returns an unknown or ambiguous name unchanged.
 fn named(regions: &BTreeMap<RegionName, RegionConfig>, typed: RegionName) -> RegionName {
     let is = |name: &str| name.eq_ignore_ascii_case(typed.as_str());
     let mut found = regions

@@ -1,4 +1,4 @@
-//! `node.yaml`: one host's identity, paths, listeners and the way to its peers.
+//! Parses `node.yaml`: one host's identity, paths, listeners and peer addresses.
 
 use cryptorun_core::types::region::RegionName;
 use cryptorun_core::types::time::Profile;
@@ -6,51 +6,47 @@ use cryptorun_platform::settings::{Problems, Reader, SettingsError};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
-/// A checked `node.yaml`. Plain data.
+/// The validated contents of `node.yaml`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NodeSettings {
-    /// This node's number in the Raft cluster; a wiped node returns under a new one.
+    /// This node's Raft id. A wiped node must rejoin under a new id.
     pub node: u64,
-    /// Its region; must be the one in its certificate.
+    /// This node's region, which must match its certificate.
     pub region: RegionName,
-    /// Timings of elections, the cluster's own: needed before the cluster can be asked.
+    /// The cluster's timing profile, repeated here because elections need it before the log is readable.
     pub profile: Profile,
-    /// Where everything it keeps stands.
+    /// The data folder.
     pub data: PathBuf,
-    /// Its certificate and whom it trusts.
     pub tls: Tls,
-    /// What it listens on.
     pub listen: Listen,
-    /// The other nodes, as seen from here: behind a relay the address differs from `cluster.yaml`.
+    /// The other nodes. Behind a relay, their addresses differ from those in `cluster.yaml`.
     pub peers: Vec<Peer>,
-    /// What is logged: `info`, or `info,cryptorun_raft=debug`.
+    /// The log filter, such as `info` or `info,cryptorun_raft=debug`.
     pub log: String,
-    /// `text` or `json`.
+    /// Whether to log JSON instead of text.
     pub log_json: bool,
-    /// The most that recorded history may take.
+    /// Maximum disk space for the recorded history.
     pub history_bytes_max: u64,
-    /// Requests a second that one identity may make.
+    /// The API rate limit per identity.
     pub requests_per_second: u32,
-    /// What `command` drivers may run here: files, or folders with all that is in them.
+    /// The files and folders that `command` drivers may run on this host.
     pub programs: Vec<PathBuf>,
-    /// What sets a wall clock of this region right: a program and its arguments. Empty: people do.
+    /// A program and its arguments that correct this host's wall clock. If empty, an operator must correct it.
     pub set_clock: Vec<String>,
 }
 
-/// Certificate files in PEM.
+/// Paths of the node's PEM files.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Tls {
-    /// Its chain.
+    /// The node's certificate chain.
     pub cert: PathBuf,
-    /// Its key.
     pub key: PathBuf,
-    /// Roots of the others.
+    /// The trusted CA certificates.
     pub ca: PathBuf,
-    /// Revoked certificates.
+    /// The certificate revocation list.
     pub crl: Option<PathBuf>,
 }
 
-/// Listening addresses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Listen {
     /// Admin API, mutual TLS.
@@ -61,58 +57,47 @@ pub struct Listen {
     pub health: SocketAddr,
 }
 
-/// Another node.
+/// Another node's entry in `node.yaml`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Peer {
-    /// Its number.
     pub node: u64,
-    /// Its region.
     pub region: RegionName,
-    /// Its Raft address, `host:port`, from here.
+    /// The peer's Raft address as reached from this host, as `host:port`.
     pub raft: String,
-    /// Its admin API, `host:port`, as clients reach it; sent in redirects.
+    /// The peer's client-facing API address as `host:port`, used in redirects.
     pub api: String,
-    /// Nothing reaches its region but by `raft`, whichever node stands there.
+    /// Whether `raft` is a relay and the only route to any node in the peer's region.
     pub relay: bool,
 }
 
 const API_DEFAULT: &str = "127.0.0.1:7400";
 const RAFT_DEFAULT: &str = "127.0.0.1:7401";
-/// Loopback: the health port is plain HTTP, opening it wider is a decision.
+/// Loopback by default, because the health port uses plain HTTP.
 const HEALTH_DEFAULT: &str = "127.0.0.1:7402";
-/// Three regions record about 40 MB a day; 90 days of them.
+/// Enough for 90 days: three regions record about 40 MB a day.
 const HISTORY_BYTES_MAX: u64 = 4 << 30;
-/// A worker renews twice a second at most and a person clicks; a script may be lively.
+/// Leaves room for scripts. A worker renews at most twice a second.
 const REQUESTS_PER_SECOND: u32 = 200;
-/// Where only whoever administrates this machine puts anything.
+/// The default folder for driver programs, which only the host's administrator can write to.
 const PROGRAMS: &str = "/etc/cryptorun";
 
-/// Reads and checks `node.yaml`.
-///
-/// # Errors
-/// The file cannot be read, or every problem in it.
+/// Reads and validates `node.yaml`. The error lists every problem in the file.
 pub fn read_node(path: &Path) -> Result<NodeSettings, SettingsError> {
     Ok(node_of(Reader::open(path)?, path)?)
 }
 
-/// The same from a file that is open already.
-///
-/// # Errors
-/// Every problem in it.
+/// Validates an open `node.yaml`. Relative paths are resolved against the folder of `path`.
 pub fn node_of(file: Reader, path: &Path) -> Result<NodeSettings, Problems> {
     let base = path.parent().unwrap_or(Path::new("")).to_owned();
     file.build(|r| node(r, &base))
 }
 
-/// The same from text; relative paths stay as written.
-///
-/// # Errors
-/// Every problem in it.
+/// Parses and validates the text of a `node.yaml`, leaving relative paths unchanged.
 pub fn read_node_text(file: &str, text: &str) -> Result<NodeSettings, Problems> {
     Reader::parse(file, text)?.build(|r| node(r, Path::new("")))
 }
 
-/// `base`: the file's folder, which relative paths start from.
+/// Reads the settings, resolving relative paths against `base`.
 fn node(r: &Reader, base: &Path) -> Option<NodeSettings> {
     let from_base = |path: Option<PathBuf>| path.map(|path| base.join(path));
     let node = r
@@ -215,12 +200,12 @@ fn node(r: &Reader, base: &Path) -> Option<NodeSettings> {
     })
 }
 
-/// A constant of this file, written as people read it.
+/// Parses one of the default address constants.
 fn fixed(address: &str) -> SocketAddr {
     address.parse().unwrap_or_else(|_| SocketAddr::from(([127, 0, 0, 1], 0)))
 }
 
-/// A region's name as certificates may carry it.
+/// Reads a region name that is valid in a certificate.
 pub(super) fn region_field<'r>(
     r: &'r Reader,
     key: &str,
@@ -232,13 +217,13 @@ pub(super) fn region_field<'r>(
     })
 }
 
-/// Names that also stand in certificates, paths and metric labels.
+/// Returns whether a name is safe to use in certificates, paths and metric labels.
 pub fn is_name(text: &str) -> bool {
     let plain = |b: u8| b.is_ascii_alphanumeric() || b"._-".contains(&b);
     !matches!(text, "" | "." | "..") && text.len() <= 64 && text.bytes().all(plain)
 }
 
-/// `host:port`, where the host may be a name.
+/// Reads a `host:port` address, whose host may be a DNS name.
 pub(super) fn host_port<'r>(
     r: &'r Reader,
     key: &str,

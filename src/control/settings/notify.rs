@@ -1,5 +1,4 @@
-//! `notify`, `on_silence` and `traffic` of `cluster.yaml`: whom to notify, what follows when nobody
-//! answers, and what follows whoever writes.
+//! Parses the `notify`, `on_silence` and `traffic` sections of `cluster.yaml`.
 
 use crate::drivers::check_place;
 use cryptorun_core::model::config::edit::exact;
@@ -13,14 +12,14 @@ use cryptorun_platform::settings::Reader;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
-/// More steps than drivers make no sense.
+/// An escalation ladder never needs more steps than there are drivers.
 const RUNGS_MAX: usize = Notify::DRIVERS_MAX;
-/// A driver has one.
+/// The keys that select a driver's kind. Each driver has exactly one.
 const WAYS: [&str; 6] = ["pagerduty", "opsgenie", "slack", "webhook", "alertmanager", "command"];
-/// Shorter, and a page on its way counts as silence.
+/// With a shorter wait, a page that is still being delivered would count as unanswered.
 const SILENCE_MIN: Millis = Millis::mins(1);
 
-/// The drivers, and who is notified when; everybody at once where the file does not say.
+/// Reads the notification drivers and the escalation ladder. Without a ladder, all drivers are notified at once.
 pub(super) fn notify(r: &Reader) -> Notify {
     let map = r.map("notify");
     let drivers = drivers(&map, "drivers");
@@ -34,7 +33,7 @@ pub(super) fn notify(r: &Reader) -> Notify {
     Notify { drivers, ladder }
 }
 
-/// What follows whoever writes a scope.
+/// Reads the traffic drivers, which route clients to each scope's holder.
 pub(super) fn traffic(r: &Reader, notify: &Notify) -> BTreeMap<Name, Driver> {
     let entries = r.entries("traffic").into_iter();
     let entries = entries.inspect(|(_, entry)| {
@@ -161,7 +160,7 @@ fn ladder(map: &Reader, drivers: &BTreeMap<Name, Driver>) -> Vec<EscalationLevel
     ladder
 }
 
-/// A scope's plan for approvers who do not answer.
+/// Reads a scope's policy for requests that approvers do not respond to.
 pub(super) fn on_silence(entry: &Reader, people: u32) -> Option<OnSilence> {
     let map = entry.optional_map("on_silence")?;
     let after = map.duration("after").example("10m").required().map(Millis::from)?;
@@ -188,7 +187,7 @@ pub(super) fn on_silence(entry: &Reader, people: u32) -> Option<OnSilence> {
     Some(OnSilence { after, kinds, people: enough, max_loss_rows })
 }
 
-/// Silence that could never be: nobody is notified, or the request is over before.
+/// Rejects an `on_silence` policy that could never apply: no driver exists, or the request expires first.
 pub(super) fn check_on_silence(
     r: &Reader,
     notify: &Notify,

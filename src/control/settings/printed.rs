@@ -1,6 +1,6 @@
-//! The cluster's configuration as `config show -o json` and `-o yaml` print it, taken back as a file.
+//! Parses the output of `config show -o json` or `-o yaml` as a configuration file.
 //!
-//! It goes through the same checks as `cluster.yaml`, by being written as one first.
+//! The input is converted to the `cluster.yaml` format first, so that it passes the same validation.
 
 use super::cluster::cluster;
 use super::written::write_cluster;
@@ -9,17 +9,14 @@ use cryptorun_platform::settings::{Problems, Reader};
 use serde_json::{Map, Value as Json};
 use serde_yaml_ng::Value;
 
-/// Keys that only the printed form has.
+/// Keys that only the output of `config show` has.
 const KEYS: [&str; 2] = ["name", "timing"];
 
 pub(super) fn is_printed(file: &Reader) -> bool {
     KEYS.iter().all(|key| file.raw().is_some_and(|value| value.get(key).is_some()))
 }
 
-/// Reads and checks it.
-///
-/// # Errors
-/// Every problem in it.
+/// Parses and validates the output of `config show`.
 pub(super) fn read(file: &Reader) -> Result<ClusterConfig, Problems> {
     let name = file.file();
     let broken = |reason: String| Problems::of_all(&name, reason);
@@ -32,7 +29,7 @@ pub(super) fn read(file: &Reader) -> Result<ClusterConfig, Problems> {
         return Err(broken(format!("has {key}, which is not a known key")));
     }
     let checked = Reader::parse(&name, &write_cluster(&config))?.build(|r| cluster(r, None))?;
-    // Version and timings are the cluster's own, and no file changes them.
+    // The cluster owns its version and timings, so no file can change them.
     let checked = ClusterConfig { timing: config.timing, ..checked };
     match (ClusterConfig { version: checked.version, ..config }) == checked {
         true => Ok(checked),
@@ -40,7 +37,7 @@ pub(super) fn read(file: &Reader) -> Result<ClusterConfig, Problems> {
     }
 }
 
-/// YAML tells the ways of a driver by a tag, JSON by a key.
+/// Converts YAML to JSON. A YAML tag, which marks a driver's kind, becomes an object key.
 fn json(value: &Value) -> Option<Json> {
     Some(match value {
         Value::Tagged(tagged) => {
@@ -57,14 +54,14 @@ fn json(value: &Value) -> Option<Json> {
     })
 }
 
-/// A key that was not read: what it was to protect would be lost without a word.
+/// Returns the path of the first key that parsing ignored. Ignoring a key could silently drop a safety setting.
 fn unknown(given: &Json, known: &Json, path: &str) -> Option<String> {
     match (given, known) {
         (Json::Object(given), Json::Object(known)) => given.iter().find_map(|(key, value)| {
             let path = if path.is_empty() { key.clone() } else { format!("{path}.{key}") };
             match known.get(key) {
                 Some(known) => unknown(value, known, &path),
-                // What is empty is not printed everywhere.
+                // Serialization may omit null values.
                 None => (!value.is_null()).then_some(path),
             }
         }),

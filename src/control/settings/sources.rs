@@ -1,8 +1,7 @@
-//! `data_sources.yaml`: tiers, venues, datasets, and how the cold stream is replicated.
+//! Parses `data_sources.yaml`: tiers, venues, datasets and the replication of the cold stream.
 //!
-//! The `cold.streaming.replication` part is the schema this product was asked for, key by key. Of
-//! all this the control plane uses what bears on authority: who is primary, how long a loss takes
-//! to be believed, and which datasets may not leave a region.
+//! `cold.streaming.replication` follows the schema in the product's requirements exactly. The control plane uses only
+//! the keys that affect leases: the primary region, the failure detection time and dataset residency.
 
 use super::node::{is_name, region_field};
 use cryptorun_core::model::config::ClusterConfig;
@@ -12,84 +11,67 @@ use cryptorun_core::types::time::Millis;
 use cryptorun_platform::settings::{Problems, Reader, SettingsError};
 use std::path::Path;
 
-/// A checked `data_sources.yaml`. Plain data.
+/// The validated contents of `data_sources.yaml`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct DataSources {
     /// Whether the cold stream is replicated at all.
     pub enabled: Option<bool>,
-    /// Its first primary.
+    /// The cold stream's initial primary region.
     pub primary: Option<RegionName>,
-    /// Who follows.
+    /// The regions that replicate from the primary.
     pub secondaries: Vec<RegionName>,
-    /// Which of two values of one key counts.
+    /// The rule that chooses between two conflicting values of one key.
     pub conflict_resolution: Option<String>,
-    /// The lag between regions that both write.
+    /// The lag threshold between two regions that both write.
     pub lag_active_active: Option<Millis>,
-    /// The lag between a region that writes and one that follows.
+    /// The lag threshold between a writing region and its replica.
     pub lag_active_passive: Option<Millis>,
-    /// How long a region must be gone before it counts as lost.
+    /// How long a region must be unreachable before it counts as lost.
     pub unhealthy_timeout: Option<Millis>,
     /// Errors, in permille of requests, beyond which a service counts as degraded.
     pub error_permille: Option<u32>,
-    /// Tiers that are in use.
     pub tiers: Vec<Tier>,
-    /// Their service levels by key, `tiers.warm.slo.target`.
+    /// Service levels by key, such as `tiers.warm.slo.target`.
     pub slo: Vec<(String, Millis)>,
-    /// Venues, in the order of the fallback cascade.
+    /// Venues, in fallback order.
     pub venues: Vec<Feed>,
-    /// Datasets with their residency.
     pub datasets: Vec<Dataset>,
 }
 
-/// A venue.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Feed {
-    /// Its name.
     pub name: String,
-    /// Where it is.
     pub url: Option<String>,
-    /// What it is asked for.
     pub symbols: Vec<String>,
 }
 
-/// A dataset or symbol set.
+/// A dataset or a set of symbols.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Dataset {
-    /// Its name.
     pub name: String,
-    /// Its tier.
     pub tier: Tier,
-    /// The group whose scope covers it.
+    /// The group of the scope that covers the dataset.
     pub group: String,
-    /// The region it may not leave.
+    /// The region that the dataset may not leave.
     pub residency: Option<RegionName>,
 }
 
-/// Reads and checks `data_sources.yaml`.
-///
-/// # Errors
-/// The file cannot be read, or every problem in it.
+/// Reads and validates `data_sources.yaml`. The error lists every problem in the file.
 pub fn read_sources(path: &Path) -> Result<DataSources, SettingsError> {
     Ok(sources_of(Reader::open(path)?)?)
 }
 
-/// The same from a file that is open already.
-///
-/// # Errors
-/// Every problem in it.
+/// Validates an open `data_sources.yaml`.
 pub fn sources_of(file: Reader) -> Result<DataSources, Problems> {
     file.build(sources)
 }
 
-/// The same from text.
-///
-/// # Errors
-/// Every problem in it.
+/// Parses and validates the text of a `data_sources.yaml`.
 pub fn read_sources_text(file: &str, text: &str) -> Result<DataSources, Problems> {
     Reader::parse(file, text)?.build(sources)
 }
 
-/// Rules between values of one key that both are legitimately local.
+/// The valid values of `conflict_resolution`.
 const RESOLUTIONS: [&str; 3] = ["timestamp_wins", "primary_region_wins", "manual_review"];
 
 fn sources(r: &Reader) -> Option<DataSources> {
@@ -188,12 +170,12 @@ pub(super) fn is_rate(rate: &f64) -> Option<String> {
 }
 
 pub(super) fn permille(rate: f64) -> u32 {
-    // From 0 to 1000 by the check above.
+    // `is_rate` has checked the range, so the result is from 0 to 1000.
     (rate * 1000.0).round() as u32
 }
 
 impl DataSources {
-    /// Where this file and the cluster's contradict each other, in words.
+    /// Describes each contradiction between `data_sources.yaml` and the cluster configuration.
     pub fn disagreements(&self, cluster: &ClusterConfig) -> Vec<String> {
         let mut found = Vec::new();
         for region in self.primary.iter().chain(&self.secondaries) {

@@ -1,4 +1,4 @@
-//! What each key of `data_sources.yaml` does in a cluster, or what holds in its place.
+//! Explains the effect of each key in `data_sources.yaml`, or names the setting that overrides it.
 
 use super::DataSources;
 use cryptorun_core::model::config::ClusterConfig;
@@ -9,7 +9,6 @@ use cryptorun_core::types::region::RegionName;
 
 const REPLICATION: &str = "cold.streaming.replication";
 
-/// Lines as they are found.
 #[derive(Default)]
 struct Found(Vec<SourceKey>);
 
@@ -23,7 +22,7 @@ impl Found {
         });
     }
 
-    /// The cluster has a value of its own in `place`, which may be another one.
+    /// Adds a key that duplicates the cluster setting `setting`, marking it as overridden if the values differ.
     fn beside(&mut self, key: &str, value: &str, (place, holds): (&str, &str)) {
         match value == holds {
             true => self.add(key, value, format!("is {place}"), false),
@@ -33,7 +32,7 @@ impl Found {
 }
 
 impl DataSources {
-    /// Each key that the file has.
+    /// Returns the effect of each key that is set in the file.
     pub fn effects(&self, cluster: &ClusterConfig) -> Vec<SourceKey> {
         let mut found = Found::default();
         self.replication(cluster, &mut found);
@@ -151,7 +150,7 @@ fn list(regions: &[RegionName]) -> String {
     names.join(", ")
 }
 
-/// As the file has it: 50 permille are 0.05.
+/// Formats permille as a decimal fraction: 50 becomes `0.05`.
 fn share(permille: u32) -> String {
     let text = format!("{}.{:03}", permille / 1000, permille % 1000);
     text.trim_end_matches('0').trim_end_matches('.').to_owned()

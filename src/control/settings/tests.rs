@@ -140,14 +140,14 @@ fn silent(text: &str) -> String {
 #[test]
 fn whom_to_notify_and_what_silence_does_are_read() {
     let cluster = read_cluster_text("cluster.yaml", CLUSTER, None).unwrap();
-    assert_eq!(cluster.notify, Default::default(), "as shipped nobody is notified");
+    assert_eq!(cluster.notify, Default::default(), "the shipped file has no drivers");
     let text = silent("after: 10m") + NOTIFY;
     let cluster = read_cluster_text("cluster.yaml", &text, None).unwrap();
     let ladder: Vec<_> = cluster.notify.ladder.iter().map(|r| (r.after, &*r.ring[0])).collect();
     assert_eq!(ladder, [(Millis::ZERO, "pager"), (Millis::mins(5), "phone")]);
     let policy = cluster.scopes[&ScopeId::new(Tier::Warm, "global")].on_silence.clone().unwrap();
     assert_eq!((policy.after, policy.people, policy.max_loss_rows), (Millis::mins(10), 1, 1000));
-    // Without a ladder everybody is notified at once.
+    // Without a ladder, all drivers are notified at once.
     let flat = format!("{CLUSTER}{}", NOTIFY.split("  ladder").next().unwrap());
     let cluster = read_cluster_text("cluster.yaml", &flat, None).unwrap();
     assert_eq!(cluster.notify.ladder[0].ring.len(), 2);
@@ -206,7 +206,7 @@ fn what_follows_the_writer_is_read() {
     assert_eq!(asked, [false, true]);
     let ladder = NOTIFY.replace("bearer_file: /etc/token }", "may_refuse: true }");
     let wrong = read_cluster_text("cluster.yaml", &(CLUSTER.to_owned() + &ladder), None);
-    assert!(wrong.unwrap_err().to_string().contains("may_refuse"), "people are not asked so");
+    assert!(wrong.unwrap_err().to_string().contains("may_refuse"), "only traffic drivers may refuse");
     let wrong = TRAFFIC.replace("balancer: {", "pager: { alertmanager: 'http://x/',");
     let text = CLUSTER.to_owned() + NOTIFY + &wrong;
     let problems = read_cluster_text("cluster.yaml", &text, None).unwrap_err().to_string();

@@ -1,4 +1,4 @@
-//! The cluster's configuration written as `cluster.yaml` has it: to look at, to edit, to hand back.
+//! Writes the cluster configuration in the `cluster.yaml` format, so that users can view, edit and resubmit it.
 
 use super::read_cluster_text;
 use cryptorun_core::model::config::edit::exact;
@@ -10,7 +10,7 @@ use cryptorun_core::model::users::{Grant, Person};
 use std::fmt::Display;
 use std::fmt::Write;
 
-/// The text that [`super::read_cluster_text`] reads the same configuration from.
+/// Formats `config` as text that [`super::read_cluster_text`] parses back to the same configuration.
 pub fn write_cluster(config: &ClusterConfig) -> String {
     let ClusterConfig { version, name, timing, .. } = config;
     let mut text = format!(
@@ -44,30 +44,29 @@ pub fn write_cluster(config: &ClusterConfig) -> String {
     text
 }
 
-/// Whether a configuration that people are about to agree on is one that a file could have, with every
-/// check that a file has to pass.
+/// Checks that a proposed configuration can be written as `cluster.yaml` and passes that file's validation.
 ///
 /// # Errors
-/// What is wrong with it, in one line.
+/// Returns all problems in one line.
 pub fn check_cluster(config: &ClusterConfig) -> Result<(), String> {
     let read = read_cluster_text("configuration", &write_cluster(config), None);
     let read = read.map_err(|problems| {
         let lines: Vec<String> = problems.list.iter().map(ToString::to_string).collect();
         lines.join("; ")
     })?;
-    // Version and timings are the cluster's own, and no edit changes them.
+    // The cluster owns its version and timings, so no edit can change them.
     let same = ClusterConfig { version: config.version, timing: config.timing, ..read } == *config;
     same.then_some(()).ok_or_else(|| "it has values that cluster.yaml cannot express".to_owned())
 }
 
 fn section<K: Display>(text: &mut String, name: &str, lines: impl Iterator<Item = (K, String)>) {
-    let _ = writeln!(text, "\n{name}:"); // A string takes everything.
+    let _ = writeln!(text, "\n{name}:"); // Writing to a `String` cannot fail.
     for (key, value) in lines {
         let _ = writeln!(text, "  {key}: {value}");
     }
 }
 
-/// As JSON has it, which YAML understands, whatever is in it.
+/// Quotes text as a JSON string, which is also valid YAML for any content.
 fn quoted(text: impl ToString) -> String {
     serde_json::Value::String(text.to_string()).to_string()
 }

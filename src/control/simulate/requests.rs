@@ -1,4 +1,4 @@
-//! What the controller would have asked for in a window, by the rules that held or by others.
+//! Finds the promotions that the controller would have requested, under the recorded or an alternative policy.
 
 use cryptorun_core::controller::steps::{SuggestedMove, wanted};
 use cryptorun_core::machine::Machine;
@@ -11,12 +11,12 @@ use cryptorun_core::model::scope::{Mode, Scope, ScopeId};
 use cryptorun_core::types::time::WallTime;
 use cryptorun_core::wire::{Afterwards, SimulatedAsk};
 
-/// Shown one state after another.
+/// Collects the controller's would-be requests from a sequence of states.
 pub(super) struct RequestTracker<'w> {
     scope: &'w ScopeId,
-    /// Other rules than those that held.
+    /// An alternative configuration that replaces the recorded one.
     by: Option<&'w ClusterConfig>,
-    /// The last of `found` is not over; the assignment that it is about.
+    /// The scope's assignment version while the last request in `found` is still open.
     open: Option<u64>,
     found: Vec<SimulatedAsk>,
 }
@@ -77,7 +77,7 @@ fn ask(at: WallTime, machine: &Machine, scope: &Scope, wanted: SuggestedMove) ->
     }
 }
 
-/// The machine as it would stand under other rules: limits, and the scope's policy.
+/// Returns a copy of the state machine with the limits and the scope's policy taken from `rules`.
 fn under(machine: &Machine, id: &ScopeId, rules: &ClusterConfig) -> Machine {
     let mut other = machine.clone_without_history();
     if let Some(cluster) = machine.cluster() {

@@ -71,7 +71,7 @@ async fn run_controller(world: &World) {
     }
 }
 
-/// Takes a session in the east through its first grant, with two renewals.
+/// Opens a session in us-east-1 and renews it twice, so that it gets the first lease.
 async fn holder(world: &World) -> SessionKey {
     let east = service("scanner", EAST);
     let session = open(world, &east, "app/scanner", 1).await.unwrap().renewed.session;
@@ -136,7 +136,7 @@ async fn a_failing_program_shows_in_status_and_its_data_is_not_tracked() {
     let line =
         "app/scanner in us-east-1: the program exited with code 3; read the program's log there";
     assert!(status.todo.iter().any(|it| it == line), "{:#?}", status.todo);
-    assert_eq!(status.diagnoses, [], "one crash moves nothing and pages nobody");
+    assert_eq!(status.diagnoses, [], "one crash causes no move and no page");
     let scope = (scanner().tier, "scanner");
     let explained =
         world.api.explain(&person("ana"), scope, WEST, ReadQuery::default()).await.unwrap();

@@ -1,4 +1,4 @@
-//! Approvals that must not count: each is refused with its reason, and the audit tells of it.
+//! Tests that invalid approvals are refused with a reason and audited.
 
 use super::story::Story;
 use super::world::{EAST, WEST, person};
@@ -12,7 +12,7 @@ use cryptorun_platform::tls::{DeniedLogin, Reason};
 use std::time::Duration;
 use tokio::sync::mpsc;
 
-/// At rest, with denials going to the audit.
+/// Starts a healthy cluster that audits access denials.
 async fn at_rest() -> Story {
     let mut story = Story::start().await;
     tokio::spawn(access_denials::run(story.world.api.clone()));
@@ -23,7 +23,7 @@ async fn at_rest() -> Story {
 }
 
 impl Story {
-    /// Asks for a switchover as ana, who stands behind it thereby.
+    /// Requests a switchover as ana, which also counts as her approval.
     async fn ask(&self, to: &str) -> PromotionId {
         let body = format!(r#"{{"tier":"warm","to":"{to}","dry_run":false,"reason":"disks"}}"#);
         let ana = person("ana");
@@ -36,24 +36,23 @@ impl Story {
         }
     }
 
-    /// An approval that must be refused: its status and kind, and what the audit tells of it.
+    /// Sends an approval that must be refused. Returns the status, the error code and the audit entry.
     async fn refused(&self, who: &str, id: PromotionId) -> (u16, String, AuditEntry) {
         let before = self.told().len();
         let path = format!("/v1/promotions/{id}/approve");
         let (status, problem): (u16, Problem) =
             self.world.json(&person(who), "POST", &path, r#"{"reason":"go"}"#).await;
-        tokio::time::sleep(Duration::from_millis(10)).await; // The denial is audited.
+        tokio::time::sleep(Duration::from_millis(10)).await; // Let the denial reach the audit log.
         let told = self.told();
         assert_eq!(told.len(), before + 1, "{who} {id}: {problem:?}");
         let kind = problem.kind.rsplit('/').next().unwrap_or_default().to_owned();
         let entry = told.into_iter().last().unwrap();
         assert_eq!((&entry.actor, &entry.subject), (&person(who).actor, &id.to_string()));
-        // The response is worded for users, and the entry's text is a format.
+        // The response is worded for users, but the audit entry's text is a stable format.
         assert!(entry.detail.starts_with(&format!("{kind}: ")), "{}", entry.detail);
         (status, kind, entry)
     }
 
-    /// Refusals in the audit.
     fn told(&self) -> Vec<AuditEntry> {
         let all = self.world.log.machine().0.audit().clone();
         all.into_values().filter(|entry| entry.action == "refused").collect()
@@ -78,10 +77,10 @@ async fn an_approval_counts_for_its_own_promotion_and_in_its_time() {
     let first = story.ask(WEST).await;
     let path = format!("/v1/promotions/{first}/cancel");
     assert_eq!(story.world.send(&person("ana"), "POST", &path, "").await.status().as_u16(), 200);
-    // Reused: what it was for is over.
+    // The first promotion was cancelled, so it can no longer be approved.
     let (status, kind, _) = story.refused("ben", first).await;
     assert_eq!((status, kind.as_str(), story.approvals(first)), (409, "ended", 1));
-    // Late: half an hour after it was asked for.
+    // This approval arrives after the request has expired, 30 minutes later.
     let second = story.ask(WEST).await;
     assert_eq!(story.approvals(second), 1, "nothing of the first is carried over");
     for _ in 0..31 * 60 {
@@ -96,7 +95,7 @@ async fn an_approval_counts_for_its_own_promotion_and_in_its_time() {
 async fn an_approval_reaches_no_further_than_its_role() {
     let story = at_rest().await;
     let id = story.ask("eu-west-1").await;
-    // For warm, towards us-west-2 alone.
+    // The user oncall may approve only warm moves to us-west-2.
     let (status, kind, _) = story.refused("oncall", id).await;
     assert_eq!((status, kind.as_str(), story.approvals(id)), (403, "not_allowed", 1));
     let (status, kind, _) = story.refused("stranger", id).await;
@@ -107,7 +106,7 @@ async fn an_approval_reaches_no_further_than_its_role() {
 async fn an_approval_of_what_another_request_overtook_says_that_it_is_over() {
     let mut story = at_rest().await;
     let id = story.ask(WEST).await;
-    // The holder's region dies meanwhile, and another promotion takes the scope away from it.
+    // The holder's region fails in the meantime, and a failover supersedes the switchover.
     story.silent = Some(EAST);
     for _ in 0..75 {
         story.second().await;
@@ -145,7 +144,7 @@ async fn half_an_hour_of_reports_on_a_dead_primary_voids_nothing() {
         let machine = story.world.log.machine().0;
         asked = asked.or_else(|| machine.promotions().keys().next().copied());
     }
-    let id = asked.expect("the controller asks");
+    let id = asked.expect("the controller requests a failover");
     story.two_agree(id).await;
     assert_eq!((story.approvals(id), story.told().len()), (2, 0));
 }

@@ -1,4 +1,4 @@
-//! A node whose host has a wrong wall clock.
+//! Tests of a node whose host has a wrong wall clock.
 
 use super::story::{Story, warm};
 use super::world::{EAST, person};

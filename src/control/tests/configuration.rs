@@ -1,4 +1,4 @@
-//! The configuration, read and changed through the API: what no file could say is refused at once.
+//! Tests of reading and changing the configuration through the API.
 
 use super::world::{World, person};
 use cryptorun_core::model::command::Outcome;

@@ -1,10 +1,11 @@
-//! Looking changes nothing: whatever is asked, of whatever state.
+//! Tests that a dry run changes nothing, for any request in any state.
 
 use super::story::Story;
 use super::world::{EAST, WEST, person};
 use cryptorun_core::model::promotion::PromotionId;
 
-/// All that can be asked, the impossible too.
+/// Sends every combination of dry run, including invalid ones, and asserts that the state is unchanged. Returns the
+/// number of successful responses.
 async fn look_at_everything(story: &Story) -> usize {
     let mut looks = 0;
     let before = story.world.log.machine();
@@ -31,14 +32,14 @@ async fn look_at_everything(story: &Story) -> usize {
         let answer = story.world.send(&person("oncall"), "GET", &path, "").await;
         looks += usize::from(answer.status().as_u16() == 200);
     }
-    assert!(story.world.log.machine() == before, "every record, and the index");
+    assert!(story.world.log.machine() == before, "a dry run changed the state or the index");
     looks
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_dry_run_of_anything_changes_nothing() {
     let mut story = Story::start().await;
-    assert!(look_at_everything(&story).await > 50, "before anybody holds it");
+    assert!(look_at_everything(&story).await > 50, "before the scope has a holder");
     for _ in 0..10 {
         story.second().await;
     }
@@ -49,14 +50,14 @@ async fn a_dry_run_of_anything_changes_nothing() {
     }
     assert!(
         look_at_everything(&story).await > 50,
-        "its holder is gone, and it is too early to ask"
+        "the holder is down but not yet confirmed as lost"
     );
     for _ in 0..35 {
         story.second().await;
     }
     assert!(look_at_everything(&story).await > 50, "a request waits");
     story.two_agree(PromotionId(1)).await;
-    assert!(look_at_everything(&story).await > 50, "it is on its way");
+    assert!(look_at_everything(&story).await > 50, "the promotion is running");
 }
 
 #[tokio::test(start_paused = true)]

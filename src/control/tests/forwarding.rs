@@ -1,4 +1,4 @@
-//! What a node may bring to the leader in somebody's name.
+//! Tests of the commands and reports that a follower forwards to the leader.
 
 use super::sessions;
 use super::world::{EAST, WEST, World, person, worker};
@@ -21,7 +21,7 @@ use cryptorun_platform::clock::Clock;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// A leader, and a follower that forwards to it and has the same machine.
+/// Returns a leader and a follower that forwards to it and has the same state.
 async fn pair() -> (World, World) {
     let leader = World::founded().await;
     let follower = World::node(2, WEST, leader.clock.clone(), 10_000);
@@ -119,7 +119,7 @@ async fn other_changes_travel_and_record_where_they_came_in() {
     let entries = leader.log.audit(1, 10).await.unwrap();
     let pause = entries.iter().find(|entry| entry.action == "pause").unwrap();
     assert_eq!((pause.via, pause.actor.to_string().as_str()), (Some(2), "ana"));
-    // A worker's renewal too.
+    // Opening a worker's session is forwarded too.
     let opened = follower
         .send(
             &worker(WEST),
@@ -155,7 +155,7 @@ async fn a_renewal_handed_to_a_leader_that_died_goes_to_the_next_at_once() {
     let started = tokio::time::Instant::now();
     let (answer, ()) = tokio::join!(renewal, election);
     assert_eq!(answer.unwrap().renewed.seq, opened.renewed.seq + 1);
-    assert_eq!(started.elapsed(), Duration::from_millis(700), "not when the first try ran out");
+    assert_eq!(started.elapsed(), Duration::from_millis(700), "resubmitted before the first attempt timed out");
 }
 
 #[tokio::test(start_paused = true)]
@@ -214,10 +214,10 @@ async fn late_reports_are_kept_for_simulations_and_only_those_of_the_node_that_t
     let others = tell(vec![cut(WEST, 1), cut("eu-west-1", 2)]).await;
     assert!(matches!(others, Reply::Failed(ForwardError::Refused { .. })), "{others:?}");
     for _ in 0..2 {
-        // The answer to the first time was lost.
+        // The second round simulates a resend after a lost acknowledgement.
         assert_eq!(tell(vec![cut(WEST, 1), cut(WEST, 2)]).await, Reply::Kept);
     }
-    // A report of its own that no quorum took is recorded like any other.
+    // The leader's own uncommitted report is recorded like any other report.
     let own = Box::new(cut(EAST, 30));
     let line = Line { at: start + Millis::secs(3), what: LineBody::Report(own) };
     leader.api.parts().history.append(&line).unwrap();

@@ -1,4 +1,4 @@
-//! The metrics page of a node, and the alerts that are made of it.
+//! Tests of a node's metrics and the alerting rules that use them.
 
 use super::story::Story;
 use super::world::{EAST, World};
@@ -9,7 +9,7 @@ use cryptorun_platform::metrics::Metrics;
 const ALERTS: &str = include_str!("../../../config/prometheus/alerts.yaml");
 const ALERT_TESTS: &str = include_str!("../../../config/prometheus/alerts.test.yaml");
 
-/// Counted by listeners and workers, which this world has none of. They are exported from the start too.
+/// Counters of listeners and workers, which this fixture lacks. They also start at zero.
 const COUNTED_ELSEWHERE: [&str; 6] = [
     "cryptorun_data_consistency_errors_total",
     "cryptorun_quarantine_total",

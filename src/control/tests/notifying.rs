@@ -1,4 +1,4 @@
-//! People are notified while this node leads, and can see how that went.
+//! Tests of notification delivery, escalation and status.
 
 use super::story::Story;
 use super::world::{EAST, World, person};
@@ -8,7 +8,7 @@ use cryptorun_core::model::promotion::PromotionId;
 use cryptorun_core::model::scope::Mode;
 use cryptorun_core::wire::{DriverTried, NotifyStatus, Problem, PromotionStatus, Status};
 
-/// The holder's region is lost and nobody has answered yet, for so many seconds after it was noticed.
+/// Makes the holder's region fail, and runs for `seconds` after the loss is detected, without any approval.
 async fn lost(story: &mut Story, seconds: u64) {
     tokio::spawn(notifier::run(story.world.api.clone()));
     for _ in 0..10 {
@@ -20,7 +20,7 @@ async fn lost(story: &mut Story, seconds: u64) {
     }
 }
 
-/// With several such scopes, the region's page covers their requests.
+/// Returns a cluster in which only one scope needs approval. With several, one page would cover all requests.
 fn one_scope_to_approve() -> World {
     let mut world = World::empty();
     world.config.scopes.get_mut(&"cold/global".parse().unwrap()).unwrap().mode = Mode::Observe;
@@ -94,7 +94,7 @@ async fn an_alertmanager_is_told_again_what_stands_and_the_audit_is_not() {
         machine.audit().values().filter(|it| it.detail.contains("alerts (alertmanager)")).count()
     };
     let before = notifications(&story);
-    assert!(before > 0, "it was told the first time as everybody is");
+    assert!(before > 0, "the first notification is audited as for any driver");
     story.world.notification_sender.reminded.lock().unwrap().clear();
     for _ in 0..180 {
         story.second().await;
@@ -103,7 +103,7 @@ async fn an_alertmanager_is_told_again_what_stands_and_the_audit_is_not() {
     let told = std::mem::take(&mut *story.world.notification_sender.reminded.lock().unwrap());
     assert!((2..=4).contains(&told.len()), "once a minute: {told:?}");
     assert!(told.iter().all(|(standing, _)| standing.contains(&waits)), "{told:?}");
-    assert_eq!(notifications(&story), before, "a repetition is no call");
+    assert_eq!(notifications(&story), before, "a reminder is not audited");
     story.two_agree(PromotionId(1)).await;
     for _ in 0..90 {
         story.second().await;
@@ -197,6 +197,6 @@ async fn drivers_are_tried_by_operators_and_the_audit_tells() {
     assert_eq!(
         world.notification_sender.told.lock().unwrap().len(),
         told,
-        "nobody was notified for that"
+        "a rejected test sends no notification"
     );
 }

@@ -1,8 +1,7 @@
-//! `docs/openapi.json`, which a node serves, made from the table of routes and the shapes they exchange.
+//! Generates `docs/openapi.json` from the route table and the API types, and checks that the file is current.
 //!
-//! The shapes come from the types themselves (`core`'s feature `openapi`); what a route takes and
-//! answers stands in one table here. To renew the file after a wanted change:
-//! `CRYPTORUN_WRITE_OPENAPI=1 cargo test -p cryptorun-control openapi`.
+//! Schemas come from the types (`core`'s `openapi` feature), and [`shape`] lists each route's request and response. To
+//! regenerate the file: `CRYPTORUN_WRITE_OPENAPI=1 cargo test -p cryptorun-control openapi`.
 
 pub mod examples;
 
@@ -21,13 +20,13 @@ use utoipa::ToSchema;
 use utoipa::openapi::RefOr;
 use utoipa::openapi::schema::Schema;
 
-/// What is posted and changes nothing.
+/// `POST` routes that take no idempotency key, because they change no cluster settings.
 const READS: [&str; 3] = ["/v1/simulations", "/v1/notify/test", "/v1/config/diff"];
 
-/// Schemas seen so far, by name.
+/// The schemas collected so far, by name.
 type Schemas = Vec<(String, RefOr<Schema>)>;
 
-/// What a route takes and answers.
+/// A route's query parameters, request body and response.
 struct Shape {
     query: &'static [(&'static str, bool, &'static str)],
     body: Option<fn(&mut Schemas) -> Value>,
@@ -35,7 +34,7 @@ struct Shape {
     status: &'static str,
 }
 
-/// A reference to a type's schema, which is put among the others.
+/// Adds the schema of `T` to `schemas`, and returns a `$ref` to it.
 fn of<T: ToSchema>(schemas: &mut Schemas) -> Value {
     let name = T::name().into_owned();
     if !schemas.iter().any(|(known, _)| *known == name) {
@@ -312,7 +311,7 @@ fn operation(route: &Route, shape: &Shape, problem: &Value, schemas: &mut Schema
     operation
 }
 
-/// `post_promotions_approve`.
+/// Returns an id such as `post_promotions_id_approve`.
 fn operation_id(route: &Route) -> String {
     let words = route.path.split(['/', '-', '.']).filter(|part| !part.is_empty() && *part != "v1");
     let words: Vec<&str> = words.map(|word| word.trim_matches(['{', '}'])).collect();

@@ -1,4 +1,4 @@
-//! Requests: dry runs, keys, refusals.
+//! Tests of promotion dry runs, idempotency keys, pauses and audit log queries.
 
 use super::world::{World, person};
 use cryptorun_core::model::command::Outcome;
@@ -21,7 +21,7 @@ async fn looking_is_the_default_and_changes_nothing() {
     assert!(!dry.executed);
     assert_eq!(dry.plan.to.as_str(), "us-west-2");
     assert_eq!(dry.people_needed, 2);
-    assert!(dry.refusal.is_some(), "nobody holds it yet: {:?}", dry.decision.choice);
+    assert!(dry.refusal.is_some(), "the scope has no holder yet: {:?}", dry.decision.choice);
     assert_eq!(world.log.machine(), before);
 }
 
@@ -63,7 +63,7 @@ async fn the_same_key_does_it_once_and_another_body_under_it_is_422() {
     let (status, known): (u16, Request) = world.json(&ana, "GET", "/v1/requests/k-1", "").await;
     assert_eq!((status, known.index), (200, first.index));
     assert_eq!(known.answer, Ok(Outcome::Done));
-    // Somebody else's key is somebody else's.
+    // A user cannot see another user's idempotency key.
     assert_eq!(
         world.send(&person("ben"), "GET", "/v1/requests/k-1", "").await.status().as_u16(),
         404
@@ -123,7 +123,7 @@ async fn the_audit_pages_and_verifies() {
     assert_eq!((verdict.checked, verdict.broken_at), (4, None));
 }
 
-/// Two and a half years, a word a month.
+/// Writes one audit entry a month for two and a half years.
 #[tokio::test(start_paused = true)]
 async fn what_is_older_than_the_audit_is_kept_goes_and_the_rest_verifies() {
     let world = World::founded().await;
@@ -158,7 +158,7 @@ async fn what_is_older_than_the_audit_is_kept_goes_and_the_rest_verifies() {
     );
     assert_eq!((verdict.broken_at, verdict.start), (None, page.start));
     assert_eq!(verdict.checked, page.end.seq - page.start.seq);
-    // Searched from the first on, nothing seems to be missing.
+    // A search from the pruned entry 1 does not stop at a gap.
     let path = "/v1/audit?from=1&about=warm/global";
     let (_, found): (u16, AuditPage) = world.json(&ana, "GET", path, "").await;
     assert_eq!(found.through, Some(page.end.seq));
@@ -180,9 +180,9 @@ async fn the_audit_is_searched_by_whom_about_what_and_when() {
     };
     assert_eq!(ask("by=ana&about=warm/global").await, (vec![2, 4], Some(4)));
     assert_eq!(ask("by=ben").await, (vec![3], Some(4)));
-    assert_eq!(ask("by=ana&about=warm/global&limit=1").await, (vec![2], Some(2)), "says where");
+    assert_eq!(ask("by=ana&about=warm/global&limit=1").await, (vec![2], Some(2)), "reports where it stopped");
     assert_eq!(ask("by=ana&about=warm/global&from=3").await, (vec![4], Some(4)));
-    assert_eq!(ask("about=P-7").await, (vec![], Some(4)), "and that it saw all");
+    assert_eq!(ask("about=P-7").await, (vec![], Some(4)), "reports that it scanned every entry");
     assert_eq!(ask("about=P-7&from=9").await, (vec![], Some(8)), "past the end");
     assert_eq!(ask("until=2024-12-31T00:00:00Z").await, (vec![], Some(4)));
     for query in ["by=two%20words", "since=yesterday"] {

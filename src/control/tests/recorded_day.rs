@@ -1,4 +1,4 @@
-//! A day of three regions, recorded second by second, and replayed.
+//! Records a full day of three regions second by second, and replays it.
 
 use super::story::{EU, Story, warm};
 use super::world::{EAST, WEST, World, person};
@@ -15,11 +15,11 @@ use std::sync::Arc;
 use std::time::Instant;
 
 const DAY_S: u64 = 24 * 60 * 60;
-/// The holder's region dies then, and is found again so much later.
+/// The time at which the holder's region fails.
 const DIES_AT_S: u64 = 6 * 60 * 60;
 const BACK_AFTER_S: u64 = 20 * 60;
 
-/// A node's own report, as large as one is.
+/// Returns a node's own report of realistic size.
 fn own_report(story: &Story) -> Line {
     let wall = story.world.clock.wall();
     let ways = || BTreeMap::from([(WEST.into(), Path::up(70_000)), (EU.into(), Path::up(80_000))]);

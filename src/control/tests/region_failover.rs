@@ -1,4 +1,4 @@
-//! One call per approver fails over all scopes of a lost region.
+//! Tests that one request per approver fails over all scopes of a lost region.
 
 use super::story::{Story, warm};
 use super::world::{EAST, person};

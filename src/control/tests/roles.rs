@@ -1,4 +1,4 @@
-//! Role by route: nobody gets further than the table says, and everybody gets that far.
+//! Tests that each route admits exactly the roles that the route table names.
 
 use super::openapi::examples;
 use super::world::{EAST, World, caller, config, person, worker};
@@ -13,8 +13,7 @@ use cryptorun_core::model::users::{Grant, Person, Role};
 use cryptorun_core::wire::{Accepted, AddMemberRequest, Problem};
 use std::collections::BTreeMap;
 
-/// Bodies that parse, so that what answers is the check of roles and what lies behind it: the document's
-/// examples, and what is too long to be one.
+/// Returns a valid body for a route, so that a parse error cannot hide the result of the role check.
 fn body(path: &str) -> String {
     let hash = "0".repeat(64);
     match path {
@@ -70,13 +69,13 @@ async fn every_route_lets_in_exactly_those_its_role_names() {
         (person("eve"), Some(Role::Admin)),
         (worker(EAST), None),
         (caller("service", EAST, "grafana"), Some(Role::Reader)),
-        // A service is never the person it is named like.
+        // A service does not get the roles of a user with the same name.
         (caller("service", EAST, "eve"), None),
         (caller("node", EAST, "n2"), None),
     ];
     for (who, role) in callers {
         for route in ROUTES {
-            // oncall may approve for warm towards us-west-2, which is narrower than the table says.
+            // Skip oncall, whose approver role covers only warm moves to us-west-2.
             if who.spiffe.id == "oncall"
                 && matches!(route.need, Permission::Role(least) if least > Role::Reader)
             {
@@ -104,8 +103,8 @@ async fn every_route_lets_in_exactly_those_its_role_names() {
     }
 }
 
-/// Founding asks the table that is being founded, a restore the one of its backup; its parts are
-/// for the person who began it. Here the cluster was founded before, and nobody restores it.
+/// Returns whether an init or restore route admits the caller, or `None` for other routes. On this initialized cluster,
+/// init and restore fail with a conflict before any role check, and the later restore steps admit any user.
 fn founds(who: &Caller, path: &str) -> Option<bool> {
     match path {
         "/v1/cluster/init" | "/v1/cluster/restore" => Some(true),
@@ -136,7 +135,7 @@ async fn only_an_admin_of_the_table_that_is_founded_founds() {
     let (status, _): (u16, Problem) =
         world.json(&person("ana"), "POST", "/v1/cluster/init", &body).await;
     assert_eq!(status, 403);
-    // Before founding people may look, and see that there is nothing.
+    // Before initialization, any user may read the empty cluster status.
     let (status, cluster): (u16, cryptorun_core::wire::ClusterStatus) =
         world.json(&person("ana"), "GET", "/v1/cluster", "").await;
     assert_eq!((status, cluster.id), (200, None));
@@ -159,7 +158,7 @@ async fn a_node_that_knows_of_no_cluster_sends_everybody_on() {
     }
 }
 
-/// ben is admin of moves to one region, and of one tier.
+/// Returns a cluster in which ben's admin grants are limited to one target region or one tier.
 async fn with_a_limited_admin() -> World {
     let world = World::empty();
     let grant = |tier, region: Option<&str>| {
@@ -191,7 +190,7 @@ async fn an_admin_of_one_region_or_tier_changes_nothing_that_concerns_everybody(
         asked += 1;
     }
     assert!(asked > 10, "{asked}");
-    assert!(world.notification_sender.told.lock().unwrap().is_empty(), "somebody was notified");
+    assert!(world.notification_sender.told.lock().unwrap().is_empty(), "a notification was sent");
 }
 
 #[tokio::test(start_paused = true)]
@@ -222,7 +221,7 @@ async fn raft_is_not_asked_for_what_the_machine_would_refuse_afterwards() {
 async fn a_role_for_moves_to_one_region_pauses_nothing_and_settles_no_review() {
     let world = World::founded().await;
     for path in ["/v1/reconciliations", "/v1/pauses"] {
-        // oncall may approve for warm towards us-west-2.
+        // The user oncall may approve only warm moves to us-west-2.
         let (status, _): (u16, Problem) =
             world.json(&person("oncall"), "POST", path, &body(path)).await;
         assert_eq!(status, 403, "{path}");

@@ -1,4 +1,4 @@
-//! What every route shares: problems, bounds, health, watching.
+//! Tests of behaviour common to all routes: errors, limits, health checks and lease watches.
 
 use super::world::{EAST, World, person, worker};
 use axum::body::Body;
@@ -154,7 +154,7 @@ async fn an_index_that_is_nowhere_is_a_mistake_and_one_that_does_not_come_is_sai
         world.json(&person("ana"), "GET", "/v1/regions?wait_index=99", "").await;
     assert_eq!((status, problem.kind.rsplit('/').next()), (400, Some("bad_request")));
     assert!(problem.detail.contains("no index 99: the last is"), "{}", problem.detail);
-    // Where no quorum can say whether it is anywhere.
+    // Without a quorum, the node cannot tell whether the index exists.
     world.log.lose_quorum(Some(Millis::secs(9)));
     let path = "/v1/regions?wait_index=99&consistency=stale";
     let (status, problem): (u16, Problem) = world.json(&person("ana"), "GET", path, "").await;
@@ -203,6 +203,6 @@ async fn a_body_is_read_to_its_end_whatever_is_wrong_with_the_request() {
         let body = Body::from_stream(futures_util::stream::iter(pieces));
         let status = world.stream(&person("ana"), "POST", path, body).await.status().as_u16();
         let seen = (status / 100, read.load(Ordering::Relaxed));
-        assert_eq!(seen, (4, 50), "{path}: whoever still sends does not see the answer");
+        assert_eq!(seen, (4, 50), "{path}: a client that is still sending would miss the response");
     }
 }

@@ -1,4 +1,4 @@
-//! Workers' sessions and their directives.
+//! Tests of workers' sessions and their directives.
 
 use super::world::{EAST, WEST, World, caller, worker};
 use crate::api::KnownVersions;
@@ -42,14 +42,14 @@ async fn a_worker_opens_renews_and_is_told_what_to_be() {
         .unwrap();
     assert_eq!(answer.renewed.seq, renew.seq);
     assert_eq!(answer.wall, cryptorun_platform::clock::Clock::wall(&*world.clock));
-    // Over HTTP the same, and the same number again is answered again.
+    // Repeating the renewal over HTTP with the same sequence number gets the same response.
     let path = format!("/v1/sessions/{}/renew", key(EAST));
     let body = serde_json::to_string(&renew).unwrap();
     let (status, again): (u16, RenewAnswer) = world.json(&worker(EAST), "POST", &path, &body).await;
     assert_eq!((status, again.renewed.seq), (200, renew.seq));
     assert_eq!(again.directives, opened.directives);
 
-    // Told once, it is not told again; what stirs brings the whole list anew.
+    // Unchanged directives are omitted, and any change resends the whole list.
     let path = format!("{path}?directed={}", again.directed.unwrap());
     let (_, quiet): (u16, RenewAnswer) = world.json(&worker(EAST), "POST", &path, &body).await;
     assert_eq!(quiet.directives, []);
@@ -71,7 +71,7 @@ async fn a_worker_is_told_who_may_read_when_it_opens_and_again_only_when_that_is
     for (known, told) in [
         (format!("?people={version}"), false),
         (format!("?people={}", version - 1), true),
-        // A worker whose session was opened by a node that tells nothing.
+        // A worker that has no user table yet, because the node that opened its session sent none.
         (String::new(), true),
     ] {
         let path = format!("/v1/sessions/{}/renew{known}", key(EAST));

@@ -1,6 +1,7 @@
-//! A log of one node, in memory: what is proposed is applied at once, to the real machine.
+//! An in-memory, single-node log for tests, which applies proposals to the real state machine.
 //!
-//! Time is the clock's; leadership, quorum and other nodes are what the test says they are. Two of them can be joined so that one forwards to the other.
+//! The test controls the time, leadership, quorum and peers. Two logs can be connected so that one forwards to the
+//! other.
 
 use crate::log::{
     CallError, Changes, ClusterClock, Committed, ForwardHandler, InFlight, Leadership,
@@ -27,7 +28,6 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// See the header.
 pub struct SoloLog {
     node: u64,
     clock: ClusterClock,
@@ -52,7 +52,7 @@ struct State {
 }
 
 impl SoloLog {
-    /// An empty log of node `node`, which leads once it is initialised.
+    /// Creates an empty log whose node becomes the leader once it is initialized.
     pub fn new(node: u64, clock: Arc<dyn Clock>) -> Arc<Self> {
         Arc::new(Self {
             node,
@@ -66,7 +66,7 @@ impl SoloLog {
         })
     }
 
-    /// Lets this node reach another, which leads from here's point of view when `leads`.
+    /// Connects this node to `other`, and treats `other` as the leader if `leads` is true.
     pub fn reach(&self, other: &Arc<SoloLog>, leads: bool) {
         self.state().reached.insert(other.node, Arc::clone(other));
         if leads {
@@ -74,22 +74,21 @@ impl SoloLog {
         }
     }
 
-    /// Makes another node, or nobody, the leader.
     pub fn follow(&self, leader: Option<u64>) {
         self.leadership.send_replace(Leadership { term: 2, leader, ..Leadership::default() });
     }
 
-    /// Takes the quorum away, or gives it back.
+    /// Sets how long the quorum has been lost. `None` restores it.
     pub fn lose_quorum(&self, since: Option<Millis>) {
         self.state().quorum_lost = since;
     }
 
-    /// From now on a command is applied so long after it was appended.
+    /// Sets the delay between appending a command and applying it.
     pub fn set_commit_takes(&self, span: Duration) {
         self.state().commit_takes = span;
     }
 
-    /// Shows another machine, as replication would.
+    /// Replaces the state machine, as replication would.
     pub fn show(&self, machine: Machine, index: u64) {
         let mut state = self.state();
         state.machine = machine;
@@ -101,7 +100,7 @@ impl SoloLog {
         self.last_change.send_replace(index);
     }
 
-    /// A copy of the machine and its index.
+    /// Returns a copy of the state machine and its applied index.
     pub fn machine(&self) -> (Machine, u64) {
         let state = self.state();
         (state.machine.clone(), state.index)

@@ -1,5 +1,5 @@
-//! A region is lost and its scope moved, with workers that do what their directives say: the
-//! controller's part, what people see meanwhile, and what a simulation of it finds afterwards.
+//! Failover scenario with fake workers that follow their directives. Tests the controller, the status that users see,
+//! and the simulation of the recorded history.
 
 use super::world::{EAST, WEST, World, caller, config, person, worker};
 use crate::api::{KnownVersions, simulate_elsewhere};
@@ -35,7 +35,7 @@ pub(super) fn warm() -> ScopeId {
     "warm/global".parse().unwrap()
 }
 
-/// One worker with one sink, as obedient as can be.
+/// A fake worker with one sink, which follows every directive immediately.
 struct Hand {
     region: &'static str,
     seq: u64,
@@ -79,10 +79,10 @@ impl Hand {
 pub(super) struct Story {
     pub world: World,
     hands: Vec<Hand>,
-    /// The region that nobody hears of.
+    /// The region that is down: it neither renews nor reports, and the others cannot reach it.
     pub silent: Option<&'static str>,
     silent_for: u64,
-    /// How far the other regions measure the clock of us-east-1 ahead.
+    /// How far ahead the other regions measure the clock of us-east-1 to be.
     pub east_ahead_ms: i64,
 }
 
@@ -91,7 +91,7 @@ impl Story {
         Self::on(World::empty()).await
     }
 
-    /// The same in a world that was not founded yet.
+    /// Initializes the cluster in `world`, and starts the controller, the recorder and one worker per region.
     pub async fn on(world: World) -> Self {
         world.found().await;
         world.raise_version().await;
@@ -106,7 +106,7 @@ impl Story {
         Self { world, hands, silent: None, silent_for: 0, east_ahead_ms: 0 }
     }
 
-    /// A region is back after its session was forgotten: its worker starts anew, with the sink it had.
+    /// Brings a region back: its worker opens a new session and keeps its existing sink.
     pub async fn starts_again(&mut self, region: &str) {
         self.silent = None;
         self.silent_for = 0;
@@ -118,7 +118,7 @@ impl Story {
         }
     }
 
-    /// A second passes: everybody who is there renews and reports.
+    /// Advances the clock by one second, in which every live region renews and reports.
     pub async fn second(&mut self) {
         self.world.clock.advance(Duration::from_secs(1));
         self.silent_for += u64::from(self.silent.is_some());
@@ -128,7 +128,7 @@ impl Story {
         tokio::time::sleep(Duration::from_secs(1)).await;
     }
 
-    /// One worker after the other.
+    /// Renews the session of each live worker in turn.
     async fn renewals(&mut self) {
         for at in 0..self.hands.len() {
             if Some(self.hands[at].region) != self.silent {
@@ -137,7 +137,7 @@ impl Story {
         }
     }
 
-    /// A worker says what it has done, and does what it is told.
+    /// Renews one worker's session with its report, and applies the directives in the response.
     async fn renewal(&mut self, at: usize) {
         let wall = self.world.clock.wall();
         let primary = self.hands.iter().find_map(|hand| {
@@ -162,7 +162,7 @@ impl Story {
         hand.obey(&answer.directives, wall);
     }
 
-    /// Each node says whom it reaches.
+    /// Proposes each live node's report of the regions that it reaches.
     async fn observations(&self) {
         let (wall, silent) = (self.world.clock.wall(), self.silent);
         for (node, region) in REGIONS.iter().filter(|(_, region)| Some(*region) != silent) {
@@ -195,7 +195,7 @@ impl Story {
         self.world.log.propose(proposal).await.unwrap().answer.unwrap();
     }
 
-    /// Ben and eve stand behind it, which must be taken.
+    /// Approves a promotion as ben and eve, and asserts that both approvals succeed.
     pub async fn two_agree(&self, id: PromotionId) {
         for who in ["ben", "eve"] {
             let path = format!("/v1/promotions/{id}/approve");
@@ -282,14 +282,14 @@ async fn a_lost_region_is_asked_for_approved_moved_and_found_again_by_simulation
     let opened = found.moments.iter().find(|moment| moment.opened == Some(PromotionId(1)));
     let decision = &opened.expect("the promotion that was opened is shown").decision;
     assert_eq!(decision.kind, Kind::Failover);
-    assert!(decision.blocking().next().is_none(), "people alone were missing");
+    assert!(decision.blocking().next().is_none(), "only approvals were missing");
     assert!(decision.predicates.len() > 10);
     let [ask] = &found.asks[..] else { panic!("{:?}", found.asks) };
     assert_eq!((ask.kind, ask.to.to_string()), (Kind::Failover, request.to.clone()));
     assert_eq!((ask.then, ask.alone), (Afterwards::Moved, false));
     assert!(ask.reason.starts_with("region_lost us-east-1"), "{ask:?}");
     assert_eq!(found.by_policy, None);
-    // Whoever is watched for an hour is never asked about; without the scope there is no policy.
+    // With a detection time of one hour, no failover is requested. A policy without the scope is rejected.
     let mut patient = config();
     patient.limits.detection = Millis::mins(60);
     let compared = SimulationRequest { policy: Some(Box::new(patient)), ..request.clone() };
@@ -303,7 +303,7 @@ async fn a_lost_region_is_asked_for_approved_moved_and_found_again_by_simulation
     // The same recorded window gives the same decisions again.
     assert_eq!(story.world.api.simulate(&ana, &request).await.unwrap(), found);
 
-    // Given out as an incident, it is replayed without the cluster, decision for decision.
+    // An exported incident replays offline with the same decisions.
     let path = format!("/v1/incident?since={start}&until={}", request.end);
     let (_, incident): (u16, Incident) = story.world.json(&ana, "GET", &path, "").await;
     let folder = tempfile::tempdir().unwrap();
@@ -313,7 +313,7 @@ async fn a_lost_region_is_asked_for_approved_moved_and_found_again_by_simulation
         std::fs::write(file, lines.join("\n")).unwrap();
     }
     assert_eq!(simulate_elsewhere(folder.path(), &request), Ok(found.clone()));
-    // Of a moment in which nothing happened it says how everything stood.
+    // The export of a window without events is a single full snapshot.
     let (quiet, end) = (start + Millis(1), start + Millis(2));
     let path = format!("/v1/incident?since={quiet}&until={end}");
     let (_, still): (u16, Incident) = story.world.json(&ana, "GET", &path, "").await;
@@ -323,7 +323,7 @@ async fn a_lost_region_is_asked_for_approved_moved_and_found_again_by_simulation
     let before = SimulationRequest { start: WallTime(1), ..request.clone() };
     assert!(simulate_elsewhere(folder.path(), &before).unwrap_err().contains("has no incident"));
 
-    // The ledger of the same time: while it was too early to ask, and nothing of when it was asked.
+    // The refusal ledger covers only the time before the failover was requested.
     let path = format!("/v1/refusals?tier=warm&since={start}&until={}", request.end);
     let (status, ledger): (u16, Refusals) = story.world.json(&ana, "GET", &path, "").await;
     assert_eq!((status, ledger.left_out), (200, 0));
@@ -354,7 +354,7 @@ async fn what_was_asked_for_in_vain_is_counted_and_compared_with_other_rules() {
     for _ in 0..90 {
         story.second().await;
     }
-    // It is back before anybody agreed.
+    // The region returns before the failover is approved.
     story.starts_again(EAST).await;
     for _ in 0..30 {
         story.second().await;
@@ -391,12 +391,12 @@ async fn what_a_report_allows_takes_one_commit_with_it() {
         story.second().await;
     }
     story.two_agree(PromotionId(1)).await;
-    tokio::time::sleep(Duration::from_millis(1)).await; // The controller proposes, and is answered.
+    tokio::time::sleep(Duration::from_millis(1)).await; // Let the controller's proposals commit.
     let sealing = |step: &StepRecord| step.step == Step::Seal && step.state == StepState::Started;
     assert!(story.promotion().await.promotion.steps.iter().any(sealing));
-    story.second().await; // The sinks are told, and seal.
+    story.second().await; // The sinks receive the directive and seal.
     story.renewal(1).await;
-    tokio::time::sleep(Duration::from_millis(1)).await; // The controller has looked.
+    tokio::time::sleep(Duration::from_millis(1)).await; // Let the controller process the renewal.
     story.world.log.set_commit_takes(COMMIT);
     let log = story.world.log.clone();
     let (mut applied, asked) = (log.applied(), tokio::time::Instant::now());
@@ -407,7 +407,7 @@ async fn what_a_report_allows_takes_one_commit_with_it() {
         asked.elapsed()
     };
     let (took, ()) = tokio::join!(granted, story.renewal(2));
-    assert_eq!(took, COMMIT, "the last report and all that it allows");
+    assert_eq!(took, COMMIT, "the last report and the steps it enables share a commit");
 }
 
 #[tokio::test(start_paused = true)]
@@ -423,7 +423,7 @@ async fn a_paused_scope_is_left_alone_by_the_controller_and_shown_to_people() {
         story.second().await;
     }
     let status = story.status("ana").await;
-    assert_eq!(status.open, vec![], "nothing was asked for");
+    assert_eq!(status.open, vec![], "no promotion was requested");
     let service = caller("service", EAST, "grafana");
     let (_, seen): (u16, Status) = story.world.json(&service, "GET", "/v1/status", "").await;
     assert!(seen.diagnoses.iter().any(|d| d.confirmed), "{:?}", seen.diagnoses);

@@ -1,4 +1,4 @@
-//! A founded cluster on one node, with people, workers and a clock that moves when told to.
+//! Test fixture: a cluster on one node, with users, workers and a manual clock.
 
 use super::solo_log::SoloLog;
 use crate::api::{Api, ApiParts, PeerAddress};
@@ -63,16 +63,16 @@ pub(crate) struct World {
     pub metrics: Metrics,
     pub stop: CancellationToken,
     pub notification_sender: Arc<Pager>,
-    /// What it is founded with.
+    /// The configuration that the cluster is initialized with.
     pub config: ClusterConfig,
 }
 
-/// Takes what it is told, or does not while a test says why; remembers what it was told.
+/// A fake notification sender that records every notice, and fails while `failing` is set.
 #[derive(Default)]
 pub(crate) struct Pager {
     pub told: Mutex<Vec<(String, NoticeSent)>>,
     pub failing: Mutex<Option<String>>,
-    /// What stood and what was over, each time that it was told again.
+    /// The active and the resolved alerts of each reminder.
     pub reminded: Mutex<Vec<(Vec<String>, Vec<String>)>>,
 }
 
@@ -98,12 +98,12 @@ impl NotificationSender for Pager {
 }
 
 impl World {
-    /// Node 1 in us-east-1, not founded.
+    /// Creates an uninitialized node 1 in us-east-1.
     pub fn empty() -> Self {
         Self::empty_on(Arc::new(SimDisk::new()))
     }
 
-    /// The same, whose history is kept there.
+    /// Like [`Self::empty`], but stores the history on `disk`.
     pub fn empty_on(disk: Arc<dyn Disk>) -> Self {
         Self::on(disk, 1, EAST, Arc::new(ManualClock::new(WallTime(1_735_689_600_000))), 10_000)
     }
@@ -157,7 +157,7 @@ impl World {
         Self { api, log, clock, router, metrics, stop, notification_sender, config: config() }
     }
 
-    /// The same, founded by eve, alone in its cluster of three.
+    /// Creates node 1 of a three-node cluster, initialized by eve. The other nodes do not run.
     pub async fn founded() -> Self {
         let world = Self::empty();
         world.found().await;
@@ -171,7 +171,7 @@ impl World {
         self.api.parts().leases.follow(self.log.clone(), &TokioSpawn);
     }
 
-    /// To what this program speaks, as who founds may do at once.
+    /// Raises the cluster version to this build's, which the initializing admin may do without approval.
     pub async fn raise_version(&self) {
         let version = SetClusterVersion { version: CLUSTER_VERSION };
         self.as_eve(Command::SetClusterVersion(version)).await;
@@ -187,12 +187,12 @@ impl World {
         InitRequest { expect: 3, config: config() }
     }
 
-    /// Sends a request as whoever the SPIFFE id names.
+    /// Sends an HTTP request with the caller's identity.
     pub async fn send(&self, who: &Caller, method: &str, path: &str, body: &str) -> Response<Body> {
         self.stream(who, method, path, Body::from(body.to_owned())).await
     }
 
-    /// The same with a body that comes as it likes.
+    /// Like [`Self::send`], but with a streaming body.
     pub async fn stream(
         &self,
         who: &Caller,

@@ -59,7 +59,7 @@ impl Advice<'_> {
         Some(format!("{} has no holder: {cause}; {next}", scope.id))
     }
 
-    /// The quarantine outlasts the diagnosis by a minute, so this line does not depend on the diagnosis.
+    /// Reports withheld candles. Does not use the clock diagnosis, because the quarantine lasts a minute longer.
     fn withheld_candles(&self) -> Option<String> {
         let Self { machine, scope: Scope { id, assigned, policy, .. }, .. } = *self;
         machine

@@ -1,4 +1,4 @@
-//! Promotions as people see them, and the dry run of one.
+//! Builds the API's views of promotions and dry runs.
 
 use super::can_approve;
 use crate::caller::Caller;
@@ -13,7 +13,7 @@ use cryptorun_core::types::link_stats::Reach;
 use cryptorun_core::types::time::Millis;
 use cryptorun_core::wire::{DryRun, PromotionStatus};
 
-/// A promotion with what is true of it now.
+/// Returns a promotion with its current decision, missing approvals and changed facts.
 pub fn promotion_status(
     machine: &Machine,
     promotion: &Promotion,
@@ -46,7 +46,7 @@ pub fn promotion_status(
     }
 }
 
-/// Who was notified for it, or could not be, the first first.
+/// Returns the promotion's notification receipts, including failures, oldest first.
 fn receipts_for(machine: &Machine, promotion: &Promotion) -> Vec<Receipt> {
     let subject = promotion.id.to_string();
     let about = |receipt: &&Receipt| receipt.call.notice.subject == subject;
@@ -55,7 +55,7 @@ fn receipts_for(machine: &Machine, promotion: &Promotion) -> Vec<Receipt> {
     found
 }
 
-/// What an approval would bind now.
+/// Returns the facts that an approval would be bound to now.
 fn bound_now(machine: &Machine, promotion: &Promotion, decision: &Decision) -> BoundFacts {
     let scope = machine.scopes().get(&promotion.scope);
     BoundFacts {
@@ -74,7 +74,7 @@ fn bound_now(machine: &Machine, promotion: &Promotion, decision: &Decision) -> B
     }
 }
 
-/// What a request would meet, `refusal` among it, with nothing changed.
+/// Builds the response to a dry run. `refusal` is the refusal that the real request would get.
 pub fn dry_run(machine: &Machine, decision: Decision, refusal: Option<Refusal>) -> DryRun {
     DryRun {
         executed: false,
@@ -88,8 +88,8 @@ pub fn dry_run(machine: &Machine, decision: Decision, refusal: Option<Refusal>) 
     }
 }
 
-/// From the holder's last visible write to the candidate's first: stop, barrier and hand-over take
-/// three passes between the two regions and a few syncs. A dead holder's pause is already on.
+/// Estimates the pause in writes during a switchover: three round trips between the two regions for the stop, barrier
+/// and handover, plus a few fsyncs. Zero for other kinds, where writes have already stopped.
 fn write_pause(machine: &Machine, decision: &Decision) -> Millis {
     const SYNCS: Millis = Millis(100);
     if decision.kind != Kind::Switchover {

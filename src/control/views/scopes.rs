@@ -1,4 +1,4 @@
-//! One line of the table that tells the truth: a scope, its holder, its sinks, where it could go.
+//! Builds a scope's status: its holder, its sinks and the regions that it could move to.
 
 use cryptorun_core::machine::Machine;
 use cryptorun_core::machine::decide::{MoveRequest, age, behind, decide, fitting_kind};
@@ -18,10 +18,10 @@ use cryptorun_core::wire::{Candidate, ForkStatus, ScopeStatus, SinkStatus};
 use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
 
-/// Each region's sink of a scope: the session that reports it, and what it says.
+/// Each region's sink of a scope: the reporting session and its report.
 pub type RegionSinks<'m> = BTreeMap<RegionName, (&'m Session, &'m ScopeReport)>;
 
-/// Where a scope stands, and where `by` could ask it to go: a rest of the controller binds no person.
+/// Returns a scope's status, with the moves open to user `by`. The controller's cooldown does not apply to users.
 pub fn scope_status(
     (machine, index): (&Machine, u64),
     scope: &Scope,
@@ -52,23 +52,23 @@ pub fn scope_status(
     }
 }
 
-/// The session that a lease names, if the machine still knows it.
+/// Returns the session named in the scope's lease, even an expired lease, if that session still exists.
 pub fn holder_session<'m>(machine: &'m Machine, scope: &Scope) -> Option<&'m Session> {
     machine.sessions().get(&scope.lease.as_ref()?.holder)
 }
 
-/// The session that holds a live lease.
+/// Returns the session that holds an unexpired lease on the scope.
 pub fn live_holder<'m>(machine: &'m Machine, scope: &Scope) -> Option<&'m Session> {
     lease_left(machine, scope).and_then(|_| holder_session(machine, scope))
 }
 
-/// What is left of a live lease by LogTime; none when there is no live one.
+/// Returns the lease's remaining LogTime, or `None` if the scope has no live lease.
 pub fn lease_left(machine: &Machine, scope: &Scope) -> Option<Millis> {
     let left = machine.lease_expires(scope)?.since(machine.now().log);
     (left > Millis::ZERO).then_some(left)
 }
 
-/// The newest session of each region that reports a sink of this scope.
+/// Returns each region's newest session that reports a sink of this scope.
 pub fn sinks_of<'m>(machine: &'m Machine, scope: &ScopeId) -> RegionSinks<'m> {
     let mut found: RegionSinks<'m> = BTreeMap::new();
     for session in machine.sessions().values().filter(|it| it.key.may_serve(scope)) {
@@ -85,7 +85,7 @@ pub fn sinks_of<'m>(machine: &'m Machine, scope: &ScopeId) -> RegionSinks<'m> {
     found
 }
 
-/// Every member's sink; one that never reported stands there as catching up from nothing.
+/// Returns the status of every member's sink. A sink that has never reported is shown as catching up from the start.
 pub fn sinks(machine: &Machine, scope: &Scope, wall: WallTime) -> BTreeMap<RegionName, SinkStatus> {
     let reported = sinks_of(machine, &scope.id);
     let holder = live_holder(machine, scope).map(|session| &session.key);
@@ -125,9 +125,9 @@ fn sink(
     wall: WallTime,
 ) -> SinkStatus {
     let reported = machine.now().log.since(session.renewed_at);
-    // `age` grows by itself while nothing new is applied, whoever is to blame.
+    // `age` keeps growing while the sink applies nothing new, whatever the cause.
     let age = age(machine, scope, report, wall).map(|of_record| match scope.id.tier {
-        // From this version on, the watermark is the time up to which the copy's newest source is proven.
+        // From this cluster version on, the watermark is the time up to which the copy's newest source is proven.
         Tier::Warm | Tier::Cold
             if machine.has_cluster_version(PROOFS_SINCE) && report.watermark.0 > 0 =>
         {
@@ -139,7 +139,7 @@ fn sink(
     let level = match age {
         _ if reported > fresh => Level::Crit,
         Some(age) => level_of(scope.id.tier, age),
-        // Nothing has been written yet anywhere: that is no fault of this sink.
+        // The scope has no data yet, so an empty sink is healthy.
         None if scope.last_known.as_ref().is_none_or(|known| known.end.seq == 0) => Level::Ok,
         None => Level::Crit,
     };
@@ -175,10 +175,10 @@ fn sink(
     }
 }
 
-/// The lines of the table of service levels: target met, past the warning, past the critical.
+/// Classifies the age of a sink's data by its tier's warning and critical thresholds.
 fn level_of(tier: Tier, age: Millis) -> Level {
     let (warn, crit) = match tier {
-        // Of a feed's scope: whose it is, not its trades.
+        // A hot scope's age is that of its heartbeats, not of its trades.
         Tier::Hot | Tier::Warm | Tier::App => (Millis::secs(90), Millis::secs(300)),
         Tier::Cold => (Millis::mins(10), Millis::mins(30)),
     };
@@ -189,19 +189,19 @@ fn level_of(tier: Tier, age: Millis) -> Level {
     }
 }
 
-/// Batches of a holder are young while some of its symbols stand still.
+/// Warns if the holder has uncovered symbols, because its batches look fresh even when some symbols have stalled.
 fn level_of_feeds(holds: bool, uncovered: &[String]) -> Level {
     if holds && !uncovered.is_empty() { Level::Warn } else { Level::Ok }
 }
 
-/// Where scopes could go, as it was decided for the index that was asked about last: reads come
-/// more often than entries, and a decision depends on nothing but the machine.
+/// Caches each scope's promotion candidates for the last requested log index. Reads are more frequent than log entries,
+/// and a decision depends only on the state machine.
 #[derive(Default)]
 pub struct CandidateCache(Mutex<(u64, BTreeMap<Question, Vec<Candidate>>)>);
 
 type Question = (ScopeId, Option<OperatorId>);
 
-/// Answers kept for one index: its scopes, for a handful of people.
+/// Enough for all scopes and a handful of users.
 const DECIDED_MAX: usize = 256;
 
 impl CandidateCache {
@@ -222,7 +222,7 @@ impl CandidateCache {
     }
 }
 
-/// Where the scope could go, by the code that would decide it.
+/// Evaluates a move to each other member region, using the real decision logic.
 fn candidates(machine: &Machine, scope: &Scope, by: Option<&OperatorId>) -> Vec<Candidate> {
     let targets = scope.policy.members.iter().filter(|member| **member != scope.assigned);
     targets

@@ -1,8 +1,8 @@
-//! What requests look like, one for each route that takes a body. A test sends them all.
+//! Example requests for the OpenAPI document. The role tests send all of them.
 
 use serde_json::{Value, json};
 
-/// A path's parameter.
+/// Returns an example value for a path parameter.
 pub fn parameter(path: &str, name: &str) -> &'static str {
     match name {
         "tier" => "warm",
@@ -18,7 +18,7 @@ pub fn parameter(path: &str, name: &str) -> &'static str {
     }
 }
 
-/// A body; none where a route takes none, or where it is a whole file (`cluster.yaml`, a backup).
+/// Returns an example body, or `None` if the route takes no body or a large one, such as a backup.
 pub fn body(path: &str) -> Option<Value> {
     let end = json!({ "seq": 812, "hash": "0".repeat(64) });
     let word = |reason: &str| json!({ "reason": reason });
