@@ -1,12 +1,11 @@
-//! Bodies of audit entries, in order, on this node's disk: the machine keeps only the newest.
+//! The on-disk log of this node's audit entries, in order. The state machine keeps only the newest ones.
 //!
-//! What always holds: numbers follow each other without a gap, and the log may be purged past an
-//! entry only once its audit bodies are on the medium ([`AuditLog::settle`]). After a snapshot
-//! install the numbers in between are missing; [`AuditLog::missing`] says which, and the node asks
-//! its peers. Bodies after a gap are held back in memory until it is filled.
+//! Invariants: sequence numbers are contiguous, and the Raft log may be purged past an entry only once that entry's
+//! audit entries are durable ([`AuditLog::sync`]). Installing a snapshot leaves a gap: [`AuditLog::missing`] reports
+//! it, and the node fetches those entries from its peers. Entries after a gap wait in memory until it is filled.
 //!
-//! Where the audit begins is agreed upon ([`cryptorun_core::model::audit::marks`]): what lies before is not
-//! waited for, and goes a segment at a time.
+//! The cluster agrees on where the audit log starts ([`cryptorun_core::model::audit::marks`]). Earlier entries count as
+//! pruned: they are not waited for, and are removed one segment at a time.
 
 use crate::codec::frame::{self, Fields, Kind};
 use crate::codec::{self, CodecError};
@@ -22,18 +21,18 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 const KIND: u8 = 1;
 const VERSION: u16 = 1;
-/// One place is remembered for so many bodies; reading starts there and skips.
+/// The offset of one in this many entries is indexed. A read starts at an indexed entry and skips forward.
 const STRIDE: u64 = 64;
-/// A decision is 200 bytes and there are few: 20 000 of them a segment.
+/// Audit entries are rare and about 200 bytes each, so a segment holds about 20 000.
 const SEGMENT_BYTES: u64 = 4 << 20;
-/// About what one takes on the disk.
+/// Approximate size of an audit entry on disk.
 const ENTRY_BYTES: usize = 256;
-/// Read at once from the disk.
+/// Maximum size of one disk read.
 const READ_BYTES: usize = 1 << 20;
-/// Entries held back behind a gap; beyond it they are dropped and fetched again later.
+/// Maximum number of entries buffered after a gap. Further entries are dropped and fetched again later.
 const HELD_MAX: usize = 20_000;
 
-/// A handle; clones share the log.
+/// A handle to the audit log. Clones share the same log.
 #[derive(Clone)]
 pub struct AuditLog {
     log: Log,
@@ -42,22 +41,22 @@ pub struct AuditLog {
 
 #[derive(Default)]
 struct State {
-    /// Number of the last body appended.
+    /// Sequence number of the last entry that was appended or pruned.
     last: u64,
-    /// Of the first one this disk holds.
+    /// Sequence number of the first entry on this disk.
     first: u64,
-    /// Where every [`STRIDE`]th body is, once it is on the medium. Of a segment that this process has only
-    /// looked into, the first one, until it was read.
+    /// Offset of every [`INDEX_STRIDE`]th entry, once it is durable. For a segment that was not fully replayed at
+    /// startup, only the start is indexed until the segment is read.
     places: BTreeMap<u64, LogOffset>,
-    /// Arrived ahead of a gap.
+    /// Entries that arrived after a gap and wait for it to be filled.
     held: BTreeMap<u64, AuditEntry>,
-    /// The last one that the cluster gave up.
+    /// Sequence number of the last entry that the cluster has pruned.
     given_up: u64,
 }
 
 impl AuditLog {
     /// # Errors
-    /// The disk is not ours, damaged, full, held or forbidden; or a record is no audit entry.
+    /// The log is another node's, damaged, locked or inaccessible, the disk is full, or a record does not decode.
     pub fn open(
         disk: Arc<dyn Disk>,
         dir: &Path,
@@ -87,17 +86,17 @@ impl AuditLog {
         }
     }
 
-    /// The log underneath, for watching and closing.
+    /// Returns the underlying segment log, for monitoring and closing.
     pub fn segments(&self) -> &Log {
         &self.log
     }
 
-    /// Number of the last body without a gap before it.
+    /// Returns the sequence number of the last entry that has no gap before it.
     pub fn last(&self) -> u64 {
         self.state().last
     }
 
-    /// Takes entries in any order; those it has are skipped.
+    /// Adds entries in any order, skipping those that the log already has.
     pub fn put(&self, entries: impl IntoIterator<Item = AuditEntry>) {
         let mut state = self.state();
         for entry in entries {
@@ -112,17 +111,17 @@ impl AuditLog {
         }
     }
 
-    /// The cluster gave up every entry up to this one.
+    /// Records that the cluster has pruned all entries up to and including this sequence number.
     pub fn begin_after(&self, given_up: u64) {
         let mut state = self.state();
         state.given_up = state.given_up.max(given_up);
         state.last = state.last.max(given_up);
     }
 
-    /// Removes segments in which there is nothing but what was given up; says how many. Blocks.
+    /// Removes the segments that contain only pruned entries, and returns their number. Blocks on disk I/O.
     ///
     /// # Errors
-    /// The disk failed. What is left is removed the next time.
+    /// The disk failed. The next call removes the remaining segments.
     pub fn remove_given_up(&self) -> io::Result<u64> {
         let kept_from = {
             let state = self.state();
@@ -138,26 +137,21 @@ impl AuditLog {
         removed
     }
 
-    /// Numbers missing before what is held, or before `head`, the machine's last.
+    /// Returns the missing sequence numbers: up to the first buffered entry or, if there is none, through `head`, the
+    /// state machine's last audit entry.
     pub fn missing(&self, head: u64) -> Option<Range<u64>> {
         let state = self.state();
         let next = state.held.keys().next().copied().unwrap_or(head + 1);
         (state.last + 1 < next).then(|| state.last + 1..next)
     }
 
-    /// Waits until every body that has its place is on the medium. Bodies behind a gap came with a
-    /// snapshot or are known to every peer that applied them; they can be fetched again.
-    ///
-    /// # Errors
-    /// The disk failed.
+    /// Waits until all appended entries are durable. Entries buffered after a gap are not covered: they came with a
+    /// snapshot or are known to every peer that applied them, so they can be fetched again.
     pub async fn settle(&self) -> io::Result<()> {
         self.log.flush().await
     }
 
-    /// Up to `max` entries from number `from` on. Blocks on the disk.
-    ///
-    /// # Errors
-    /// The disk cannot be read, or what it says does not decode.
+    /// Reads up to `max` entries, starting at sequence number `from`. Blocks on disk I/O.
     pub fn read(&self, from: u64, max: usize) -> io::Result<Vec<AuditEntry>> {
         let (mut at, last) = {
             let state = self.state();
@@ -244,7 +238,7 @@ fn decode(bytes: &[u8]) -> Result<AuditEntry, CodecError> {
     codec::get(frame::open(bytes, Kind::Audit, VERSION)?)
 }
 
-/// What an entry's bytes begin with.
+/// Decodes only the sequence number, which is the first field of an encoded entry.
 fn number(bytes: &[u8]) -> Result<u64, CodecError> {
     Fields(frame::open(bytes, Kind::Audit, VERSION)?).u64()
 }

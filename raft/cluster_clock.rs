@@ -19,9 +19,9 @@ pub struct ClusterClock {
 
 #[derive(Default)]
 struct PeerClocks {
-    /// The last reading of each peer. That of an unreachable peer stays valid.
+    /// The last clock reading of each peer. A reading stays valid while its peer is unreachable.
     readings: BTreeMap<u64, Reading>,
-    /// The number of peers that outvote this host.
+    /// The number of peers needed to outvote this host's clock.
     majority: usize,
 }
 
@@ -66,7 +66,7 @@ impl ClusterClock {
         offset.is_none_or(|it| it.certain_ms() <= CLOCK_WARN_MS)
     }
 
-    /// Returns the agreed time minus the host's.
+    /// Returns the agreed time minus the host's wall time.
     fn correction(&self, host: WallTime) -> Offset {
         let (now, peers) = (self.host.boot(), self.peers());
         let offsets = peers.readings.values().map(|it| it.offset(host, now));

@@ -1,13 +1,12 @@
-//! All bytes on disk and between nodes.
+//! Binary encoding of everything that a node writes to disk or sends to a peer.
 //!
-//! A frame is `kind u8 | version u16 | length u32 | crc32c u32 | body`, little endian; the
-//! checksum covers kind, version, length and body. Variants carry tags that are written here and
-//! never reused; payload structs are written by bincode under one fixed configuration. Golden
-//! files hold the bytes of every kind: a changed shape is a new version or a new tag, and the old
-//! one stays readable.
+//! A frame is `kind u8 | version u16 | length u32 | crc32c u32 | body`, little endian; the checksum covers kind,
+//! version, length and body. Enum variants have explicit tags that are never reused, and payload structs use bincode
+//! with one fixed configuration. Golden files pin the bytes of every kind: a changed layout needs a new version or tag,
+//! and the old layout stays readable.
 //!
-//! What always holds: decoding consumes exactly its input or fails; it never panics and never
-//! allocates more than its limit, whatever the bytes.
+//! Invariant: for any input, decoding consumes exactly that input or fails. It never panics and never allocates more
+//! than its limit.
 
 pub mod command;
 pub mod frame;
@@ -22,17 +21,17 @@ use cryptorun_core::types::codec;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-/// Largest log entry. An API body is 1 MiB at most, and a command is less than its body.
+/// Maximum size of a log entry. An API request body is at most 1 MiB, and its command is smaller than that.
 pub const ENTRY_MAX: usize = 2 << 20;
-/// Largest message between peers: below the transport's 16 MiB with room for framing.
+/// Maximum size of a message between peers: below the transport's 16 MiB, with room for framing.
 pub const MESSAGE_MAX: usize = codec::VALUE_MAX;
 
-/// Writes a payload struct after what is in `out`.
+/// Appends the encoding of a payload struct to `out`.
 pub(crate) fn put<T: Serialize>(out: &mut Vec<u8>, value: &T) -> Result<(), CodecError> {
     Ok(codec::put(out, value)?)
 }
 
-/// Reads a payload struct that fills `bytes`.
+/// Decodes a payload struct that must span all of `bytes`.
 pub(crate) fn get<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, CodecError> {
     Ok(codec::get(bytes)?)
 }

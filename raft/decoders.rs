@@ -1,6 +1,6 @@
-//! Every decoder of this crate by name, for whoever feeds them arbitrary bytes (`chaos/fuzz`).
+//! Fuzzing entry points for every decoder in this crate, used by `chaos/fuzz`.
 //!
-//! Each gets the bytes as they come, and again inside a frame whose checksum is right.
+//! Each decoder receives the input twice: unchanged, and wrapped in a frame with a valid checksum.
 
 use crate::codec::frame::{self, CodecError, Kind};
 use crate::codec::{self, command, log, record, rpc, snapshot};
@@ -24,7 +24,7 @@ pub const ALL: &[(&str, Decoder)] = &[
     ("raft_envelope", raft_envelope),
 ];
 
-/// As they come, and as the body of a good frame.
+/// Calls `read` on the raw bytes, then on a valid frame that has them as its body.
 fn both(kind: Kind, bytes: &[u8], read: fn(&[u8])) {
     read(bytes);
     let framed = frame::frame(kind, 1, |out| {
@@ -79,7 +79,7 @@ fn raft_log(bytes: &[u8]) {
     both(kinds[usize::from(*first) % kinds.len()], body, read);
 }
 
-/// The first byte says which message the rest is.
+/// Uses the first byte to select the message type, and decodes the rest as that message.
 fn raft_messages(bytes: &[u8]) {
     let Some((first, body)) = bytes.split_first() else { return };
     both(Kind::Progress, body, |b| done(rpc::read_progress(b)));

@@ -1,13 +1,12 @@
-//! Which disk a node has: a node that lost its disk is another node, whatever its number says.
+//! Disk identity: a node that has lost its disk is a different node, even if it has the same node id.
 //!
-//! A disk gets a random id with the first segment of its log, and a member joins with that id. The
-//! id stands in the log because that is what must not be lost: votes and entries. Every call and
-//! stream between nodes says from which disk to which it goes. A member that comes with another
-//! disk than it joined with is turned away, and so is whoever takes this node for one with another
-//! disk. So a wiped node cannot vote twice in the name of the one it was, and nodes of a cluster
-//! that was restored elsewhere cannot speak to its successors.
+//! A disk gets a random id with the first segment of its Raft log, and a member joins with that id. The id is stored in
+//! the log because the log holds the data that must not be lost: votes and entries. Every call and stream between nodes
+//! names the sender's disk and the intended receiver's disk. A message is rejected if the sender's disk is not the one
+//! it joined with, or if it is addressed to another disk. So a wiped node cannot vote a second time under its old
+//! identity, and the old nodes of a cluster that was restored elsewhere cannot talk to their successors.
 //!
-//! Deliberately absent: what to do about it. A wiped node joins anew under another number.
+//! This module only detects a mismatch. A wiped node must join again under a new node id.
 
 use crate::types::Membership;
 use async_trait::async_trait;
@@ -19,25 +18,23 @@ use std::fmt;
 use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
 
-/// From and to, before every call's body and as a stream's first message.
+/// Size of the sender's and receiver's disk ids, which precede every call's body and are a stream's first message.
 const ENVELOPE: usize = 16;
 
-/// Drawn at random, never zero.
+/// The random, non-zero identifier of a node's disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct DiskId(u64);
 
 impl DiskId {
-    /// From its number; zero stands for an unknown one.
+    /// Returns `None` for zero, which stands for an unknown disk.
     pub fn new(number: u64) -> Option<Self> {
         (number != 0).then_some(Self(number))
     }
 
-    /// A new one.
     pub fn draw(random: &dyn Random) -> Self {
         Self(random.next_u64().max(1))
     }
 
-    /// Its number.
     pub fn number(self) -> u64 {
         self.0
     }
@@ -49,14 +46,14 @@ impl fmt::Display for DiskId {
     }
 }
 
-/// This node's disk, and those that the members joined with.
+/// This node's disk id, and the disk ids that the members joined with.
 #[derive(Debug)]
 pub(crate) struct MemberDisks {
     own: DiskId,
     members: RwLock<BTreeMap<u64, DiskId>>,
 }
 
-/// Why a message is turned away.
+/// The reason why a message fails the disk id check.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum WrongDisk {
     #[error("the message has no disk ids")]
@@ -79,18 +76,18 @@ impl MemberDisks {
         self.own
     }
 
-    /// Takes over what a membership says.
+    /// Replaces the members' disk ids with those in `membership`.
     pub fn learn(&self, membership: &Membership) {
         let disks = membership.nodes().filter_map(|(id, member)| Some((*id, member.disk?)));
         *self.members.write().unwrap_or_else(PoisonError::into_inner) = disks.collect();
     }
 
-    /// The disk a member joined with.
+    /// Returns the id of the disk that a member joined with.
     pub fn of(&self, node: u64) -> Option<DiskId> {
         self.members.read().unwrap_or_else(PoisonError::into_inner).get(&node).copied()
     }
 
-    /// A message for a member, in its envelope.
+    /// Prefixes `body` with this node's disk id and that of member `to`.
     pub fn seal(&self, to: u64, body: &[u8]) -> Bytes {
         let mut message = BytesMut::with_capacity(ENVELOPE + body.len());
         message.put_slice(&self.envelope(to));
@@ -106,7 +103,7 @@ impl MemberDisks {
         bytes
     }
 
-    /// Opens a message of `node`: what is behind its envelope.
+    /// Checks the disk ids in a message from `node`, and returns the body.
     pub fn open(&self, node: u64, mut message: Bytes) -> Result<Bytes, WrongDisk> {
         if message.len() < ENVELOPE {
             return Err(WrongDisk::NoEnvelope);
@@ -128,7 +125,7 @@ impl MemberDisks {
     }
 }
 
-/// Peers, with every message in its envelope.
+/// A [`Peers`] wrapper that adds the disk ids to every call and stream.
 pub(crate) struct DiskPeers {
     pub peers: Arc<dyn Peers>,
     pub disks: Arc<MemberDisks>,

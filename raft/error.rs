@@ -1,4 +1,4 @@
-//! What goes wrong, by what the caller will do next.
+//! Error types of the Raft node, with variants grouped by what the caller does next.
 
 use cryptorun_core::machine::Machine;
 use cryptorun_core::model::command::{ApproveRules, Command, ProposeRules};
@@ -7,77 +7,76 @@ use cryptorun_core::model::rules::Change;
 use cryptorun_platform::segments::{self, NoSpace};
 use std::path::PathBuf;
 
-/// Why a node does not start. The program ends with exit code 8.
+/// The reason why a node cannot start. See [`Self::exit_code`].
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
-    /// Another node's or cluster's disk, or somebody holds it, or it is full, damaged, forbidden.
+    /// The log belongs to another node or cluster, is locked, damaged or inaccessible, or the disk is full.
     #[error(transparent)]
     Log(#[from] segments::OpenError),
-    /// A record of the log passed its checksum and still means nothing: written by a newer program.
+    /// A log record has a valid checksum but does not decode, so a newer program wrote it.
     #[error(
         "{path}: cannot decode segment {segment} at offset {offset}; start the program that wrote it, or \
          a newer one"
     )]
     Undecodable { path: PathBuf, segment: u64, offset: u64, source: crate::codec::CodecError },
-    /// The log lacks entries that it should hold.
+    /// The log has a gap in its entries.
     #[error("{path}: entry {index} is missing from the log; restore this disk from a peer")]
     Hole { path: PathBuf, index: u64 },
-    /// The log starts behind every snapshot that can be read.
+    /// No readable snapshot reaches the start of the log.
     #[error(
         "{path}: no readable snapshot reaches entry {needed}, where the log starts; wipe this disk and \
          add the node under a new number"
     )]
     NoSnapshot { path: PathBuf, needed: u64 },
-    /// The snapshot or the log came from another disk than this log's.
+    /// The membership lists another disk for this node: the snapshot or the log came from a different disk.
     #[error(
         "node {node} joined with disk {joined}, but this log is from disk {own}; wipe the data folder and \
          add the node under a new number"
     )]
     OtherDisk { node: u64, own: crate::disk_id::DiskId, joined: crate::disk_id::DiskId },
-    /// The cluster has left this program behind.
+    /// The cluster version is newer than this program supports.
     #[error(transparent)]
     Outdated(#[from] Outdated),
     /// A file could not be read or written.
     #[error("cannot {action} {path}")]
     Disk { action: &'static str, path: PathBuf, source: std::io::Error },
-    /// Timings that openraft refuses.
+    /// openraft rejected the timing configuration.
     #[error("invalid timing: {0}")]
     Timing(String),
-    /// openraft did not come up.
+    /// openraft failed to start.
     #[error("cannot start Raft: {0}")]
     Raft(String),
 }
 
-/// The upgrade was finished: what this program would make of an entry is not what the others do.
+/// The cluster was upgraded to a version that this program does not support, so this program would apply entries
+/// differently from the other nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
     "the cluster is at cluster version {cluster}, and this program supports up to {program}; install the \
      newer program"
 )]
 pub struct Outdated {
-    /// The cluster's.
+    /// The cluster's version.
     pub cluster: u32,
-    /// The highest of this program.
+    /// The highest cluster version that this program supports.
     pub program: u32,
 }
 
 impl Outdated {
-    /// # Errors
-    /// This program does not speak the version of this machine's cluster.
+    /// Checks that this program supports the state machine's cluster version.
     pub fn check(machine: &Machine) -> Result<(), Self> {
         machine.cluster().map_or(Ok(()), |cluster| Self::beyond(cluster.version))
     }
 
-    /// The same of an entry that raises the version: who does not speak it would refuse what the others
-    /// take. It is in the log only if every program spoke it then, so this one came later.
+    /// Checks that this program supports the cluster version that `command` would set.
     ///
-    /// # Errors
-    /// As above.
+    /// Otherwise this program would reject an entry that the other nodes accept. Such an entry enters the log only if
+    /// every program supported the version at that time, so this program was installed later.
     pub fn check_entry(machine: &Machine, command: &Command) -> Result<(), Self> {
         let change = match command {
             Command::SetClusterVersion(set) => return Self::beyond(set.version),
             Command::ProposeRules(ProposeRules { change, .. }) => Some(change),
-            // Asked for before this program came, and agreed to since.
+            // The upgrade may have been proposed before this program was installed, and approved afterwards.
             Command::ApproveRules(ApproveRules { rule, .. }) => {
                 machine.rules().get(rule).filter(|rule| rule.is_open()).map(|rule| &rule.change)
             }
@@ -107,28 +106,26 @@ impl StartError {
     }
 }
 
-/// Why a proposal has no answer.
+/// The reason why a proposal has no result.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ProposeError {
-    /// Ask there. Nothing was appended.
+    /// Another node is the leader; retry there. Nothing was appended.
     #[error("node {leader} leads")]
     NotLeader {
-        /// Another node.
         leader: u64,
     },
-    /// Nobody leads, or the leader lost its quorum. Nothing was appended.
+    /// There is no leader, or the leader has lost its quorum. Nothing was appended.
     #[error("no leader has a quorum now; try again")]
     NoLeader,
-    /// Too much in flight. Nothing was appended.
+    /// Too many proposals are in flight. Nothing was appended.
     #[error("too many proposals in flight; try again")]
     Overloaded,
-    /// The command is too large for the log.
     #[error("the command is too large for a log entry: {0}")]
     TooLarge(String),
-    /// This node leads and its disk is full. Nothing was appended.
+    /// This node is the leader, but its disk is full. Nothing was appended.
     #[error("this node cannot write: {0}")]
     NoSpace(NoSpace),
-    /// It was appended; whether it commits is not known.
+    /// The command may have been appended, and may or may not commit.
     #[error(
         "outcome unknown: the entry was appended but no commit was seen; look it up by its idempotency key"
     )]
@@ -138,21 +135,19 @@ pub enum ProposeError {
     Stopped,
 }
 
-/// Why a read has no answer.
+/// The reason why a read failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ReadError {
-    /// Nobody leads, as far as this node knows.
+    /// This node knows of no leader.
     #[error("no leader is known; a stale read is possible")]
     NoLeader,
-    /// The leader was asked and could not confirm that it still leads.
+    /// The leader could not confirm that it is still the leader.
     #[error("no quorum confirmed the leader; a stale read is possible")]
     NoQuorum,
-    /// The index was not applied here in time.
+    /// This node did not apply the required index in time.
     #[error("timed out waiting for index {index} (last applied: {applied})")]
     TooSlow {
-        /// What was waited for.
         index: u64,
-        /// How far it got.
         applied: u64,
     },
     /// This node is shutting down or its disk failed.
@@ -160,28 +155,25 @@ pub enum ReadError {
     Stopped,
 }
 
-/// Why the membership did not change, or the lead was not handed over.
+/// The reason why a membership change or leadership transfer failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum MemberError {
-    /// Ask there.
+    /// This node is not the leader; retry on the leader.
     #[error("this node is not the leader")]
     NotLeader {
-        /// Who does, as far as known.
+        /// The current leader, if known.
         leader: Option<u64>,
     },
-    /// It was founded before.
     #[error("this cluster already has members")]
     AlreadyInitialized,
-    /// No such member.
     #[error("node {id} is not a member")]
     NoMember {
-        /// As asked.
         id: u64,
     },
-    /// Another change is under way, or the new set cannot decide.
+    /// Another change is in progress, or the new voters cannot form a quorum.
     #[error("membership change refused: {0}")]
     Refused(String),
-    /// It took too long; it may still happen.
+    /// The change timed out, but may still take effect.
     #[error("the membership change was not confirmed; check with: cryptorun cluster status")]
     OutcomeUnknown,
     /// This node is shutting down or its disk failed.

@@ -1,21 +1,21 @@
-//! Leadership and LogTime.
+//! Leadership state, and the anchor from which a leader derives `LogTime`.
 //!
-//! A leader first applies its own first entry: by then everything its predecessors committed is
-//! applied, so the machine's time is the highest ever stamped. It adds [part of the election](counted_election_time)
-//! to that base, and counts on with its own `CLOCK_BOOTTIME`, read after the base was taken. So LogTime never runs
-//! ahead of true time by more than the clock's rate error, and a long time without a leader does not count.
+//! A new leader first applies its own first entry. By then everything that its predecessors committed is applied, so
+//! the state machine's time is the highest stamp so far. The leader adds [part of the election](counted_election_time)
+//! to that base, and advances it with its own `CLOCK_BOOTTIME`, read after the base was taken. So `LogTime` never runs
+//! ahead of real time by more than the clock's rate error, and a long period without a leader does not count.
 //!
-//! A restored cluster takes its backup's time over in one step; its leader counts from there.
+//! A restored cluster jumps to its backup's time in one step, and its leader counts from there.
 //!
-//! Nothing is stamped before there is an anchor, and every proposal is bound to the leadership of
-//! the anchor it was stamped by: openraft turns it away when that has passed.
+//! Nothing is stamped before an anchor exists. Every proposal is bound to the leadership whose anchor stamped it, and
+//! openraft rejects the proposal once that leadership has ended.
 
 use crate::types::LeaderId;
 use cryptorun_core::types::time::{LogTime, Millis, Stamp, Timing};
 use cryptorun_platform::clock::{BootTime, Clock};
 use std::time::Duration;
 
-/// Where a leadership's LogTime starts.
+/// The `LogTime` from which a leader counts, and the boot clock reading that corresponds to it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Anchor {
     pub leader: LeaderId,
@@ -43,16 +43,15 @@ pub(crate) fn counted_election_time(timing: &Timing, elapsed: Duration) -> Milli
     }
 }
 
-/// Who leads, as this node knows it.
+/// This node's view of the current leadership.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Leadership {
-    /// The leader.
     pub leader: Option<u64>,
-    /// The term. It names no leadership by itself: several nodes may lead in one term.
+    /// The Raft term. It does not identify a leadership by itself, because several nodes may lead in one term.
     pub term: u64,
-    /// This node leads.
+    /// Whether this node is the leader.
     pub leading: bool,
-    /// It leads, has applied its own first entry, and so may stamp and propose.
+    /// Whether this node is the leader and has applied its own first entry, so that it may stamp and propose commands.
     pub may_propose: bool,
 }
 

@@ -1,8 +1,8 @@
-//! Everything that one node knows, for when nobody else is left to ask.
+//! A copy of one node's complete state, for recovery when no other node is left.
 //!
-//! What it applied is committed. What its log has beyond may be: an entry that this node and a lost
-//! leader had was acknowledged. So all of it counts, as an unknown outcome that turned out to have
-//! happened would.
+//! Applied entries are committed. Later log entries may be committed too: an entry that this node and a lost leader
+//! both stored may have been acknowledged. So all entries are included, like requests with an unknown outcome that
+//! succeeded.
 
 use crate::node::Node;
 use crate::types::EntryPayload;
@@ -11,22 +11,18 @@ use cryptorun_platform::boxed;
 use openraft::RaftLogReader;
 use std::io;
 
-/// One node's machine with its whole log applied. Plain data.
+/// One node's state machine with its whole log applied.
 #[derive(Clone, Debug)]
 pub struct LocalSnapshot {
-    /// The machine.
     pub machine: Machine,
-    /// Last entry in it.
+    /// Index of the last entry applied to `machine`.
     pub index: u64,
-    /// Last entry that is known to be committed.
+    /// Index of the last entry that is known to be committed.
     pub committed: u64,
 }
 
 impl Node {
-    /// A copy of the machine with every entry of this node's log, committed or not.
-    ///
-    /// # Errors
-    /// The log cannot be read.
+    /// Returns a copy of the state machine with every entry of this node's log applied, committed or not.
     #[boxed]
     pub async fn local_snapshot(&self) -> io::Result<LocalSnapshot> {
         let (mut machine, committed) = self.with_machine_at(|machine, at| (machine.clone(), at));

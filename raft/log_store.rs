@@ -1,15 +1,15 @@
-//! The Raft log on disk: votes, entries, truncations, purges and commit marks in one ordered
-//! stream of `segments`, and the entries since the last purge in memory.
+//! The on-disk Raft log. Votes, entries, truncations, purges and commit marks form one ordered stream of segment
+//! records.
 //!
-//! What always holds:
-//!  1. a vote is on the medium before `save_vote` returns, and after everything queued before it;
-//!  2. an entry can be read as soon as `append` returns and is acknowledged only after its sync;
-//!  3. each new segment opens with the disk's id, vote, commit mark, purge mark and the peers' progress, so
-//!     older segments hold nothing but entries and may go once those lie below the purge mark;
-//!  4. nothing is purged that no durable snapshot holds, or whose audit bodies are not on the medium.
+//! Invariants:
+//!  1. A vote is durable before `save_vote` returns, and after everything that was queued before it.
+//!  2. An entry is readable as soon as `append` returns, and is acknowledged only after it is synced.
+//!  3. Each new segment starts with the disk id, vote, commit mark, purge mark and the peers' progress. So older
+//!     segments are needed only for their entries, and may be removed once those are purged.
+//!  4. An entry is purged only if a durable snapshot covers it and its audit entries are durable.
 //!
-//! Deliberately absent: reading entries back from the disk. Between two snapshots they are few, and
-//! they are in memory.
+//! Entries since the last purge are cached in memory, and read from disk only at startup: there are few between
+//! snapshots.
 
 use crate::codec::frame::CodecError;
 use crate::codec::log::{LogRecord, decode_record, last_appended, purged, put_record};
@@ -29,23 +29,23 @@ use std::ops::{Bound, RangeBounds};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-/// The one kind of `segments` record this log writes: our own frames say what is inside.
+/// The only segment record kind that this log writes. The frame inside the record identifies its content.
 const KIND: u8 = 1;
 
-/// Entries that one append carries at most.
+/// Maximum number of entries in one append request.
 pub const PAYLOAD_MAX: u64 = 256;
 
-/// A start reads whole segments, and the log keeps no more than some 15 000 entries: 6 MB of usual ones.
+/// Startup reads whole segments, and the log keeps at most about 15 000 entries, or 6 MB of typical ones.
 const SEGMENT_BYTES: u64 = 4 << 20;
 
-/// Asked before entries are given up.
+/// A check that must pass before log entries are purged.
 #[async_trait]
 pub trait PurgeGate: Send + Sync {
-    /// Waits until everything up to `id` can be had without the log.
+    /// Waits until all entries up to `id` can be recovered without the log.
     async fn open_for(&self, id: LogId) -> io::Result<()>;
 }
 
-/// Lets everything go: for tests of the log alone.
+/// A gate that allows every purge, for testing the log on its own.
 #[derive(Debug)]
 pub struct NoGate;
 
@@ -56,7 +56,7 @@ impl PurgeGate for NoGate {
     }
 }
 
-/// A handle; clones share the log.
+/// A handle to the Raft log. Clones share the same log.
 #[derive(Clone)]
 pub struct LogStore {
     log: Log,
@@ -65,7 +65,7 @@ pub struct LogStore {
     clock: Option<Arc<dyn Clock>>,
 }
 
-/// Tells when entries were appended. Unlike a [`LogStore`], it does not keep the log open.
+/// Provides the times at which entries were appended. Unlike a [`LogStore`], it does not keep the log open.
 pub(crate) struct AppendTimes(Arc<Mutex<Memory>>);
 
 impl AppendTimes {
@@ -82,22 +82,22 @@ struct Memory {
     purged: Option<LogId>,
     /// See [`LogRecord::Peer`].
     peer_batches: BTreeMap<u64, u64>,
-    /// Entries after `purged`, consecutive.
+    /// The consecutive entries after `purged`.
     entries: VecDeque<Held>,
 }
 
 struct Held {
     entry: LogEntry,
-    /// No segment below this one holds it.
+    /// A lower bound on the number of the segment that contains the entry.
     segment: u64,
     appended_at: Option<BootTime>,
 }
 
 impl LogStore {
-    /// Opens or founds the log in `dir`; a founded one gets `drawn` as its disk's id.
+    /// Opens or creates the log in `dir`. A new log gets `new_disk_id` as its disk id.
     ///
     /// # Errors
-    /// The disk is not ours, damaged, full, held or forbidden; or a record does not decode.
+    /// The log is another node's, damaged, locked or inaccessible, the disk is full, or a record does not decode.
     pub fn open(
         disk: Arc<dyn Disk>,
         dir: &Path,
@@ -109,7 +109,7 @@ impl LogStore {
     ) -> Result<Self, StartError> {
         let memory = Arc::new(Mutex::new(Memory::new(drawn)));
         let mut settings = Settings::new(owner);
-        // A commit waits for one sync after the other: past the page cache each is shorter.
+        // A commit waits for consecutive syncs, and bypassing the page cache shortens each of them.
         settings.sync = SyncMode::Direct;
         settings.segment_bytes = segment_bytes.unwrap_or(SEGMENT_BYTES);
         let restated = memory.clone();
@@ -125,17 +125,17 @@ impl LogStore {
         let known = lock(&memory).replay(&records, &shown)?;
         let store = Self { log, memory, gate, clock: None };
         if !known {
-            store.lazy(&LogRecord::Disk(drawn)); // Before anything that is promised under it.
+            store.lazy(&LogRecord::Disk(drawn)); // Queued before any vote or entry under this id.
         }
         Ok(store)
     }
 
-    /// The id of the disk, as old as the log.
+    /// Returns the disk id, which was assigned when the log was created.
     pub fn disk(&self) -> DiskId {
         self.memory().disk
     }
 
-    /// The vote on the disk.
+    /// Returns the last saved vote.
     pub(crate) fn vote(&self) -> Option<Vote> {
         self.memory().vote
     }
@@ -145,7 +145,7 @@ impl LogStore {
         self.memory().peer_batches.clone()
     }
 
-    /// Records that number. It becomes durable with the next sync.
+    /// Records the number of batches that a node's log has synced. The record becomes durable with the next sync.
     pub(crate) fn set_peer_batches(&self, node: u64, batches: u64) {
         let before = self.memory().peer_batches.insert(node, batches);
         if before.unwrap_or_default() != batches {
@@ -162,12 +162,12 @@ impl LogStore {
         AppendTimes(self.memory.clone())
     }
 
-    /// The log underneath, for watching and closing.
+    /// Returns the underlying segment log, for monitoring and closing.
     pub fn segments(&self) -> &Log {
         &self.log
     }
 
-    /// The log id at an index, where the log still knows it.
+    /// Returns the log id at `index`, if that entry is in the log or is the last purged one.
     pub fn log_id(&self, index: u64) -> Option<LogId> {
         let memory = self.memory();
         match &memory.purged {
@@ -176,12 +176,12 @@ impl LogStore {
         }
     }
 
-    /// Entries from an index on, as many as one append carries.
+    /// Returns up to [`APPEND_ENTRIES_MAX`] entries, starting at `index`.
     pub fn entries_from(&self, index: u64) -> Vec<LogEntry> {
         self.memory().range(index, index.saturating_add(PAYLOAD_MAX))
     }
 
-    /// Last entry and last purged one.
+    /// Returns the ids of the last entry and of the last purged entry.
     pub fn ends(&self) -> (Option<LogId>, Option<LogId>) {
         let memory = self.memory();
         (memory.last(), memory.purged)
@@ -212,7 +212,7 @@ impl Memory {
         self.entries.back().map(|held| held.entry.log_id).or(self.purged)
     }
 
-    /// The index `entries` starts at.
+    /// Returns the index at which `entries` starts.
     fn first(&self) -> u64 {
         self.entries.front().map_or_else(
             || self.purged.map_or(0, |id| id.index + 1),
@@ -225,8 +225,8 @@ impl Memory {
         self.entries.get(usize::try_from(at).ok()?)
     }
 
-    /// What a segment opens with. It may be newer than the entries that follow it; none of it can do
-    /// harm by being known early.
+    /// Returns the records that start each segment. They may be newer than the entries that follow them, which is safe:
+    /// none of them does harm by being known early.
     fn restated(&self) -> Vec<LogRecord> {
         let disk = Some(LogRecord::Disk(self.disk));
         let vote = self.vote.map(LogRecord::Vote);
@@ -237,10 +237,10 @@ impl Memory {
         [disk, vote, purged, committed].into_iter().flatten().chain(peers).collect()
     }
 
-    /// Whether the log says which disk it is on.
+    /// Rebuilds the cache from the records on disk. Returns whether they contain a disk id.
     fn replay(&mut self, records: &[Record], path: &Path) -> Result<bool, StartError> {
         let mut known = false;
-        // A segment keeps far more than the log does: most of it need not be decoded.
+        // Find the last purge first: most entries in the segments are purged and need not be decoded.
         if let Some(purged) = records.iter().rev().find_map(|record| purged(&record.body)) {
             self.purge(purged);
         }
@@ -275,7 +275,7 @@ impl Memory {
         Ok(known)
     }
 
-    /// Takes an entry read from the disk; those already purged are skipped.
+    /// Adds an entry that was read from disk, unless it is already purged.
     fn push(&mut self, entry: LogEntry, segment: u64) {
         let index = entry.log_id.index;
         if self.purged.is_some_and(|purged| index <= purged.index) {
@@ -290,7 +290,7 @@ impl Memory {
         if let Some((want, _)) = (start..).zip(indices).find(|(want, got)| want != got) {
             return Err(StartError::Hole { path: PathBuf::from(path), index: want });
         }
-        // The mark rides lazily and may have been restated ahead of entries that a crash took.
+        // The commit mark is written lazily, and a segment's preamble may put it ahead of entries lost in a crash.
         let last = self.last();
         if self.committed > last {
             self.committed = last;
@@ -298,7 +298,7 @@ impl Memory {
         Ok(())
     }
 
-    /// Entries from one index up to another that is not among them.
+    /// Returns the cached entries in `from..to`.
     fn range(&self, from: u64, to: u64) -> Vec<LogEntry> {
         let first = self.first();
         let (from, to) = (from.max(first), to.min(first + self.entries.len() as u64));
@@ -405,13 +405,13 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         self.memory().purge(id);
         self.durable(&LogRecord::Purge(id)).await?;
         let oldest = self.memory().entries.front().map(|held| held.segment);
-        // The purge mark itself is in the current segment, or restated in it.
+        // The current segment contains the purge mark, either as a record or in its preamble.
         let keep = oldest.unwrap_or(u64::MAX).min(self.log.current_segment());
         self.log.remove_segments_below(keep).map(drop)
     }
 }
 
-/// Every record the log writes encodes: entries were measured when proposed, the rest is fixed.
+/// Encodes a log record. This cannot fail: entries were size-checked when proposed, and the rest has a fixed size.
 fn write(out: &mut Vec<u8>, record: &LogRecord) {
     if let Err(error) = put_record(out, record) {
         unreachable!("cannot encode a log record: {error}");

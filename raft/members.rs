@@ -1,4 +1,4 @@
-//! Who belongs to the cluster, and who leads it: changes on request.
+//! Membership changes and leadership transfers.
 
 use crate::error::MemberError;
 use crate::node::{Inner, Members, Node};
@@ -11,15 +11,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How long a change of members may take to commit.
+/// How long a membership change may take to commit.
 const CHANGE_PATIENCE: Duration = Duration::from_secs(30);
 
 impl Node {
-    /// Makes the first members of a new cluster: once, on one node, with empty disks. It is answered
-    /// before the disk has it: that it lasts is said by the first command committed afterwards.
+    /// Sets the initial members of a new cluster. Call it once, on one node, while all disks are empty.
+    ///
+    /// Returns before the membership is durable. The first command that commits afterwards proves that it is.
     ///
     /// # Errors
-    /// It has members already.
+    /// The cluster already has members.
     #[boxed]
     pub async fn initialize(&self, members: BTreeMap<u64, Member>) -> Result<(), MemberError> {
         match self.0.raft.initialize(members).await {
@@ -32,34 +33,25 @@ impl Node {
         }
     }
 
-    /// Who belongs to the cluster now.
+    /// Returns the current membership.
     pub fn members(&self) -> Members {
         members_of(&self.0.raft.metrics().borrow_watched().membership_config)
     }
 
-    /// A node that only follows, until it is promoted.
-    ///
-    /// # Errors
-    /// As [`MemberError`] says.
+    /// Adds a node that replicates the log but does not vote until it is promoted.
     #[boxed]
     pub async fn add_learner(&self, id: u64, member: Member) -> Result<(), MemberError> {
         self.change(ChangeMembers::AddNodes(BTreeMap::from([(id, member)]))).await
     }
 
-    /// A learner becomes a voter.
-    ///
-    /// # Errors
-    /// As [`MemberError`] says.
+    /// Promotes a learner to a voter.
     #[boxed]
     pub async fn promote(&self, id: u64) -> Result<(), MemberError> {
         self.known_member(id)?;
         self.change(ChangeMembers::AddVoterIds(BTreeSet::from([id]))).await
     }
 
-    /// A learner takes a voter's place, in one change: there is never a voter less than before.
-    ///
-    /// # Errors
-    /// As [`MemberError`] says.
+    /// Replaces voter `old` with learner `new` in a single change, so that the number of voters never drops.
     #[boxed]
     pub async fn replace(&self, old: u64, new: u64) -> Result<(), MemberError> {
         self.known_member(new)?;
@@ -71,11 +63,8 @@ impl Node {
         self.forget_learner(old).await
     }
 
-    /// Ends a change that a leader did not live to finish: both sets of voters deciding together
-    /// tolerate less than one. True when there was one.
-    ///
-    /// # Errors
-    /// As [`MemberError`] says.
+    /// Completes a membership change that a previous leader left in joint consensus, which tolerates fewer failures
+    /// than a single set of voters. Returns whether there was such a change.
     #[boxed]
     pub async fn settle_members(&self) -> Result<bool, MemberError> {
         let members = self.members();
@@ -85,10 +74,7 @@ impl Node {
         Ok(members.joint)
     }
 
-    /// A voter or learner leaves. A leader that is removed hands over first.
-    ///
-    /// # Errors
-    /// As [`MemberError`] says.
+    /// Removes a voter or learner. A removed leader transfers its leadership before it steps down.
     #[boxed]
     pub async fn remove(&self, id: u64) -> Result<(), MemberError> {
         self.known_member(id)?;
@@ -98,7 +84,7 @@ impl Node {
         self.forget_learner(id).await
     }
 
-    /// Takes one that does not vote out of the membership, if it is still in.
+    /// Removes a non-voting node from the membership, if it is still listed.
     async fn forget_learner(&self, id: u64) -> Result<(), MemberError> {
         match self.members().nodes.contains_key(&id) {
             true => self.change(ChangeMembers::RemoveNodes(BTreeSet::from([id]))).await,
@@ -106,10 +92,10 @@ impl Node {
         }
     }
 
-    /// Hands the lead to a voter, and waits until somebody else has it.
+    /// Transfers leadership to voter `to`, and waits until another node is the leader.
     ///
     /// # Errors
-    /// This node does not lead, or nobody took over in time.
+    /// This node is not the leader, `to` is not a voter, or no node took over in time.
     #[boxed]
     pub async fn transfer_leader(&self, to: u64) -> Result<(), MemberError> {
         let mut leadership = self.leadership();
@@ -134,7 +120,7 @@ impl Node {
         }
     }
 
-    /// Writes a snapshot now.
+    /// Triggers a snapshot.
     ///
     /// # Errors
     /// The node has stopped.
@@ -162,7 +148,8 @@ impl Node {
 }
 
 impl Inner {
-    /// The voter that has most of the log, of those that answered within an election timeout.
+    /// Returns the best voter to transfer leadership to, among the healthy ones that responded within an election
+    /// timeout. Prefers a correct clock, then the longest log.
     pub fn best_successor(&self) -> Option<u64> {
         let metrics = self.raft.metrics();
         let now = metrics.borrow_watched();
@@ -184,7 +171,7 @@ impl Inner {
     }
 }
 
-/// Shows the members as they change, until openraft is gone.
+/// Publishes each membership change to watchers, until openraft stops.
 pub(crate) async fn follow_members(node: Arc<Inner>) {
     let mut metrics = node.raft.server_metrics();
     loop {

@@ -1,11 +1,10 @@
-//! Raft's messages to peers, over whatever [`Peers`] carries them.
+//! The client side of Raft's peer protocol, on top of a [`Peers`] transport.
 //!
-//! Appends are pipelined: the next leaves before the answer to the one before has come. Without
-//! that, openraft's append that only carries a new commit index holds the one slot for a round
-//! trip, and every write over a WAN takes two. Answers keep the order of the requests, as the stream
-//! underneath does.
+//! Appends are pipelined: the next request is sent before the previous response arrives. Otherwise an append that
+//! carries only a new commit index would occupy the single slot for a round trip, and every write over a WAN would take
+//! two. Responses arrive in request order, because the underlying stream is ordered.
 //!
-//! Deliberately absent: connections and retries. `Peers` has the first, openraft the second.
+//! Connections are managed by `Peers`, and retries by openraft.
 
 use crate::codec::log::entry_size;
 use crate::codec::rpc::{
@@ -33,46 +32,44 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, Sleep};
 
-/// Kinds of calls and streams between nodes.
+/// Identifiers for the kinds of calls and streams between nodes.
 pub mod lane {
-    /// A stream of appends.
+    /// A stream of append requests.
     pub const APPEND: u8 = 1;
-    /// A vote.
     pub const VOTE: u8 = 2;
-    /// The prospect of one.
     pub const PRE_VOTE: u8 = 3;
-    /// A piece of a snapshot.
+    /// One chunk of a snapshot.
     pub const SNAPSHOT: u8 = 4;
-    /// Take the lead.
+    /// A leadership transfer.
     pub const TRANSFER: u8 = 5;
-    /// Where to read from.
+    /// A request for the index that a linearizable read must wait for.
     pub const READ_INDEX: u8 = 6;
-    /// Audit bodies.
+    /// A request for audit entries.
     pub const AUDIT: u8 = 7;
-    /// For the leader's control part.
+    /// A request forwarded to the leader's control layer.
     pub const FORWARD: u8 = 8;
-    /// The progress of a node's disk.
+    /// An exchange of disk progress, which detects restored disks.
     pub const PROGRESS: u8 = 9;
 
-    /// Whether a follower that was away catches up by it.
+    /// Returns whether a follower needs this kind of message to catch up after an absence.
     pub(crate) fn is_raft_traffic(lane: u8) -> bool {
         matches!(lane, APPEND | VOTE | PRE_VOTE | SNAPSHOT | PROGRESS)
     }
 }
 
-/// Appends sent and not answered yet. At 4 000 writes a second and 100 ms that is six a message.
+/// Maximum number of unacknowledged appends. At 4 000 writes per second and 100 ms, each carries six entries.
 const IN_FLIGHT: usize = 64;
-/// How long a commit index without entries waits for a request that takes it along: a message, its
-/// answer and four wake-ups less for each write. Followers apply so much later, when nothing follows.
+/// How long an append without entries waits for a later request to carry its commit index. This saves a message, its
+/// response and four wake-ups per write. If no request follows, followers apply that much later.
 const COMMIT_WAITS: Duration = Duration::from_millis(1);
-/// Bytes of a snapshot in one message: small enough that appends pass in between.
+/// Size of a snapshot chunk: small enough that appends can be sent between chunks.
 const CHUNK_BYTES: usize = 256 << 10;
-/// How long one piece of a snapshot may take before it is sent again.
+/// Timeout after which a snapshot chunk is sent again.
 const CHUNK_TTL: Duration = Duration::from_secs(5);
-/// How often in a row a piece is tried.
+/// Maximum number of consecutive attempts to send one chunk.
 const CHUNK_TRIES: usize = 3;
 
-/// Makes a connection to each peer.
+/// Creates a [`Connection`] for each peer.
 #[derive(Clone)]
 pub(crate) struct Network {
     pub peers: Arc<dyn Peers>,
@@ -89,7 +86,7 @@ impl RaftNetworkFactory<TypeConfig> for Network {
     }
 }
 
-/// One peer.
+/// The Raft RPC client for one peer.
 #[derive(Clone)]
 pub(crate) struct Connection {
     peers: Arc<dyn Peers>,
@@ -105,7 +102,7 @@ impl Connection {
         self.peers.call(self.to, lane, body.into(), ttl).await.map_err(failed)
     }
 
-    /// All pieces in order; the peer says from where to go on.
+    /// Sends a snapshot in chunks. Each response gives the offset to continue from.
     async fn send_snapshot(
         &self,
         vote: Vote,
@@ -123,7 +120,7 @@ impl Connection {
                 bytes: whole[at..end].to_vec(),
             };
             let body = rpc::chunk(&piece).map_err(|error| CallError::Refused(error.to_string()))?;
-            // The last answer comes after the install: give it openraft's whole time.
+            // The response to the last chunk is sent only after the install, so allow more time.
             let ttl = if end == whole.len() { CHUNK_TTL * 4 } else { CHUNK_TTL };
             let answer = self.peers.call(self.to, lane::SNAPSHOT, body.into(), ttl).await;
             match answer.and_then(|bytes| {
@@ -144,7 +141,7 @@ impl Connection {
 impl RaftNetworkV2<TypeConfig> for Connection {
     type SnapshotData = SnapshotData;
 
-    /// openraft streams; this one is for its own fallback paths.
+    /// Sends a single append. openraft normally streams appends, and calls this only on its fallback paths.
     async fn append_entries(
         &mut self,
         request: AppendEntriesRequest<TypeConfig>,
@@ -259,31 +256,31 @@ impl Connection {
 
 /// A pipelined append stream.
 ///
-/// It is opened with the first request and not before: openraft pauses between tries inside the
-/// input, so an error before the first poll of it would be retried at once, for ever.
+/// The stream is opened only with the first request. openraft applies its retry backoff inside the input stream, so an
+/// error before the input's first poll would be retried immediately and forever.
 struct Pipe<S> {
     input: S,
     connection: Connection,
     duplex: Option<Duplex>,
-    /// Sent and not answered: how many messages it went out as, and what all of it ends with.
+    /// Requests that were sent and await a response, oldest first.
     waiting: VecDeque<Sent>,
-    /// A request without entries that has not left, and when it must. One that follows it says all
-    /// that it says, and openraft takes an answer for that of everything before.
+    /// A deferred request without entries, and the time by which it must be sent. Any later request supersedes it, and
+    /// openraft treats a response as covering all earlier requests.
     held: Option<(Append, Instant)>,
-    /// Fires for what is held. It is not disarmed when that leaves sooner: an alarm set anew for each
-    /// request would wake the runtime each time.
+    /// Fires when the deferred request is due. It is not cancelled if the request is sent or superseded earlier,
+    /// because resetting the timer for every request would wake the runtime each time.
     alarm: Pin<Box<Sleep>>,
     is_armed: bool,
-    /// What openraft asked about when it was asked further along: its debug builds insist that an
-    /// answer stays within.
+    /// The last log id of openraft's original request, if [`NextIndex`] replaced that request with a later one. Debug
+    /// builds of openraft assert that a response does not go beyond it.
     asked: Option<LogId>,
     input_ended: bool,
-    /// Longest silence while answers are due.
+    /// How long the stream may be idle while responses are outstanding.
     patience: Duration,
 }
 
-/// A request may leave as several messages where its entries are large: then only the last
-/// answer counts, unless an earlier one is a no.
+/// A request that awaits its response. A large request is split into several messages; only the last response is then
+/// reported, unless an earlier one is a rejection.
 struct Sent {
     messages: usize,
 }
@@ -361,7 +358,7 @@ impl<S: Stream<Item = Append> + Unpin> Pipe<S> {
         aimed
     }
 
-    /// Keeps a request without entries back; one that it replaces said less.
+    /// Defers a request without entries. It supersedes an already deferred request, but keeps that one's deadline.
     fn hold(&mut self, request: Append) {
         let leaves = match &self.held {
             Some((_, leaves)) => *leaves,
@@ -390,7 +387,7 @@ impl<S: Stream<Item = Append> + Unpin> Pipe<S> {
         }
     }
 
-    /// Sends what was held back.
+    /// Sends the deferred request, if there is one.
     async fn let_go(&mut self) -> Rpc<()> {
         match self.held.take() {
             Some((request, _)) => self.send(request).await,
@@ -419,7 +416,7 @@ impl<S: Stream<Item = Append> + Unpin> Pipe<S> {
     }
 }
 
-/// The last entry that both have once a request is taken.
+/// Returns the last entry that the leader and the follower share once the request is accepted.
 fn last_of(request: &Append) -> Option<LogId> {
     request.entries.last().map(|entry| entry.log_id).or(request.prev_log_id)
 }
@@ -428,7 +425,7 @@ async fn receive(duplex: &mut Option<Duplex>) -> Option<Bytes> {
     duplex.as_mut()?.rx.recv().await
 }
 
-/// Cuts a request so that each message stays below the transport's limit.
+/// Splits a request so that each message stays below the transport's size limit.
 fn parts(request: Append) -> Vec<Append> {
     const FULL: usize = MESSAGE_MAX / 2;
     let Append { vote, mut prev_log_id, entries, leader_commit } = request;

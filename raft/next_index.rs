@@ -1,13 +1,13 @@
-//! Where a new leader's first append to each follower begins.
+//! Chooses where a new leader's first append to each follower starts.
 //!
-//! openraft looks for the end of a follower's log by halving its own, one round trip a half, and
-//! commits nothing meanwhile: with ten thousand entries kept that is nine of them. But whoever gave
-//! its vote said with it where its log ends. If the leader holds that very entry, both logs are the
-//! same up to there (Raft's log matching); and nothing changes the follower's before this leader
-//! does, for it takes nothing from a lower vote any more. So the first append goes there.
+//! openraft finds the end of a follower's log by binary search, with one round trip per step, and commits nothing
+//! meanwhile. With 10 000 retained entries that takes nine round trips. But a follower that granted its vote also
+//! reported its last log id. If the leader has that same entry, both logs are identical up to it (Raft's log matching
+//! property). The follower's log cannot change before this leader changes it, because the follower now rejects lower
+//! votes. So the first append starts there.
 //!
-//! What always holds: an append is put elsewhere only onto an entry that both hold. A follower that
-//! does not know it says so, and openraft searches.
+//! Invariant: an append is moved only onto an entry that both nodes have. If the follower lacks that entry, it reports
+//! a conflict, and openraft falls back to its search.
 
 use crate::codec::rpc::{Append, AskVote, VoteReply};
 use crate::log_store::LogStore;
@@ -15,11 +15,11 @@ use crate::types::{LeaderId, LogId};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-/// One node's knowledge of where others' logs end.
+/// The ends of the other nodes' logs, as reported in their vote responses.
 #[derive(Clone)]
 pub(crate) struct NextIndex {
     log: LogStore,
-    /// By voter: whom it voted for, and the last entry it had then.
+    /// For each voter: the candidate that it voted for, and its last log id at that time.
     ends: Arc<Mutex<BTreeMap<u64, (LeaderId, LogId)>>>,
 }
 
@@ -28,7 +28,7 @@ impl NextIndex {
         Self { log, ends: Arc::default() }
     }
 
-    /// A vote was answered.
+    /// Records the end of a voter's log if it granted the vote, and forgets it otherwise.
     pub fn voted(&self, by: u64, asked: &AskVote, answer: &VoteReply) {
         match answer.last_log_id.filter(|_| answer.vote_granted) {
             Some(end) => self.ends().insert(by, (asked.vote.leader_id, end)),
@@ -36,8 +36,8 @@ impl NextIndex {
         };
     }
 
-    /// What leaves for an append that looks for the follower's end below it: one that begins there,
-    /// with what is missing of the log up to the leader's own first entry.
+    /// Returns a replacement for an append that probes below the follower's known log end. The replacement starts at
+    /// that end and carries the missing entries, at most up to the leader's own first entry.
     pub fn aim(&self, to: u64, append: &Append) -> Option<Append> {
         let Append { vote, prev_log_id, leader_commit, .. } = *append;
         let leader = vote.leader_id;
@@ -54,7 +54,7 @@ impl NextIndex {
         Some(Append { vote, prev_log_id: Some(end), entries, leader_commit })
     }
 
-    /// A follower does not know the entry that an append stood on.
+    /// Forgets a follower's log end if the follower reported a conflict at that entry.
     pub fn conflicted(&self, follower: u64, at: LogId) {
         let mut ends = self.ends();
         if ends.get(&follower).is_some_and(|(_, end)| *end == at) {

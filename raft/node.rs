@@ -1,10 +1,10 @@
-//! One node of the control plane's cluster: what everybody else sees of Raft.
+//! A Raft node: the interface through which other crates use Raft.
 //!
-//! A node starts from whatever its disk says, answers its peers, and while it leads stamps and
-//! proposes commands ([`crate::propose`]). It answers reads linearizably wherever it stands
-//! ([`crate::read`]), and hands its leadership over before it stops.
+//! A node starts from the state on its disk and serves its peers. As leader it stamps and proposes commands
+//! ([`crate::propose`]). It serves linearizable reads in any role ([`crate::read`]), and transfers leadership before it
+//! stops.
 //!
-//! Deliberately absent: what commands mean (`cryptorun_core`), when to propose them (`control`).
+//! `cryptorun_core` defines the meaning of commands, and the `control` crate decides when to propose them.
 
 use crate::audit_log::AuditLog;
 use crate::cluster_clock::ClusterClock;
@@ -49,7 +49,7 @@ use tokio::sync::watch;
 
 type Raft = openraft::Raft<TypeConfig, StateMachine>;
 
-/// A handle; clones are the same node.
+/// A handle to a Raft node. Clones refer to the same node.
 #[derive(Clone)]
 pub struct Node(pub(crate) Arc<Inner>);
 
@@ -70,68 +70,65 @@ pub(crate) struct Inner {
     pub lanes: ProposalQueues,
     pub anchor: watch::Receiver<Option<Anchor>>,
     pub leadership: watch::Sender<Leadership>,
-    /// When each peer's last append came.
+    /// When the last append from each peer arrived.
     heard: Mutex<BTreeMap<u64, BootTime>>,
     pub quorum_lost: Mutex<Option<BootTime>>,
     /// Set while this node leads and no entry has been committed for as long as a lease lasts.
     pub is_stalled: AtomicBool,
     pub members: watch::Sender<Members>,
-    /// Why this program cannot go on in this cluster, once that is known.
+    /// The reason why this program is too old for the cluster, once that is detected.
     outdated: watch::Sender<Option<String>>,
     forward: watch::Sender<Option<Arc<dyn ForwardHandler>>>,
     tasks: Mutex<Vec<Task>>,
 }
 
-/// Answers what other nodes forward to the leader.
+/// Handles requests that other nodes forward to the leader.
 #[async_trait]
 pub trait ForwardHandler: Send + Sync {
-    /// `from` is the node that forwards, by its certificate.
+    /// Handles one request. `from` is the forwarding node, as identified by its certificate.
     async fn handle(&self, from: u64, request: Bytes) -> Bytes;
 }
 
-/// Figures for metrics and `status`. Plain data.
+/// A node's Raft state, for metrics and `status`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct NodeMetrics {
-    /// This node.
     pub id: u64,
-    /// Term.
     pub term: u64,
-    /// Who leads.
     pub leader: Option<u64>,
-    /// Last entry in the log.
+    /// Index of the last entry in the log.
     pub last: Option<u64>,
-    /// Last entry known to be committed.
+    /// Index of the last entry known to be committed.
     pub committed: Option<u64>,
-    /// Last entry applied.
+    /// Index of the last applied entry.
     pub applied: Option<u64>,
-    /// Last entry in the newest snapshot.
+    /// Index of the last entry in the newest snapshot.
     pub snapshot: Option<u64>,
-    /// Last entry given up.
+    /// Index of the last purged entry.
     pub purged: Option<u64>,
-    /// On the leader: up to where each peer has the log.
+    /// On the leader: the last index replicated to each peer.
     pub replicated: BTreeMap<u64, Option<u64>>,
-    /// On the leader: voters, this one too, that answered within an election timeout and keep up.
+    /// On the leader: the voters, including itself, that responded within an election timeout and are keeping up.
     pub voters_up: BTreeSet<u64>,
-    /// Bytes of log on the disk.
+    /// Size of the log on disk.
     pub log_bytes: u64,
-    /// Why its disk takes nothing more, while it does not.
+    /// Set while the disk is full.
     pub no_space: Option<NoSpace>,
 }
 
-/// Who belongs to the cluster.
+/// The membership of the cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Members {
-    /// Everybody, by number.
+    /// All voters and learners, by node id.
     pub nodes: BTreeMap<u64, Member>,
-    /// Those who vote; the others only follow.
+    /// The ids of the voters. The other nodes are learners.
     pub voters: BTreeSet<u64>,
-    /// Those who will vote once a change that is half done is done.
+    /// The voters after the membership change in progress completes.
     pub next_voters: BTreeSet<u64>,
-    /// A change is half done: two sets decide together.
+    /// Whether a change is in joint consensus, where both the old and the new voters must form a quorum.
     pub joint: bool,
 }
 
-/// The log is opened before the machine that guards it exists.
+/// A purge gate that is set later, because the log is opened before the state machine that acts as its gate.
 #[derive(Default)]
 struct LateGate(OnceLock<Arc<dyn PurgeGate>>);
 
@@ -145,14 +142,14 @@ impl PurgeGate for LateGate {
     }
 }
 
-/// From a node's first vote to its answers.
+/// How long a forwarded request waits for a starting node to set its [`ForwardHandler`].
 const HANDLER_WITHIN: Duration = Duration::from_secs(2);
 
 impl Node {
-    /// Opens the disk and joins the cluster it knows of, or waits to be made part of one.
+    /// Opens the node's disk and rejoins its cluster. A node without a membership waits to be added to one.
     ///
     /// # Errors
-    /// The node cannot start; the error names the path.
+    /// The node cannot start. A disk error names the path.
     #[boxed]
     pub async fn start(
         settings: NodeSettings,
@@ -183,7 +180,7 @@ impl Node {
             )?;
             Ok::<_, StartError>((log, audit))
         };
-        // Both take as long as there are promotions and entries, so one does not wait for the other.
+        // Loading the state store grows with the promotions and opening the logs with the entries, so do both at once.
         let held = store.clone();
         let load = settings.blocking().run(move || Ok(state_store::load(held.as_ref())));
         let (stored, logs) = tokio::join!(load, async { open_logs() });
@@ -249,7 +246,6 @@ impl Node {
         Ok(Self(inner))
     }
 
-    /// This node's number.
     pub fn id(&self) -> u64 {
         self.0.id
     }
@@ -259,63 +255,61 @@ impl Node {
         &self.0.clock
     }
 
-    /// The id of its disk: what it joins a cluster with.
+    /// Returns the id of this node's disk, with which it joins a cluster.
     pub fn disk(&self) -> DiskId {
         self.0.disks.own()
     }
 
-    /// What answers this node's peers.
+    /// Returns the service that handles requests from this node's peers.
     pub fn service(&self) -> Arc<dyn Service> {
         Arc::new(PeerService::new(self.0.clone()))
     }
 
-    /// Looks at the applied machine. Keep it short: applying waits.
+    /// Calls `read` with the state machine. Keep it short, because it blocks applying entries.
     pub fn with_machine<T>(&self, read: impl FnOnce(&Machine) -> T) -> T {
         self.0.machine.inner().with_machine(read)
     }
 
-    /// The same, with the index it is at.
+    /// Like [`Self::with_machine`], but also passes the last applied index.
     pub fn with_machine_at<T>(&self, read: impl FnOnce(&Machine, u64) -> T) -> T {
         self.0.machine.inner().with_machine_at(read)
     }
 
-    /// Last applied index, as it grows.
+    /// Watches the last applied index.
     pub fn applied(&self) -> watch::Receiver<u64> {
         self.0.machine.inner().applied()
     }
 
-    /// Last applied index that changed more than the time and what sessions report of themselves, as
-    /// it grows.
+    /// Watches the index of the last applied entry that changed more than the time and the sessions' own reports.
     pub fn last_change(&self) -> watch::Receiver<u64> {
         self.0.machine.inner().last_change()
     }
 
-    /// Last applied index now.
     pub fn applied_index(&self) -> u64 {
         *self.0.machine.inner().applied().borrow()
     }
 
-    /// Who leads, as it changes.
+    /// Watches this node's view of the leadership.
     pub fn leadership(&self) -> watch::Receiver<Leadership> {
         self.0.leadership.subscribe()
     }
 
-    /// Term and index of the last entry in its log, committed or not.
+    /// Returns the term and index of the last log entry, committed or not.
     pub fn last_entry(&self) -> Option<(u64, u64)> {
         self.0.log.ends().0.map(|id| (id.leader_id.term, id.index))
     }
 
-    /// State hash and the index it is of: equal on all nodes at each index.
+    /// Returns the last applied index and the state hash at that index. The hash at an index is equal on all nodes.
     pub fn state_hash(&self) -> (Option<u64>, Hash) {
         self.0.machine.inner().state_hash()
     }
 
-    /// The state hash as it was at an index, while that is remembered.
+    /// Returns the state hash at `index`, if it is still cached.
     pub fn hash_at(&self, index: u64) -> Option<Hash> {
         self.0.machine.inner().hash_at(index)
     }
 
-    /// For how long this node has seen no quorum: partition mode.
+    /// Returns how long this node has been without a quorum (partition mode), or `None` if it has one.
     pub fn quorum_lost_for(&self) -> Option<Millis> {
         let since = (*lock(&self.0.quorum_lost))?;
         Some(Millis::from(self.0.platform.clock.boot() - since))
@@ -331,16 +325,12 @@ impl Node {
         self.0.recovery.conditions()
     }
 
-    /// Audit entries from number `from` on, at most `max`.
-    ///
-    /// # Errors
-    /// This node's audit log cannot be read.
+    /// Reads up to `max` entries from this node's audit log, starting at sequence number `from`.
     #[boxed]
     pub async fn audit(&self, from: u64, max: usize) -> io::Result<Vec<AuditEntry>> {
         self.0.read_audit(from, max).await
     }
 
-    /// Figures for metrics and `status`.
     pub fn metrics(&self) -> NodeMetrics {
         let metrics = self.0.raft.metrics();
         let now = metrics.borrow_watched();
@@ -378,19 +368,20 @@ impl Node {
         }
     }
 
-    /// Why its disk takes nothing more, while it does not.
+    /// Returns the space shortage while this node's disk is full.
     pub fn no_space(&self) -> Option<NoSpace> {
         self.0.no_space()
     }
 
-    /// Who belongs to the cluster, as it changes.
     pub fn watch_members(&self) -> watch::Receiver<Members> {
         self.0.members.subscribe()
     }
 
-    /// Returns when the disk has failed (a full one has not), when a newer program is needed, or Raft
-    /// has stopped over it (a snapshot that could not be written): the process must end. A stopped node
-    /// is recoverable, one that goes on without its log, or as an empty shell, is not.
+    /// Waits for a fatal error and returns its description. The process must then exit: a stopped node can be
+    /// recovered, but a node that keeps running without its log or without Raft cannot.
+    ///
+    /// Fatal errors are a failed disk (but not a full one), the need for a newer program, and Raft stopping on an
+    /// error, such as a snapshot that could not be written.
     #[boxed]
     pub async fn failed(&self) -> String {
         let log = self.0.log.segments().failed();
@@ -412,7 +403,7 @@ impl Node {
         }
     }
 
-    /// A node that was told to stop has not failed.
+    /// Waits until openraft stops on a storage error or a panic. A requested shutdown is not a failure.
     async fn core_failed(&self) -> String {
         let mut metrics = self.0.raft.metrics();
         loop {
@@ -429,15 +420,15 @@ impl Node {
         }
     }
 
-    /// Who answers requests that other nodes forward to this one.
+    /// Sets the handler for requests that other nodes forward to this one.
     pub fn set_forward_handler(&self, handler: Arc<dyn ForwardHandler>) {
         self.0.forward.send_replace(Some(handler));
     }
 
-    /// Hands a request of the control part to another node's.
+    /// Forwards a request to the control layer of node `to`, and returns its response.
     ///
     /// # Errors
-    /// As [`Peers::call`]; a refusal's text says why.
+    /// As for [`Peers::call`]. A refusal includes the reason.
     #[boxed]
     pub async fn forward(
         &self,
@@ -453,15 +444,14 @@ impl Node {
         rpc::read_opaque(&answer, Kind::Forwarded).map(Bytes::copy_from_slice).map_err(refused)
     }
 
-    /// Stops as a killed process would, leaving its disk as it is: for simulations.
+    /// Stops the node like a killed process, leaving its disk as it is. For simulations.
     #[boxed]
     pub async fn abandon(&self) {
         self.0.stop_tasks();
         drop(self.0.raft.shutdown().await);
     }
 
-    /// Hands leadership over, where this node has it, then stops. What is in flight is answered or
-    /// left unknown.
+    /// Transfers leadership if this node has it, then stops. Proposals in flight complete or get an unknown outcome.
     #[boxed]
     pub async fn shutdown(&self) {
         if self.0.leadership.borrow().leading
@@ -488,11 +478,13 @@ impl Inner {
         &self.raft
     }
 
-    /// Which node has this certificate, if this one listens to it: a member, and no one who was replaced.
+    /// Returns the id of the node with this certificate, if its messages are accepted. Members are; replaced nodes are
+    /// not.
     ///
-    /// The host's file names others, who are heard while this node belongs to no membership: before there
-    /// is one, and until it has joined. A member that follows nobody may have missed who joined since, and
-    /// would never learn of it: from the file's peers it takes what Raft itself says, and nothing else.
+    /// Other nodes from the host's configuration file are accepted only while this node is not in a membership: before
+    /// one exists, and until it has joined. There is one exception: a member without a quorum may have missed that a
+    /// node joined, and would otherwise never find out. It accepts Raft's own traffic from configured nodes, and
+    /// nothing else.
     pub fn member_by_certificate(&self, region: &str, name: &str, lane: u8) -> Option<u64> {
         let is = |member: &Member| member.region.as_str() == region && member.name == name;
         let joined = {
@@ -509,15 +501,15 @@ impl Inner {
         known.filter(|_| !joined || brings_up_to_date())
     }
 
-    /// A node may lead moments before it has one: whoever asks meanwhile waits for it.
+    /// Returns the forward handler, waiting briefly for it: a node may become leader just before the handler is set.
     pub async fn forward_handler(&self) -> Option<Arc<dyn ForwardHandler>> {
         let mut handler = self.forward.subscribe();
         let known = tokio::time::timeout(HANDLER_WITHIN, handler.wait_for(Option::is_some)).await;
         known.ok()?.ok()?.clone()
     }
 
-    /// A peer sent what this program does not know. It must not be passed over: the process ends, and
-    /// says what to install.
+    /// Fails the node if `error` shows that a peer sent a message from a newer program. Such a message must not be
+    /// skipped, so the process exits and reports what to install.
     pub fn heard_newer(&self, from: u64, error: &CodecError) {
         if !error.is_newer() {
             return;
@@ -528,7 +520,7 @@ impl Inner {
         )));
     }
 
-    /// A log that has no room for its next segment, or a snapshot that has none.
+    /// Returns the space shortage if there is no room for a log's next segment or for a snapshot.
     pub fn no_space(&self) -> Option<NoSpace> {
         let machine = self.machine.inner();
         let logs = [self.log.segments(), machine.audit().segments()];
@@ -549,7 +541,7 @@ impl Inner {
 
     pub async fn read_audit(&self, from: u64, max: usize) -> io::Result<Vec<AuditEntry>> {
         let audit: AuditLog = self.machine.inner().audit().clone();
-        audit.settle().await?; // Bodies ride with the next sync; a reader wants them now.
+        audit.settle().await?; // Audit entries are synced lazily, but the reader needs them now.
         self.machine.inner().blocking().run(move || audit.read(from, max)).await
     }
 
@@ -562,7 +554,7 @@ impl Inner {
         for task in lock(&self.tasks).drain(..) {
             task.abort();
         }
-        // Whoever answers has a handle of this node: each would keep the other in memory for good.
+        // The handler holds a handle to this node. Break the reference cycle, which would leak both.
         self.forward.send_replace(None);
     }
 }

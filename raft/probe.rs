@@ -1,4 +1,4 @@
-//! A window for whoever checks this crate from outside: the simulator's invariants.
+//! Hooks through which the simulator checks this crate's invariants.
 
 use crate::codec::rpc;
 use crate::codec::snapshot::read_where;
@@ -17,56 +17,53 @@ use openraft::RaftLogReader;
 use std::path::Path;
 use std::sync::Arc;
 
-/// Told what happens inside, in the order it happens. It must not call back.
+/// Observes state machine events in the order in which they happen. It must not call back into the node.
 pub trait Probe: Send + Sync + 'static {
-    /// One entry was applied; the machine is as after it.
+    /// Called after an entry was applied.
     fn applied(&self, seen: AppliedEntry<'_>) {
         let _ = seen;
     }
 
-    /// A whole snapshot took the machine's place.
+    /// Called after a snapshot replaced the state machine.
     fn installed(&self, index: u64, hash: Hash) {
         let _ = (index, hash);
     }
 }
 
-/// What [`Probe::applied`] sees.
+/// The argument of [`RaftProbe::applied`].
 #[derive(Clone, Copy)]
 pub struct AppliedEntry<'a> {
-    /// Its place in the log.
     pub log_id: &'a LogId,
-    /// The entry.
     pub entry: &'a LogEntry,
-    /// State hash up to and with it.
+    /// The state hash after the entry.
     pub hash: Hash,
-    /// The machine after it.
+    /// The state machine after the entry.
     pub machine: &'a Machine,
 }
 
-/// What a message on its way to a peer promises to be on the sender's disk.
+/// The state that an outgoing message claims to be durable on the sender's disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DurabilityClaim {
-    /// The log up to this entry.
+    /// The log is durable up to and including this entry.
     Entry(LogId),
-    /// This vote.
     Vote(Vote),
 }
 
-/// The promise in an answer on the append stream, if it makes one.
+/// Returns the durability claim that an append response makes, if any.
 pub fn promised_by_append(answer: &[u8]) -> Option<DurabilityClaim> {
     rpc::read_appended(answer).ok()?.ok().flatten().map(DurabilityClaim::Entry)
 }
 
-/// The promise in the answer to a vote, if it was granted.
+/// Returns the durability claim that a vote response makes, if the vote was granted.
 pub fn promised_by_vote(answer: &[u8]) -> Option<DurabilityClaim> {
     let voted = rpc::read_voted(answer).ok()?;
     voted.vote_granted.then_some(DurabilityClaim::Vote(voted.vote))
 }
 
-/// Whether a node started from this disk would keep a promise.
+/// Returns whether a node started from this disk would satisfy the claim.
 ///
 /// # Errors
-/// It would not start.
+/// The node would not start.
 #[boxed]
 pub async fn is_kept(
     promise: DurabilityClaim,
@@ -81,7 +78,7 @@ pub async fn is_kept(
         DurabilityClaim::Entry(id) => {
             let (_, purged) = log.ends();
             let in_log = log.log_id(id.index) == Some(id) || purged >= Some(id);
-            // A snapshot may have come before an older append was answered, and taken its place.
+            // A snapshot may have replaced the entries before the response to an older append was sent.
             in_log
                 || snapshots.newest(read_where)?.and_then(|found| found.content.meta.last_log_id)
                     >= Some(id)
@@ -95,7 +92,7 @@ pub async fn is_kept(
 /// Returns the number of batches that a node started from this disk would remember of a peer's log.
 ///
 /// # Errors
-/// It would not start.
+/// The node would not start.
 pub fn remembered_batches(
     peer: u64,
     disk: Arc<dyn Disk>,

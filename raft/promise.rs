@@ -1,33 +1,32 @@
-//! What a node still owes a leader that it followed before it was started again.
+//! Keeps a follower's promise not to vote against its leader across a restart.
 //!
-//! Whoever acknowledges a leader elects nobody else for one longest election time: on that the leader
-//! relies when it answers reads by lease (`read.rs`). openraft keeps this promise in memory, and a node
-//! that comes back has none: with its vote another could lead, and write, while the first still answers
-//! as if nothing had been written. So the promise begins anew with the node.
+//! A node that acknowledges a leader votes for no other node for one maximum election timeout. The leader relies on
+//! this for lease reads ([`crate::read`]). openraft keeps the promise only in memory. With a restarted node's vote,
+//! another node could become leader and write while the old leader still serves reads that miss those writes. So the
+//! promise starts again when the node starts.
 //!
-//! Nobody waits for it who need not: an empty disk has promised nothing, nor has one that led itself; a
-//! leader that hands over has let everybody go; and where all were started again, nobody stands for
-//! election before it is over ([`crate::tasks`]).
+//! It delays no election needlessly. A node with an empty disk, or that was itself the leader, has promised nothing. A
+//! leadership transfer releases the promise. If all nodes restart, none campaigns before it expires ([`crate::tasks`]).
 
 use crate::codec::rpc::AskVote;
 use crate::types::Vote;
 use cryptorun_core::types::time::Timing;
 use tokio::time::Instant;
 
-/// See the module.
+/// The period after startup during which a former follower refuses to vote.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct VotePromise {
     until: Option<Instant>,
 }
 
 impl VotePromise {
-    /// Of a node that starts now, by the vote on its disk.
+    /// Returns the promise of a node that starts now with `vote` on its disk.
     pub fn of(node: u64, vote: Option<Vote>, timing: &Timing) -> Self {
         let follows = vote.is_some_and(|vote| vote.committed && vote.leader_id.node_id != node);
         Self { until: follows.then(|| Instant::now() + timing.election_max.to_duration()) }
     }
 
-    /// Whether it forbids this vote.
+    /// Returns whether this node must refuse the vote request.
     pub fn forbids(&self, request: &AskVote) -> bool {
         !request.leadership_transfer && self.until.is_some_and(|until| Instant::now() < until)
     }

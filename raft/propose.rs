@@ -1,13 +1,13 @@
-//! Commands on their way into the log.
+//! Proposing commands to the Raft log.
 //!
-//! What always holds:
-//!  1. stamps are given in append order: stamping and handing to openraft are one critical section;
-//!  2. a command is bound to the leadership whose anchor stamped it, or not appended at all;
-//!  3. what keeps sessions alive has places of its own, so no load of other commands delays it
-//!     beyond the entries already in flight;
-//!  4. a leader whose disk is full says so and takes nothing that can wait; sessions go on on the
-//!     others' disks until it has handed its leadership over;
-//!  5. `OutcomeUnknown` is said whenever a command may have been appended and no answer came.
+//! Invariants:
+//!  1. Stamps are assigned in append order: stamping and submitting to openraft form one critical section.
+//!  2. A command is appended under the leadership whose anchor stamped it, or not at all.
+//!  3. Commands that keep sessions alive have their own in-flight limit, so other load delays them only by the entries
+//!     that are already in flight.
+//!  4. A leader with a full disk reports that, and rejects every command that can wait. Session commands still commit
+//!     on the other nodes' disks until it has transferred its leadership.
+//!  5. `OutcomeUnknown` is returned whenever a command may have been appended but no result arrived.
 
 use crate::error::ProposeError;
 use crate::leadership::Leadership;
@@ -25,26 +25,27 @@ use std::sync::{Arc, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::sync::{Mutex, Semaphore, watch};
 
-/// Commands of people and controllers in flight. At 70 ms a commit it allows 14 000 a second.
+/// Maximum number of user and controller commands in flight. At 70 ms per commit, this allows 14 000 per second.
 pub const ADMISSIONS_MAX: usize = 1024;
-/// Renewals and their like in flight: one a session, and there are far fewer sessions.
+/// Maximum number of renewals and other session commands in flight. Each session has one, and there are far fewer
+/// sessions than this.
 pub const RENEWALS_MAX: usize = 1024;
 
-/// The two lanes, the order of appending, and what was appended and is not answered yet.
+/// The two in-flight limits, the lock that orders appends, and the entries that await a result.
 pub(crate) struct ProposalQueues {
     admissions: Semaphore,
     renewals: Semaphore,
     appending: Mutex<()>,
     in_flight: std::sync::Mutex<InFlight>,
-    /// The number of the last.
+    /// Sequence number of the last appended proposal.
     appended: watch::Sender<u64>,
 }
 
-/// What a node has appended as leader and neither seen applied nor given up, by numbers that count
-/// what this process appended.
+/// The entries that this node appended as leader and that are neither applied nor abandoned by their proposer. The keys
+/// count the proposals that this process has appended.
 pub type InFlight = BTreeMap<u64, Arc<Entry>>;
 
-/// A command's place among those in flight.
+/// Removes a command from the in-flight set when dropped.
 struct Flight<'a> {
     lanes: &'a ProposalQueues,
     number: u64,
@@ -80,7 +81,7 @@ impl ProposalQueues {
         self.in_flight.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Called in the order of appending.
+    /// Adds an entry to the in-flight set. Must be called in append order.
     fn appended(&self, entry: Arc<Entry>) -> Flight<'_> {
         let number = *self.appended.borrow() + 1;
         self.entries().insert(number, entry);
@@ -89,7 +90,8 @@ impl ProposalQueues {
     }
 }
 
-/// Whether a command keeps sessions alive or lets go: it passes where others wait or are refused.
+/// Returns whether a command maintains or ends sessions and leases. Such a command is accepted even when others are
+/// limited or rejected.
 fn keeps_sessions(command: &Command) -> bool {
     matches!(
         command,
@@ -102,42 +104,39 @@ fn keeps_sessions(command: &Command) -> bool {
     )
 }
 
-/// What goes into the log, and in whose name.
+/// A command to append to the log, and its sender.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Proposal {
-    /// Who stands behind it, verified where it entered.
+    /// The sender, as authenticated by the node that received the request.
     pub actor: Actor,
-    /// The node it entered at, when that was another.
+    /// The node that received the request, if that was another node.
     pub via: Option<u64>,
-    /// Idempotency, where the sender chose a key.
+    /// The idempotency key, if the sender chose one.
     pub request: Option<RequestKey>,
-    /// What to do.
     pub command: Command,
 }
 
 impl Proposal {
-    /// A command that entered here, and may be proposed again without harm.
+    /// Creates a proposal that originates on this node. It has no idempotency key, so it must be safe to repeat.
     pub fn new(actor: Actor, command: Command) -> Self {
         Self { actor, via: None, request: None, command }
     }
 }
 
-/// A command that is in the log for good, and applied here.
+/// A command that is committed, and applied on this node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Committed {
-    /// Where.
     pub index: u64,
-    /// How it was stamped.
     pub stamp: Stamp,
-    /// What the machine said; a refusal is an answer.
+    /// The state machine's result, which may be a refusal.
     pub answer: Answer,
 }
 
 impl Node {
-    /// Stamps a command, appends it, and waits until it is committed and applied here.
+    /// Stamps and appends a command, and waits until it is committed and applied on this node.
     ///
     /// # Errors
-    /// Only [`ProposeError::OutcomeUnknown`] leaves open whether it was appended.
+    /// Only [`ProposeError::OutcomeUnknown`] leaves open whether the command was appended.
     #[boxed]
     pub async fn propose(&self, proposal: Proposal) -> Result<Committed, ProposeError> {
         self.0.propose(proposal).await
@@ -150,13 +149,13 @@ impl Node {
         Some(anchor.stamp(&self.0.clock).log)
     }
 
-    /// What is in flight. Asked before a look at the machine, the two leave nothing out between them;
-    /// some of it may be applied by then.
+    /// Returns the entries in flight. Call it before reading the state machine: the two together then miss no entry,
+    /// although some of the returned entries may already be applied.
     pub fn in_flight(&self) -> InFlight {
         self.0.lanes.entries().clone()
     }
 
-    /// The number of what was appended last, as it grows.
+    /// Watches the sequence number of the last appended proposal.
     pub fn appended(&self) -> watch::Receiver<u64> {
         self.0.lanes.appended.subscribe()
     }
@@ -190,17 +189,16 @@ impl Inner {
         match answered {
             Ok(Ok(Ok(written))) => match written.data.0 {
                 Some(answer) => Ok(Committed { index: written.log_id.index, stamp, answer }),
-                // A command always has an answer.
+                // Not expected: applying a command always produces a result.
                 None => Err(ProposeError::OutcomeUnknown),
             },
-            // openraft says this only of what it did not append.
+            // openraft returns this error only for an entry that it did not append.
             Ok(Ok(Err(ClientWriteError::ForwardToLeader(to)))) => Err(self.turned_away(&to)),
             Ok(Ok(Err(_)) | Err(_)) | Err(_) => Err(ProposeError::OutcomeUnknown),
         }
     }
 
-    /// Appends a tick without waiting for anything but its place: called once for each anchor, before
-    /// the leadership is announced as anchored.
+    /// Appends a tick without waiting for its commit. Called once per anchor, before `may_propose` is published.
     pub async fn append_tick(&self) {
         let _order = self.lanes.appending.lock().await;
         let Some(anchor) = *self.anchor.borrow() else { return };
@@ -216,7 +214,7 @@ impl Inner {
         }
     }
 
-    /// A new leader cannot stamp before it has applied its first entry: a round trip and a sync.
+    /// Waits until this leader has an anchor. It must first apply its own first entry: a round trip and a sync.
     async fn until_anchored(&self) -> Result<(), ProposeError> {
         let mut leadership = self.leadership.subscribe();
         let now = *leadership.borrow();
@@ -244,8 +242,8 @@ impl Inner {
         }
     }
 
-    /// Longest wait for a commit: a leader that lost its quorum, its successor's election, and the
-    /// truncation that tells the old one.
+    /// Returns how long to wait for a commit. This covers a leader losing its quorum, the election of its successor,
+    /// and the truncation through which the old leader learns the outcome.
     fn patience(&self) -> Duration {
         self.timing.election_max.to_duration() * 3 + Duration::from_secs(1)
     }

@@ -1,9 +1,10 @@
-//! Reads that say how fresh they are.
+//! Linearizable, lease and stale reads, each of which reports its freshness.
 //!
-//! Linearizable: the leader confirms by a round of heartbeats that it still leads and says up to
-//! where a reader must have applied; a follower asks it for that index and waits. By lease: the
-//! leader takes its word from acknowledgements younger than four fifths of its lease, the rest
-//! being margin for clocks that run apart. Stale: as it is here, with its age.
+//! - Linearizable: the leader confirms its leadership with a round of heartbeats, and returns the index that a reader
+//!   must have applied. A follower requests that index and waits for it.
+//! - Lease: the leader relies on acknowledgements younger than four fifths of its lease. The rest is a margin for clock
+//!   drift.
+//! - Stale: the local state, with its age.
 
 use crate::codec::rpc;
 use crate::error::ReadError;
@@ -20,24 +21,23 @@ use openraft::raft::linearizable_read::LinearizerOption;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-/// What a read may say of itself. The machine is at least as new.
+/// The freshness of a read. The state machine is at least this recent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ReadInfo {
-    /// Applied at least to here.
+    /// The state machine has applied at least this index.
     pub index: u64,
-    /// The term.
     pub term: u64,
-    /// Who leads, as far as known.
+    /// The current leader, if known.
     pub leader: Option<u64>,
-    /// How old the answer may be; zero for a linearizable one, the most there is where nobody can tell.
+    /// How stale the state may be: zero for a linearizable or lease read, and the maximum value if unknown.
     pub age: Millis,
 }
 
 impl Node {
-    /// Makes this node's machine fresh enough, then says how fresh it is.
+    /// Waits until this node's state machine satisfies `consistency`, and returns its freshness.
     ///
     /// # Errors
-    /// Nobody could confirm it in time; a stale read never fails.
+    /// The freshness could not be confirmed in time. A stale read never fails.
     #[boxed]
     pub async fn read(&self, consistency: Consistency) -> Result<ReadInfo, ReadError> {
         match consistency {
@@ -47,10 +47,7 @@ impl Node {
         }
     }
 
-    /// Waits until an entry is applied here.
-    ///
-    /// # Errors
-    /// It was not, in that time.
+    /// Waits up to `timeout` until this node has applied the entry at `index`.
     #[boxed]
     pub async fn wait_applied(&self, index: u64, timeout: Duration) -> Result<(), ReadError> {
         if self.applied_index() >= index {
@@ -104,9 +101,9 @@ impl Node {
 }
 
 impl Inner {
-    /// As leader: the index a reader must have applied, and the term it was confirmed in.
+    /// Confirms this node's leadership. Returns the index that a reader must have applied, and the confirmed term.
     pub async fn confirm(&self, lease: bool) -> Result<(u64, u64), ReadError> {
-        // Heartbeats alone would confirm a state whose leases have expired.
+        // If nothing commits, heartbeats alone would confirm a state whose leases have expired.
         if self.is_stalled.load(Ordering::Relaxed) {
             return Err(ReadError::NoQuorum);
         }

@@ -1,13 +1,13 @@
-//! Detects that this node's disk went back to an earlier state, and brings the node back safely.
+//! Detects that this node's disk was restored to an earlier state, and lets the node rejoin safely.
 //!
-//! Such a node has forgotten votes and acknowledgements, and cannot tell by itself. Its peers can: every second, nodes
-//! exchange the number of batches that their logs have synced, and each keeps the others' numbers in its own log. A
-//! node that starts with fewer batches than a peer remembers has been restored.
+//! Such a node has forgotten votes and acknowledgements, and cannot detect that itself. Its peers can: every second,
+//! nodes exchange the number of batches that their logs have synced, and each stores the others' batch counts in its
+//! own log. A node that starts with fewer batches than a peer remembers has been restored.
 //!
 //! Invariants:
-//!  1. After a start, a node exchanges no vote or append with a peer before it has seen that peer's number for it.
+//!  1. After a start, a node exchanges no vote or append with a peer before it has seen the count that peer remembers.
 //!  2. A restored node neither votes nor campaigns until it has the log and the vote of a leader that a quorum
-//!     confirmed without it. That log has everything that the node once acknowledged and that was committed.
+//!     confirmed without it. That log has every entry that the node once acknowledged and that was committed.
 
 use crate::codec::rpc::{self, Floor, Progress};
 use crate::log_store::LogStore;
@@ -24,14 +24,14 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// The first cluster version whose programs can read the peers' numbers from the log.
+/// The first cluster version whose programs can read the peers' batch counts from the log.
 const RECORDED_SINCE: u32 = 5;
 const EXCHANGE_INTERVAL: Duration = Duration::from_secs(1);
 /// A node is behind if it has not applied an entry that a peer had applied this long ago.
 const BEHIND_AFTER: Duration = Duration::from_secs(10);
 /// A peer's condition is forgotten if it has not been repeated for this long.
 const CONDITION_TTL: Duration = Duration::from_secs(10);
-/// Recorded as a node's own number while it recovers, so that a restart does not end the recovery.
+/// Recorded as a node's own batch count while it recovers, so that a restart does not end the recovery.
 const RECOVERING: u64 = u64::MAX;
 
 pub(crate) struct Recovery {
@@ -47,7 +47,7 @@ pub(crate) struct Recovery {
 
 struct State {
     phase: Phase,
-    /// The peers whose number for this node has been compared since the start.
+    /// The peers whose remembered batch count for this node has been checked since the start.
     checked: BTreeSet<u64>,
     /// Each peer's number of synced batches.
     batches: BTreeMap<u64, u64>,
@@ -62,7 +62,7 @@ enum Phase {
     /// The disk was restored, and no confirmed leader is known yet.
     Fenced,
     CatchingUp(Floor),
-    /// Peers that were away may still have a number from before the restore.
+    /// The recovery is complete. Peers that were offline may still remember a batch count from before the restore.
     Recovered,
 }
 
@@ -92,7 +92,8 @@ impl Recovery {
         }
     }
 
-    /// Compares this node's disk with what a peer remembers, unless that has been done. Returns whether it has.
+    /// Compares this node's batch count with the one that `peer` remembers, once per start. Returns whether the check
+    /// is done.
     pub async fn check_with(&self, peer: u64) -> bool {
         if !self.is_checked(peer) {
             self.exchange(peer, false).await;
@@ -114,7 +115,7 @@ impl Recovery {
         }
     }
 
-    /// Returns the nodes, including this one, that respond but do not count.
+    /// Returns the nodes, including this one, that respond but do not count as voters.
     pub fn conditions(&self) -> BTreeMap<u64, NodeCondition> {
         let state = self.state();
         let recent = state.conditions.iter().filter(|(_, (_, at))| at.elapsed() < CONDITION_TTL);
@@ -134,7 +135,8 @@ impl Recovery {
         Progress { floor, ..self.message(peer) }
     }
 
-    /// Sends this node's progress to a peer. Returns the peer's floor, if that is wanted and the peer leads.
+    /// Sends this node's progress to a peer. Returns the peer's [`Floor`] if it was requested and the peer is the
+    /// leader.
     async fn exchange(&self, peer: u64, wants_floor: bool) -> Option<Floor> {
         let request = rpc::progress(&Progress { wants_floor, ..self.message(peer) }).ok()?;
         match self.peers.call(peer, lane::PROGRESS, request.into(), self.election_max * 2).await {
@@ -143,7 +145,7 @@ impl Recovery {
                 self.receive(peer, &response);
                 response.floor
             }
-            // An older program, or a node to which this one is unknown, remembers nothing about it.
+            // A peer that runs an older program, or does not know this node, remembers no batch count for it.
             Err(CallError::Refused(_)) => {
                 self.state().checked.insert(peer);
                 None
@@ -198,7 +200,7 @@ impl Recovery {
             .then_some(NodeCondition::Behind)
     }
 
-    /// Ends the recovery once the floor is on the disk.
+    /// Ends the recovery once this node's disk has the vote and the log entries that `floor` requires.
     async fn finish(&self, floor: Floor) {
         let has_vote = self.log.vote().is_some_and(|vote| vote.leader_id >= floor.vote.leader_id);
         // Before the restore, the node may have promised a leader not to vote for this long.
@@ -243,7 +245,8 @@ pub(crate) async fn run(node: Arc<Inner>) {
         let floors = join_all(peers.map(|peer| recovery.exchange(peer, wants_floor))).await;
         match phase {
             Phase::Fenced => {
-                // This node leads only if the peer that remembers it was away while it was elected.
+                // This node can be the leader here only if the peer that remembers its count was offline during the
+                // election.
                 let floor = match floors.into_iter().flatten().next() {
                     None => floor_of(&node).await,
                     found => found,
@@ -258,8 +261,8 @@ pub(crate) async fn run(node: Arc<Inner>) {
     }
 }
 
-/// Returns the other members. A node without a quorum also calls the peers in its settings: its list may be
-/// outdated, and the others learn in this way that it was wiped.
+/// Returns the other members. A node without a quorum also includes the peers in its settings: its membership may be
+/// outdated, and this is how the others detect that it was wiped.
 fn peers_of(node: &Inner) -> BTreeSet<u64> {
     let metrics = node.raft.metrics();
     let members = metrics.borrow_watched().membership_config.clone();
@@ -268,7 +271,7 @@ fn peers_of(node: &Inner) -> BTreeSet<u64> {
     all.copied().filter(|id| *id != node.id).collect()
 }
 
-/// Returns this node's vote and the end of its log, if a quorum confirms now that it leads.
+/// Returns this node's vote and last log id, if a quorum confirms now that it is the leader.
 async fn floor_of(node: &Inner) -> Option<Floor> {
     let vote =
         node.log.vote().filter(|vote| vote.committed && vote.leader_id.node_id == node.id)?;

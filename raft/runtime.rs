@@ -1,8 +1,8 @@
-//! openraft's view of the async runtime: tokio, with randomness that a simulation can own.
+//! The async runtime for openraft: tokio, with randomness that a simulation can control.
 //!
-//! One type for production and simulation, so that both run the same code. Election timeouts are
-//! the only thing openraft draws at random. Inside [`seeded`], a task and whatever it spawns draw
-//! from a seed of their own, so a run repeats; outside, from the operating system.
+//! Production and simulation use the same type, so both run the same code. openraft uses randomness only for election
+//! timeouts. Inside [`seeded`], a task and the tasks that it spawns each have their own derived seed, so a run is
+//! reproducible. Outside, randomness comes from the operating system.
 
 use cryptorun_platform::random::{OsRandom, Random};
 use openraft::type_config::AsyncRuntime;
@@ -18,7 +18,7 @@ tokio::task_local! {
     static SEED: Cell<u64>;
 }
 
-/// Steps of two sequences that never meet: one for a task's own numbers, one for its children.
+/// Increments of two separate sequences: one for a task's own numbers, and one for its children's seeds.
 const OWN: u64 = 0x9E37_79B9_7F4A_7C15;
 const CHILD: u64 = 0x6A09_E667_F3BC_C909;
 
@@ -29,7 +29,7 @@ fn mix(seed: u64, step: u64) -> u64 {
     z ^ (z >> 31)
 }
 
-/// The seed of a new child, where this task has one.
+/// Derives a seed for a child task, or returns `None` if this task is not seeded.
 fn child_seed() -> Option<u64> {
     SEED.try_with(|seed| {
         let now = seed.get();
@@ -56,7 +56,7 @@ where
     }
 }
 
-/// One generator; where it starts was decided by [`AsyncRuntime::thread_rng`].
+/// A pseudo-random number generator, seeded by [`AsyncRuntime::thread_rng`].
 #[derive(Debug)]
 pub struct Rng(u64);
 
@@ -87,7 +87,7 @@ impl rand_core::TryRng for Rng {
     }
 }
 
-/// See the module.
+/// The tokio runtime with seedable randomness.
 #[derive(Debug)]
 pub struct Runtime(TokioRuntime);
 

@@ -1,8 +1,8 @@
-//! Answers to peers.
+//! The server side of Raft's peer protocol.
 //!
-//! What always holds: a caller is a control node of this cluster by its certificate, and is the
-//! member it speaks for. A vote or an append in another node's name is refused before openraft sees
-//! it. What passes is copied out of the receive buffer by decoding.
+//! Invariant: a caller's certificate identifies it as a node of this cluster, and as the member that its message names.
+//! A vote or append in another node's name is rejected before openraft sees it. Decoding copies accepted messages out
+//! of the receive buffer.
 
 use crate::codec::frame::Kind;
 use crate::codec::rpc::{self, Chunk, ChunkReply, ReadFrom};
@@ -18,23 +18,23 @@ use futures_util::StreamExt;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 
-/// A snapshot larger than this is not one of ours: the machine is megabytes.
+/// Maximum size of an incoming snapshot. A real state machine takes only megabytes.
 const SNAPSHOT_MAX: u64 = 1 << 30;
-/// Bodies in one answer.
+/// Maximum number of audit entries in one response.
 const AUDIT_MAX: usize = 1000;
-/// Appends handed to openraft and not answered yet, a stream.
+/// Maximum number of append requests queued for openraft, per stream.
 const APPENDS_MAX: usize = 64;
 
 const NOT_CURRENT: &str = "its disk is not known to be current";
 
-/// The node's side of every conversation with a peer.
+/// Handles all calls and streams from peers.
 pub(crate) struct PeerService {
     pub node: Arc<Inner>,
-    /// Snapshots on their way in, by sender.
+    /// Partially received snapshots, by sender.
     pub arriving: Mutex<BTreeMap<u64, IncomingSnapshot>>,
 }
 
-/// Pieces so far.
+/// The chunks of a snapshot that have been received so far.
 pub(crate) struct IncomingSnapshot {
     vote: Vote,
     last: Option<crate::types::LogId>,
@@ -46,7 +46,7 @@ impl PeerService {
         Self { node, arriving: Mutex::new(BTreeMap::new()) }
     }
 
-    /// Which member the certificate belongs to.
+    /// Returns the id of the member that the peer's certificate belongs to.
     fn bind(&self, peer: &Peer, lane: u8) -> Result<u64, ServiceError> {
         let id = &peer.id;
         if id.class != Class::Node || id.cluster != self.node.cluster {
@@ -57,7 +57,7 @@ impl PeerService {
             .ok_or_else(|| ServiceError(format!("{id} is not a member")))
     }
 
-    /// What a member sent, if it comes from the disk that joined and was meant for this one.
+    /// Returns a message's body, if it came from the disk that the sender joined with and is addressed to this disk.
     fn open(&self, from: u64, message: Bytes) -> Result<Bytes, ServiceError> {
         self.node.disks.open(from, message).map_err(|error| {
             if matches!(error, WrongDisk::Sender { .. }) {
@@ -68,7 +68,7 @@ impl PeerService {
         })
     }
 
-    /// Whether the sender is the node whose vote it carries.
+    /// Fails unless `vote` names the sender as its leader or candidate.
     fn speaks_for_itself(from: u64, vote: &Vote) -> Result<(), ServiceError> {
         if vote.leader_id.node_id == from {
             return Ok(());
@@ -114,7 +114,7 @@ impl PeerService {
             }
             arriving.remove(&from).map(|done| done.bytes).unwrap_or_default()
         };
-        // Checked before openraft acts on it: its own records would be gone by then.
+        // Validate the snapshot first: once openraft acts on it, this node's own records are gone.
         crate::codec::snapshot::decode(&whole).map_err(|error| {
             self.node.heard_newer(from, &error);
             to_service(error)
@@ -239,8 +239,8 @@ impl Service for PeerService {
                 }
             }
         };
-        // Either end closes both: a sender that is gone wants no answers, and openraft ends its
-        // answers at the first no.
+        // The two directions end together. openraft ends the responses at the first rejection, which stops reading. If
+        // the requests end first, the remaining responses are sent unless the sender is gone.
         let mut feed = std::pin::pin!(feed);
         let mut answer = std::pin::pin!(answer);
         tokio::select! {

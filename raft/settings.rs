@@ -1,4 +1,4 @@
-//! What a node is told at its start, and what openraft makes of it.
+//! A Raft node's startup settings, and the openraft configuration derived from them.
 
 use crate::error::StartError;
 use crate::log_store::PAYLOAD_MAX;
@@ -15,42 +15,41 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Everything about one node that is not handed in as a trait. Plain data.
+/// The settings of one Raft node.
 #[derive(Clone)]
 pub struct NodeSettings {
-    /// Its number: of one life of one disk. A wiped node comes back under a new one.
+    /// The node id. It is tied to one disk, so a wiped node must rejoin under a new id.
     pub id: u64,
-    /// Name of the cluster, as in certificates.
+    /// The cluster name, as it appears in certificates.
     pub cluster: String,
-    /// Where it keeps its log, snapshots and audit bodies; relative to the platform's disk.
+    /// Directory of the log, snapshots and audit log, relative to the platform's disk.
     pub dir: PathBuf,
     /// Timings of elections and leases.
     pub timing: Timing,
-    /// Nodes known from configuration, this one too: who may speak until this one belongs to a membership.
+    /// The nodes in the configuration, including this one. Their messages are accepted until this node is a member.
     pub known: BTreeMap<u64, Member>,
-    /// Entries between two snapshots.
+    /// Number of entries between snapshots.
     pub snapshot_every: u64,
-    /// Entries kept behind a snapshot, so that a peer which was away briefly needs no snapshot.
+    /// Number of entries retained after a snapshot covers them, so that a briefly absent peer needs no snapshot.
     pub keep_entries: u64,
-    /// Size of a log segment; `segments` chooses where none is given.
+    /// Size of a segment of the Raft log and the audit log. `None` selects each log's default.
     pub segment_bytes: Option<u64>,
-    /// Where file work runs.
     pub io: Io,
-    /// Somebody who checks this node from outside.
+    /// An observer through which the simulator checks invariants.
     pub probe: Option<Arc<dyn Probe>>,
 }
 
-/// Where file work runs.
+/// Selects where blocking file I/O runs.
 #[derive(Clone)]
 pub enum Io {
-    /// On threads of its own.
+    /// On dedicated threads.
     Threads,
-    /// On the runtime, each sync taking as long as this says: for simulations.
+    /// On the async runtime, for simulations. The function returns the duration of each sync.
     Tasks(Arc<dyn Fn() -> Duration + Send + Sync>),
 }
 
 impl NodeSettings {
-    /// With the defaults of production.
+    /// Returns settings with the production defaults.
     pub fn new(
         id: u64,
         cluster: &str,
@@ -88,7 +87,8 @@ impl NodeSettings {
         }
     }
 
-    /// Whose disk it is. The name stands for the cluster: its id is not known to an empty disk.
+    /// Returns the owner recorded in this node's logs. It uses the cluster's name, as an empty disk lacks the cluster
+    /// id.
     pub fn owner(&self) -> Owner {
         let hash = Hash::of(self.cluster.as_bytes()).0;
         let mut cluster = [0; 8];
@@ -96,7 +96,7 @@ impl NodeSettings {
         Owner::new(u64::from_be_bytes(cluster), self.id)
     }
 
-    /// What openraft goes by, with this profile's timings.
+    /// Returns the openraft configuration for these settings.
     pub(crate) fn openraft(&self) -> Result<Arc<Config>, StartError> {
         let timing = &self.timing;
         let (heartbeat, max) = (timing.heartbeat.0, timing.election_max.0);
@@ -105,17 +105,17 @@ impl NodeSettings {
             heartbeat_interval: heartbeat,
             election_timeout_min: timing.election_min.0,
             election_timeout_max: max,
-            // A returning node must not depose a leader that works.
+            // A returning node must not depose a working leader.
             enable_pre_vote: Some(true),
-            // A restarted leader asks for votes like everybody: LogTime needs a new anchor.
+            // A restarted leader must be elected again, because `LogTime` needs a new anchor.
             enable_leader_restore: Some(false),
             // Safe only because `recovery` keeps a node with a restored disk from voting.
             allow_log_reversion: Some(true),
-            // Not at once: `tasks::stand_for_election` turns it on.
+            // Disabled at startup; `tasks::enable_elections` enables it after a delay.
             enable_elect: false,
-            // A one-way link must not keep voters loyal to a leader without a quorum.
+            // A one-way link must not keep voters following a leader that has no quorum.
             quorum_loss_probe_interval: Some(2 * max),
-            // openraft's 200 ms would never let a snapshot through at 150 ms of round trip.
+            // With openraft's default of 200 ms, no snapshot would complete over a 150 ms round trip.
             install_snapshot_timeout: timing.snapshot_within().0,
             max_payload_entries: PAYLOAD_MAX,
             snapshot_policy: SnapshotPolicy::LogsSinceLast(self.snapshot_every),
@@ -131,8 +131,8 @@ impl NodeSettings {
     }
 }
 
-/// How long replication to a peer that cannot be reached pauses: 200 ms to 2 s for `wan`, scaled by
-/// the heartbeat so that a healed link is used within about four of them.
+/// Returns the retry delays for replication to an unreachable peer: 200 ms to 2 s for `wan`. They scale with the
+/// heartbeat, so that a recovered link is used within about four heartbeats.
 fn backoff(heartbeat_ms: u64) -> String {
     [4, 8, 16, 40].map(|tenths| format!("{}ms", (heartbeat_ms * tenths / 10).max(10))).join(" ")
 }

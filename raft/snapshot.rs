@@ -1,8 +1,8 @@
-//! Snapshots as files: made beside, synced, renamed, the directory synced.
+//! Snapshot files. Each is written under a temporary name, synced and renamed, and then the directory is synced.
 //!
-//! What always holds: a file under its final name was whole when it got it; reading one checks it
-//! again, so what is handed out is whole now. The two newest are kept, so that rot in the newest
-//! is survived where the log still reaches back to the older.
+//! Invariant: a file was complete when it got its final name. Reading validates it again, so a returned snapshot is
+//! intact. The two newest files are kept, so a node survives corruption of the newest if its log still reaches back to
+//! the older.
 
 use crate::codec::CodecError;
 use crate::error::StartError;
@@ -14,7 +14,6 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// How many files stay.
 const KEPT: usize = 2;
 const SUFFIX: &str = ".snapshot";
 
@@ -25,27 +24,26 @@ pub struct Snapshots {
     dir: PathBuf,
 }
 
-/// A snapshot read back: what was asked of it, and all of it.
+/// A snapshot read from disk: the part that the caller decoded, and the raw bytes.
 pub(crate) struct LoadedSnapshot<T> {
     pub content: T,
     pub bytes: SnapshotData,
 }
 
 impl Snapshots {
-    /// # Errors
-    /// The directory cannot be made.
+    /// Opens the directory, creating it if necessary.
     pub fn open(disk: Arc<dyn Disk>, dir: &Path) -> Result<Self, StartError> {
         let failed = |source| StartError::Disk { action: "make", path: disk.show(dir), source };
         disk.create_dir_all(dir).map_err(failed)?;
         Ok(Self { dir: dir.to_owned(), disk })
     }
 
-    /// Where it is, for messages.
+    /// Returns the directory's path for use in messages.
     pub fn shown(&self) -> PathBuf {
         self.disk.show(&self.dir)
     }
 
-    /// The newest file that is whole, as `read` takes it.
+    /// Returns the newest snapshot that `read` can decode, skipping damaged files.
     pub(crate) fn newest<T>(
         &self,
         read: impl Fn(&[u8]) -> Result<T, CodecError>,
@@ -75,7 +73,7 @@ impl Snapshots {
         Ok(None)
     }
 
-    /// Keeps a snapshot; on return it is on the medium. Older ones beyond two are removed.
+    /// Writes a snapshot durably, then removes all but the two newest.
     pub(crate) fn keep(&self, last: Option<LogId>, bytes: &[u8]) -> io::Result<()> {
         disk::replace(self.disk.as_ref(), &self.dir.join(file_name(last)), bytes)?;
         let names = self.names()?;
@@ -86,13 +84,13 @@ impl Snapshots {
         if old > 0 { self.disk.sync_dir(&self.dir) } else { Ok(()) }
     }
 
-    /// What a full disk leaves undone: a snapshot of so many bytes.
+    /// Describes the space shortage that prevents writing a snapshot of this size.
     pub(crate) fn no_space(&self, bytes: usize) -> NoSpace {
         let free = self.disk.free(&self.dir).ok();
         NoSpace { path: self.shown(), needed: bytes as u64, free }
     }
 
-    /// In the order of what they hold: names are zero-padded.
+    /// Returns the snapshot file names, oldest first. The names are zero-padded, so they sort by index.
     fn names(&self) -> io::Result<Vec<String>> {
         let mut names = self.disk.list(&self.dir)?;
         names.retain(|name| name.ends_with(SUFFIX));

@@ -1,15 +1,15 @@
-//! The applied machine: entries in; answers, stored records, audit bodies and snapshots out.
+//! The Raft state machine: applies entries, and produces results, stored records, audit entries and snapshots.
 //!
-//! What always holds:
-//!  1. exactly the records that the core says changed are stored, in batches that end where an
-//!     apply did, together with the last applied id and the membership;
-//!  2. the state hash covers index, keys and bytes of every change since the beginning, so two nodes
-//!     that differ anywhere differ at that index;
-//!  3. a snapshot is on the medium before openraft hears of it; on a full disk it waits.
+//! Invariants:
+//!  1. Exactly the records that the core reports as changed are stored. Each batch ends at an entry boundary, and
+//!     includes the last applied log id and the membership.
+//!  2. The state hash covers the index, keys and bytes of every change since the beginning, so two nodes that diverge
+//!     at any index have different hashes at that index.
+//!  3. A snapshot is durable before openraft is told about it. On a full disk, the write waits for space.
 //!
-//! Reads are answered from memory. The state store follows a second behind ([`SAVE_EVERY`]): the log
-//! is what is durable, and a record that changed ten thousand times meanwhile is written once. A
-//! store that fails is left behind with a warning; it is rebuilt at the next start.
+//! Reads are served from memory. The state store lags by up to a second ([`SAVE_INTERVAL`]): the log provides
+//! durability, and a record that changes many times in that interval is written once. If the store fails, a warning is
+//! logged, it is no longer updated, and it is rebuilt at the next start.
 
 pub mod changes;
 
@@ -49,16 +49,16 @@ use std::sync::{
 use std::time::Duration;
 use tokio::sync::{Notify, watch};
 
-/// How far the state store may lag: what a crash loses of it is applied again from the log.
+/// How far the state store may lag. Changes that it loses in a crash are applied again from the log.
 pub const SAVE_EVERY: Duration = Duration::from_secs(1);
 
-/// Between two tries to write a snapshot on a full disk.
+/// Delay between attempts to write a snapshot on a full disk.
 const SPACE_RETRY: Duration = Duration::from_secs(1);
 
-/// State hashes remembered: at a hundred entries a second, those of the last half minute and more.
+/// Number of recent state hashes cached: more than half a minute's worth at 100 entries per second.
 const HASHES_KEPT: usize = 4096;
 
-/// A handle; clones share the machine.
+/// A handle to the state machine. Clones share the same state.
 #[derive(Clone)]
 pub struct StateMachine(Arc<Inner>);
 
@@ -66,12 +66,12 @@ pub(crate) struct Inner {
     id: u64,
     clock: Arc<dyn Clock>,
     held: RwLock<Held>,
-    /// One writer at a time, so that what the store is given last is newest.
+    /// The lock serializes writers, so that the last write to the store is the newest.
     store: Mutex<Arc<dyn StateStore>>,
     store_failed: AtomicBool,
     snapshots: Snapshots,
     audit: AuditLog,
-    /// Index of the newest durable snapshot, plus one; none is zero.
+    /// Index of the newest durable snapshot plus one, or zero if there is no snapshot.
     durable: AtomicU64,
     current: Mutex<Option<(SnapshotMeta, Bytes)>>,
     blocking: Blocking,
@@ -81,23 +81,23 @@ pub(crate) struct Inner {
     /// Index of the last entry that changed more than the time ([`Machine::last_change`]).
     last_change: watch::Sender<u64>,
     followers: Subscribers,
-    /// State hashes by index, the newest last.
+    /// Recent state hashes with their indexes, oldest first.
     hashes: Mutex<VecDeque<(u64, Hash)>>,
     anchor: watch::Sender<Option<Anchor>>,
     append_times: AppendTimes,
-    /// Audit bodies may be missing: somebody should fetch them.
+    /// Wakes the task that fetches audit entries when some may be missing.
     pub(crate) audit_gap: Notify,
-    /// Why this program stopped applying.
+    /// Set when applying stopped because this program is too old for the cluster.
     outdated: OnceLock<Outdated>,
     disks: Arc<MemberDisks>,
     probe: Option<Arc<dyn Probe>>,
 }
 
-/// Whether a snapshot waits for room.
+/// The state of a snapshot write that waits for disk space.
 #[derive(Default)]
 struct Space {
     short: Option<NoSpace>,
-    /// The node stops: nothing waits any more.
+    /// The node is stopping, so writes no longer wait for space.
     given_up: bool,
 }
 
@@ -105,18 +105,18 @@ struct Space {
 struct Held {
     machine: Machine,
     applied_state: AppliedState,
-    /// What the state store does not have yet.
+    /// Keys of the records that changed since the last write to the state store.
     unsaved: BTreeSet<RecordKey>,
-    /// What the last entry's hash was taken of; kept for its space.
+    /// The input of the last entry's hash, kept to reuse the allocation.
     hashed: Vec<u8>,
 }
 
-/// Where blocking file work runs.
+/// Selects where blocking file I/O runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Blocking {
     /// On tokio's blocking threads.
     Threads,
-    /// Where it is called: simulated disks do not block.
+    /// On the calling task, because simulated disks do not block.
     Inline,
 }
 
@@ -132,12 +132,11 @@ impl Blocking {
     }
 }
 
-/// What a state machine is made of.
 pub(crate) struct StateMachineParts {
     pub id: u64,
     pub clock: Arc<dyn Clock>,
     pub store: Arc<dyn StateStore>,
-    /// What it holds.
+    /// The result of loading the state machine from `store`.
     pub stored: Result<Option<(AppliedState, Machine)>, StoreError>,
     pub snapshots: Snapshots,
     pub audit: AuditLog,
@@ -147,8 +146,7 @@ pub(crate) struct StateMachineParts {
 }
 
 impl StateMachine {
-    /// Goes on from the newest standing that the log bears out: the store's, else a snapshot's, else the
-    /// beginning.
+    /// Resumes from the newest state that is consistent with the log: the state store's, else a snapshot's, else empty.
     pub(crate) fn open(parts: StateMachineParts, log: &LogStore) -> Result<Self, StartError> {
         let StateMachineParts {
             id,
@@ -174,7 +172,7 @@ impl StateMachine {
                 Some(stored),
                 newest.map(|LoadedSnapshot { content, bytes }| (content.meta, bytes)),
             ),
-            // Read whole only where it is needed: it may be large.
+            // Decode the whole snapshot only when it is needed, because it may be large.
             None => snapshots
                 .newest(decode)?
                 .map(|LoadedSnapshot { content, bytes }| {
@@ -231,7 +229,7 @@ impl StateMachine {
         &self.0
     }
 
-    /// The gate that the log asks before it gives entries up.
+    /// Returns the gate that the log must pass before it purges entries.
     pub(crate) fn gate(&self) -> Arc<dyn PurgeGate> {
         self.0.clone()
     }
@@ -251,13 +249,13 @@ impl Inner {
         self.read().machine.cluster().map(|cluster| cluster.version)
     }
 
-    /// State hash and the index it is of.
+    /// Returns the last applied index and the state hash at that index.
     pub fn state_hash(&self) -> (Option<u64>, Hash) {
         let held = self.read();
         (held.applied_state.meta.last_log_id.map(|id| id.index), held.applied_state.hash)
     }
 
-    /// The state hash as it was at an index, while that is remembered.
+    /// Returns the state hash at `index`, if it is still cached.
     pub fn hash_at(&self, index: u64) -> Option<Hash> {
         let hashes = self.hashes.lock().unwrap_or_else(PoisonError::into_inner);
         let at = hashes.binary_search_by_key(&index, |(at, _)| *at).ok()?;
@@ -267,7 +265,7 @@ impl Inner {
     fn remember_hash(&self, index: u64, hash: Hash) {
         let mut hashes = self.hashes.lock().unwrap_or_else(PoisonError::into_inner);
         if hashes.back().is_some_and(|(last, _)| *last >= index) {
-            hashes.clear(); // A snapshot took the machine's place.
+            hashes.clear(); // A snapshot replaced the state machine.
         }
         if hashes.len() == HASHES_KEPT {
             hashes.pop_front();
@@ -295,7 +293,7 @@ impl Inner {
         &self.audit
     }
 
-    /// Why this program applies nothing more.
+    /// Returns the version mismatch that stopped this program from applying entries, if any.
     pub fn outdated(&self) -> Option<Outdated> {
         self.outdated.get().copied()
     }
@@ -316,8 +314,8 @@ impl Inner {
         self.store.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Whether this program speaks what the cluster speaks before and with this entry. Asked before
-    /// anything is changed: a newer program goes on from here.
+    /// Checks that this program supports the cluster version both before and after `entry`. Called before anything is
+    /// changed, so that a newer program can resume from this entry.
     fn takes_part(&self, machine: &Machine, entry: &LogEntry) -> io::Result<()> {
         let checked = Outdated::check(machine).and_then(|()| match &entry.payload {
             EntryPayload::Normal(payload) => {
@@ -331,7 +329,7 @@ impl Inner {
         })
     }
 
-    /// Takes over what a machine has of the audit that came from a disk or a peer.
+    /// Updates the audit log with the audit start and entries of a state machine that came from disk or from a peer.
     fn keep_audit(&self, machine: &Machine) {
         self.audit.begin_after(machine.audit_start().end.seq);
         self.audit.put(machine.audit().values().cloned());
@@ -381,7 +379,7 @@ impl Inner {
         }
         if log_id.leader_id.node_id == self.id && (!self.leads(entry) || jumped(machine, entry)) {
             let mut base = machine.now().log;
-            // Read after the base was taken: LogTime may only fall behind true time.
+            // Read the clock after taking the base: `LogTime` may fall behind real time, but must not run ahead.
             let at = self.clock.boot();
             if matches!(entry.payload, EntryPayload::Blank)
                 && let Some(timing) = machine.timing()
@@ -400,12 +398,12 @@ impl Inner {
         Ok(answer)
     }
 
-    /// Whether this entry was appended by this node under the anchor it has.
+    /// Returns whether the current anchor belongs to the leadership that appended `entry`.
     fn leads(&self, entry: &LogEntry) -> bool {
         self.anchor.borrow().is_some_and(|anchor| anchor.leader == entry.log_id.leader_id)
     }
 
-    /// Brings the state store up to the machine.
+    /// Writes the unsaved changes to the state store.
     pub async fn save_state(self: &Arc<Self>) {
         let inner = self.clone();
         let saved = self.blocking.run(move || {
@@ -430,7 +428,7 @@ impl Inner {
         self.stored(changes.map_err(StoreError::from).and_then(|changes| store.write(changes)));
     }
 
-    /// Puts the whole machine in the state store, whatever was there.
+    /// Replaces the content of the state store with the whole state machine.
     fn reset_store(&self) {
         let store = self.store();
         let whole = {
@@ -449,12 +447,12 @@ impl Inner {
     }
 }
 
-/// One entry's link in the chained hash of the state: the link before, the entry's index, and each
-/// record that it changed, as it is now.
+/// Computes one link of the state's hash chain, from the previous hash, the entry's index, and the new value of each
+/// record that the entry changed.
 pub struct StateHasher<'a>(&'a mut Vec<u8>);
 
 impl<'a> StateHasher<'a> {
-    /// The link after `hash`. What is in `space` is dropped; its allocation is used.
+    /// Starts the link that follows `hash`. The `space` buffer is cleared, and its allocation is reused.
     pub fn after(hash: Hash, index: u64, space: &'a mut Vec<u8>) -> Self {
         space.clear();
         space.extend_from_slice(&hash.0);
@@ -462,10 +460,7 @@ impl<'a> StateHasher<'a> {
         Self(space)
     }
 
-    /// Takes a changed record in.
-    ///
-    /// # Errors
-    /// It does not encode.
+    /// Adds a changed record's key and current value to the hash.
     pub fn take(&mut self, machine: &Machine, key: &RecordKey) -> Result<(), CodecError> {
         put_sized(self.0, |out| record::put_key(out, key))?;
         let content = machine.record(key);
@@ -476,13 +471,13 @@ impl<'a> StateHasher<'a> {
         }
     }
 
-    /// The state's hash with this link.
+    /// Returns the new state hash.
     pub fn end(self) -> Hash {
         Hash::of(self.0)
     }
 }
 
-/// Appends something behind its length.
+/// Appends the output of `write`, prefixed with its length.
 fn put_sized(
     out: &mut Vec<u8>,
     write: impl FnOnce(&mut Vec<u8>) -> Result<(), CodecError>,
@@ -495,16 +490,16 @@ fn put_sized(
     Ok(())
 }
 
-/// Whether a machine that stands at `stored` can take what the log has next, and is no older than the
-/// snapshot's.
+/// Returns whether a state machine applied up to `stored` can continue with the log, and is not older than the
+/// snapshot.
 fn goes_on(log: &LogStore, snapshot: Option<LogId>, stored: Option<LogId>) -> bool {
     let (end, _) = log.ends();
     let is_there = |id: LogId| Some(id) == snapshot || log.log_id(id.index) == Some(id);
     stored >= snapshot && stored <= end && stored.is_none_or(is_there)
 }
 
-/// Whether the machine's time is ahead of its leader's own stamp: a restored cluster goes on from its
-/// backup's LogTime, and the leader has to count from there.
+/// Returns whether the state machine's time is ahead of the entry's stamp. This happens when a restored cluster
+/// continues from its backup's `LogTime`, and the leader must then count from there.
 fn jumped(machine: &Machine, entry: &LogEntry) -> bool {
     match &entry.payload {
         EntryPayload::Normal(payload) => machine.now().log > payload.entry().stamp.log,
@@ -539,7 +534,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
             let version = self.0.cluster_version();
             let answer = self.0.apply(&entry)?;
             if self.0.cluster_version() != version {
-                // An older program that finds this disk has to see that it came too late.
+                // Persist the new version now, so that an older program that opens this disk detects it.
                 self.0.save_state().await;
             }
             if let Some(responder) = responder {
@@ -592,17 +587,18 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
 }
 
 impl Inner {
-    /// As [`Log::no_space`](cryptorun_platform::segments::Log::no_space), for a snapshot.
+    /// Returns the space shortage while a snapshot cannot be written.
     pub fn no_space(&self) -> Option<NoSpace> {
         self.space.borrow().short.clone()
     }
 
-    /// Nothing waits for room any more: the node stops.
+    /// Stops snapshot writes from waiting for disk space, because the node is stopping.
     pub fn give_up_waiting(&self) {
         self.space.send_modify(|space| space.given_up = true);
     }
 
-    /// openraft would end over a snapshot that cannot be written; the log holds what it stands for.
+    /// Writes a snapshot, retrying while the disk is full. Returning that error would stop openraft, and waiting is
+    /// safe because the log still has the entries.
     async fn keep_when_there_is_space(&self, last: Option<LogId>, bytes: &Bytes) -> io::Result<()> {
         let mut space = self.space.subscribe();
         loop {
@@ -626,13 +622,13 @@ impl Inner {
         }
     }
 
-    /// Puts a snapshot on the medium, then makes it the current one.
+    /// Writes a snapshot durably, then makes it the current one.
     async fn save(self: &Arc<Self>, meta: SnapshotMeta, bytes: Bytes) -> io::Result<()> {
         let last = meta.last_log_id;
         self.keep_when_there_is_space(last, &bytes).await?;
         self.durable.fetch_max(last.map_or(0, |id| id.index + 1), Ordering::AcqRel);
         let mut current = self.current.lock().unwrap_or_else(PoisonError::into_inner);
-        // A build that ends after an install must not bring the older one back.
+        // A build that finishes after an install must not replace the newer snapshot.
         if current.as_ref().is_none_or(|(held, _)| held.last_log_id <= meta.last_log_id) {
             *current = Some((meta, bytes));
         }

@@ -1,10 +1,10 @@
-//! Where the applied machine is kept between runs, so that a start need not replay everything.
+//! Persists the applied state machine between runs, so that a start need not replay everything.
 //!
-//! What always holds: this is never the only copy. Snapshot and log can rebuild it, so it may lose
-//! its newest writes, and whatever is odd about it is answered by throwing it away.
+//! Invariant: the store is never the only copy. It can be rebuilt from the snapshot and the log, so it may lose its
+//! newest writes, and it is discarded on any inconsistency.
 //!
-//! One batch carries the records of some applies together with where the machine then stands: after a
-//! crash the store shows some earlier standing, whole.
+//! Each batch contains the changed records together with the resulting applied state, so after a crash the store holds
+//! a consistent earlier state.
 
 use crate::codec::CodecError;
 use crate::codec::record;
@@ -17,10 +17,10 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 
-/// Why a store is of no use. It is answered by [`StateStore::reset`].
+/// The reason why a state store is unusable. The caller recovers with [`StateStore::reset`].
 #[derive(Debug, thiserror::Error)]
 pub enum StoreError {
-    /// sled said so, or panicked.
+    /// sled returned an error or panicked.
     #[error("state store: {0}")]
     Engine(String),
     /// A record does not decode.
@@ -29,48 +29,43 @@ pub enum StoreError {
     /// The directory could not be moved aside.
     #[error("cannot move {path} aside")]
     Aside {
-        /// The directory.
         path: PathBuf,
-        /// Why.
         source: std::io::Error,
     },
 }
 
-/// Encoded records by encoded key; none is one to remove.
+/// Encoded records by encoded key. `None` removes the record.
 pub(crate) type Records = BTreeMap<Vec<u8>, Option<Vec<u8>>>;
 
-/// Records to write and to remove, in one step.
+/// Records to write and remove atomically.
 #[derive(Clone, Debug, Default)]
 pub struct WriteBatch {
     pub(crate) records: Records,
     pub(crate) applied_state: Vec<u8>,
 }
 
-/// A place for the materialised machine.
+/// A key-value store for the state machine's records.
 pub trait StateStore: Send + Sync + 'static {
-    /// Everything in it; nothing where it was never written.
-    ///
-    /// # Errors
-    /// It cannot be read.
+    /// Returns all keys and values. A store that was never written is empty.
     fn read(&self) -> Result<BTreeMap<Vec<u8>, Vec<u8>>, StoreError>;
 
-    /// Applies changes, all or none.
+    /// Applies a batch atomically.
     ///
     /// # Errors
-    /// They may be lost; what was there before is not.
+    /// The batch may be lost, but the previous content is not.
     fn write(&self, changes: WriteBatch) -> Result<(), StoreError>;
 
-    /// Starts anew with this content; what was there is moved aside or dropped.
+    /// Replaces all content. The old content is moved aside or dropped.
     ///
     /// # Errors
-    /// The store cannot be used.
+    /// The store is unusable.
     fn reset(&self, content: WriteBatch) -> Result<(), StoreError>;
 }
 
-/// The key of the standing: below every record's.
+/// The key of the applied state. It sorts before every record's key.
 const APPLIED_STATE: &[u8] = &[0];
 
-/// The machine a store holds, if it holds a whole one.
+/// Loads the state machine from a store. Returns `None` if the store has no applied state.
 pub(crate) fn load(store: &dyn StateStore) -> Result<Option<(AppliedState, Machine)>, StoreError> {
     let mut content = store.read()?;
     let Some(at) = content.remove(APPLIED_STATE) else {
@@ -84,12 +79,12 @@ pub(crate) fn load(store: &dyn StateStore) -> Result<Option<(AppliedState, Machi
     Ok(Some((at, machine)))
 }
 
-/// Everything of a machine, as [`StateStore::reset`] takes it.
+/// Returns a batch with all records of the state machine, for [`StateStore::reset`].
 pub(crate) fn all_records(machine: &Machine, at: &AppliedState) -> Result<WriteBatch, CodecError> {
     changes(machine, &machine.keys(), at)
 }
 
-/// What a machine has of these records, and what it does not have any more.
+/// Returns a batch that writes the current records for `keys`, and removes those that no longer exist.
 pub(crate) fn changes<'a>(
     machine: &Machine,
     keys: impl IntoIterator<Item = &'a RecordKey>,
@@ -103,12 +98,12 @@ pub(crate) fn changes<'a>(
     Ok(WriteBatch { records, applied_state: applied_state(at)? })
 }
 
-/// In memory: for simulations, where a crash keeps as much of it as the test says.
+/// An in-memory store for simulations, where the test decides how much of it survives a crash.
 #[derive(Clone, Debug, Default)]
 pub struct MemoryStore(Arc<Mutex<BTreeMap<Vec<u8>, Vec<u8>>>>);
 
 impl MemoryStore {
-    /// A copy with nothing shared: what a crash at this moment leaves.
+    /// Returns an independent copy: the content that a crash at this moment would leave.
     #[must_use]
     pub fn image(&self) -> Self {
         Self(Arc::new(Mutex::new(self.content().clone())))
@@ -142,18 +137,18 @@ impl StateStore for MemoryStore {
     }
 }
 
-/// sled 0.34.7 in a directory of its own. Its `flush` does not reach the disk, and an unclean end
-/// may leave something that it cannot open, or panics on: hence all the throwing away.
+/// A store that uses sled 0.34.7 in its own directory. sled's `flush` does not reach the disk, and after an unclean
+/// shutdown sled may fail or panic on its files. That is why the store must be disposable.
 pub struct SledStore {
     dir: PathBuf,
     db: Mutex<Option<sled::Db>>,
 }
 
 impl SledStore {
-    /// Opens the store; one that does not open is moved aside and a fresh one begun.
+    /// Opens the store. If that fails, moves it aside and creates an empty one.
     ///
     /// # Errors
-    /// Not even a fresh one can be made.
+    /// The empty store cannot be created either.
     pub fn open(dir: &Path) -> Result<Self, StoreError> {
         let store = Self { dir: dir.to_owned(), db: Mutex::new(None) };
         let db = match guarded(|| open_sled(dir)) {
@@ -179,7 +174,7 @@ impl SledStore {
         }
     }
 
-    /// One old copy is kept for whoever wants to look.
+    /// Moves the directory aside. Only the latest such copy is kept, for inspection.
     fn move_aside(&self) -> Result<(), StoreError> {
         let aside = self.dir.with_extension("bad");
         let failed = |source| StoreError::Aside { path: self.dir.clone(), source };
@@ -194,25 +189,25 @@ impl SledStore {
 }
 
 fn open_sled(dir: &Path) -> sled::Result<sled::Db> {
-    // sled would make it with files that everybody may read.
+    // sled would create the directory with world-readable files.
     private::create_folder(dir)?;
-    // It is read once, at a start: what sled would keep at hand serves nobody. The default is 1 GiB.
+    // The store is read only once, at startup, so sled's default cache of 1 GiB would be wasted.
     sled::Config::new().path(dir).cache_capacity(16 << 20).open()
 }
 
-/// Frees what sled has replaced. It leaves that to `crossbeam`'s epochs, which look for some of it at
-/// every 128th batch only: after two minutes of thousands of changes a second, hundreds of megabytes.
+/// Frees the memory that sled has replaced. sled leaves that to `crossbeam`'s epoch collector, which frees some garbage
+/// only on every 128th batch. Two minutes of thousands of changes per second would accumulate hundreds of megabytes.
 fn free_replaced(changes: usize) {
-    /// One look frees at most 8 bags of 64 objects, and a change replaces a few.
+    /// One flush frees at most 8 bags of 64 objects, and each change replaces a few objects.
     const CHANGES_A_LOOK: usize = 64;
-    /// What is replaced now is free two epochs later.
+    /// An object that is replaced now can be freed two epochs later.
     const EPOCHS: usize = 3;
     for _ in 0..EPOCHS + changes / CHANGES_A_LOOK {
         crossbeam_epoch::pin().flush();
     }
 }
 
-/// sled panics on some damaged files.
+/// Runs a sled operation and turns a panic into an error, because sled panics on some damaged files.
 fn guarded<T>(act: impl FnOnce() -> sled::Result<T>) -> Result<T, StoreError> {
     match catch_unwind(AssertUnwindSafe(act)) {
         Ok(Ok(value)) => Ok(value),
@@ -240,7 +235,7 @@ impl StateStore for SledStore {
         batch.insert(APPLIED_STATE, changes.applied_state);
         self.with(|db| {
             db.apply_batch(batch)?;
-            db.flush()?; // To the file: otherwise a process that ends takes half a second of it along.
+            db.flush()?; // Otherwise an exiting process loses half a second of writes.
             free_replaced(count);
             Ok(())
         })
@@ -248,7 +243,7 @@ impl StateStore for SledStore {
 
     fn reset(&self, content: WriteBatch) -> Result<(), StoreError> {
         if !self.with(|db| Ok(db.is_empty())).unwrap_or(false) {
-            // Dropped first: two handles on one directory fight over its lock.
+            // Close the database first: two handles on one directory conflict over its lock.
             drop(self.slot().take());
             self.move_aside()?;
             let db = guarded(|| open_sled(&self.dir))?;

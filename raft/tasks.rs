@@ -1,5 +1,5 @@
-//! What a node does by itself: stands for election, says who leads, lets LogTime pass, watches its quorum and its
-//! clock's rate, fetches audit bodies it missed.
+//! A node's background tasks. They enable elections, publish the leadership, advance `LogTime`, monitor the quorum and
+//! the clock rate, save the state store, and fetch missing audit entries.
 
 use crate::codec::rpc;
 use crate::leadership::Leadership;
@@ -18,14 +18,14 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
-/// How often LogTime is moved while something waits for it.
+/// How often `LogTime` is advanced while something can expire.
 const TICK_EVERY: Duration = Duration::from_secs(1);
-/// How often missing audit bodies are asked for again.
+/// How often missing audit entries are requested again.
 const AUDIT_EVERY: Duration = Duration::from_secs(10);
 const AUDIT_BATCH: u32 = 1000;
 const AUDIT_TTL: Duration = Duration::from_secs(5);
 
-/// Starts them all; they end with the node.
+/// Starts all background tasks. They are aborted when the node stops.
 pub(crate) fn start(node: &Arc<Inner>) {
     let spawn = |name, task| node.keep_task(node.platform.spawn.spawn(name, task));
     spawn("raft leadership", Box::pin(follow_leadership(node.clone())));
@@ -38,16 +38,18 @@ pub(crate) fn start(node: &Arc<Inner>) {
     spawn("raft elections", Box::pin(stand_for_election(node.clone())));
 }
 
-/// A node that has just started leaves an election that is under way to those who heard the last
-/// leader: they keep to it for one longest election timeout and draw their turn within the next. Two
-/// who win in one term cost half a second more than one, in which leases run on. It votes meanwhile,
-/// and is elected where it is asked to be: when a cluster is founded, or handed over.
+/// Lets this node campaign only after two maximum election timeouts.
+///
+/// A node that has just started leaves an ongoing election to the last leader's followers, which wait for one maximum
+/// election timeout and then campaign at a random time within the next. Two winners in one term take half a second
+/// longer than one, during which leases keep running. Meanwhile the node still votes, and is elected on request: when a
+/// cluster is initialized or leadership is transferred to it.
 async fn stand_for_election(node: Arc<Inner>) {
     tokio::time::sleep(2 * node.timing.election_max.to_duration()).await;
     node.raft.runtime_config().elect(true);
 }
 
-/// Joins what openraft says about the leader with whether there is an anchor for it.
+/// Publishes [`Leadership`], which combines openraft's view of the leader with whether this node has an anchor for it.
 async fn follow_leadership(node: Arc<Inner>) {
     let mut metrics = node.raft.server_metrics();
     let mut anchors = node.anchor.clone();
@@ -70,7 +72,7 @@ async fn follow_leadership(node: Arc<Inner>) {
         };
         let before = *node.leadership.borrow();
         if now.may_propose && !(before.may_propose && before.term == now.term) {
-            // The second entry of a leadership, before anybody else may append: LogTime goes on.
+            // Append a tick as the leadership's second entry, before any proposal, so that `LogTime` advances.
             node.append_tick().await;
         }
         node.leadership.send_if_modified(|known| {
@@ -90,11 +92,11 @@ async fn follow_leadership(node: Arc<Inner>) {
     }
 }
 
-/// Lets LogTime pass while something waits for it, and gives the lead away when this machine's
-/// clock cannot be trusted to count it, its wall clock is wrong or its disk is full.
+/// Advances `LogTime` while something can expire. Transfers leadership if this host's clock rate is too far off to
+/// measure `LogTime`, its wall clock is wrong, or its disk is full.
 async fn tick(node: Arc<Inner>) {
     let mut meter = RateMeter::default();
-    // Half of what the protocol tolerates, in parts per million.
+    // Half of the clock rate error that the protocol tolerates, in parts per million.
     let tolerated = i64::from(node.timing.rate_error_permille) * 1000 / 2;
     loop {
         tokio::time::sleep(TICK_EVERY).await;
@@ -131,7 +133,7 @@ async fn tick(node: Arc<Inner>) {
     }
 }
 
-/// Whether anything ends by LogTime: a lease, an approval, a pause.
+/// Returns whether anything can expire by `LogTime`, such as a lease, an approval or a pause.
 fn waits_for_time(machine: &Machine) -> bool {
     !machine.sessions().is_empty()
         || machine.scopes().values().any(|scope| scope.lease.is_some() || scope.pause.is_some())
@@ -139,7 +141,7 @@ fn waits_for_time(machine: &Machine) -> bool {
         || machine.rules().values().rev().any(|rule| rule.is_open())
 }
 
-/// Lets the state store follow the machine.
+/// Periodically writes the state machine's changes to the state store.
 async fn save_state(node: Arc<Inner>) {
     loop {
         tokio::time::sleep(SAVE_EVERY).await;
@@ -147,11 +149,11 @@ async fn save_state(node: Arc<Inner>) {
     }
 }
 
-/// Notes since when there has been no quorum: the leader by acknowledgements and commits, the others by its
-/// appends.
+/// Tracks since when this node has had no quorum. A leader judges by acknowledgements and commits, and a follower by
+/// the leader's appends.
 async fn watch_quorum(node: Arc<Inner>) {
     let patience = node.timing.election_max.to_duration();
-    // The last committed entry while later ones wait, and since when it has been.
+    // While later entries are uncommitted: the commit index, and since when it has not advanced.
     let mut waiting = None;
     loop {
         tokio::time::sleep(node.timing.heartbeat.to_duration()).await;
@@ -181,7 +183,7 @@ async fn watch_quorum(node: Arc<Inner>) {
 }
 
 impl Inner {
-    /// As leader: how long ago a quorum last answered.
+    /// Returns how long ago a quorum last acknowledged this node as leader.
     pub fn quorum_age(&self) -> Option<Duration> {
         let metrics = self.raft.metrics();
         let now = metrics.borrow_watched();
@@ -206,8 +208,7 @@ impl Inner {
     }
 }
 
-/// Asks the peers for audit bodies that came with a snapshot only as a hash, and removes those that the
-/// cluster gave up.
+/// Fetches from peers the audit entries that a snapshot covered only by their hash, and removes pruned entries.
 async fn keep_audit(node: Arc<Inner>) {
     loop {
         let gap = node.machine.inner().audit_gap.notified();

@@ -1,7 +1,7 @@
-//! The types openraft is built from here, and short names for its own.
+//! The type configuration for openraft, and short aliases for its types.
 //!
-//! Deliberately absent: serde on openraft's types. What goes to disk or to a peer is written by
-//! [`crate::codec`], so a new openraft changes neither.
+//! openraft's types do not use serde. Everything written to disk or sent to a peer is encoded by [`crate::codec`], so
+//! upgrading openraft changes neither format.
 
 use crate::codec::CodecError;
 use crate::disk_id::DiskId;
@@ -14,7 +14,7 @@ use std::fmt;
 use std::sync::Arc;
 
 openraft::declare_raft_types!(
-    /// cryptorun's Raft.
+    /// The openraft type configuration.
     pub TypeConfig:
         D = Payload,
         R = ApplyResponse,
@@ -32,25 +32,25 @@ pub(crate) type Membership = openraft::Membership<u64, Member>;
 pub(crate) type StoredMembership = openraft::alias::StoredMembershipOf<TypeConfig>;
 pub(crate) type SnapshotMeta = openraft::alias::SnapshotMetaOf<TypeConfig>;
 pub(crate) type SnapshotOf = openraft::alias::SnapshotOf<TypeConfig, SnapshotData>;
-/// A whole snapshot in its file format; checked before it gets here.
+/// A complete snapshot in its file format. It is validated before it is passed to openraft.
 pub(crate) type SnapshotData = Bytes;
 
-/// A control node as the membership names it.
+/// A node's entry in the Raft membership.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Member {
-    /// Its region, as its certificate must say.
+    /// The node's region, which must match its certificate.
     pub region: RegionName,
-    /// The id in its certificate.
+    /// The id in the node's certificate.
     pub name: String,
-    /// Where its peers reach it, `host:port`.
+    /// The address for Raft peers, as `host:port`.
     pub raft: String,
-    /// Its admin API, `host:port`.
+    /// The address of the admin API, as `host:port`.
     pub api: String,
-    /// The disk it joined with, where it said so.
+    /// The id of the disk that the node joined with, if it reported one.
     pub disk: Option<DiskId>,
 }
 
-/// Nobody; openraft asks for one.
+/// An empty placeholder, which openraft requires.
 impl Default for Member {
     fn default() -> Self {
         let (region, text) = (RegionName::from(""), String::new);
@@ -58,7 +58,7 @@ impl Default for Member {
     }
 }
 
-/// Where somebody says that a node stands; its certificate and disk are not known yet.
+/// Creates a member from a declared address. Its certificate name and disk id are not known yet.
 impl From<&NodeAddress> for Member {
     fn from(said: &NodeAddress) -> Self {
         let NodeAddress { region, node: _, raft, api } = said.clone();
@@ -72,8 +72,7 @@ impl fmt::Display for Member {
     }
 }
 
-/// What one log entry carries: the core's entry and its bytes, encoded once for the disk and for
-/// every peer.
+/// The payload of a log entry: the core's entry and its bytes, encoded once for the disk and all peers.
 #[derive(Clone)]
 pub struct Payload {
     entry: Arc<Entry>,
@@ -82,31 +81,28 @@ pub struct Payload {
 
 impl Payload {
     /// # Errors
-    /// The entry is larger than a log entry may be.
+    /// The encoded entry exceeds [`crate::codec::ENTRY_MAX`].
     pub fn new(entry: Entry) -> Result<Self, CodecError> {
         let bytes = crate::codec::command::encode(&entry)?;
         Ok(Self { entry: Arc::new(entry), bytes: bytes.into() })
     }
 
     /// # Errors
-    /// The bytes are no entry this version knows.
+    /// The bytes are not an entry that this version can decode.
     pub fn decode(bytes: &[u8]) -> Result<Self, CodecError> {
         let entry = crate::codec::command::decode(bytes)?;
-        // Copied: a slice would pin the whole receive buffer for as long as the log keeps it.
+        // Copy the bytes: a slice would pin the whole receive buffer for as long as the log keeps the entry.
         Ok(Self { entry: Arc::new(entry), bytes: Bytes::copy_from_slice(bytes) })
     }
 
-    /// The entry.
     pub fn entry(&self) -> &Entry {
         &self.entry
     }
 
-    /// The entry, to be kept.
     pub fn shared(&self) -> Arc<Entry> {
         self.entry.clone()
     }
 
-    /// Its encoding.
     pub fn bytes(&self) -> &[u8] {
         &self.bytes
     }
@@ -132,7 +128,7 @@ impl fmt::Display for Payload {
     }
 }
 
-/// What applying an entry told its proposer: nothing where it carried no command.
+/// The result of applying an entry, for its proposer. `None` if the entry carried no command.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ApplyResponse(pub Option<Answer>);
 

@@ -1,7 +1,7 @@
-//! Commands as log entries carry them.
+//! Encoding of commands in Raft log entries.
 //!
-//! Body of a `Command` frame: `tag u16 | length u32 | head | payload`. The head (stamp, actor,
-//! via, request) and the payload struct are bincode; the tags are `core`'s (`core::command::codec`).
+//! The body of a `Command` frame is `tag u16 | length u32 | head | payload`. The head (stamp, actor, via, request) and
+//! the payload struct use bincode. The tags are defined in [`cryptorun_core::model::command::codec`].
 
 use super::frame::{self, CodecError, Fields, Kind, put_block};
 use super::{ENTRY_MAX, get, put};
@@ -24,7 +24,7 @@ struct Head {
 }
 
 /// # Errors
-/// It would be larger than a log entry may be.
+/// The encoded entry would exceed [`ENTRY_MAX`].
 pub fn encode(entry: &Entry) -> Result<Vec<u8>, CodecError> {
     let head = Head {
         stamp: entry.stamp,
@@ -46,7 +46,7 @@ pub fn encode(entry: &Entry) -> Result<Vec<u8>, CodecError> {
 }
 
 /// # Errors
-/// The bytes are no entry this version knows.
+/// The bytes are not an entry that this version can decode.
 pub fn decode(bytes: &[u8]) -> Result<Entry, CodecError> {
     if bytes.len() > ENTRY_MAX {
         return Err(CodecError::TooLarge { bytes: bytes.len(), limit: ENTRY_MAX });

@@ -1,64 +1,52 @@
-//! The frame around everything, and a reader for fixed-width fields.
+//! The checksummed frame that wraps every encoded value, and a reader for fixed-width fields.
 
 use cryptorun_core::types::codec;
 
-/// What a frame holds. Numbers are promises: never reused, never reordered.
+/// The type of a frame's body. The numbers are part of the format: never reuse or change them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[repr(u8)]
 pub enum Kind {
-    /// A log entry's command with its stamp and sender.
+    /// A log entry's command, with its timestamp and sender.
     Command = 1,
-    /// A record of the machine.
+    /// A state machine record.
     Record = 2,
-    /// A snapshot, whole.
+    /// A complete snapshot.
     Snapshot = 3,
-    /// What the state store keeps beside the records.
+    /// The applied state that the state store keeps next to the records.
     StoreMeta = 4,
-    /// An audit entry's body in the audit log.
+    /// An entry in the audit log.
     Audit = 5,
-    /// Log: a vote.
     LogVote = 16,
-    /// Log: entries appended.
     LogAppend = 17,
-    /// Log: everything after a position is gone.
+    /// Log record: all entries after a position are removed.
     LogTruncate = 18,
-    /// Log: everything up to a position lies in a snapshot.
+    /// Log record: all entries up to a position are covered by a snapshot.
     LogPurge = 19,
-    /// Log: committed up to here, as far as this node knew.
+    /// Log record: the last entry that this node knew to be committed.
     LogCommitted = 20,
-    /// Log: the id of the disk.
+    /// Log record: the id of the disk.
     LogDisk = 21,
-    /// Log: the number of batches that a node's log is known to have synced.
+    /// Log record: the number of batches that a node's log is known to have synced.
     LogPeer = 22,
-    /// Peers: append entries.
     Append = 32,
-    /// Peers: the answer to one.
     Appended = 33,
-    /// Peers: a request for a vote, or for the prospect of one.
+    /// A request for a vote or pre-vote.
     AskVote = 34,
-    /// Peers: the answer.
     Voted = 35,
-    /// Peers: a piece of a snapshot.
     SnapshotChunk = 36,
-    /// Peers: the answer.
     SnapshotTaken = 37,
-    /// Peers: take the lead.
     TransferLeader = 38,
-    /// Peers: the answer.
     TransferAnswer = 39,
-    /// Peers: up to where must I have applied, to read linearizably?
+    /// A request for the index that a follower must apply before it serves a linearizable read.
     ReadIndex = 40,
-    /// Peers: the answer.
     ReadIndexAnswer = 41,
-    /// Peers: audit bodies by number.
+    /// A request for audit entries by sequence number.
     AuditFetch = 42,
-    /// Peers: the answer.
     AuditBodies = 43,
-    /// Peers: an opaque request to the leader's control part.
+    /// An opaque request forwarded to the leader's control layer.
     Forward = 44,
-    /// Peers: the answer.
     Forwarded = 45,
-    /// Peers: a node's progress, as request and as response.
+    /// A node's disk progress, used as both request and response.
     Progress = 46,
 }
 
@@ -76,7 +64,7 @@ pub enum CodecError {
     Checksum,
     #[error("{what}: tag {tag} is unknown")]
     Tag { what: &'static str, tag: u16 },
-    /// It passed its checksum: somebody newer wrote it.
+    /// The tag is unknown but the checksum matches, so a newer program wrote the frame.
     #[error("{what} {tag} is not known to this program; it was written by a newer one")]
     Newer { what: &'static str, tag: u16 },
     #[error("{bytes} bytes exceed the limit of {limit}")]
@@ -99,16 +87,16 @@ impl From<codec::CodecError> for CodecError {
 }
 
 impl CodecError {
-    /// Whether the bytes are whole and a newer program wrote them.
+    /// Returns whether the bytes are intact but were written by a newer program.
     pub fn is_newer(&self) -> bool {
         matches!(self, Self::Newer { .. } | Self::Version { .. })
     }
 }
 
-/// Bytes before the body.
+/// Size of the frame header: kind, version, length and checksum.
 pub const HEADER: usize = 1 + 2 + 4 + 4;
 
-/// Appends one frame whose body is what `write` appends.
+/// Appends one frame to `out`. `write` appends the body.
 pub(crate) fn put_frame(
     out: &mut Vec<u8>,
     kind: Kind,
@@ -129,18 +117,18 @@ pub(crate) fn put_frame(
     Ok(())
 }
 
-/// A frame as its own bytes.
+/// Encodes one frame into a new buffer.
 pub(crate) fn frame(
     kind: Kind,
     version: u16,
     write: impl FnOnce(&mut Vec<u8>) -> Result<(), CodecError>,
 ) -> Result<Vec<u8>, CodecError> {
-    let mut out = Vec::with_capacity(256); // A renewal's entry and its record fit.
+    let mut out = Vec::with_capacity(256); // Enough for a renewal's entry or record.
     put_frame(&mut out, kind, version, write)?;
     Ok(out)
 }
 
-/// Opens a frame that must fill `bytes`, be of this kind and have this version.
+/// Returns the body of a frame that must span all of `bytes` and have this kind and version.
 pub(crate) fn open(bytes: &[u8], kind: Kind, version: u16) -> Result<&[u8], CodecError> {
     let (got, body, rest) = split(bytes, kind)?;
     if !rest.is_empty() {
@@ -149,7 +137,7 @@ pub(crate) fn open(bytes: &[u8], kind: Kind, version: u16) -> Result<&[u8], Code
     if got == version { Ok(body) } else { Err(CodecError::Version { kind, version: got }) }
 }
 
-/// Opens the first frame; gives its version, its body and what follows it.
+/// Validates the first frame, and returns its version, its body and the remaining bytes.
 pub(crate) fn split(bytes: &[u8], kind: Kind) -> Result<(u16, &[u8], &[u8]), CodecError> {
     let mut fields = Fields(bytes);
     let got = fields.u8()?;
@@ -170,7 +158,7 @@ fn checksum(head: &[u8], body: &[u8]) -> u32 {
     crc32c::crc32c_append(crc32c::crc32c(head), body)
 }
 
-/// Reads fixed-width little-endian fields from the front.
+/// A cursor that reads fixed-width little-endian fields.
 pub(crate) struct Fields<'a>(pub &'a [u8]);
 
 impl<'a> Fields<'a> {
@@ -217,7 +205,7 @@ impl<'a> Fields<'a> {
         self.array()
     }
 
-    /// A length and so many bytes.
+    /// Reads a byte string prefixed with its `u32` length.
     pub fn block(&mut self) -> Result<&'a [u8], CodecError> {
         let length = self.u32()? as usize;
         self.bytes(length)
@@ -232,13 +220,13 @@ impl<'a> Fields<'a> {
         self.0
     }
 
-    /// Nothing may be left.
+    /// Fails if any bytes remain unread.
     pub fn end(self) -> Result<(), CodecError> {
         if self.0.is_empty() { Ok(()) } else { Err(CodecError::Trailing { bytes: self.0.len() }) }
     }
 }
 
-/// Writes a length and the bytes.
+/// Writes a byte string prefixed with its `u32` length.
 pub(crate) fn put_block(out: &mut Vec<u8>, bytes: &[u8]) -> Result<(), CodecError> {
     let length = u32::try_from(bytes.len())
         .map_err(|_| CodecError::TooLarge { bytes: bytes.len(), limit: u32::MAX as usize })?;

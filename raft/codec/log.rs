@@ -1,4 +1,4 @@
-//! What the log and the protocol are made of: ids, votes, memberships, entries, log records.
+//! Encoding of log ids, votes, memberships, entries and log records, shared by the disk log and the peer protocol.
 
 use super::frame::{self, CodecError, Fields, Kind, put_block};
 use crate::disk_id::DiskId;
@@ -7,20 +7,18 @@ use std::collections::{BTreeMap, BTreeSet};
 
 const VERSION: u16 = 1;
 
-/// One record of the log's stream.
+/// One record of the on-disk Raft log.
 #[derive(Clone, Debug, PartialEq)]
 pub enum LogRecord {
-    /// The vote.
     Vote(Vote),
-    /// Entries, consecutive.
+    /// Consecutive log entries.
     Append(Vec<LogEntry>),
-    /// Everything after this is gone; everything, where there is none.
+    /// Removes all entries after this id, or every entry if it is `None`.
     Truncate(Option<LogId>),
-    /// Everything up to this lies in a snapshot.
+    /// All entries up to and including this id are covered by a snapshot.
     Purge(LogId),
-    /// Committed so far.
+    /// The last entry known to be committed.
     Committed(Option<LogId>),
-    /// The disk's id.
     Disk(DiskId),
     /// The number of batches that a node's log is known to have synced.
     Peer { node: u64, batches: u64 },
@@ -67,8 +65,6 @@ pub(crate) fn put_record(out: &mut Vec<u8>, record: &LogRecord) -> Result<(), Co
     })
 }
 
-/// # Errors
-/// The bytes are no record of the log.
 pub fn decode_record(bytes: &[u8]) -> Result<LogRecord, CodecError> {
     let kind = Fields(bytes).u8()?;
     let body = |kind| frame::open(bytes, kind, VERSION).map(Fields);
@@ -101,14 +97,14 @@ pub fn decode_record(bytes: &[u8]) -> Result<LogRecord, CodecError> {
     Ok(record)
 }
 
-/// Index of the last entry of an append, without a look into the entries; none where it is none.
+/// Returns the last index in an append record without decoding its entries, or `None` for any other record.
 pub(crate) fn last_appended(bytes: &[u8]) -> Option<u64> {
     let mut fields = Fields(frame::open(bytes, Kind::LogAppend, VERSION).ok()?);
     let (count, first) = (fields.u32().ok()?, get_log_id(&mut fields).ok()?);
     first.index.checked_add(u64::from(count))?.checked_sub(1)
 }
 
-/// What a purge gave up; none where the record is none.
+/// Returns the log id in a purge record, or `None` for any other record.
 pub(crate) fn purged(bytes: &[u8]) -> Option<LogId> {
     get_log_id(&mut Fields(frame::open(bytes, Kind::LogPurge, VERSION).ok()?)).ok()
 }
@@ -146,7 +142,7 @@ pub(crate) fn get_vote(fields: &mut Fields<'_>) -> Result<Vote, CodecError> {
     Ok(if fields.flag("vote")? { Vote::new_committed(term, node) } else { Vote::new(term, node) })
 }
 
-/// Beside the number of nodes: each is followed by the id of its disk.
+/// Flag in a membership's node count: each node is followed by its disk id.
 const WITH_DISKS: u32 = 1 << 31;
 
 pub(crate) fn put_membership(out: &mut Vec<u8>, members: &Membership) -> Result<(), CodecError> {
@@ -201,7 +197,7 @@ pub(crate) fn get_membership(fields: &mut Fields<'_>) -> Result<Membership, Code
     Membership::new(configs, nodes).map_err(|error| CodecError::Body { why: error.to_string() })
 }
 
-/// Zero where it is not known.
+/// Writes a disk id, or zero if it is unknown.
 fn put_disk(out: &mut Vec<u8>, disk: Option<DiskId>) {
     out.extend_from_slice(&disk.map_or(0, DiskId::number).to_le_bytes());
 }
@@ -248,7 +244,7 @@ pub(crate) fn put_entries(out: &mut Vec<u8>, entries: &[LogEntry]) -> Result<(),
 }
 
 pub(crate) fn get_entries(fields: &mut Fields<'_>) -> Result<Vec<LogEntry>, CodecError> {
-    // No capacity from the wire: a lying count fails on its first missing entry.
+    // Do not preallocate from the untrusted count: a wrong count fails at the first missing entry.
     let mut entries = Vec::new();
     for _ in 0..fields.u32()? {
         entries.push(get_entry(fields)?);
@@ -256,7 +252,7 @@ pub(crate) fn get_entries(fields: &mut Fields<'_>) -> Result<Vec<LogEntry>, Code
     Ok(entries)
 }
 
-/// About how many bytes an entry takes, for bounding a message.
+/// Returns the approximate encoded size of an entry, for limiting message sizes.
 pub(crate) fn entry_size(entry: &LogEntry) -> usize {
     32 + match &entry.payload {
         EntryPayload::Blank => 0,

@@ -1,4 +1,4 @@
-//! Records of the machine: their names as ordered keys, their content under stable tags.
+//! Encoding of state machine records: ordered keys, and values with stable tags.
 
 use super::frame::{self, CodecError, Fields, Kind};
 use super::{get, put};
@@ -34,18 +34,13 @@ tags! {
     16 Glass, 17 Scheduled, 18 Reconciliation, 19 AuditMarks, 20 Retired, 21 Incident,
 }
 
-/// # Errors
-/// It does not encode.
 pub fn encode<'a>(record: impl Into<RecordRef<'a>>) -> Result<Vec<u8>, CodecError> {
-    let mut out = Vec::with_capacity(256); // A session's fits.
+    let mut out = Vec::with_capacity(256); // Enough for a session record.
     put_record(&mut out, record.into())?;
     Ok(out)
 }
 
-/// Appends what [`encode`] gives.
-///
-/// # Errors
-/// It does not encode.
+/// Appends the result of [`encode`] to `out`.
 pub fn put_record(out: &mut Vec<u8>, record: RecordRef<'_>) -> Result<(), CodecError> {
     frame::put_frame(out, Kind::Record, VERSION, |out| {
         out.push(tag(record));
@@ -54,27 +49,21 @@ pub fn put_record(out: &mut Vec<u8>, record: RecordRef<'_>) -> Result<(), CodecE
 }
 
 /// # Errors
-/// The bytes are no record this version knows.
+/// The bytes are not a record that this version can decode.
 pub fn decode(bytes: &[u8]) -> Result<Record, CodecError> {
     let mut fields = Fields(frame::open(bytes, Kind::Record, VERSION)?);
     let tag = fields.u8()?;
     get_body(tag, fields.rest())
 }
 
-/// A record's name as bytes. Unique, and numbers sort as numbers.
-///
-/// # Errors
-/// It does not encode.
+/// Encodes a record key. Distinct keys have distinct encodings, and numeric keys sort in numeric order.
 pub fn key(key: &RecordKey) -> Result<Vec<u8>, CodecError> {
     let mut out = Vec::with_capacity(24);
     put_key(&mut out, key)?;
     Ok(out)
 }
 
-/// Appends what [`key`] gives.
-///
-/// # Errors
-/// It does not encode.
+/// Appends the result of [`encode_key`] to `out`.
 pub fn put_key(out: &mut Vec<u8>, key: &RecordKey) -> Result<(), CodecError> {
     match key {
         RecordKey::Clock => out.push(1),

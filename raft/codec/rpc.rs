@@ -1,4 +1,4 @@
-//! Messages between nodes. Each is one frame; the transport says who sent it.
+//! Encoding of messages between nodes. Each message is one frame, and the transport identifies the sender.
 
 use super::frame::{self, CodecError, Fields, Kind, put_block};
 use super::log::{
@@ -23,27 +23,27 @@ pub(crate) type VoteReply = VoteResponse<TypeConfig>;
 pub(crate) type Transfer = TransferLeaderRequest<TypeConfig>;
 pub(crate) type TransferReply = TransferLeaderResponse<TypeConfig>;
 
-/// A piece of a snapshot: enough with each piece to know what it belongs to.
+/// One chunk of a snapshot. Every chunk carries the vote and metadata that identify its snapshot.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Chunk {
     pub vote: Vote,
     pub meta: SnapshotMeta,
-    /// Bytes of the whole.
+    /// Size of the whole snapshot in bytes.
     pub total: u64,
     pub offset: u64,
     pub bytes: Vec<u8>,
 }
 
-/// What became of a piece.
+/// The receiver's response to a snapshot chunk.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum ChunkReply {
-    /// Send what follows this offset.
+    /// The sender should continue from this offset.
     Next(u64),
-    /// All of it is installed, or there is a better leader: compare the vote.
+    /// The snapshot is installed, or the receiver knows a newer leader. The vote shows which.
     Done(Vote),
 }
 
-/// Up to where a follower must have applied before it may answer.
+/// The index that a follower must have applied before it serves a read, and the term in which it was confirmed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct ReadFrom {
     pub index: u64,
@@ -260,7 +260,7 @@ pub(crate) fn read_transferred(bytes: &[u8]) -> Result<TransferReply, CodecError
     })
 }
 
-/// `lease`: the leader may answer from its lease.
+/// Encodes a read index request. If `lease` is set, the leader may rely on its leader lease.
 pub(crate) fn read_index(lease: bool) -> Result<Vec<u8>, CodecError> {
     frame::frame(Kind::ReadIndex, VERSION, |out| {
         out.push(u8::from(lease));
@@ -324,7 +324,7 @@ pub(crate) fn read_audit_fetch(bytes: &[u8]) -> Result<(u64, u32), CodecError> {
     read(bytes, Kind::AuditFetch, |fields| Ok((fields.u64()?, fields.u32()?)))
 }
 
-/// As many of the entries as fit a message.
+/// Encodes as many of the entries as fit in one message.
 pub(crate) fn audit_bodies(entries: &[AuditEntry]) -> Result<Vec<u8>, CodecError> {
     frame::frame(Kind::AuditBodies, VERSION, |out| {
         for entry in entries {
@@ -349,7 +349,7 @@ pub(crate) fn read_audit_bodies(bytes: &[u8]) -> Result<Vec<AuditEntry>, CodecEr
     })
 }
 
-/// A request or an answer that belongs to others.
+/// Frames a forwarded request or response, whose content this crate does not interpret.
 pub fn opaque(kind: Kind, bytes: &[u8]) -> Result<Vec<u8>, CodecError> {
     if bytes.len() > MESSAGE_MAX - 64 {
         return Err(CodecError::TooLarge { bytes: bytes.len(), limit: MESSAGE_MAX - 64 });

@@ -1,5 +1,6 @@
-//! A snapshot as one frame: where it stands, then every record of the machine in its order.
-//! And what the state store keeps beside the records.
+//! Encoding of snapshots, and of the applied state that the state store keeps next to the records.
+//!
+//! A snapshot is one frame: the applied state, then every state machine record in order.
 
 use super::frame::{self, CodecError, Fields, Kind, put_block};
 use super::record;
@@ -10,12 +11,12 @@ use cryptorun_core::types::position::Hash;
 
 const VERSION: u16 = 1;
 
-/// Where a machine stands: enough to go on from it.
+/// The state machine's position in the log, with everything needed to resume applying from there.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct AppliedState {
-    /// Last applied entry and the membership then.
+    /// The last applied entry, and the membership at that entry.
     pub meta: SnapshotMeta,
-    /// The state hash at that entry.
+    /// The state hash at the last applied entry.
     pub hash: Hash,
 }
 
@@ -52,7 +53,7 @@ pub(crate) fn encode(machine: &Machine, at: &AppliedState) -> Result<Vec<u8>, Co
     })
 }
 
-/// Where a snapshot stands. All its bytes are checked, and none of its records decoded.
+/// Returns a snapshot's applied state. Verifies the checksum of the whole snapshot, but decodes no records.
 pub(crate) fn read_where(bytes: &[u8]) -> Result<AppliedState, CodecError> {
     get_applied_state(&mut Fields(frame::open(bytes, Kind::Snapshot, VERSION)?))
 }

@@ -1,57 +1,58 @@
-//! Which records changed, for those who follow the machine: looking at all of them to find the few that
-//! did would cost what the cluster has gathered in years, each time.
+//! Subscriptions to changes of state machine records.
+//!
+//! Without them, a subscriber would have to scan years of accumulated records each time to find the few that changed.
 
 use crate::node::Node;
 use cryptorun_core::model::record::RecordKey;
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 
-/// What changed since somebody last asked.
+/// The changes since a subscriber last called [`ChangeFeed::take`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Changed {
-    /// Another machine took this one's place: anything may differ.
+    /// The state machine was replaced, so any record may have changed.
     pub all: bool,
-    /// Records written or removed.
+    /// Keys of the records that were written or removed.
     pub keys: BTreeSet<RecordKey>,
 }
 
-/// One follower's list. Asked within a look at the machine, it names exactly what differs from the look
-/// before.
+/// One subscriber's pending changes. If taken inside [`Node::with_machine`], they are exactly the changes since the
+/// previous such call.
 #[derive(Debug)]
 pub struct Changes(Arc<Mutex<Changed>>);
 
 impl Changes {
-    /// What changed since the last time, or since this began.
+    /// Returns and clears the changes since the last call, or since the subscription started.
     pub fn take(&self) -> Changed {
         std::mem::take(&mut *self.0.lock().unwrap_or_else(PoisonError::into_inner))
     }
 }
 
-/// Everybody who follows; whoever dropped their [`Changes`] is forgotten.
+/// All subscribers. A subscriber is removed after its [`ChangeFeed`] is dropped.
 #[derive(Debug, Default)]
 pub struct Subscribers(Mutex<Vec<Subscriber>>);
 
 #[derive(Debug)]
 struct Subscriber {
-    /// What it wants to hear of.
+    /// Selects the keys that the subscriber is interested in.
     of: fn(&RecordKey) -> bool,
     list: Weak<Mutex<Changed>>,
 }
 
 impl Subscribers {
-    /// From now on `of` these.
+    /// Subscribes to future changes of the records that `filter` selects.
     pub fn add(&self, of: fn(&RecordKey) -> bool) -> Changes {
         let list = Arc::new(Mutex::default());
         self.each(|followers| followers.push(Subscriber { of, list: Arc::downgrade(&list) }));
         Changes(list)
     }
 
-    /// An entry changed these.
+    /// Records that an entry changed these keys.
     pub fn record(&self, keys: &BTreeSet<RecordKey>) {
         self.change(|of, changed| changed.keys.extend(keys.iter().filter(|key| of(key)).cloned()));
     }
 
-    /// Another machine took this one's place.
+    /// Records that the whole state machine was replaced.
     pub fn record_all(&self) {
         self.change(|_, changed| changed.all = true);
     }
@@ -74,7 +75,7 @@ impl Subscribers {
 }
 
 impl Node {
-    /// From now on, which records of those `of` chooses change here.
+    /// Subscribes to future changes, on this node, of the records that `filter` selects.
     pub fn changes(&self, of: fn(&RecordKey) -> bool) -> Changes {
         self.0.machine.inner().followers().add(of)
     }

@@ -1,4 +1,4 @@
-//! The audit's bodies on disk: in order, without a hole, and gone once the cluster gave them up.
+//! Tests that audit entries are stored in order and without gaps, and are removed once the cluster prunes them.
 
 use super::AuditLog;
 use cryptorun_core::model::audit::{AuditEntry, AuditHead};
@@ -42,7 +42,7 @@ async fn what_was_given_up_goes_by_whole_segments_and_the_rest_is_read_after_a_r
     log.put(all.clone());
     log.settle().await.unwrap();
     let (before, first) = (log.segments().disk_bytes(), log.segments().first_segment());
-    assert_eq!(log.remove_given_up().unwrap(), 0, "nothing was given up");
+    assert_eq!(log.remove_given_up().unwrap(), 0, "nothing was pruned");
     log.begin_after(2000);
     let removed = log.remove_given_up().unwrap();
     assert!(removed > 2 && log.segments().disk_bytes() < before / 2, "{removed} segments");
@@ -61,7 +61,7 @@ async fn what_was_given_up_goes_by_whole_segments_and_the_rest_is_read_after_a_r
 async fn a_new_node_asks_for_nothing_that_was_given_up() {
     let all = entries(300);
     let log = open(&SimDisk::new());
-    log.put(all[250..].to_vec()); // With a snapshot.
+    log.put(all[250..].to_vec()); // As if they came with a snapshot.
     assert_eq!(log.missing(300), Some(1..251));
     log.begin_after(100);
     assert_eq!(log.missing(300), Some(101..251));

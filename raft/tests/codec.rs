@@ -1,9 +1,8 @@
-//! The golden bytes of every kind, and bytes that nobody wrote.
+//! Golden tests for every frame kind, and property tests with arbitrary input.
 //!
-//! A line of a golden file is `name <tab> hex <tab> value`. The bytes must decode to that value and
-//! encode to themselves again. `CRYPTORUN_GOLDEN=write` adds lines for samples that have none and
-//! writes values anew; the bytes of a line that is there never change: disks and peers in the field
-//! have them.
+//! Each line of a golden file is `name <tab> hex <tab> value`. The bytes must decode to that value and re-encode to the
+//! same bytes. `CRYPTORUN_GOLDEN=write` adds lines for new samples and rewrites the values. The bytes of an existing
+//! line never change, because deployed disks and peers have them.
 
 #[path = "samples.rs"]
 mod samples;
@@ -31,7 +30,7 @@ use proptest::prelude::*;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
-/// Bytes in, value as text and the bytes it encodes to out.
+/// Decodes bytes, and returns the value as text together with its re-encoded bytes.
 type Check = fn(&[u8]) -> Result<(String, Vec<u8>), CodecError>;
 
 fn golden(file: &str, samples: Vec<(String, Vec<u8>)>, check: Check) -> BTreeSet<String> {
@@ -47,7 +46,7 @@ fn golden(file: &str, samples: Vec<(String, Vec<u8>)>, check: Check) -> BTreeSet
         let (name, bytes, value) = (part(), unhex(part()), part());
         let (decoded, again) = check(&bytes).unwrap_or_else(|error| panic!("{name}: {error}"));
         assert_eq!(decoded, value, "{file}: {name} decodes to something else");
-        assert_eq!(hex(&again), hex(&bytes), "{file}: {name} encodes otherwise");
+        assert_eq!(hex(&again), hex(&bytes), "{file}: {name} re-encodes to different bytes");
         names.insert(name.to_owned());
     }
     for (name, bytes) in samples {
@@ -56,7 +55,7 @@ fn golden(file: &str, samples: Vec<(String, Vec<u8>)>, check: Check) -> BTreeSet
     names
 }
 
-/// The file's lines with their values as they are shown now, then the samples that it lacks.
+/// Returns the golden file's lines with their values reformatted, followed by the samples that it lacks.
 fn added(path: &std::path::Path, samples: &[(String, Vec<u8>)], check: Check) -> String {
     let old = std::fs::read_to_string(path).unwrap_or_default();
     let mut lines: Vec<(String, Vec<u8>)> = old
@@ -110,7 +109,7 @@ fn commands_keep_their_bytes() {
     }
 }
 
-/// The hashes are the released program's, of each command that takes an idempotency key.
+/// The golden hashes come from the released program, for each command that takes an idempotency key.
 #[test]
 fn requests_keep_their_hashes_of_cluster_version_2() {
     for line in include_str!("golden/request_hashes.v2.txt").lines() {
@@ -135,7 +134,7 @@ fn commands_are_forwarded_under_their_released_json() {
     }
 }
 
-/// Only the leader proposes it, so it is never sent as JSON.
+/// Returns whether only the leader proposes the command, in which case it is never sent as JSON.
 fn is_internal(command: &Command) -> bool {
     matches!(
         command,
@@ -275,7 +274,7 @@ fn log_records_keep_their_bytes() {
     });
 }
 
-/// Decodes by what the frame says it is.
+/// Decodes and re-encodes a message according to its frame kind.
 fn any_message(bytes: &[u8]) -> Result<(String, Vec<u8>), CodecError> {
     fn both<T: std::fmt::Debug>(
         value: T,
@@ -373,7 +372,7 @@ fn messages_and_snapshots_keep_their_bytes() {
     golden("messages.v1.txt", samples.into(), any_message);
 }
 
-/// Everything at once, with a frame whose checksum is right.
+/// Runs every decoder on the bytes.
 fn decode_everything(bytes: &[u8]) {
     drop(command::decode(bytes));
     drop(record::decode(bytes));
@@ -424,7 +423,7 @@ proptest! {
         decode_everything(&bytes);
     }
 
-    /// One bent byte inside a frame whose checksum was made good again.
+    /// Corrupts one byte of a command, and wraps the result in a frame with a valid checksum.
     #[test]
     fn bent_commands_never_panic(which in 0usize..24, at in any::<prop::sample::Index>(), byte: u8) {
         let entry = samples::entry(samples::commands().swap_remove(which));
@@ -475,7 +474,7 @@ fn a_program_that_the_cluster_has_left_behind_says_what_to_install() {
     let left = at(CLUSTER_VERSION + 1).unwrap_err();
     assert_eq!((left.cluster, left.program), (CLUSTER_VERSION + 1, CLUSTER_VERSION));
     assert!(left.to_string().contains("install the newer program"));
-    assert_eq!(Outdated::check(&Machine::default()), Ok(()), "not founded yet");
+    assert_eq!(Outdated::check(&Machine::default()), Ok(()), "not initialized yet");
 }
 
 #[test]
@@ -485,7 +484,7 @@ fn an_entry_that_raises_the_version_beyond_this_program_is_foreseen() {
         let command = Command::ProposeRules(ProposeRules { change: change(to), reason: None });
         Outdated::check_entry(&Machine::default(), &command)
     };
-    // The disk has the question, the log the answer.
+    // The proposed change is already in the state machine, and only its approval is in the log.
     let agree = |to, state| {
         let mut machine = Machine::default();
         let rule = samples::rule();
@@ -499,6 +498,6 @@ fn an_entry_that_raises_the_version_beyond_this_program_is_foreseen() {
         assert_eq!(raise(CLUSTER_VERSION + 1).unwrap_err().cluster, CLUSTER_VERSION + 1);
     }
     let ended = State::Ended(rules::Outcome::Expired);
-    assert_eq!(agree(CLUSTER_VERSION + 1, ended), Ok(()), "nothing follows from it");
+    assert_eq!(agree(CLUSTER_VERSION + 1, ended), Ok(()), "approving an expired change has no effect");
     assert_eq!(Outdated::check_entry(&Machine::default(), &Command::Tick), Ok(()));
 }

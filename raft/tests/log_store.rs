@@ -1,4 +1,4 @@
-//! The log against openraft's own suite, and against crashes.
+//! Tests of the log store: openraft's storage test suite, and crash recovery.
 
 use super::*;
 use crate::audit_log::AuditLog;

@@ -6,7 +6,7 @@ use openraft::EntryPayload;
 use std::sync::Mutex;
 use tokio::sync::mpsc;
 
-/// One peer, whose end of the stream a test holds.
+/// A transport with a single stream, whose remote end is held by the test.
 #[derive(Clone)]
 struct OnePeer(Arc<Mutex<Option<Duplex>>>);
 
@@ -17,7 +17,7 @@ impl Peers for OnePeer {
     }
 
     async fn stream(&self, _: u64, _: u8) -> Result<Duplex, CallError> {
-        self.0.lock().expect("nobody panicked").take().ok_or(CallError::Unreachable)
+        self.0.lock().expect("the lock is not poisoned").take().ok_or(CallError::Unreachable)
     }
 }
 
@@ -25,7 +25,7 @@ fn at(index: u64) -> LogId {
     LogId::new(LeaderId { term: 1, node_id: 1 }, index)
 }
 
-/// Entries after `prev` up to `last`, and what is committed.
+/// Returns an append request with the entries after `prev` up to `last`, and this commit index.
 fn append(prev: u64, last: u64, committed: u64) -> Append {
     let vote = Vote::new_committed(1, 1);
     let entry = |index| LogEntry { log_id: at(index), payload: EntryPayload::Blank };
@@ -33,7 +33,7 @@ fn append(prev: u64, last: u64, committed: u64) -> Append {
     Append { vote, prev_log_id: Some(at(prev)), entries, leader_commit: Some(at(committed)) }
 }
 
-/// A pipe that is fed by hand, the peer's end, and the answers.
+/// An append pipeline driven by the test: its input, the peer's end of the stream, and its responses.
 struct Fed {
     input: mpsc::UnboundedSender<Append>,
     peer: Duplex,
@@ -52,12 +52,12 @@ async fn fed() -> Fed {
         requests.recv().await.map(|request| (request, requests))
     }));
     let option = RPCOption::new(Duration::from_secs(1));
-    let answers = connection.stream_append(requests, option).await.expect("it opens later");
+    let answers = connection.stream_append(requests, option).await.expect("the stream is opened lazily");
     Fed { input, peer, answers }
 }
 
 impl Fed {
-    /// What has left so far, as (entries, committed), when nothing moves any more for `within`.
+    /// Runs the pipeline for `within`, and returns the requests that it sent as (entry count, commit index).
     async fn left(&mut self, within: Duration) -> Vec<(usize, u64)> {
         let mut left = Vec::new();
         let read = async {
@@ -66,7 +66,7 @@ impl Fed {
                     biased;
                     answer = self.answers.next() => panic!("answered {answer:?}"),
                     message = self.peer.rx.recv() => {
-                        let message = message.expect("the pipe lives");
+                        let message = message.expect("the pipeline is open");
                         let request = rpc::read_append(&message).expect("an append");
                         let committed = request.leader_commit.expect("always given");
                         left.push((request.entries.len(), committed.index));
@@ -96,7 +96,7 @@ async fn a_commit_that_nothing_follows_leaves_in_time() {
     fed.input.send(append(5, 5, 5)).expect("taken");
     assert_eq!(fed.left(Duration::ZERO).await, []);
     tokio::time::advance(COMMIT_WAITS / 2).await;
-    // A later one does not put it off.
+    // A later request does not extend the deadline.
     fed.input.send(append(5, 5, 6)).expect("taken");
     assert_eq!(fed.left(COMMIT_WAITS).await, [(0, 6)]);
 }
@@ -108,7 +108,7 @@ async fn the_last_request_of_a_stream_waits_for_nothing() {
     drop(input);
     let begun = Instant::now();
     let answer = async {
-        peer.rx.recv().await.expect("it left");
+        peer.rx.recv().await.expect("the request was sent");
         let matched: StreamAppendResult<TypeConfig> = Ok(Some(at(5)));
         let bytes = rpc::appended(&matched).expect("it encodes");
         peer.tx.send(bytes.into()).await.expect("taken");

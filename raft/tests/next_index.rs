@@ -19,12 +19,12 @@ fn log() -> LogStore {
     open(&SimDisk::new()).expect("opens")
 }
 
-/// Of a node with an empty log.
+/// Returns the `NextIndex` of a node with an empty log.
 pub(crate) fn empty() -> NextIndex {
     NextIndex::new(log())
 }
 
-/// Of a leader of term 9, whose log has entries of term 1 below `own` and its own first one there.
+/// Returns the `NextIndex` of a leader of term 9, whose own entries start at `own` and follow entries of term 1.
 async fn leading(own: u64) -> NextIndex {
     let mut log = log();
     let entries: Vec<_> = (0..own).map(|index| entry(id(1, index))).collect();
@@ -33,21 +33,21 @@ async fn leading(own: u64) -> NextIndex {
     NextIndex::new(log)
 }
 
-/// The follower says with its vote, or without one, where its log ends.
+/// Records a vote response, granted or not, in which the follower reports `end` as its last log id.
 fn voted(next: &NextIndex, term: u64, granted: bool, end: LogId) {
     let asked = AskVote::new(Vote::new(term, 1), Some(id(1, 99)));
     let answer = VoteReply::new(Vote::new(term, 1), Some(end), granted);
     next.voted(FOLLOWER, &asked, &answer);
 }
 
-/// What openraft would ask first: from the middle on.
+/// Returns the append with which openraft's binary search would probe at index `middle`.
 fn search(middle: u64) -> Append {
     let entries = vec![entry(id(1, middle + 1))];
     let prev_log_id = Some(id(1, middle));
     Append { vote: Vote::new_committed(9, 1), prev_log_id, entries, leader_commit: None }
 }
 
-/// Where the search from there on is put, and which entries go along.
+/// Returns the previous log id and the entry ids of the append that replaces a probe at `middle`.
 fn aimed(next: &NextIndex, middle: u64) -> Option<(Option<LogId>, Vec<LogId>)> {
     let append = next.aim(FOLLOWER, &search(middle))?;
     Some((append.prev_log_id, append.entries.iter().map(|entry| entry.log_id).collect()))
@@ -59,7 +59,7 @@ async fn the_first_append_begins_where_the_voter_said_that_its_log_ends() {
     voted(&next, 9, true, id(1, 97));
     let missing = vec![id(1, 98), id(1, 99), id(9, 100)];
     for _ in 0..2 {
-        // A lost one is asked again.
+        // The result is repeatable, so that a lost append can be retried.
         assert_eq!(aimed(&next, 50), Some((Some(id(1, 97)), missing.clone())));
     }
     assert_eq!(aimed(&next, 98), None);
@@ -70,7 +70,7 @@ async fn a_follower_far_behind_is_searched_for_and_gets_no_more_at_once_than_any
     let next = leading(1000).await;
     let end = id(1, 10);
     voted(&next, 9, true, end);
-    // It would answer with less than openraft asked about.
+    // Not replaced: the response would be below the index that openraft probed.
     assert_eq!(aimed(&next, 500), None);
     next.conflicted(FOLLOWER, id(1, 500));
     let (prev, entries) = aimed(&next, 8).expect("is below its end");
@@ -80,7 +80,7 @@ async fn a_follower_far_behind_is_searched_for_and_gets_no_more_at_once_than_any
 #[tokio::test(start_paused = true)]
 async fn what_is_not_certain_is_left_to_the_search() {
     let next = leading(100).await;
-    assert_eq!(aimed(&next, 50), None, "it has said nothing");
+    assert_eq!(aimed(&next, 50), None, "the follower has not voted");
     for (why, term, granted, end) in [
         ("another leader's", 8, true, id(1, 97)),
         ("no vote", 9, false, id(1, 97)),
@@ -92,7 +92,7 @@ async fn what_is_not_certain_is_left_to_the_search() {
     }
     voted(&next, 9, true, id(1, 97));
     next.conflicted(FOLLOWER, id(1, 97));
-    assert_eq!(aimed(&next, 50), None, "it did not know the entry");
+    assert_eq!(aimed(&next, 50), None, "the follower reported a conflict");
 }
 
 impl NextIndex {

@@ -1,4 +1,4 @@
-//! Three nodes in one process: their peers' calls go straight to each other's service.
+//! Tests of a three-node cluster in one process, in which nodes call each other's service directly.
 
 use super::*;
 use crate::Proposal;
@@ -24,7 +24,7 @@ use cryptorun_platform::random::SeededRandom;
 use cryptorun_platform::spawn::TokioSpawn;
 use std::path::PathBuf;
 
-/// Follows tokio's paused time.
+/// A clock that follows tokio's paused time.
 struct SimClock(tokio::time::Instant);
 
 impl Clock for SimClock {
@@ -41,7 +41,7 @@ impl Clock for SimClock {
 
 type Services = Arc<Mutex<BTreeMap<u64, Arc<dyn Service>>>>;
 
-/// One node's peers: everybody in the map, at once.
+/// A transport that reaches every node in `services` without delay.
 struct Direct {
     me: u64,
     services: Services,
@@ -50,7 +50,7 @@ struct Direct {
 impl Direct {
     fn target(&self, to: u64) -> Result<(Arc<dyn Service>, Peer), CallError> {
         let services = lock(&self.services);
-        // A node that is off neither answers nor asks.
+        // A stopped node can neither receive nor send.
         if !services.contains_key(&self.me) {
             return Err(CallError::Unreachable);
         }
@@ -133,12 +133,12 @@ impl Cluster {
         self.nodes.insert(id, (node, disk));
     }
 
-    /// As a node joins: with its disk.
+    /// Returns the member entry with which node `id` joins, including its disk id.
     fn joining(&self, id: u64) -> Member {
         Member { disk: Some(self.node(id).disk()), ..member(id) }
     }
 
-    /// Pulls the plug; the disk is what is left.
+    /// Simulates a power loss on a node, and returns its disk as it is after the crash.
     fn crash(&mut self, id: u64) -> SimDisk {
         lock(&self.services).remove(&id);
         let (node, disk) = self.nodes.remove(&id).expect("is on");
@@ -160,7 +160,7 @@ impl Cluster {
             }
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
-        panic!("nobody leads");
+        panic!("no leader was elected");
     }
 
     async fn propose(&self, actor: Actor, command: Command) -> Committed {
@@ -172,7 +172,7 @@ impl Cluster {
             }
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
-        panic!("nobody takes a proposal");
+        panic!("no leader accepted the proposal");
     }
 
     async fn found(&self) -> Committed {
@@ -268,7 +268,7 @@ async fn what_was_appended_is_in_flight_until_it_is_applied_or_nobody_asks_any_m
         tokio::select! {
             biased;
             answer = &mut answer => panic!("committed at once: {answer:?}"),
-            changed = appended.changed() => changed.expect("it lives"),
+            changed = appended.changed() => changed.expect("the node is running"),
         }
         assert_eq!(shown().collect::<Vec<_>>(), [command]);
         if awaited {
@@ -308,7 +308,7 @@ async fn log_time_counts_the_shortest_election_and_no_longer_outage() {
     let second = cluster.leader().await;
     let second_disk = cluster.crash(second);
     tokio::time::sleep(Duration::from_secs(5)).await;
-    // Its log is older, so the node that stayed up is elected.
+    // The restarted node's log is older, so the node that stayed up is elected.
     cluster.start(dead, disk, MemoryStore::default()).await;
     let later = cluster.propose(worker(), session(3)).await.stamp.log;
     assert!(later.since(after).0 < 300, "{after} {later}");
@@ -365,7 +365,7 @@ async fn a_node_that_was_away_gets_a_snapshot_and_its_audit_bodies() {
     }
     tokio::time::sleep(Duration::from_secs(1)).await;
     let leader = cluster.leader().await;
-    assert!(cluster.node(leader).metrics().purged > Some(100), "the log was not cut");
+    assert!(cluster.node(leader).metrics().purged > Some(100), "the log was not purged");
     cluster.start(away, disk, MemoryStore::default()).await;
     cluster.level().await;
     assert_eq!(cluster.node(away).state_hash(), cluster.node(leader).state_hash());
@@ -396,8 +396,7 @@ async fn all_three_come_back_from_a_power_cut_with_everything_acknowledged() {
     }
 }
 
-/// A leader without room hands over before anything stops; it takes part as soon as there is some.
-/// Those who heard the last leader go first; where nobody did, one of the started ones does.
+/// The last leader's followers campaign first. If all nodes restarted, one of them campaigns after the delay.
 #[tokio::test(start_paused = true)]
 async fn a_node_that_has_just_started_lets_others_stand_for_election_first() {
     let mut cluster = Cluster::of_three().await;
@@ -426,7 +425,7 @@ async fn a_full_disk_refuses_gives_the_lead_away_and_comes_back_alone() {
     let full = cluster.leader().await;
     let disk = cluster.nodes[&full].1.clone();
     disk.set_capacity(Some(0));
-    // Fills the log and not the state: opening a session looks at all others.
+    // Reuse 16 sessions to grow the log but not the state, because opening a session scans all the others.
     let filler = |number: u64| session(number % 16);
     let mut refused = None;
     let mut last = 0;
@@ -442,7 +441,7 @@ async fn a_full_disk_refuses_gives_the_lead_away_and_comes_back_alone() {
         }
         last = cluster.propose(worker(), filler(number)).await.index;
     }
-    match refused.expect("the log never wanted another segment") {
+    match refused.expect("the log never needed another segment") {
         Err(crate::ProposeError::NoSpace(short)) => {
             assert!(short.path.starts_with("n"), "{short}");
             assert_eq!(short.free, Some(0));
@@ -506,9 +505,9 @@ async fn a_wiped_node_has_no_voice_until_it_joins_under_another_number() {
     cluster.start(wiped, SimDisk::new(), MemoryStore::default()).await;
     let done = cluster.propose(worker(), session(1)).await;
     tokio::time::sleep(Duration::from_secs(20)).await;
-    assert_eq!(cluster.node(wiped).applied_index(), 0, "it took appends meant for its past");
+    assert_eq!(cluster.node(wiped).applied_index(), 0, "the wiped node accepted appends for its old disk");
 
-    // With another member gone there is no quorum: the wiped node's vote is nobody's.
+    // With another member down there is no quorum, because the wiped node's vote does not count.
     let disk = cluster.crash(other);
     tokio::time::sleep(Duration::from_secs(20)).await;
     let read = cluster.node(leader).read(Consistency::Linearizable).await;
@@ -530,7 +529,7 @@ async fn a_wiped_node_has_no_voice_until_it_joins_under_another_number() {
     assert!(!members.nodes.contains_key(&wiped));
 }
 
-/// What a node sends to another's service, whatever that thinks of it.
+/// Helpers that send raw peer messages and replace members.
 impl Cluster {
     async fn says(&self, from: u64, to: u64, kind: u8, body: &[u8]) -> Result<Bytes, String> {
         let Member { region, name, .. } = member(from);
@@ -540,7 +539,7 @@ impl Cluster {
         self.node(to).service().call(&peer, kind, message).await.map_err(|no| no.0)
     }
 
-    /// Another node stands where that one stood.
+    /// Starts node `new` and makes it a voter in place of `old`.
     async fn replace(&mut self, old: u64, new: u64) {
         self.start(new, SimDisk::new(), MemoryStore::default()).await;
         let joining = self.joining(new);
@@ -562,7 +561,7 @@ async fn a_node_that_was_replaced_is_not_heard_though_the_hosts_file_still_names
     let vote = crate::codec::rpc::AskVote::new(crate::types::Vote::new(99, old), None);
     let vote = crate::codec::rpc::ask_vote(&vote).expect("encodes");
     for (kind, body) in [(lane::READ_INDEX, &ask), (lane::FORWARD, &ask), (lane::VOTE, &vote)] {
-        let said = cluster.says(old, leader, kind, body).await.expect_err("is turned away");
+        let said = cluster.says(old, leader, kind, body).await.expect_err("is rejected");
         assert!(said.ends_with("is not a member"), "{said}");
     }
     assert!(cluster.says(4, leader, lane::READ_INDEX, &ask).await.is_ok());
@@ -581,8 +580,8 @@ async fn a_member_that_was_away_follows_one_that_joined_meanwhile() {
     let last = cluster.propose(worker(), session(1)).await.index;
     cluster.start(away, disk, MemoryStore::default()).await;
     let caught_up = cluster.node(away).wait_applied(last, Duration::from_secs(30)).await;
-    caught_up.expect("hears its leader");
-    // It counts: the two who stand are enough.
+    caught_up.expect("catches up with the new leader");
+    // The returned node counts as a voter: the two remaining nodes form a quorum.
     cluster.crash(first);
     cluster.propose(worker(), session(2)).await;
 }
@@ -595,7 +594,7 @@ async fn a_follower_that_is_started_again_elects_nobody_while_its_leader_reads_b
     let leader = cluster.leader().await;
     let [follower, third] = [1, 2].map(|step| (leader + step - 1) % 3 + 1);
     let disk = cluster.crash(follower);
-    // Nobody hears anybody, but for what is said here.
+    // Disconnect all nodes, so that only the messages sent below are delivered.
     lock(&cluster.services).clear();
     cluster.start(follower, disk, MemoryStore::default()).await;
     lock(&cluster.services).clear();
@@ -616,7 +615,7 @@ async fn a_follower_that_is_started_again_elects_nobody_while_its_leader_reads_b
     assert!(read.is_ok(), "{read:?}");
     for kind in [lane::PRE_VOTE, lane::VOTE] {
         let said = cluster.says(third, follower, kind, &ask).await;
-        assert!(said.is_err(), "another may lead while {leader} still answers");
+        assert!(said.is_err(), "another may lead while {leader} still serves lease reads");
     }
     tokio::time::sleep(Timing::of(Profile::Local).election_max.to_duration()).await;
     let read = cluster.node(leader).read(Consistency::Lease).await;
@@ -625,7 +624,7 @@ async fn a_follower_that_is_started_again_elects_nobody_while_its_leader_reads_b
     assert!(crate::codec::rpc::read_voted(&said).expect("decodes").vote_granted);
 }
 
-/// The same on real files, threads and sled, in real time: nothing here waits by sleeping.
+/// Restarts a cluster that uses real files, threads, sled and real time. The test never waits by sleeping.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn real_disks_threads_and_sled_come_back_with_everything() {
     let root = tempfile::tempdir().expect("a directory");
@@ -683,7 +682,7 @@ async fn real_disks_threads_and_sled_come_back_with_everything() {
     for node in &nodes {
         node.wait_applied(last, Duration::from_secs(20)).await.expect("applies");
     }
-    // Sessions run out meanwhile, on a slow machine all of them; what was asked for stays known for a day.
+    // Sessions expire meanwhile, on a slow host all of them. Compare request records, which are kept for a day.
     let known = |machine: &Machine| {
         (1..=300).map(|number| machine.request(&asked(number)).cloned()).collect::<Vec<_>>()
     };

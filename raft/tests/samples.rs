@@ -1,4 +1,4 @@
-//! One value of each kind, as rich as it gets: what the golden files are first written from.
+//! Sample values of each kind, with as many fields set as possible. New golden lines are generated from them.
 
 use cryptorun_core::machine::Machine;
 use cryptorun_core::model::audit::{AuditHead, Mark};
@@ -145,7 +145,7 @@ fn region_report() -> RegionReport {
     }
 }
 
-/// One of each command.
+/// Returns a sample of each command.
 pub fn commands() -> Vec<Command> {
     let promotion = PromotionId(9);
     let why = || "because".to_owned();
@@ -304,7 +304,7 @@ fn notify() -> Notify {
     Notify { drivers: BTreeMap::from([("pager".into(), driver)]), ladder: vec![level] }
 }
 
-/// The acts of a restore that [`commands`] does not show.
+/// Returns the restore steps that [`commands`] does not include.
 pub fn restores() -> Vec<(&'static str, Command)> {
     let records = vec![Record::Preference(vec![west()])];
     vec![
@@ -372,7 +372,7 @@ fn restored() -> Restored {
     }
 }
 
-/// An entry around a command.
+/// Wraps a command in a log entry.
 pub fn entry(command: Command) -> Entry {
     Entry {
         stamp: at(1234),
@@ -438,7 +438,7 @@ fn promotion() -> Promotion {
     }
 }
 
-/// At least one of each record.
+/// Returns at least one record of each type.
 pub fn records() -> Vec<Record> {
     let mut machine = Machine::default();
     let lasting = commands().into_iter().filter(|it| !matches!(it, Command::EndSession(_)));
@@ -447,7 +447,7 @@ pub fn records() -> Vec<Record> {
             Command::OpenSession(_) | Command::Renew(_) => Actor::Worker("w-east".to_owned()),
             _ => Actor::Person("ana".into()),
         };
-        // One idempotent request: a second command under its key would only repeat its answer.
+        // Only one command gets the idempotency key: a second one would just repeat the first result.
         let request = entry(Command::Tick).request.filter(|_| index == 1);
         machine.apply(index, &Entry { actor, request, ..entry(command) });
     }

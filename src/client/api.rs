@@ -1,10 +1,9 @@
-//! The admin API's client: endpoints in their order, redirects to the leader, outcomes never guessed.
+//! The admin API client. It tries endpoints in order, follows redirects to the leader, and never guesses an outcome.
 //!
-//! A read goes to the next endpoint whenever one gives no answer. A change carries an idempotency
-//! key: what was never sent is tried elsewhere; what was sent and not answered is *settled*, by asking
-//! every endpoint what became of the key and, where the cluster has not seen it, sending the same
-//! again under the same key, which takes effect at most once. Only when that too stays open does the
-//! caller get [`ApiError::Unknown`].
+//! A read moves to the next endpoint whenever one does not respond. A change carries an idempotency key. If it was
+//! never sent, the next endpoint is tried. If it was sent but got no response, the client looks the key up on every
+//! endpoint and, if the cluster has not seen it, resends the change with the same key, so it takes effect at most once.
+//! The caller gets [`ApiError::Unknown`] only if the outcome is still unknown after that.
 
 mod error;
 mod https;
@@ -26,9 +25,9 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 use transport::{Download, Events, Method, Reply, Request, SendError, Transport};
 
-/// Hops to a leader; more is two nodes pointing at each other.
+/// Maximum number of redirects to follow. More means that nodes are redirecting to each other.
 const REDIRECTS_MAX: usize = 3;
-/// How long one attempt may take, unless the caller says otherwise.
+/// The default timeout of one attempt.
 pub const ATTEMPT: Duration = Duration::from_secs(10);
 
 /// A client of the admin API and the workers' APIs. `E` is the caller's error type.
@@ -38,7 +37,7 @@ pub struct Client<E = ApiError> {
     random: Arc<dyn Random>,
     attempt: Duration,
     hedge_after: Option<Duration>,
-    /// The endpoint that last overtook a silent one.
+    /// Index of the endpoint that last won a hedged read.
     quickest: Arc<AtomicUsize>,
     request: Option<String>,
     changed: Arc<AtomicBool>,
@@ -59,20 +58,20 @@ impl<E> Clone for Client<E> {
     }
 }
 
-/// How one endpoint answered, redirects followed.
+/// The outcome of a request to one endpoint, after following redirects.
 enum Heard {
-    /// With a body to read.
+    /// A successful response.
     Answer(Reply),
-    /// With a problem that the next endpoint would give too.
+    /// A rejection that any other endpoint would also return.
     No(Box<Problem>),
-    /// With one that another endpoint, or the same later, may not give; nothing was done.
+    /// The request had no effect, and may succeed later or on another endpoint.
     Later(FailedEndpoint),
-    /// Not, or in a way that leaves open whether anything was done.
+    /// No response, or one that leaves unknown whether the request took effect.
     Open(FailedEndpoint),
 }
 
 impl<E: From<ApiError>> Client<E> {
-    /// Speaks to these endpoints, in this order.
+    /// Creates a client that tries these endpoints in order.
     pub fn new(
         endpoints: Vec<String>,
         transport: Arc<dyn Transport>,
@@ -91,53 +90,53 @@ impl<E: From<ApiError>> Client<E> {
         }
     }
 
-    /// Bounds one attempt.
+    /// Sets the timeout of one attempt.
     pub fn with_attempt(self, attempt: Duration) -> Self {
         Self { attempt, ..self }
     }
 
-    /// Sends a `GET` to the next endpoint as well if it has no response after `delay`. An endpoint that overtakes
-    /// another in this way is asked first from then on, so a frozen node delays only one read.
+    /// Sends a `GET` to the next endpoint as well if there is no response after `delay`. An endpoint that responds
+    /// first in such a race is tried first from then on, so a frozen node delays only one read.
     pub fn with_hedged_reads(self, delay: Duration) -> Self {
         Self { hedge_after: Some(delay), ..self }
     }
 
-    /// Sends the next change under this key instead of a fresh one.
+    /// Sets the idempotency key for this client's changes, instead of a random key for each.
     pub fn with_request(self, request: Option<String>) -> Self {
         Self { request, ..self }
     }
 
-    /// Speaks to the first endpoint only.
+    /// Returns a client that uses only the first endpoint.
     pub fn local(&self) -> Self {
         Self { endpoints: self.endpoints.iter().take(1).cloned().collect(), ..self.clone() }
     }
 
-    /// Whether a change that this client or a copy of it sent stands.
+    /// Returns a flag that is set once a change sent by this client or one of its clones has been accepted.
     pub fn changed(&self) -> Arc<AtomicBool> {
         Arc::clone(&self.changed)
     }
 
-    /// Whom it speaks to, in this order.
+    /// Returns the endpoints in the order in which they are tried.
     pub fn endpoints(&self) -> &[String] {
         &self.endpoints
     }
 
-    /// Speaks to one other process, a worker for instance.
+    /// Returns a client for a single other endpoint, such as a worker.
     pub fn at(&self, endpoint: &str) -> Self {
         Self { endpoints: vec![endpoint.to_owned()], ..self.clone() }
     }
 
-    /// The same, for an answer that takes longer.
+    /// Sets the timeout of one attempt, for a request that takes longer than usual.
     pub fn within(self, attempt: Duration) -> Self {
         Self { attempt, ..self }
     }
 
-    /// Reads.
+    /// Sends a `GET` request and decodes the JSON response.
     pub async fn get<T: DeserializeOwned>(&self, path: &str) -> Result<T, E> {
         Ok(self.read(Request::new(Method::Get, path)).await?)
     }
 
-    /// Posts what changes nothing: a dry run, a simulation.
+    /// Sends a `POST` request that changes nothing, such as a dry run or a simulation.
     pub async fn ask<T: DeserializeOwned>(
         &self,
         path: &str,
@@ -146,7 +145,7 @@ impl<E: From<ApiError>> Client<E> {
         Ok(self.read(Request::new(Method::Post, path).json(body)).await?)
     }
 
-    /// Posts bytes that do no harm where they come twice.
+    /// Sends raw bytes in a `POST` request, which must be safe to deliver twice.
     pub async fn send<T: DeserializeOwned>(&self, path: &str, body: Bytes) -> Result<T, E> {
         let request = Request::new(Method::Post, path);
         let request = request.header("content-type", "application/octet-stream");
@@ -196,7 +195,7 @@ impl<E: From<ApiError>> Client<E> {
         }
     }
 
-    /// Changes something, at most once.
+    /// Sends a change with an idempotency key, so that it takes effect at most once.
     pub async fn change(
         &self,
         method: Method,
@@ -219,7 +218,7 @@ impl<E: From<ApiError>> Client<E> {
         });
         let request = Request::new(method, path).header("idempotency-key", &key);
         let request = match method {
-            // What is taken back stands in the path.
+            // A `DELETE` needs no body, because the path identifies its target.
             Method::Get | Method::Delete => request,
             Method::Post => request.json(body),
         };
@@ -238,12 +237,12 @@ impl<E: From<ApiError>> Client<E> {
         Err(unreachable(tried))
     }
 
-    /// Follows a stream of events from the first endpoint that opens one.
+    /// Returns the event stream from the first endpoint that opens one.
     pub async fn events(&self, path: &str) -> Result<Events, E> {
         self.open(|endpoint| self.transport.events(endpoint, path)).await
     }
 
-    /// Reads a body of any length from the first endpoint that sends it.
+    /// Streams a response body of any length from the first endpoint that serves it.
     pub async fn download(&self, path: &str) -> Result<Download, E> {
         self.open(|endpoint| self.transport.download(endpoint, path, self.attempt)).await
     }
@@ -340,7 +339,7 @@ fn accepted(reply: &Reply, key: &str) -> Result<Accepted, ApiError> {
     })
 }
 
-/// Where a redirect points: another host, where it names one, and the path there.
+/// Returns a redirect's target: the host, if it names one, and the path.
 fn leader_of(reply: &Reply, path: &str) -> Option<(Option<String>, String)> {
     if let Some(location) = reply.header("location") {
         let Some(rest) = location.split_once("://").map(|(_, rest)| rest) else {
@@ -369,7 +368,7 @@ fn problem_of(reply: &Reply) -> Problem {
     })
 }
 
-/// A value for a query string.
+/// Percent-encodes a value for use in a query string.
 pub fn query(value: &str) -> String {
     value
         .bytes()

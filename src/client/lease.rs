@@ -1,4 +1,4 @@
-//! Holding the lease of an application scope.
+//! Acquires and holds the lease of an application scope.
 //!
 //! A [`Candidate`] keeps a session and waits for the lease. A [`Tenure`] is the permission to work under one fencing
 //! token, and dropping it tells the cluster that the work has stopped. See `examples/hold.rs`.
@@ -146,8 +146,8 @@ impl Candidate {
         }
     }
 
-    /// Shows a failure of the work in `status`, until [`Candidate::clear_failure`] or until another process holds
-    /// the scope. If it `keeps_failing`, the holder is degraded and the controller starts a failover.
+    /// Reports a failure of the work in `status`, until [`Candidate::clear_failure`] is called or another process holds
+    /// the scope. If `keeps_failing` is set, the holder is degraded and the controller starts a failover.
     pub fn report_failure(&self, cause: String, keeps_failing: bool) {
         self.standing.set_failure(Some((cause, keeps_failing)));
     }
@@ -172,9 +172,9 @@ impl Candidate {
         self.standing.idle().await;
         let goodbye = async {
             let scope = &self.standing.scope;
-            // A job's released lease would be granted to it again before its session ends.
+            // Do not release a job's lease: it would be granted to this process again before the session ends.
             let held = self.standing.state.holds(scope).filter(|_| !self.standing.is_job());
-            // A session that ended under a running renewal would be opened again.
+            // Stop renewing first, or the renewal loop would replace the ended session with a new one.
             self.tasks.cancel();
             if let Some(held) = held {
                 self.client.release(scope, held.token, Position::START, None).await;
@@ -198,12 +198,12 @@ impl Tenure {
         self.token
     }
 
-    /// Returns the moment on `CLOCK_BOOTTIME` until which the lease is certain, or `None` if it has ended.
+    /// Returns the `CLOCK_BOOTTIME` time until which the lease is guaranteed, or `None` if it has ended.
     pub fn deadline(&self) -> Option<BootTime> {
         self.standing.deadline(self.token)
     }
 
-    /// Returns how long the lease is certain from now on.
+    /// Returns how much longer the lease is guaranteed to be valid.
     pub fn valid_for(&self) -> Duration {
         self.deadline().map_or(Duration::ZERO, |deadline| deadline - self.standing.clock.boot())
     }
@@ -254,7 +254,7 @@ impl Drop for Tenure {
     }
 }
 
-/// Reports each new directive's result, and gives the lease up when told to.
+/// Reports the result of each new directive, and hands over or releases the lease when directed to.
 async fn obey(standing: Arc<Standing>, client: Arc<SessionClient>) {
     let (scope, state) = (&standing.scope, &standing.state);
     let (mut changes, mut reported) = (Changes::of(&standing), None);

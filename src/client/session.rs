@@ -1,4 +1,4 @@
-//! A session with the cluster: [`client`] opens, renews and ends it, and [`state`] says which leases are held.
+//! A session with the cluster: [`client`] opens, renews and ends it, and [`state`] tracks which leases are held.
 
 pub mod client;
 pub mod clock_rate;

@@ -1,6 +1,6 @@
-//! Following the holder of a scope.
+//! Watches which region holds a scope.
 //!
-//! A [`HolderWatch`] holds nothing, and a planned hand-over does not wait for it. Use it to route work, and use the
+//! A [`HolderWatch`] holds no lease, and a planned handover does not wait for it. Use it to route work, and use the
 //! fencing token to make writes safe.
 
 use crate::api::{ApiError, Client};
@@ -20,7 +20,7 @@ const STREAM_LIFETIME: Duration = Duration::from_secs(60);
 const EVENT_TIMEOUT: Duration = Duration::from_secs(3);
 const RECONNECT_DELAY: Duration = Duration::from_millis(250);
 
-/// A lease as last reported.
+/// The holder of a lease, as last reported by a node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Holder {
     pub region: RegionName,
@@ -50,7 +50,7 @@ impl HolderWatch {
     /// Follows the lease, trying the next endpoint whenever a stream fails.
     ///
     /// # Errors
-    /// The caller may not watch leases.
+    /// The caller is not authorized to watch leases.
     pub async fn run(&self) -> Result<Infallible, ApiError> {
         let endpoints = self.client.endpoints();
         let mut next = 0;
@@ -60,7 +60,7 @@ impl HolderWatch {
                 Ok(true) => next = 0,
                 Err(refusal @ ApiError::Refused(_)) => return Err(refusal),
                 Ok(false) | Err(_) => {
-                    // A hand-over may be missed until the next stream is open.
+                    // Clear the holder, because a handover may be missed until the next stream is open.
                     self.holder.send_if_modified(|holder| holder.take().is_some());
                     next = (next + 1) % endpoints.len().max(1);
                     tokio::time::sleep(RECONNECT_DELAY).await;

@@ -1,5 +1,5 @@
-//! Apache Kafka. A topic does not know what it has: after every doubt its newest messages are read, and what is among
-//! them is not sent again.
+//! Publishes to Apache Kafka. Kafka does not deduplicate by message id, so after connecting and after every failure,
+//! the topic's newest messages are read, and those are not sent again.
 
 use crate::{Broker, KafkaSettings, Message};
 use async_trait::async_trait;
@@ -16,13 +16,13 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::Mutex;
 
-/// The header that a message's id is in.
+/// The name of the header that holds a message's id.
 const ID: &str = "id";
 
-/// The newest of each partition. Far more than a worker sends before it notes that it did.
+/// Messages read from the end of each partition. Far more than a worker sends before it records its progress.
 const NEWEST: i64 = 10_000;
 
-/// An answer that takes longer does not come.
+/// A broker response that takes longer than this is considered lost.
 const ANSWER_WITHIN: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -33,12 +33,12 @@ struct Kafka {
     known: Mutex<Known>,
 }
 
-/// What the topic may have of that which comes next.
+/// The ids already in the topic that upcoming messages may duplicate.
 enum Known {
-    /// It has to be asked.
+    /// The topic must be read before the next publish.
     Unread,
     Ids(HashSet<String>),
-    /// Nothing: all of that has been passed.
+    /// Publishing has moved past all previously stored messages, so no duplicates remain.
     Passed,
 }
 
@@ -51,7 +51,7 @@ pub async fn connect(settings: &KafkaSettings) -> Result<Arc<dyn Broker>, String
         }
     }
     config.set("bootstrap.servers", settings.brokers.join(","));
-    // A message that is sent again on the way is stored once, and in its place.
+    // Makes the broker store a message once, and in order, even if the producer retries it.
     config.set("enable.idempotence", "true");
     let producer = config.create().map_err(|error: KafkaError| error.to_string())?;
     let topic = settings.topic.clone();
@@ -60,7 +60,7 @@ pub async fn connect(settings: &KafkaSettings) -> Result<Arc<dyn Broker>, String
     Ok(Arc::new(kafka))
 }
 
-/// `name=value`, one a line, as librdkafka has them.
+/// Reads a librdkafka properties file with one `name=value` per line.
 fn properties(path: &Path) -> Result<Vec<(String, String)>, String> {
     let text = std::fs::read_to_string(path);
     let text = text.map_err(|error| format!("cannot read {}: {error}", path.display()))?;
@@ -76,7 +76,7 @@ fn properties(path: &Path) -> Result<Vec<(String, String)>, String> {
 }
 
 impl Kafka {
-    /// Reads what the topic has of late, where that is in doubt.
+    /// Loads the ids of the topic's newest messages, if they are unknown.
     async fn ask(&self, known: &mut Known) -> Result<(), String> {
         if let Known::Unread = known {
             let (config, topic) = (self.config.clone(), self.topic.clone());
@@ -137,7 +137,7 @@ impl Broker for Kafka {
     }
 }
 
-/// Ids of the topic's newest messages. Blocks.
+/// Returns the ids of the topic's newest messages. Blocks.
 fn newest(config: &ClientConfig, topic: &str) -> Result<HashSet<String>, KafkaError> {
     let mut config = config.clone();
     config
@@ -165,7 +165,7 @@ fn newest(config: &ClientConfig, topic: &str) -> Result<HashSet<String>, KafkaEr
     consumer.assign(&from)?;
     let (mut ids, mut heard) = (HashSet::new(), Instant::now());
     while !ends.is_empty() {
-        // None may as well be an event of its own.
+        // `poll` may also return `None` for an internal event, so `None` alone is not a timeout.
         let Some(message) = consumer.poll(POLL_INTERVAL) else {
             if heard.elapsed() > ANSWER_WITHIN {
                 return Err(KafkaError::MessageConsumption(RDKafkaErrorCode::OperationTimedOut));

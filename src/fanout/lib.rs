@@ -13,13 +13,13 @@ use bytes::Bytes;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-/// Whether this program can speak to them.
+/// Whether this program was built with NATS support.
 pub const HAS_NATS: bool = cfg!(feature = "nats");
 pub const HAS_KAFKA: bool = cfg!(feature = "kafka");
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Message {
-    /// The same wherever and however often it is sent.
+    /// The deduplication id, which is the same for every sender and every retry.
     pub id: String,
     /// `VENUE.BASE-QUOTE`: the key in Kafka, and the end of the subject in NATS.
     pub subject: String,
@@ -46,7 +46,7 @@ pub trait Broker: Send + Sync {
 pub struct NatsSettings {
     /// `nats://` or `tls://`.
     pub url: String,
-    /// Created if it does not exist. An existing stream is never modified.
+    /// The stream's name. The stream is created if it does not exist, and is never modified if it does.
     pub stream: String,
     /// Prefix of all subjects.
     pub subject: String,
@@ -79,13 +79,13 @@ pub struct ClientCertificate {
     pub key: PathBuf,
 }
 
-/// Brokers of Apache Kafka.
+/// Connection settings for Apache Kafka.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct KafkaSettings {
-    /// `host:port`, those that are asked for the others.
+    /// The bootstrap brokers, as `host:port`.
     pub brokers: Vec<String>,
     pub topic: String,
-    /// What else librdkafka is to know, `name=value` a line: certificates and passwords.
+    /// A file of additional librdkafka properties, such as certificates and passwords, with one `name=value` per line.
     pub properties: Option<PathBuf>,
 }
 
@@ -103,10 +103,10 @@ impl Target {
         }
     }
 
-    /// Reaches the broker, and where it keeps messages.
+    /// Connects to the broker, and opens its stream or topic.
     ///
     /// # Errors
-    /// Why that cannot be; always, where this program was built without it.
+    /// The connection failed, or this program was built without support for the broker.
     pub async fn connect(&self) -> Result<Arc<dyn Broker>, String> {
         match self {
             #[cfg(feature = "nats")]

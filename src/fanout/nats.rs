@@ -1,4 +1,4 @@
-//! NATS JetStream.
+//! Publishes to NATS JetStream.
 
 use crate::{Broker, ClientCertificate, Message, NatsLogin, NatsSettings};
 use async_nats::ConnectOptions;
@@ -13,9 +13,9 @@ use std::time::Duration;
 
 /// A message that is resent within this time is stored once. Covers a worker's restart or a short outage.
 const DUPLICATE_WINDOW: Duration = Duration::from_secs(3_600);
-/// The same as the event log's default retention.
+/// How long the stream retains messages: the same as the event log's default retention.
 const MAX_AGE: Duration = Duration::from_secs(24 * 3_600);
-/// Bounds a whole batch: while it is disconnected, the client waits for room in its queue without a timeout.
+/// Timeout for a whole batch. While disconnected, the client would otherwise wait forever for room in its queue.
 const PUBLISH_TIMEOUT: Duration = Duration::from_secs(60);
 
 struct Nats {

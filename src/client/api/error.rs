@@ -1,19 +1,19 @@
-//! The errors of a request.
+//! Error types of the admin API client.
 
 use cryptorun_core::wire::Problem;
 
 /// An endpoint that gave no usable response.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FailedEndpoint {
-    /// `host:port`.
+    /// The endpoint's address, as `host:port`.
     pub endpoint: String,
     pub cause: String,
 }
 
-/// The reason why a request has no result, by what the caller can do next.
+/// The reason why a request has no result. Each variant implies a different next step for the caller.
 #[derive(Debug, thiserror::Error)]
 pub enum ApiError {
-    /// The request was refused; a retry changes nothing.
+    /// The request was refused, and a retry would be refused too.
     #[error("{}", .0.detail)]
     Refused(Box<Problem>),
     /// No endpoint responded. It is safe to retry.

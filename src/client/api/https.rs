@@ -11,7 +11,7 @@ use futures_util::StreamExt;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// A stream that is silent for this long is dead: servers send a comment every 5 s.
+/// An event stream that is idle for this long is considered dead. Servers send a keep-alive comment every 5 s.
 const EVENTS_IDLE: Duration = Duration::from_secs(30);
 
 impl<E: From<ApiError>> Client<E> {
@@ -70,7 +70,7 @@ impl Transport for Https {
                     Ok(Event { name: event.name, data: event.data })
                 })
                 .boxed())),
-            // 410: the index is no longer kept. The body is the one event to go on from.
+            // 410 means that the index is no longer retained. The body is the single event to resume from.
             Err(HttpError::NotEvents { response, .. }) if response.status.as_u16() == 410 => {
                 let once = Event::parse(&String::from_utf8_lossy(&response.body));
                 Ok(Ok(futures_util::stream::iter(once.map(Ok)).boxed()))
@@ -90,7 +90,7 @@ fn of(reply: https::Response) -> Reply {
     }
 }
 
-/// The endpoint stands beside the cause already.
+/// Converts an HTTP error, keeping only its cause because the caller adds the endpoint.
 fn cause(error: HttpError) -> SendError {
     let text = error.cause().map_or_else(|| error.to_string(), ToString::to_string);
     match error.is_safe_to_retry() {

@@ -1,4 +1,4 @@
-//! How bytes get to an endpoint: mutual TLS in production, anything in a test.
+//! The transport interface of the API client: mutual TLS in production, or a mock in tests.
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -6,19 +6,19 @@ use futures_util::stream::BoxStream;
 use serde::Serialize;
 use std::time::Duration;
 
-/// The methods the API has.
+/// The HTTP methods that the API uses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Method {
-    /// Reads.
+    /// Reads a resource.
     Get,
-    /// Asks or changes.
+    /// Submits a query or a change.
     Post,
-    /// Takes back.
+    /// Removes a resource or withdraws a change.
     Delete,
 }
 
 impl Method {
-    /// As it goes over the wire.
+    /// Returns the method's name in HTTP.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Get => "GET",
@@ -28,76 +28,76 @@ impl Method {
     }
 }
 
-/// One request.
+/// An HTTP request.
 #[derive(Clone, Debug)]
 pub struct Request {
-    /// Method.
+    /// The HTTP method.
     pub method: Method,
-    /// Path and query.
+    /// The path and query string.
     pub path: String,
-    /// Headers, names in lower case.
+    /// The headers, with names in lower case.
     pub headers: Vec<(String, String)>,
-    /// Body; empty for none.
+    /// The request body, which may be empty.
     pub body: Bytes,
 }
 
 impl Request {
-    /// Without headers and body.
+    /// Creates a request without headers or a body.
     pub fn new(method: Method, path: &str) -> Self {
         Self { method, path: path.to_owned(), headers: Vec::new(), body: Bytes::new() }
     }
 
-    /// With a header.
+    /// Adds a header.
     pub fn header(mut self, name: &str, value: &str) -> Self {
         self.headers.push((name.to_owned(), value.to_owned()));
         self
     }
 
-    /// With a JSON body. The wire types have no shape that JSON cannot hold.
+    /// Sets a JSON body. Serialization cannot fail, because JSON can represent all wire types.
     pub fn json(mut self, body: &impl Serialize) -> Self {
         self.body = Bytes::from(serde_json::to_vec(body).unwrap_or_default());
         self.header("content-type", "application/json")
     }
 }
 
-/// One answer.
+/// An HTTP response.
 #[derive(Clone, Debug)]
 pub struct Reply {
-    /// HTTP status.
+    /// The HTTP status code.
     pub status: u16,
-    /// Headers.
+    /// The response headers.
     pub headers: Vec<(String, String)>,
-    /// Body.
+    /// The response body.
     pub body: Bytes,
 }
 
 impl Reply {
-    /// A header's value.
+    /// Returns the value of a header, ignoring the case of its name.
     pub fn header(&self, name: &str) -> Option<&str> {
         self.headers.iter().find(|(n, _)| n.eq_ignore_ascii_case(name)).map(|(_, v)| v.as_str())
     }
 }
 
-/// Why there is no answer; the difference decides whether a change may be tried again.
+/// The reason why a request got no response. The variant determines whether a change is safe to retry.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum SendError {
-    /// Nothing left this process.
+    /// The request was not sent.
     NotSent(String),
-    /// It may have arrived.
+    /// The request may have reached the server.
     NoAnswer(String),
 }
 
-/// One event of a stream.
+/// A server-sent event.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Event {
-    /// Its name; `message` when it has none.
+    /// The event's name, or `message` if it has none.
     pub name: String,
-    /// Its body.
+    /// The event's payload.
     pub data: String,
 }
 
 impl Event {
-    /// Reads the one event that a body holds.
+    /// Parses a body that contains a single event.
     pub fn parse(body: &str) -> Option<Self> {
         let field = |name: &str| {
             let lines = body.lines().filter_map(|line| line.strip_prefix(name));
@@ -109,16 +109,16 @@ impl Event {
     }
 }
 
-/// Events until the stream ends or breaks.
+/// A stream of events, which continues until the connection closes or fails.
 pub type Events = BoxStream<'static, Result<Event, String>>;
 
-/// The parts of a body, until it ends or breaks.
+/// A stream of body chunks, which continues until the body ends or the connection fails.
 pub type Download = BoxStream<'static, Result<Bytes, String>>;
 
-/// Carries requests.
+/// Sends HTTP requests to an endpoint.
 #[async_trait]
 pub trait Transport: Send + Sync {
-    /// Sends one request and waits for its answer.
+    /// Sends one request and waits for its response.
     async fn send(
         &self,
         endpoint: &str,
@@ -126,10 +126,10 @@ pub trait Transport: Send + Sync {
         timeout: Duration,
     ) -> Result<Reply, SendError>;
 
-    /// Opens a stream of server-sent events; where something else came, that.
+    /// Opens a stream of server-sent events, or returns the response that came instead.
     async fn events(&self, endpoint: &str, path: &str) -> Result<Result<Events, Reply>, SendError>;
 
-    /// Gets a body of any length, or the response that came instead. `idle` limits each wait for more.
+    /// Streams a body of any length, or returns the response that came instead. `idle` limits the wait for each chunk.
     async fn download(
         &self,
         endpoint: &str,

@@ -1,4 +1,4 @@
-//! Learning what became of a change that was sent and not answered.
+//! Resolves the outcome of a change that was sent but got no response.
 
 use super::transport::{Method, Reply, Request};
 use super::{ApiError, Client, FailedEndpoint, Heard, accepted};
@@ -7,11 +7,11 @@ use cryptorun_core::wire::{Accepted, Problem};
 use serde::Deserialize;
 use std::time::Duration;
 
-/// Rounds over all endpoints, with a pause between: long enough for an election in any profile.
+/// Number of passes over all endpoints. With the pauses between them, this outlasts an election in any profile.
 const ROUNDS: u32 = 5;
 const PAUSE: Duration = Duration::from_secs(2);
 
-/// `GET /v1/requests/{key}`.
+/// The response to `GET /v1/requests/{key}`.
 #[derive(Deserialize)]
 struct Known {
     index: u64,
@@ -20,7 +20,7 @@ struct Known {
 
 enum Told {
     Answer(Result<Accepted, ApiError>),
-    /// A quorum says that no such request has been committed.
+    /// A quorum confirmed that no request with this key has been committed.
     Absent,
     Nothing(FailedEndpoint),
 }
@@ -40,7 +40,7 @@ impl<E: From<ApiError>> Client<E> {
                 match self.told(endpoint, key).await {
                     Told::Answer(answer) => return answer,
                     Told::Nothing(one) => note(&mut tried, one),
-                    // The same key: should the first one still arrive, one of them does nothing.
+                    // Resend with the same key: if the original still arrives, only one of the two takes effect.
                     Told::Absent => match self.hear(endpoint, request).await {
                         Heard::Answer(reply) => return accepted(&reply, key),
                         Heard::No(problem) => return Err(ApiError::Refused(problem)),
@@ -86,7 +86,7 @@ fn read(reply: &Reply, endpoint: &str) -> Told {
     }
 }
 
-/// Keeps the last cause of each endpoint, in the order they were first tried.
+/// Records a failure. Keeps the latest cause for each endpoint, in the order in which they were first tried.
 fn note(tried: &mut Vec<FailedEndpoint>, one: FailedEndpoint) {
     match tried.iter_mut().find(|known| known.endpoint == one.endpoint) {
         Some(known) => *known = one,

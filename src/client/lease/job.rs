@@ -18,13 +18,13 @@ use std::time::Duration;
 pub enum Turn {
     /// This process runs the job. Drop the tenure and leave when it has ended.
     Run(Tenure),
-    /// A process in this region was granted the period's run.
+    /// A process in the given region was granted this period's run.
     Served(RegionName),
     /// No process was granted a run in time.
     Missed,
-    /// No node answered in time, for this reason.
+    /// No node responded in time, for the given reason.
     Unreachable(String),
-    /// The cluster's version has no jobs.
+    /// The cluster version does not support jobs.
     Unsupported,
 }
 
@@ -77,7 +77,7 @@ impl Candidate {
             |it| matches!(directive.want, Want::Primary { token, .. } if token == it.token),
         );
         let last = epochs.next()?;
-        // The log's time does not depend on wall clocks, so it decides before a run even if they are wrong.
+        // Before a run, also compare `LogTime`, which stays correct even if the wall clocks are wrong.
         let is_recent = state.cluster_time().since(last.at.wall) <= period
             || own.is_some_and(|own| own.at.log.since(last.at.log) <= period);
         is_recent.then(|| last.region.clone())

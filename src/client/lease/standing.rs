@@ -16,7 +16,8 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// Work is told to stop when this share of the lease is left. More would stop a healthy holder during an election.
+/// Work must stop when the lease has its TTL divided by this number left. Earlier notice would stop a healthy holder
+/// during an election.
 const NOTICE_PER_TTL: u32 = 20;
 
 pub(super) struct Standing {
@@ -33,7 +34,7 @@ struct Work {
     highest: Token,
     started: Option<(Token, WallTime)>,
     stopped: Option<WallTime>,
-    /// The cause, and whether the work keeps failing.
+    /// The cause of the reported failure, and whether the work keeps failing.
     failure: Option<(String, bool)>,
     job: Option<JobState>,
 }
@@ -57,7 +58,7 @@ impl Standing {
         (is_told && self.stop_reason(token).is_none()).then_some(token)
     }
 
-    /// Marks work as running, unless it runs already or the token is sealed off.
+    /// Marks work as running. Returns false if it already runs, or if a higher token was held or sealed.
     pub fn begin(&self, token: Token) -> bool {
         self.work.send_if_modified(|work| {
             let may_begin = !work.is_running && token >= work.highest;
@@ -147,7 +148,7 @@ impl Standing {
         self.work.send_if_modified(|work| {
             let seal = seal.filter(|_| !work.is_running);
             work.highest = work.highest.max(seal.unwrap_or_default());
-            // The failure was this process's as a holder; it must not keep the scope from returning.
+            // Clear this process's failure once another one holds the scope, so that the scope can move back here.
             work.failure.take_if(|_| followed.is_some() && held.is_none());
             let is_draining = matches!(want, Some(Want::Drain { .. } | Want::HandOver(_)));
             report.token = held.or(followed).unwrap_or(work.highest);
@@ -192,7 +193,7 @@ impl Changes {
         }
     }
 
-    /// The caller keeps the [`Standing`] alive, so no sender is gone.
+    /// Waits for the next change. The caller keeps the [`CandidateState`] alive, so no sender is dropped.
     pub async fn next(&mut self) {
         tokio::select! {
             _ = self.directives.changed() => {}

@@ -11,7 +11,7 @@ use futures_util::FutureExt;
 
 const TOKEN: Token = Token { incarnation: 0, epoch: 4 };
 
-/// A candidate that holds the lease and is told to be primary.
+/// Returns a candidate that holds the lease and is directed to be primary.
 fn holding() -> (Arc<Standing>, Arc<ManualClock>) {
     let scope: ScopeId = "app/scanner".parse().unwrap();
     let clock = Arc::new(ManualClock::new(WallTime(1_000)));

@@ -1,17 +1,17 @@
-//! The session client: opens a session, renews it, and gives back what must be given back.
+//! The session client: opens and renews a session, and releases or hands over its leases.
 //!
-//! One renewal covers every lease. `t_send` is read before the first attempt at a renewal and kept
-//! for all its retries, wherever they go; only an answer for the outstanding (cluster, session,
-//! number) counts. An attempt that is not answered in time stays under way beside the next: while a
-//! leader is replaced, requests wait in the nodes, and whichever is committed first extends the
-//! leases. A lease that the cluster stops extending ends alone. When the cluster stops answering, or the clock turns out not to keep time, everything stops
-//! at once, the old session is ended and a new one opened (as soon as the clock is right): the old one's leases are then free without waiting for them to run out.
+//! One renewal covers all leases. Its send time is read before the first attempt and kept for all retries, to any
+//! endpoint. Only a response that matches the outstanding cluster, session and sequence number counts. An attempt that
+//! times out stays in flight alongside the next one: during a leader change, requests wait in the nodes, and whichever
+//! commits first extends the leases.
 //!
-//! What always holds:
-//!  1. at most one renewal is outstanding, with as many attempts under way as there are endpoints;
-//!  2. a session is ended only after nothing can be held under it any more.
+//! A lease that the cluster stops extending expires on its own. If the cluster stops responding or the clock rate is
+//! wrong, all leases are dropped at once, the session is ended, and a new one is opened as soon as the clock is
+//! correct. Ending the old session frees its leases without waiting for them to expire.
 //!
-//! Deliberately absent: what to write. Next: `state.rs` for what others see of this.
+//! Invariants:
+//!  1. At most one renewal is outstanding, with at most as many attempts in flight as there are endpoints.
+//!  2. A session is ended only after no lease can be held under it any more.
 
 use crate::session::control::{Answer, Call, Caller, delete, post};
 use crate::session::state::{KnownPeople, SessionState};
@@ -47,22 +47,22 @@ use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
-/// Between attempts to open a session while nobody answers.
+/// Delay between attempts to open a session.
 const OPEN_AGAIN: Duration = Duration::from_millis(500);
-/// After a failed attempt at a renewal, before the next endpoint.
+/// Delay after a failed renewal attempt, before the next endpoint is tried.
 const RETRY_AFTER: Duration = Duration::from_millis(20);
-/// Directive streams are opened again after this.
+/// Delay before a directive stream is reopened.
 const STREAM_AGAIN: Duration = Duration::from_millis(300);
-/// Renewals away from our own region's node before it is tried first again.
+/// The local region's node is tried first again after every this many renewals.
 const HOME_EVERY: u64 = 15;
 /// The retry deadline for releasing a lease. After it, the lease expires by itself.
 const GIVE_BACK_FOR: Duration = Duration::from_secs(10);
-/// Between attempts to tell what nobody waits for.
+/// Delay between attempts to send a background report.
 const TELL_AGAIN: Duration = Duration::from_secs(10);
 /// The refusals that only a change of the configuration can lift.
 const APPLICATION_REJECTED: [&str; 3] = ["no_scope", "not_a_member", NOT_GRANTED];
 
-/// Composes what a renewal carries; it may take a sync of the queue, so it is asked for one.
+/// Builds the report that a renewal carries. It is called once per renewal, because it may have to sync the event log.
 #[async_trait::async_trait]
 pub trait Reporter: Send + Sync {
     async fn report(&self) -> WorkerReport;
@@ -86,10 +86,10 @@ pub struct SessionClient {
     state: Arc<SessionState>,
     reporter: Arc<dyn Reporter>,
     participant: Participant,
-    /// A refusal of the cluster that a retry would not change.
+    /// A refusal from the cluster that a retry would not change.
     rejection: tokio::sync::watch::Sender<Option<Problem>>,
     session: Mutex<Option<Session>>,
-    /// The log index of the directives that this session has been told.
+    /// The log index of the directives that this session has received.
     directed: Mutex<Option<u64>>,
     /// The scopes that this process has held since it last lost a session; `None` before the first loss.
     held_since_loss: Mutex<Option<BTreeSet<ScopeId>>>,
@@ -103,21 +103,21 @@ struct Session {
     timing: Timing,
 }
 
-/// Why a session has to be replaced.
+/// The reason why a session must be replaced.
 enum Lost {
     RunOut,
-    /// This machine's clock does not keep time: leases counted on it would not stand.
+    /// This host's clock rate is wrong, so lease deadlines measured with it are unsafe.
     Suspended(String),
     Refused(String),
 }
 
-/// What became of giving a lease away.
+/// The outcome of releasing or handing over a lease.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ReleaseOutcome {
     Committed,
-    /// The log shows that it was refused.
+    /// The cluster committed a refusal of the request.
     Refused(String),
-    /// Nobody said; the token is never used again all the same.
+    /// No response arrived. The token is still never used again.
     Unknown,
 }
 
@@ -143,7 +143,7 @@ impl SessionClient {
         })
     }
 
-    /// Keeps a session until `stop`. Does not end it: see [`SessionClient::end`].
+    /// Maintains a session until `stop` is cancelled. Does not end the session: see [`SessionClient::end`].
     #[boxed]
     pub async fn run(self: Arc<Self>, stop: CancellationToken) {
         let stream = {
@@ -158,7 +158,7 @@ impl SessionClient {
         stream.abort();
     }
 
-    /// Returns the cluster's reason once it has refused a session for good: a worker is a duplicate, or an
+    /// Waits until the cluster permanently refuses a session, and returns the reason: a worker is a duplicate, or an
     /// application may not hold its scope.
     pub async fn rejected(&self) -> Problem {
         let mut rejections = self.rejection.subscribe();
@@ -193,7 +193,7 @@ impl SessionClient {
             self.reporter.stopped().await;
             *self.held_since_loss.lock().unwrap_or_else(PoisonError::into_inner) =
                 Some(BTreeSet::new());
-            // Nothing acts under it any more: its leases are free as soon as this arrives.
+            // Nothing acts under the session any more, so end it: its leases are free as soon as this request arrives.
             if matches!(lost, Lost::RunOut | Lost::Suspended(_)) {
                 let call = delete(format!("/v1/sessions/{}", session.key));
                 let timeout = session.timing.renew_timeout.to_duration();
@@ -203,7 +203,7 @@ impl SessionClient {
     }
 
     async fn open(&self, is_first: bool) -> Session {
-        // A timeout for someone who does not know the profile yet.
+        // The cluster's timing profile is not known yet, so use the WAN timeout.
         let timeout = Timing::of(Profile::Wan).renew_timeout.to_duration();
         loop {
             let random = self.platform.random.next_u64();
@@ -235,7 +235,7 @@ impl SessionClient {
                 }
                 Answer::Refused(problem) => {
                     let is_final = match self.participant {
-                        // A worker that has had a session stays: it may have data that the other lacks.
+                        // A worker that has had a session keeps retrying: it may have data that its duplicate lacks.
                         Participant::Worker { .. } => {
                             is_first && problem.name() == DUPLICATE_WORKER
                         }
@@ -256,7 +256,7 @@ impl SessionClient {
         }
     }
 
-    /// Told once for each cause: attempts follow each other twice a second.
+    /// Records why there is no session. Each cause is logged only once, because attempts repeat twice a second.
     fn no_session(&self, why: String) {
         if self.state.in_trouble(why.clone()) {
             tracing::warn!(why, "no session with the cluster; retrying");
@@ -275,7 +275,7 @@ impl SessionClient {
                 Ok(seq) if seq.is_multiple_of(HOME_EVERY) => self.caller.prefer_local_node(),
                 Ok(_) => {}
             }
-            // From start to start: what the answer took would be missing when a leader is lost.
+            // Measure the interval from start to start. Otherwise less of the lease would remain when a leader is lost.
             let rest = every.saturating_sub(self.platform.clock.boot() - begun);
             tokio::select! {
                 () = tokio::time::sleep(rest) => {}
@@ -298,12 +298,12 @@ impl SessionClient {
         }
     }
 
-    /// One renewal with all its attempts; its number.
+    /// Performs one renewal, including all retries, and returns its sequence number.
     async fn renew_once(&self, session: &Session) -> Result<u64, Lost> {
         let mut report = self.reporter.report().await;
         self.mark_resumed(&mut report);
-        // The clock is read before the first attempt; retries keep its time, since the first may
-        // have been committed.
+        // Read the clock before the first attempt. Retries keep that time, because the first attempt may have
+        // committed.
         let seq = self.state.attempt();
         let request = RenewRequest { cluster: session.cluster, seq, report };
         let path = format!("/v1/sessions/{}/renew{}", session.key, self.known(session.cluster));
@@ -326,7 +326,7 @@ impl SessionClient {
                 let answer = self.caller.once::<RenewAnswer>(endpoint, call.clone(), patience);
                 under_way.push(async move { (asked, answer.await) });
             }
-            // In time or not, the oldest attempts may be answered first.
+            // Accept a response to any attempt: an earlier one that already timed out may complete first.
             let answer = tokio::time::timeout(timeout, under_way.next()).await;
             if let Ok(Some((asked, answer))) = answer
                 && self.heard(asked, answer, timeout)?
@@ -337,13 +337,13 @@ impl SessionClient {
                 return Ok(seq);
             }
             tokio::time::sleep(RETRY_AFTER).await;
-            // Nothing held and nobody there: the same renewal goes on being tried.
+            // If no lease is held and no node responds, the same renewal is retried indefinitely.
             self.wait_between(attempt, count).await;
         }
         Err(Lost::RunOut)
     }
 
-    /// Takes an attempt's answer in; whether it was the one that counts.
+    /// Processes the response to one attempt. Returns whether it completed the outstanding renewal.
     fn heard(
         &self,
         asked: BootTime,
@@ -354,7 +354,7 @@ impl SessionClient {
             Answer::Done(answer) if self.state.answered(&answer.renewed) => {
                 let round_trip = self.platform.clock.boot() - asked;
                 if round_trip <= timeout {
-                    // What waited for a leader tells nothing of the clocks.
+                    // A slower response may have waited for a leader, and is useless for measuring the clock offset.
                     self.state.set_clock_offset(answer.wall, round_trip);
                 }
                 self.state.direct(answer.directives);
@@ -377,7 +377,7 @@ impl SessionClient {
         }
     }
 
-    /// What need not be told again, as a renewal's query.
+    /// Returns a renewal's query string, which lists the versions that the node need not send again.
     fn known(&self, cluster: ClusterId) -> String {
         let directed = *self.directed.lock().unwrap_or_else(PoisonError::into_inner);
         let directed = directed.map(|index| format!("directed={index}"));
@@ -407,14 +407,14 @@ impl SessionClient {
         *self.directed.lock().unwrap_or_else(PoisonError::into_inner) = index;
     }
 
-    /// After a whole round without an answer, a breath.
+    /// Pauses after each full round of endpoints without a response.
     async fn wait_between(&self, attempt: usize, count: usize) {
         if (attempt + 1).is_multiple_of(count) {
             tokio::time::sleep(RETRY_AFTER * 5).await;
         }
     }
 
-    /// Passes a lease on. From here on this token is not used again unless the log refused.
+    /// Hands a lease over. From this call on, the token is never used again unless the cluster commits a refusal.
     #[boxed]
     pub async fn hand_over(
         &self,
@@ -428,7 +428,7 @@ impl SessionClient {
         self.give_back("handover", scope, token, &request).await
     }
 
-    /// Gives a lease back, perhaps asking for it to be kept for this worker's return.
+    /// Releases a lease. `keep_for` asks the cluster to reserve the scope for this worker's return.
     #[boxed]
     pub async fn release(
         &self,
@@ -478,7 +478,7 @@ impl SessionClient {
         ReleaseOutcome::Unknown
     }
 
-    /// Tells the cluster what came of comparing trades, for as long as it takes.
+    /// Reports each trade comparison to the cluster, retrying until the cluster responds.
     #[boxed]
     pub async fn report_comparison(
         self: Arc<Self>,
@@ -510,7 +510,7 @@ impl SessionClient {
     /// Commits an audit entry for a destructive request, which may proceed only afterwards.
     ///
     /// # Errors
-    /// Why the entry is not known to be committed.
+    /// The entry is not known to be committed, for the returned reason.
     #[boxed]
     pub async fn audit(&self, act: &DataAct) -> Result<(), String> {
         let session = self.current().ok_or("this worker has no session with the cluster")?;
@@ -526,7 +526,7 @@ impl SessionClient {
         }
     }
 
-    /// Ends the session after everything has stopped.
+    /// Ends the session. Call it only after all work under its leases has stopped.
     #[boxed]
     pub async fn end(&self) {
         let Some(session) = self.current() else { return };
@@ -581,7 +581,7 @@ impl SessionClient {
     }
 }
 
-/// An event carries one directive or a list of them.
+/// Parses an event's data, which is one directive or a list of directives.
 fn directives_in(data: &str) -> Vec<Directive> {
     serde_json::from_str::<Vec<Directive>>(data)
         .or_else(|_| serde_json::from_str::<Directive>(data).map(|one| vec![one]))

@@ -10,7 +10,7 @@ use tokio_util::sync::CancellationToken;
 
 const CLOCKS_EVERY: Duration = Duration::from_secs(1);
 
-/// Compares the boot clock with the hardware oscillator until `stop`.
+/// Compares the boot clock's rate with the hardware oscillator until `stop` is cancelled.
 #[boxed]
 pub async fn watch_clocks(platform: Platform, state: Arc<SessionState>, stop: CancellationToken) {
     let mut meter = RateMeter::default();

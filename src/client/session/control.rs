@@ -1,7 +1,7 @@
-//! Asking the control plane: own region's node first, then the others.
+//! Requests to the control plane, which go to the local region's node first and then to the others.
 //!
-//! Each call names what became of it: answered, refused, surely not sent, or unknown. Which of
-//! these may be tried again is the caller's to know.
+//! Each call reports its outcome: succeeded, refused, certainly not sent, or unknown. The caller decides which to
+//! retry.
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -15,10 +15,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-/// One attempt at one endpoint.
+/// The transport to the control plane. Each call makes one attempt at one endpoint.
 #[async_trait]
 pub trait Control: Send + Sync {
-    /// How many endpoints there are; the first is our own region's.
+    /// Returns the number of endpoints. The first is the local region's node.
     fn endpoints(&self) -> usize;
 
     async fn send(
@@ -28,7 +28,7 @@ pub trait Control: Send + Sync {
         timeout: Duration,
     ) -> Result<(u16, Bytes), CallFailed>;
 
-    /// A stream of directive lists; none where there is no such thing.
+    /// Opens the session's stream of directive lists, or returns `None` if it is unavailable.
     async fn directives(&self, endpoint: usize, session: &str) -> Option<Events>;
 }
 
@@ -40,22 +40,22 @@ pub struct Call {
     pub idempotency: Option<String>,
 }
 
-/// No answer.
+/// A call that got no usable response.
 #[derive(Clone, Debug, thiserror::Error)]
 #[error("{what}")]
 pub struct CallFailed {
-    /// It may have been carried out.
+    /// Whether the request may have taken effect.
     pub sent: bool,
     pub what: String,
 }
 
-/// What became of a call that all endpoints were asked for.
+/// The outcome of a call to the control plane.
 #[derive(Debug)]
 pub enum Answer<T> {
     Done(T),
-    /// The machine said no: an answer from the log.
+    /// The state machine refused the request, so the refusal is authoritative.
     Refused(Problem),
-    /// Nobody could be asked, or nobody answered.
+    /// No node was reachable, or none returned an authoritative response.
     NoAnswer(CallFailed),
 }
 
@@ -70,7 +70,7 @@ impl HttpsControl {
     }
 }
 
-/// A stream without even a comment for this long is dead; nodes send one every few seconds.
+/// An event stream that is idle for this long is considered dead. Nodes send a keep-alive comment every few seconds.
 const EVENTS_IDLE: Duration = Duration::from_secs(20);
 
 #[async_trait]
@@ -111,7 +111,7 @@ impl Control for HttpsControl {
     }
 }
 
-/// Asks one endpoint after the other, starting with the one that answered last.
+/// Tries the endpoints in turn, starting with the one that last responded successfully.
 pub struct Caller {
     control: Arc<dyn Control>,
     preferred: AtomicUsize,
@@ -130,12 +130,12 @@ impl Caller {
         self.preferred.load(Ordering::Relaxed)
     }
 
-    /// Our own region's node is tried first again: after a while away from it.
+    /// Makes the local region's node the first endpoint to be tried again.
     pub fn prefer_local_node(&self) {
         self.preferred.store(0, Ordering::Relaxed);
     }
 
-    /// One attempt at one endpoint.
+    /// Makes one attempt at one endpoint.
     pub async fn once<T: DeserializeOwned>(
         &self,
         endpoint: usize,
@@ -160,7 +160,7 @@ impl Caller {
                     detail: String::from_utf8_lossy(&body).chars().take(200).collect(),
                     ..Problem::default()
                 });
-                // Only these speak for the log; the rest says that this node could not ask it.
+                // Only these statuses are decisions of the cluster. Any other means that this node could not get one.
                 match status {
                     404 | 409 | 410 | 412 | 422 => Answer::Refused(problem),
                     403 if problem.name() == NOT_GRANTED => Answer::Refused(problem),
@@ -173,7 +173,7 @@ impl Caller {
         }
     }
 
-    /// All endpoints, once each.
+    /// Tries each endpoint once, until one returns a result or a refusal.
     pub async fn ask<T: DeserializeOwned>(&self, call: Call, timeout: Duration) -> Answer<T> {
         let (count, first) = (self.control.endpoints(), self.preferred());
         let (mut sent, mut causes) = (false, Vec::new());
@@ -195,7 +195,7 @@ impl Caller {
     }
 }
 
-/// A JSON call. A value that cannot be written is a mistake of ours, and an empty body says so.
+/// Builds a `POST` call with a JSON body. A value that cannot be serialized is a bug, and results in an empty body.
 pub fn post(path: impl Into<String>, body: &impl Serialize) -> Call {
     let body = serde_json::to_vec(body).map(Bytes::from).unwrap_or_default();
     Call { method: Method::POST, path: path.into(), body, idempotency: None }

@@ -1,27 +1,27 @@
-//! When this process believed that it might write, token by token, by its own clock.
+//! The periods during which this process believed that it held a lease, per token and by its own clock.
 //!
-//! Journals tell what was written; between two writes a holder may still have been one. Whoever
-//! measures how far apart two holders were needs the belief itself. Kept in memory: a process that
-//! ended believes nothing any more.
+//! Journals show only the writes, but a process may still be the holder between two writes. Measuring the gap between
+//! two holders therefore needs these periods. They are kept only in memory, because a process that has exited holds no
+//! lease.
 
 use cryptorun_core::model::held_leases::{BootNs, HeldLease};
 use cryptorun_core::model::scope::ScopeId;
 use cryptorun_core::types::token::Token;
 use serde::{Deserialize, Serialize};
 
-/// Oldest ones go beyond this. An epoch is one.
+/// Maximum number of spans kept; the oldest are dropped. An epoch normally has one span.
 pub const SPANS_MAX: usize = 1_000;
 
-/// One unbroken span under one token, in nanoseconds of CLOCK_BOOTTIME.
+/// An unbroken period of holding a lease under one token, in nanoseconds of `CLOCK_BOOTTIME`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LeaseSpan {
     pub scope: ScopeId,
     pub token: Token,
-    /// The answer that listed the lease was here.
+    /// When the first response that listed the lease arrived.
     pub from_boot_ns: BootNs,
-    /// The deadline, or the moment it let go.
+    /// The lease's deadline, or the time at which it was given up.
     pub until_boot_ns: BootNs,
-    /// It stopped before its deadline: handed over, released, or the session was given up.
+    /// Whether the span ended before its deadline, through a handover, a release or the end of the session.
     pub let_go: bool,
 }
 
@@ -29,7 +29,7 @@ pub struct LeaseSpan {
 pub struct LeaseHistory(Vec<LeaseSpan>);
 
 impl LeaseHistory {
-    /// A renewal was answered: this is held now.
+    /// Records that a renewal response granted or extended this lease.
     pub fn holds(&mut self, now: BootNs, scope: &ScopeId, held: &HeldLease) {
         let same =
             |b: &&mut LeaseSpan| b.token == held.token && !b.let_go && now <= b.until_boot_ns;
@@ -39,7 +39,7 @@ impl LeaseHistory {
             return;
         }
         if held.deadline <= now {
-            return; // Over before the answer came.
+            return; // The lease expired before the response arrived.
         }
         if self.0.len() >= SPANS_MAX {
             self.0.remove(0);
@@ -53,7 +53,7 @@ impl LeaseHistory {
         });
     }
 
-    /// Whatever is held of a scope, or of all, is given up now.
+    /// Ends the open span of `scope` at `now`, or those of all scopes if it is `None`.
     pub fn record_release(&mut self, now: BootNs, scope: Option<&ScopeId>) {
         let of = |belief: &&mut LeaseSpan| scope.is_none_or(|scope| belief.scope == *scope);
         for belief in self.0.iter_mut().filter(of).filter(|belief| now < belief.until_boot_ns) {
@@ -61,7 +61,7 @@ impl LeaseHistory {
         }
     }
 
-    /// In the order they began.
+    /// Returns all spans in the order in which they began.
     pub fn all(&self) -> Vec<LeaseSpan> {
         self.0.clone()
     }
@@ -92,7 +92,7 @@ mod tests {
         beliefs.holds(10, &warm(), &held(1, 100));
         beliefs.holds(60, &warm(), &held(1, 150));
         assert_eq!(spans(&beliefs), [(1, 10, 150, false)]);
-        // Past the deadline it was nobody for a while, also under the same token.
+        // After the deadline has passed, a renewal starts a new span even under the same token.
         beliefs.holds(160, &warm(), &held(1, 250));
         assert_eq!(spans(&beliefs), [(1, 10, 150, false), (1, 160, 250, false)]);
     }

@@ -1,15 +1,14 @@
-//! Where this worker stands with the cluster: what it may act on, and what it should be.
+//! The state of this process's session: the leases that it holds, and the directives that it has received.
 //!
-//! The session client writes here; scopes, the API and reports read. The one question that matters is
-//! [`SessionState::holds`]: it compares the deadline with `CLOCK_BOOTTIME` at the moment of asking, so
-//! a process that slept, was stopped or was slow gets the right answer from its first instruction
-//! on, whoever else has not noticed yet.
+//! The session client writes this state; scopes, the API and reports read it. The central method is
+//! [`SessionState::holds`], which compares the deadline with `CLOCK_BOOTTIME` on every call. So a process that was
+//! suspended, stopped or slow gets the correct result as soon as it resumes, even before any other task has noticed.
 //!
-//! What always holds:
-//!  1. authority comes only from the worker's own committed renewal, counted from before it was
-//!     first sent, and only for the leases that the answer lists;
-//!  2. a token given away (release, hand-over sent) is never held again;
-//!  3. an older directive never replaces a newer one.
+//! Invariants:
+//!  1. Authority comes only from the worker's own committed renewal, counted from before it was first sent, and only
+//!     for the leases that the response lists.
+//!  2. Once a release or handover is sent, its token is never held again, unless the cluster commits a refusal.
+//!  3. An older directive never replaces a newer one.
 
 use crate::session::lease_history::{LeaseHistory, LeaseSpan};
 use cryptorun_core::controller::directive::{Directive, Want};
@@ -32,22 +31,23 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::sync::{Notify, watch};
 
-/// Returns whether the lease that a write was started under is still live.
+/// Returns whether the lease that a write was started under is still valid.
 pub type LeaseCheck = Arc<dyn Fn() -> bool + Send + Sync>;
 
-/// Causes of having no session that are told apart; nodes that answer in turns give a few.
+/// Maximum number of distinct session errors tracked. Nodes that respond in turn produce a few.
 const CAUSES_MAX: usize = 16;
-/// How long after the start readers wait for the cluster's time. Without it, the venues have been heard by then.
+/// How long after the start readers wait for the cluster's time. If it does not arrive, a venue's time is known by
+/// then.
 const FIRST_TIME_WITHIN: Duration = Duration::from_secs(3);
 
-/// The people table, and of which cluster: versions count within one.
+/// The user table, and the cluster that it came from. Versions are comparable only within one cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KnownPeople {
     pub cluster: ClusterId,
     pub table: PeopleTable,
 }
 
-/// The writer's wall clock when it wrote a row.
+/// The accuracy of the writer's wall clock when it wrote a row.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum ClockState {
@@ -66,41 +66,41 @@ pub struct SessionState {
     directives: watch::Sender<Arc<BTreeMap<ScopeId, Directive>>>,
     people: watch::Sender<Option<Arc<KnownPeople>>>,
     assignment: watch::Sender<Option<Assignment>>,
-    /// Counts changes of what is held.
+    /// Incremented whenever the held leases may have changed.
     changes: watch::Sender<u64>,
     renew: Notify,
     renewals: Renewals,
 }
 
-/// Renewals by how they ended, since the start.
+/// Counts of renewals by outcome, since the process started.
 #[derive(Default)]
 pub struct Renewals {
-    /// At the first attempt.
+    /// Renewals that succeeded at the first attempt.
     pub answered: AtomicU64,
-    /// At a later attempt.
+    /// Renewals that succeeded after a retry.
     pub retried: AtomicU64,
-    /// Refused, or a lease ran out first.
+    /// Renewals that lost the session: they were refused, a lease expired first, or leases were suspended.
     pub lost: AtomicU64,
 }
 
 #[derive(Default)]
 struct LeaseTable {
-    /// Of the session that is open.
+    /// The leases of the current session.
     leases: Option<HeldLeases>,
-    /// Clocks cannot be trusted: nothing is held meanwhile.
+    /// The reason why the clock is untrusted. While it is set, no lease is held.
     suspended: Option<String>,
     timing: Option<Timing>,
     limits: Option<Limits>,
-    /// The clock of the nodes it renews with, against its own.
+    /// The offset between the nodes' clock and this host's, measured by renewals.
     clock: OffsetFilter,
-    /// A node's wall clock at its last answer, and when that was here.
+    /// A node's wall clock in its last response, and when that response arrived.
     node_time: Option<(WallTime, BootTime)>,
-    /// The newest time that a venue has reported, and when that was here.
+    /// The newest time that a venue has reported, and when that report arrived.
     venue_time: Option<(WallTime, BootTime)>,
     answered_at: Option<BootTime>,
-    /// Why there is no session now.
+    /// The reason why there is currently no session.
     trouble: Option<String>,
-    /// Every cause since there was one, as far as they are counted.
+    /// The distinct errors since a session was last opened, up to [`CAUSES_MAX`].
     causes: BTreeSet<String>,
     beliefs: LeaseHistory,
 }
@@ -120,7 +120,7 @@ impl SessionState {
         })
     }
 
-    /// The lease on a scope, if it lives at this very moment.
+    /// Returns the lease on `scope`, if it is valid at this instant.
     pub fn holds(&self, scope: &ScopeId) -> Option<HeldLease> {
         let book = self.book();
         let leases = book.leases.as_ref().filter(|_| book.suspended.is_none())?;
@@ -128,25 +128,25 @@ impl SessionState {
         leases.held(scope).filter(|held| held.token == token)
     }
 
-    /// The question a write brings along: does the lease under this very token still live?
+    /// Returns a check for a write to carry, which tests whether the lease is still valid under exactly this token.
     pub fn lease_check(self: &Arc<Self>, scope: &ScopeId, token: Token) -> LeaseCheck {
         let (standing, scope) = (Arc::clone(self), scope.clone());
         Arc::new(move || standing.holds(&scope).is_some_and(|held| held.token == token))
     }
 
-    /// Never acts under the token it holds again, from before the message that says so is sent.
+    /// Stops acting under the scope's current token. Call it before sending the release or handover.
     pub fn relinquish(&self, scope: &ScopeId) {
         let mut book = self.book();
         if let Some(leases) = &mut book.leases {
             leases.relinquish(scope);
         }
-        // Read behind it: nothing was held any more by then.
+        // Read the clock after relinquishing, so that the lease was no longer held at the recorded time.
         book.beliefs.record_release(self.clock.boot().0, Some(scope));
         drop(book);
         self.changed();
     }
 
-    /// The log shows that giving it away was refused: a later renewal may list it again.
+    /// Records that the cluster refused a release or handover, so that a later renewal may list the lease again.
     pub fn refused(&self, scope: &ScopeId, token: Token) {
         if let Some(leases) = &mut self.book().leases {
             leases.refused(scope, token);
@@ -155,7 +155,8 @@ impl SessionState {
         self.renew_now();
     }
 
-    /// While a reason stands, nothing is held, and what was held is gone.
+    /// Sets or clears the reason for suspending leases. Setting it drops all leases, and none is held until it is
+    /// cleared.
     pub fn suspend(&self, why: Option<String>) {
         let mut book = self.book();
         if book.suspended == why {
@@ -171,30 +172,30 @@ impl SessionState {
         book.suspended = why;
         drop(book);
         self.changed();
-        self.renew_now(); // The session client ends the session: its leases are free for others at once.
+        self.renew_now(); // The session client then ends the session, which frees its leases at once.
     }
 
-    /// Why nothing may be held now.
+    /// Returns the reason why leases are suspended, if they are.
     pub fn suspended(&self) -> Option<String> {
         self.book().suspended.clone()
     }
 
-    /// Returns once leases may be held.
+    /// Waits until leases are not suspended.
     pub async fn resumed(&self) {
         let mut changes = self.watch_changes();
         while self.suspended().is_some() {
-            // The sender is `self`: it cannot be gone.
+            // The sender is part of `self`, so the wait cannot fail.
             drop(changes.changed().await);
         }
     }
 
-    /// Returns whether leases have expired because the cluster stopped answering.
+    /// Returns whether leases have expired because the cluster stopped responding.
     pub fn has_expired(&self) -> bool {
         let (now, book) = (self.clock.boot().0, self.book());
         book.leases.as_ref().is_some_and(|leases| leases.has_session_expired(now))
     }
 
-    /// A session was opened; nothing is held yet.
+    /// Records a newly opened session, which holds no leases yet.
     pub fn opened(&self, renewed: &Renewed, timing: Timing, limits: Limits) {
         let mut book = self.book();
         let before = book.leases.as_ref().map(HeldLeases::cluster);
@@ -205,12 +206,12 @@ impl SessionState {
         book.answered_at = Some(self.clock.boot());
         drop(book);
         if before.is_some_and(|cluster| cluster != renewed.cluster) {
-            self.directives.send_replace(Arc::default()); // Another cluster's mean nothing here.
+            self.directives.send_replace(Arc::default()); // Another cluster's directives do not apply.
         }
         self.changed();
     }
 
-    /// The session is over: nothing is held, and no answer to it counts any more.
+    /// Records that the session has ended. Drops all leases, and a late response cannot restore their tokens.
     pub fn closed(&self) {
         let mut book = self.book();
         if let Some(leases) = &mut book.leases {
@@ -221,13 +222,13 @@ impl SessionState {
         self.changed();
     }
 
-    /// Before each attempt at a renewal: reads the clock and answers the number to send.
+    /// Returns the sequence number to send. Call it before each renewal attempt; the first call records the send time.
     pub fn attempt(&self) -> u64 {
         let now = self.clock.boot().0;
         self.book().leases.as_mut().map_or(0, |leases| leases.attempt(now))
     }
 
-    /// A renewal was answered; whether it was the outstanding one.
+    /// Applies a renewal response. Returns whether it matched the outstanding renewal.
     pub fn answered(&self, renewed: &Renewed) -> bool {
         let mut book = self.book();
         let counts = book.leases.as_mut().is_some_and(|leases| leases.answered(renewed));
@@ -287,7 +288,7 @@ impl SessionState {
         }
     }
 
-    /// Returns the time by the venues' clocks, slightly late, once a venue has been heard.
+    /// Returns the time by the venues' clocks, which is slightly late, or `None` until a venue has reported one.
     pub fn venue_time(&self) -> Option<WallTime> {
         self.book().venue_time.map(|reading| self.advanced(reading))
     }
@@ -296,7 +297,7 @@ impl SessionState {
         self.book().node_time.map(|reading| self.advanced(reading))
     }
 
-    /// Returns what a clock shows now, given an earlier reading of it.
+    /// Extrapolates an earlier reading of a wall clock to the present.
     fn advanced(&self, (wall, at): (WallTime, BootTime)) -> WallTime {
         WallTime(wall.0 + Millis::from(self.clock.boot() - at).0)
     }
@@ -308,13 +309,13 @@ impl SessionState {
             off if off > CLOCK_QUARANTINE_MS || self.is_quarantined(scope, region) => {
                 ClockState::Quarantined
             }
-            // One slow answer moves `cluster_time` too; the filtered offset must agree.
+            // A single slow response also shifts `cluster_time`, so the filtered offset must confirm the drift.
             off if off.min(self.clock_offset().certain_ms()) > CLOCK_WARN_MS => ClockState::Drift,
             _ => ClockState::Ok,
         }
     }
 
-    /// When this process believed that it might write.
+    /// Returns the periods during which this process believed that it held a lease.
     pub fn lease_history(&self) -> Vec<LeaseSpan> {
         self.book().beliefs.all()
     }
@@ -328,12 +329,12 @@ impl SessionState {
         self.book().timing
     }
 
-    /// How long ago the cluster last answered; none before the first time.
+    /// Returns how long ago the cluster last responded, or `None` if it never has.
     pub fn answered_ago(&self) -> Option<Duration> {
         self.book().answered_at.map(|at| self.clock.boot() - at)
     }
 
-    /// No committed renewal for as long as a lease would have lived.
+    /// Returns whether the cluster has never responded, or no renewal has committed for as long as a lease lasts.
     pub fn is_cut_off(&self) -> bool {
         let span = self.timing().map(|timing| timing.holder_span().to_duration());
         match (self.answered_ago(), span) {
@@ -342,32 +343,32 @@ impl SessionState {
         }
     }
 
-    /// Returns once the cluster has answered.
+    /// Waits until this process is not cut off from the cluster.
     pub async fn heard(&self) {
         let mut changes = self.watch_changes();
         while self.is_cut_off() {
-            drop(changes.changed().await); // The sender is `self`: it cannot be gone.
+            drop(changes.changed().await); // The sender is part of `self`, so the wait cannot fail.
         }
     }
 
-    /// Why there is no session with the cluster, if there is none and somebody knows.
+    /// Returns the reason why there is no session, if there is none and the reason is known.
     pub fn trouble(&self) -> Option<String> {
         self.book().trouble.clone()
     }
 
-    /// There is no session, for this reason; whether it is one that was not there before.
+    /// Records the reason why there is no session. Returns whether the reason is new and should be logged.
     pub fn in_trouble(&self, why: String) -> bool {
         let mut book = self.book();
         book.trouble = Some(why.clone());
         book.causes.len() < CAUSES_MAX && book.causes.insert(why)
     }
 
-    /// The people table that the cluster told last; none before it did.
+    /// Returns the latest user table from the cluster, or `None` if there is none yet.
     pub fn people(&self) -> Option<Arc<KnownPeople>> {
         self.people.borrow().clone()
     }
 
-    /// Takes over a people table; of one cluster, an older one is ignored.
+    /// Stores a user table, unless the same or a newer version from the same cluster is known.
     pub fn set_people(&self, told: KnownPeople) {
         self.people.send_if_modified(|known| {
             let is_old = known.as_ref().is_some_and(|known| {
@@ -380,7 +381,7 @@ impl SessionState {
         });
     }
 
-    /// The version of that cluster's people table that is known here.
+    /// Returns the version of the known user table, if it came from `cluster`.
     pub fn people_version(&self, cluster: ClusterId) -> Option<u64> {
         let known = self.people.borrow();
         known.as_ref().filter(|known| known.cluster == cluster).map(|known| known.table.version)
@@ -407,8 +408,8 @@ impl SessionState {
         self.people.subscribe()
     }
 
-    /// Takes over directives; older ones are ignored. `Primary` only asks for a renewal, since
-    /// authority comes from that answer alone.
+    /// Stores directives, ignoring older revisions. A `Primary` directive only triggers a renewal, because authority
+    /// comes from the renewal's response alone.
     pub fn direct(&self, directives: Vec<Directive>) {
         let mut renew = false;
         self.directives.send_if_modified(|current| {
@@ -436,12 +437,13 @@ impl SessionState {
         self.directives.borrow().get(scope).cloned()
     }
 
-    /// Whether the whole cluster speaks that version: no older program will have to open what is stored.
+    /// Returns whether the whole cluster has at least this version, so that no older program will have to read stored
+    /// data.
     pub fn has_cluster_version(&self, version: u32) -> bool {
         self.directives.borrow().values().any(|directive| directive.cluster_version >= version)
     }
 
-    /// Returns once it does.
+    /// Waits until [`Self::has_cluster_version`] is true for `version`.
     pub async fn wait_for_cluster_version(&self, version: u32) {
         let mut directives = self.directives.subscribe();
         while !self.has_cluster_version(version) {
@@ -451,7 +453,7 @@ impl SessionState {
         }
     }
 
-    /// Whether what was written under a token was stamped by a clock in quarantine.
+    /// Returns whether the writes under `token` were timestamped by a quarantined clock.
     pub fn is_misdated(&self, scope: &ScopeId, token: Token) -> bool {
         let directives = self.directives.borrow();
         directives.get(scope).is_some_and(|directive| {
@@ -460,7 +462,7 @@ impl SessionState {
         })
     }
 
-    /// Whether the clock of that region is too wrong for anything that was stamped by it.
+    /// Returns whether the region's clock is quarantined: so wrong that none of its timestamps can be trusted.
     pub fn is_quarantined(&self, scope: &ScopeId, region: &RegionName) -> bool {
         let directives = self.directives.borrow();
         directives.get(scope).is_some_and(|directive| directive.quarantined.contains(region))
@@ -470,7 +472,7 @@ impl SessionState {
         self.directives.subscribe()
     }
 
-    /// Told of every change of what is held, and of every committed renewal.
+    /// Returns a receiver that is notified of every change of the held leases, and of every committed renewal.
     pub fn watch_changes(&self) -> watch::Receiver<u64> {
         self.changes.subscribe()
     }
@@ -479,7 +481,7 @@ impl SessionState {
         &self.renewals
     }
 
-    /// Asks for a renewal at once: something changed that the cluster should know.
+    /// Requests an immediate renewal, to report a change to the cluster.
     pub fn renew_now(&self) {
         self.renew.notify_one();
     }

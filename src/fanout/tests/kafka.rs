@@ -1,4 +1,4 @@
-//! Against the cluster that librdkafka brings for tests: it speaks the protocol and keeps messages in memory.
+//! Tests against librdkafka's mock cluster, which implements the Kafka protocol and keeps messages in memory.
 
 use cryptorun_fanout::{KafkaSettings, Message, Target};
 use rdkafka::ClientConfig;
@@ -11,10 +11,10 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 const PARTITIONS: u64 = 3;
-/// Only detects a hang.
+/// This timeout only detects a hang.
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// Of as many pairs as there are partitions.
+/// Returns trades spread over as many pairs as there are partitions.
 fn trades(ids: std::ops::Range<u64>) -> Vec<Message> {
     let trade = |id: u64| Message {
         id: format!("kraken:P{}/USD:{id}", id % PARTITIONS),
@@ -25,7 +25,7 @@ fn trades(ids: std::ops::Range<u64>) -> Vec<Message> {
     ids.map(trade).collect()
 }
 
-/// All that the topic has: by pair in its order.
+/// Returns the key and id of every message in the topic, in order within each pair.
 fn stored(brokers: &str) -> Vec<(String, u64)> {
     let mut config = ClientConfig::new();
     config.set("bootstrap.servers", brokers).set("group.id", "reader");
@@ -62,7 +62,7 @@ async fn each_message_is_stored_once_and_in_order_though_the_worker_begins_anew(
     let broker = target.connect().await.unwrap();
     broker.publish(&trades(0..3_000)).await.unwrap();
     drop(broker);
-    // It does not know how far it was.
+    // A restarted worker does not know how far it got, and resends some messages.
     let broker = target.connect().await.unwrap();
     broker.publish(&trades(2_000..2_500)).await.unwrap();
     broker.publish(&trades(2_500..4_000)).await.unwrap();

@@ -1,4 +1,4 @@
-//! Against a real server: `nats-server` on the PATH.
+//! Tests against a real server. They need `nats-server` on the `PATH`.
 
 use async_nats::jetstream::{self, stream::Config};
 use cryptorun_fanout::{ClientCertificate, Message, NatsLogin, NatsSettings, Target};
@@ -7,7 +7,7 @@ use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-/// Only detects a hang.
+/// This timeout only detects a hang.
 const PATIENCE: Duration = Duration::from_secs(60);
 
 struct Server(Child);
@@ -64,7 +64,7 @@ fn trades(ids: std::ops::Range<u64>) -> Vec<Message> {
     ids.map(trade).collect()
 }
 
-/// All that the stream has, in its order.
+/// Returns the ids of all messages in the stream, in order.
 async fn stored(url: &str) -> Vec<u64> {
     use async_nats::jetstream::consumer::{AckPolicy, DeliverPolicy, pull};
     use futures_util::StreamExt;
@@ -99,7 +99,7 @@ async fn each_message_is_stored_once_though_it_is_sent_again_and_the_server_is_k
     assert_eq!(stored(&url).await, (0..4_000).collect::<Vec<u64>>());
 
     drop(server);
-    assert!(broker.publish(&trades(4_000..4_100)).await.is_err(), "nobody has them");
+    assert!(broker.publish(&trades(4_000..4_100)).await.is_err(), "the server is down");
     let _server = serve(port, data.path(), &[]);
     drop(broker);
     target.connect().await.unwrap().publish(&trades(3_900..5_000)).await.unwrap();

@@ -23,24 +23,24 @@ fn warm() -> ScopeId {
     ScopeId::new(Tier::Warm, "global")
 }
 
-/// What a scripted endpoint does with one call.
+/// A scripted endpoint's reaction to one call.
 #[derive(Clone, Copy, Debug)]
 enum Act {
-    /// Answers, listing the lease, after so many milliseconds.
+    /// Extends the lease, after advancing the clock by this many milliseconds.
     Grant(u64),
-    /// Answers as if for another renewal.
+    /// Responds with the sequence number of another renewal.
     Other(u64),
-    /// The machine says no.
+    /// Responds with a refusal from the state machine.
     Refuse,
-    /// No answer for so many milliseconds.
+    /// Fails without a response, after advancing the clock by this many milliseconds.
     Silence(u64),
-    /// Answers, listing the lease, but only so many milliseconds later; others are asked meanwhile.
+    /// Extends the lease after sleeping for this many milliseconds, during which other endpoints are tried.
     Wait(u64),
-    /// Never answers.
+    /// Never responds.
     Hang,
 }
 
-/// A cluster that plays a script of renewals; sessions open and end by themselves.
+/// A mock cluster that responds to renewals from a script. Opening and ending a session always succeeds.
 struct Script {
     clock: Arc<ManualClock>,
     acts: Mutex<VecDeque<Act>>,
@@ -94,7 +94,7 @@ impl Control for Script {
         }
         let act = self.acts.lock().unwrap().pop_front();
         let Some(act) = act else {
-            return std::future::pending().await; // The script is over.
+            return std::future::pending().await; // The script has ended.
         };
         if call.path.ends_with("/handover") {
             let problem = Problem { status: 409, detail: "no".into(), ..Problem::default() };
@@ -134,7 +134,7 @@ impl Control for Script {
     }
 }
 
-/// One way to bytes for every answer above.
+/// JSON serialization behind a trait object, so that one closure can encode every response type.
 mod erased {
     pub trait Json {
         fn bytes(&self) -> bytes::Bytes;
@@ -165,7 +165,7 @@ struct Kept {
     stop: CancellationToken,
 }
 
-/// Runs a session client until the script is over.
+/// Runs a session client until the script has ended.
 async fn keep(acts: impl IntoIterator<Item = Act>) -> Kept {
     let clock = Arc::new(ManualClock::new(WallTime(0)));
     let platform = Platform {
@@ -202,7 +202,7 @@ impl Kept {
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
 
-    /// Time left on the lease, in milliseconds.
+    /// Returns the time left on the lease, in milliseconds.
     fn left(&self) -> Option<u64> {
         let held = self.state.holds(&warm())?;
         Some((held.deadline - self.script.clock.boot().0) / 1_000_000)
@@ -218,7 +218,7 @@ impl Drop for Kept {
 #[tokio::test(start_paused = true)]
 async fn a_retry_elsewhere_counts_from_the_first_attempt() {
     let kept = keep([Act::Silence(3_000), Act::Silence(1_000), Act::Grant(500)]).await;
-    // TTL 10 s, ρ 1 %, G 500 ms: 9.4 s from the first attempt, 4.5 s ago.
+    // A 10 s TTL minus 1 % rate error and a 500 ms guard leaves 9.4 s from the first attempt, 4.5 s ago.
     assert_eq!(kept.left(), Some(9_400 - 4_500));
     let endpoints: Vec<usize> = {
         let calls = kept.script.calls.lock().unwrap();
@@ -229,7 +229,7 @@ async fn a_retry_elsewhere_counts_from_the_first_attempt() {
 
 #[tokio::test(start_paused = true)]
 async fn an_attempt_that_was_not_answered_in_time_still_counts() {
-    // A second is the timeout: the first waits in a node for a leader, the second finds nobody.
+    // The timeout is 1 s. The first attempt waits in a node for a leader, and the others get no response.
     let kept = keep([Act::Wait(2_500), Act::Hang, Act::Hang]).await;
     assert_eq!(kept.left(), None);
     tokio::time::sleep(Duration::from_millis(2_500)).await;
@@ -267,7 +267,7 @@ async fn past_the_deadline_the_session_is_ended_and_another_opened() {
 async fn a_refused_renewal_ends_everything_held() {
     let kept = keep([Act::Grant(0), Act::Refuse]).await;
     assert_eq!(kept.left(), None);
-    assert_eq!(kept.script.calls("DELETE"), 0, "the log said that it is over");
+    assert_eq!(kept.script.calls("DELETE"), 0, "the cluster has already ended the session");
 }
 
 #[tokio::test(start_paused = true)]
@@ -289,15 +289,15 @@ async fn a_clock_that_runs_off_holds_nothing_and_keeps_no_session() {
     assert_eq!(
         kept.script.calls("DELETE"),
         1,
-        "its leases are free for a worker that can tell time"
+        "the session's leases are freed for a worker with a correct clock"
     );
     let opened = kept.script.calls("POST /v1/sessions");
     tokio::time::sleep(Duration::from_secs(60)).await;
-    assert_eq!(kept.script.calls("POST /v1/sessions"), opened, "and it asks for no others");
+    assert_eq!(kept.script.calls("POST /v1/sessions"), opened, "no new session is opened");
 
     kept.script.acts.lock().unwrap().push_back(Act::Grant(0));
     kept.state.suspend(None);
-    assert_eq!(kept.left(), None, "what was counted on it is gone");
+    assert_eq!(kept.left(), None, "leases measured with the wrong clock stay dropped");
     kept.play_out().await;
     assert_eq!(kept.left(), Some(9_400), "granted to a new session");
 }
@@ -309,7 +309,7 @@ async fn what_a_session_told_of_the_people_is_not_told_again_with_each_renewal()
     assert!(kept.script.calls("renew?people=4") > 0, "{:?}", kept.script.calls.lock().unwrap());
 }
 
-/// Two nodes that cannot be reached.
+/// A mock cluster of two unreachable nodes.
 struct Nobody;
 
 #[async_trait]
