@@ -1,7 +1,7 @@
-//! Reads candles, factors and trades from whichever tier has them.
+//! Queries for candles, factors and trades, served from whichever tier has them.
 //!
-//! Readers of tables block, and run off the runtime's thread. A result is a function of the warm scope's position and
-//! the tables' versions, so regions that have the same ones return the same values.
+//! Table reads block, so they run off the runtime's thread. A result depends only on the warm scope's position and the
+//! table versions, so regions at the same position and versions return the same values.
 
 pub mod candles;
 pub mod factors;

@@ -1,4 +1,4 @@
-//! Tables of history as this region has them, and the repair of their files.
+//! Routes that list, verify and repair this region's cold tables.
 
 use super::{Api, Refusal, Rows, ScopeHandle, problem};
 use crate::tiers::cold::import::BatchImportError;
@@ -19,9 +19,10 @@ use std::collections::BTreeMap;
 #[serde(deny_unknown_fields)]
 pub(super) struct TablesQuery {
     scope: Option<String>,
-    /// For `verify`: as it stood then.
+    /// For `verify`: checks the tables as of this time.
     at: Option<String>,
-    /// In parts: from this day of a table on, empty at first. The last table of the answer says where to go on.
+    /// Pagination: the day of `table` to continue at, empty for the first page. The last table in each response gives
+    /// the next value.
     from: Option<String>,
     table: Option<String>,
 }
@@ -30,7 +31,7 @@ pub(super) struct TablesQuery {
 #[serde(deny_unknown_fields)]
 pub(super) struct LostQuery {
     scope: String,
-    /// As `named` has it: `date=2026-01-10/….parquet`.
+    /// The file's path as `cold ls` lists it, such as `date=2026-01-10/….parquet`.
     file: String,
 }
 
@@ -38,12 +39,12 @@ pub(super) struct LostQuery {
 #[serde(deny_unknown_fields)]
 pub(super) struct RollBackQuery {
     scope: String,
-    /// Says what would come of it.
+    /// Reports the effect without changing anything.
     #[serde(default)]
     dry_run: bool,
 }
 
-/// Takes a person's word that a file is gone for good: the next version leaves it out.
+/// Marks a file as permanently lost at an administrator's request. The next table version omits the file.
 pub(super) async fn lost(
     State(api): State<Api>,
     ConnectInfo(peer): ConnectInfo<Peer>,
@@ -72,7 +73,7 @@ pub(super) async fn lost(
     answer.await.map_or_else(Refusal::into_response, Json::into_response)
 }
 
-/// Discards the table versions that this worker's state does not know.
+/// Discards the table versions that are newer than this worker's state.
 pub(super) async fn roll_back(
     State(api): State<Api>,
     ConnectInfo(peer): ConnectInfo<Peer>,
@@ -116,7 +117,7 @@ pub(super) async fn record(
     action: &str,
     detail: String,
 ) -> Result<(), String> {
-    // Until an upgrade is finished the nodes cannot take the entry, and only this worker's log has it.
+    // Until the upgrade is finished the nodes cannot store this audit entry, so only the worker's log records it.
     if api
         .session
         .directive(scope)
@@ -128,7 +129,7 @@ pub(super) async fn record(
     api.client.audit(&DataAct { scope, action, by, detail }).await
 }
 
-/// Returns a scope's tables if they are written here.
+/// Returns a scope's tables, or 409 if this worker does not hold the scope's lease.
 pub(super) fn written_here<'a>(
     api: &'a Api,
     scope: &str,
@@ -142,7 +143,6 @@ pub(super) fn written_here<'a>(
     Ok((handle, replica))
 }
 
-/// A scope's tables.
 pub(super) fn tables_of<'a>(
     api: &'a Api,
     scope: &str,
@@ -157,7 +157,7 @@ pub(super) fn tables_of<'a>(
     }
 }
 
-/// What there was when it was last looked at.
+/// Returns each table's inventory as of its last scan.
 pub(super) async fn tables(
     State(api): State<Api>,
     ConnectInfo(peer): ConnectInfo<Peer>,
@@ -170,12 +170,12 @@ pub(super) async fn tables(
     Json(kept.flatten().collect())
 }
 
-/// Looks for every file, and brings what is missing.
+/// Checks that every table file exists, and fetches the missing ones.
 pub(super) async fn backfill(state: State<Api>, query: Query<TablesQuery>) -> Response {
     look(state, query, false).await.unwrap_or_else(Refusal::into_response)
 }
 
-/// The same, and reads each to its end.
+/// Like [`backfill`], but also reads and verifies every file.
 pub(super) async fn verify(state: State<Api>, query: Query<TablesQuery>) -> Response {
     look(state, query, true).await.unwrap_or_else(Refusal::into_response)
 }

@@ -1,4 +1,4 @@
-//! Coverage, validation results, conflicts and service levels of this region.
+//! Routes for this region's coverage, validation results, conflicts and service levels.
 
 use super::{Api, Refusal, problem};
 use crate::scope::conflict::Conflict;
@@ -9,7 +9,7 @@ use cryptorun_core::model::scope::{ScopeId, Tier};
 use cryptorun_core::wire::{ScopeChecks, SloSample, SourceCoverage, TradeConflict};
 use cryptorun_platform::net::Peer;
 
-/// Ids and times may leave a region, as counts and hashes may; the names of resident symbols may not.
+/// Returns the coverage of each source. Ids and times may leave a region, but resident symbols' names are masked.
 pub(super) async fn coverage(
     State(api): State<Api>,
     ConnectInfo(peer): ConnectInfo<Peer>,

@@ -18,7 +18,7 @@ use cryptorun_core::wire::CandleRow;
 use cryptorun_core::wire::{ForkStatus, Journal, ReconciledRow, ReconciliationPlan};
 use cryptorun_platform::net::Peer;
 
-/// The most candles that a merge plan lists.
+/// Maximum candles listed in a merge plan.
 const ROWS_PLANNED: usize = 1000;
 
 pub(super) async fn list(
@@ -122,7 +122,7 @@ pub(super) async fn journal(
     .into_response()
 }
 
-/// A fork's rows are outside the chain, so nothing but their own flag speaks for them.
+/// Converts a fork's candle for display. No proof covers a fork, so only the candle's own `complete` flag counts.
 fn unserved(candle: &Candle) -> CandleRow {
     let is_proven = candle.complete && candle.state != CandleState::Open;
     warm::shown(candle, (!is_proven).then_some(Doubt::Unconfirmed))

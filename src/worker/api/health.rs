@@ -31,7 +31,8 @@ pub(super) fn routes() -> Router<Api> {
         .route("/metrics", get(metrics))
 }
 
-/// Rejects a certificate that is known to have no role. A worker that has not reached the cluster must still be scraped.
+/// Rejects a client whose certificate is known to have no role. Other errors let the request pass, so that a worker
+/// that has not reached the cluster can still be scraped.
 pub(super) async fn guard(
     State(api): State<Api>,
     ConnectInfo(peer): ConnectInfo<Peer>,
@@ -49,7 +50,7 @@ pub(super) async fn guard(
 async fn ready(State(api): State<Api>) -> Response {
     let why = api.session.trouble();
     match api.session.answered_ago() {
-        // What it keeps can be read, whatever became of the session since.
+        // Once the cluster has responded, the stored data stays readable even if the session is lost later.
         Some(_) => match why {
             None => "ready\n".into_response(),
             Some(why) => format!("ready\nno session with the cluster: {why}\n").into_response(),
@@ -117,7 +118,7 @@ struct Health {
     region: RegionName,
     partition: PartitionState,
     scopes: BTreeMap<ScopeId, ScopeHealth>,
-    /// Links above their `lag_threshold_ms`, such as `warm from us-east-1`.
+    /// Replication links whose delay exceeds `lag_threshold_ms`, such as `warm from us-east-1`.
     lagging: Vec<String>,
 }
 
@@ -128,7 +129,7 @@ struct ScopeHealth {
     token: cryptorun_core::types::token::Token,
     position: u64,
     staleness: Millis,
-    /// Why the scope is read-only, or its chain is not to be trusted.
+    /// Why the scope is read-only, or why its hash chain cannot be trusted.
     degraded: Option<String>,
     failing: Vec<CheckStatus>,
 }

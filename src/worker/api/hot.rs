@@ -1,4 +1,4 @@
-//! Trades and quotes as this region has them, whoever heard them.
+//! Routes for this region's live trades and quotes, whichever region received them from the venue.
 
 use super::{Api, ROWS, ROWS_MAX, Refusal, asked, problem, source};
 use crate::ingest::decimal::render;
@@ -25,7 +25,7 @@ use std::collections::BTreeSet;
 pub(super) struct TradesQuery {
     pub venue: Option<String>,
     pub symbol: String,
-    /// Behind this id, instead of the latest.
+    /// Returns the trades after this id, instead of the latest ones.
     pub after: Option<u64>,
     limit: Option<usize>,
 }
@@ -51,7 +51,7 @@ pub(super) async fn trades(
     answer.await.unwrap_or_else(Refusal::into_response)
 }
 
-/// What there is of a source, where it is followed here and may be shown to whoever asks.
+/// Returns a source's recent trades, if the source is followed here and residency allows it in the peer's region.
 pub(super) fn known(
     api: &Api,
     peer: &Peer,
@@ -64,7 +64,7 @@ pub(super) fn known(
     Ok(view)
 }
 
-/// Every source that is followed here and may be shown to whoever asks, without its trades.
+/// Returns the followed sources that residency allows in the peer's region, without their trades.
 fn followed(api: &Api, peer: &Peer) -> Vec<StreamView> {
     let mut streams = api.hot.streams();
     streams.retain(|view| api.hot.leaves(&view.source, &peer.id.region).is_ok());
@@ -83,7 +83,7 @@ fn unknown(api: &Api, peer: &Peer, source: &Source) -> Refusal {
     problem(400, "unknown_symbol", &text)
 }
 
-/// How complete each source is, without its trades.
+/// Returns the gaps and lag of each source, without its trades.
 pub(super) async fn streams(
     State(api): State<Api>,
     ConnectInfo(peer): ConnectInfo<Peer>,
@@ -117,7 +117,7 @@ pub(super) fn row(ReceivedTrade { trade, via, .. }: ReceivedTrade) -> HotTrade {
     hot::shown(&trade, &via)
 }
 
-/// What sharing trades with other regions costs, beside what they are.
+/// Returns the bytes of events stored here and the bytes sent to each other region.
 pub(super) async fn traffic(State(api): State<Api>) -> Json<HotTraffic> {
     let Traffic { stored, sent } = api.hot.traffic();
     Json(HotTraffic { region: api.region.clone(), stored, sent })
@@ -126,11 +126,11 @@ pub(super) async fn traffic(State(api): State<Api>) -> Json<HotTraffic> {
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct PairsQuery {
-    /// Only those that are paid for in it.
+    /// Selects only pairs with this quote currency.
     quote: Option<String>,
 }
 
-/// What there is to follow.
+/// Returns the pairs that each venue lists, and those that this worker follows.
 pub(super) async fn pairs(
     State(api): State<Api>,
     ConnectInfo(peer): ConnectInfo<Peer>,
@@ -159,7 +159,7 @@ pub(super) async fn pairs(
     Ok(Json(api.hot.pairs().await.into_iter().map(listed).collect()))
 }
 
-/// How the last comparison with other regions went, or goes.
+/// Returns the state of the running or most recent trade comparison with other regions.
 pub(super) async fn reconciliation(State(api): State<Api>) -> Json<HotReconciliation> {
     let run = api.hot.comparison();
     let comparison = |it: Comparison| {
@@ -173,7 +173,7 @@ pub(super) async fn reconciliation(State(api): State<Api>) -> Json<HotReconcilia
     Json(HotReconciliation { region, began: run.began, ended: run.ended, with })
 }
 
-/// Begins one.
+/// Starts a trade comparison with other regions, unless one is running.
 pub(super) async fn reconcile(State(api): State<Api>) -> Json<HotReconciliation> {
     api.hot.begin_comparing();
     reconciliation(State(api)).await
@@ -186,7 +186,7 @@ pub(super) struct QuotesQuery {
     symbol: Option<String>,
 }
 
-/// Best bid and ask, of one symbol or of all; of several venues that have it the one to go by comes first.
+/// Returns the best bid and ask of one symbol or of all. For each symbol, the preferred venue comes first.
 pub(super) async fn quotes(
     State(api): State<Api>,
     ConnectInfo(peer): ConnectInfo<Peer>,

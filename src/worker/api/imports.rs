@@ -17,10 +17,10 @@ use cryptorun_core::wire::ImportedRows;
 use cryptorun_platform::net::Peer;
 use serde::Deserialize;
 
-/// Sources that an audit entry names.
+/// Maximum sources named in an audit entry.
 const SOURCES_AUDITED: usize = 10;
 const NAME_CHARS_MAX: usize = 200;
-/// The first live trade of a source may be on its way for this long.
+/// How long a source's first live trade may still be in flight.
 const IN_FLIGHT_US: u64 = 60_000_000;
 
 #[derive(Deserialize)]
@@ -59,7 +59,7 @@ impl From<BatchImportError> for Refusal {
     }
 }
 
-/// Adds a batch to the table of trades, and responds once a second region has it.
+/// Adds a batch to the trades table, and responds once a second region has the batch.
 pub(super) async fn import(
     State(api): State<Api>,
     ConnectInfo(peer): ConnectInfo<Peer>,
@@ -103,7 +103,7 @@ pub(super) async fn import(
     Ok(Json(rows))
 }
 
-/// Rebuilds some of the candles that imports and reverts have changed.
+/// Runs one step of rebuilding the candles that imports and reverts have made stale.
 pub(super) async fn finish(
     State(api): State<Api>,
     query: Result<Query<StepQuery>, QueryRejection>,
@@ -114,7 +114,7 @@ pub(super) async fn finish(
     Ok(Json(ImportProgress { done: !reply.has_more }))
 }
 
-/// Removes some of an import's rows.
+/// Runs one step of removing an import's rows.
 pub(super) async fn revert(
     State(api): State<Api>,
     ConnectInfo(peer): ConnectInfo<Peer>,
@@ -155,7 +155,8 @@ pub(super) async fn list(
     Ok(Json(imports))
 }
 
-/// The audit log is in every region, so it names no symbol or file of a resident scope.
+/// Formats an audit entry's detail. The audit log is in every region, so the detail omits the symbols and files of a
+/// resident scope.
 fn audit_detail(api: &Api, scope: &ScopeId, id: &str, content: &str) -> String {
     match api.access.home(scope) {
         Some(home) => format!("{id}, which is listed only in {home}"),
@@ -167,7 +168,8 @@ fn checked_id(text: String) -> Result<String, Refusal> {
     batch::parse_import_id(&text).map_err(|why| problem(400, "malformed_query", &why))
 }
 
-/// Refuses future times, ids that contradict the live ones, and a resident symbol in a scope that leaves its region.
+/// Rejects future times, ids that contradict the live trades, and a resident symbol in a scope that is replicated
+/// outside the symbol's region.
 pub(super) fn admit(api: &Api, scope: &ScopeId, group: &Group) -> Result<(), Refusal> {
     let name = group.source();
     let live = api

@@ -1,7 +1,7 @@
-//! `GET /v1/data/candles` and `/trades`, and what all routes of the read API share.
+//! `GET /v1/data/candles`, `GET /v1/data/trades`, and the helpers that all read API routes share.
 //!
-//! Rows are read and encoded on blocking threads, one chunk at a time and only when the client takes more. A stalled
-//! reader holds one chunk and no thread. An error after the first chunk aborts the response, so it never looks whole.
+//! Rows are read and encoded on blocking threads, one chunk at a time, as the client consumes them. A stalled client
+//! holds one chunk and no thread. An error after the first chunk aborts the response, so it never looks complete.
 
 pub(super) mod factors;
 pub(super) mod live;
@@ -38,16 +38,15 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use tokio::sync::{Semaphore, oneshot};
 
-/// Chunks that are worked on at once, for all readers together.
+/// Maximum chunks processed concurrently, across all requests.
 const THREADS_MAX: usize = 2;
-/// The intervals of a request without `since`.
+/// Number of intervals returned for a request without `since` or `limit`.
 const DEFAULT_INTERVALS: u64 = 200;
-/// Trades that are read from the event log at once.
+/// Trades per read from the event log.
 const LIVE_PAGE: usize = 10_000;
 
 type Chunks<R> = BoxStream<'static, Result<Vec<R>, ReadError>>;
 
-/// The read API's shared state.
 pub struct Reads {
     threads: Arc<Semaphore>,
     files: Arc<FileCache>,
@@ -64,12 +63,12 @@ impl Default for Reads {
     }
 }
 
-/// The scopes of a group that a caller may read here; at least one.
+/// The warm and cold scopes of a group that the caller may read here. At least one is present.
 #[derive(Clone)]
 struct Scopes {
     warm: Option<ScopeHandle>,
     cold: Option<ScopeHandle>,
-    /// The warm scope, or else the cold one.
+    /// The warm scope if present, otherwise the cold scope.
     first: ScopeHandle,
 }
 
@@ -100,7 +99,7 @@ pub(super) async fn candles(
         let end = interval.ceil(selection.times.end.min(at.unwrap_or(now).0 * 1000 + 1));
         end.saturating_sub(intervals.saturating_mul(interval.micros()))..selection.times.end
     };
-    // The last rows span at least this much; where they span more, each row has its own quality.
+    // The last `limit` rows cover at least this time range. Rows outside it still report their own quality.
     let assessed = match (q.limit, &q.since) {
         (limit, None) => selection.during(latest(limit.unwrap_or(DEFAULT_INTERVALS))),
         (_, Some(_)) => selection.clone(),
@@ -147,7 +146,7 @@ pub(super) async fn trades(
     query::ensure_known(&selection, api.known_sources(&peer, Some(&history)))?;
     let watermark = api.facts(&scopes.first).watermark;
     let may_read_hot = api.access.reads(&peer.id, Some(&ScopeId::new(Tier::Hot, "global"))).is_ok();
-    // The table lacks only trades that are about as new as its last version.
+    // The trades table can lack only trades from around the time of its last version or later.
     let written_us = history.versions.get(TRADES).map_or(0, |(_, at)| at.0.min(watermark.0) * 1000);
     let reads_live = at.is_none()
         && may_read_hot
@@ -169,7 +168,7 @@ pub(super) async fn trades(
 }
 
 impl Api {
-    /// Without `wants_warm`, only the cold scope is read.
+    /// Returns the scopes of a group that the peer may read; only the cold scope unless `wants_warm` is set.
     fn scopes(
         &self,
         peer: &Peer,
@@ -229,7 +228,7 @@ impl Api {
         self.hot.sources().iter().filter(|it| self.hot.is_part_of(it, scopes.first.sink.scope()))
     }
 
-    /// Returns the quality of the selected trades in the tables, and, `with_log`, in the event log.
+    /// Returns the quality of the selected trades in the tables and, if `with_log` is set, in the event log.
     fn summary_of_trades(
         &self,
         scopes: &Scopes,
@@ -253,7 +252,7 @@ impl Api {
         }
     }
 
-    /// Without a live source or without proofs, the age is that of the scope.
+    /// Builds a response's provenance. Without a live source or proofs, the scope's own staleness is reported.
     fn origin(&self, scopes: &Scopes, history: Option<&History>, summary: Summary) -> DataOrigin {
         let (facts, Summary { proven_to, doubt, withheld }) = (self.facts(&scopes.first), summary);
         DataOrigin {
@@ -307,7 +306,7 @@ impl Api {
         stream::unfold((self.clone(), source, Some(after), selection.times.clone()), page).boxed()
     }
 
-    /// Runs blocking work, after waiting for a turn.
+    /// Runs blocking work on a blocking thread, limited to [`THREADS_MAX`] at a time.
     async fn offload<T: Send + 'static>(
         &self,
         work: impl FnOnce() -> Result<T, ReadError> + Send + 'static,
@@ -361,7 +360,7 @@ fn encoder<R: Row>(format: Format, origin: &DataOrigin) -> Result<Encoder<R>, Re
     Ok(Encoder::new(format, &serde_json::to_string(origin).unwrap_or_default())?)
 }
 
-/// CSV has no other place for the origin than the headers.
+/// Builds a response with the data's origin in its headers, because CSV has no other place for it.
 fn with_origin(format: Format, origin: &DataOrigin, body: Body) -> Response {
     let mut response = ([(header::CONTENT_TYPE, format.media_type())], body).into_response();
     let tables: Vec<String> =

@@ -1,6 +1,6 @@
-//! The table of the worker's routes: each with the role that it needs, and the tier that the role must cover.
+//! The worker's route table, with the role and tier that each route requires.
 //!
-//! The rules are those of the nodes (`Access::may`). A route that names no tier serves several, and its handler
+//! Authorization follows the same rules as on the nodes. A route without a tier serves several tiers, and its handler
 //! checks each scope.
 
 use super::{Api, Refusal, cold, data, feeds, forks, hot, imports, problem, reads, stream, warm};
@@ -17,7 +17,7 @@ use cryptorun_core::model::users::Role::{self, Admin, Operator, Reader};
 use cryptorun_platform::net::Peer;
 use std::time::Duration;
 
-/// Longer than a digest of the largest table takes.
+/// Must exceed the time to compute the digest of the largest table.
 const ANSWER_WITHIN: Duration = Duration::from_secs(120);
 
 pub(super) struct Route {
@@ -82,14 +82,14 @@ pub(super) fn router(api: &Api) -> Router<Api> {
     table().into_iter().fold(Router::new(), add)
 }
 
-/// Rejects a caller without the role, waits for the time that ages are measured from, and ends a request that takes too long.
+/// Checks the caller's role, waits until a time for computing data ages is known, and applies the request timeout.
 async fn guard(
     State((api, role, tier)): State<(Api, Role, Option<Tier>)>,
     ConnectInfo(peer): ConnectInfo<Peer>,
     request: Request,
     next: Next,
 ) -> Response {
-    // Grants name tiers, not groups.
+    // Grants apply to whole tiers, so any group name will do.
     let scope = tier.map(|tier| ScopeId::new(tier, "global"));
     if let Err(denied) = api.access.may(&peer.id, role, scope.as_ref()) {
         tracing::debug!(who = %peer.id, path = request.uri().path(), why = %denied, "request rejected");

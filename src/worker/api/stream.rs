@@ -1,7 +1,7 @@
 //! `GET /v1/hot/stream`: one source's trades and quotes as server-sent events.
 //!
-//! A stream never skips silently. Where memory no longer reaches back to the reader's last trade, it replays from
-//! the event log in the order of ids, and sends a `gap` event for ids that it cannot replay.
+//! A stream never skips trades silently. If the client's last trade is no longer in memory, the stream replays from the
+//! event log in id order, and sends a `gap` event for ids that it cannot replay.
 
 use super::hot::{TradesQuery, known, quote, row};
 use super::{Api, Refusal, asked, source};
@@ -19,24 +19,23 @@ use cryptorun_platform::net::Peer;
 use futures_util::{Stream, StreamExt, stream};
 use std::convert::Infallible;
 
-/// Trades that one step of a replay reads.
 const PAGE: usize = 10_000;
 
 struct Subscription {
     api: Api,
     peer: Peer,
     source: Source,
-    /// The offset in memory to continue at; `None` during a replay.
+    /// The offset of the next in-memory trade to send; `None` during a replay.
     next: Option<u64>,
-    /// The highest id that the reader has.
+    /// The highest trade id that the client has.
     last: Option<u64>,
-    /// The end of a replay, which memory may deliver once more.
+    /// The ids in the last replayed page, which are skipped if they also arrive from memory.
     replayed: IdSet,
     quote: Option<HotQuote>,
     changes: Changes,
 }
 
-/// Sends each trade as an event under its id, late ones when they arrive, and each change of the best bid and ask.
+/// Streams each trade with its id as the event id, including late trades, and each change of the best bid and ask.
 pub(super) async fn stream(
     State(api): State<Api>,
     ConnectInfo(peer): ConnectInfo<Peer>,
@@ -45,7 +44,7 @@ pub(super) async fn stream(
 ) -> Result<Response, Refusal> {
     let q = asked(query)?;
     let view = known(&api, &peer, api.hot.resolve(source(q.venue.as_deref(), &q.symbol)?), 0)?;
-    // A browser that lost its connection says what it had.
+    // A reconnecting browser sends the id of the last event that it received.
     let after =
         headers.get("last-event-id").and_then(|id| id.to_str().ok()?.parse().ok()).or(q.after);
     let events =
@@ -64,7 +63,7 @@ impl Subscription {
         stream::unfold(self, Self::step)
     }
 
-    /// Waits for the next events; ends the stream when the reader may no longer read them.
+    /// Waits for the next events. Returns `None` once the client may no longer read the source.
     async fn step(mut self) -> Option<(Vec<Event>, Self)> {
         loop {
             self.api.access.reads(&self.peer.id, Some(&ScopeId::new(Tier::Hot, "global"))).ok()?;

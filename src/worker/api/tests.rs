@@ -38,7 +38,7 @@ const ABOUT_DATA: [&str; 9] = [
     "/v1/journal",
 ];
 
-/// A worker in the east that keeps `warm/global` and let ana and ben read.
+/// Returns the API of a worker in `us-east-1` that serves `warm/global` and lets ana and ben read.
 async fn worker() -> (Api, tempfile::TempDir) {
     let worker = Lab::new().open(EAST, "BTC/USD").shared;
     let cold = Directive { scope: cold(), ..directive(None) };
@@ -47,7 +47,7 @@ async fn worker() -> (Api, tempfile::TempDir) {
     api_of(worker)
 }
 
-/// Serves a worker's routes to ana and ben.
+/// Wraps a worker in an API that the users ana and ben may read.
 fn api_of(worker: Shared) -> (Api, tempfile::TempDir) {
     let folder = tempfile::tempdir().unwrap();
     let authority = Authority::new("test.example", "trial").unwrap();
@@ -83,7 +83,7 @@ async fn every_route_about_data_turns_away_whom_the_people_table_does_not_name()
         assert_eq!(status, 403, "{path}: {text}");
         assert!(text.contains("eve may not read here"), "{text}");
     }
-    // She leaves; her certificate lasts for another year.
+    // Ana is removed from the user table while her certificate is still valid.
     let PeopleTable { version, people } = table(2, &[("ben", None)]).table;
     let cluster = table(2, &[]).cluster;
     let told = cryptorun_client::session::state::KnownPeople {
@@ -164,10 +164,10 @@ async fn a_client_that_never_ends_its_request_loses_its_connection() {
     client.write_all(b"GET /live HTTP/1.1\r\nhost: w\r\n\r\n").await.unwrap();
     let mut heard = Vec::new();
     while !heard.ends_with(b"live\n") {
-        assert_ne!(client.read_buf(&mut heard).await.unwrap(), 0, "closed before its answer");
+        assert_ne!(client.read_buf(&mut heard).await.unwrap(), 0, "closed before the response");
     }
     client.write_all(b"GET /li").await.unwrap();
-    tokio::time::pause(); // From here on minutes pass as soon as nothing else happens.
+    tokio::time::pause(); // From here on, time advances whenever the runtime is idle.
     let hour = Duration::from_secs(3600);
     let more = tokio::time::timeout(hour, client.read_to_end(&mut heard)).await;
     assert_eq!(more.expect("closed within the hour").unwrap(), 0);
@@ -236,7 +236,7 @@ async fn every_route_applies_the_role_tier_and_region_of_a_grant() {
             (id(Class::Person, "west-admin"), reads),
             (id(Class::Person, "east-admin"), true),
         ] {
-            // The stream's trades need the hot tier.
+            // Request only candles, because streaming trades also requires access to the hot tier.
             let path = route.path.replace("/data/stream", "/data/stream?events=candles");
             let status = send(&api, who.clone(), route.method.clone(), &path).await.status();
             assert_eq!(

@@ -1,4 +1,4 @@
-//! Candles as this region has them.
+//! Routes for this region's warm candles, their digest and their cache statistics.
 
 use super::{Api, ROWS, ROWS_MAX, Refusal, Rows, ScopeQuery, WAIT_MAX, asked, problem, source};
 use crate::ingest::decimal::render;
@@ -151,7 +151,7 @@ pub(super) async fn digest(
     }
 }
 
-/// How many questions about candles were answered from memory lately.
+/// Returns each candle cache's recent reads and hits.
 pub(super) async fn cache(
     State(api): State<Api>,
     ConnectInfo(peer): ConnectInfo<Peer>,
@@ -166,8 +166,7 @@ pub(super) async fn cache(
     Json(kept.collect())
 }
 
-/// A symbol of which there is nothing while there are candles of others: no rows would look like a quiet
-/// market.
+/// Returns a 400 error that lists the known symbols. An empty result would look like a quiet market.
 pub(super) fn unknown_symbol(symbol: &Symbol, others: &[Source]) -> Refusal {
     let known: BTreeSet<&str> = others.iter().map(|it| it.symbol.as_str()).collect();
     let known: Vec<&str> = known.into_iter().collect();

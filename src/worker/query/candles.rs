@@ -1,7 +1,7 @@
-//! Candles of any interval, from the warm tier's minutes and the history tables.
+//! Reads candles of any interval from the warm tier's one-minute candles and the cold tables.
 //!
-//! A longer candle that is complete in a table is taken from there, unless one of its minutes has been revised since.
-//! Any other is summed from its minutes.
+//! A longer candle is taken from a table if it is complete there and none of its minutes has been revised since.
+//! Otherwise it is aggregated from its one-minute candles.
 
 use super::ReadError;
 use super::history::History;
@@ -31,13 +31,13 @@ pub struct CandleReader {
     history: Option<History>,
     /// The selected sources that the warm tier has.
     pub live: Vec<LiveSource>,
-    /// The warm scope's record that the timelines are of. Rows are at least as new.
+    /// The warm scope's position when the timelines were built. Rows are at least this new.
     pub position: Position,
     /// Whether the warm scope's records carry proofs.
     has_proofs: bool,
-    /// The closed minutes that the tables do not have as they stand, by source; `None` if they are too many to list.
+    /// By source, the closed minutes that the tables lack or have in an older revision; `None` if too many to list.
     revised: OnceLock<Option<BTreeMap<Source, IdSet>>>,
-    /// Intervals of other sources are over if they end by then.
+    /// The current time. A candle of a source that is not live counts as closed if it ends by then.
     now_us: u64,
     /// The warm tier may lack minutes before this time.
     expired_before_us: u64,
@@ -53,7 +53,7 @@ pub struct LiveSource {
 }
 
 impl CandleReader {
-    /// `warm` comes with the sources that this worker follows in its scope.
+    /// Opens a reader. `warm` holds the warm scope's candles and the sources that this worker follows for that scope.
     pub fn open(
         hot: &Hot,
         warm: Option<(Candles, BTreeSet<Source>)>,
@@ -180,7 +180,8 @@ impl CandleReader {
             minutes.extend(self.warm_minutes(live, selection.times.clone())?.0);
         }
         let Some(history) = &self.history else { return Ok(minutes) };
-        // The table adds only what is older than the warm tier's rows or imported, and sources that it lacks.
+        // The table contributes only minutes older than the warm tier's, imported minutes, and sources that are not
+        // live.
         let imported = history
             .imported_minutes
             .iter()
@@ -212,7 +213,7 @@ impl CandleReader {
             .unwrap_or_default();
         let (mut summed, mut mixed) =
             (Vec::new(), BTreeMap::<u64, (Vec<TableCandle>, Selection)>::new());
-        // The intervals that lack a minute because it is withheld or has expired.
+        // The intervals that lack a withheld or expired minute.
         let mut partial = BTreeSet::new();
         let revised = if stored.is_empty() { None } else { self.revised()? };
         let is_revised = |source: &Source, open_us: u64| {
@@ -239,7 +240,7 @@ impl CandleReader {
                     from += interval.micros();
                     continue;
                 }
-                // At most a day is read under the store's lock.
+                // Read at most one day at a time, because the read holds the store's lock.
                 let to =
                     complete.peek().map_or(end, |next| *next).min(from + Interval::Day.micros());
                 let (minutes, withheld) = self.warm_minutes(live, from..to)?;
@@ -285,7 +286,7 @@ impl CandleReader {
                 .iter_mut()
                 .for_each(|it| it.complete &= !partial.contains(&(it.source(), it.open_us)));
         }
-        // A table may have minutes that the warm tier has lost.
+        // Prefer the table's candle to an incomplete sum with fewer trades: the warm tier may have lost minutes.
         let has_fewer_trades = |sum: &TableCandle| {
             stored
                 .binary_search_by(|it| it.key().cmp(&sum.key()))
@@ -315,8 +316,8 @@ impl CandleReader {
         Ok(self.revised.get().and_then(Option::as_ref))
     }
 
-    /// Returns a source's minutes in the warm tier, and the times of those that are withheld. Their `complete` is
-    /// false only for reasons that the timeline does not know, so that a sum keeps those.
+    /// Returns a source's warm one-minute candles, and the open times of withheld ones. `complete` is false only for
+    /// reasons that the timeline does not cover, so that aggregated candles inherit only those reasons.
     fn warm_minutes(
         &self,
         live: &LiveSource,
@@ -344,14 +345,14 @@ impl CandleReader {
 }
 
 impl LiveSource {
-    /// Returns this source's part of rows that are sorted by source.
+    /// Returns this source's slice of `rows`, which must be sorted by source.
     pub fn rows_in<'a, R>(&self, rows: &'a [R], candle: impl Fn(&R) -> &TableCandle) -> &'a [R] {
         let order = |row: &R| (&*candle(row).venue, candle(row).symbol.as_str()).cmp(&self.key());
         let rest = &rows[rows.partition_point(|it| order(it).is_lt())..];
         &rest[..rest.partition_point(|it| order(it).is_eq())]
     }
 
-    /// Returns what tables are sorted by.
+    /// Returns the sort key that the tables use for this source.
     fn key(&self) -> (&str, &str) {
         (self.source.venue.as_str(), self.source.symbol.as_str())
     }
@@ -361,8 +362,8 @@ pub fn selects(selection: &Selection, source: &Source) -> bool {
     selection.has_source(source.venue.as_str(), &source.symbol)
 }
 
-/// Merges the warm tier's minutes with the table's, which are sorted. The table's counts where an import has added
-/// trades to it or proven it.
+/// Merges warm one-minute candles with the sorted ones from a table. A table's candle replaces an incomplete warm one
+/// if an import has added trades to it or proven it.
 fn join(mut warm: Vec<TableCandle>, table: Vec<TableCandle>) -> Vec<TableCandle> {
     warm.retain(|own| {
         let other = table.binary_search_by(|it| it.key().cmp(&own.key())).map(|at| &table[at]);
@@ -371,7 +372,7 @@ fn join(mut warm: Vec<TableCandle>, table: Vec<TableCandle>) -> Vec<TableCandle>
     prefer(warm, table)
 }
 
-/// Merges two lists by source and time; the second is sorted so. Where both have a candle, that of the first counts.
+/// Merges two candle lists by source and time, preferring `first` for duplicates. `second` must be sorted.
 fn prefer(mut first: Vec<TableCandle>, second: Vec<TableCandle>) -> Vec<TableCandle> {
     if first.is_empty() {
         return second;

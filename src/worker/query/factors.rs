@@ -1,4 +1,4 @@
-//! The latest factors of every live source.
+//! Computes the latest factors of every live source.
 
 use super::ReadError;
 use super::candles::{CandleReader, LiveSource};
@@ -11,9 +11,9 @@ use cryptorun_core::types::quality::{Doubt, Quality};
 use cryptorun_core::types::time::{Millis, WallTime};
 use std::collections::BTreeMap;
 
-/// A minute, its lateness, the longest interval between two batches, and a margin.
+/// Maximum age of complete factors: one minute, plus the allowed lateness, the longest batch interval and a margin.
 const AS_OF_AGE_MAX: Millis = Millis::secs(150);
-/// How far before the window a quiet pair's previous price is looked for.
+/// How far before the factor window to search for a quiet pair's previous price.
 const EARLIER_US: u64 = 30 * 24 * 3_600_000_000;
 const TRADING: &str = "trading";
 
@@ -21,7 +21,7 @@ const TRADING: &str = "trading";
 #[derive(Clone)]
 pub struct Factors {
     row: FactorRow,
-    /// While it trades, at most a minute after `as_of`: later trades may be proven, but are in no closed candle yet.
+    /// For a trading source, capped at a minute after `as_of`: later trades may be proven, but are in no closed candle.
     pub proven_to: WallTime,
 }
 
@@ -31,7 +31,7 @@ impl Factors {
         self.row.status == TRADING
     }
 
-    /// Returns the row as it stands at `now`: factors that have stopped moving are no longer complete.
+    /// Returns the row as of `now`. Factors older than [`AS_OF_AGE_MAX`] are marked incomplete.
     pub fn at(&self, now: WallTime) -> FactorRow {
         let mut row = FactorRow { staleness: now.since(self.proven_to), ..self.row.clone() };
         if now.since(row.as_of) > AS_OF_AGE_MAX {

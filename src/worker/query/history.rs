@@ -1,4 +1,4 @@
-//! A cold scope's tables at fixed versions.
+//! A read snapshot of a cold scope's tables at fixed versions.
 
 use super::ReadError;
 use crate::lock;
@@ -20,10 +20,10 @@ use cryptorun_core::types::token::Token;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex};
 
-/// About 50 MB.
+/// Capacity of the file cache: about 50 MB.
 const CACHED_ROWS_MAX: usize = 300_000;
 
-/// The candles of an hour or longer in recently read files, least recently used first. Files never change.
+/// LRU cache of the hourly and longer candles in table files, least recently used first. Files are immutable.
 #[derive(Default)]
 pub struct FileCache(Mutex<VecDeque<CachedFile>>);
 
@@ -37,18 +37,18 @@ pub struct History {
     pub versions: BTreeMap<&'static str, (u64, WallTime)>,
     /// The trade ids in these versions.
     pub ids: Arc<IdsBySource>,
-    /// How far these trades are proven. A read as of an earlier time has no proofs.
+    /// How far each source's trades are proven complete. Empty for a read as of an earlier time.
     pub proofs: Arc<Proofs>,
-    /// The warm scope's records whose candles these versions have, by token.
+    /// By fencing token, the warm scope's records whose candles are in these versions.
     pub warm_records: Arc<IdsBySource>,
     pub imported_minutes: Arc<IdsBySource>,
-    /// The minutes whose candles these versions have not rebuilt since an import or a revert.
+    /// The minutes whose candles have not been rebuilt since an import or a revert.
     pub stale_minutes: Arc<IdsBySource>,
     /// The time of the oldest candle.
     pub first_us: Option<u64>,
 }
 
-/// The selected trades, one row group at a time.
+/// Reads the selected trades one row group at a time.
 pub struct TradeChunks {
     history: History,
     selection: Selection,
@@ -57,7 +57,7 @@ pub struct TradeChunks {
 }
 
 impl History {
-    /// Opens the versions in the records up to `settled`, or the last ones before `at`.
+    /// Opens the latest table versions up to record `settled`, or the last ones before `at` if it is given.
     pub fn open(
         copier: Arc<Copier>,
         cache: Arc<FileCache>,
@@ -81,7 +81,7 @@ impl History {
                 }
                 versions.insert(table, (last.version.number, last.version.at));
             }
-            // Only the live edge needs exact ids, and a read as of an earlier time has none.
+            // Only a read of the latest data needs exact ids, so a read as of an earlier time skips unsettled versions.
             let unsettled = |store: &VersionStore, table| {
                 let next = versions.get(table).map_or(0, |(number, _)| number + 1);
                 store.versions(table, next, u64::MAX, if at.is_none() { usize::MAX } else { 0 })
@@ -118,7 +118,7 @@ impl History {
         })
     }
 
-    /// Returns the time from which the tables' retention has kept everything.
+    /// Returns the retention cutoff: no data from this time on has expired.
     pub fn kept_from_us(&self) -> u64 {
         self.proofs.expired_before().0.saturating_mul(1000)
     }
@@ -196,7 +196,7 @@ impl FileCache {
         let mut files = lock(&self.0);
         files.retain(|it| it.0 != key);
         files.push_back((key, Arc::clone(&rows)));
-        // An entry costs about as much as a hundred rows to search.
+        // Charge each entry 100 extra rows for the cost of searching the list.
         let mut size: usize = files.iter().map(|it| it.1.len() + 100).sum();
         while size > CACHED_ROWS_MAX
             && let Some((_, dropped)) = files.pop_front()

@@ -8,10 +8,10 @@ use cryptorun_archive::intervals::Interval;
 use cryptorun_archive::scan::Selection;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// About this many rows are in memory at a time.
+/// Approximate number of rows held in memory at a time.
 const CHUNK_ROWS: u64 = 100_000;
 
-/// Which rows of each source are served.
+/// Limits the number of rows returned per source.
 #[derive(Clone, Copy)]
 pub enum RowLimit {
     All,
@@ -22,7 +22,7 @@ pub enum RowLimit {
 pub struct CandleChunks {
     reader: CandleReader,
     interval: Interval,
-    /// Its times shrink as windows are read.
+    /// The remaining selection. Its start time advances as windows are read.
     selection: Selection,
     /// The sources that may have further rows.
     wanted: BTreeMap<String, Wanted>,
@@ -36,7 +36,7 @@ struct Wanted {
 }
 
 impl CandleChunks {
-    /// Blocks, because the last rows are found by reading backwards.
+    /// Prepares a chunked read. Blocks for [`RowLimit::Last`], which reads backwards to find each source's first row.
     pub fn new(
         reader: CandleReader,
         interval: Interval,
@@ -88,7 +88,7 @@ impl CandleChunks {
         Ok(Some(rows))
     }
 
-    /// Moves each source's start up to the first of its last rows.
+    /// For [`RowLimit::Last`], moves each source's start time to the first row to return.
     fn find_starts(&mut self) -> Result<(), ReadError> {
         let mut short: BTreeMap<String, u64> =
             self.wanted.iter().map(|(source, it)| (source.clone(), it.rows)).collect();
@@ -117,7 +117,7 @@ impl CandleChunks {
         Ok(())
     }
 
-    /// Sparse sources need more than one window, so each is longer than the one before.
+    /// Returns the next window's length. Windows grow so that sparse sources need few reads.
     fn grown(&self, window_us: u64, sources: usize) -> u64 {
         window_us.saturating_mul(4).min(intervals_max(sources) * self.interval.micros())
     }

@@ -1,4 +1,4 @@
-//! The latest one-minute candles of one source, from the warm tier alone and mostly from memory.
+//! Reads one source's latest one-minute candles from the warm tier, usually from its cache.
 
 use super::timelines;
 use crate::ingest::model::Source;
@@ -13,17 +13,17 @@ use std::ops::Range;
 use std::sync::Arc;
 
 pub struct ServedMinutes {
-    /// A candle is `complete` exactly if it has no doubt.
+    /// Each candle with the reason why it is unproven. A candle is `complete` exactly if there is no such reason.
     pub rows: Vec<(Candle, Option<Doubt>)>,
     pub withheld_us: Vec<u64>,
     pub position: Position,
     /// `None` if the records carry no proofs.
     pub proven_to: Option<WallTime>,
-    /// If the source has no candle at all: the sources that have some.
+    /// The sources that do have candles. Filled only if the requested source has none.
     pub others: Vec<Source>,
 }
 
-/// Returns the latest `limit` candles that open in `times`. `is_local` adds those that were written in isolation.
+/// Returns the latest `limit` candles that open in `times`. `is_local` adds candles written during isolation.
 pub async fn latest(
     worker: &Shared,
     candles: &Candles,

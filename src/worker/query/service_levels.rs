@@ -13,16 +13,16 @@ use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 
-/// The resolution of recovery times.
+/// Time between samples, which is also the resolution of recovery times.
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(2);
-/// Fewer reads in five minutes say nothing about a cache.
+/// Minimum cache reads in five minutes for the hit rate to be meaningful.
 const READS_MIN: u64 = 100;
 
 #[derive(Default)]
 pub struct ServiceLevels(Mutex<BTreeMap<Objective, RecoveryTimer>>);
 
 impl ServiceLevels {
-    /// Measures every objective that a worker can, and advances the timers.
+    /// Measures every objective that a worker can observe, and advances the breach timers.
     pub fn sample(&self, worker: &Shared) -> Vec<SloSample> {
         let now = Millis(worker.platform.clock.boot().0 / 1_000_000);
         let measured = measure(worker);
@@ -47,15 +47,15 @@ impl ServiceLevels {
     }
 }
 
-/// Samples until told to stop, so that breaches are timed while nobody asks.
+/// Samples until `stop` is cancelled, so that breaches are timed even without API requests.
 pub async fn run(worker: Shared, stop: CancellationToken) {
     while stop.run_until_cancelled(tokio::time::sleep(SAMPLE_INTERVAL)).await.is_some() {
         worker.service_levels.sample(&worker);
     }
 }
 
-/// Returns how many trades of a source may still come, and how many there would be with them. Lost trades have an
-/// alert of their own: nothing can bring them, so a share with them would never recover.
+/// Returns the number of a source's recoverable missing trades, and the total including them. Lost trades are excluded
+/// and have their own alert, because a ratio that included them would never recover.
 pub fn missing_trades(view: &StreamView) -> (u64, u64) {
     let count = |ranges: &[IdRange]| ranges.iter().map(IdRange::count).sum::<u64>();
     let missing = count(&view.missing).saturating_sub(count(&view.lost));

@@ -1,4 +1,4 @@
-//! Builds the timelines of the sources that a reader selects, and sums them up for a response.
+//! Builds the quality timelines of the selected sources, and summarizes them for a response.
 
 use super::history::History;
 use crate::ingest::ids::IdSet;
@@ -17,10 +17,10 @@ use std::ops::Range;
 const MINUTE_US: u64 = 60_000_000;
 const WITHHELD_MAX: usize = 1_000;
 
-/// What a response says about all of its sources together.
+/// The combined data quality of all sources in a response.
 #[derive(Default)]
 pub struct Summary {
-    /// That of the source that is furthest behind; `None` if no source is recorded live.
+    /// The earliest proven time among the sources; `None` if no source is recorded live.
     pub proven_to: Option<WallTime>,
     pub doubt: Option<Doubt>,
     pub withheld: Vec<WithheldMinute>,
@@ -35,7 +35,7 @@ pub fn of_candles(
     history: Option<&History>,
     now: WallTime,
 ) -> Timeline {
-    // A record below cluster version 5 has only a watermark, so this region's own evidence must prove its candles.
+    // Records before cluster version 5 have only a watermark, so prove their candles from this region's evidence.
     let proof = proofs.get(source).map(|proof| match extent.filter(|_| proof.last_id.is_none()) {
         Some(it) => hot.ledger().evidence(source).extend(proof, &it.ids, it.newest, now),
         None => proof,
@@ -49,7 +49,7 @@ pub fn of_candles(
     let last_expired =
         extent.and_then(|it| hot.ledger().last_expired(source, &it.ids, expired_before));
     let live_from_us = match extent {
-        // The first candle that is left is complete, so there was no trade between the limit and it.
+        // The oldest remaining candle is complete, so no trade occurred between the retention cutoff and that candle.
         Some(it) if last_expired.is_some() && it.live_from_us == it.first_us => {
             it.first_us.min(expired_before.0 * 1000)
         }
@@ -78,7 +78,7 @@ pub fn of_candles(
         .with_imported(files_without_ids(in_tables))
 }
 
-/// Returns the timeline of a source's trades in the tables, and, `with_log`, of the later ones in the event log.
+/// Returns the timeline of a source's trades in the tables and, if `with_log` is set, later ones in the event log.
 pub fn of_trades(
     hot: &Hot,
     source: &Source,
@@ -119,7 +119,7 @@ pub fn of_trades(
         .with_imported(files_without_ids(in_tables))
 }
 
-/// Returns the timeline of a source that only the tables have.
+/// Returns the timeline of a source that exists only in the cold tables.
 pub fn of_history(history: &History, source: &str) -> Timeline {
     Timeline::without_live_record()
         .with_expired(history.proofs.expired_before(), true)
@@ -127,14 +127,14 @@ pub fn of_history(history: &History, source: &str) -> Timeline {
         .with_imported(files_without_ids(history.ids.get(source)))
 }
 
-/// Sums up the timelines of a response's live sources; `has_others` if it has sources that only the tables know.
+/// Summarizes the timelines of a response's live sources. Set `has_others` if it also has table-only sources.
 pub fn summarize<'a>(
     timelines: impl Iterator<Item = (&'a Source, &'a Timeline)> + Clone,
     times: &Range<u64>,
     history: Option<&History>,
     has_others: bool,
 ) -> Summary {
-    // A source that is no longer followed would make every response about all symbols old.
+    // Prefer followed sources: an unfollowed one would make every response for all symbols look stale.
     let followed = timelines.clone().filter_map(|(_, it)| it.proof).map(|it| it.proven_to).min();
     let proven_to =
         followed.or_else(|| timelines.clone().filter_map(|(_, it)| it.proven_to()).min());
@@ -146,7 +146,7 @@ pub fn summarize<'a>(
             last: times.end.min(timeline.live_from_us()).saturating_sub(1) / MINUTE_US,
         };
         let imported = history.and_then(|it| it.imported_minutes.get(&source.to_string()));
-        // Only the candles of an import can prove its spans, and they are not read yet.
+        // Only an import's candles can prove its time ranges, and they have not been read yet.
         let is_imported = imported.is_some_and(|minutes| minutes.contains_all(before_live));
         let is_in_tables = history.is_some_and(|it| {
             it.first_us.is_some_and(|first_us| first_us.max(it.kept_from_us()) <= times.start)

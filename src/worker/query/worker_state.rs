@@ -17,7 +17,7 @@ use cryptorun_platform::metrics::Metrics;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// The parts of a worker that the API and the metrics page read. Clones share them.
+/// Handles to a running worker's components. Clones share the components.
 #[derive(Clone)]
 pub struct Shared {
     pub region: RegionName,
@@ -32,12 +32,12 @@ pub struct Shared {
     pub service_levels: Arc<ServiceLevels>,
     pub handles: Arc<BTreeMap<ScopeId, ScopeHandle>>,
     pub metrics: Metrics,
-    /// The delivery delays above which an active-active and an active-passive link are lagging.
+    /// The delivery delays above which a link counts as lagging: for active-active and for active-passive links.
     pub lag_thresholds: (Millis, Millis),
 }
 
 impl Shared {
-    /// Writes what is under way and closes the logs.
+    /// Flushes pending writes and closes the scopes' logs and the event log.
     pub async fn close(&self) {
         for handle in self.handles.values() {
             if let Err(error) = handle.sink.close().await {
@@ -49,7 +49,7 @@ impl Shared {
         }
     }
 
-    /// Ends every wait for a bucket.
+    /// Closes the cold tables' storage, which cancels pending bucket operations.
     pub fn close_tables(&self) {
         for handle in self.handles.values() {
             if let Rows::Tables(replica) = &handle.rows {

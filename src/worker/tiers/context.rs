@@ -1,4 +1,4 @@
-//! What a tier's constructor gets, and what it returns.
+//! The inputs and outputs of the functions that assemble a tier for a scope.
 
 use super::symbol_map::SymbolMap;
 use crate::ingest::history::History;
@@ -28,7 +28,7 @@ use tokio::sync::watch;
 
 /// A trade is overdue in a tier after this many of its write intervals, plus [`GRACE_MIN`].
 const GRACE_INTERVALS: u32 = 3;
-/// Covers a regrant and the way between two regions.
+/// Allows for a lease regrant and the network delay between two regions.
 const GRACE_MIN: Duration = Duration::from_secs(5);
 
 /// The values of `worker.yaml` that apply to one scope's tier.
@@ -64,7 +64,7 @@ pub(crate) struct ScopeContext<'a> {
 }
 
 pub(crate) struct AssembledScope {
-    /// Follows the scope's directives.
+    /// The job that carries out the scope's directives.
     pub scope: Job,
     pub rows: Rows,
     pub validator: Option<Arc<dyn Validator>>,
@@ -73,7 +73,7 @@ pub(crate) struct AssembledScope {
 }
 
 impl ScopeContext<'_> {
-    /// Returns what computes the scope's proofs while this worker writes it.
+    /// Creates the prover that computes the scope's proofs while this worker is the holder.
     pub fn prover(&self) -> Prover {
         Prover::new(Arc::clone(self.hot.ledger()), Arc::clone(self.session), self.sink.clone())
     }
@@ -96,7 +96,7 @@ impl ScopeContext<'_> {
         Others { scope: self.id.clone(), region: self.settings.region.clone(), regions, session }
     }
 
-    /// Returns how long a trade may take into a tier that writes every `interval`: at most its lag target.
+    /// Returns how long a trade may take to reach a tier that writes every `interval`, capped at the tier's lag target.
     pub fn grace(&self, interval: Duration, lag: Objective) -> Duration {
         let target = Duration::from_millis(lag.thresholds().target).max(interval + GRACE_MIN);
         (interval * GRACE_INTERVALS + GRACE_MIN).min(target)

@@ -1,13 +1,11 @@
-//! The coverage record: which trades each tier of this region holds, by trade-id interval.
+//! Coverage tracking: which trade ids each tier of this region holds.
 //!
 //! ```text
 //! ids the venue issued  ⊇  ids in the event log  ⊇  ids in candles, ids in tables
 //! ```
 //!
-//! A difference that outlasts the tier's grace period is a hole. `repair.rs` fills holes from the local event
-//! log, then from other regions, then from the venue; what none of them has is recorded as lost.
-//!
-//! Next: `ledger.rs` for what is remembered, `exchange.rs` and `facts.rs` for what regions tell each other.
+//! A difference that outlasts the tier's grace period is a hole. Holes are filled from the local event log, then from
+//! other regions, then from the venue. Trades that none of these has are recorded as lost.
 
 mod checksum;
 pub mod exchange;
@@ -52,50 +50,49 @@ use tokio::sync::{Notify, mpsc, watch};
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
-/// Refills that wait for a tier's writer.
+/// Capacity of the channel that carries refills to a tier's writer.
 pub const REFILLS_MAX: usize = 4;
 
-/// How long a trade that some region has may be absent from the event log.
+/// How long a trade that another region has may be absent from this event log before it counts as a hole.
 const HOT_GRACE: Duration = Duration::from_secs(2);
 /// The longest time between two evaluations of the `coverage` check.
 const CHECK_INTERVAL_MAX: Duration = Duration::from_secs(5);
-/// A crash loses at most this much of the ledger, which the newest segments of the log restore.
+/// Time between saves of the ledger. After a crash, the newest event log segments restore the unsaved part.
 const SAVE_INTERVAL: Duration = Duration::from_secs(30);
 const QUIET_AFTER: Millis = Millis::mins(5);
 
-/// The trade ids that a tier's store holds.
+/// Access to the trade ids that a tier's store holds.
 #[async_trait]
 pub trait StoredIds: Send + Sync + 'static {
-    /// Returns the ids of every source.
+    /// Returns the stored trade ids by source.
     async fn stored_ids(&self) -> Result<SourceIds, StoreError>;
 
-    /// Returns the other trades that the tier needs to apply a correction, or `None` if it cannot yet.
+    /// Returns the ids of the trades that the tier needs to apply a correction, or `None` if it cannot apply it yet.
     async fn needed_to_correct(&self, _: &Conflict) -> Result<Option<IdSet>, StoreError> {
         Ok(Some(IdSet::new()))
     }
 }
 
-/// A warm or cold scope, as the coverage record sees it.
+/// A warm or cold scope whose coverage is tracked.
 pub struct CoveredScope {
     pub sources: BTreeSet<Source>,
     pub store: Arc<dyn StoredIds>,
     pub sink: Sink,
     pub refills: mpsc::Sender<Refill>,
-    /// How long a trade may take from the event log into this region's copy.
+    /// How long a trade may take from the event log to this region's replica of the scope.
     pub grace: Duration,
     pub results: Arc<CheckResults>,
 }
 
 pub struct CoverageParts {
     pub region: RegionName,
-    /// This worker's id.
     pub worker: String,
     pub platform: Platform,
     pub session: Arc<SessionState>,
     pub regions: Arc<Regions>,
     pub hot: Arc<Hot>,
     pub history: Arc<dyn History>,
-    /// The way into the event log.
+    /// Sends recovered trades to the event log.
     pub events: mpsc::Sender<FeedEvent>,
     pub scopes: BTreeMap<ScopeId, CoveredScope>,
 }
@@ -106,10 +103,10 @@ pub struct Coverage {
     due: Mutex<BTreeMap<ScopeId, DueIds>>,
     /// When summaries were last exchanged with each worker.
     exchanged: Mutex<BTreeMap<(RegionName, u64), BootTime>>,
-    /// Asks for an exchange with every other worker now.
+    /// Triggers an immediate summary exchange with every other worker.
     exchange_now: Notify,
     started: Instant,
-    /// Whether another region has sent its facts.
+    /// Whether venue facts have been received from at least one other region.
     is_briefed: watch::Sender<bool>,
 }
 
@@ -121,7 +118,7 @@ struct DueIds {
     next: Option<(BootTime, BTreeMap<Source, IdRange>)>,
 }
 
-/// One source in one scope.
+/// The expected, missing and lost trade ids of one source in one scope.
 struct Standing {
     source: Source,
     expected: Option<IdRange>,
@@ -144,7 +141,7 @@ impl Coverage {
         })
     }
 
-    /// Evaluates, exchanges, repairs and saves until told to stop.
+    /// Checks coverage, exchanges summaries, repairs holes and saves the ledger until `stop` is cancelled.
     #[boxed]
     pub async fn run(self: Arc<Self>, stop: CancellationToken) {
         let all = async {
@@ -160,15 +157,12 @@ impl Coverage {
         self.save().await;
     }
 
-    /// Returns the scope that stands for this region's event log.
+    /// Returns the scope under which this region's event log is reported.
     pub fn hot_scope(&self) -> ScopeId {
         ScopeId::new(Tier::Hot, self.parts.region.as_str())
     }
 
-    /// Returns the coverage of every source in every scope.
-    ///
-    /// # Errors
-    /// A tier's store cannot be read.
+    /// Returns the coverage of every source in every scope. Fails if a tier's store cannot be read.
     pub async fn report(&self) -> Result<Vec<(Source, SourceCoverage)>, StoreError> {
         let mut rows = Vec::new();
         let hot = self.hot_scope();
@@ -190,7 +184,8 @@ impl Coverage {
         let interval = graces.fold(CHECK_INTERVAL_MAX, Duration::min);
         let (mut checked, mut starts) = (None, BTreeMap::new());
         loop {
-            // Regions push each other only later trades. Earlier ones must reach the holder within a tier's grace.
+            // Live replication sends only later trades. Exchange now so that earlier ones reach the holder within the
+            // grace period.
             let current = self.ledger.first_received();
             if current != starts {
                 starts = current;
@@ -227,7 +222,7 @@ impl Coverage {
         ids.next.get_or_insert_with(|| (now, known.clone()));
     }
 
-    /// Holes that the event log shares are the hot tier's to report.
+    /// Evaluates a scope's `coverage` check. Ignores holes that the event log also has, which the hot tier reports.
     async fn check(&self, id: &ScopeId, scope: &CoveredScope) -> CheckResult {
         let standings = match self.tier_standings(id, scope).await {
             Ok(standings) => standings,
@@ -293,7 +288,7 @@ impl Coverage {
         Standing { source: source.clone(), expected, holes: missing.without(&lost), lost }
     }
 
-    /// Returns the id before the first hole after `due`, so that trades count as soon as they are stored.
+    /// Returns the id before the first hole after `due`, so that trades count as covered as soon as they are stored.
     fn settled(&self, source: &Source, due: u64, stored: &IdSet) -> u64 {
         let Some(last) = stored.last().filter(|last| *last > due) else { return due };
         let missing: IdSet =
@@ -310,7 +305,7 @@ impl Coverage {
             WallTime(self.ledger.last_trade(&source).map_or(0, |(_, at_us)| at_us / 1000));
         let in_log = self.parts.hot.proof(&source).proven_to;
         let allowed = self.parts.hot.overdue_after(source.venue);
-        // A scope that has not written this source yet has nothing to be late with.
+        // A scope that has not written this source yet cannot be late, so the event log's proof is used instead.
         let in_tier = self.parts.scopes.get(scope).and_then(|tier| {
             let view = tier.sink.view();
             let proof = view.proofs.newest().and_then(|_| view.proofs.get(&source))?;

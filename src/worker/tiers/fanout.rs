@@ -1,7 +1,7 @@
 //! Publishes the event log's trades to a message broker.
 //!
-//! Invariant: a trade is acknowledged in the event log only after the broker has stored it, or after the cluster has
-//! said that it may not leave for the broker's region. Until then the log keeps it, and no other consumer waits.
+//! Invariant: a trade is acknowledged in the event log only after the broker has stored it, or after a directive shows
+//! that residency forbids the broker's region. Until then the log keeps the trade, without blocking other consumers.
 
 #[cfg(test)]
 mod tests;
@@ -24,7 +24,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
-/// A few hundred trades.
+/// Bytes per read from the event log: a few hundred trades.
 const READ_BYTES: usize = 64 << 10;
 /// A batch is extended by another read while it has fewer events than this.
 const BATCH_EVENTS: usize = 500;
@@ -36,9 +36,9 @@ const REMINDER_INTERVAL: Duration = Duration::from_secs(300);
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Fanout {
-    /// Its name is the reader's in the event log.
+    /// The broker to publish to. Its name is also the consumer's name in the event log.
     pub to: Target,
-    /// Where the broker stands: what may not be shown there is not sent.
+    /// The broker's region. Trades that residency does not allow there are skipped.
     pub region: RegionName,
 }
 
@@ -102,7 +102,7 @@ struct Publisher<'a> {
     client: Option<Arc<dyn Broker>>,
     /// When the oldest unpublished trade was read; `None` while the broker is caught up.
     behind_since: watch::Sender<Option<Instant>>,
-    /// The broker's warnings that were logged last.
+    /// The broker's most recently logged warnings, so that they are not logged again.
     warnings: Vec<String>,
 }
 
@@ -140,7 +140,7 @@ impl<'a> Publisher<'a> {
         self.start_lag();
         let mut is_at_end = false;
         while !is_at_end {
-            // The end is detected before publishing: on a busy feed, new trades have always arrived afterwards.
+            // Check for the end before publishing: on a busy feed, new trades always arrive during the publish.
             while !is_at_end && events.len() < BATCH_EVENTS {
                 let more = log.poll(READ_BYTES)?;
                 is_at_end = more.is_empty();
@@ -160,7 +160,7 @@ impl<'a> Publisher<'a> {
         self.behind_since.send_modify(|since| *since = since.or(Some(Instant::now())));
     }
 
-    /// Retries until the broker has stored every trade that may go there.
+    /// Retries until the broker has stored every trade that residency allows in its region.
     async fn deliver(&mut self, events: &[LoggedEvent]) {
         let broker = self.connector.name();
         let (mut backoff, mut logged_at) = (MIN_BACKOFF, None::<Instant>);
@@ -203,10 +203,10 @@ impl<'a> Publisher<'a> {
         Ok(client)
     }
 
-    /// Builds the messages of the trades that may go to the broker's region.
+    /// Builds messages for the trades that residency allows in the broker's region.
     ///
     /// # Errors
-    /// The residency of a trade is not known yet, so it can be neither sent nor skipped.
+    /// Fails if a trade's residency is not known yet, because the trade can be neither sent nor skipped.
     fn messages(&self, events: &[LoggedEvent]) -> Result<Vec<Message>, Denied> {
         let (region, token) = (self.origin.region(), self.origin.token());
         let mut messages = Vec::with_capacity(events.len());
@@ -222,7 +222,6 @@ impl<'a> Publisher<'a> {
     }
 }
 
-/// The body of a message.
 #[derive(Serialize)]
 struct Published<'a> {
     venue: &'a str,
@@ -241,7 +240,7 @@ fn message(trade: &Trade, via: &Via, region: &RegionName, token: Option<Token>) 
         format!("{venue}.{}-{}", symbol.base(), symbol.quote()),
     );
     let trade = hot::shown(trade, via);
-    // Nothing in it can fail to be written.
+    // Serializing this type cannot fail.
     let body = serde_json::to_vec(&Published { venue: venue.as_str(), symbol, trade });
     Message { id, subject, headers, body: body.unwrap_or_default().into() }
 }

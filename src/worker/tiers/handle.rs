@@ -1,4 +1,4 @@
-//! One scope as reports, the API and the metrics page see it.
+//! The handle through which reports, the API and the metrics read one scope's state.
 
 use crate::scope::Status;
 use crate::scope::validation::{CheckResults, Validator};
@@ -15,7 +15,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// Writes must have failed for this long before a holder calls itself read-only; the cluster acts on it at once.
+/// How long writes must fail before a holder reports itself read-only. The cluster acts on that report immediately.
 const READ_ONLY_AFTER: Duration = Duration::from_secs(3);
 
 #[derive(Clone)]
@@ -27,7 +27,7 @@ pub struct ScopeHandle {
     pub validator: Option<Arc<dyn Validator>>,
 }
 
-/// What readers get of a scope.
+/// The data that a scope serves to readers.
 #[derive(Clone)]
 pub enum Rows {
     Candles(Candles),
@@ -42,8 +42,8 @@ impl ScopeHandle {
         (now - since >= READ_ONLY_AFTER).then_some(why)
     }
 
-    /// Returns how far this copy is behind the market: the age of its most recently proven source. A quiet or
-    /// unreachable source does not make the copy late; readers get the age of the sources that they select.
+    /// Returns how far this replica is behind the market: the age of its most recently proven source. One quiet or
+    /// unreachable source therefore does not make the replica stale; responses report the age of their own sources.
     pub fn staleness(&self, session: &SessionState) -> Millis {
         match self.sink.view().proofs.newest() {
             Some(proven_to) => session.reader_time().since(proven_to),
@@ -51,7 +51,7 @@ impl ScopeHandle {
         }
     }
 
-    /// Returns the age of the newest record. The venue's time counts where the writer's clock is in quarantine.
+    /// Returns the age of the newest record, using venue time if the writer's clock was quarantined.
     fn record_age(&self, session: &SessionState) -> Millis {
         let stamp = self.sink.view().last.map(|last| {
             match session.is_misdated(self.sink.scope(), last.token) {
@@ -62,7 +62,7 @@ impl ScopeHandle {
         session.reader_time().since(stamp.unwrap_or_default())
     }
 
-    /// Updates the checks that follow from the sink's state alone.
+    /// Updates the checks that depend only on the sink's state.
     pub fn refresh_checks(&self, session: &SessionState, now: BootTime) {
         let view = self.sink.view();
         self.results.set(Check::Chain, view.degraded.map_or(CheckResult::Pass, CheckResult::Fail));

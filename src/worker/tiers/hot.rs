@@ -1,19 +1,16 @@
-//! The hot tier: every region has every trade, whichever of them heard it.
+//! The hot tier: replicates live trades so that every region has every trade, whichever region received it.
 //!
-//! All regions hear the same trades from the same venues, so most of what one could send is there already.
-//! They tell each other which ids they have, a few bytes at a time, and push what another should have
-//! announced by now and has not. A region whose own feed is down says so, and gets everything at once.
+//! All regions receive the same trades from the venues, so they exchange only compact announcements of trade ids. A
+//! region pushes a trade only if the peer has not announced it in time. A region whose own feed is down asks for all
+//! trades to be pushed immediately.
 //!
-//! What always holds:
-//!  1. a trade is told to others only once it is on the disk here;
-//!  2. it is kept once, whoever brought it: ids decide (`ingest/sequence.rs`);
-//!  3. of a source whose data may not leave its region others learn nothing;
-//!  4. none of this waits for the control plane.
+//! Invariants:
+//! 1. A trade is announced or pushed only after it is on the local disk.
+//! 2. A trade is stored once, whatever its origin: trades are deduplicated by id.
+//! 3. Other regions learn nothing about a source whose data may not leave its region.
+//! 4. Replication never waits for the control plane.
 //!
-//! Best bids and asks are no events: `hot/quotes.rs`, and `cascade.rs` for the venue to go by. Whose are served
-//! where a feed is down: `hot/scope.rs`.
-//! Next: `hot/peer.rs` for who is owed what, `link.rs` for the conversation, `recent.rs` for what is at hand,
-//! `catch_up.rs` for what was, `reconcile.rs` for what is on the disks.
+//! Quotes are not events in the log; [`quotes`] serves them.
 
 mod cascade;
 mod catch_up;
@@ -75,30 +72,30 @@ use std::time::Duration;
 use tokio::sync::{Notify, mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
-/// After the time that a region's word takes, it should have announced what it heard: a read later than here, and its
-/// next announcement.
+/// Time allowed beyond the one-way network delay for a region to announce a trade. It covers a later read of the
+/// venue's socket and one announcement interval.
 const GRACE: Duration = Duration::from_millis(200);
-/// Where nobody has measured the way yet.
+/// Assumed delay to a region whose round-trip time has not been measured yet.
 const DEFAULT_ONE_WAY_DELAY: Duration = Duration::from_millis(100);
-/// Regions are learnt from the cluster's directives.
+/// How often to check for changes, such as new regions in the cluster's directives.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// Between two attempts to reach a region: doubled each time, up to this.
+/// Upper bound of the reconnect delay, which doubles after each failed attempt.
 const MAX_RECONNECT_BACKOFF: Duration = Duration::from_secs(30);
-/// A conversation that lasted so long was a good one.
+/// A link that stayed up this long resets the reconnect backoff.
 const LASTED: Duration = Duration::from_secs(10);
 
-/// What a region shares of its trades, and with whom.
+/// This region's live trades and quotes, and their replication to other regions.
 pub struct Hot {
     parts: HotParts,
     /// The sources of all scopes.
     sources: BTreeSet<Source>,
-    /// What is at hand no longer.
+    /// Supplies the trades that have been evicted from memory.
     log: Option<EventLog>,
     ledger: Arc<Ledger>,
     /// The first segment of the log when the ledger last learned of deletions.
     first_segment: AtomicU64,
     stand_in: Mutex<stand_in::StandInFeeds>,
-    /// By venue, the trades that the coverage repair has given up.
+    /// By venue, the number of trades that the coverage repair has marked as lost.
     lost: Mutex<BTreeMap<VenueId, u64>>,
     conflict_found: Notify,
     recent: Mutex<RecentTrades>,
@@ -107,55 +104,53 @@ pub struct Hot {
     traffic: Mutex<Traffic>,
     leads: Mutex<cascade::PreferredVenues>,
     comparisons: reconcile::Comparisons,
-    /// The offset behind the last trade at hand, as it grows.
+    /// The offset after the newest trade in memory. Subscribers are woken when trades or peer quotes arrive.
     end: watch::Sender<u64>,
 }
 
-/// What it takes.
 pub struct HotParts {
     pub region: RegionName,
     pub platform: Platform,
     pub regions: Arc<Regions>,
     pub session: Arc<SessionState>,
     pub access: Arc<Access>,
-    /// What each scope is made of: where its data may be decides for these.
+    /// The sources of each scope. A scope's residency applies to its sources.
     pub scopes: BTreeMap<ScopeId, BTreeSet<Source>>,
-    /// By venue.
     pub feeds: BTreeMap<VenueId, Feed>,
     pub symbol_map: Arc<SymbolMap>,
-    /// What venues themselves say.
+    /// Client for the venues' trade history and pair lists.
     pub history: Arc<dyn History>,
-    /// Between two comparisons of what is on the disks.
+    /// Time between anti-entropy comparisons of the regions' event logs.
     pub compare_every: Duration,
     pub conflicts: ConflictPolicy,
-    /// Hears what came of each.
+    /// Receives the result of each comparison.
     pub compared: mpsc::UnboundedSender<ComparedTrades>,
 }
 
-/// What is at hand of one source.
+/// A snapshot of one source's recent trades and gaps.
 pub struct StreamView {
     pub source: Source,
-    /// The highest id.
+    /// The highest trade id received.
     pub last: Option<u64>,
-    /// The venue's connection has reached this time.
+    /// The time that the venue's connection has reached.
     pub watermark_us: u64,
-    /// Ids below the last that have not.
+    /// Ids below `last` that have not been received.
     pub missing: Vec<IdRange>,
-    /// Those of the missing ids that no region and no venue can supply.
+    /// The missing ids that neither another region nor the venue can supply.
     pub lost: Vec<IdRange>,
-    /// Trades at hand, of which `trades` are some.
+    /// Number of this source's trades in memory. `trades` holds only the requested ones.
     pub count: usize,
     pub trades: Vec<ReceivedTrade>,
 }
 
-/// Bytes since the start: of what the event log took in, and of what was sent to whom.
+/// Bytes written to the event log and bytes sent to each region, since the process started.
 #[derive(Clone, Debug, Default)]
 pub struct Traffic {
     pub stored: u64,
     pub sent: BTreeMap<RegionName, u64>,
 }
 
-/// A trade as readers are shown it.
+/// Converts a trade to the form that the API returns.
 pub fn shown(trade: &Trade, via: &Via) -> HotTrade {
     HotTrade {
         id: trade.id,
@@ -187,7 +182,7 @@ impl Conflict {
 }
 
 impl Hot {
-    /// Begins with what the event log has of late. Blocks.
+    /// Opens the hot tier and loads the event log's newest events into memory. Blocks.
     pub fn open(parts: HotParts, queue: &EventLog) -> Result<Arc<Self>, EventLogError> {
         let mut recent = RecentTrades::new(queue.resume_all());
         let ledger = Ledger::open(parts.platform.disk.as_ref(), queue)?;
@@ -225,16 +220,16 @@ impl Hot {
         })
     }
 
-    /// Without anything at hand, and without other regions to hear from.
+    /// Creates a hot tier with no trades and no event log.
     #[cfg(test)]
     pub(crate) fn empty(parts: HotParts) -> Arc<Self> {
         Self::new(parts, None, RecentTrades::default(), Ledger::default())
     }
 
-    /// Events that are on the disk now.
+    /// Updates the ledger, the recent trades and the lag after `events` were written to disk.
     pub fn on_stored(&self, events: &[FeedEvent]) {
         let now = self.now();
-        // A trade of a new series follows the facts about it, and the ledger relies on that order.
+        // The facts about a new id series precede its first trade, and the ledger relies on that order.
         for run in events.split_inclusive(|event| matches!(event, FeedEvent::Evidence { .. })) {
             self.ledger.take(run);
             if let Some(FeedEvent::Evidence { source, fact }) = run.last() {
@@ -255,7 +250,7 @@ impl Hot {
         self.end.send_replace(end);
     }
 
-    /// So many bytes of events were written.
+    /// Counts bytes written to the event log.
     pub fn stored(&self, bytes: u64) {
         self.count().stored += bytes;
     }
@@ -272,7 +267,7 @@ impl Hot {
         self.traffic.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Trades of a source behind an id, or else the latest, and what is missing among all that there were.
+    /// Returns a source's in-memory trades after an id, or else the latest ones, together with all its missing ids.
     pub fn read(&self, source: &Source, after: Option<u64>, limit: usize) -> Option<StreamView> {
         self.follows(source).then(|| self.view(source, after, limit))
     }
@@ -287,7 +282,6 @@ impl Hot {
         }
     }
 
-    /// Returns the sources of all scopes.
     pub fn sources(&self) -> &BTreeSet<Source> {
         &self.sources
     }
@@ -296,7 +290,7 @@ impl Hot {
         &self.ledger
     }
 
-    /// Returns once a comparison has found two payloads under one id.
+    /// Waits until a comparison finds two different trades with the same id.
     pub(crate) async fn conflict_found(&self) {
         self.conflict_found.notified().await;
     }
@@ -305,12 +299,12 @@ impl Hot {
         *lock(&self.lost).entry(venue).or_default() += trades;
     }
 
-    /// Returns how many trades of a venue the coverage repair has given up since the start.
+    /// Returns how many of a venue's trades the coverage repair has marked as lost since the process started.
     pub fn lost(&self, venue: VenueId) -> u64 {
         lock(&self.lost).get(&venue).copied().unwrap_or(0)
     }
 
-    /// The same behind an id, as far back as the event log goes.
+    /// Like [`Self::read`] after an id, but also reads evicted trades from the event log.
     pub async fn read_past(&self, source: &Source, after: u64, limit: usize) -> Option<StreamView> {
         let mut view = self.read(source, Some(after), limit)?;
         view.trades.extend(self.past(source, after, limit).await);
@@ -329,37 +323,37 @@ impl Hot {
         (from >= recent.first()).then(|| (new.collect(), recent.end()))
     }
 
-    /// Returns the offset after a trade that is in memory, or without an id after the newest trade.
+    /// Returns the offset after trade `id` if that trade is in memory. Without an id, returns the end offset.
     pub fn behind(&self, source: &Source, id: Option<u64>) -> Option<u64> {
         let recent = self.recent();
         id.map_or(Some(recent.end()), |id| recent.offset(source, id).map(|offset| offset + 1))
     }
 
-    /// Returns the longest recent delay from another region's announcement of a trade until it was stored here, or
-    /// the time for which this region has received nothing from the venue or from any other region.
+    /// Returns a source's replication lag: the longest recent delay from a peer's announcement of a trade until it was
+    /// stored here, or how long this region has been cut off from the venue and all other regions.
     pub fn lag(&self, source: &Source) -> Duration {
         self.lags().longest(source, self.now())
     }
 
-    /// Another region has gained ids.
+    /// Starts timing the lag of the ids that another region has announced.
     fn announced(&self, gained: &[(Source, IdRange)]) {
         let (recent, now) = (self.recent(), self.now());
         let mut lags = self.lags();
         gained.iter().for_each(|(source, ids)| lags.announced(source, *ids, &recent, now));
     }
 
-    /// What venues list to be traded now.
+    /// Returns the pairs that each venue currently lists.
     pub async fn pairs(&self) -> BTreeMap<VenueId, Result<BTreeSet<Symbol>, String>> {
         self.parts.history.pairs().await
     }
 
-    /// Every source, without its trades.
+    /// Returns a view of every source, without its trades.
     pub fn streams(&self) -> Vec<StreamView> {
         let stand_in = self.stand_in_sources();
         self.sources.iter().chain(&stand_in).map(|source| self.view(source, None, 0)).collect()
     }
 
-    /// Keeps a conversation with each partner until told to stop.
+    /// Maintains a replication link to each partner worker until `stop` is cancelled.
     #[boxed]
     pub async fn run(self: Arc<Self>, stop: CancellationToken) {
         let compared = Arc::clone(&self).run_anti_entropy(stop.clone());
@@ -367,7 +361,7 @@ impl Hot {
         let mut known = BTreeSet::new();
         loop {
             for (region, number) in self.partners() {
-                // One of two begins.
+                // Of each pair of regions, the one whose name sorts first opens the link.
                 if region > self.parts.region && known.insert(number) {
                     for venue in self.parts.feeds.keys() {
                         let hot = Arc::clone(&self);
@@ -384,7 +378,7 @@ impl Hot {
         }
     }
 
-    /// Notes for which venues this region has neither a live feed nor a partner that answers.
+    /// Marks a venue as silent while its feed is down and no partner region is reachable.
     fn track_silence(&self) {
         let partners = self.partners();
         let is_cut_off = !partners.is_empty()
@@ -394,7 +388,7 @@ impl Hot {
         }
     }
 
-    /// The other end of a conversation that a region began.
+    /// Serves a replication or comparison stream that another region opened.
     #[boxed]
     pub async fn answer(&self, stream: u8, region: &RegionName, duplex: Duplex) {
         match message::venue_of(stream) {
@@ -436,15 +430,14 @@ impl Hot {
         }
     }
 
-    /// What another region brought: the feed takes in what it lacks, as if it had heard it itself.
+    /// Passes another region's update to the venue's feed, which stores the missing trades like its own.
     async fn told(&self, venue: VenueId, region: &RegionName, update: Update) {
         if let Some(feed) = self.parts.feeds.get(&venue) {
             drop(feed.updates.send(RegionUpdate { region: region.clone(), update }).await);
         }
     }
 
-    /// What that region is told of a venue at first, and whenever it is not true any more; and the offset behind
-    /// what it covers.
+    /// Builds the `State` message about a venue for `region`, and returns it with the end offset that it covers.
     fn state_for(&self, venue: VenueId, region: &RegionName) -> (State, u64) {
         let (after, first) = self.push_after(venue, region);
         let after_ms = u32::try_from(after.as_millis()).unwrap_or(u32::MAX);
@@ -455,8 +448,8 @@ impl Hot {
         (State { after_ms, first, sources: sources.map(held).collect() }, recent.end())
     }
 
-    /// How long that region shall wait for our word before it pushes what it has: the nearest one begins,
-    /// and each further one gives it as long again. Whether it is the nearest.
+    /// Returns how long `region` should wait for our announcement before it pushes a trade, and whether it is the first
+    /// region to push. The standby region, or else the nearest, pushes first; each further one waits an extra turn.
     fn push_after(&self, venue: VenueId, region: &RegionName) -> (Duration, bool) {
         let ways = self.parts.regions.paths();
         let one_way = |to: &RegionName| {
@@ -486,8 +479,8 @@ impl Hot {
         &self.parts.region
     }
 
-    /// The token under which this region's feed is served now, where it is its own: of several workers one holds
-    /// the lease for all.
+    /// Returns the fencing token of this region's hot scope, if this region's own feed is the one served. With several
+    /// workers in a region, one holds the lease for all.
     pub fn token(&self) -> Option<Token> {
         let held = self.parts.session.holds(&self.scope()).map(|held| held.token);
         held.or_else(|| match self.parts.session.directive(&self.scope())?.want {
@@ -502,7 +495,7 @@ impl Hot {
         ScopeId::new(Tier::Hot, self.parts.region.as_str())
     }
 
-    /// The region whose feed is served here, where it is another's.
+    /// Returns the region whose feed is served here, or `None` unless this worker is a replica of the hot scope.
     fn served_by(&self) -> Option<RegionName> {
         match self.parts.session.directive(&self.scope())?.want {
             Want::Replica { upstream, .. } => upstream,
@@ -510,14 +503,14 @@ impl Hot {
         }
     }
 
-    /// Those of a venue that the region may know of.
+    /// Returns a venue's sources that residency allows in `region`.
     fn sources_for(&self, venue: VenueId, region: &RegionName) -> impl Iterator<Item = &Source> {
         let sources = self.sources.iter();
         let leaves = |source: &Source| self.leaves(source, region.as_str()).is_ok();
         sources.filter(move |source| source.venue == venue && leaves(source))
     }
 
-    /// Returns the source that serves a symbol at a venue, by the user's mapping.
+    /// Returns the source that serves a symbol at a venue, according to the configured symbol map.
     pub fn resolve(&self, asked: Source) -> Source {
         if self.sources.contains(&asked) { asked } else { self.parts.symbol_map.resolve(asked) }
     }
@@ -531,7 +524,7 @@ impl Hot {
         self.recent.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Taken after `recent`, where both are.
+    /// Locks the lag tracker. Lock order: `recent` first, then `lags`.
     fn lags(&self) -> MutexGuard<'_, LagTracker> {
         self.lags.lock().unwrap_or_else(PoisonError::into_inner)
     }

@@ -1,8 +1,8 @@
-//! Decides how far each source's data is proven. Every route, stream, check and metric displays this result.
+//! Determines how far each source's data is proven complete. All routes, streams, checks and metrics use this result.
 //!
-//! Only two things prove a span: the next trade id, and the venue's own answer. Frames, records and epochs prove
-//! nothing. The coverage ledger collects that [`Evidence`]. A holder's [`Prover`] applies it to the ids of its scope
-//! and writes the result into each record. A reader's [`Timeline`] turns it into the doubt about any span of time.
+//! A time range is proven only by the next trade id or by a response from the venue, never by frames, records or
+//! epochs. The coverage ledger collects this [`IdEvidence`]. The holder's [`Prover`] applies it to the scope's ids and
+//! writes the result into each record. A reader's [`Timeline`] then explains why a given time range is unproven.
 
 mod prover;
 #[cfg(test)]
@@ -20,11 +20,11 @@ use crate::storage::fenced_log::proofs::Proof;
 use cryptorun_core::types::time::{Millis, WallTime};
 use std::collections::BTreeMap;
 
-/// A time that is further ahead of the cluster's proves nothing: a proof never goes back, so one wrong date would
-/// hide every later outage.
+/// A time further ahead of the cluster's time is ignored: proofs never move back, so one wrong timestamp would hide
+/// every later outage.
 const AHEAD_MAX: Millis = Millis::secs(10);
 
-/// What this region knows about one source's ids, whichever tier holds them.
+/// This region's knowledge of one source's trade ids, independent of any tier.
 #[derive(Clone, Debug, Default)]
 pub struct Evidence {
     pub not_issued: IdSet,
@@ -35,11 +35,11 @@ pub struct Evidence {
 }
 
 impl Evidence {
-    /// Extends a proof as far as the `held` ids continue it. `newest` is the last of them, if its time is known.
+    /// Extends a proof as far as the `held` ids continue it. `newest` is the last held trade, if its time is known.
     ///
-    /// The time of a proof without an id may be only the start of recording or a watermark, which says nothing about
-    /// the trades before it. The first id with a known time replaces it, even by an earlier time. If all held trades
-    /// precede the first that this region knows as live, the time ends at the newest of them.
+    /// The time of a proof without an id may be just the start of recording or a watermark, which proves nothing about
+    /// earlier trades. The first id with a known time replaces that time, even with an earlier one. If all held trades
+    /// precede the first known live trade, the time is capped at the newest held trade.
     pub fn extend(
         &self,
         proof: Proof,
@@ -79,7 +79,8 @@ impl Evidence {
         held.within(&IdSet::span(first, i64::MAX.cast_unsigned()))
     }
 
-    /// Returns the last id of the unbroken run after `from`, or else of the one that the live ids begin with.
+    /// Returns the last id of the contiguous run that follows `from`, or that starts at the first live id if `from` is
+    /// `None`. Skipped and lost ids do not break a run.
     fn reach(&self, from: Option<u64>, held: &IdSet) -> Option<u64> {
         let mut settled = self.live(held);
         let first_live = self.times_us.first_key_value().map_or(0, |(id, _)| *id);
@@ -93,15 +94,15 @@ impl Evidence {
     }
 }
 
-/// Returns whether a venue's time can be true.
+/// Returns whether a venue timestamp is at most [`FUTURE_TOLERANCE`] ahead of `now`.
 pub fn is_plausible(at_us: u64, now: WallTime) -> bool {
     at_us / 1000 <= now.0.saturating_add(AHEAD_MAX.0)
 }
 
-/// Returns whether a candle has every trade of its interval, which ends at `end_us`. Its trades are those within `ids`.
+/// Returns whether a candle with the trades in `ids` has every trade of its interval, which ends at `end_us`.
 ///
-/// The trade before it must be held, and the trade after it too, unless it is the newest and the proof has passed its
-/// end. So the spans between a complete candle and its stored neighbours had no trade.
+/// The trade before the candle must be held. So must the trade after it, unless the candle is the newest and the proof
+/// has passed its end. The time between a complete candle and its stored neighbours therefore had no trades.
 pub fn is_complete(
     ids: IdRange,
     end_us: u64,

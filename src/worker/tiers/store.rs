@@ -1,4 +1,4 @@
-//! A scope on this host's disk: its sink, and what its tier keeps behind it.
+//! Opens a scope's storage on this host: its sink, and the tier's store to which the sink applies records.
 
 use crate::storage::event_log::MakeDriver;
 use crate::storage::fenced_log::fence::{self, OpenError, Sink, SinkLocation};
@@ -20,16 +20,15 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// What a sink's records become.
+/// The store to which a sink's records are applied.
 #[derive(Clone)]
 pub enum TierStore {
     Candles(Candles),
     Tables(Versions, Arc<Folder>),
-    /// Nothing: whose feed is served.
+    /// A hot scope, which stores no rows.
     Feed,
 }
 
-/// How a worker stores its scopes.
 #[derive(Clone)]
 pub struct StoreOptions {
     pub owner: Owner,
@@ -38,16 +37,13 @@ pub struct StoreOptions {
     pub segment_bytes: Option<u64>,
     /// The folder that the platform's disk is rooted at. `None` keeps SQLite in memory.
     pub data: Option<PathBuf>,
-    /// Holds the tables instead of the disk. Requires `data`, where uploads are staged.
+    /// A bucket that holds the tables instead of the disk. Requires `data`, where uploads are staged.
     pub bucket: Option<BucketSettings>,
     /// The Unix group that may read the tables on the disk.
     pub read_group: Option<String>,
 }
 
-/// Opens or creates a scope's folder in the data folder `data`, with a writer thread and default segments.
-///
-/// # Errors
-/// The folder cannot be opened, or is damaged.
+/// Opens or creates a scope's folder under `data`, with a writer thread and the default segment size.
 pub fn open(
     platform: &Platform,
     data: &Path,
@@ -67,10 +63,7 @@ pub fn open(
     open_with(platform, &options, scope, region)
 }
 
-/// Opens or creates a scope's folder on the platform's disk.
-///
-/// # Errors
-/// The folder cannot be opened, or is damaged.
+/// Opens or creates a scope's folder on the platform's disk. Fails if the folder is inaccessible or damaged.
 pub fn open_with(
     platform: &Platform,
     options: &StoreOptions,
@@ -103,7 +96,7 @@ pub fn open_with(
                     let opened = bucket.open(&dir, options.owner);
                     let opened = opened
                         .map_err(|source| unusable_at(bucket.address(&dir).into(), source))?;
-                    // Relative to the platform's disk, the stage's path would be another one.
+                    // Use an absolute staging path: a relative one would be resolved against the platform disk's root.
                     let folder = std::path::absolute(folder).map_err(unusable)?;
                     Folder::over(&folder, opened).map(|it| it.staging_on(platform.disk.clone()))
                 }
@@ -142,7 +135,7 @@ mod tests {
     #[test]
     fn candles_and_what_sqlite_keeps_beside_them_are_closed_to_others() {
         let folder = tempfile::tempdir().unwrap();
-        // By a program that left it open, and then by this one.
+        // Create the file with default permissions first, then open it through `prepare`.
         drop(CandleStore::open(&folder.path().join("candles.sqlite")).unwrap());
         let file = sqlite::prepare(folder.path(), "candles.sqlite").unwrap();
         let _open = CandleStore::open(&file).unwrap();

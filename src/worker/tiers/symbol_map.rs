@@ -1,9 +1,8 @@
-//! The user's explicit mapping from configured symbols to a venue's own pairs, such as `BTC/USD` to
-//! OKX's `BTC/USDC`.
+//! The user's mapping from configured symbols to a venue's own pairs, such as `BTC/USD` to OKX's `BTC/USDC`.
 //!
-//! Data is always stored and shown under the venue's own name. That is its provenance, and it keeps the
-//! trade ids of two different books apart. The mapping only decides what is followed, and lets readers
-//! ask by the configured name.
+//! Data is always stored and shown under the venue's own name, which preserves its provenance and keeps the trade ids
+//! of different books apart. The mapping only decides which pairs are followed, and lets readers use the configured
+//! name.
 
 use crate::ingest::model::{Source, Symbol, VenueId};
 use cryptorun_core::model::config::market::SymbolMaps;

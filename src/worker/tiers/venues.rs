@@ -1,4 +1,4 @@
-//! How a worker connects to venues: over the network, or in the simulator.
+//! The interface through which a worker connects to venues, over the network or in the simulator.
 
 use crate::ingest::connections::Connections;
 use crate::ingest::feed::FeedEvent;
@@ -15,10 +15,10 @@ use std::sync::Arc;
 use tokio::sync::mpsc;
 
 pub trait Venues: Send + Sync + 'static {
-    /// Prepares the connections to one venue. Trades after `resume` are sent to `events` once it runs.
+    /// Prepares the connections to one venue. Once they run, the trades after `resume` are sent to `events`.
     ///
     /// # Errors
-    /// Why the settings are unusable.
+    /// Fails if the settings are invalid.
     fn open(
         &self,
         settings: &VenueSettings,
@@ -33,7 +33,7 @@ pub struct OpenedVenue {
     pub run: Job,
 }
 
-/// The real venues, by WebSocket and REST.
+/// Connects to the real venues by WebSocket and REST.
 pub struct NetworkVenues {
     platform: Platform,
     dial: Arc<dyn Dial>,
@@ -41,8 +41,7 @@ pub struct NetworkVenues {
 }
 
 impl NetworkVenues {
-    /// # Errors
-    /// The system's CAs or the proxy settings are unusable.
+    /// Fails if the system's CA certificates or the proxy settings are unusable.
     pub fn new(platform: Platform) -> Result<Self, String> {
         let dial = Arc::new(TcpDial::new().map_err(|error| error.to_string())?.every(READ_EVERY));
         let web = Arc::new(WebClient::new().map_err(|error| error.to_string())?);

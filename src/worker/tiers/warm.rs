@@ -1,11 +1,7 @@
-//! The warm tier: candles, one writer an epoch, copies in other regions.
+//! The warm tier: one-minute candles, written by one holder per epoch and replicated to the other regions.
 //!
-//! `candle.rs` makes them of trades and `feeder.rs` brings the trades, for whoever holds the lease;
-//! `isolated_writer.rs` goes on without a cluster. `batch.rs` has a record's rows, `store.rs` all candles,
-//! `candles.rs` answers who asks for them, mostly from `cache.rs`; `reconcile.rs` takes back in what was cut
-//! off; `validator.rs` checks and repairs the copy.
-//!
-//! Longer candles and factors are derived from the minutes in `read/`.
+//! [`feeder`] reads trades from the event log, [`candle`] aggregates them, and [`store`] keeps the result. Longer
+//! candles and factors are derived at query time.
 
 pub mod batch;
 pub mod cache;
@@ -34,7 +30,6 @@ use std::sync::Arc;
 use tokio::sync::mpsc;
 use validator::CandleValidator;
 
-/// Assembles a warm scope.
 pub(crate) fn assemble(
     context: &ScopeContext<'_>,
     candles: &Candles,
@@ -42,7 +37,7 @@ pub(crate) fn assemble(
     let ScopeContext { settings, id, sources, .. } = context;
     let (session, scope, region) =
         (Arc::clone(context.session), (*id).clone(), settings.region.clone());
-    // Older programs cannot read a row with a clock flag.
+    // Older releases cannot decode a row with a clock flag.
     let clock = Box::new(move || match session.has_cluster_version(CHECKS_SINCE) {
         true => session.clock_state(&scope, &region),
         false => ClockState::Ok,

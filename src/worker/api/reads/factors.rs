@@ -1,6 +1,6 @@
 //! `GET /v1/data/factors`: the latest factors, from memory.
 //!
-//! The first request starts a task that recomputes them after every change. It ends when nobody asks any more.
+//! The first request starts a task that recomputes them after every change. The task ends when requests stop.
 
 use super::{Api, Refusal, Scopes, asked, encoder, problem, query, with_origin};
 use crate::lock;
@@ -31,7 +31,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 const KEPT_FOR: Duration = Duration::from_secs(600);
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// The pause after a computation is this many times as long as it took.
+/// Ratio of the pause after a computation to the computation's duration.
 const PAUSE_FACTOR: u32 = 4;
 
 #[derive(Deserialize)]
@@ -61,7 +61,7 @@ enum Order {
 }
 
 struct Snapshot {
-    /// With the position and table versions that the rows were computed from.
+    /// Includes the position and table versions that the rows were computed from.
     origin: DataOrigin,
     reader: CandleReader,
     history: Option<History>,
@@ -69,10 +69,10 @@ struct Snapshot {
 }
 
 type Computed = Option<Result<Arc<Snapshot>, String>>;
-/// A scope, and whether the tables are read too.
+/// Identifies a task: its scope, and whether it also reads the cold tables.
 type Key = (ScopeId, bool);
 
-/// The running tasks, with the time of the last request.
+/// The running factor tasks, each with the time of its last request.
 #[derive(Default)]
 pub(super) struct Latest(Mutex<BTreeMap<Key, (Instant, watch::Receiver<Computed>)>>);
 

@@ -1,7 +1,7 @@
 //! `GET /v1/data/stream`: the trades and closed candles of many sources as server-sent events.
 //!
-//! Each event's id is a [`Cursor`] of both parts, so a reader can resume here or in another region. Where the stream
-//! cannot know what the reader has missed, as after a failover that discarded records, it sends `reset`.
+//! Each event's id is a [`StreamCursor`] for both trades and candles, so a client can resume in any region. If the
+//! missed events cannot be determined, as after a failover that discarded records, the stream sends `reset`.
 
 mod candles;
 mod cursor;
@@ -36,7 +36,7 @@ pub struct StreamQuery {
     after: Option<String>,
 }
 
-/// An event, and how far its part has come with it. Either may be absent.
+/// An event to send, and the cursor advance that goes with it. Either may be absent.
 type Step = (Option<Event>, Option<Progress>);
 
 pub(in crate::api) async fn stream(
@@ -76,12 +76,12 @@ pub(in crate::api) async fn stream(
         parts.push(stream::unfold(watch, TradeWatch::step).boxed());
     }
     query::ensure_known(&selection, api.known_sources(&peer, None))?;
-    // If one part ends, the response does, so that no part is missing in silence.
+    // End the response when either substream ends, so that trades or candles never stop unnoticed.
     let parts = parts.into_iter().map(|part| part.map(Some).chain(stream::iter([None])));
     let steps = stream::select_all(parts)
         .scan((), |(), steps| std::future::ready(steps))
         .flat_map(stream::iter);
-    // An id without data is no event for the reader, but lets it resume a stream that has sent nothing yet.
+    // Send an id without data first. Clients see no event, but can resume a stream that has sent nothing else.
     let events = stream::iter([(Some(Event::default()), None)]).chain(steps).filter_map(
         move |(event, progress): Step| {
             progress.inspect(|progress| cursor.advance(*progress));

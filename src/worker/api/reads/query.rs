@@ -1,4 +1,4 @@
-//! The parameters of the read API.
+//! Parsing and validation of the read API's query parameters.
 
 use super::{Refusal, problem};
 use cryptorun_archive::export::Format;
@@ -41,7 +41,7 @@ impl RowsQuery {
     }
 }
 
-/// Reads two comma-separated lists; an absent one selects all.
+/// Parses comma-separated lists of venues and symbols. An absent list selects all.
 pub(super) fn sources(venues: Option<&str>, symbols: Option<&str>) -> Result<Selection, Refusal> {
     let venue = |name| {
         Venue::in_query(name)
@@ -73,7 +73,7 @@ pub(super) fn time(text: Option<&str>, now: WallTime) -> Result<Option<WallTime>
         .map_err(|why| problem(400, "malformed_time", &why))
 }
 
-/// Refuses a venue or symbol that no source has, because an empty response would look like a quiet market.
+/// Rejects an unknown venue or symbol, because an empty response would look like a quiet market.
 pub(super) fn ensure_known(
     selection: &Selection,
     sources: impl Iterator<Item = String>,

@@ -11,7 +11,7 @@ use serde_json::{Map, Value, json};
 use utoipa::ToSchema;
 
 type Schemas = Map<String, Value>;
-/// Returns a response's content by media type.
+/// Builds a response's OpenAPI `content` object, keyed by media type.
 type Content = fn(&mut Schemas) -> Value;
 
 fn schema<T: ToSchema>(schemas: &mut Schemas) -> Value {

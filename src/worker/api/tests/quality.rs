@@ -1,4 +1,4 @@
-//! What the routes say about completeness and age, compared with the venue's own list.
+//! Tests that the completeness and age reported by the routes agree with the venue's own trade list.
 
 use super::*;
 use crate::app::assembly::testkit::{REGIONS, START_MS, WEST, source, warm};
@@ -87,7 +87,7 @@ fn import_work(number: u64, trades: Option<&[Trade]>) -> Work {
     }
 }
 
-/// Gives the writer of the tables a job, and lets some seconds pass.
+/// Submits a job to the table writer, runs the lab for `seconds`, and checks that the job succeeded.
 async fn finish(lab: &Lab, work: Work, seconds: u64, pairs: &[&str]) {
     let (answer, answered) = tokio::sync::oneshot::channel();
     lab.site(EAST).tables().copier.imports.add(work, answer).unwrap();
@@ -95,7 +95,7 @@ async fn finish(lab: &Lab, work: Work, seconds: u64, pairs: &[&str]) {
     answered.await.unwrap().unwrap();
 }
 
-/// Has the venue list trades before the first live one, which has id 101.
+/// Adds trades with the given ids and times to the venue's list, before the first live trade (id 101).
 pub(super) fn history(lab: &Lab, marks: impl Iterator<Item = (u64, u64)>) -> Vec<Trade> {
     let like = lab.state().listed.last().unwrap().clone();
     let trades: Vec<Trade> = marks
@@ -152,7 +152,7 @@ async fn a_quiet_pair_is_fresh_while_the_venue_answers_and_ages_when_it_is_down(
     let limited = "/v1/warm/candles?symbol=BTC/USD&max_staleness_ms=90000";
     assert_eq!(ask(&api, id(Class::Person, "ana"), limited).await.0, 409);
 
-    // The trades are repaired before a watermark closes their candles.
+    // Deliver the missing trades without a watermark, so that their candles stay open.
     let repaired = lab.state().listed[150..].to_vec();
     REGIONS.iter().for_each(|region| lab.state().deliver(region, &repaired));
     lab.run(6, &[]).await;
@@ -163,7 +163,7 @@ async fn a_quiet_pair_is_fresh_while_the_venue_answers_and_ages_when_it_is_down(
 #[tokio::test(start_paused = true)]
 async fn skipped_ids_are_no_loss() {
     let lab = Lab::seldom_scrubbed([BTC; 3]);
-    // Within a minute, and between two.
+    // Skip ids both within a minute and between two minutes.
     lab.state().not_issued =
         [IdSet::span(200, 200), IdSet::span(282, 900)].iter().flat_map(IdSet::ranges).collect();
     lab.run(400, &[BTC]).await;
@@ -197,7 +197,7 @@ async fn withheld_candles_are_named_and_give_no_price() {
     );
 }
 
-/// Restarts a worker whose clock is 30 s behind and which no node answers, a minute after the last proof.
+/// Restarts a worker a minute after its last proof, with a clock 30 s behind and no node responding.
 async fn restart_with_a_slow_clock(lab: &Lab) {
     lab.run(70, &[BTC]).await;
     lab.state().is_stream_silent = true;
@@ -267,7 +267,7 @@ async fn imported_trades_join_the_first_live_minute_and_leave_it_with_their_reve
 
 #[tokio::test(start_paused = true)]
 async fn a_longer_candle_that_ends_after_an_import_is_complete_in_its_table_if_the_ids_join() {
-    // The import comes while the first live minute is open, or after it; the pair then has no further trade.
+    // The import runs during or after the first live minute. The pair has no later trades.
     for (wait, last_id, expected) in
         [(0, 100, (32, true)), (90, 100, (32, true)), (0, 99, (31, false))]
     {
@@ -309,9 +309,9 @@ async fn factors_are_null_across_a_gap_in_history_and_a_revert_reaches_distant_n
     let incomplete = async || {
         candles(&lab, "1h", 60).await.rows.iter().filter(|it| it.closed && !it.complete).count()
     };
-    assert_eq!(incomplete().await, 1, "only the first of all");
+    assert_eq!(incomplete().await, 1, "only the oldest candle is incomplete");
     import(&lab, 2, None).await;
-    assert_eq!(incomplete().await, 2, "and the one before the gap");
+    assert_eq!(incomplete().await, 2, "the candle before the gap is incomplete too");
 
     let times = async |query: &str| -> Vec<u64> {
         let found: DataCandles =
@@ -329,12 +329,12 @@ async fn no_factor_spans_imported_trades_whose_candles_are_not_built_yet() {
     let lab = Lab::seldom_scrubbed([BTC; 3]);
     lab.run(30, &[]).await;
     lab.run(100, &[BTC]).await;
-    // Trades at every second midnight make the minutes of more days stale than one step rebuilds.
+    // Trades at every second midnight make more days stale than one step can rebuild.
     let midnight = START_MS * 1000 / (24 * HOUR_US) * 24 * HOUR_US;
     let at_us = |id: u64| midnight - (101 - id).min(55) * 48 * HOUR_US + id;
     let trades = history(&lab, (1..=100).map(|id| (id, at_us(id))));
     let factors = async || get::<DataFactors>(&lab, WEST, "/v1/data/factors").await.rows.remove(0);
-    // The client of an import asks for one step, and is then too slow to ask for the next.
+    // The importing client requests one rebuild step and then stalls.
     let (answer, _answered) = tokio::sync::oneshot::channel();
     lab.site(EAST).tables().copier.imports.add(import_work(1, Some(&trades)), answer).unwrap();
     finish(&lab, Work::Rebuild, 3, &[BTC]).await;
@@ -355,7 +355,7 @@ async fn candles_since_2020(lab: &Lab) -> usize {
     get::<DataCandles>(lab, WEST, path).await.rows.len()
 }
 
-/// Returns a stream's events of some seconds as kind, data and id.
+/// Reads the event stream for `seconds`, and returns each event's kind, data and id.
 async fn listen(
     lab: &Lab,
     region: &str,
@@ -381,7 +381,7 @@ async fn a_stream_resumes_here_and_in_another_region_and_sends_what_late_trades_
     let lab = Lab::seldom_scrubbed([BTC; 3]);
     lab.run(320, &[BTC]).await;
     let mut events = listen(&lab, WEST, "", 200).await;
-    // The rest of the second interval's trades come late, and no reader is connected when it closes.
+    // The remaining trades of the second interval arrive late, and no client is connected when the interval closes.
     lab.state().is_stream_silent = true;
     lab.run(130, &[BTC]).await;
     events.extend(listen(&lab, WEST, &events.last().unwrap().2.clone(), 5).await);

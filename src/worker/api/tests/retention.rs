@@ -1,4 +1,4 @@
-//! Expired data leaves every region, and is no hole.
+//! Tests that expired data is removed in every region and is not reported as a hole.
 
 use super::quality::{candles, get, history, import};
 use super::*;

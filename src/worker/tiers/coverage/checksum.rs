@@ -1,17 +1,17 @@
-//! A checksum as the first field of a JSON object, which earlier releases ignore.
+//! Stores a checksum as the first field of a JSON object, where earlier releases ignore it.
 
 use cryptorun_core::types::position::Hash;
 use std::io;
 
 const FIELD: &str = "{\"checksum\":\"";
 
-/// Returns a JSON object, which has at least one field, with the hash of its fields before them.
+/// Prepends a checksum field to a serialized JSON object, which must have at least one field.
 pub fn add(object: &[u8]) -> Vec<u8> {
     let fields = object.get(1..).unwrap_or_default();
     [format!("{FIELD}{}\",", Hash::of(fields)).as_bytes(), fields].concat()
 }
 
-/// Returns the object, unless it has a checksum that does not match.
+/// Returns the object, or an error if its checksum does not match. An object without a checksum is accepted.
 pub fn verify(object: &[u8]) -> io::Result<&[u8]> {
     let Some(rest) = object.strip_prefix(FIELD.as_bytes()) else { return Ok(object) };
     let mut parts = rest.splitn(2, |byte| *byte == b',');

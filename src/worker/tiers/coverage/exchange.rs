@@ -1,6 +1,6 @@
-//! What workers tell each other about coverage over the data port: summaries, and trades by id.
+//! The coverage protocol between workers on the data port: id summaries, and requests for trades by id.
 //!
-//! Messages are bincode, so fields are only ever added under a new call number.
+//! Messages use bincode, so adding a field requires a new call number.
 
 use super::{Coverage, lock};
 use crate::ingest::ids::IdSet;
@@ -20,33 +20,34 @@ use serde::{Deserialize, Serialize};
 use std::time::Duration;
 use tokio::time::timeout;
 
-/// Live trades travel on their own links; a summary only reveals older holes.
+/// Time between summary exchanges. It can be long: live trades are replicated separately, and summaries only reveal
+/// older holes.
 const EXCHANGE_INTERVAL: Duration = Duration::from_secs(120);
-/// For a worker that has not answered, and for one that has not been asked yet.
+/// Delay before contacting a worker that is new or did not respond.
 const EXCHANGE_RETRY: Duration = Duration::from_secs(2);
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// What one worker follows and holds.
+/// The sources that one worker follows, and the trade ids that it holds.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Summary {
     pub(super) worker: String,
     pub(super) sources: Vec<SourceSummary>,
     pub(super) conflicts: Vec<Conflict>,
-    /// Hashes of the names of sources that must stay in a region, so that other regions refuse to import them.
+    /// Name hashes of resident sources with their home region, so that other regions reject imports of them.
     pub(super) resident: Vec<(Hash, RegionName)>,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct SourceSummary {
     pub source: Source,
-    /// The ids in its event log.
+    /// The ids in the sender's event log.
     pub available: IdSet,
     pub lost: IdSet,
-    /// Id and time of the first and the last trade that it knows of.
+    /// Id and time of the first and the last trade known to the sender.
     pub ends: Option<((u64, u64), (u64, u64))>,
 }
 
-/// Asks for a part of a search through an event log.
+/// Requests one page of a search for trades in a worker's event log.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct TradesRequest {
     pub(super) wanted: SourceIds,
@@ -62,10 +63,10 @@ pub struct TradesPage {
 }
 
 impl Coverage {
-    /// Answers another region's call.
+    /// Handles a coverage request from another region.
     ///
     /// # Errors
-    /// The request is malformed, or the event log cannot be read.
+    /// Fails if the request is malformed or the event log cannot be read.
     pub async fn answer(
         &self,
         region: &RegionName,
@@ -93,7 +94,7 @@ impl Coverage {
                     self.parts.platform.clock.boot(),
                 );
                 if !self.parts.regions.is_up(&partner.0) {
-                    // What either side missed is compared as soon as the link is back.
+                    // Forget the last exchange, so that summaries are compared as soon as the link is back.
                     lock(&self.exchanged).remove(&partner);
                 } else if last.is_none_or(|at| now - at >= EXCHANGE_INTERVAL) {
                     self.exchange(partner).await;
@@ -111,9 +112,9 @@ impl Coverage {
         }
     }
 
-    /// Sends this worker's summary and takes the other's; returns whether it answered.
+    /// Exchanges summaries with another worker. Returns whether the exchange succeeded.
     pub(super) async fn exchange(&self, (region, number): (RegionName, u64)) -> bool {
-        // Until the cluster has said where data may go, a summary would wrongly list nothing.
+        // Until the residency rules arrive from the cluster, a summary would wrongly list no sources.
         if !self.parts.hot.knows_residencies() {
             return false;
         }
@@ -142,7 +143,7 @@ impl Coverage {
         decode(&answer.map_err(|error| error.to_string())?)
     }
 
-    /// Reads the next part of the event log for the wanted trades that it holds.
+    /// Reads the next page of the event log, and returns the requested trades in that page.
     pub(super) async fn search_log(&self, request: TradesRequest) -> Result<TradesPage, String> {
         let held = |(source, ids): (Source, IdSet)| {
             let ids = ids.within(&self.ledger.retained(&source));

@@ -1,6 +1,7 @@
-//! The venues' own answers about each source, and their exchange between regions.
+//! Venue facts (a source's latest trade, skipped ids and id series), and their exchange between regions.
 //!
-//! Sharing them proves quiet pairs in a region that cannot reach the venue, and divides the requests among regions.
+//! Sharing facts lets a region that cannot reach a venue prove that a pair is quiet, and spreads the venue requests
+//! over the regions.
 
 use super::Coverage;
 use crate::ingest::feed::{Fact, Latest};
@@ -19,16 +20,16 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
-/// Until the first region has answered, because a worker with an empty log waits for that.
+/// Faster polling at startup, because a worker with an empty event log waits for the first region's facts.
 const FIRST_POLL_INTERVAL: Duration = Duration::from_millis(250);
-/// All facts are requested this often, in case the other worker has restarted and counts its changes anew.
+/// Time between requests for all facts, in case the other worker has restarted and reset its change counter.
 const FULL_INTERVAL: Duration = Duration::from_secs(60);
 
-/// One source's facts. A change's number lets another region ask only for later ones.
+/// One source's venue facts. Changes are numbered, so that another region can request only newer ones.
 #[derive(Clone, Default, Serialize, Deserialize)]
 pub(super) struct SourceFacts {
     pub not_issued: IdSet,
-    /// The first trade of the newest series, unless that is the first series.
+    /// The first trade of the newest id series; `None` if the source has had only one series.
     pub series: Option<TradeMark>,
     #[serde(skip)]
     pub latest: Option<Latest>,
@@ -46,7 +47,7 @@ pub(super) struct FactsPage {
 }
 
 impl SourceFacts {
-    /// Takes a fact as change number `change`; returns whether it was new.
+    /// Records a fact as change number `change`. Returns whether the fact was new.
     pub fn take(&mut self, fact: Fact, change: u64) -> bool {
         match fact {
             Fact::Latest(latest) if Some(latest) > self.latest => {
@@ -56,7 +57,7 @@ impl SourceFacts {
             Fact::NotIssued(ids) if ids.first <= ids.last && !self.not_issued.contains_all(ids) => {
                 self.not_issued.insert_range(ids);
             }
-            // Of two starts of one series, the earlier is the true one.
+            // If two starts are reported for the same series, the earlier one is correct.
             Fact::SeriesBegan(first)
                 if self.series.is_none_or(|known| rank(first) > rank(known)) =>
             {
@@ -76,15 +77,15 @@ impl SourceFacts {
         numbering.filter(move |_| change == 0 || self.numbering_change > change).chain(latest)
     }
 
-    /// Returns whether a trade has an id of a series that had ended by its time. A worker that starts with an empty
-    /// log and reaches no other region cannot know the series.
+    /// Returns whether a trade's id belongs to a series that had ended before the trade's time. This happens when a
+    /// worker starts with an empty event log and cannot learn the current series from another region.
     pub fn is_misnumbered(&self, trade: TradeMark) -> bool {
         self.series
             .is_some_and(|first| trade.id < series::offset(first.id) && trade.at_us >= first.at_us)
     }
 
-    /// Returns the facts that follow from a stored trade of a later series, should a crash have lost the venue's.
-    /// The id after `last` stays a hole until a region or the venue settles it.
+    /// Returns the facts implied by a stored trade of a later series, in case a crash lost the venue's facts. The id
+    /// after `last` stays a hole until another region or the venue resolves it.
     pub fn implied_by(&self, last: Option<u64>, trade: &Trade) -> Vec<Fact> {
         let known = self.series.map(|first| first.id).max(last).map(series::offset);
         match last.filter(|_| Some(series::offset(trade.id)) > known) {
@@ -106,7 +107,7 @@ fn rank(first: TradeMark) -> impl Ord {
 }
 
 impl Coverage {
-    /// Returns once another region has sent its facts and the feeds have them.
+    /// Waits until facts from another region have been received and passed to the feeds.
     pub async fn briefed(&self) {
         drop(self.is_briefed.subscribe().wait_for(|is_briefed| *is_briefed).await);
     }
@@ -159,7 +160,7 @@ impl Coverage {
         Some((number, decode(&body).ok()?))
     }
 
-    /// Ends the feeds' wait for ids that do not exist, and has them follow a series that they have not seen begin.
+    /// Sends skipped ids and new id series to the feeds, so that they stop waiting for those ids and follow the series.
     async fn tell_feeds_of_numbering(&self) {
         let numbered = self.ledger.numberings();
         let resume =

@@ -1,8 +1,8 @@
-//! What a worker remembers about trade ids: those that its event log received, those that are lost, what the
-//! venues have answered, and what other regions hold.
+//! The coverage ledger: the trade ids that the event log has received, lost ids, venue facts, and the ids that other
+//! regions hold.
 //!
-//! Invariant: an id is recorded as received only after its trade is on the disk, so the saved ledger never
-//! claims more than the log had. The file is derived state: without it, coverage begins at the oldest event.
+//! Invariant: an id is recorded as received only after its trade is on disk, so the saved ledger never claims more than
+//! the log had. The file is derived state: without it, coverage begins at the oldest event.
 
 use super::exchange::{SourceSummary, Summary};
 use super::facts::{FactsPage, SourceFacts};
@@ -32,14 +32,14 @@ use std::path::Path;
 use std::sync::Mutex;
 use std::time::Duration;
 
-/// In the data folder.
+/// The ledger's file name, relative to the data directory.
 const FILE: &str = "coverage.json";
-/// Every summary carries the conflicts, so only the newest are kept; the audit has all.
+/// Every summary carries the conflicts, so only the newest are kept. The audit log has all of them.
 const CONFLICTS_MAX: usize = 256;
-/// A worker that has been silent for this long has left the cluster.
+/// A worker that has sent no summary for this long is assumed to have left the cluster.
 const PEER_KEPT: Millis = Millis::days(7);
-/// How long a region may take to fetch trades from before its own first one. Regions subscribe at different
-/// moments, so one of them always has earlier trades than the others.
+/// How long a region may take to fetch trades older than its own first trade. Regions subscribe at different times, so
+/// one of them always has earlier trades than the others.
 const BACKFILL_GRACE: Duration = Duration::from_secs(15);
 
 #[derive(Default)]
@@ -50,11 +50,11 @@ struct State {
     sources: BTreeMap<Source, SourceRecord>,
     peers: Vec<PeerRecord>,
     conflicts: Vec<Conflict>,
-    /// Counts the facts that were new to this process.
+    /// Number of new facts recorded since this process started.
     changes: u64,
 }
 
-/// [`State`] as JSON has it, whose keys are text.
+/// The JSON form of [`State`]. Sources are in a list because JSON keys must be strings.
 #[derive(Serialize, Deserialize)]
 struct Saved {
     sources: Vec<(Source, SourceRecord)>,
@@ -65,21 +65,21 @@ struct Saved {
 #[derive(Clone, Default, Serialize, Deserialize)]
 struct SourceRecord {
     received: IdSet,
-    /// Ids that neither a region nor the venue had when they were asked.
+    /// Ids that neither another region nor the venue could supply.
     lost: IdSet,
-    /// The times of some trades by id: the first that any region received, and the ends of each interval.
+    /// Trade times by id, for the first trade that any region received and for both ends of each id range.
     times_us: BTreeMap<u64, u64>,
     /// The lowest live id that each scope has ever held.
     tier_starts: BTreeMap<ScopeId, u64>,
-    /// The log has deleted the segments with ids up to this one.
+    /// The highest id in the segments that the event log has deleted.
     #[serde(skip)]
     deleted_to: Option<u64>,
     #[serde(default)]
     facts: SourceFacts,
-    /// The first id that the log should have by now.
+    /// The first id that the event log should have by now.
     #[serde(skip)]
     due_from: Option<u64>,
-    /// An earlier id, and when it became known.
+    /// An id below `due_from` that becomes due after [`BACKFILL_GRACE`], and when it became known.
     #[serde(skip)]
     due_next: Option<(BootTime, u64)>,
 }
@@ -91,7 +91,7 @@ struct PeerRecord {
     heard_at: WallTime,
     follows: BTreeSet<Source>,
     resident: Vec<(Hash, RegionName)>,
-    /// The ids in its event log; unknown after a restart until it answers.
+    /// The ids in the peer's event log. Empty after a restart, until the peer sends a summary.
     #[serde(skip)]
     available: SourceIds,
 }
@@ -104,12 +104,12 @@ impl Ledger {
             log.findings().repaired(StoredPart::Coverage, "derived from the event log");
             None
         });
-        // The log's resume points lack the holes that the repair left, so they count only without a saved ledger.
+        // The log's resume points omit holes left by the repair, so they are used only if there is no saved ledger.
         let is_derived = saved.is_none();
         let mut state = saved.unwrap_or_default();
         let resume = log.resume_all();
         for (source, record) in &mut state.sources {
-            // The log may have been replaced by an older one, or by none.
+            // The event log may have been deleted or replaced by an older one.
             let reached = resume.get(source).map(|it| IdSet::span(0, it.last.id));
             record.received = record.received.within(&reached.unwrap_or_default());
         }
@@ -142,7 +142,7 @@ impl Ledger {
         disk::replace(disk, Path::new(FILE), &checksum::add(&serde_json::to_vec(&saved)?))
     }
 
-    /// Takes events that are on the disk.
+    /// Records events that are already on disk.
     pub fn take(&self, events: &[FeedEvent]) {
         let mut state = lock(&self.0);
         for event in events {
@@ -163,12 +163,12 @@ impl Ledger {
         }
     }
 
-    /// Takes a venue's answer; returns whether it was new.
+    /// Records a venue fact. Returns whether the fact was new.
     pub fn take_fact(&self, source: &Source, fact: Fact) -> bool {
         lock(&self.0).take_fact(source, fact)
     }
 
-    /// Returns what proves the spans of a source.
+    /// Returns the evidence used to prove that a source's time ranges are complete.
     pub fn evidence(&self, source: &Source) -> Evidence {
         let (not_issued, lost) = (self.not_issued(source), self.lost(source));
         let state = lock(&self.0);
@@ -181,7 +181,7 @@ impl Ledger {
         }
     }
 
-    /// Returns the ids that the venue skipped. An id that some event log holds was issued, whatever the venue lists.
+    /// Returns the ids that the venue skipped. Excludes ids that any event log holds, even if the venue omits them.
     pub fn not_issued(&self, source: &Source) -> IdSet {
         let state = lock(&self.0);
         let skipped =
@@ -189,13 +189,13 @@ impl Ledger {
         skipped.map(|skipped| skipped.without(&state.available(source))).unwrap_or_default()
     }
 
-    /// Returns whether a later series of ids has replaced that of `id`.
+    /// Returns whether a later id series has replaced the series of `id`.
     pub fn has_series_ended(&self, source: &Source, id: u64) -> bool {
         let first = lock(&self.0).sources.get(source).and_then(|it| it.facts.series);
         first.is_some_and(|first| id < series::offset(first.id))
     }
 
-    /// Removes the trades that were stored under a series that had ended. The repair fetches them under their true ids.
+    /// Removes trades whose ids belong to a series that had already ended. The repair refetches them with correct ids.
     pub fn remove_misnumbered(&self, events: &mut Vec<LoggedEvent>) {
         let state = lock(&self.0);
         events.retain(|logged| match &logged.event {
@@ -234,7 +234,7 @@ impl Ledger {
         }
     }
 
-    /// Withdraws the claim to ids that a search of the log did not find.
+    /// Marks ids as not received, after a search of the event log did not find them.
     pub fn forget(&self, absent: &SourceIds) {
         let mut state = lock(&self.0);
         for (source, ids) in absent {
@@ -283,7 +283,7 @@ impl Ledger {
         expected.unwrap_or_default().without(&received).without(&self.not_issued(source))
     }
 
-    /// Returns the ids that are given up. An id that some event log holds is not.
+    /// Returns the ids that are marked as lost, except those that any event log holds.
     pub fn lost(&self, source: &Source) -> IdSet {
         let state = lock(&self.0);
         let record = state.sources.get(source).filter(|it| !it.lost.is_empty());
@@ -304,9 +304,8 @@ impl Ledger {
         lock(&self.0).first_in_log(source)
     }
 
-    /// Returns the first id that a scope should have: the first live trade that it ever held, or an earlier one
-    /// that some event log holds, if that is not below `due_from`. Imported history before the first live trade is
-    /// not expected to be contiguous.
+    /// Returns the first id that a scope should have: the first live trade that it ever held, or an earlier one that an
+    /// event log holds, but then not below `due_from`. Imported history before the first live trade may have gaps.
     pub fn first_in_tier(
         &self,
         scope: &ScopeId,
@@ -324,7 +323,7 @@ impl Ledger {
         Some(first)
     }
 
-    /// Returns the highest live id that a tier no longer has because it has removed what is older than `before`.
+    /// Returns the highest live id that a tier has removed by expiring data older than `before`.
     pub fn last_expired(&self, source: &Source, stored: &IdSet, before: WallTime) -> Option<u64> {
         let before_us = Some(before.0.saturating_mul(1000)).filter(|it| *it > 0)?;
         let state = lock(&self.0);
@@ -336,8 +335,8 @@ impl Ledger {
         }
     }
 
-    /// Returns, by source, the first id that is due in the log and the highest that any region has received.
-    /// Earlier ids become due only through this call.
+    /// Advances the grace period for earlier ids, which become due only through this call. Returns, by source, the
+    /// range from the first id due in the log to the highest id that any region has received.
     pub fn advance(&self, now: BootTime) -> BTreeMap<Source, IdRange> {
         let mut state = lock(&self.0);
         let mut known = BTreeMap::new();
@@ -347,7 +346,7 @@ impl Ledger {
             let others = others.max();
             let record = state.record(&source);
             let first = record.advance_start(lowest, now);
-            // Ids of a series whose start is not known yet would make the whole jump a hole.
+            // Ignore ids of a series whose start is not known yet: the whole jump in ids would count as a hole.
             let series =
                 record.received.last().max(record.facts.series.map(|it| it.id)).map(series::offset);
             let others =
@@ -358,7 +357,7 @@ impl Ledger {
         known
     }
 
-    /// Returns times between which these trades must have happened.
+    /// Returns the time range in which the trades with these ids must have happened.
     pub fn times_around(&self, source: &Source, ids: IdRange) -> RangeInclusive<u64> {
         let state = lock(&self.0);
         let times = state.sources.get(source).map(|it| &it.times_us);
@@ -367,13 +366,13 @@ impl Ledger {
         from.map_or(0, |it| *it.1)..=to.map_or(u64::MAX, |it| *it.1)
     }
 
-    /// Returns why trades with these ids and times cannot belong to the live sequence, if they cannot.
+    /// Checks `(id, time)` pairs against the live trades, and describes the first contradiction.
     pub fn contradiction(
         &self,
         source: &Source,
         mut trades: impl Iterator<Item = (u64, u64)>,
     ) -> Option<String> {
-        /// Files may round times, and a venue's times may step back a little.
+        /// Allows for rounded times in imported files, and for venue times that step back slightly.
         const TOLERANCE_US: u64 = 60_000_000;
         let times = lock(&self.0).sources.get(source)?.times_us.clone();
         let newest = *times.last_key_value()?.0;
@@ -411,7 +410,7 @@ impl Ledger {
         peers.flat_map(|peer| peer.follows.iter().cloned()).collect()
     }
 
-    /// Returns the region that another worker keeps a source in, by the source's name.
+    /// Returns the home region of a source that another worker reports as resident.
     pub fn resident_elsewhere(&self, source: &str) -> Option<RegionName> {
         let (state, hash) = (lock(&self.0), Hash::of(source.as_bytes()));
         let mut resident = state.peers.iter().flat_map(|peer| &peer.resident);
@@ -431,7 +430,7 @@ impl Ledger {
         }
     }
 
-    /// Takes another worker's summary.
+    /// Records another worker's coverage summary.
     pub(super) fn learn(&self, region: &RegionName, summary: Summary, now: WallTime) {
         let Summary { worker, sources, conflicts, resident } = summary;
         conflicts.into_iter().for_each(|conflict| self.add_conflict(conflict));
@@ -461,7 +460,7 @@ impl Ledger {
         });
     }
 
-    /// Records a conflict, unless a better decision about the same trade is known.
+    /// Records a conflict, unless a higher-ranking decision about the same trade is known.
     pub fn add_conflict(&self, conflict: Conflict) {
         let conflicts = &mut lock(&self.0).conflicts;
         let rank = |it: &Conflict| (it.decided_by, it.found_at);
@@ -478,7 +477,7 @@ impl Ledger {
         lock(&self.0).conflicts.clone()
     }
 
-    /// Replaces each payload that lost a conflict: a search of the log finds the first one stored.
+    /// Replaces each trade that lost a conflict with the winner, because a log search finds the first version stored.
     pub fn correct(&self, trades: &mut [Trade]) {
         for conflict in lock(&self.0).conflicts.iter().filter(|it| it.is_decided()) {
             let wrong = trades.iter_mut().filter(|trade| is_same_id(trade, &conflict.kept));
@@ -565,14 +564,14 @@ impl SourceRecord {
         self.received.without(&self.deleted_to.map(|id| IdSet::span(0, id)).unwrap_or_default())
     }
 
-    /// Takes the first and the last trade that another region knows of.
+    /// Records the id and time of the first and the last trade that another region knows.
     fn extend_times(&mut self, first: (u64, u64), last: (u64, u64)) {
         if self.times_us.first_key_value().is_none_or(|(id, _)| first.0 < *id) {
             self.times_us.insert(first.0, first.1);
         }
         let known = self.times_us.last_key_value().map(|(id, _)| *id);
         if known.is_none_or(|id| id < last.0) {
-            // Keep one such mark, not one for every summary.
+            // Replace the entry from the previous summary, so that entries do not accumulate.
             if self.times_us.len() > 1 && known.is_some_and(|id| !self.received.contains(id)) {
                 self.times_us.pop_last();
             }

@@ -1,4 +1,4 @@
-//! Scrubs the event log, and fetches the trades again that damage has removed.
+//! Background verification of the event log, and recovery of trades lost to corruption.
 
 use crate::ingest::feed::FeedEvent;
 use crate::ingest::ids::IdSet;
@@ -17,7 +17,7 @@ use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, sleep_until};
 use tokio_util::sync::CancellationToken;
 
-/// Verifies the event log in the background, and has the trades that damage took fetched again.
+/// Verifies the event log in the background, and marks corrupted trades as missing so that they are refetched.
 pub struct EventLogScrubber {
     pub log: EventLog,
     pub ledger: Arc<Ledger>,
@@ -59,7 +59,7 @@ impl EventLogScrubber {
             if has_lost.swap(false, Ordering::Relaxed) || is_damaged && !is_listed {
                 let Ok(absent) = self.absent_trades().await else {
                     has_lost.store(true, Ordering::Relaxed);
-                    sleep(30 * RETRY_INTERVAL).await; // The scrub logs the cause.
+                    sleep(30 * RETRY_INTERVAL).await; // The scrub loop logs the error.
                     continue;
                 };
                 self.ledger.forget(&absent);
@@ -84,7 +84,7 @@ impl EventLogScrubber {
         }
     }
 
-    /// Returns the ids that the coverage record claims and the log does not have.
+    /// Returns the ids that the ledger lists as retained but the event log does not contain.
     async fn absent_trades(&self) -> Result<SourceIds, EventLogError> {
         let sources = self.ledger.first_received().into_keys();
         let mut absent: SourceIds =
@@ -121,5 +121,5 @@ impl EventLogScrubber {
 
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Between two reads of a megabyte while lost trades are looked for: live trades come first.
+/// Pause between 1 MB reads while searching for lost trades, so that live trades have priority.
 const READ_PAUSE: Duration = Duration::from_millis(10);

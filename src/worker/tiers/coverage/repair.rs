@@ -21,46 +21,45 @@ use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
 const REPAIR_INTERVAL: Duration = Duration::from_secs(1);
-/// A new holder writes what its event log has at once, so holes that remain after this time need a repair.
+/// A new holder writes its event log backlog immediately, so only holes that remain after this time are repaired.
 const BACKLOG_WRITTEN_WITHIN: Duration = Duration::from_secs(10);
 const RETRY_MAX: Duration = Duration::from_secs(30);
-/// Between two reads of an event log, of a megabyte each: live trades come first.
+/// Pause between 1 MB reads of an event log, so that live trades have priority.
 const READ_PAUSE: Duration = Duration::from_millis(25);
-/// Pages of a venue's history for one source in one pass, so that a long hole does not starve the others.
+/// Maximum pages of venue history per source and pass, so that one long hole does not starve the others.
 const VENUE_PAGES_MAX: usize = 20;
-/// The venue must answer this often without a trade before the trade counts as lost.
+/// Number of consecutive passes in which the venue must omit a trade before the trade counts as lost.
 const ABSENT_ANSWERS: u32 = 3;
 
-/// Where recovered trades go.
 enum Destination<'a> {
     EventLog,
     Tier(&'a CoveredScope),
     Memory(&'a mut Vec<Trade>),
 }
 
-/// The destination takes no more trades for now.
+/// Error: the destination currently accepts no more trades.
 struct Blocked;
 
-/// Ids that every region and the venue say they lack, or that the venue skipped.
+/// Ids that neither the regions nor the venue could supply, or that the venue skipped.
 struct Absent {
     ids: IdSet,
     skipped: IdSet,
 }
 
-/// What one scope's repairs remember between passes.
+/// The state of one scope's repair between passes.
 #[derive(Default)]
 struct Progress {
     next_pass: BootTime,
     fruitless_passes: u32,
-    /// Ids that the venue did not list, and in how many passes in a row.
+    /// Ids that the venue did not list, and the number of consecutive passes in which it did not.
     absent: BTreeMap<Source, (IdSet, u32)>,
-    /// Corrections that the writer under a token has been given.
+    /// The writer's fencing token, and the corrections already sent to the writer under that token.
     corrected: (Token, Vec<Conflict>),
 }
 
 impl Coverage {
     pub(super) async fn keep_repairing(&self) {
-        // Each scope has a loop of its own: a long backfill of one must not delay the others.
+        // Each scope has its own loop, so that one long backfill does not delay the others.
         let tiers = self.parts.scopes.iter().map(|(id, scope)| self.keep_repairing_tier(id, scope));
         tokio::join!(self.keep_repairing_log(), futures_util::future::join_all(tiers));
     }
@@ -95,7 +94,7 @@ impl Coverage {
             }
             let Ok(standings) = self.tier_standings(id, scope).await else { continue };
             let mut holes = holes(standings);
-            // What the log lacks as well reaches the tier through the log.
+            // Skip ids that the event log also lacks: they reach the tier once the log is repaired.
             holes
                 .iter_mut()
                 .for_each(|(source, ids)| *ids = ids.without(&self.ledger.missing(source)));
@@ -106,7 +105,7 @@ impl Coverage {
         }
     }
 
-    /// Tries every source of trades once; returns whether any trade was recovered.
+    /// Runs one repair pass over the local log, other regions and the venue. Returns whether any trade was recovered.
     async fn pass(
         &self,
         scope: &ScopeId,
@@ -133,7 +132,8 @@ impl Coverage {
         recovered > 0
     }
 
-    /// Removes from `wanted` what it delivers, and returns what cannot be had.
+    /// Fetches and delivers `wanted` trades, removing them from `wanted`. Returns the ids that are unavailable
+    /// everywhere.
     async fn fetch(
         &self,
         wanted: &mut SourceIds,
@@ -165,7 +165,7 @@ impl Coverage {
         Ok(absent)
     }
 
-    /// Searches this or another worker's log. Returns what it did not find, or `None` if the search failed.
+    /// Searches this or another worker's event log. Returns the ids not found, or `None` if the search failed.
     async fn search(
         &self,
         peer: Option<&(RegionName, u64)>,
@@ -198,14 +198,14 @@ impl Coverage {
         Ok(Some(request.wanted))
     }
 
-    /// Returns the ids that the venue's history passes over, and those of them that it shows as skipped.
+    /// Fetches trades from the venue. Returns the wanted ids that its history omits, and the ids that it skipped.
     async fn ask_venue(
         &self,
         source: &Source,
         wanted: &mut SourceIds,
         to: &mut Destination<'_>,
     ) -> Result<(IdSet, IdSet), Blocked> {
-        // The feed fetches the gaps that it has seen by itself.
+        // Exclude the gaps that the feed has detected, because the feed fetches those itself.
         let mut open = wanted[source].without(&self.parts.hot.gaps_of_feed(source));
         let (mut answered, mut skipped) = (IdSet::new(), IdSet::new());
         let now_us = self.parts.session.cluster_time().0.saturating_mul(1000);
@@ -215,7 +215,7 @@ impl Coverage {
             let times = *times.start()..=now_us.min(*times.end());
             match self.parts.history.trades_by_id(source, ids, times).await {
                 Ok(listed) if listed.answered.is_empty() => {
-                    // The list has not reached these ids yet, and never will if their series has ended.
+                    // The venue's history does not include these ids yet, and never will if their series has ended.
                     if self.ledger.has_series_ended(source, ids.first) {
                         answered.insert_range(ids);
                     }
@@ -289,7 +289,7 @@ impl Coverage {
         }
     }
 
-    /// Gives the writer each decided conflict once, after the tier has stored that trade.
+    /// Sends each resolved conflict to the writer once, after the tier has stored the trade.
     async fn correct(&self, scope: &CoveredScope, done: &mut Vec<Conflict>) {
         let mut conflicts = self.ledger.conflicts();
         done.retain(|conflict| conflicts.contains(conflict));
@@ -318,7 +318,8 @@ impl Coverage {
     }
 }
 
-/// A writer takes refills between two batches, or has stopped being the holder.
+/// Sends a refill to the scope's writer. Times out because the writer accepts refills only between batches, and only
+/// while it is the holder.
 async fn send(scope: &CoveredScope, refill: Refill) -> Result<(), Blocked> {
     timeout(scope.grace, scope.refills.send(refill)).await.ok().and_then(Result::ok).ok_or(Blocked)
 }

@@ -176,7 +176,7 @@ async fn lag_grows_during_an_outage_and_returns_to_zero() {
     assert_eq!(fixture.lag_seconds(), 0.0, "no trade is waiting");
     fixture.append_and_wait(1..3, 600).await;
     assert_eq!(fixture.lag_seconds(), 600.0);
-    // After 0, 1, 3, 7, 15 and 31 seconds, then every 30.
+    // Connection attempts happen at 0, 1, 3, 7, 15 and 31 seconds, then every 30 seconds.
     assert_eq!(fixture.broker().connections, 24);
 
     fixture.broker().is_down = false;

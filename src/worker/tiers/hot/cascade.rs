@@ -1,5 +1,7 @@
-//! Of the venues that have a pair, the feed to go by: the one whose book was least in doubt of late, then the one that
-//! is there first. Whichever leads stays ahead of one that is hardly better.
+//! Ranks the venues that list the same pair, to choose the preferred quote.
+//!
+//! The venue whose order book was unverified for the least time recently wins, then the one with the lowest delay. The
+//! current preferred venue keeps its place against one that is only slightly better.
 
 use super::Hot;
 use super::quotes::SourcedQuote;
@@ -8,21 +10,21 @@ use std::collections::BTreeMap;
 use std::sync::PoisonError;
 use std::time::Duration;
 
-/// Books that were in doubt about as long as each other are as good as each other.
+/// Unverified times are compared in steps of this size, so that similar ones tie.
 const DOUBT_STEP: Duration = Duration::from_secs(15);
-/// And so are feeds that are about as fast.
+/// Feed delays are compared in steps of this size, so that similar ones tie.
 const DELAY_STEP: Duration = Duration::from_millis(100);
-/// Of feeds that are as good as each other the first counts.
+/// Tie-break order of venues that are otherwise equally good.
 const CASCADE: [VenueId; 4] = [VenueId::Kraken, VenueId::Okx, VenueId::Binance, VenueId::Coinbase];
 
-/// A clock that is so far off is told: nothing on the way takes as long.
+/// A clock error above this is reported as uncertain timing, because no network delay is this long.
 pub const UNCERTAIN_US: u64 = 1_000_000;
 
-/// By pair, the venue that was to go by last.
+/// The most recently preferred venue of each pair.
 pub type PreferredVenues = BTreeMap<Symbol, VenueId>;
 
 impl Hot {
-    /// What each of some sources is bid and asked; of those of one symbol the one to go by comes first.
+    /// Returns the quote of each source, sorted by symbol with the preferred venue first.
     pub fn best_first(&self, sources: Vec<Source>) -> Vec<(Source, Option<SourcedQuote>)> {
         let mut all: Vec<_> =
             sources.into_iter().map(|source| (self.offer(&source), source)).collect();
@@ -48,7 +50,7 @@ impl Hot {
         for of_symbol in all.chunk_by(|(_, a), (_, b)| {
             self.parts.symbol_map.configured(a) == self.parts.symbol_map.configured(b)
         }) {
-            // One alone was asked for by name.
+            // A single source was requested by name, which says nothing about the preferred venue.
             if let [(_, first), _, ..] = of_symbol {
                 leads.insert(symbol(first).clone(), first.venue);
             }
@@ -56,8 +58,8 @@ impl Hot {
         all.into_iter().map(|(offer, source)| (source, offer)).collect()
     }
 
-    /// How far this machine's clock is ahead, by the cluster's clocks. Where it is much further off from every venue,
-    /// that counts: one alone may be slow, or have a wrong clock itself.
+    /// Returns how far this host's clock is ahead of the cluster's time. If it differs from every one of several venues
+    /// by more than [`UNCERTAIN_US`], returns the smallest difference instead. One venue alone may be slow or wrong.
     pub fn clock_error_us(&self) -> i64 {
         let feeds = self.parts.feeds.values();
         let venues: Vec<i64> = feeds.filter_map(|feed| feed.report.borrow().delay_us).collect();

@@ -1,4 +1,4 @@
-//! Trades that are at hand no longer: read from the event log, for readers and for a region that was away.
+//! Reads trades that were evicted from memory back from the event log, for API clients and lagging regions.
 
 use super::Hot;
 use super::recent::ReceivedTrade;
@@ -11,26 +11,26 @@ use cryptorun_platform::segments::LogOffset;
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 
-/// Events read beyond a full page, for trades that came late and stand further on.
+/// Events to read beyond a full page, to find late trades that were stored out of order.
 const LOOK_AHEAD: usize = 100_000;
 
-/// A way through the event log for a region that lacks much.
+/// A position in a scan of the event log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CatchUpCursor {
     at: LogOffset,
-    /// What came later is at hand.
+    /// The end of the log when the scan began. Later trades are in memory.
     until: LogOffset,
 }
 
 impl Hot {
-    /// From the oldest of these trades on.
+    /// Returns a cursor that starts at the oldest of the given `(source, id)` trades.
     pub(super) fn catch_up_cursor(&self, lacking: &[(Source, u64)]) -> Option<CatchUpCursor> {
         let log = self.log.as_ref()?;
         let at = lacking.iter().map(|(source, id)| log.holding(source, *id)).min()?;
         Some(CatchUpCursor { at, until: log.status().end })
     }
 
-    /// The next trades on the way, and the rest of it; None where they cannot be read.
+    /// Reads the next trades at a cursor, and the cursor to continue at if any. Returns `None` if the read fails.
     pub(super) async fn pass(
         &self,
         through: CatchUpCursor,
@@ -45,7 +45,7 @@ impl Hot {
         Some((events.into_iter().filter_map(trade).collect(), rest))
     }
 
-    /// Trades of a source behind an id that are not at hand, in the order of their ids.
+    /// Returns a source's evicted trades after an id, in id order.
     pub(super) async fn past(
         &self,
         source: &Source,
@@ -113,7 +113,7 @@ impl Hot {
     }
 }
 
-/// The first of these trades.
+/// Returns the first `limit` trades among `ids` from the event log, in id order.
 fn find(
     log: &EventLog,
     source: &Source,

@@ -1,19 +1,20 @@
-//! Ids that a region has gained, told by how they go on from those told before: a byte for a source that lacks
-//! nothing, whatever its ids are.
+//! Delta encoding of the trade ids that a region announces. A source with a few new consecutive ids takes one byte.
 
 use super::message::State;
 use crate::ingest::model::IdRange;
 
-/// By the place of their source in the last state, in order.
+/// Newly received id ranges, keyed and sorted by the source's index in the last `State` message.
 pub type GainedIds = Vec<(u16, Vec<IdRange>)>;
-/// Small numbers, which take a byte each on the way. Of each source first its place behind the one before, times four,
-/// and so many ids beyond the next one, if that is all and they are few; else [`MORE`], how many ranges there are, and
-/// of each how far its first id is from the next one, and how many follow the first.
+/// Encoded [`GainedIds`]: small numbers that usually take one byte each on the wire.
+///
+/// Each source starts with `4 * skipped + code`, where `skipped` counts the sources left out since the previous one. A
+/// code below [`CODE_RANGES`] means the next `code + 1` consecutive ids. Otherwise the number of ranges follows, and
+/// for each range its zigzag distance from the next expected id and its length minus one.
 pub type IdDeltas = Vec<u64>;
 
 const MORE: u64 = 3;
 
-/// The last ids that were told, by place: the same at both ends of a conversation.
+/// The last announced id by source index. Both ends of a link keep identical copies.
 #[derive(Default)]
 pub struct LastIds(Vec<u64>);
 
@@ -47,7 +48,7 @@ impl LastIds {
         steps
     }
 
-    /// As far as they can be understood.
+    /// Decodes an announcement, stopping at the first malformed entry.
     pub fn gains(&mut self, steps: IdDeltas) -> GainedIds {
         let (mut gains, mut steps, mut behind) = (GainedIds::new(), steps.into_iter(), 0u64);
         let mut next = |place: u64, steps: &mut std::vec::IntoIter<u64>, code: u64| {
@@ -75,7 +76,7 @@ impl LastIds {
     }
 }
 
-/// Small numbers of either sign as small ones.
+/// Maps signed numbers of small magnitude to small unsigned numbers.
 fn zigzag(number: i64) -> u64 {
     (number << 1 ^ number >> 63).cast_unsigned()
 }

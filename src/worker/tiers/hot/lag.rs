@@ -1,4 +1,4 @@
-//! How long trades are on their way: from the moment another region says that it has one until it is here.
+//! Measures replication lag: the time from another region's announcement of a trade until it is stored here.
 
 use crate::ingest::model::{IdRange, Source, VenueId};
 use crate::tiers::hot::recent::RecentTrades;
@@ -6,18 +6,18 @@ use cryptorun_platform::clock::BootTime;
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-/// The longest of so long is told.
+/// The reported lag is the maximum over this window.
 const WITHIN: Duration = Duration::from_secs(60);
-/// Ids that are waited for; of further ones nothing is known.
+/// Maximum id ranges tracked at once. The lag of further ranges is not measured.
 const WAITING_MAX: usize = 10_000;
 
 #[derive(Default)]
 pub struct LagTracker {
-    /// Said to be elsewhere then, and not here yet.
+    /// Announced id ranges that have not arrived yet, with the time of the announcement.
     waiting: VecDeque<(BootTime, Source, IdRange)>,
-    /// What has come, by when, and how long that took: each longer than those after it.
+    /// Arrival times and delays by source, in decreasing order of delay (a sliding-window maximum).
     came: BTreeMap<Source, VecDeque<(BootTime, Duration)>>,
-    /// By venue, since when nothing can arrive. No announcement can either, so the wait itself is the lag.
+    /// By venue, when this region was cut off. Announcements cannot arrive either, so the time since then is the lag.
     silent_since: BTreeMap<VenueId, BootTime>,
 }
 
@@ -29,7 +29,7 @@ impl LagTracker {
         }
     }
 
-    /// Another region has these now.
+    /// Starts timing the announced ids that this region lacks.
     pub fn announced(
         &mut self,
         source: &Source,
@@ -44,7 +44,7 @@ impl LagTracker {
         }
     }
 
-    /// Something has come.
+    /// Records the delay of each awaited range that has arrived.
     pub fn update(&mut self, recent: &RecentTrades, now: BootTime) {
         let Self { waiting, came, .. } = self;
         waiting.retain(|(since, source, ids)| {
@@ -58,7 +58,7 @@ impl LagTracker {
         });
     }
 
-    /// The longest that a trade of a source took of late, or has been waited for.
+    /// Returns a source's longest recent delay, including trades that are still awaited.
     pub fn longest(&self, source: &Source, now: BootTime) -> Duration {
         let came = self.came.get(source).into_iter().flatten();
         let came = came.filter(|(at, _)| now - *at < WITHIN).map(|(_, took)| *took).max();

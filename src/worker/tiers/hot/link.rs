@@ -1,4 +1,4 @@
-//! The conversation with one other region about one venue, the same at both ends.
+//! The trade replication link with one other region for one venue. Both ends run the same protocol.
 
 use super::Hot;
 use super::gained_ids::{IdDeltas, LastIds};
@@ -19,18 +19,18 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::sync::mpsc;
 
-/// Ids gained are announced together, those of two reads of a venue's socket: each announcement wakes two processes.
+/// New ids are announced in batches of about two venue socket reads, because each announcement wakes two processes.
 const ANNOUNCE_EVERY: Duration = Duration::from_millis(90);
-/// What is due to be pushed may wait this long: in a busy market the next trades wake the link before.
+/// Minimum sleep before a due push. In a busy market, new trades wake the link earlier.
 const PUSH_STEP: Duration = Duration::from_millis(60);
-/// Between two looks at what changes rarely: the ways, the feed, where data may go.
+/// How often to recheck state that rarely changes: network delays, feed health and residency.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// A wait before a push that differs by less is the same.
+/// A change of the push delay smaller than this does not trigger a new `State` message.
 const AFTER_STEP_MS: u32 = 50;
-/// In one message.
+/// Maximum trades per message.
 const TRADES_MAX: usize = 2_000;
 
-/// Until either end is gone.
+/// Runs the link until either end closes it.
 pub async fn run(hot: &Hot, venue: VenueId, region: &RegionName, duplex: Duplex) {
     let Duplex { tx, rx } = duplex;
     let peer = Mutex::new(Peer::default());
@@ -96,7 +96,7 @@ async fn send_updates(
         let wait = {
             let recent = hot.recent();
             out.extend(own.news(&recent, now).map(Message::Have));
-            // Where data may go can change between two looks.
+            // Check residency again, because it can change between two polls.
             let mut allowed = BTreeMap::new();
             let mut leaves = |source: &Source| {
                 *allowed.entry(source.clone()).or_insert_with(|| hot.shares(source, region))
@@ -104,7 +104,7 @@ async fn send_updates(
             let mut peer = lock(peer);
             let mut due = peer.lacking(past);
             if *peer.past() == through {
-                *peer.past() = rest; // It did not begin anew meanwhile.
+                *peer.past() = rest; // No new state has reset the cursor meanwhile.
             }
             due.extend(peer.due(&recent, now));
             due.retain(|trade| leaves(&trade.source));
@@ -141,18 +141,18 @@ async fn send_updates(
     }
 }
 
-/// What the other was told of ours.
+/// The state and trade ids that have been announced to the peer.
 #[derive(Default)]
 struct Announced {
     state: Option<State>,
     ends: LastIds,
-    /// The first offset that it was not told of.
+    /// The offset of the first trade not yet announced.
     next: u64,
     at: BootTime,
 }
 
 impl Announced {
-    /// The state, where the other has an older one that is not true any more, or lacks what has gone by.
+    /// Returns the state to send, if the peer's copy is outdated or unannounced trades were evicted from memory.
     fn anew(&mut self, (state, end): (State, u64), first: u64) -> Option<State> {
         let is_same = |known: &State| {
             let sources = |state: &State| -> Vec<Source> {
@@ -173,7 +173,7 @@ impl Announced {
         Some(state)
     }
 
-    /// Ids gained since the last time, where it is time to say so.
+    /// Returns the ids received since the last announcement, if an announcement is due.
     fn news(&mut self, recent: &RecentTrades, now: BootTime) -> Option<IdDeltas> {
         if self.next_due(recent).is_none_or(|due| due > now) {
             return None;

@@ -1,35 +1,34 @@
-//! What two regions say to each other about trades, one message at a time. Variants are only ever added at
-//! the end: their numbers are sent.
+//! Messages of the trade replication protocol. Variants are sent by index, so add new ones only at the end.
 
 use super::gained_ids::IdDeltas;
 use crate::ingest::model::{IdRange, Quote, Source, Trade, VenueId};
 use serde::{Deserialize, Serialize};
 
-/// Of the kinds of streams, beside the calls of `replication/protocol.rs`, the one in which event logs are compared.
+/// The stream kind for event log comparisons. It shares its number space with the calls in `replication/protocol.rs`.
 pub const COMPARE: u8 = 14;
-/// The one before the first venue's.
+/// A venue's stream kind is this number plus the venue's code.
 const STREAMS: u8 = 15;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Message {
-    /// Everything before it is forgotten.
+    /// The sender's full state, which replaces all earlier states and announcements.
     State(State),
-    /// Ids gained since the last state.
+    /// Ids that the sender has received since its last state or announcement.
     Have(IdDeltas),
-    /// Trades that the other should have announced by now.
+    /// Trades that the receiver has not announced in time.
     Trades(Vec<Trade>),
-    /// Of a source everything at or below that time has been sent.
+    /// All trades of `source` up to and including `at_us` have been sent.
     Complete { source: Source, at_us: u64 },
-    /// Best bids and asks, for who hears no venue.
+    /// Best bids and asks, for a receiver without a working feed.
     Quotes(Vec<(Source, Quote)>),
 }
 
-/// What a region has and wants.
+/// The trade ids that a region has, and when it wants missing trades pushed.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct State {
-    /// What it has not announced so long after the other had it, it lacks.
+    /// How long the receiver waits for an announcement of a trade before pushing that trade.
     pub after_ms: u32,
-    /// Whether it counts on this region before any other: what is at hand no longer comes from there alone.
+    /// Whether the receiver is the sender's first choice of peer. Only that peer pushes trades from its event log.
     pub first: bool,
     pub sources: Vec<SourceState>,
 }
@@ -37,16 +36,16 @@ pub struct State {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SourceState {
     pub source: Source,
-    /// None where it has never had any: it wants what comes from now on.
+    /// The ids held. Empty if the sender has never had a trade of this source, and wants only future ones.
     pub ids: Vec<IdRange>,
 }
 
-/// Each venue is spoken about in a stream of its own: a region may hear one and not the other.
+/// Returns a venue's stream kind. Each venue has its own stream, because feeds fail independently.
 pub fn stream_about(venue: VenueId) -> u8 {
     STREAMS + venue.code()
 }
 
-/// The venue that such a stream is about.
+/// Returns the venue of a stream kind.
 pub fn venue_of(stream: u8) -> Option<VenueId> {
     stream.checked_sub(STREAMS).and_then(VenueId::from_code)
 }

@@ -1,4 +1,4 @@
-//! Which workers this one shares trades with, and which sources may leave its region.
+//! Determines which workers this worker shares trades with, and which sources may leave its region.
 
 use super::Hot;
 use crate::ingest::model::Source;
@@ -17,17 +17,14 @@ impl Hot {
         self.parts.scopes.iter().any(|(id, sources)| id == scope && sources.contains(source))
     }
 
-    /// Whether a source's trades may be shown in that region: where a scope is that is made of them, they are
-    /// as well.
-    ///
-    /// # Errors
-    /// Where they stay.
+    /// Checks that residency allows a source's trades in region `to`. One scope that has the source and allows it is
+    /// enough.
     pub fn leaves(&self, source: &Source, to: &str) -> Result<(), Denied> {
         let mut stays = Ok(());
         for (scope, _) in self.parts.scopes.iter().filter(|(_, made_of)| made_of.contains(source)) {
             match self.parts.access.leaves(scope, to) {
                 Ok(()) => return Ok(()),
-                // A scope without a directive may yet allow it.
+                // Keep the "no directive yet" error: that scope may still allow the source.
                 Err(_) if matches!(stays, Err(Denied::Undirected { .. })) => {}
                 Err(denied) => stays = Err(denied),
             }
@@ -35,12 +32,13 @@ impl Hot {
         stays
     }
 
-    /// The same of one that may be followed no longer: then nobody is told of it.
+    /// Returns whether a source is in one of this worker's scopes and residency allows it in region `to`.
     pub(crate) fn shares(&self, source: &Source, to: &RegionName) -> bool {
         self.sources.contains(source) && self.leaves(source, to.as_str()).is_ok()
     }
 
-    /// Workers of other regions that may follow what is followed here.
+    /// Returns the workers in other regions that serve one of this worker's scopes. Scopes without sources do not
+    /// count.
     pub(crate) fn partners(&self) -> BTreeSet<(RegionName, u64)> {
         let follows =
             |scope: &ScopeId| self.parts.scopes.get(scope).is_some_and(|it| !it.is_empty());
@@ -57,12 +55,12 @@ impl Hot {
         homes?.pop()
     }
 
-    /// Returns whether the cluster has said where the data of the scopes here may go.
+    /// Returns whether the cluster has sent a directive, and thus the residency, for any scope with sources.
     pub(crate) fn knows_residencies(&self) -> bool {
         self.data_scopes().any(|scope| self.parts.session.directive(scope).is_some())
     }
 
-    /// Returns whether a worker is known in every other region that keeps a scope with this one.
+    /// Returns whether a worker is known in every other member region of this worker's scopes.
     pub(crate) fn are_all_members_known(&self) -> bool {
         let known: BTreeSet<RegionName> =
             self.partners().into_iter().map(|(region, _)| region).collect();

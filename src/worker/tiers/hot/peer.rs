@@ -1,4 +1,4 @@
-//! One other region: what it has, and which of our trades it is owed. Pure.
+//! Tracks which trades one other region has, and which must be pushed to it. Performs no I/O.
 
 use super::catch_up::CatchUpCursor;
 use super::gained_ids::{IdDeltas, LastIds};
@@ -12,24 +12,24 @@ use std::time::Duration;
 
 #[derive(Default)]
 pub struct Peer {
-    /// In the order of its last state.
+    /// The peer's sources, in the order of its last `State` message.
     sources: Vec<Source>,
     ends: LastIds,
     has: BTreeMap<Source, IdSet>,
     push_after: Duration,
-    /// The first offset that was not looked at.
+    /// The offset of the first local trade not yet checked against the peer's ids.
     next: u64,
-    /// Not announced when it was looked at: when to push, and the offset.
+    /// Trades that the peer had not announced when checked: the push deadline and the trade's offset.
     owed: VecDeque<(BootTime, u64)>,
-    /// What it lacks and is at hand no longer.
+    /// Position in the event log while sending evicted trades that the peer lacks.
     past: Option<CatchUpCursor>,
-    /// Up to where it was told that a source is complete.
+    /// By source, the time in the last `Complete` message sent to the peer.
     complete_us: BTreeMap<Source, u64>,
 }
 
 impl Peer {
-    /// It says what it has and wants, once more. Of each source the first trade that it lacks and that is at hand
-    /// no longer, where it counts on this region for them.
+    /// Replaces the peer's state. If this region is the peer's first choice, returns for each source the first evicted
+    /// trade that the peer lacks.
     pub fn begin(&mut self, state: State, recent: &RecentTrades) -> Vec<(Source, u64)> {
         let has = state.sources.iter().map(|held| {
             let mut ids = IdSet::new();
@@ -41,7 +41,7 @@ impl Peer {
             (held.source.clone(), ids)
         });
         let has: BTreeMap<Source, IdSet> = has.collect();
-        // Only what it lacks is looked at: it says so once a second, perhaps.
+        // Start at the first trade that the peer lacks, because states may arrive every second.
         let lacking = has.iter().filter_map(|(source, ids)| recent.first_beyond(source, ids));
         let gone = has.iter().filter(|_| state.first).filter_map(|(source, ids)| {
             Some((source.clone(), recent.first_gone_beyond(source, ids)?))
@@ -58,19 +58,18 @@ impl Peer {
         gone
     }
 
-    /// Where it is on its way through the past.
     pub fn past(&mut self) -> &mut Option<CatchUpCursor> {
         &mut self.past
     }
 
-    /// Of these trades those that it lacks: they are on their way to it now.
+    /// Returns the trades that the peer lacks, and marks them as sent.
     pub fn lacking(&mut self, trades: Vec<Trade>) -> Vec<Trade> {
         let lacks =
             |trade: &Trade| self.has.get_mut(&trade.source).is_some_and(|ids| ids.insert(trade.id));
         trades.into_iter().filter(lacks).collect()
     }
 
-    /// It has gained these: by their source now.
+    /// Applies an announcement from the peer, and returns the decoded ids by source.
     pub fn gained(&mut self, news: IdDeltas) -> Vec<(Source, IdRange)> {
         let mut all = Vec::new();
         for (at, gained) in self.ends.gains(news) {
@@ -82,7 +81,7 @@ impl Peer {
         all
     }
 
-    /// Trades that it should have announced by now.
+    /// Returns the trades that the peer has not announced in time, and marks them as sent.
     pub fn due(&mut self, recent: &RecentTrades, now: BootTime) -> Vec<Trade> {
         for offset in self.next.max(recent.first())..recent.end() {
             let Some(heard) = recent.get(offset) else { continue };
@@ -97,20 +96,19 @@ impl Peer {
                 continue;
             };
             if let Some(ids) = self.has.get_mut(&heard.trade.source) {
-                ids.insert(heard.trade.id); // The stream delivers, or ends.
+                ids.insert(heard.trade.id); // The stream either delivers the trade or closes.
             }
             due.push(heard.trade.clone());
         }
         due
     }
 
-    /// Whether it hears no venue, and counts on this region first.
+    /// Returns whether the peer wants trades immediately: it has no usable feed, and this region is its first choice.
     pub fn has_no_feed(&self) -> bool {
         self.push_after.is_zero() && !self.sources.is_empty()
     }
 
-    /// Up to where it has been sent everything, where that is news: for a region without a feed of its own,
-    /// which cannot tell.
+    /// Returns the watermarks that have advanced, once all trades were sent. A peer without a feed has none of its own.
     pub fn complete(&mut self, recent: &RecentTrades) -> Vec<(Source, u64)> {
         if !self.has_no_feed() || !self.owed.is_empty() {
             return Vec::new();

@@ -1,4 +1,4 @@
-//! How far the event log is proven, and the way of the venues' answers to the ledger and the feeds.
+//! Computes how far the event log is proven complete, and passes venue facts to the ledger and the feeds.
 
 use super::Hot;
 use crate::ingest::feed::Fact;
@@ -30,7 +30,7 @@ impl Hot {
         self.parts.session.reader_time().since(proven_to) > self.overdue_after(source.venue)
     }
 
-    /// Records a venue's answer to this or another region; returns whether it was new.
+    /// Records a plausible venue fact, received by this or another region. Returns whether the fact was new.
     pub(crate) fn take_fact(&self, source: &Source, fact: Fact) -> bool {
         let is_plausible = match fact {
             Fact::Latest(latest) => {
@@ -45,7 +45,7 @@ impl Hot {
         self.told(source.venue, self.region(), Update::Evidence { source, fact }).await;
     }
 
-    /// Returns where each source's feed stands, as far as the event log knows.
+    /// Returns each source's feed resume point, according to the event log.
     pub(crate) fn resume_points(&self) -> BTreeMap<Source, ResumePoint> {
         self.log.as_ref().map(EventLog::resume_all).unwrap_or_default()
     }

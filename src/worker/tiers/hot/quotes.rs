@@ -1,6 +1,7 @@
-//! Best bids and asks: of this region's own verified books, and where there is none or another region
-//! stands in, as that region has them. They are shown as they stand now; `cold/quotes.rs` keeps one a
-//! second where that is asked for.
+//! Serves the current best bid and ask of each source.
+//!
+//! Quotes come from this region's verified order books. Another region's quotes are used if there is no local book, or
+//! if that region's feed is the one served here.
 
 use super::Hot;
 use crate::ingest::feed::{FeedReport, SymbolReport, Via};
@@ -15,37 +16,37 @@ use std::sync::{Arc, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// Who sends quotes says all of them again so often.
+/// Quotes are resent to a peer at this interval even if unchanged.
 pub const AGAIN: Duration = Duration::from_secs(1);
-/// What was not said for so long is gone.
+/// A peer's quote expires if it is not resent within this time.
 const GONE_AFTER: Duration = Duration::from_secs(5);
 
-/// A book that has rested for longer is still current, but ranks behind books that move.
+/// A book unchanged for longer than this is still current, but ranks behind active books.
 const FRESH: Duration = Duration::from_secs(60);
-/// With a clock that is further off no price is.
+/// With a larger clock error, all quotes are marked stale.
 const CLOCK_OFF_MAX: Duration = Duration::from_secs(10);
-/// What a source is bid and asked, and who says so.
+/// A source's best bid and ask, with its origin and reliability.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SourcedQuote {
     pub quote: Quote,
     pub via: Via,
-    /// Why it may not be what it is now.
+    /// Why the quote may be out of date.
     pub stale: Option<Stale>,
-    /// The book has not changed for a minute.
+    /// Whether the book is unchanged for over a minute, or not verified now.
     pub rests: bool,
-    /// For how long of the last five minutes there was no book to trust here.
+    /// Time within the last five minutes without a verified book in this region.
     pub doubted: Duration,
-    /// What the venue says takes so long to come here, where this region hears it.
+    /// Typical delay of the venue's messages, if this region has a feed from the venue.
     pub delay: Option<Duration>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Stale {
-    /// The last that was verified; there is no book to trust now.
+    /// There is no verified book now, so the quote is the last verified one.
     Unverified,
-    /// The same, for a known reason: the venue is in maintenance, or the pair is set aside.
+    /// Like `Unverified`, with a known reason: the venue is in maintenance, or the pair is suspended.
     Unavailable(String),
-    /// Nobody can tell how old anything is.
+    /// The local clock is off by this much, so the quote's age is unknown.
     Clock(Duration),
 }
 
@@ -61,11 +62,11 @@ impl fmt::Display for Stale {
     }
 }
 
-/// By source, what another region said last, and when.
+/// By source, the last quote from another region, with its arrival time and sender.
 pub type PeerQuotes = BTreeMap<Source, (BootTime, RegionName, Quote)>;
 
 impl Hot {
-    /// What a source is bid and asked now, and who says so.
+    /// Returns a source's current quote and its origin.
     pub fn quote(&self, source: &Source) -> Option<(Quote, Via)> {
         let own = self.report_on(source).and_then(|report| quoted(&report, source));
         let own = own.map(|quote| (quote, Via::Feed));
@@ -78,7 +79,7 @@ impl Hot {
         told.map(|(_, region, quote)| (*quote, Via::Region(region.clone()))).or(own)
     }
 
-    /// The same, or what it was when there was last something to trust.
+    /// Returns a source's current quote, or else its last verified one, with details on its reliability.
     pub fn offer(&self, source: &Source) -> Option<SourcedQuote> {
         let (told, error_us) = (self.told_by_feed(source), self.clock_error_us());
         let doubted = told.as_ref().map_or(DOUBTED_WITHIN, |(_, told)| told.doubted);
@@ -115,13 +116,13 @@ impl Hot {
         Some(feed.symbols.get(&source.symbol)?.set_aside.as_ref()?.reason.clone())
     }
 
-    /// How long what the venue says takes, and what this region's feed says of a source.
+    /// Returns the venue's message delay in microseconds, and the local feed's report on a source.
     fn told_by_feed(&self, source: &Source) -> Option<(Option<i64>, SymbolReport)> {
         let feed = self.report_on(source)?;
         Some((feed.delay_us, feed.symbols.get(&source.symbol)?.clone()))
     }
 
-    /// Of its own books of a venue, what that region may know.
+    /// Returns the local quotes of a venue that residency allows in `region`.
     pub(super) fn quotes_for(&self, venue: VenueId, region: &RegionName) -> Vec<(Source, Quote)> {
         let Some(feed) = self.parts.feeds.get(&venue) else { return Vec::new() };
         let (report, sources) = (feed.report.borrow().clone(), self.sources_for(venue, region));
@@ -133,10 +134,10 @@ impl Hot {
         let followed = quotes.into_iter().filter(|(source, _)| sources.contains(source));
         let told = followed.map(|(source, quote)| (source, (now, region.clone(), quote)));
         self.told_quotes().extend(told);
-        self.end.send_modify(|_| {}); // Whoever waits for a change has one.
+        self.end.send_modify(|_| {}); // Wake subscribers, because quotes have changed.
     }
 
-    /// Tells of every change from now on: of trades, and of that venue's quotes.
+    /// Subscribes to new trades, and to changes of a venue's quotes.
     pub fn changes(&self, venue: VenueId) -> Changes {
         let report = self.parts.feeds.get(&venue).map(|feed| feed.report.clone());
         Changes { trades: self.end.subscribe(), report }
@@ -147,7 +148,7 @@ impl Hot {
     }
 }
 
-/// None at all where it would be negative.
+/// Converts microseconds to a duration, clamping negative values to zero.
 fn micros(span: i64) -> Duration {
     Duration::from_micros(span.max(0).cast_unsigned())
 }
@@ -158,13 +159,12 @@ fn quoted(report: &FeedReport, source: &Source) -> Option<Quote> {
 
 pub struct Changes {
     trades: watch::Receiver<u64>,
-    /// None of a venue that is not followed here.
+    /// `None` if the venue is not followed here.
     report: Option<watch::Receiver<Arc<FeedReport>>>,
 }
 
 impl Changes {
-    /// Returns once a trade has come since the last time, or, `quotes` being asked for, perhaps another quote.
-    /// None once there will be nothing more.
+    /// Waits for a new trade or, if `quotes` is set, a possible quote change. Returns `None` after shutdown.
     pub async fn next(&mut self, quotes: bool) -> Option<()> {
         let quoted = async {
             let told = match self.report.as_mut().filter(|_| quotes) {

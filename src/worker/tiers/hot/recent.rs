@@ -1,4 +1,4 @@
-//! Trades at hand: the latest of all sources, in the order in which they came here, and which ids there are.
+//! In-memory buffer of the latest trades of all sources in arrival order, with the ids received per source.
 
 use crate::ingest::feed::{FeedEvent, Via};
 use crate::ingest::ids::IdSet;
@@ -9,11 +9,11 @@ use std::collections::{BTreeMap, VecDeque};
 
 use super::StreamView;
 
-/// In all sources together: some 30 MB, and half an hour of busy markets. What is older is in the event log,
-/// and the venue's history has it.
+/// Capacity across all sources: about 30 MB, or half an hour of busy markets. Older trades are in the event log and in
+/// the venue's history.
 const TRADES_MAX: usize = 200_000;
 
-/// A trade, and how it came here.
+/// A trade with its origin and arrival time.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ReceivedTrade {
     pub trade: Trade,
@@ -23,7 +23,7 @@ pub struct ReceivedTrade {
 
 #[derive(Default)]
 pub struct RecentTrades {
-    /// Offset of the oldest.
+    /// Offset of the oldest trade in the buffer.
     first: u64,
     trades: VecDeque<ReceivedTrade>,
     streams: BTreeMap<Source, Stream>,
@@ -32,15 +32,15 @@ pub struct RecentTrades {
 #[derive(Default)]
 struct Stream {
     ids: IdSet,
-    /// Those that are at hand no longer.
+    /// The received ids that are no longer in memory.
     gone: IdSet,
-    /// Where the trades at hand are, by id.
+    /// The offset of each buffered trade, by id.
     offsets: BTreeMap<u64, u64>,
     watermark_us: u64,
 }
 
 impl RecentTrades {
-    /// Knows which ids the event log ever had.
+    /// Creates an empty buffer that treats all ids in the event log's resume points as evicted.
     pub fn new(resume: BTreeMap<Source, ResumePoint>) -> Self {
         let stream = |(source, resume): (Source, ResumePoint)| {
             let mut ids = IdSet::new();
@@ -51,7 +51,7 @@ impl RecentTrades {
         Self { streams: resume.into_iter().map(stream).collect(), ..Self::default() }
     }
 
-    /// An event of the log. Of trades with one id the last counts.
+    /// Applies an event from the log. A trade replaces an earlier one with the same id.
     pub fn take(&mut self, event: &FeedEvent, now: BootTime) {
         match event {
             FeedEvent::Trade(trade, via) => {
@@ -98,8 +98,8 @@ impl RecentTrades {
         }
     }
 
-    /// Returns those of `ids` that are still to come. Ids from before this region's first trade of the
-    /// source are not: regions start at different trades.
+    /// Returns the ids in `ids` that are still expected. Ids before this region's first trade of the source are not,
+    /// because regions start at different trades.
     pub fn missing(&self, source: &Source, ids: IdRange) -> Vec<IdRange> {
         let Some(stream) = self.streams.get(source) else { return Vec::new() };
         let first = stream.ids.first().unwrap_or(0).max(ids.first);
@@ -109,7 +109,7 @@ impl RecentTrades {
         stream.ids.missing_in(IdRange { first, ..ids })
     }
 
-    /// Where a trade at hand is.
+    /// Returns a trade's offset, if the trade is in memory.
     pub fn offset(&self, source: &Source, id: u64) -> Option<u64> {
         self.streams.get(source)?.offsets.get(&id).copied()
     }
@@ -118,7 +118,7 @@ impl RecentTrades {
         self.first
     }
 
-    /// The highest id of a source that was here at that time.
+    /// Returns the highest id of a source that had arrived by `then`.
     pub fn last_before(&self, source: &Source, then: BootTime) -> Option<u64> {
         let stream = self.streams.get(source)?;
         let was_here = |at: &u64| self.get(*at).is_some_and(|heard| heard.at <= then);
@@ -126,7 +126,7 @@ impl RecentTrades {
         at_hand.map(|(id, _)| *id).or(stream.gone.last())
     }
 
-    /// Behind the last.
+    /// Returns the offset after the newest trade.
     pub fn end(&self) -> u64 {
         self.first + self.trades.len() as u64
     }
@@ -136,12 +136,12 @@ impl RecentTrades {
         self.trades.get(usize::try_from(at).ok()?)
     }
 
-    /// The ids that there are of a source.
+    /// Returns all received ids of a source, including evicted ones.
     pub fn held(&self, source: &Source) -> Vec<IdRange> {
         self.streams.get(source).map(|stream| stream.ids.ranges().collect()).unwrap_or_default()
     }
 
-    /// Where the first trade at hand is that is not among these ids.
+    /// Returns the offset of the first buffered trade whose id is not in `ids`.
     pub fn first_beyond(&self, source: &Source, ids: &IdSet) -> Option<u64> {
         let stream = self.streams.get(source)?;
         let beyond = stream.ids.ranges().flat_map(|held| ids.missing_in(held));
@@ -151,14 +151,14 @@ impl RecentTrades {
             .min()
     }
 
-    /// Ids of a source behind one that are at hand no longer, if any.
+    /// Returns a source's evicted ids above `after`, if any.
     pub fn evicted_after(&self, source: &Source, after: u64) -> Option<IdSet> {
         let mut gone = self.streams.get(source)?.gone.clone();
         gone.remove_range(IdRange { first: 0, last: after });
         (!gone.is_empty()).then_some(gone)
     }
 
-    /// The first that is at hand no longer and is not among these ids.
+    /// Returns the lowest evicted id that is not in `ids`.
     pub fn first_gone_beyond(&self, source: &Source, ids: &IdSet) -> Option<u64> {
         let gone = &self.streams.get(source)?.gone;
         gone.ranges().flat_map(|range| ids.missing_in(range)).map(|lacks| lacks.first).next()
@@ -168,7 +168,7 @@ impl RecentTrades {
         self.streams.get(source).map_or(0, |stream| stream.watermark_us)
     }
 
-    /// Returns what memory holds of a source; the caller adds the missing ids from the ledger.
+    /// Returns a view of a source's buffered trades. The caller adds the missing ids from the ledger.
     pub fn read(&self, source: &Source, after: Option<u64>, limit: usize) -> StreamView {
         let never_traded = Stream::default();
         let stream = self.streams.get(source).unwrap_or(&never_traded);

@@ -1,9 +1,7 @@
-//! Comparing what event logs have: every region's with every other's, now and then and on demand. What one lacks
-//! it gets, however it came to lack it; trades that are not the same are settled and told.
+//! Anti-entropy for the hot tier: compares the event logs of each pair of regions, periodically and on demand.
 //!
-//! Live sharing goes by what each region believes that it has (`hot/link.rs`). This goes by what is on the disks.
-//!
-//! Next: `session.rs` for the conversation, `digest.rs` for what is compared, `conflict.rs` for trades that differ.
+//! Missing trades are copied, and conflicting trades are resolved and reported. Live replication relies on the ids that
+//! each region believes it has; this comparison reads the logs on disk.
 
 mod conflict;
 mod digest;
@@ -28,23 +26,23 @@ use tokio_util::sync::CancellationToken;
 pub use conflict::ConflictPolicy;
 pub use session::CompareProgress;
 
-/// Between two comparisons with the same region, whichever of the two began.
+/// Time between comparisons with the same region, whichever side started the last one.
 pub const EVERY: Duration = Duration::from_secs(4 * 60 * 60);
-/// Regions would begin at the same time otherwise.
+/// Regions start their comparisons this fraction of the interval apart, so that they do not start together.
 const APART: u32 = 16;
 
-/// What was compared last, and is now.
+/// The state of the running or most recent comparison run.
 #[derive(Default)]
 pub struct Comparisons {
     last: Mutex<Run>,
-    /// Since when nothing was, by region.
+    /// When each region was last compared successfully.
     compared: Mutex<BTreeMap<RegionName, BootTime>>,
 }
 
-/// This region's trades with those of others, one after the other.
+/// One round of comparisons with other regions, made one region at a time.
 #[derive(Clone, Default)]
 pub struct Run {
-    /// None before the first.
+    /// `None` before the first run.
     pub began: Option<WallTime>,
     pub ended: Option<WallTime>,
     pub with: Vec<Comparison>,
@@ -54,7 +52,7 @@ pub struct Run {
 pub struct Comparison {
     pub region: RegionName,
     pub tally: watch::Receiver<CompareProgress>,
-    /// Why it did not come to its end.
+    /// The error that ended the comparison early.
     pub failed: Option<String>,
 }
 
@@ -63,7 +61,7 @@ impl Run {
         self.began.is_some() && self.ended.is_none()
     }
 
-    /// What the cluster is told; none where nobody could be compared with.
+    /// Returns the result to report to the cluster, or `None` if no comparison succeeded.
     fn summary(&self) -> Option<ComparedTrades> {
         let mut all = ComparedTrades::default();
         for comparison in self.with.iter().filter(|it| it.failed.is_none()) {
@@ -83,12 +81,12 @@ impl Run {
 }
 
 impl Hot {
-    /// The last comparison with other regions, or the one that is under way.
+    /// Returns the running or most recent comparison run.
     pub fn comparison(&self) -> Run {
         self.last_run().clone()
     }
 
-    /// Begins to compare with every other region, where it is not at it already.
+    /// Starts comparing with every other region, unless a run is in progress.
     pub fn begin_comparing(self: &Arc<Self>) {
         if self.begin_run() {
             let (hot, others) = (Arc::clone(self), self.partners());
@@ -97,7 +95,7 @@ impl Hot {
         }
     }
 
-    /// Compares with each region that nothing was compared with for long.
+    /// Periodically compares with each region whose last comparison is older than the interval.
     pub(super) async fn run_anti_entropy(self: Arc<Self>, stop: CancellationToken) {
         let (began, every) = (self.now(), self.parts.compare_every);
         let look_every = POLL_INTERVAL.max(every / 1_000);
@@ -118,7 +116,7 @@ impl Hot {
         }
     }
 
-    /// The other end of a comparison that a region began.
+    /// Serves a comparison that another region started.
     pub(super) async fn answer_comparison(&self, region: &RegionName, duplex: Duplex) {
         let tally = watch::Sender::new(CompareProgress::default());
         match CompareSession::new(self, region, duplex, &tally).run(false).await {
@@ -139,7 +137,7 @@ impl Hot {
         begins
     }
 
-    /// With one after the other. What a later one brought the earlier ones may lack: they come once more.
+    /// Compares with each worker in turn. If one supplies trades, the earlier ones are compared again to pass them on.
     async fn compare_with_all(&self, others: BTreeSet<(RegionName, u64)>) {
         let mut again = 0;
         for (at, (region, number)) in others.iter().enumerate() {
@@ -157,12 +155,12 @@ impl Hot {
         };
         if let Some(summary) = summary {
             tracing::info!("{summary}");
-            // Where nobody is to be told, nobody listens.
+            // The receiver is gone if results are not reported.
             let _ = self.parts.compared.send(summary);
         }
     }
 
-    /// How many trades it brought.
+    /// Compares with one worker, and returns the number of trades received.
     async fn compare(&self, region: &RegionName, number: u64) -> u64 {
         let tally = watch::Sender::new(CompareProgress::default());
         let comparison =
@@ -185,8 +183,8 @@ impl Hot {
         tally.borrow().received
     }
 
-    /// Of each source that the region may know of the ids that are all here, as far as they exist: none before them
-    /// was deleted, and the last has been here for so long.
+    /// Returns the id range to compare for each source that `region` may see. It starts after the deleted segments, and
+    /// ends at the last trade that has been here for at least `settled`.
     async fn spans_for(
         &self,
         region: &RegionName,
@@ -205,7 +203,7 @@ impl Hot {
         Some(known.filter_map(span).collect())
     }
 
-    /// Waits until a trade is on the disk.
+    /// Waits until a trade is on disk. Returns false after the timeout `within`.
     async fn has(&self, trade: Option<&Trade>, within: Duration) -> bool {
         let mut grown = self.end.subscribe();
         let is_here = |_: &u64| {

@@ -1,5 +1,6 @@
-//! The scope `hot/<region>`: whose feed that region is served. Its lease says it; its chain has no rows, since
-//! every region has the trades anyway, and each record tells how far its writer had heard them.
+//! The `hot/<region>` scope, whose lease decides which region's feed is served in that region.
+//!
+//! Its records have no rows, because every region has the trades anyway. Each record carries its writer's watermark.
 
 use crate::ingest::feed::FeedReport;
 use crate::scope::tier::{PendingWrite, Tier, TierError};
@@ -15,12 +16,12 @@ use rusqlite::{Connection, Transaction};
 use std::sync::Arc;
 use tokio::sync::watch;
 
-/// What is behind such a chain.
+/// The table of a hot scope, which stores no rows.
 pub struct NoRows;
 
 pub type Chain = SharedStore<NoRows>;
 
-/// A record without rows is all that fits.
+/// Validates a hot scope's record, which must have no rows.
 pub fn check(record: &[u8]) -> Result<(), RecordError> {
     match decode_header(record)?.rows {
         0 => Ok(()),
@@ -66,7 +67,7 @@ impl Table for NoRows {
     }
 }
 
-/// This region's feed, for as long as it is the one that is served.
+/// The writer of a hot scope. It records the watermark of this region's feeds while they are the ones served.
 pub struct ServedFeed(pub Vec<watch::Receiver<Arc<FeedReport>>>);
 
 impl ServedFeed {
@@ -87,7 +88,6 @@ impl Tier for ServedFeed {
     }
 }
 
-/// Assembles a hot scope.
 pub(crate) fn assemble(context: &ScopeContext<'_>) -> AssembledScope {
     let reports = context.hot.parts.feeds.values().map(|feed| feed.report.clone());
     let scope =

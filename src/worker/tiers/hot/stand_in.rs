@@ -1,7 +1,7 @@
-//! Standby subscriptions: a region that holds another region's hot scope also follows the symbols that only
-//! that region covered.
+//! Standby subscriptions: a region that holds another region's hot scope also follows the symbols that only the other
+//! region followed.
 //!
-//! The symbols come from the other region's coverage summaries, which leave out what may not leave that region.
+//! The symbols come from the other region's coverage summaries, which omit its resident sources.
 
 use super::{Hot, POLL_INTERVAL, lock};
 use crate::ingest::feed::{FeedEvent, FeedReport};
@@ -17,7 +17,7 @@ use std::sync::Arc;
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
-/// The connections that exist only while this region stands in.
+/// The feeds that are open only while this region holds another region's hot scope.
 #[derive(Default)]
 pub(super) struct StandInFeeds {
     sources: BTreeSet<Source>,
@@ -27,13 +27,13 @@ pub(super) struct StandInFeeds {
 pub struct StandIn {
     pub hot: Arc<Hot>,
     pub venues: Arc<dyn Venues>,
-    /// This worker's own venues; it connects to no others.
+    /// This worker's configured venues. Standby connections are opened only to these.
     pub settings: Vec<VenueSettings>,
     pub events: mpsc::Sender<FeedEvent>,
 }
 
 impl StandIn {
-    /// Opens and closes the standby connections as leases come and go.
+    /// Opens and closes standby connections as hot scope leases are gained and lost.
     pub async fn run(self, stop: CancellationToken) {
         let mut connections = stop.child_token();
         while stop.run_until_cancelled(tokio::time::sleep(POLL_INTERVAL)).await.is_some() {
@@ -71,7 +71,7 @@ impl StandIn {
         };
         let resume: ResumePoints = sources().filter_map(resume).collect();
         let symbols = sources().map(|source| source.symbol.clone()).collect();
-        // The venue's limits are per address, and the regular connections keep their share.
+        // Venue rate limits apply per IP address, so leave the regular connections their share.
         let settings = VenueSettings { symbols, clients: own.clients.max(1) * 2, ..own.clone() };
         match self.venues.open(&settings, &resume, self.events.clone()) {
             Ok(opened) => {
@@ -87,7 +87,7 @@ impl StandIn {
 }
 
 impl Hot {
-    /// Returns whether a source is followed here, for a scope or as a stand-in.
+    /// Returns whether a source is followed here, for a scope or by a standby subscription.
     pub(super) fn follows(&self, source: &Source) -> bool {
         self.sources.contains(source) || lock(&self.stand_in).sources.contains(source)
     }
@@ -104,7 +104,7 @@ impl Hot {
         feeds.get(&source.venue).map(|feed| feed.report.borrow().clone())
     }
 
-    /// Returns the sources of the regions whose hot scope is held here, without those that a reachable region follows.
+    /// Returns the sources of the regions whose hot scope is held here, except those that a reachable region follows.
     fn uncovered_sources(&self) -> BTreeSet<Source> {
         let held = self.parts.scopes.keys().filter(|scope| {
             scope.tier == Tier::Hot

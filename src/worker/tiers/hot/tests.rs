@@ -1,4 +1,4 @@
-//! Regions that speak about trades, with a pipe between each two and a feed that a test plays.
+//! Tests of trade replication between regions, with in-memory links and feeds that each test controls.
 
 use super::*;
 use crate::ingest::feed::{FeedReport, SymbolReport, Via};
@@ -19,7 +19,7 @@ use tokio::sync::mpsc;
 
 const REGIONS: [&str; 3] = ["eu-west-1", "us-east-1", "us-west-2"];
 
-/// What is made of the trades.
+/// Returns the scope that ingests the test trades.
 pub(super) fn scope() -> ScopeId {
     ScopeId::new(Tier::Warm, "global")
 }
@@ -38,12 +38,12 @@ struct Site {
     hot: Arc<Hot>,
     session: Arc<SessionState>,
     feed: watch::Sender<Arc<FeedReport>>,
-    /// What other regions brought.
+    /// The ids of the trades that other regions pushed.
     brought: Arc<Mutex<Vec<u64>>>,
     complete_us: Arc<Mutex<u64>>,
 }
 
-/// Of a region whose data may go anywhere, or stays at home.
+/// Returns a region's hot tier configuration. `home` is the scope's residency, if any.
 pub(super) fn parts(
     clock: &Arc<TokioClock>,
     region: &str,
@@ -58,7 +58,7 @@ pub(super) fn parts(
         spawn: Arc::new(TokioSpawn),
         disk: Arc::new(SimDisk::new()),
     };
-    // Conversations are joined by hand.
+    // There are no peers to dial: the tests connect the links themselves.
     let (nobody, locate) = (Arc::new(NoPeers), Box::new(|_, _| {}));
     let regions = Regions::new(nobody, clock.clone(), BTreeMap::new(), locate);
     HotParts {
@@ -77,12 +77,12 @@ pub(super) fn parts(
     }
 }
 
-/// A region whose data may go anywhere, or stays at home.
+/// Creates a region without an event log. `home` is the scope's residency, if any.
 fn site(clock: &Arc<TokioClock>, region: &str, home: Option<&str>) -> Site {
     site_with(clock, region, home, None)
 }
 
-/// The same, which goes on with an event log.
+/// Like [`site`], but optionally opens an existing event log.
 fn site_with(
     clock: &Arc<TokioClock>,
     region: &str,
@@ -150,7 +150,7 @@ async fn three(home: Option<&str>) -> [Site; 3] {
         for (other, region) in REGIONS.iter().enumerate().filter(|(other, _)| *other != at) {
             let regions = &site.hot.parts.regions;
             let number = regions.know(&scope(), &peer(region));
-            // The further apart in the list, the further apart.
+            // The round-trip time grows with the distance between two regions in the list.
             let way = Duration::from_millis(70 * at.abs_diff(other) as u64);
             let sent = BootTime(clock.boot().0 - u64::try_from(way.as_nanos()).unwrap());
             regions.probed(number, sent, true);
@@ -168,7 +168,7 @@ async fn regions_that_lost_different_trades_end_with_all_of_them() {
     let mut lost = 0;
     for id in 1..=2000u64 {
         for (at, site) in sites.iter().enumerate() {
-            // Every fifth is missed by one of them, in turn; the last ones by all but one.
+            // Each region in turn misses every fifth trade. Only one region receives the last five.
             let missed = if id > 1995 { at != 1 } else { id % 5 == 0 && id / 5 % 3 == at as u64 };
             lost += usize::from(missed);
             if !missed {
@@ -184,7 +184,7 @@ async fn regions_that_lost_different_trades_end_with_all_of_them() {
         assert_eq!((view.trades.len(), view.missing), (2000, vec![]), "{}", site.hot.parts.region);
         brought += site.brought.lock().unwrap().len();
     }
-    assert_eq!(brought, lost, "nobody is sent what is there");
+    assert_eq!(brought, lost, "only missing trades are pushed");
 }
 
 #[tokio::test(start_paused = true)]
@@ -203,7 +203,7 @@ async fn a_region_whose_feed_is_down_gets_everything_at_once_and_is_told_how_far
     assert_eq!(west.view().trades.len(), 500);
     assert!(west.view().trades.iter().all(|heard| heard.via == Via::Region("us-east-1".into())));
     assert_eq!(*west.complete_us.lock().unwrap(), 5_000_000);
-    assert_eq!(west.brought.lock().unwrap().len(), 500, "the other one leaves it to the nearest");
+    assert_eq!(west.brought.lock().unwrap().len(), 500, "only the nearest region pushes");
 }
 
 #[tokio::test(start_paused = true)]
@@ -237,7 +237,7 @@ async fn a_region_without_a_book_shows_the_nearest_ones_until_that_is_silent() {
     assert_eq!(west.hot.quote(&source()), from_east);
     east.hears(false);
     tokio::time::sleep(Duration::from_secs(1)).await;
-    assert_eq!(west.hot.quote(&source()), from_east, "it may be back at once");
+    assert_eq!(west.hot.quote(&source()), from_east, "the quote has not expired yet");
     tokio::time::sleep(Duration::from_secs(6)).await;
     assert_ne!(west.hot.quote(&source()), from_east);
     hears(&west, quote(400));
@@ -306,13 +306,13 @@ async fn the_feed_to_go_by_is_fresh_then_sound_and_then_the_first_of_the_cascade
     }
     let all = [("kraken", false), ("okx", false), ("binance", false), ("coinbase", false)];
     assert_eq!(best(), all);
-    kraken.send_replace(report(1, 40, true)); // In doubt for 40 s of the last five minutes.
+    kraken.send_replace(report(1, 40, true)); // Unverified for 40 s of the last five minutes.
     okx.send_replace(report(61, 0, true)); // Unchanged for a minute.
-    coinbase.send_replace(report(1, 0, false)); // In doubt now.
+    coinbase.send_replace(report(1, 0, false)); // Unverified now.
     let all = [("binance", false), ("kraken", false), ("okx", false), ("coinbase", true)];
-    assert_eq!(best(), all, "a resting book ranks lower and is not stale");
+    assert_eq!(best(), all, "an idle book ranks lower and is not stale");
 
-    // As sound as each other, and not as fast.
+    // Equally reliable venues are ranked by delay.
     let comes_after = |feed: &watch::Sender<_>, off_ms: i64, ms: i64| {
         let delay_us = Some((off_ms + ms) * 1_000);
         feed.send_replace(Arc::new(FeedReport { delay_us, ..(*report(1, 0, true)).clone() }));
@@ -325,14 +325,14 @@ async fn the_feed_to_go_by_is_fresh_then_sound_and_then_the_first_of_the_cascade
         best()[0]
     };
     assert_eq!(first_of(0, [120, 180, 190, 80]), ("okx", false));
-    assert_eq!(first_of(0, [90, 180, 190, 140]), ("okx", false), "it leads by so little");
+    assert_eq!(first_of(0, [90, 180, 190, 140]), ("okx", false), "a small advantage does not change the preferred venue");
     assert_eq!(first_of(0, [90, 180, 190, 160]), ("kraken", false));
-    // A venue that is slow says nothing of this clock, and all of them together do.
+    // One slow venue does not indicate a local clock error, but the same offset at all venues does.
     assert_eq!(first_of(0, [9_000, 190, 40, 40]), ("okx", false));
     assert_eq!(hot.clock_error_us(), 0);
     assert_eq!(first_of(8_000, [40, 40, 40, 40]), ("okx", false));
     assert_eq!(hot.clock_error_us(), 8_040_000);
-    assert_eq!(first_of(-12_000, [40, 40, 40, 40]), ("okx", true), "nobody can tell any more");
+    assert_eq!(first_of(-12_000, [40, 40, 40, 40]), ("okx", true), "a large clock error makes quotes stale");
 }
 
 #[tokio::test(start_paused = true)]
@@ -351,7 +351,7 @@ async fn trades_that_may_not_leave_their_region_are_not_spoken_of() {
     assert!(eu.hot.leaves(&source(), "us-east-1").is_err());
 }
 
-/// An event log of so many trades, of which few are at hand when it is opened again.
+/// Returns an event log of `count` trades, in small segments so that opening it loads only a few into memory.
 async fn log_of(count: u64) -> EventLog {
     let usual = EventLogSettings::new("queue", Owner([7; 16]));
     let settings = EventLogSettings { segment_bytes: 4096, ..usual };
@@ -369,7 +369,7 @@ async fn what_is_at_hand_no_longer_comes_from_the_event_log() {
     let clock = Arc::new(TokioClock::new(WallTime(1_700_000_000_000)));
     let (all, some) = (log_of(600).await, log_of(100).await);
     let east = site_with(&clock, "us-east-1", None, Some(&all));
-    assert!(east.view().count < 200, "{} at hand", east.view().count);
+    assert!(east.view().count < 200, "{} in memory", east.view().count);
     let ids = async |after, limit| {
         let view = east.hot.read_past(&source(), after, limit).await.unwrap();
         view.trades.iter().map(|heard| heard.trade.id).collect::<Vec<_>>()
@@ -379,7 +379,7 @@ async fn what_is_at_hand_no_longer_comes_from_the_event_log() {
     assert_eq!(ids(99, 600).await, (100..=600).collect::<Vec<_>>());
     assert_eq!(ids(598, 5).await, [599, 600]);
 
-    // A region that was away for long has everything soon.
+    // A region that is far behind catches up from its peer's event log.
     let west = site_with(&clock, "us-west-2", None, Some(&some));
     for site in [&east, &west] {
         site.hears(true);

@@ -19,9 +19,9 @@ pub struct Prover {
     ledger: Arc<Ledger>,
     session: Arc<SessionState>,
     sink: Sink,
-    /// The latest result, or the chain's proofs at the start of an epoch.
+    /// The latest computed proofs, or those of the scope's last record at the start of an epoch.
     proofs: Arc<Proofs>,
-    /// What the events that were read have shown of each source.
+    /// The newest trade and watermark of each source in the events read so far.
     observed: BTreeMap<Source, Observed>,
 }
 
@@ -36,13 +36,13 @@ impl Prover {
         Self { ledger, session, sink, proofs: Arc::default(), observed: BTreeMap::new() }
     }
 
-    /// Continues from the chain's last record.
+    /// Resets the prover to the proofs in the scope's last record.
     pub fn begin(&mut self) {
         self.proofs = self.sink.view().proofs;
         self.observed.clear();
     }
 
-    /// Notes events that the writer is about to apply, and removes trades that were stored under a wrong series.
+    /// Records events that the writer is about to apply, and removes trades with ids of an ended series.
     pub fn observe(&mut self, events: &mut Vec<LoggedEvent>) {
         self.ledger.remove_misnumbered(events);
         for LoggedEvent { event, .. } in events {
@@ -70,7 +70,7 @@ impl Prover {
         let prove = |source: &Source| {
             let (evidence, held) = (self.evidence(source), held(source));
             let before = self.proofs.get(source).unwrap_or_default();
-            // Nothing is claimed about the time before a scope begins to record a source, so its age counts from then.
+            // A proof claims nothing before the scope starts recording a source, so a new source's age counts from now.
             let is_new = before == Proof::default() && evidence.live(&held).is_empty();
             let before = if is_new { Proof { proven_to: now, ..before } } else { before };
             let observed = self.observed.get(source).copied().unwrap_or_default();
@@ -82,9 +82,10 @@ impl Prover {
         self.proofs()
     }
 
-    /// Returns the time before which the scope's retention removes data now, if it has one.
+    /// Returns the current retention cutoff, if the scope has a retention.
     ///
-    /// The age is measured by the earlier of the cluster's time and the venues', so no wrong clock removes data early.
+    /// The cutoff counts back from the earlier of cluster time and venue time, so one wrong clock cannot expire data
+    /// early.
     pub fn retained_from(&self) -> Option<WallTime> {
         let retention = self.session.directive(self.sink.scope())?.retention?;
         let traded = self.proofs.sources().filter(|(_, it)| it.last_id.is_some());
@@ -92,14 +93,14 @@ impl Prover {
         Some(proven.min(self.session.cluster_time()) - retention)
     }
 
-    /// States in the following records that data before this time is removed. The time never goes back.
+    /// Sets the expiry time that the following records carry. The time never decreases.
     pub fn expire_before(&mut self, at: WallTime) {
         if at > self.proofs.expired_before() {
             self.proofs = Arc::new(Proofs::clone(&self.proofs).with_expired_before(at));
         }
     }
 
-    /// Adds the ids that the retention has removed to those that this region's copy holds.
+    /// Adds the expired ids to the ids that this region's replica stores.
     pub fn with_expired(&self, mut stored: SourceIds, sources: &BTreeSet<Source>) -> SourceIds {
         let before = self.sink.view().proofs.expired_before();
         for source in sources.iter().filter(|_| before.0 > 0) {

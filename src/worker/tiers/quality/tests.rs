@@ -7,7 +7,7 @@ fn ids(ranges: &[(u64, u64)]) -> IdSet {
     ranges.iter().map(|(first, last)| IdRange { first: *first, last: *last }).collect()
 }
 
-/// Trade `id` happened at `id` milliseconds.
+/// Returns evidence in which trade `id` happened at `id` milliseconds.
 fn evidence(latest: Option<(u64, u64)>) -> Evidence {
     let latest = latest.map(|(id, to_ms)| Latest {
         last_id: Some(id),
@@ -97,6 +97,6 @@ fn a_complete_candle_does_not_prove_a_span_whose_candles_are_still_to_be_built()
     assert_eq!(timeline.doubt(minutes(10, 80), true), None);
     let timeline = timeline.with_stale(Some(&ids(&[(20, 100)])));
     assert_eq!(timeline.doubt(minutes(10, 80), true), Some(Doubt::Repairing));
-    // Neither the time before them nor the live record is in doubt.
+    // The time before the stale minutes and the live range are unaffected.
     assert_eq!([minutes(10, 20), minutes(90, 91)].map(|it| timeline.doubt(it, true)), [None; 2]);
 }

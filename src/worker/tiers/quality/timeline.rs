@@ -1,4 +1,4 @@
-//! The spans of one source that are not proven, as a reader of one copy meets them.
+//! The unproven time ranges of one source in one replica, each with the reason (a [`Doubt`]).
 
 use super::Evidence;
 use crate::ingest::ids::IdSet;
@@ -9,38 +9,38 @@ use cryptorun_core::types::time::{Millis, WallTime};
 use std::ops::Range;
 
 const MINUTE_US: u64 = 60_000_000;
-/// The age of a proof that a healthy venue with few pairs never reaches.
+/// Base age at which a proof is overdue. A healthy venue with few pairs never reaches it.
 const OVERDUE_AFTER: Millis = Millis::secs(30);
-/// Silent pairs share their venue's budget of about four requests a second.
+/// Extra proof age allowed per pair, because quiet pairs share the venue's limit of about four requests a second.
 const OVERDUE_PER_PAIR_MS: u64 = 400;
-/// Files without trade ids count as one history if they, and the first live trade, are at most this far apart.
+/// Maximum gap between imported files without ids, or before the first live trade, that still counts as continuous.
 const IMPORT_SEAM_US: u64 = 15 * MINUTE_US;
 
-/// Ids that a copy lacks between two that it has.
+/// A range of trade ids that a replica lacks between two ids that it has.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Hole {
     pub ids: IdRange,
-    /// The times that may lack trades because of it.
+    /// The time range in which the missing trades may have happened.
     pub times: Range<u64>,
 }
 
 #[derive(Clone, Debug)]
 pub struct Timeline {
-    /// `None` if the copy's writer does not follow the source.
+    /// `None` if the scope's writer does not follow the source.
     pub proof: Option<Proof>,
-    /// From this time on, live trades were recorded.
+    /// The time from which live trades were recorded.
     live_from_us: u64,
-    /// Within the live record. The first one begins where the proof ends.
+    /// The unproven ranges of the live period. The first entry starts where the proof ends.
     doubts: Vec<(Range<u64>, Doubt)>,
-    /// Before the live record: the times of imported files without trade ids.
+    /// The time ranges of imported files without trade ids, before the live period.
     imported: Vec<Range<u64>>,
     /// The minutes, since 1970, whose candles do not reflect an import or a revert yet.
     stale: IdSet,
-    /// The retention has removed data before this time.
+    /// Data before this time has expired.
     expired_before_us: u64,
 }
 
-/// Returns the age at which the proof of one of a venue's `pairs` is overdue in the event log.
+/// Returns the age at which a pair's proof in the event log is overdue, for a venue with `pairs` followed pairs.
 pub fn overdue_after(pairs: usize) -> Millis {
     Millis(OVERDUE_AFTER.0 + OVERDUE_PER_PAIR_MS * pairs as u64)
 }
@@ -51,8 +51,8 @@ impl Timeline {
         Self { doubts: Vec::new(), ..Self::new(None, u64::MAX, 0, false) }
     }
 
-    /// Returns a timeline whose only doubt is the time after the proof. Ids alone decide about the time before
-    /// `linked_to_us`, so that a hole in the past does not cast doubt on everything since.
+    /// Returns a timeline in which only the time after the proof is unproven. Before `linked_to_us`, trade ids alone
+    /// decide, so that one old hole does not make all later data unproven.
     pub fn new(
         proof: Option<Proof>,
         live_from_us: u64,
@@ -76,7 +76,7 @@ impl Timeline {
         }
     }
 
-    /// Adds the limit of the retention. Unless another tier `continues` the data beyond it, nothing spans that limit.
+    /// Adds the retention cutoff. Ranges that cross it are unproven, unless another tier `continues` the data.
     #[must_use]
     pub fn with_expired(mut self, before: WallTime, continues: bool) -> Self {
         self.expired_before_us = before.0.saturating_mul(1000);
@@ -86,14 +86,14 @@ impl Timeline {
         self
     }
 
-    /// Adds the minutes whose candles are still to be rebuilt from imported trades. Their trades are stored, so a
-    /// candle beside them may be complete although its neighbour is missing. Call it before [`Self::with_holes`].
+    /// Adds the minutes whose candles must still be rebuilt from imported trades. Those trades are stored, so an
+    /// adjacent candle may be complete although its neighbour is missing. Call this before [`Self::with_holes`].
     #[must_use]
     pub fn with_stale(self, minutes: Option<&IdSet>) -> Self {
         Self { stale: minutes.cloned().unwrap_or_default(), ..self }
     }
 
-    /// Adds the holes that the evidence does not explain. An import may have `replaced` lost trades.
+    /// Adds the holes, except ids that the venue skipped. `replaced` holds imported ids, which may cover lost trades.
     #[must_use]
     pub fn with_holes(
         mut self,
@@ -142,20 +142,20 @@ impl Timeline {
         self.live_from_us
     }
 
-    /// Returns the time up to which the live record is proven, if there is one.
+    /// Returns the time up to which the live period is proven, if there is one.
     pub fn proven_to(&self) -> Option<WallTime> {
         self.proof
             .map(|it| it.proven_to)
             .or(self.doubts.first().map(|(edge, _)| WallTime(edge.start / 1000)))
     }
 
-    /// Returns the worst doubt about a span of the live record. An empty span stands for the border at its start.
+    /// Returns the worst [`Doubt`] in a range of the live period. An empty range checks the boundary at its start.
     pub fn live_doubt(&self, times: &Range<u64>) -> Option<Doubt> {
         self.overlapping(times).map(|(_, doubt)| *doubt).max()
     }
 
-    /// Returns the worst doubt about a span. Before the live record, only complete candles prove anything:
-    /// `is_linked` says that one covers the span or lies beside it.
+    /// Returns the worst [`Doubt`] in a time range. Before the live period only complete candles prove anything; set
+    /// `is_linked` if such a candle covers or adjoins the range.
     pub fn doubt(&self, times: Range<u64>, is_linked: bool) -> Option<Doubt> {
         let is_imported =
             self.imported.iter().any(|it| it.start <= times.start && times.end <= it.end);
@@ -171,7 +171,8 @@ impl Timeline {
         self.live_doubt(&times).max(history.filter(|_| times.start < self.live_from_us))
     }
 
-    /// Returns the doubt about a candle. `is_linked` is its stored flag, unless this timeline explains that flag.
+    /// Returns why a candle is unproven. `is_linked` is the candle's stored `complete` flag, or true if
+    /// [`Self::explains`] covers the candle.
     pub fn candle_doubt(
         &self,
         times: Range<u64>,
@@ -186,12 +187,13 @@ impl Timeline {
         self.doubt(times, is_linked).max(own)
     }
 
-    /// Returns whether this timeline says why a minute is not complete.
+    /// Returns whether this timeline has a reason for a live minute being incomplete.
     pub fn explains(&self, open_us: u64) -> bool {
         open_us >= self.live_from_us && self.live_doubt(&(open_us..open_us + MINUTE_US)).is_some()
     }
 
-    /// Returns the latest minute's start, up to `at_us`, that is not within or at the end of an unknown span.
+    /// Returns the latest minute boundary up to `at_us` that is not inside or at the end of a temporarily unknown
+    /// range.
     pub fn known_to(&self, mut at_us: u64) -> u64 {
         let is_passing = |doubt: Doubt| doubt.voids_values() && doubt != Doubt::Lost;
         loop {

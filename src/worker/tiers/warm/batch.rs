@@ -1,11 +1,10 @@
-//! Batches: records whose rows are candles.
+//! The encoding of candle batches, which are the records of a warm scope.
 //!
-//! Rows are whole candles, never differences: applying one twice changes nothing, and the last one in
-//! chain order is the truth.
+//! Rows are whole candles, never deltas: applying a row twice changes nothing, and the last row in record order wins.
 //!
-//! What always holds:
-//!  1. `decode(encode(b)) == b`, and no other bytes decode to `b`;
-//!  2. decoding never reads past the end and never trusts a count.
+//! Invariants:
+//! 1. `decode(encode(b)) == b`, and no other bytes decode to `b`.
+//! 2. Decoding never reads past the end and never trusts a count.
 
 use crate::ingest::model::{IdRange, Source, Symbol, VenueId};
 use crate::storage::fenced_log::record::{
@@ -14,13 +13,13 @@ use crate::storage::fenced_log::record::{
 use crate::tiers::warm::candle::{Candle, CandleState};
 use cryptorun_client::session::state::ClockState;
 
-/// Runs of missing ids one candle may list; a feed with more than this is not a feed.
+/// Maximum ranges of missing ids encoded per candle. A working feed never comes close.
 const HOLES_MAX: usize = 65_535;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Batch {
     pub header: Header,
-    /// As in [`Record`].
+    /// The encoded proofs, as in [`Record`].
     pub proofs: Vec<u8>,
     pub rows: Vec<Candle>,
 }
@@ -32,7 +31,7 @@ impl From<Batch> for Record {
 }
 
 impl Batch {
-    /// The bytes that are hashed.
+    /// Encodes the batch into the bytes that the chain hash covers.
     pub fn encode(&self) -> Vec<u8> {
         Record { header: self.header, proofs: self.proofs.clone(), rows: encode_rows(&self.rows) }
             .encode()
@@ -50,19 +49,19 @@ impl Batch {
     }
 }
 
-/// Whether a record's rows are candles.
+/// Validates that a record's rows decode as candles.
 pub fn check(record: &[u8]) -> Result<(), RecordError> {
     Batch::decode(record).map(drop)
 }
 
-/// Rows as they stand behind a header.
+/// Encodes rows as they follow a record's header.
 pub fn encode_rows(rows: &[Candle]) -> Vec<u8> {
     let mut out = Vec::with_capacity(rows.len() * 120);
     rows.iter().for_each(|row| put_row(&mut out, row));
     out
 }
 
-/// One row's bytes: also what the store's undo log and digest are made of.
+/// Encodes one row. The store's undo log and digest use the same encoding.
 pub fn encode_row(row: &Candle) -> Vec<u8> {
     let mut out = Vec::with_capacity(128);
     put_row(&mut out, row);
@@ -117,7 +116,7 @@ pub(crate) fn state_code(state: CandleState) -> u8 {
     }
 }
 
-/// The word readers see.
+/// Returns a candle state's name in the API.
 pub fn state_word(state: CandleState) -> &'static str {
     match state {
         CandleState::Open => "open",

@@ -1,8 +1,7 @@
-//! The newest candles of every source that somebody reads, in memory.
+//! In-memory cache of the newest candles of each source that clients read.
 //!
-//! Candles are asked for all the time, mostly the latest ones. They are changed by the batches that change the
-//! store, and under its lock; whoever fills this holds that lock too. So an answer from here is what the store
-//! says at the position that comes with it, and nothing older than a batch can come in after it.
+//! The cache is filled and updated only under the store's lock, by the same batches that change the store. A cached
+//! result therefore equals the store's content at the returned position, and stale rows cannot overwrite newer ones.
 
 use crate::ingest::model::Source;
 use crate::storage::fenced_log::sqlite::RowObserver;
@@ -15,15 +14,15 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// Candles of one source: ten hours of minutes, and more than an answer has where nobody asks for more.
+/// Maximum cached candles per source: ten hours, which is more than a request's default limit.
 pub const OF_ONE: usize = 600;
-/// Candles of all sources, some 50 MB. Beyond, those go that were not read for longest.
+/// Maximum cached candles in total, about 50 MB. Beyond that, the least recently read sources are evicted.
 const OF_ALL: usize = 200_000;
-/// How well it does is told of so long.
+/// The window over which the recent hit rate is reported.
 const LATELY: Duration = Duration::from_secs(300);
 const STEP: Duration = Duration::from_secs(30);
 
-/// How many questions were answered from here.
+/// Counts of cache lookups and hits.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Reads {
     pub all: u64,
@@ -37,14 +36,14 @@ impl Reads {
     }
 }
 
-/// A handle; clones share the candles.
+/// A handle to the candle cache. Clones share the cache.
 #[derive(Clone, Default)]
 pub struct Cache(Arc<Mutex<Cached>>);
 
 #[derive(Default)]
 struct Cached {
     at: Position,
-    /// Of the last record applied. Nothing that was cached under an earlier token is kept.
+    /// The fencing token of the last applied record. The cache is cleared when the token changes.
     token: Option<Token>,
     series: BTreeMap<Source, Series>,
     reads: Reads,
@@ -52,15 +51,15 @@ struct Cached {
 }
 
 struct Series {
-    /// Every candle is here that opens then or later.
+    /// Every candle that opens at or after this time is cached.
     from_us: u64,
     candles: BTreeMap<u64, Candle>,
-    /// The number of the question that last asked for it.
+    /// The sequence number of the last lookup of this source, for LRU eviction.
     asked: u64,
 }
 
 impl Series {
-    /// The latest `limit` candles that open in `times`, if they are all here.
+    /// Returns the latest `limit` candles that open in `times`, if all of them are cached.
     fn latest(&self, times: &Range<u64>, limit: usize) -> Option<Vec<Candle>> {
         if times.is_empty() {
             return Some(Vec::new());
@@ -82,8 +81,7 @@ impl Series {
 }
 
 impl Cache {
-    /// The latest `limit` candles of a source that open in `times`, if they are all here, and the record that
-    /// they stand at.
+    /// Returns a source's latest `limit` candles that open in `times` and the store's position, or `None` on a miss.
     pub fn latest(
         &self,
         source: &Source,
@@ -101,7 +99,7 @@ impl Cache {
         Some((found?, at))
     }
 
-    /// Takes in the newest [`OF_ONE`] candles of a source, or all that it has. Under the store's lock.
+    /// Caches a source's newest [`CANDLES_PER_SOURCE_MAX`] candles, or all if it has fewer. Requires the store's lock.
     pub fn fill(&self, source: &Source, newest: &[Candle], at: Position) {
         let Some(first) = newest.first() else { return };
         let from_us = if newest.len() < OF_ONE { 0 } else { first.open_us };
@@ -131,7 +129,7 @@ impl Cache {
         self.cached().series.contains_key(source)
     }
 
-    /// Since the start, and lately.
+    /// Returns the read counts since the process started, and within [`STATS_WINDOW`].
     pub fn reads(&self) -> (Reads, Reads) {
         let cached = self.cached();
         let mut lately = Reads::default();
@@ -225,7 +223,7 @@ mod tests {
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(48))]
 
-        /// Whatever was written, taken back and read before.
+        /// The cache agrees with the store after any sequence of writes, rollbacks and reads.
         #[test]
         fn an_answer_is_what_the_store_says(all in prop::collection::vec(does(), 1..60)) {
             tokio::runtime::Runtime::new().unwrap().block_on(async {
@@ -238,7 +236,7 @@ mod tests {
                     candles.store().lock().unwrap().apply(&bytes, end.hash).unwrap();
                     end
                 };
-                // More than is kept in memory.
+                // Start with more candles than the cache keeps.
                 let many = (0..OF_ONE as u64 + 50).map(|minute| row("BTC/USD", minute, 1));
                 let mut end = put(Position::START, many.collect());
                 for done in all {

@@ -1,20 +1,17 @@
-//! Candles: trades of a source summed by time, in scaled integers.
+//! Aggregates a source's trades into candles, in scaled integers.
 //!
-//! Trades may come in any order, twice, or late, from the stream, from REST or from a peer. A candle
-//! knows which ids it is made of, so a trade cannot count twice, and one that arrives after its
-//! candle closed revises it under a higher revision. Nothing is overwritten in silence.
+//! Trades may arrive out of order, twice or late, from the stream, from REST or from a peer. A candle records its trade
+//! ids, so no trade counts twice. A trade that arrives after its candle closed produces a higher revision.
 //!
-//! What always holds:
-//!  1. the same set of trades gives the same candles, whatever their order and repetition;
-//!  2. a candle closes once its source's watermark has passed its end by the allowed lateness;
-//!  3. `trades` is the number of ids in `first_trade_id..=last_trade_id` outside `holes`, which is
-//!     what makes a stored candle as good as the trades themselves for knowing what was counted;
-//!  4. `complete` follows [`quality::is_complete`], and is withdrawn if a hole opens after the newest candle.
+//! Invariants:
+//! 1. The same set of trades gives the same candles, regardless of order and repetition.
+//! 2. A candle closes once its source's watermark has passed its end by the allowed lateness.
+//! 3. `trades` is the number of ids in `first_trade_id..=last_trade_id` outside `holes`, so a stored candle shows
+//!    exactly which trades were counted.
+//! 4. `complete` follows [`quality::is_complete`], and is cleared if a hole opens after the newest candle.
 //!
-//! Open is the price of the lowest id and close that of the highest: ids are the venue's order,
-//! times may tie. An interval without trades has no candle.
-//!
-//! Deliberately absent: clocks, disks, leases. Time is what the watermark says.
+//! Open and close are the prices of the lowest and highest id, because ids give the venue's order while times may tie.
+//! An interval without trades has no candle. This module uses no clock, disk or lease; time comes from the watermark.
 
 use crate::tiers::quality;
 use cryptorun_core::types::time::WallTime;
@@ -33,14 +30,13 @@ pub use union::{UnionResult, of_trades, settle};
 
 mod union;
 
-/// A source's ids are one interval while its feed has no unfilled gaps; this bounds the memory of
-/// one that has many.
+/// Maximum id ranges remembered per source. A feed without gaps needs one; this bounds the memory of one with many.
 const SEEN_SPANS_MAX: usize = 4_096;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum CandleState {
-    /// Still taking trades.
+    /// Still accepting trades.
     Open,
     Closed,
     /// Closed, then changed by late trades.
@@ -51,7 +47,7 @@ pub enum CandleState {
 pub struct Candle {
     pub source: Source,
     pub interval_us: u64,
-    /// Covers `open_us` up to, not including, `open_us + interval_us`.
+    /// The candle covers `open_us..open_us + interval_us`.
     pub open_us: u64,
     pub price_scale: u8,
     pub qty_scale: u8,
@@ -59,7 +55,7 @@ pub struct Candle {
     pub high: i64,
     pub low: i64,
     pub close: i64,
-    /// At `qty_scale`.
+    /// The sum of quantities, at `qty_scale`.
     #[serde(with = "as_text")]
     pub volume: i128,
     /// Price times quantity, at `price_scale + qty_scale`.
@@ -70,7 +66,7 @@ pub struct Candle {
     pub last_trade_id: u64,
     /// Ids between first and last that are not in this candle, ascending.
     pub holes: Vec<IdRange>,
-    /// See [`quality::is_complete`].
+    /// Whether the candle has every trade of its interval; see [`quality::is_complete`].
     pub complete: bool,
     #[serde(default)]
     pub clock: ClockState,
@@ -78,7 +74,7 @@ pub struct Candle {
     pub revision: u32,
 }
 
-/// JSON numbers end at 2^53 in most readers; sums do not.
+/// Serializes an `i128` as a string, because most JSON parsers lose precision above 2^53.
 mod as_text {
     use serde::{Deserialize, Deserializer, Serializer, de::Error};
 
@@ -102,7 +98,7 @@ pub struct CandleSettings {
 }
 
 impl Default for CandleSettings {
-    /// One minute; five seconds cover a reconnect with its backfill; three hours of late trades.
+    /// One-minute candles. Five seconds of lateness cover a reconnect and its backfill; three hours stay in memory.
     fn default() -> Self {
         Self { interval: Duration::from_secs(60), lateness: Duration::from_secs(5), keep: 180 }
     }
@@ -111,10 +107,10 @@ impl Default for CandleSettings {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Outcome {
     Added,
-    /// Added to a candle that was closed: it will be published again under the next revision.
+    /// Added to a closed candle, which will be emitted again with the next revision.
     Revises,
     Duplicate,
-    /// Its candle is no longer in memory. Nothing was changed: the caller revises the stored candle.
+    /// The trade's candle is no longer in memory. Nothing changed; the caller must revise the stored candle.
     Forgotten {
         open_us: u64,
     },
@@ -148,17 +144,17 @@ pub struct Aggregator {
 
 #[derive(Debug, Default)]
 struct Series {
-    /// Every id counted in any candle since the start or the seed.
+    /// Every id counted in any candle, including the seeded ones.
     seen: IdSet,
     not_issued: IdSet,
     proven_to: WallTime,
-    /// The open time of the candle that was the newest when candles were last handed out. Only its `complete` rests
-    /// on the proof instead of the next id.
+    /// The open time of the newest candle at the last drain. Only that candle's `complete` depends on the proof instead
+    /// of the next id.
     newest_us: Option<u64>,
-    /// Candles from this time on may have become complete through a neighbour.
+    /// Candles from this time on must be rechecked, because a change to a neighbour may have completed them.
     recheck_from_us: Option<u64>,
     watermark_us: u64,
-    /// Candles that open before this are in the store, not here.
+    /// Candles that open before this time are only in the store.
     floor_us: u64,
     buckets: BTreeMap<u64, Bucket>,
 }
@@ -167,9 +163,9 @@ struct Series {
 struct Bucket {
     candle: Candle,
     ids: IdSet,
-    /// Changed since it was last handed out.
+    /// Whether the candle has changed since it was last drained.
     dirty: bool,
-    /// Handed out as closed, or its absence was.
+    /// Whether readers have seen this interval as closed, either with this candle or as empty.
     published: bool,
 }
 
@@ -183,9 +179,8 @@ impl Aggregator {
         }
     }
 
-    /// Takes over candles that were stored, here or by a former holder. What they counted is not
-    /// counted again; trades older than the oldest of them are `Forgotten`, not begun anew.
-    /// All or nothing.
+    /// Loads stored candles, whose trades are then not counted again. Trades older than the oldest loaded candle yield
+    /// [`ApplyOutcome::Evicted`] instead of starting a second candle. On an error nothing changes.
     pub fn seed(&mut self, candles: Vec<Candle>) -> Result<(), SeedError> {
         let mut seeded: BTreeMap<Source, Vec<(Candle, IdSet)>> = BTreeMap::new();
         for candle in candles {
@@ -214,7 +209,7 @@ impl Aggregator {
             if series.seen.is_empty() {
                 series.floor_us =
                     candles.iter().map(|(candle, _)| candle.open_us).min().unwrap_or(0);
-            } // Otherwise a forgotten candle is called back, and its elders stay where they are.
+            } // Otherwise an evicted candle is being reloaded, and the floor stays.
             for (candle, ids) in candles {
                 ids.ranges().for_each(|range| series.seen.insert_range(range));
                 let bucket = Bucket {
@@ -249,7 +244,7 @@ impl Aggregator {
                     candle: Candle::begin(trade, open_us, self.interval_us)?,
                     ids: IdSet::new(),
                     dirty: true,
-                    // Nothing at all was said of this interval, and that was taken for "no trades".
+                    // The interval closed without a candle, which readers took to mean "no trades".
                     published: late,
                 };
                 series.buckets.insert(open_us, bucket);
@@ -276,7 +271,7 @@ impl Aggregator {
         self.apply(trade)
     }
 
-    /// Takes the ids that the store holds. Those before the candles in memory tell whether the oldest is complete.
+    /// Marks stored ids below the in-memory candles as counted. They determine whether the oldest candle is complete.
     pub fn seed_older_ids(&mut self, source: &Source, stored: &IdSet) {
         let Some(series) = self.series.get_mut(source) else { return };
         if let Some(before) = series.seen.first().and_then(|first| first.checked_sub(1)) {
@@ -284,7 +279,7 @@ impl Aggregator {
         }
     }
 
-    /// Takes what proves a source's candles besides its own ids.
+    /// Sets the skipped ids and the proven time, which decide with the counted ids whether candles are complete.
     pub fn set_proof(&mut self, source: &Source, not_issued: IdSet, proven_to: WallTime) {
         let Some(series) = self.series.get_mut(source) else { return };
         if series.not_issued != not_issued {
@@ -298,7 +293,7 @@ impl Aggregator {
         self.series.get(source).map(|series| series.seen.clone()).unwrap_or_default()
     }
 
-    /// Takes ids that older candles hold, and returns all that are known.
+    /// Marks ids held by older candles as counted, and returns all counted ids.
     pub fn extend_ids(&mut self, source: &Source, ids: &IdSet) -> IdSet {
         let series = self.series.entry(source.clone()).or_default();
         series.seen.insert_all(ids);
@@ -306,13 +301,13 @@ impl Aggregator {
         series.seen.clone()
     }
 
-    /// Has a candle handed out again; returns whether it is in memory.
+    /// Marks a candle to be emitted by the next drain. Returns whether the candle is in memory.
     pub fn touch(&mut self, source: &Source, open_us: u64) -> bool {
         let bucket = self.series.get_mut(source).and_then(|it| it.buckets.get_mut(&open_us));
         bucket.map(|bucket| bucket.dirty = true).is_some()
     }
 
-    /// Everything of this source at or below `at_us` has arrived. Never goes back.
+    /// Advances a source's watermark, which never moves back, and closes the candles that it has passed.
     pub fn advance(&mut self, source: &Source, at_us: u64) {
         let series = self.series.entry(source.clone()).or_default();
         series.watermark_us = series.watermark_us.max(at_us);
@@ -326,8 +321,8 @@ impl Aggregator {
         }
     }
 
-    /// What changed since the last call, by source and time: closed and revised candles, and with
-    /// `with_open` those still taking trades. Forgets closed candles beyond `keep`.
+    /// Returns the candles changed since the last call, by source and time, including open ones if `with_open` is set.
+    /// Evicts closed candles beyond `keep`.
     pub fn drain(&mut self, with_open: bool) -> Vec<Candle> {
         let mut changed = Vec::new();
         for series in self.series.values_mut() {
@@ -353,7 +348,7 @@ impl Aggregator {
         changed
     }
 
-    /// A candle as it stands, if it is in memory.
+    /// Returns a candle's current state, if it is in memory.
     pub fn current(&self, source: &Source, open_us: u64) -> Option<Candle> {
         let bucket = self.series.get(source)?.buckets.get(&open_us)?;
         let candle = &bucket.candle;
@@ -361,8 +356,8 @@ impl Aggregator {
         Some(Candle { holes: bucket.ids.missing_in(whole), ..candle.clone() })
     }
 
-    /// Puts one with more trades in a candle's place, to be handed out with what changed next. Gives it
-    /// back where its time is no longer kept in memory.
+    /// Replaces a candle with one that has more trades, to be emitted by the next drain. Returns the candle unused if
+    /// its interval is no longer in memory.
     pub fn put(&mut self, candle: Candle) -> Result<Option<Candle>, SeedError> {
         let ids = candle.checked_ids(self.interval_us)?;
         let series = self.series.entry(candle.source.clone()).or_default();
@@ -391,11 +386,11 @@ impl Aggregator {
         self.series.get(source).map(|series| series.watermark_us).filter(|at| *at > 0)
     }
 
-    /// Where a feed has to go on so that these candles miss nothing and count nothing twice.
+    /// Returns the point at which a feed must resume so that these candles miss no trade.
     pub fn resume(&self, source: &Source) -> Option<ResumePoint> {
         let series = self.series.get(source)?;
         let holder = |id: u64| series.buckets.values().find(|bucket| bucket.ids.contains(id));
-        // A candle's begin is at or before each of its trades, which is all a listing needs.
+        // A candle's open time is at or before all of its trades, which is enough for a history query.
         let time_of = |id: u64| holder(id).map_or(series.floor_us, |bucket| bucket.candle.open_us);
         let last = series.seen.last()?;
         let missing = self.missing(source).into_iter();
@@ -407,12 +402,12 @@ impl Aggregator {
         })
     }
 
-    /// The highest id counted: where a restarted feed goes on.
+    /// Returns the highest id counted.
     pub fn last_id(&self, source: &Source) -> Option<u64> {
         self.series.get(source).and_then(|series| series.seen.last())
     }
 
-    /// Ids below the highest that no candle counted, for fetching again.
+    /// Returns the gaps between the lowest and the highest id counted.
     pub fn missing(&self, source: &Source) -> Vec<IdRange> {
         let Some(series) = self.series.get(source) else { return Vec::new() };
         match (series.seen.first(), series.seen.last()) {
@@ -427,7 +422,7 @@ impl Series {
         self.recheck_from_us = Some(self.recheck_from_us.map_or(open_us, |from| from.min(open_us)));
     }
 
-    /// Hands out again the candles that have become complete, and the formerly newest one if it no longer is.
+    /// Marks as dirty the candles that have become complete, and the previously newest one if it no longer is.
     fn reassess(&mut self) {
         let newest_us = std::mem::replace(
             &mut self.newest_us,
@@ -445,7 +440,7 @@ impl Series {
         }
     }
 
-    /// The ids of the candles in memory.
+    /// Returns the trade ids of the candles in memory.
     fn held(&self) -> IdSet {
         let mut held = IdSet::new();
         for bucket in self.buckets.values() {
@@ -454,7 +449,7 @@ impl Series {
         held
     }
 
-    /// Lets go of the oldest closed candles that have been handed out.
+    /// Evicts the oldest closed and drained candles beyond `keep`.
     fn forget(&mut self, keep: usize, interval_us: u64) {
         while self.buckets.len() > keep {
             let Some(oldest) = self.buckets.first_entry() else { return };
@@ -469,7 +464,6 @@ impl Series {
 }
 
 impl Candle {
-    /// Returns the ids of its trades.
     pub fn ids(&self) -> IdSet {
         IdSet::span(self.first_trade_id, self.last_trade_id).without(&self.holes.clone().into())
     }
@@ -485,7 +479,7 @@ impl Candle {
         )
     }
 
-    /// Returns whether both have the same trade ids, prices and volumes, at whatever scales.
+    /// Returns whether both candles have the same trade ids, prices and volumes, ignoring scale.
     pub fn has_same_numbers(&self, other: &Self) -> bool {
         let scales = (self.price_scale.max(other.price_scale), self.qty_scale.max(other.qty_scale));
         let numbers = |candle: &Self| {
@@ -495,7 +489,7 @@ impl Candle {
         numbers(self) == numbers(other)
     }
 
-    /// Returns a candle with these trades added, except those that it has; they must be of its interval.
+    /// Adds trades to `base`, or to a new candle, skipping duplicates. The trades must be of the candle's interval.
     pub fn with_trades(
         base: Option<Self>,
         trades: &[Trade],
@@ -517,7 +511,7 @@ impl Candle {
         Ok(candle.map(|candle| Self { holes: ids.missing_in(candle.whole()), ..candle }))
     }
 
-    /// Checks that its numbers can be those of a candle.
+    /// Checks that the candle's prices, volumes and ids are consistent.
     pub fn check_structure(&self) -> Result<(), SeedError> {
         if self.volume < 0 || self.quote_volume < 0 {
             return Err(SeedError::Malformed { name: name_of(self), what: "a negative volume" });
@@ -555,7 +549,7 @@ impl Candle {
         Ok(candle)
     }
 
-    /// The trades it is made of, if it can be a candle of that interval.
+    /// Returns the candle's trade ids, after checking that it is a consistent candle of `interval_us`.
     fn checked_ids(&self, interval_us: u64) -> Result<IdSet, SeedError> {
         let malformed = |what| Err(SeedError::Malformed { name: name_of(self), what });
         let whole = IdRange { first: self.first_trade_id, last: self.last_trade_id };
@@ -587,7 +581,7 @@ impl Candle {
         Ok(ids)
     }
 
-    /// Adds a trade that is not in it yet. On an error nothing has changed.
+    /// Adds a trade that the candle does not have yet. On an error the candle is unchanged.
     fn add(&mut self, trade: &Trade) -> Result<(), ApplyError> {
         self.checked_add(trade).ok_or_else(|| ApplyError::Overflow {
             source_name: trade.source.to_string(),
@@ -596,7 +590,7 @@ impl Candle {
     }
 
     fn checked_add(&mut self, trade: &Trade) -> Option<()> {
-        // A venue may refine a pair's precision in the middle of a minute.
+        // A venue may increase a pair's precision in the middle of a minute.
         let mut next = self.at_scales(
             self.price_scale.max(trade.price_scale),
             self.qty_scale.max(trade.qty_scale),

@@ -1,4 +1,4 @@
-//! The candles of one scope, for everybody on the runtime who reads them or computes further ones.
+//! Shared, asynchronous access to one warm scope's candle store.
 
 use crate::ingest::ids::IdSet;
 use crate::ingest::ids::SourceIds;
@@ -22,26 +22,26 @@ use std::ops::Range;
 use std::path::Path;
 use std::sync::{Arc, Mutex};
 
-/// A handle; clones share the candles. Their sink alone writes them.
+/// A handle to a scope's candle store. Clones share the store, and only the scope's sink writes records to it.
 #[derive(Clone)]
 pub struct Candles {
     shared: SharedStore<CandleTable>,
     isolated: Arc<IsolatedRows>,
-    /// Those that were last read.
+    /// The most recently read extents.
     extents: Arc<Mutex<Arc<Extents>>>,
 }
 
-/// Candles of one source as they stand at a record of their chain.
+/// One source's candles as of a position in the scope's chain.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct CandlesAt {
     pub rows: Vec<Candle>,
     pub at: Position,
-    /// Where there are none of that source at all: the sources that there are.
+    /// The sources that do have candles. Filled only if the requested source has none.
     pub others: Vec<Source>,
 }
 
 impl Candles {
-    /// Those in SQLite's `file`; without one they are gone with the value.
+    /// Opens the SQLite store in `file`, or an in-memory store if `file` is `None`.
     pub fn open(spawn: &Arc<dyn Spawn>, file: Option<&Path>) -> Result<Self, StoreError> {
         Ok(Self {
             shared: SharedStore::open(spawn, file)?,
@@ -50,17 +50,16 @@ impl Candles {
         })
     }
 
-    /// For the sink that writes them.
+    /// Returns the store to which the sink applies records.
     pub fn store(&self) -> Arc<Mutex<dyn Store>> {
         self.shared.store()
     }
 
-    /// What readers of this region get beyond the chain.
+    /// Returns the candles written during isolation, which only this region's readers see.
     pub fn isolated(&self) -> &IsolatedRows {
         &self.isolated
     }
 
-    /// What readers had lately, in memory.
     pub fn cache(&self) -> &Cache {
         &self.shared.watch().cache
     }
@@ -74,7 +73,7 @@ impl Candles {
         self.with(|store| self.extents_of(store, ledger))
     }
 
-    /// As [`Candles::extents`], on a thread of its own.
+    /// Like [`Self::extents`], but runs on a blocking thread.
     pub async fn read_extents(&self, ledger: Arc<Ledger>) -> Result<Arc<Extents>, StoreError> {
         let candles = self.clone();
         self.ask(move |store| candles.extents_of(store, &ledger)).await
@@ -94,8 +93,8 @@ impl Candles {
         Some(Arc::clone(&lock(&self.extents))).filter(|it| it.position == position)
     }
 
-    /// Prepares stored rows for a reader. Returns those that may be served, and the open times of the others. A row
-    /// stays `complete` only if it continues the rows beside it, because rows can be deleted from outside.
+    /// Filters stored rows for a reader. Returns the rows to serve and the open times of the withheld ones. A row stays
+    /// `complete` only if its ids continue its neighbours', because rows can be deleted externally.
     pub fn for_reader(
         &self,
         mut rows: Vec<Candle>,
@@ -119,7 +118,7 @@ impl Candles {
         (rows, withheld)
     }
 
-    /// The latest `limit` candles of a source that open in `times`.
+    /// Returns a source's latest `limit` candles that open in `times`, from the cache if possible.
     #[boxed]
     pub async fn latest(
         &self,
@@ -139,7 +138,7 @@ impl Candles {
                     let others = store.newest(1)?.into_iter().map(|candle| candle.source);
                     return Ok(CandlesAt { at, others: others.collect(), ..CandlesAt::default() });
                 }
-                // With a damaged row left out, the cache would take these for all that there are.
+                // Do not cache a source with a damaged row: the cache would treat the remaining rows as complete.
                 if store.watch().damage.of(&of, &(0..u64::MAX)).is_empty() {
                     store.watch().cache.fill(&of, &newest, at);
                 }
@@ -150,7 +149,7 @@ impl Candles {
         .await
     }
 
-    /// Runs a question on a thread of its own.
+    /// Runs a query against the store on a blocking thread.
     pub async fn ask<T: Send + 'static>(
         &self,
         ask: impl FnOnce(&mut CandleStore) -> Result<T, StoreError> + Send + 'static,
@@ -158,12 +157,12 @@ impl Candles {
         self.shared.ask(ask).await
     }
 
-    /// Runs a question on this thread, which must be a blocking one.
+    /// Runs a query against the store on the current thread, which must be allowed to block.
     pub fn with<T>(&self, ask: impl FnOnce(&mut CandleStore) -> T) -> T {
         self.shared.with(ask)
     }
 
-    /// What the candles hash to. Writing goes on meanwhile.
+    /// Computes the digest of all candles, without blocking writes to a store on disk.
     #[boxed]
     pub async fn digest(&self) -> Result<Digest, StoreError> {
         match self.ask(|store| Ok(store.file().map(Path::to_owned))).await? {
@@ -182,7 +181,7 @@ impl StoredIds for Candles {
         self.ask(|store| store.ids()).await
     }
 
-    /// A candle's high and low cannot be corrected without its other trades.
+    /// Returns the ids of the conflict's closed candle, whose high and low can only be recomputed from all its trades.
     async fn needed_to_correct(&self, conflict: &Conflict) -> Result<Option<IdSet>, StoreError> {
         let conflict = conflict.clone();
         let found = self.ask(move |store| store.holding(&conflict)).await?;

@@ -1,4 +1,4 @@
-//! Stored candles that reads have found damaged and leave out, until they are repaired.
+//! Tracks stored candles that were found damaged. Reads omit them until they are repaired.
 
 use crate::ingest::model::Source;
 use std::collections::{BTreeMap, BTreeSet};
@@ -7,7 +7,7 @@ use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tokio::sync::Notify;
 
-/// What is wrong with a stored row.
+/// The way in which a stored row is damaged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Flaw {
     Undecodable,
@@ -29,13 +29,13 @@ impl fmt::Display for Flaw {
 
 #[derive(Clone, Debug)]
 pub struct DamagedRow {
-    /// `None` where the key itself is unreadable.
+    /// `None` if the row's key is unreadable.
     pub source: Option<Source>,
     pub open_us: u64,
     pub flaw: Flaw,
 }
 
-/// A handle; clones share the list.
+/// The set of damaged rows. Clones share the set.
 #[derive(Clone, Default)]
 pub struct Damage {
     rows: Arc<Mutex<BTreeMap<Source, BTreeSet<u64>>>>,
@@ -73,7 +73,7 @@ impl Damage {
         self.rows().get(source).is_some_and(|times| times.contains(&open_us))
     }
 
-    /// Returns once a further row has been found damaged.
+    /// Waits until another damaged row is found.
     pub async fn found(&self) {
         self.found.notified().await;
     }

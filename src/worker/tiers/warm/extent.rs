@@ -1,4 +1,4 @@
-//! Where each source's candles begin, end and have holes at one record. Readers build their timelines from it.
+//! The time range and holes of each source's candles at one position, from which readers build their timelines.
 
 use crate::ingest::ids::IdSet;
 use crate::ingest::model::{IdRange, Source};
@@ -12,7 +12,7 @@ use crate::tiers::warm::store::CandleStore;
 use cryptorun_core::types::position::Position;
 use std::collections::BTreeMap;
 
-/// Quarantined rows that are listed. The proofs stand still during a quarantine, so they cast doubt on the others.
+/// Maximum quarantined rows listed. Proofs do not advance during a quarantine, so further rows are unproven anyway.
 const QUARANTINED_MAX: usize = 20_000;
 
 #[derive(Debug, Default)]
@@ -26,21 +26,21 @@ pub struct Extents {
 pub struct Extent {
     /// The open time of the first candle.
     pub first_us: u64,
-    /// The end of the first candle, unless that one is complete: recording began within it.
+    /// The start of the first candle if it is complete; otherwise its end, because recording began within it.
     pub live_from_us: u64,
-    /// Trade ids show the holes before this time.
+    /// Before this time, every hole is visible as a gap in the trade ids.
     pub linked_to_us: u64,
     /// The end of the last closed candle.
     pub closed_to_us: u64,
     pub ids: IdSet,
-    /// The last trade, dated by the open time of its candle.
+    /// The last trade's id, with the open time of its candle.
     pub newest: Option<TradeMark>,
     pub holes: Vec<Hole>,
     pub quarantined_us: Vec<u64>,
 }
 
 impl Extents {
-    /// Reads a few rows of each source, and searches for those around each hole. Blocks.
+    /// Reads the first and last candles of each source, and the candles around each hole. Blocks.
     pub fn read(store: &CandleStore, ledger: &Ledger) -> Result<Self, StoreError> {
         let (position, quarantined) = (store.position(), store.quarantined(QUARANTINED_MAX)?);
         let mut sources = BTreeMap::new();
@@ -81,7 +81,7 @@ impl Extents {
     }
 }
 
-/// Returns the candles with the last trade before `ids` and with the first after them, by bisection. Blocks.
+/// Finds by binary search the candles with the last trade before `ids` and the first trade after them. Blocks.
 pub fn candles_around(
     store: &CandleStore,
     source: &Source,

@@ -1,8 +1,8 @@
-//! From the event log to candles: what a scope's holder writes, and what everyone else may let go.
+//! Builds a warm scope's candles from the event log, and acknowledges the events that are no longer needed.
 //!
-//! A holder seeds its candles from the store, reads its events again from what was acknowledged, and
-//! lets trade ids decide what is new: nothing is counted twice, whoever counted it first. Others
-//! keep their events until the chain that they follow holds those trades.
+//! The holder seeds its aggregator from the store, rereads events from the last acknowledged offset, and deduplicates
+//! by trade id, so no trade counts twice across holders. A replica retains its events until its store holds those
+//! trades.
 
 mod revisions;
 
@@ -42,9 +42,9 @@ use std::sync::Arc;
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
-/// Read from the queue at once.
+/// Bytes per read from the event log.
 const READ_BYTES: usize = 256 << 10;
-/// One record removes the candles of at most this time, which bounds the work of applying it.
+/// Maximum time range that one record expires, which bounds the work of applying the record.
 const EXPIRY_STEP_MS: u64 = 15 * 60_000;
 
 /// [`Aggregator::apply`] or [`Aggregator::restore`].
@@ -72,20 +72,19 @@ pub struct Feeder {
     consumer: Consumer,
     sources: BTreeSet<Source>,
     settings: CandleSettings,
-    /// What is written already.
     stored: Candles,
-    /// What the venue says of minutes about which regions contradict each other.
+    /// The venues' trade history, used to resolve minutes in which forks conflict.
     history: Arc<dyn History>,
-    /// While it writes.
+    /// `Some` while this worker writes the scope.
     candles: Option<Aggregator>,
-    /// Changed, and too old to be kept among the candles.
+    /// Changed candles that are too old for the aggregator, waiting to be written.
     past: BTreeMap<(Source, u64), Candle>,
-    /// The minutes whose candles are damaged in the store and absent from memory, with the trades that wait for
-    /// their repair. A candle of these trades alone would replace the intact one in every region.
+    /// Minutes whose stored candle is damaged and not in memory, with the trades held back until it is repaired. A
+    /// candle built from those trades alone would replace the intact candle in every region.
     awaiting_repair: BTreeMap<(Source, u64), Vec<Trade>>,
     refills: mpsc::Receiver<Refill>,
     prover: Prover,
-    /// Tells what to record about this host's clock in each row.
+    /// Returns the state of this host's clock, which is recorded in each row.
     clock: Box<dyn Fn() -> ClockState + Send + Sync>,
 }
 
@@ -93,7 +92,7 @@ pub struct Feeder {
 pub struct Drained {
     pub rows: Vec<Candle>,
     pub watermark: WallTime,
-    /// To be acknowledged once the rows are visible.
+    /// The event log offset to acknowledge once the rows are visible.
     pub upto: LogOffset,
 }
 
@@ -122,7 +121,6 @@ impl Feeder {
         }
     }
 
-    /// What this region's readers get.
     pub fn stored(&self) -> &Candles {
         &self.stored
     }
@@ -148,8 +146,8 @@ impl Feeder {
         self.add_old(old).await
     }
 
-    /// Counts a trade in its candle, or keeps it for that candle's repair. Returns the trade if the candle has left
-    /// the memory.
+    /// Adds a trade to its candle, or holds it back until that candle is repaired. Returns the trade if its candle is
+    /// no longer in memory.
     fn count(&mut self, trade: Trade, add: AddTrade) -> Result<Option<Trade>, FeederError> {
         if !self.awaiting_repair.is_empty()
             && let Some(waiting) = self.awaiting_repair.get_mut(&self.minute_of(&trade))
@@ -183,7 +181,7 @@ impl Feeder {
 
     /// Extends the proofs over the candles that [`Feeder::drain_candles`] returns next, and returns them.
     pub async fn prove(&mut self) -> Result<Arc<Proofs>, FeederError> {
-        // Readers get no candle that is written under a clock in quarantine, so such a record proves nothing new.
+        // Candles written under a quarantined clock are withheld from readers, so the proofs must not advance.
         if (self.clock)() == ClockState::Quarantined {
             return Ok(self.prover.proofs());
         }
@@ -210,7 +208,7 @@ impl Feeder {
         Ok(proofs)
     }
 
-    /// Has the next record remove one more step of the candles that are older than the retention.
+    /// Advances the next record's expiry time by one step, if the retention allows it.
     async fn advance_expiry(&mut self) -> Result<(), FeederError> {
         let Some(due) = self.prover.retained_from() else { return Ok(()) };
         let done = match self.prover.proofs().expired_before().0 {
@@ -224,7 +222,7 @@ impl Feeder {
         Ok(())
     }
 
-    /// What changed since the last time, with the watermark behind it.
+    /// Returns the candles changed since the last call, and the watermark that they have reached.
     pub fn drain_candles(&mut self, before: WallTime) -> Drained {
         let upto = self.consumer.position();
         let Some(candles) = &mut self.candles else {

@@ -1,11 +1,9 @@
-//! Whether every symbol of a scope would go on, or goes on, where this worker is.
+//! Checks whether this worker can ingest every symbol of a scope. A planned move to this region requires that.
 //!
-//! A scope's symbols are those that its `worker.yaml` names here, and those that somebody wrote into its
-//! chain within the last day. One of them is not covered where the venue refuses it, where this worker is
-//! not configured for it, or where nothing of it has arrived for longer than a reader is made to wait.
-//! Venues list different pairs, so a pair that one venue does not trade counts only if no other venue
-//! has its symbol, or if that venue trades none of the scope's symbols.
-//! The cluster moves a scope to a region by choice only where nothing stops with the move.
+//! A scope's symbols are those in this worker's `worker.yaml`, plus those written to the scope within the last day. A
+//! symbol is not covered if the venue rejects it, this worker is not configured for it, or it has been silent for
+//! longer than [`SILENT_MAX`]. Venues list different pairs, so a pair that one venue does not trade counts only if no
+//! other venue has its symbol, or if that venue trades none of the scope's symbols.
 
 use crate::ingest::feed::{FeedReport, SymbolReport, SymbolState};
 use crate::ingest::model::{Source, VenueId};
@@ -19,30 +17,30 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-/// How long a symbol may be silent: the warning line of the warm tier.
+/// How long a symbol may be silent. Equals the warning threshold of the warm tier's lag.
 const SILENT_MAX: Duration = Duration::from_secs(90);
-/// A symbol that nobody has written for so long has left the scope.
+/// A symbol without a candle for this long no longer counts as part of the scope.
 const WRITTEN_WITHIN: Duration = Duration::from_secs(24 * 60 * 60);
-/// How often the chain is asked for its symbols.
+/// How often the list of symbols is reread from the store.
 const POLL_INTERVAL: Duration = Duration::from_secs(30);
-/// Symbols that a report names; the others are counted.
+/// Maximum uncovered symbols named in a report. The rest are only counted.
 const NAMED_MAX: usize = 8;
 
-/// Of one scope.
+/// Tracks which of one scope's symbols this worker receives.
 pub struct FollowedSymbols {
     configured: BTreeSet<Source>,
     symbol_map: Arc<SymbolMap>,
-    /// The list is the same in every region, so a symbol that is not on it was removed on purpose.
+    /// Whether the symbol list comes from the cluster. If so, a symbol that is not on it was removed on purpose.
     is_replicated: bool,
     seen: Mutex<Seen>,
 }
 
 #[derive(Default)]
 struct Seen {
-    /// What the chain holds of the last day.
+    /// The sources with a stored candle within the last day.
     written: BTreeSet<Source>,
     looked: Option<BootTime>,
-    /// Since when nothing arrives, by symbol.
+    /// When each silent source was first seen silent.
     silent: BTreeMap<Source, BootTime>,
 }
 
@@ -51,12 +49,12 @@ impl FollowedSymbols {
         Self { configured, symbol_map, is_replicated: false, seen: Mutex::default() }
     }
 
-    /// Sets whether the configured symbols come from the cluster.
     pub fn replicated(self, is_replicated: bool) -> Self {
         Self { is_replicated, ..self }
     }
 
-    /// Learns in the background what the chain holds, where that is due: a renewal waits for no disk.
+    /// Rereads the store's sources if that is due. Runs in the background, so that lease renewals never wait for the
+    /// disk.
     pub fn refresh(coverage: &Arc<Self>, of: &Candles, spawn: &dyn Spawn, now: BootTime) {
         let mut seen = coverage.seen();
         if coverage.is_replicated || seen.looked.is_some_and(|at| now - at < POLL_INTERVAL) {
@@ -67,7 +65,7 @@ impl FollowedSymbols {
         let (coverage, candles) = (Arc::clone(coverage), of.clone());
         let look = Box::pin(async move {
             let newest = candles.ask(|store| store.newest(1)).await;
-            // A store that cannot be read shows elsewhere; what was known of it stays.
+            // Other checks report an unreadable store. Keep the previous list.
             let Ok(newest) = newest else { return };
             let last = newest.iter().map(|candle| candle.open_us).max().unwrap_or(0);
             let day = u64::try_from(WRITTEN_WITHIN.as_micros()).unwrap_or(u64::MAX);
@@ -78,7 +76,7 @@ impl FollowedSymbols {
         drop(spawn.spawn("coverage", look));
     }
 
-    /// What a report says: nothing of a symbol that is covered.
+    /// Returns the check results for a report: one entry per uncovered symbol.
     pub fn checks(&self, feeds: &[Arc<FeedReport>], now: BootTime) -> BTreeMap<String, Verdict> {
         let missing = self.missing(feeds, now);
         let more = missing.len().saturating_sub(NAMED_MAX);
@@ -87,7 +85,7 @@ impl FollowedSymbols {
             _ => source.to_string(),
         });
         let counted = (more > 0).then(|| format!("{more} more"));
-        // In doubt, not failed: most of the symbols are better than none where the holder is lost.
+        // Inconclusive, not failed: if the holder is lost, a region with most symbols is better than none.
         named.chain(counted).map(|it| (format!("{COVERS}{it}"), Verdict::Inconclusive)).collect()
     }
 
@@ -131,7 +129,7 @@ impl FollowedSymbols {
     }
 }
 
-/// None where this worker did not ask the venue for it.
+/// Returns a source's feed report, or `None` if this worker has not subscribed to the source.
 fn report<'a>(source: &Source, feeds: &'a [Arc<FeedReport>]) -> Option<&'a SymbolReport> {
     let feed = feeds.iter().find(|feed| feed.venue == Some(source.venue))?;
     feed.symbols.get(&source.symbol)
@@ -216,7 +214,7 @@ mod tests {
         assert!(uncovered(&coverage, &waiting, at(90)).is_empty());
         assert_eq!(uncovered(&coverage, &waiting, at(91)), ["covers BTC/USD"]);
         assert!(uncovered(&coverage, &live, at(92)).is_empty());
-        assert!(uncovered(&coverage, &waiting, at(93)).is_empty(), "it counts anew");
+        assert!(uncovered(&coverage, &waiting, at(93)).is_empty(), "the silence timer restarts");
     }
 
     #[test]

@@ -1,14 +1,13 @@
-//! Going on without a cluster, where a scope's policy says `partition_writes: fork`.
+//! Writes candles while the cluster is unreachable, for scopes with `partition_writes: fork`.
 //!
-//! The lease is over, and nobody answers who could give another. Readers of this region still get what is
-//! traded: candles from the queue, as the holder would write them, into a chain that is no part of the one all
-//! regions share (`fork.rs`). The queue lets nothing go meanwhile. Whoever writes once the cluster is back
-//! takes it in under a lease, and `reconcile` compares what was told here with what leads.
+//! After the lease has expired, this region's readers still get candles built from the event log. The candles go into a
+//! fork, outside the replicated chain, and no event is acknowledged. Once the cluster is back, the next holder writes
+//! the same trades under a lease, and `reconcile` compares the fork with the current candles.
 //!
-//! What always holds:
-//!  1. the region's own sink is sealed first, and no record carries the token of a lease;
-//!  2. readers of other regions get nothing of it;
-//!  3. the first word of the cluster ends it; a restart does not.
+//! Invariants:
+//! 1. The region's own sink is sealed first, and no isolated record carries a lease's token.
+//! 2. Readers in other regions never see isolated candles.
+//! 3. The first response from the cluster ends the isolation; a restart does not.
 
 use crate::ingest::model::Source;
 use crate::scope::ScopeParts;
@@ -27,15 +26,15 @@ use std::time::Duration;
 use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 
-/// A process that stood still looks cut off, until it is answered.
+/// How long to wait for the cluster before isolating, because a process that was paused also looks cut off.
 const ANSWERED_WITHIN: Duration = Duration::from_secs(5);
-/// What a crash takes of it is in the queue, and counted again.
+/// Time between writes to the fork. Candles lost in a crash are rebuilt from the event log.
 const KEEP_EVERY: Duration = Duration::from_secs(60);
 
-/// A candle's name: whose, and the minute that it opens with.
+/// Candles by source and open time.
 type Minutes = BTreeMap<(Source, u64), Candle>;
 
-/// What readers of this region get beyond the chain, while it goes on in isolation.
+/// The candles written during isolation, which this region's readers see on top of the stored ones.
 #[derive(Default)]
 pub struct IsolatedRows(Mutex<Option<Published>>);
 
@@ -47,12 +46,12 @@ struct Published {
 }
 
 impl IsolatedRows {
-    /// Returns the proofs and the watermark of these rows; none while nothing is written in isolation.
+    /// Returns the proofs and the watermark of the isolated candles, or `None` if the scope is not isolated.
     pub fn freshness(&self) -> Option<(Arc<Proofs>, WallTime)> {
         self.told().as_ref().map(|told| (Arc::clone(&told.proofs), told.watermark))
     }
 
-    /// The latest `limit` candles of a source that open in `from_us..to_us`, `stored` being the chain's.
+    /// Overlays a source's isolated candles on `stored`, and returns the latest `limit` that open in `from_us..to_us`.
     pub fn over(
         &self,
         stored: Vec<Candle>,
@@ -86,7 +85,7 @@ fn key(candle: &Candle) -> (Source, u64) {
     (candle.source.clone(), candle.open_us)
 }
 
-/// Writes until the cluster is heard again, or the worker stops.
+/// Writes in isolation until the cluster responds or the worker stops.
 pub async fn run(parts: &ScopeParts, feeder: &mut Feeder, stop: &CancellationToken) {
     let scope = parts.sink.scope();
     let (told, opened_at) = (feeder.stored().clone(), parts.platform.clock.wall());
@@ -94,7 +93,7 @@ pub async fn run(parts: &ScopeParts, feeder: &mut Feeder, stop: &CancellationTok
     let answered = timeout(ANSWERED_WITHIN, parts.session.heard());
     match stop.run_until_cancelled(answered).await {
         None => return,
-        // What an earlier life left open still gets its end, with all that was told.
+        // If an earlier process left a fork open, continue: the fork needs the served candles and a final record.
         Some(Ok(())) if !parts.sink.is_isolated().await => return,
         Some(_) => {}
     }
@@ -110,9 +109,9 @@ pub async fn run(parts: &ScopeParts, feeder: &mut Feeder, stop: &CancellationTok
 
 struct Writer<'a> {
     parts: &'a ScopeParts,
-    /// For readers of this region.
+    /// The store through which this region's readers get the isolated candles.
     told: Candles,
-    /// Changed since the fork's last record.
+    /// The candles changed since the fork's last record.
     owed: Minutes,
     opened_at: WallTime,
 }
@@ -139,7 +138,7 @@ impl Writer<'_> {
             self.owed.extend(rows.into_iter().map(|row| (key(&row), row)));
             let next = timeout(self.parts.seal_every, self.parts.session.heard());
             let (kind, over) = match stop.run_until_cancelled(next).await {
-                None => (Kind::Data, true), // Left open: the next life goes on with it.
+                None => (Kind::Data, true), // Leave the fork open; the next process continues it.
                 Some(Ok(())) => (Kind::Barrier, true),
                 Some(Err(_)) if kept_at.elapsed() < KEEP_EVERY => continue,
                 Some(Err(_)) => (Kind::Data, false),
@@ -152,7 +151,7 @@ impl Writer<'_> {
         }
     }
 
-    /// Puts what is owed on the disk; what does not go there stays owed.
+    /// Writes the pending candles to the fork. Candles that could not be written stay pending.
     async fn keep(&mut self, kind: Kind) {
         let owed = std::mem::take(&mut self.owed);
         if owed.is_empty() && kind == Kind::Data {

@@ -1,8 +1,8 @@
-//! Taking back in what was cut off: forks of every region that keeps the scope, compared with what leads.
+//! Merges the forks of all member regions into a warm scope's current candles.
 //!
-//! What came of a row is decided in `candle/union.rs`, from the rows alone. To look changes nothing; the
-//! holder of the scope does it when the cluster says so, for the forks that somebody looked at, and writes
-//! what changes like everything else, under its own token.
+//! `candle/union.rs` decides each row's outcome from the rows alone, and planning a merge changes nothing. The holder
+//! merges when the cluster directs it to, only for the forks that a user reviewed, and writes the changes under its own
+//! token.
 
 use crate::ingest::history::History;
 use crate::ingest::model::Source;
@@ -21,10 +21,10 @@ use std::time::Duration;
 
 const MINUTE: Duration = Duration::from_secs(60);
 
-/// A venue's list trails the market: of a minute that has just ended it is whole so much later.
+/// How long after a minute ends the venue's history can be expected to list all its trades.
 const LISTED_AFTER: Duration = Duration::from_secs(5);
 
-/// Minutes that a venue is asked about, one a second.
+/// Maximum minutes fetched from a venue per merge, at one request per second.
 const ASKED_MAX: usize = 120;
 
 impl From<Vec<Candle>> for Prepared {
@@ -33,28 +33,27 @@ impl From<Vec<Candle>> for Prepared {
     }
 }
 
-/// The candles in records that were cut off.
+/// Decodes the candles in fork records.
 pub fn rows(records: &[(RegionName, Bytes)]) -> Vec<Candle> {
     let batches = records.iter().filter_map(|(_, record)| Batch::decode(record).ok());
     batches.flat_map(|batch| batch.rows).collect()
 }
 
-/// Names a candle: whose, and the minute that it opens with.
+/// A candle's source and open time.
 type Key = (Source, u64);
 
-/// What an order takes: rows of the forks that were looked at, and what the venue says of minutes about which
-/// they contradict each other.
+/// The input of a merge: the reviewed forks' rows, and candles from the venue's history for conflicting minutes.
 #[derive(Clone, Debug, Default)]
 pub struct Prepared {
     rows: Vec<Candle>,
     told: BTreeMap<Key, Candle>,
 }
 
-/// Fetches all that it takes, so that whoever writes need not wait for anybody. Where regions contradict each
-/// other about the minute that it is `now`, that waits until the venue can say what it was.
+/// Fetches all input of a merge in advance, so that the writer never waits for the network. If forks conflict in the
+/// current minute, waits until the venue's history covers that minute.
 ///
 /// # Errors
-/// The forks are not those that were looked at, or cannot be read now.
+/// Fails if the forks have changed since they were reviewed, or cannot be read.
 pub async fn prepare(
     gathered: FetchedForks,
     stored: &Candles,
@@ -81,7 +80,7 @@ pub async fn prepare(
     Ok(Prepared { told, ..prepared })
 }
 
-/// The candle that the venue's own history makes of a row's minute.
+/// Builds the candle of a row's minute from the venue's history.
 async fn whole(history: &dyn History, row: &Candle) -> Option<Candle> {
     let Candle { source, open_us, interval_us, .. } = row;
     match history.trades(source, *open_us, open_us.saturating_add(*interval_us)).await {
@@ -96,13 +95,13 @@ async fn whole(history: &dyn History, row: &Candle) -> Option<Candle> {
     }
 }
 
-/// Rows of one minute of one symbol with what leads there, and what comes of them.
+/// One source's current candle for a minute, and the result of merging that minute's fork rows into it.
 pub struct Minute {
     pub leads: Option<Candle>,
     pub settled: UnionResult,
 }
 
-/// Settles rows against what is stored, or against `now` where that knows better.
+/// Computes the merge result of each minute, against the candle that `now` returns or else the stored one.
 pub async fn compare(
     stored: &Candles,
     prepared: &Prepared,

@@ -1,12 +1,7 @@
-//! The warm store: candles as they stand at one record of their chain.
+//! The warm tier's SQLite store: all candles as of one position in the scope's chain.
 //!
-//! What a row replaced is kept beside it, so that the store can be taken back when records are cut into a
-//! fork.
-//!
-//! Each row has a checksum, and reads leave out a row that fails it.
-//!
-//! Next: `store/ids.rs` for the trade ids that it holds, `store/scan.rs` for validation and repair,
-//! `fenced_log/sqlite.rs` for the store beneath, `candles.rs` for those who ask from the runtime.
+//! An undo log keeps replaced rows, so that the store can roll back when records are moved into a fork. Each row has a
+//! checksum, and reads omit rows that fail it.
 
 mod expiry;
 mod ids;
@@ -34,7 +29,7 @@ use rusqlite::{Connection, OptionalExtension, Transaction, params};
 use std::ops::Range;
 use std::path::Path;
 
-/// A table of candles: those that are served, and a copy that may take their place.
+/// Creates a candle table: either the served one, or the staged copy that may replace it.
 macro_rules! table {
     ($name:literal) => {
         concat!(
@@ -57,13 +52,13 @@ macro_rules! put_into {
         )
     };
 }
-/// An index keeps its name when its table is renamed, so it is made after that.
+/// An index keeps its name when its table is renamed, so create this index after the rename.
 macro_rules! quarantined_index {
     () => {
         "CREATE INDEX IF NOT EXISTS candle_quarantined ON candle (quarantined) WHERE quarantined = 1;"
     };
 }
-/// The columns that [`verified`] reads.
+/// Selects the columns that [`verified`] reads.
 macro_rules! select {
     ($rest:literal) => {
         concat!("SELECT venue, symbol, open_us, row, sum FROM candle ", $rest)
@@ -73,12 +68,12 @@ use select;
 const PUT: &str = put_into!("candle");
 const PUT_STAGED: &str = put_into!("staged");
 
-/// By the whole primary key: one seek, and then row after row.
+/// Pages by the whole primary key: one seek, then a sequential scan.
 const PAGE: &str =
     select!("WHERE (venue, symbol, open_us) > (?1, ?2, ?3) ORDER BY venue, symbol, open_us");
 
-/// The source after one, by the primary key: a seek each, however many candles there are. In one
-/// query, with both columns compared at once, SQLite would read all candles of the source before.
+/// Finds the next source with one seek per query, regardless of the number of candles. A single query that compared
+/// both columns would make SQLite scan all candles of the previous source.
 const NEXT_SYMBOL: &str =
     "SELECT venue, symbol FROM candle WHERE venue = ?1 AND symbol > ?2 ORDER BY symbol LIMIT 1";
 const NEXT_VENUE: &str =
@@ -91,8 +86,7 @@ const LATEST: &str = select!(
     "WHERE venue = ?1 AND symbol = ?2 AND open_us >= ?3 AND open_us < ?4 ORDER BY open_us DESC LIMIT ?5"
 );
 
-/// One hash over all candles in key order, with their number: equal at equal positions in every
-/// region.
+/// A hash and a count of all candles in key order. Replicas at the same position have the same digest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Digest {
     pub position: Position,
@@ -101,7 +95,7 @@ pub struct Digest {
 }
 
 impl Digest {
-    /// Of the store in `path` as it stands now, over a connection of its own: whoever writes goes on.
+    /// Computes the digest of the store at `path` over a separate connection, so that writes are not blocked.
     pub fn read(path: &Path) -> Result<Self, StoreError> {
         let read = Snapshot::of(path).and_then(|snapshot| digest(&snapshot.db));
         read.map_err(|source| sqlite::at(path, source))
@@ -120,13 +114,13 @@ fn digest(db: &Connection) -> rusqlite::Result<Digest> {
     Ok(Digest { position, hash: Hash(*hasher.finalize().as_bytes()), rows })
 }
 
-/// Candles, by source and minute.
+/// The table of candles, keyed by source and open time.
 pub struct CandleTable;
 
 pub type CandleStore = SqliteStore<CandleTable>;
 
 impl SqliteStore<CandleTable> {
-    /// Candles of one source that open in `from..to`, oldest first, at most `limit`.
+    /// Returns a source's first `limit` candles that open in `from_us..to_us`, oldest first.
     pub fn candles(
         &self,
         source: &Source,
@@ -137,7 +131,7 @@ impl SqliteStore<CandleTable> {
         Ok(self.sound(self.range(EARLIEST, source, from_us..to_us, limit)?))
     }
 
-    /// As [`CandleStore::candles`], of more than `limit` the latest.
+    /// Like [`CandleStore::candles`], but returns the last `limit` candles.
     pub fn candles_latest(
         &self,
         source: &Source,
@@ -150,7 +144,7 @@ impl SqliteStore<CandleTable> {
         Ok(rows)
     }
 
-    /// Returns the candle that holds a conflict's trade, at the time of either payload.
+    /// Returns the candle that holds a conflict's trade, looking at the times of both versions.
     pub fn holding(
         &self,
         Conflict { kept, other, .. }: &Conflict,
@@ -164,13 +158,13 @@ impl SqliteStore<CandleTable> {
         Ok(None)
     }
 
-    /// Returns some candles that were written under a clock in quarantine.
+    /// Returns up to `limit` candles that were written under a quarantined clock.
     pub fn quarantined(&self, limit: usize) -> Result<Vec<Candle>, StoreError> {
         let limit = i64::try_from(limit).unwrap_or(i64::MAX);
         Ok(self.sound(self.read(select!("WHERE quarantined = 1 LIMIT ?1"), [limit])?))
     }
 
-    /// The newest `keep` candles of each source: what an aggregator is seeded with.
+    /// Returns the newest `keep` candles of each source.
     pub fn newest(&self, keep: usize) -> Result<Vec<Candle>, StoreError> {
         let keep = i64::try_from(keep).unwrap_or(i64::MAX);
         let mut found = Vec::new();
@@ -197,7 +191,7 @@ impl SqliteStore<CandleTable> {
         next().map_err(|source| self.failed(source))
     }
 
-    /// As [`Digest::read`], of what it has now.
+    /// Like [`CandleDigest::read`], but over the store's own connection.
     pub fn digest(&self) -> Result<Digest, StoreError> {
         digest(self.connection()).map_err(|source| self.failed(source))
     }
@@ -223,17 +217,18 @@ impl SqliteStore<CandleTable> {
         rows.map_err(|source| self.failed(source))
     }
 
-    /// Leaves out the damaged rows, and has them repaired.
+    /// Returns the intact rows, and records the damaged ones for repair.
     fn sound(&self, rows: Vec<StoredRow>) -> Vec<Candle> {
         let sound = |row: StoredRow| row.map_err(|damaged| self.watch().damage.add(damaged)).ok();
         rows.into_iter().filter_map(sound).map(|(candle, _)| candle).collect()
     }
 }
 
-/// A candle with its checksum, or why it is not served.
+/// A candle with its checksum, or the damage that prevents serving it.
 type StoredRow = Result<(Candle, i64), DamagedRow>;
 
-/// Decodes a row of [`select`]. A row that an earlier program stored has no checksum; its structure is checked.
+/// Decodes and verifies a row of [`select`]. A row from an earlier release has no checksum, so its structure is
+/// checked.
 fn verified(row: &rusqlite::Row<'_>) -> rusqlite::Result<StoredRow> {
     let source = source_of(row.get(0)?, row.get_ref(1)?.as_str().unwrap_or_default());
     let open_us = row.get::<_, i64>(2)?.cast_unsigned();
@@ -263,7 +258,7 @@ fn checksum(bytes: &[u8]) -> i64 {
     blake3::hash(bytes).as_bytes().first_chunk().map_or(0, |bytes| i64::from_le_bytes(*bytes))
 }
 
-/// What is kept in memory beside the rows.
+/// The in-memory state that is updated whenever rows change.
 #[derive(Clone, Default)]
 pub struct Observers {
     pub cache: Cache,
@@ -302,7 +297,7 @@ impl Table for CandleTable {
 
     const CHECKSUMMED: &'static [Checksummed] = recovery::CHECKSUMMED;
 
-    /// Earlier programs neither have these columns and ids nor keep them current, and ignore them.
+    /// Adds the checksum and quarantine columns and the id table. Earlier releases ignore them and do not update them.
     fn set_up(db: &mut Connection) -> rusqlite::Result<()> {
         let tx = db.transaction()?;
         for table in ["candle", "staged"] {
@@ -325,7 +320,8 @@ impl Table for CandleTable {
         recovery::reindex(tx, damaged)
     }
 
-    /// A record replaces whole candles, so it may be applied to rows that are newer.
+    /// Salvages the intact rows at position `base`. Records replace whole candles, so replaying them over newer rows is
+    /// safe.
     fn salvage(
         db: &Connection,
         base: Position,
@@ -348,7 +344,7 @@ impl Table for CandleTable {
 
     fn put(tx: &Transaction<'_>, seq: u64, row: &Candle) -> rusqlite::Result<()> {
         let key = (row.source.venue.code(), row.source.symbol.as_str(), row.open_us.cast_signed());
-        // Twice in one batch: what stood there before the batch is what counts.
+        // If a batch has the same candle twice, the undo log keeps the value from before the batch.
         tx.prepare_cached(
             "INSERT OR IGNORE INTO undo (seq, venue, symbol, open_us, old_seq, old)
          SELECT ?4, ?1, ?2, ?3, c.seq, c.row FROM (SELECT 1) LEFT JOIN candle c
@@ -367,7 +363,7 @@ impl Table for CandleTable {
         expiry::expire(tx, seq, &Proofs::of_record(record).unwrap_or_default())
     }
 
-    /// Newest first, so that each candle ends at what the oldest undone batch found.
+    /// Undoes the newest records first, so that each candle ends with its value from before the oldest undone batch.
     fn undo(tx: &Transaction<'_>, to: u64) -> rusqlite::Result<()> {
         let mut query = tx.prepare(
         "SELECT venue, symbol, open_us, old_seq, old FROM undo WHERE seq > ?1 ORDER BY seq DESC",
@@ -407,7 +403,7 @@ impl Table for CandleTable {
             if size >= bytes_max {
                 return Ok(Page { rows, next: last });
             }
-            // The copy would give a damaged row a new checksum. Its validation fetches the row later.
+            // Skip a damaged row, which the receiver would give a valid checksum. Its validator fetches the row later.
             if verified(row)?.is_ok() {
                 let bytes: Vec<u8> = row.get(3)?;
                 size += bytes.len();
@@ -420,7 +416,7 @@ impl Table for CandleTable {
     }
 }
 
-/// Puts a row of record `seq` in a minute's place, or none, and keeps the ids current.
+/// Replaces a minute's candle with a row of record `seq`, or deletes it, and updates the id table.
 fn replace(
     tx: &Transaction<'_>,
     source: &Source,
@@ -469,7 +465,7 @@ mod tests {
         Token { incarnation: 0, epoch: 1 }
     }
 
-    /// A chain of batches, each with one row for the minute given.
+    /// Builds a chain of one-row batches from `(minute, close)` pairs.
     fn chain(minutes: &[(u64, i64)]) -> Vec<(Vec<u8>, Position)> {
         let mut end = Position::START;
         minutes
@@ -553,7 +549,7 @@ mod tests {
             let newest = store.newest(10).unwrap();
             assert_eq!(newest.len(), 30);
             assert!(newest.iter().all(|candle| candle.open_us > (minutes - 10) * 60_000_000));
-            // SQLite's own count of what its queries did.
+            // Count the virtual machine steps that SQLite ran for each query.
             [NEXT_SYMBOL, NEXT_VENUE, NEWEST_OF]
                 .map(|sql| store.connection().prepare_cached(sql).unwrap())
                 .map(|query| query.get_status(rusqlite::StatementStatus::VmStep))
@@ -585,7 +581,7 @@ mod tests {
         let found = store.candles(&source, minute, 3 * minute, 10).unwrap();
         assert_eq!(found.iter().map(|c| c.close).collect::<Vec<_>>(), [5, 6]);
         assert_eq!(store.newest(1).unwrap()[0].close, 7);
-        assert_eq!(store.records(1, 3, 1).unwrap().len(), 1, "one always goes");
+        assert_eq!(store.records(1, 3, 1).unwrap().len(), 1, "at least one record is returned");
         assert_eq!(store.records(0, 2, usize::MAX).unwrap().len(), 2);
     }
 }

@@ -1,7 +1,6 @@
-//! The validation checks of a warm scope's copy.
+//! The validation checks of a warm scope's replica.
 //!
-//! Stored rows are checked in buckets of an hour (`validator/rows.rs`); the other checks look at the newest
-//! candles (`validator/samples.rs`).
+//! Stored rows are checked in one-hour buckets. The other checks sample the newest candles.
 
 mod rows;
 mod samples;
@@ -26,9 +25,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::AtomicUsize;
 use std::sync::{Arc, Mutex};
 
-/// Reading one holds the store's lock: some 15 ms with 300 symbols.
+/// Length of a validation bucket. Reading one holds the store's lock for about 15 ms with 300 symbols.
 const BUCKET_US: u64 = 3_600_000_000;
-/// Buckets with unresolved findings that one validation looks at again.
+/// Maximum buckets with unresolved findings that one validation checks again.
 const RECHECKED_MAX: usize = 4;
 
 pub struct CandleValidator {
@@ -38,9 +37,9 @@ pub struct CandleValidator {
     hot: Arc<Hot>,
     followed: Arc<FollowedSymbols>,
     results: Arc<CheckResults>,
-    /// By start time, the buckets whose findings are not repaired.
+    /// The buckets with unrepaired findings, by start time.
     unresolved: Mutex<BTreeMap<u64, BucketResult>>,
-    /// Moves the samples on from one validation to the next.
+    /// Counts validations, so that each one samples different candles.
     turn: AtomicUsize,
     suspects: Mutex<samples::Suspects>,
 }
@@ -91,7 +90,7 @@ impl CandleValidator {
     async fn check(&self, from: u64) -> Result<BucketResult, StoreError> {
         let result = self.check_bucket(from..from + BUCKET_US).await?;
         let mut unresolved = lock(&self.unresolved);
-        // A difference stays on record until a comparison shows that it is gone.
+        // Keep a digest mismatch until a later comparison shows that it is resolved.
         let differed = unresolved.remove(&from).map(|it| it.digest).filter(CheckResult::is_failure);
         let mut kept = result.clone();
         if let (CheckResult::Inconclusive(_), Some(differed)) = (&result.digest, differed) {
@@ -120,7 +119,7 @@ impl Validator for CandleValidator {
     }
 
     async fn scrub(&self) {
-        // A store that cannot be read fails the next validation.
+        // Ignore read errors here: the next validation reports them.
         let Ok(Some((oldest, newest))) = self.candles.ask(|store| store.time_span()).await else {
             return;
         };

@@ -1,7 +1,7 @@
-//! The candles of a stream. One is sent when it closes, and again when it is revised or proven.
+//! The candle events of `/v1/data/stream`. A candle is sent when it closes, and again when it is revised or proven.
 //!
-//! What is due follows from two records alone, so a stream resumes in any region. A resumed stream may repeat the
-//! candles of one record.
+//! The candles to send depend only on the last record sent and the current one, so a stream can resume in any region. A
+//! resumed stream may repeat the candles of one record.
 
 use super::cursor::{Progress, RecordMark};
 use super::{Api, Step, reset};
@@ -25,9 +25,9 @@ use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
 const RECORDS_BYTES_MAX: usize = 8 << 20;
-/// How long this region's copy may take to reach a record that another region has sent.
+/// How long to wait for this replica to reach the record in a cursor from another region.
 const CATCH_UP_MAX: Duration = Duration::from_secs(10);
-/// The wait while the store has not taken the chain's last record.
+/// Retry delay while the candle store has not yet applied the sink's last record.
 const STORE_RETRY: Duration = Duration::from_secs(1);
 const MINUTE_US: u64 = 60_000_000;
 
@@ -40,18 +40,18 @@ pub struct CandleWatch {
     pub sent: RecordMark,
 }
 
-/// The records after one that a reader has.
+/// The records after the client's cursor, with the proofs before and after them.
 struct Changes {
     before: Proofs,
     after: Proofs,
     batches: Vec<Batch>,
 }
 
-/// The sources whose candle is due, by the start of its interval.
+/// The sources with a candle to send, by the start of the candle's interval.
 type Due = BTreeMap<u64, BTreeSet<String>>;
 
 impl CandleWatch {
-    /// Waits for the next records. Ends when the caller may no longer read.
+    /// Waits for new records and returns their events. Returns `None` once the caller may no longer read the scope.
     pub async fn step(mut self) -> Option<(Vec<Step>, Self)> {
         let handle = self.api.handle(&self.peer, None, self.group.as_deref()).ok()?.clone();
         let (sent, mut view) = (self.sent, handle.sink.watch());
@@ -67,7 +67,7 @@ impl CandleWatch {
         if self.sent == sent {
             sleep(STORE_RETRY).await;
         }
-        // Only the last event moves the cursor, so that a reader who is cut off in between misses none.
+        // Only the last event advances the cursor, so a client that disconnects midway misses no candle.
         let mut steps: Vec<Step> = events.into_iter().map(|event| (Some(event), None)).collect();
         let last = steps.pop().and_then(|(event, _)| event);
         steps.push((last, Some(Progress::Record(self.sent))));
@@ -114,7 +114,7 @@ impl CandleWatch {
 }
 
 impl Changes {
-    /// Returns how far it has read, and the changes unless the store's chain lacks the reader's record.
+    /// Returns the position reached and the changes after `sent`, or `None` if `sent` is not in the store's chain.
     fn after(
         store: &CandleStore,
         sent: RecordMark,
@@ -158,7 +158,7 @@ impl Changes {
                 due.entry(interval.floor(row.open_us)).or_default().insert(row.source.to_string());
             }
         }
-        // A longer interval can close or become proven without a change of any row.
+        // A candle longer than a minute can close or become proven without any row changing.
         let ends: [fn(Proof) -> u64; 2] =
             [|it| closed_to(it.watermark) * MINUTE_US, |it| it.proven_to.0.saturating_mul(1000)];
         for source in

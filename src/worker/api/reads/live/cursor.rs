@@ -1,4 +1,4 @@
-//! The id of a stream's event: what the reader has received of candles and of trades.
+//! The event id of `/v1/data/stream`, which records the last candles and trades that the client has received.
 
 use cryptorun_core::types::position::{Hash, Position};
 use cryptorun_core::types::time::WallTime;
@@ -13,15 +13,15 @@ pub struct Cursor {
     pub trade: TradeMark,
 }
 
-/// A record of the warm scope, which is the same in every region. The candles up to it were sent.
+/// The last warm record whose candles were sent. Records are identical in every region.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RecordMark {
     pub seq: u64,
-    /// The start of its hash, which tells it from a record that replaced it after a failover.
+    /// A prefix of the record's hash, which distinguishes it from a record that replaced it after a failover.
     hash: u64,
 }
 
-/// The last trade that was read. Its place is valid only in one worker's event log; its time is valid everywhere.
+/// The last trade read. Its offset is valid only in one worker's event log; its time is valid in every region.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TradeMark {
     pub at: LogOffset,

@@ -1,4 +1,4 @@
-//! The trades of a stream, from the event log in the order of their arrival.
+//! The trade events of `/v1/data/stream`, read from the event log in arrival order.
 
 use super::cursor::{Progress, TradeMark};
 use super::{Api, Step, reset};
@@ -15,18 +15,18 @@ use cryptorun_platform::net::Peer;
 use cryptorun_platform::segments::LogOffset;
 use std::collections::BTreeMap;
 
-/// Regions receive trades in different orders, so a stream that moves repeats this much.
+/// Overlap replayed when a stream resumes in another region, because regions receive trades in different orders.
 const OVERLAP_US: u64 = 60_000_000;
 
 pub struct TradeWatch {
     api: Api,
     peer: Peer,
     tail: Tail,
-    /// By selected source. The log may hold a trade twice.
+    /// The ids already sent, by selected source. The event log may hold a trade twice.
     sent: BTreeMap<Source, IdSet>,
-    /// While trades are replayed by time: the earliest time to send, and the end of the replay.
+    /// During a replay by time: the earliest trade time to send, and the log offset where the replay ends.
     replay: Option<(u64, LogOffset)>,
-    /// The log does not reach back to the reader's cursor.
+    /// Whether the event log no longer reaches back to the client's cursor.
     has_missed: bool,
 }
 
@@ -58,7 +58,7 @@ impl TradeWatch {
         Self { api: api.clone(), peer: peer.clone(), tail, sent, replay, has_missed }
     }
 
-    /// Waits for the next trades. Ends when the caller may no longer read them.
+    /// Waits for new trades and returns their events. Returns `None` once the caller may no longer read them.
     pub async fn step(mut self) -> Option<(Vec<Step>, Self)> {
         if std::mem::take(&mut self.has_missed) {
             return Some((vec![(Some(reset()), None)], self));

@@ -1,4 +1,4 @@
-//! Two regions have different trades under one id: which of them counts.
+//! Resolves conflicts in which two regions have different trades with the same id.
 
 use crate::ingest::decimal::render;
 use crate::ingest::model::{IdRange, Trade};
@@ -7,27 +7,27 @@ use crate::tiers::hot::Hot;
 use cryptorun_archive::export::text::exact_time;
 use cryptorun_core::types::region::RegionName;
 
-/// What was found, in words that may be told everywhere that the trades may be.
+/// A description of a conflict. It may be shown wherever the trades themselves may.
 pub type Conflict = String;
 
-/// Chooses between two payloads of one trade id when the venue's history cannot.
+/// Chooses between two versions of a trade when the venue's history cannot.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum ConflictPolicy {
     #[default]
     TimestampWins,
-    /// That region's payload wins; between two other regions, the later one.
+    /// This region's version wins. Between two other regions, the later version wins.
     PrimaryRegionWins(RegionName),
-    /// Neither wins.
+    /// Neither version wins; both are kept for review.
     ManualReview,
 }
 
 pub struct Resolution {
-    /// `None` where each region keeps its own.
+    /// The winning version; `None` if each region keeps its own.
     pub leads: Option<Trade>,
     pub conflict: Conflict,
 }
 
-/// Whether they say the same, with however many decimals, and within the venue's precision of time.
+/// Returns whether two trades are equal, ignoring decimal scale and within the venue's time precision.
 pub fn is_same(a: &Trade, b: &Trade) -> bool {
     let equal = |a: i64, a_scale: u8, b: i64, b_scale: u8| {
         let scale = a_scale.max(b_scale);
@@ -45,7 +45,7 @@ pub fn is_same(a: &Trade, b: &Trade) -> bool {
 }
 
 impl Hot {
-    /// Chooses the payload that the venue lists, or else by the policy, and records the conflict.
+    /// Chooses the version that the venue lists, or else applies the policy, and records the conflict.
     pub(super) async fn settle(&self, own: Trade, other: Trade, region: &RegionName) -> Resolution {
         let (source, id, here) = (&own.source, own.id, &self.parts.region);
         let times_us = own.at_us.min(other.at_us)..=own.at_us.max(other.at_us);
@@ -89,7 +89,7 @@ impl Hot {
     }
 }
 
-/// The same whoever asks.
+/// Returns whether `a` is later than `b`. Ties are broken by content, so that all regions agree.
 fn is_later(a: &Trade, b: &Trade) -> bool {
     let key = |trade: &Trade| (trade.at_us, trade.price, trade.qty, trade.taker);
     key(a) > key(b)

@@ -1,25 +1,25 @@
-//! Which trades of a source there are in a span of ids, and sums that are equal where the trades are. Pure.
+//! Checksums of a source's trades over id ranges, used to locate differences between two event logs.
 
 use crate::ingest::ids::IdSet;
 use crate::ingest::model::{IdRange, Side, Trade};
 use std::collections::BTreeMap;
 
-/// Ids that share a sum.
+/// Number of consecutive ids covered by one checksum.
 const BLOCK: u64 = 64;
-/// What differs is looked at in so many parts.
+/// Number of subranges into which a differing range is split.
 const PARTS: u64 = 64;
 
 #[derive(Debug, Default)]
 pub struct Digest {
     ids: IdSet,
-    /// By block.
+    /// The sum of the trades' hashes, by block number.
     sums: BTreeMap<u64, u64>,
-    /// Those that were stored more than once.
+    /// Ids that were stored more than once.
     again: IdSet,
 }
 
 impl Digest {
-    /// Of trades with one id the first counts, until [`Digest::replace`].
+    /// Adds a trade. For a duplicate id the first version counts, until [`Self::replace`] is called.
     pub fn take(&mut self, trade: &Trade) {
         if self.ids.insert(trade.id) {
             let sum = self.sums.entry(trade.id / BLOCK).or_default();
@@ -29,7 +29,7 @@ impl Digest {
         }
     }
 
-    /// Another trade with the same id has taken a trade's place.
+    /// Replaces a trade's contribution with that of another version with the same id.
     pub fn replace(&mut self, before: &Trade, now: &Trade) {
         let sum = self.sums.entry(now.id / BLOCK).or_default();
         *sum = sum.wrapping_sub(hash(before)).wrapping_add(hash(now));
@@ -43,14 +43,14 @@ impl Digest {
         &self.ids
     }
 
-    /// Of one of [`parts`].
+    /// Returns the checksum of a whole range, or of a subrange from [`split_range`].
     pub fn sum(&self, part: IdRange) -> u64 {
         let blocks = self.sums.range(part.first / BLOCK..=part.last / BLOCK);
         blocks.fold(0, |all, (_, sum)| all.wrapping_add(*sum))
     }
 }
 
-/// The parts of a span, which have sums of their own; none where it has but one.
+/// Splits a range into block-aligned subranges. Returns none if the range is within one block.
 pub fn parts(span: IdRange) -> Vec<IdRange> {
     let (first, last) = (span.first / BLOCK, span.last / BLOCK);
     if first == last {
@@ -89,7 +89,7 @@ mod tests {
         let (mut ours, mut theirs) = (Digest::default(), Digest::default());
         for id in (70..=70_000).rev() {
             ours.take(&trade(id));
-            ours.take(&trade(id)); // Stored twice after a crash.
+            ours.take(&trade(id)); // As after a crash, each trade is stored twice.
         }
         for id in 70..=70_000 {
             let price = trade(id).price + i64::from(id == 4711);

@@ -1,5 +1,7 @@
-//! The conversation in which two regions compare what their event logs have. Both ends say the same by turns; where
-//! trades differ, the one that began asks and settles.
+//! The protocol by which two regions compare their event logs.
+//!
+//! Both ends first exchange their id ranges and missing trades. The initiator then locates the trades that differ and
+//! resolves each conflict.
 
 use super::conflict::{Conflict, Resolution, is_same};
 use super::digest::{Digest, parts};
@@ -17,34 +19,34 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use tokio::sync::{mpsc, watch};
 
-/// Trades that came later are on their way, or are being asked for.
+/// Newer trades are not compared, because they may still be in flight or being fetched.
 const SETTLED_AFTER: Duration = Duration::from_secs(10);
-/// Between two reads of the log, of a megabyte each: half of a core at most.
+/// Pause between 1 MB reads of the event log, which limits the scan to half a core.
 const READ_EVERY: Duration = Duration::from_millis(25);
-/// In one message.
+/// Maximum trades per message.
 const TRADES_MAX: usize = 2_000;
-/// Live trades come first on the way.
+/// Send rate limit, so that live trades have priority on the network.
 const BYTES_PER_SECOND: f64 = 1_000_000.0;
-/// Parts that differ, looked at in one comparison; the next one finds the others.
+/// Maximum differing subranges examined per round. The next comparison finds the rest.
 const DIFFERING_MAX: usize = 1_024;
-/// An event log of the largest size is read twice before the other end has anything to say.
+/// Must allow the peer to read an event log of the maximum size twice before it sends anything.
 const WORD_WITHIN: Duration = Duration::from_secs(30 * 60);
-/// Until what was brought is on the disk.
+/// How long to wait for received trades to reach the disk.
 const STORED_WITHIN: Duration = Duration::from_secs(30);
 
-/// Variants are only ever added at the end: their numbers are sent.
+/// Variants are sent by index, so add new ones only at the end.
 #[derive(Debug, Serialize, Deserialize)]
 enum CompareMessage {
-    /// Which ids of each source are all in the log, as far as they exist.
+    /// The id range of each source that the sender's log should hold completely.
     Spans(Vec<(Source, IdRange)>),
-    /// Those that are, by the place of the span that both have.
+    /// The ids actually in the sender's log, by index of the common range.
     Found(Vec<Vec<IdRange>>),
     Trades(Vec<Trade>),
-    /// There are no more of these trades.
+    /// Ends a sequence of `Trades` messages.
     End,
-    /// What parts of spans sum to; none is the end of the questions.
+    /// Checksums as `(range index, subrange, sum)`. An empty list ends the search.
     Sums(Vec<(u16, IdRange, u64)>),
-    /// Those that sum to something else here.
+    /// The subranges whose checksums differ from the sender's own.
     Differ(Vec<(u16, IdRange)>),
 }
 
@@ -62,7 +64,7 @@ pub enum CompareError {
     NotStored,
 }
 
-/// How far a comparison is, or how it ended.
+/// The running or final totals of one comparison.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct CompareProgress {
     pub compared: u64,
@@ -72,7 +74,6 @@ pub struct CompareProgress {
     pub conflicts: Vec<Conflict>,
 }
 
-/// Trades by source and id.
 type Trades = BTreeMap<(Source, u64), Trade>;
 
 pub struct CompareSession<'a> {
@@ -83,7 +84,7 @@ pub struct CompareSession<'a> {
     hears: Inbound<'a>,
     spans: Vec<(Source, IdRange)>,
     digests: Vec<Digest>,
-    /// Of trades that were stored more than once the last, by the place of their span and id.
+    /// The last version of each trade that was stored more than once, by range index and id.
     again: BTreeMap<(usize, u64), Trade>,
 }
 
@@ -106,7 +107,7 @@ impl<'a> CompareSession<'a> {
         }
     }
 
-    /// `asks`: this end began.
+    /// Runs the comparison to its end. Exactly one side must be the initiator.
     pub async fn run(mut self, asks: bool) -> Result<(), CompareError> {
         self.agree().await?;
         self.read_log().await?;
@@ -114,7 +115,7 @@ impl<'a> CompareSession<'a> {
         if asks { self.ask().await } else { self.answer().await }
     }
 
-    /// Both compare what both should have.
+    /// Exchanges id ranges with the peer, and keeps their intersection.
     async fn agree(&mut self) -> Result<(), CompareError> {
         let own = self.hot.spans_for(self.region, SETTLED_AFTER).await.ok_or(CompareError::Disk)?;
         self.says.word(&CompareMessage::Spans(own.clone())).await?;
@@ -142,7 +143,7 @@ impl<'a> CompareSession<'a> {
         }
         let compared = self.digests.iter().map(|digest| digest.ids().count()).sum();
         self.tally.send_modify(|tally| tally.compared = compared);
-        // Of trades with one id the last counts. Which those are is only known now.
+        // The last version of a duplicate id counts. Duplicates are known only now, so read them in a second scan.
         let again = self.digests.iter().map(|digest| digest.again().clone()).collect();
         let mut log = Reading::of(self.hot, &self.spans, again);
         while let Some(trades) = log.next().await? {
@@ -155,7 +156,7 @@ impl<'a> CompareSession<'a> {
         Ok(())
     }
 
-    /// Each gets what it lacks and the other has.
+    /// Exchanges the trades that only one side has.
     async fn fill_up(&mut self) -> Result<(), CompareError> {
         let found = self.digests.iter().map(|digest| digest.ids().ranges().collect());
         self.says.word(&CompareMessage::Found(found.collect())).await?;
@@ -204,7 +205,7 @@ impl<'a> CompareSession<'a> {
         tokio::try_join!(sending, receiving).map(|_| ())
     }
 
-    /// Finds trades that are not the same, and settles each.
+    /// As the initiator, locates the trades that differ and resolves each conflict.
     async fn ask(&mut self) -> Result<(), CompareError> {
         let mut open: Vec<(u16, IdRange)> =
             (0..).zip(self.spans.iter().map(|(_, ids)| *ids)).collect();
@@ -281,7 +282,7 @@ impl<'a> CompareSession<'a> {
         self.hot.repair(self.region, known.map(|(_, trade)| trade).collect()).await
     }
 
-    /// Trades of the log as they stand now: of those with one id the last.
+    /// Reads the wanted trades from the event log, keeping the last version of each id.
     async fn trades(&self, wanted: Vec<IdSet>) -> Result<Trades, CompareError> {
         let mut log = Reading::of(self.hot, &self.spans, wanted);
         let mut found = Trades::new();
@@ -292,7 +293,7 @@ impl<'a> CompareSession<'a> {
     }
 }
 
-/// This end's words.
+/// The sending half of a comparison.
 struct Outbound<'a> {
     hot: &'a Hot,
     region: &'a RegionName,
@@ -301,7 +302,7 @@ struct Outbound<'a> {
 }
 
 impl Outbound<'_> {
-    /// How many bytes it was.
+    /// Sends one message, and returns its size in bytes.
     async fn word(&self, word: &CompareMessage) -> Result<usize, CompareError> {
         let bytes = encode(word);
         let count = bytes.len();
@@ -325,7 +326,7 @@ impl Outbound<'_> {
     }
 }
 
-/// The other end's.
+/// The receiving half of a comparison.
 struct Inbound<'a> {
     tally: &'a watch::Sender<CompareProgress>,
     rx: mpsc::Receiver<Bytes>,
@@ -339,7 +340,7 @@ impl Inbound<'_> {
         decode(&bytes).map_err(CompareError::Unreadable)
     }
 
-    /// None at their end.
+    /// Receives the next batch of trades, or `None` at the end of the sequence.
     async fn trades(&mut self) -> Result<Option<Vec<Trade>>, CompareError> {
         match self.word().await? {
             CompareMessage::Trades(trades) => Ok(Some(trades)),
@@ -365,7 +366,7 @@ fn whole((_, ids): &(Source, IdRange)) -> IdSet {
     IdSet::span(ids.first, ids.last)
 }
 
-/// A way through the event log for some ids of each span.
+/// A scan of the event log for selected ids of each compared range.
 struct Reading<'a> {
     hot: &'a Hot,
     places: BTreeMap<&'a Source, usize>,
@@ -383,7 +384,7 @@ impl<'a> Reading<'a> {
         Self { hot, places, wanted, rest: hot.catch_up_cursor(&from) }
     }
 
-    /// Some of them, with the places of their spans; none at the end.
+    /// Returns the next matching trades with their range indexes, or `None` at the end of the log.
     async fn next(&mut self) -> Result<Option<Vec<(usize, Trade)>>, CompareError> {
         while let Some(through) = self.rest {
             let (trades, rest) = self.hot.pass(through).await.ok_or(CompareError::Disk)?;
@@ -403,7 +404,7 @@ impl<'a> Reading<'a> {
 }
 
 impl Hot {
-    /// Stores what the event log was found to lack. On return it is on the disk.
+    /// Stores trades that the event log lacked or had wrong, and waits until they are on disk.
     async fn repair(&self, region: &RegionName, trades: Vec<Trade>) -> Result<(), CompareError> {
         let mut of_venues: BTreeMap<VenueId, Vec<Trade>> = BTreeMap::new();
         for trade in trades {

@@ -1,4 +1,4 @@
-//! Regions whose event logs differ, and reach each other.
+//! Tests of the comparison between connected regions whose event logs differ.
 
 use super::*;
 use crate::ingest::feed::{FeedEvent, Via};
@@ -25,7 +25,7 @@ use tokio::sync::mpsc;
 
 const REGIONS: [&str; 3] = ["eu-west-1", "us-east-1", "us-west-2"];
 
-/// A region's way to the others, which it numbers in the order of [`REGIONS`].
+/// In-memory connections from one region to the others, which are numbered in the order of [`REGIONS`].
 struct Wires {
     here: usize,
     all: Arc<OnceLock<Vec<Arc<Hot>>>>,
@@ -47,7 +47,7 @@ impl Peers for Wires {
     }
 }
 
-/// What the venue lists.
+/// A fake venue history that lists these trades.
 struct Listed(Vec<Trade>);
 
 #[async_trait]
@@ -74,7 +74,7 @@ struct Site {
     told: mpsc::UnboundedReceiver<ComparedTrades>,
 }
 
-/// Each region's log has the trades that `has` says, and some of them twice.
+/// Starts three regions whose logs hold the trades that `has(region, id)` returns, the first ten of them twice.
 async fn three(
     count: u64,
     listed: Vec<Trade>,
@@ -110,7 +110,7 @@ async fn three(
         let (stored, to) = (hot.clone(), log.clone());
         tokio::spawn(async move {
             while let Some(RegionUpdate { region, update }) = news.recv().await {
-                let Update::Repaired(trades) = update else { panic!("nothing else is told") };
+                let Update::Repaired(trades) = update else { panic!("only repairs are expected") };
                 let via = |trade| FeedEvent::Trade(trade, Via::Region(region.clone()));
                 let events: Vec<_> = trades.into_iter().map(via).collect();
                 to.append(&events).await.unwrap();
@@ -120,12 +120,12 @@ async fn three(
         sites.push(Site { hot, log, told });
     }
     assert!(all.set(sites.iter().map(|site| site.hot.clone()).collect()).is_ok());
-    tokio::time::sleep(Duration::from_secs(11)).await; // Nothing is on its way any more.
+    tokio::time::sleep(Duration::from_secs(11)).await; // Wait until the trades are old enough to be compared.
     sites
 }
 
 impl Site {
-    /// Of trades with one id the last.
+    /// Returns the trades in the event log, with the last version of each id.
     fn has(&self) -> BTreeMap<u64, Trade> {
         let (mut all, mut at) = (BTreeMap::new(), Default::default());
         loop {
@@ -144,7 +144,7 @@ impl Site {
 
     async fn compare(&mut self) -> ComparedTrades {
         self.hot.begin_comparing();
-        self.hot.begin_comparing(); // It is at it.
+        self.hot.begin_comparing(); // No effect: a run is in progress.
         self.told.recv().await.unwrap()
     }
 }
@@ -161,7 +161,7 @@ async fn a_million_trades_cost_no_more_to_compare() {
 }
 
 async fn all_end_with_everything<const COUNT: u64>() {
-    // Ten gaps of a hundred, in turn; and what only the last region ever had.
+    // Ten gaps of 100 ids rotate through the regions, and one trade exists only in the last region.
     let has = |at: usize, id: u64| {
         let lost = id < COUNT && id % (COUNT / 10) < 100 && id / (COUNT / 10) % 3 == at as u64;
         (!lost && (id != COUNT / 4 * 3 || at == 2)).then(|| trade(id))
@@ -176,7 +176,7 @@ async fn all_end_with_everything<const COUNT: u64>() {
     let lost: u64 =
         (0..3).flat_map(|at| (1..=COUNT).filter(move |id| has(at, *id).is_none())).count() as u64;
     assert_eq!((found.received + found.sent, found.conflicts), (lost, 0), "{found}");
-    // A trade takes at most 60 bytes on the way.
+    // A trade takes at most 60 bytes on the wire.
     assert!(found.bytes <= lost * 60 + 10_000, "{found}");
     let again = sites[1].compare().await;
     assert_eq!((again.received, again.sent, again.conflicts), (0, 0, 0), "{again}");
@@ -187,7 +187,7 @@ async fn all_end_with_everything<const COUNT: u64>() {
 #[tokio::test(start_paused = true)]
 async fn of_two_trades_with_one_id_the_one_that_the_venue_lists_counts_everywhere() {
     let bent = |id| Trade { price: 7, at_us: trade(id).at_us + 1, ..trade(id) };
-    // The venue lists the first and not the second: there the later one counts.
+    // The venue lists trade 500 but not trade 900, for which the later version wins.
     let has = |at: usize, id: u64| {
         Some(if at == 1 && [500, 900].contains(&id) { bent(id) } else { trade(id) })
     };

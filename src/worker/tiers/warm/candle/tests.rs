@@ -18,13 +18,13 @@ fn fed(trades: impl IntoIterator<Item = Trade>) -> Aggregator {
     aggregator
 }
 
-/// Everything closed, whatever is still to come.
+/// Closes and returns all candles.
 fn closed(mut aggregator: Aggregator) -> Vec<Candle> {
     aggregator.advance(&source(), u64::MAX);
     aggregator.drain(false)
 }
 
-/// The slow way: sort, take unique ids, sum.
+/// Reference implementation: sorts and deduplicates the trades by id, then sums each minute.
 fn by_hand(trades: &[Trade]) -> Vec<(u64, [i64; 4], i128, i128, u64)> {
     let mut unique: BTreeMap<u64, &Trade> = BTreeMap::new();
     trades.iter().for_each(|trade| {
@@ -67,7 +67,7 @@ fn a_candle_closes_when_the_watermark_is_past_its_end_by_the_lateness() {
     assert_eq!((first.open_us, first.trades, first.state), (0, 60, CandleState::Closed));
     assert_eq!((first.first_trade_id, first.last_trade_id, first.revision), (0, 59, 0));
     assert!(first.complete);
-    assert_eq!(aggregator.drain(false), [], "it was handed out");
+    assert_eq!(aggregator.drain(false), [], "the candle was already drained");
     // A watermark never goes back.
     aggregator.advance(&source(), 1);
     assert_eq!(aggregator.watermark(&source()), Some(MINUTE + LATENESS));
@@ -145,20 +145,20 @@ fn a_gap_between_two_candles_leaves_neither_complete() {
 fn a_successor_counts_nothing_twice() {
     let whole = closed(fed((0..200).map(trade)));
 
-    // The first holder stored three minutes, the last of them open and with a gap.
+    // The first holder stored three minutes. The last one is open and has a gap.
     let mut first = fed((0..150).filter(|id| *id != 140).map(trade));
     first.advance(&source(), 2 * MINUTE + LATENESS);
     let stored = first.drain(true);
     assert_eq!(stored.len(), 3);
 
     let mut successor = aggregator();
-    successor.seed(stored.clone()).expect("what was stored is sound");
+    successor.seed(stored.clone()).expect("the stored candles are valid");
     assert_eq!(successor.last_id(&source()), Some(149));
     assert_eq!(successor.missing(&source()), [IdRange { first: 140, last: 140 }]);
     let missing = MissingIds { ids: IdRange { first: 140, last: 140 }, since_us: 2 * MINUTE };
     let last = TradeMark { id: 149, at_us: 2 * MINUTE };
     assert_eq!(successor.resume(&source()), Some(ResumePoint { last, missing: vec![missing] }));
-    assert_eq!(successor.drain(true), [], "what was stored is not news");
+    assert_eq!(successor.drain(true), [], "seeded candles are not drained again");
     let mut added = 0;
     for id in 0..200 {
         let outcome = successor.apply(&trade(id)).expect("small numbers");
@@ -253,7 +253,7 @@ fn sums_survive_json_as_text() {
     assert_eq!(serde_json::from_str::<Candle>(&text).expect("it reads back"), candle);
 }
 
-/// Trades with ids from 0 on: times rise with ids but for small steps back, as engines produce.
+/// Generates trades with ids from 0. Times rise with ids except for small steps back, as at real venues.
 fn market() -> impl Strategy<Value = Vec<Trade>> {
     prop::collection::vec((0u64..9_000_000, 1i64..1_000, 1i64..1_000), 1..120).prop_map(|rows| {
         let mut clock = 10 * MINUTE;
@@ -268,7 +268,7 @@ fn market() -> impl Strategy<Value = Vec<Trade>> {
     })
 }
 
-/// The market with repetitions, shuffled.
+/// Generates a list of trades, and a shuffled copy with duplicates.
 fn delivered() -> impl Strategy<Value = (Vec<Trade>, Vec<Trade>)> {
     market().prop_flat_map(|trades| {
         let again = prop::sample::subsequence(trades.clone(), 0..=trades.len());
@@ -290,7 +290,7 @@ proptest! {
         prop_assert_eq!(closed(fed(delivered)), in_order);
     }
 
-    /// Closing in between costs revisions, never values.
+    /// Closing candles early causes revisions, but the final values are the same.
     #[test]
     fn late_trades_end_at_the_same_values((trades, delivered) in delivered(), at in 0usize..200) {
         let mut aggregator = aggregator();
@@ -310,14 +310,14 @@ proptest! {
         prop_assert_eq!(shown(&last.into_values().collect::<Vec<_>>()), by_hand(&trades));
     }
 
-    /// Wherever a takeover happens and however much is fetched again, nothing counts twice.
+    /// No trade counts twice, whenever a new holder takes over and however many trades it reads again.
     #[test]
     fn a_takeover_anywhere_changes_nothing((trades, delivered) in delivered(), at in any::<prop::sample::Index>()) {
         let at = at.index(delivered.len());
         let mut first = fed(delivered[..at].iter().cloned());
         let stored = first.drain(true);
         let mut second = aggregator();
-        second.seed(stored.clone()).expect("what was stored is sound");
+        second.seed(stored.clone()).expect("the stored candles are valid");
         let mut last: BTreeMap<u64, Candle> = stored.into_iter().map(|c| (c.open_us, c)).collect();
         let mut forgotten = 0;
         for trade in &delivered {
@@ -331,7 +331,7 @@ proptest! {
         if forgotten == 0 {
             prop_assert_eq!(result, wanted);
         } else {
-            // Minutes before the oldest stored one were refused, not begun a second time.
+            // Trades older than the oldest stored candle were rejected instead of starting a second candle.
             prop_assert!(result.iter().all(|candle| wanted.contains(candle)));
         }
     }

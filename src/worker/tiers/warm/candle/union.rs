@@ -1,9 +1,9 @@
-//! Putting together what several writers counted of the same interval.
+//! Merges the candles that several writers built for the same interval.
 //!
-//! A candle knows the trades it is made of, so two of them are compared as sets: one that lacks nothing
-//! stands, and two that have nothing in common are added up. Where some trades are shared and each has others,
-//! nobody can tell what the shared ones came to; the venue's own history can, and goes in like another row.
-//! What contradicts all that goes to people.
+//! Candles are compared as sets of trade ids: a superset replaces its subset, and disjoint candles are added. Partly
+//! overlapping candles cannot be merged, because the sums of the shared trades are unknown. A candle built from the
+//! venue's history resolves that case, and is merged like any other. Rows that still conflict are quarantined for
+//! review.
 
 use super::{Aggregator, Candle, CandleSettings};
 use crate::ingest::ids::IdSet;
@@ -11,20 +11,20 @@ use crate::ingest::model::{IdRange, Trade};
 use crate::tiers::warm::batch::encode_row;
 use cryptorun_core::model::reconcile::Fates;
 
-/// What came of the rows of one interval.
+/// The result of merging the fork rows of one interval.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct UnionResult {
-    /// What leads from now on, where that is another than before.
+    /// The new current candle, if the merge changed it.
     pub becomes: Option<Candle>,
-    /// One for each row that came.
+    /// The number of fork rows with each outcome.
     pub fates: Fates,
-    /// Trades that were missing.
+    /// The number of trades that the merge added.
     pub gained: u64,
-    /// Rows that do not fit into what leads.
+    /// The fork rows that conflict with the merged candle.
     pub quarantined: Vec<Candle>,
 }
 
-/// The candle of trades that are all of one interval.
+/// Builds the candle of some trades. Returns `None` unless they all belong to one interval.
 pub fn of_trades(trades: &[Trade]) -> Option<Candle> {
     let mut aggregator = Aggregator::new(CandleSettings::default());
     for trade in trades {
@@ -34,8 +34,8 @@ pub fn of_trades(trades: &[Trade]) -> Option<Candle> {
     candles.pop().filter(|_| candles.is_empty())
 }
 
-/// Takes rows of forks in, in an order that follows from themselves alone; `history` is what the venue says of
-/// the interval, where it was asked.
+/// Merges fork rows into the current candle; their order does not affect the result. `history` is the candle built from
+/// the venue's history, if that was fetched.
 pub fn settle(leads: Option<&Candle>, history: Option<Candle>, rows: Vec<Candle>) -> UnionResult {
     let mut all: Vec<&Candle> = history.iter().chain(&rows).collect();
     all.sort_by_cached_key(|row| (std::cmp::Reverse(row.trades), encode_row(row)));
@@ -70,7 +70,7 @@ pub fn settle(leads: Option<&Candle>, history: Option<Candle>, rows: Vec<Candle>
 }
 
 impl Candle {
-    /// Both together; none where the other adds nothing, or where that cannot be told.
+    /// Returns the union of two candles, or `None` if `other` adds nothing or the union cannot be computed.
     fn with(&self, other: &Self) -> Option<Self> {
         let (own, theirs, here, there) = self.beside(other)?;
         match (without(&theirs, &own), without(&own, &theirs)) {
@@ -80,7 +80,7 @@ impl Candle {
         }
     }
 
-    /// Whether all that another says is in this one.
+    /// Returns whether this candle has all trades of `other`, with consistent values.
     fn holds(&self, other: &Self) -> bool {
         let Some((own, theirs, here, there)) = self.beside(other) else { return false };
         match (without(&theirs, &own), without(&own, &theirs)) {
@@ -90,7 +90,7 @@ impl Candle {
         }
     }
 
-    /// The trades of two candles, and both at the same scales.
+    /// Returns the trade ids of both candles, and both candles at a common scale.
     fn beside(&self, other: &Self) -> Option<(IdSet, IdSet, Self, Self)> {
         let price = self.price_scale.max(other.price_scale);
         let qty = self.qty_scale.max(other.qty_scale);
@@ -99,19 +99,19 @@ impl Candle {
         Some((own, theirs, self.at_scales(price, qty)?, other.at_scales(price, qty)?))
     }
 
-    /// The same numbers, at the same scales.
+    /// Returns whether two candles at the same scale have equal prices, volumes and trade counts.
     fn says(&self, other: &Self) -> bool {
         let numbers =
             |c: &Self| (c.open, c.high, c.low, c.close, c.volume, c.quote_volume, c.trades);
         numbers(self) == numbers(other)
     }
 
-    /// Whether a candle of some of its trades can say that.
+    /// Returns whether `part`'s prices and volume are possible for a subset of this candle's trades.
     fn covers(&self, part: &Self) -> bool {
         part.high <= self.high && part.low >= self.low && part.volume <= self.volume
     }
 
-    /// Both, of which none has a trade of the other.
+    /// Adds two candles that have no trade in common.
     fn plus(&self, other: &Self, mut ids: IdSet, theirs: &IdSet) -> Option<Self> {
         theirs.ranges().for_each(|range| ids.insert_range(range));
         let (first, last) = (ids.first()?, ids.last()?);
@@ -128,14 +128,14 @@ impl Candle {
             first_trade_id: first,
             last_trade_id: last,
             holes: ids.missing_in(IdRange { first, last }),
-            // Whether the ids before and after it are in its neighbours is known to who keeps those.
+            // Completeness depends on the neighbouring candles, which only the caller has.
             complete: false,
             ..self.clone()
         })
     }
 }
 
-/// How many ids of one set the other lacks.
+/// Returns the number of ids in `set` that `other` lacks.
 fn without(set: &IdSet, other: &IdSet) -> u64 {
     set.ranges().flat_map(|range| other.missing_in(range)).map(|range| range.count()).sum()
 }
@@ -165,8 +165,7 @@ mod tests {
     }
 
     proptest! {
-        /// What several writers counted apart, put together in any order, is what one would have counted
-        /// of all of it, unless trades are shared in a way that cannot be told apart.
+        /// Merging in any order gives the candle of all trades, unless rows partly overlap.
         #[test]
         fn rows_come_to_the_candle_of_all_their_trades(
             leads in prop::collection::btree_set(0u64..40, 0..20),
@@ -176,13 +175,13 @@ mod tests {
             let standing = of(&leads);
             let mut rows: Vec<Candle> = forks.iter().filter_map(of).collect();
             let settled = settle(standing.as_ref(), None, rows.clone());
-            prop_assert_eq!(settled.fates.rows(), rows.len() as u64, "every row has one fate");
+            prop_assert_eq!(settled.fates.rows(), rows.len() as u64, "every row has one outcome");
             let forked = rows.clone();
             if !rows.is_empty() {
                 let turn = turn % rows.len();
                 rows.rotate_left(turn);
             }
-            prop_assert_eq!(&settle(standing.as_ref(), None, rows.clone()), &settled, "whatever the order");
+            prop_assert_eq!(&settle(standing.as_ref(), None, rows.clone()), &settled, "the order does not matter");
 
             let now = settled.becomes.clone().or(standing.clone());
             let again = settle(now.as_ref(), None, rows);
@@ -197,7 +196,7 @@ mod tests {
                 let before = standing.as_ref().map_or(0, |candle| candle.trades);
                 prop_assert_eq!(settled.gained, whole.map_or(0, |candle| candle.trades) - before);
             }
-            // The venue was asked: nothing is left open.
+            // With the venue's history, no row is quarantined.
             let all: BTreeSet<u64> = (0..40).collect();
             let told = settle(standing.as_ref(), of(&all), forked);
             prop_assert_eq!((told.fates.quarantined, told.becomes.map(|c| c.trades)), (0, Some(40)));

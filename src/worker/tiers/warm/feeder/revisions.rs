@@ -1,4 +1,4 @@
-//! Revises candles that were written before: for refilled holes, corrections, repairs and released quarantine.
+//! Revises written candles after refills, corrections, repairs and the end of a quarantine.
 
 use super::{AddTrade, Feeder, FeederError};
 use crate::ingest::ids::SourceIds;
@@ -11,11 +11,11 @@ use cryptorun_client::session::state::ClockState;
 use cryptorun_core::types::time::WallTime;
 use std::collections::BTreeMap;
 
-/// Rows that one batch releases from quarantine.
+/// Maximum rows that one batch releases from quarantine.
 const RELEASED_MAX: usize = 50_000;
 
 impl Feeder {
-    /// Counts trades in their candles, whether those are in memory or only in the store.
+    /// Adds trades to their candles, whether those are in memory or only in the store.
     pub(super) async fn count_all(
         &mut self,
         trades: Vec<Trade>,
@@ -100,7 +100,7 @@ impl Feeder {
         Ok(())
     }
 
-    /// Completes the candles around ids that turned out not to be issued, where they have left the memory by then.
+    /// Marks evicted candles complete if the ids next to them turned out to be skipped by the venue.
     pub(super) async fn complete_old_neighbours(
         &mut self,
         skipped: Vec<(Source, IdRange)>,
@@ -129,7 +129,7 @@ impl Feeder {
         Ok(())
     }
 
-    /// Computes the candle that holds a conflict's trade again, from the payload that counts.
+    /// Recomputes the candle that holds a conflict's trade, using the winning version.
     pub(super) async fn correct(
         &mut self,
         conflict: Conflict,
@@ -164,7 +164,7 @@ impl Feeder {
         Ok(())
     }
 
-    /// Takes up the candles that have been repaired, and adds the trades that waited for them.
+    /// Reloads the candles that have been repaired, and adds the trades that were held back for them.
     pub(super) async fn continue_repaired(&mut self) -> Result<(), FeederError> {
         for (source, open_us) in self.awaiting_repair.keys().cloned().collect::<Vec<_>>() {
             let of = source.clone();
@@ -182,7 +182,7 @@ impl Feeder {
         Ok(())
     }
 
-    /// Writes quarantined rows again once this host's clock is good: their numbers come from venue time alone.
+    /// Rewrites quarantined rows once this host's clock is healthy. Their values depend only on venue time.
     pub(super) async fn release_quarantined(&mut self) -> Result<(), FeederError> {
         let Some(candles) =
             self.candles.as_mut().filter(|_| (self.clock)() != ClockState::Quarantined)

@@ -1,7 +1,7 @@
 //! Removes the candles that a record declares expired.
 //!
-//! Every copy does so with the same record, so copies at equal positions stay equal. Each source keeps its newest
-//! candle, which later ids continue, and its candles that are not proven yet.
+//! Every replica applies the same record, so replicas at equal positions stay equal. Each source keeps its unproven
+//! candles, and its newest candle, which later trade ids must continue.
 
 use super::{EARLIEST, LATEST, ids, source_of, verified};
 use crate::ingest::ids::IdSet;
@@ -13,7 +13,7 @@ const KEEP_FOR_UNDO: &str = "INSERT OR IGNORE INTO undo (seq, venue, symbol, ope
     SELECT ?4, venue, symbol, open_us, seq, row FROM candle WHERE venue = ?1 AND symbol = ?2 AND open_us = ?3";
 const DELETE: &str = "DELETE FROM candle WHERE venue = ?1 AND symbol = ?2 AND open_us = ?3";
 
-/// Returns whether a candle was removed.
+/// Removes the expired candles of all sources. Returns whether any candle was removed.
 pub(super) fn expire(tx: &Transaction<'_>, seq: u64, proofs: &Proofs) -> rusqlite::Result<bool> {
     if proofs.expired_before().0 == 0 {
         return Ok(false);
@@ -47,7 +47,7 @@ fn expire_source(
     let mut query = tx.prepare_cached(EARLIEST)?;
     let rows = query.query_map(params![venue, symbol, 0, before_us, i64::MAX], verified)?;
     let mut gone = IdSet::new();
-    // The validation removes a damaged row, because no other region has it any more.
+    // Skip damaged rows. The validator removes them, because no other region has them any more.
     for (candle, _) in rows.collect::<rusqlite::Result<Vec<_>>>()?.into_iter().flatten() {
         let open_us = candle.open_us.cast_signed();
         tx.prepare_cached(KEEP_FOR_UNDO)?.execute(params![

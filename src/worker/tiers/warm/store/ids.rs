@@ -1,6 +1,6 @@
-//! The trade ids that the stored candles hold, by source, kept in the same transactions as the rows.
+//! A table of the trade ids in each source's stored candles, updated in the same transactions as the candles.
 //!
-//! They answer coverage without reading candles, and reveal rows that were deleted from outside.
+//! It serves coverage checks without reading candles, and reveals rows that were deleted externally.
 
 use super::{CandleStore, recovery, source_of, verified};
 use crate::ingest::ids::IdSet;
@@ -26,7 +26,8 @@ macro_rules! ids_table {
 }
 pub(super) use ids_table;
 
-/// `ids_position` tells the previous release that the ids are current. This one goes by the store's checksums.
+/// Creates the id tables. `ids_position` exists only so that the previous release can tell that the ids are current;
+/// this release uses the store's checksums.
 pub(super) fn set_up(tx: &Transaction<'_>) -> rusqlite::Result<()> {
     if !tx.table_exists(None, CURRENT)? {
         tx.execute_batch(concat!(ids_table!("ids"), "DELETE FROM checksum;"))?;

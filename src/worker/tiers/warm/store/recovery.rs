@@ -1,4 +1,4 @@
-//! Verifies and recomputes what the store derives from its candles, and reads candles from a damaged file.
+//! Verifies and rebuilds the store's derived data, and salvages candles from a damaged file.
 
 use super::{PUT, checksum, ids, insert, select, source_of, verified};
 use crate::storage::fenced_log::sqlite::Checksummed;
@@ -12,7 +12,7 @@ pub(super) const IDS: Checksummed = Checksummed { table: "ids", partition: None 
 const UNDO: Checksummed = Checksummed { table: "undo", partition: None };
 pub(super) const CHECKSUMMED: &[Checksummed] = &[IDS, UNDO];
 
-/// A row that the validation of candles cannot repair: its key, and its candle if that is intact.
+/// A row with a damaged key or index column, which the validator cannot repair: its key, and its candle if intact.
 type Misfiled = (Vec<Value>, Option<Candle>);
 
 pub(super) fn examine(db: &Connection) -> rusqlite::Result<Option<String>> {
@@ -22,7 +22,7 @@ pub(super) fn examine(db: &Connection) -> rusqlite::Result<Option<String>> {
 
 pub(super) fn reindex(tx: &Transaction<'_>, damaged: &[&str]) -> rusqlite::Result<()> {
     if damaged.contains(&UNDO.table) {
-        // Without these records the store refuses to roll back, and is rebuilt if a fork requires that.
+        // Without these records the store cannot roll back, and is rebuilt if a fork requires a rollback.
         tx.execute_batch("DELETE FROM undo; DELETE FROM batch;")?;
     }
     for (key, candle) in misfiled(tx)? {
@@ -33,7 +33,7 @@ pub(super) fn reindex(tx: &Transaction<'_>, damaged: &[&str]) -> rusqlite::Resul
     ids::rebuild(tx, select!(""), ids::CURRENT)
 }
 
-/// Reads from both ends up to the first damaged page. Validation and coverage deal with the candles in between.
+/// Reads candles from both ends of the table up to the first damaged page. Validation and coverage restore the rest.
 pub(super) fn salvage(
     db: &Connection,
     keep: &mut dyn FnMut(&Candle) -> rusqlite::Result<()>,
@@ -75,7 +75,7 @@ fn misfiled(db: &Connection) -> rusqlite::Result<Vec<Misfiled>> {
                     || number(6) != Some(batch::state_code(it.state).into())
                     || number(7) != is_quarantined
             }
-            // An intact row of an unknown source is a later program's.
+            // An intact row of an unknown source was written by a later release, so keep it.
             None => source.is_none() && !is_intact,
         };
         if is_misfiled {

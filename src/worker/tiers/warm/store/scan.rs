@@ -1,4 +1,4 @@
-//! Reads a time bucket of the store for validation, and puts repaired rows in place.
+//! Scans a time bucket of the candle store for validation, and applies repairs.
 
 use super::{CandleStore, EARLIEST, LATEST, StoredRow, ids, replace, source_of};
 use crate::ingest::ids::IdSet;
@@ -12,32 +12,32 @@ use cryptorun_core::types::position::Position;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
-/// Rows on either side of a bucket whose ids may lie between those inside it.
+/// Rows read on each side of a bucket, because their trade ids may interleave with those inside it.
 const NEIGHBOURS: usize = 2;
 const COLUMNS: [&str; 9] =
     ["venue", "symbol", "open_us", "revision", "state", "seq", "row", "sum", "quarantined"];
 
-/// By open time, the number of sound rows and the sum of their checksums.
+/// By open time, the number of intact rows and the sum of their checksums.
 pub type MinuteDigests = BTreeMap<u64, (u32, i64)>;
 
-/// What a time bucket holds at one record.
+/// The digests and faults of one time bucket at one position.
 pub struct Scan {
     pub at: Position,
     pub digests: MinuteDigests,
     pub faults: Vec<Fault>,
 }
 
-/// Rows of one source that are damaged or gone.
+/// Damaged or missing rows of one source.
 #[derive(Clone, Debug)]
 pub struct Fault {
     pub source: Source,
     pub times: Range<u64>,
     pub flaw: Flaw,
-    /// Ids that the store has counted and that no row holds.
+    /// Ids that the store's id table lists but no row holds.
     pub gone: IdSet,
 }
 
-/// A row to put in a minute's place; `None` removes what is there.
+/// Replacement rows by source and open time. `None` deletes the row.
 pub type Patch = BTreeMap<(Source, u64), Option<Candle>>;
 
 impl CandleStore {
@@ -89,7 +89,7 @@ impl CandleStore {
         Ok(scan)
     }
 
-    /// Finds ids that were counted and that lie between the rows around a bucket without being in one.
+    /// Finds ids that the id table lists between the rows around a bucket, but that no row holds.
     fn gone(
         &self,
         source: &Source,
@@ -99,7 +99,7 @@ impl CandleStore {
     ) -> Result<Option<Fault>, StoreError> {
         let before = self.range(LATEST, source, 0..times.start, NEIGHBOURS)?;
         let after = self.range(EARLIEST, source, times.end..u64::MAX, NEIGHBOURS)?;
-        // A damaged neighbour hides its ids, and is found with its own bucket.
+        // A damaged neighbour's ids are unknown. The scan of its own bucket reports that row.
         if before.iter().chain(&after).any(Result::is_err) {
             return Ok(None);
         }
@@ -122,7 +122,7 @@ impl CandleStore {
         }))
     }
 
-    /// Returns up to `limit` sound rows of each source, or of one, that open within `times`.
+    /// Returns up to `limit` intact rows per source that open within `times`, for all sources or `only` one.
     pub fn rows_within(
         &self,
         only: Option<&Source>,
@@ -137,8 +137,8 @@ impl CandleStore {
         Ok(rows)
     }
 
-    /// Applies a repair that was prepared at `at`; returns false, and does nothing, if the store has moved on.
-    /// `released` ids are no longer counted, which makes them a hole for the coverage repair.
+    /// Applies a repair prepared at position `at`. Returns false and does nothing if the position has changed.
+    /// `released` ids are removed from the id table, which makes them a hole for the coverage repair.
     pub fn repair(
         &self,
         at: Position,
@@ -167,7 +167,7 @@ impl CandleStore {
         Ok(true)
     }
 
-    /// Returns what is wrong with the table's columns or keys.
+    /// Describes the first problem with the candle table's columns or keys, if any.
     pub fn schema_fault(&self) -> Result<Option<String>, StoreError> {
         for column in COLUMNS {
             if !self

@@ -1,7 +1,7 @@
 //! Checks one time bucket of stored candles against their checksums and against other regions, and repairs it.
 //!
-//! Rows are compared only at equal positions, where every copy must hold the same. A sound row is replaced only
-//! when two other regions agree against it.
+//! Rows are compared only at equal positions, where all replicas must be identical. An intact row is replaced only if
+//! two other regions agree on a different value.
 
 use super::CandleValidator;
 use crate::ingest::model::Source;
@@ -20,13 +20,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::time::Duration;
 
-/// Scans of one bucket in one check: repairs and records in flight call for another.
+/// Maximum scans of a bucket per check. A repair or an in-flight record requires another scan.
 const ATTEMPTS: usize = 3;
-/// Time for a record in flight to arrive.
+/// Delay before the next scan, so that an in-flight record can arrive.
 const CATCH_UP: Duration = Duration::from_millis(150);
-/// Rows of one source in one answer.
+/// Maximum rows per source in one response.
 const ROWS_MAX: usize = 20_000;
-/// Faults and differing minutes that one attempt repairs; each takes a round trip.
+/// Maximum faults, and maximum differing minutes, repaired per attempt. Each takes a round trip.
 const REPAIRS_MAX: usize = 60;
 
 #[derive(Clone)]
@@ -34,15 +34,15 @@ pub(super) struct BucketResult {
     pub schema: Option<String>,
     pub structure: Option<String>,
     pub digest: CheckResult,
-    /// Another region answered, from another position.
+    /// Whether another region responded from a different position.
     pub is_catching_up: bool,
-    /// Something was wrong, whether or not it has been repaired.
+    /// Whether any fault or mismatch was found, even if it has been repaired.
     pub has_findings: bool,
     /// Time spent reading the store.
     pub work: Duration,
 }
 
-/// Variants are sent by number.
+/// A request to another region's validator. Variants are sent by index.
 #[derive(Clone, Serialize, Deserialize)]
 pub(super) enum Request {
     Digests(Range<u64>),
@@ -74,13 +74,13 @@ impl Request {
 
 type Rows = BTreeMap<(Source, u64), Candle>;
 
-/// What comparing some rows with other regions' showed.
+/// The result of comparing rows with other regions.
 #[derive(Default)]
 struct Compared {
     patch: Patch,
-    /// A sound row that differs, with no majority either way.
+    /// An intact row that differs between regions, with no majority for either value.
     disputed: Option<(Source, u64)>,
-    /// Every other region that keeps the scope took part.
+    /// Whether every other member region took part.
     is_exhaustive: bool,
 }
 
@@ -129,7 +129,8 @@ impl CandleValidator {
         Err(StoreError::Stopped)
     }
 
-    /// Returns the result, and whether a region answered from another position instead.
+    /// Compares a bucket's digests with other regions and repairs mismatches. Also returns whether the comparison was
+    /// impossible because a region is at another position.
     async fn compare_digests(
         &self,
         scan: &Scan,
@@ -175,7 +176,8 @@ impl CandleValidator {
         Ok((result, false))
     }
 
-    /// Takes the rows from another region. If none has them, their trades become a hole, which the holder refills.
+    /// Repairs a fault with rows from another region. If no region has them, their trades become a hole that the holder
+    /// refills.
     async fn repair_fault(&self, at: Position, fault: &Fault) -> Result<bool, StoreError> {
         let Compared { mut patch, is_exhaustive, .. } =
             self.compare_rows(at, Some(fault.source.clone()), fault.times.clone()).await?;
@@ -207,7 +209,7 @@ impl CandleValidator {
             }
             (false, _) => {}
         }
-        // A store that has moved on is scanned again as well.
+        // Also return true if the store's position changed, so that the bucket is scanned again.
         Ok(true)
     }
 
@@ -235,7 +237,7 @@ impl CandleValidator {
             is_exhaustive: self.others.count().is_some_and(|it| it <= others.len()),
             ..Compared::default()
         };
-        // Beyond the end of a full answer nothing is known.
+        // A response with the maximum number of rows may be truncated, so ignore keys beyond its last row.
         let full = others.iter().chain([&own]).filter(|rows| rows.len() >= ROWS_MAX);
         let end = full.filter_map(|rows| rows.keys().next_back()).min();
         let keys: BTreeSet<_> = others.iter().chain([&own]).flat_map(Rows::keys).collect();
@@ -248,7 +250,8 @@ impl CandleValidator {
                         .insert(key.clone(), theirs.into_iter().flatten().next().cloned()),
                 ),
                 (Some(own), _) if theirs.contains(&Some(own)) => {}
-                // Two regions that lack a row may both have lost it, so only another value outvotes it.
+                // Two regions that lack a row may both have lost it, so only a different value can outvote the local
+                // row.
                 (Some(_), [Some(a), Some(b), ..]) if a == b => {
                     drop(compared.patch.insert(key.clone(), Some((*a).clone())))
                 }

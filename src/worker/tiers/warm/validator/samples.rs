@@ -1,4 +1,4 @@
-//! The checks of a warm copy that look at a sample: recomputation from trades, the cache, and venues' agreement.
+//! Sampled checks of a warm replica: recomputation from trades, cache consistency, and price agreement between venues.
 
 use super::{CandleValidator, lock};
 use crate::ingest::model::{Source, Symbol};
@@ -13,14 +13,14 @@ use std::sync::atomic::Ordering;
 
 const RECOMPUTED_MAX: usize = 200;
 const CACHED_SOURCES_MAX: usize = 8;
-/// Candles of each source that are sampled from; the newest is usually still open.
+/// Number of newest candles sampled per source. The last of them is usually still open.
 const NEWEST: usize = 3;
 /// Two venues disagree when their price ranges in one minute are further apart than this.
 const ANOMALY_BASIS_POINTS: f64 = 50.0;
 /// With fewer trades, a minute's range says little about the market.
 const ANOMALY_TRADES_MIN: u64 = 10;
 
-/// Candles that differed from their trades, checked again for as long as those are in memory.
+/// Candles that differed from their trades. They are rechecked while those trades are in memory.
 pub(super) type Suspects = BTreeSet<(Source, u64)>;
 
 impl CandleValidator {
@@ -67,7 +67,7 @@ impl CandleValidator {
         }
         let before = std::mem::replace(&mut *lock(&self.suspects), differing.clone());
         if before.is_empty() && !differing.is_empty() {
-            // If the regions' trades differ, the comparison decides which count and corrects the candle.
+            // The regions' trades may differ. A comparison resolves the conflict and corrects the candle.
             self.hot.begin_comparing();
         }
         match differing.first() {
@@ -101,7 +101,7 @@ fn check_cache(store: &CandleStore, turn: usize) -> Result<CheckResult, StoreErr
     Ok(CheckResult::Pass)
 }
 
-/// Compares the venues' newest common minute of each symbol.
+/// Compares each symbol's price range across venues, in the newest minute that they have in common.
 fn check_venues(closed: &[Candle]) -> CheckResult {
     let mut minutes: BTreeMap<(&Symbol, u64), Vec<&Candle>> = BTreeMap::new();
     let newest = closed.iter().map(|candle| candle.open_us).max().unwrap_or(0);

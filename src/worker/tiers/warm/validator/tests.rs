@@ -19,7 +19,7 @@ fn minute(number: i64) -> u64 {
     START_MS.saturating_add_signed(number * 60_000) * 1000
 }
 
-/// Changes a region's store from outside, as a user with `sqlite3` would.
+/// Modifies a region's store directly, as a user with `sqlite3` would.
 async fn edit(lab: &Lab, region: &str, sql: &'static str, number: i64, row: Option<Vec<u8>>) {
     let change = move |store: &mut CandleStore| {
         let mut statement = store.connection().prepare(sql).unwrap();
