@@ -1,4 +1,4 @@
-//! Values without rules of their own: time, tokens, names, hashes and measurements.
+//! Basic value types without business logic: time, tokens, names, hashes and measurements.
 
 pub mod chain;
 pub mod clock_offset;

@@ -1,7 +1,7 @@
-//! The shapes that control, worker and CLI exchange as JSON. Promises of API version 1.
+//! The JSON types that nodes, workers and the CLI exchange. They are the stable contract of API version 1.
 //!
-//! Working types do not leave through here by accident: what is shown is listed here, and a record
-//! that is shown whole ([`Promotion`], [`AuditEntry`]) is a promise too.
+//! The API exposes only the types listed here, so that internal types do not leak by accident. A record that is exposed
+//! whole, such as `Promotion` or [`AuditEntry`], is part of the contract too.
 
 mod backup;
 mod cluster;
@@ -181,7 +181,7 @@ impl Problem {
     }
 }
 
-/// The group that is meant where none is named.
+/// Returns the default scope group.
 fn global() -> String {
     "global".to_owned()
 }

@@ -1,7 +1,8 @@
 //! Application scopes: leases that users' own programs hold.
 //!
-//! They use the sessions, directives and promotion steps of the data tiers, with a chain that stays empty. A session
-//! belongs to one service and one scope, and its key names both. Any number of them may stand by in a region.
+//! Application scopes use the sessions, directives and promotion steps of the data tiers, with a chain that stays
+//! empty. A session belongs to one service and one scope, and its key names both. A region may have any number of
+//! standby sessions.
 //!
 //! Invariant: an application's session has no effect on any other scope, or on the diagnosis of its region's workers.
 
@@ -25,7 +26,7 @@ pub const PROGRAM_CHECK: &str = "program";
 pub(crate) const IDLE: LogTime = LogTime(u64::MAX);
 /// The key in a report's checks that marks a job. Its verdict is `inconclusive` while the job is due.
 const JOB: &str = "job";
-/// Starts an application's session key. No worker id contains a colon.
+/// The prefix of an application's session key. No worker id contains a colon.
 const KEY_PREFIX: &str = "app:";
 
 /// The services that may hold each application scope.
@@ -36,7 +37,7 @@ pub type ServiceGrants = BTreeMap<ScopeId, BTreeSet<String>>;
 pub enum JobState {
     /// No region has been granted the scope in this period.
     Due,
-    /// Some region has.
+    /// A region has been granted the scope in this period.
     Served,
 }
 
@@ -76,7 +77,7 @@ impl WorkerReport {
         Self { scopes: BTreeMap::from([(scope, report)]), ..Self::default() }
     }
 
-    /// Returns whether this report says nothing about data, or about any scope but `scope`.
+    /// Returns whether this report contains no data and covers no scope other than `scope`.
     pub fn is_of_application(&self, scope: &ScopeId) -> bool {
         let Some(own) = self.scopes.get(scope) else { return *self == Self::default() };
         let has_data =

@@ -1,4 +1,4 @@
-//! The audit: one entry for each change of authority or rules, and for each refusal.
+//! The hash-chained audit log: one entry for each change of authority or rules, and for each audited refusal.
 
 mod checkpoint;
 mod filter;
@@ -17,7 +17,8 @@ pub use filter::Filter;
 pub use marks::Mark;
 pub use tree::{Beside, MerkleTree, ProofBuilder};
 
-/// Entries kept in the machine; older bodies are in every node's segments, for as long as [`marks`] says.
+/// The maximum number of entries in the state machine. Older entries stay in every node's segment files until their
+/// retention ends (see [`marks`]).
 pub const KEPT: u64 = 10_000;
 
 /// An audit entry.
@@ -45,7 +46,7 @@ pub struct AuditEntry {
 }
 
 impl AuditEntry {
-    /// The bytes that are hashed: every field but the hash, each with its length.
+    /// Returns the bytes to hash: every field except `hash`, with each string prefixed by its length.
     pub fn body(&self) -> Vec<u8> {
         let mut bytes = Vec::with_capacity(160);
         let via = self.via.map_or(String::new(), |node| node.to_string());
@@ -60,17 +61,17 @@ impl AuditEntry {
     }
 }
 
-/// The chain's head.
+/// The head of the audit chain.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AuditHead {
-    /// Count and hash of the chain.
+    /// The sequence number and chain hash of the last entry.
     pub end: Position,
-    /// What its entries come to, for short proofs.
+    /// The Merkle tree over all entries, for inclusion proofs.
     pub tree: MerkleTree,
 }
 
 impl AuditHead {
-    /// Appends: gives the entry its number and hash.
+    /// Appends an entry, and returns it with its sequence number and hash set.
     pub fn append(&mut self, mut entry: AuditEntry) -> AuditEntry {
         entry.seq = self.end.seq + 1;
         self.end = Chain::Audit.append(self.end, &entry.body());
@@ -79,17 +80,17 @@ impl AuditHead {
         entry
     }
 
-    /// Takes over an entry as it is: the next one, as [`verify`] says.
+    /// Advances the head to an existing entry. The caller must have checked with [`verify`] that it is the next one.
     pub fn take(&mut self, entry: &AuditEntry) {
         self.end = Position { seq: entry.seq, hash: entry.hash };
         self.tree.push(entry.seq, entry.hash);
     }
 }
 
-/// Follows a run of entries from the position before its first.
+/// Verifies consecutive entries that follow `start`, and returns the end position.
 ///
 /// # Errors
-/// The number of the first entry that was edited, is missing or out of order.
+/// Returns the sequence number of the first entry that was modified, is missing or is out of order.
 pub fn verify(start: Position, entries: &[AuditEntry]) -> Result<Position, u64> {
     entries.iter().try_fold(start, |end, entry| {
         let next = Chain::Audit.append(end, &entry.body());

@@ -1,10 +1,8 @@
-//! Breaking the glass: one person alone moves a scope whose holder is gone, and answers for it afterwards.
+//! Break-glass promotions: one approver alone moves a scope whose holder is gone, and is reviewed afterwards.
 //!
-//! It stands in for the people who are missing and for nothing else: every condition of the promotion
-//! holds as it always does, and so does the fence. Everybody is notified about it. Until somebody else has
-//! looked at it, that person does not do it again; a promotion with enough people is never barred.
-//!
-//! Next: `machine/break_glass.rs`.
+//! Break-glass waives only the missing approvals: every other condition of the promotion still applies, and so does
+//! fencing. All escalation levels are notified. The same user cannot break glass again until another approver has
+//! reviewed the promotion. A pending review never blocks a promotion that has enough approvals.
 
 use crate::model::promotion::PromotionId;
 use crate::model::users::OperatorId;

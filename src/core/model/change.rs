@@ -1,8 +1,8 @@
-//! What would turn a refusal into a go: the smallest set of changes.
+//! The smallest set of changes that would allow a refused promotion.
 //!
-//! Each predicate that refuses names the ways in which it would be turned. One way of each, put
-//! together so that the fewest things have to change, is what `explain` prints. Applying all of them
-//! gives a go, leaving any one out does not (`machine/tests/changes.rs` holds it to that).
+//! Each blocking predicate lists alternative sets of changes that would satisfy it. `explain` prints the combination of
+//! one alternative per predicate that has the fewest changes. Applying all of the changes allows the promotion, and
+//! omitting any one does not (tested in `machine/tests/changes.rs`).
 
 use crate::model::promotion::Kind;
 use crate::model::report::COVERS;
@@ -145,12 +145,12 @@ impl fmt::Display for Change {
     }
 }
 
-/// Sets of changes, any one of which is enough.
+/// Alternative sets of changes, any one of which satisfies a predicate.
 pub type Ways = Vec<Vec<Change>>;
 
-/// One way of each, so that the fewest things change; of equal ones the first. Waiting comes last. None
-/// where something cannot be turned.
-pub(crate) fn smallest<'a>(wanted: impl IntoIterator<Item = &'a Ways>) -> Option<Vec<Change>> {
+/// Combines one alternative per predicate into the fewest changes, with waits last. Ties go to the first combination.
+/// Returns `None` if a predicate has no alternative.
+pub(super) fn smallest<'a>(wanted: impl IntoIterator<Item = &'a Ways>) -> Option<Vec<Change>> {
     let mut found: Vec<Vec<Change>> = vec![Vec::new()];
     for ways in wanted {
         let mut next = Vec::new();
@@ -166,12 +166,12 @@ pub(crate) fn smallest<'a>(wanted: impl IntoIterator<Item = &'a Ways>) -> Option
         found = next;
     }
     let mut least = found.into_iter().min_by_key(Vec::len)?;
-    // In the order in which it is done: what is gone gives nothing to catch up with.
+    // Sort into the order of execution. Waits come last, because a region cannot catch up from a holder that is gone.
     least.sort_by_key(|change| matches!(change, Change::Silence { .. } | Change::Wait { .. }));
     Some(least)
 }
 
-/// Spans of the same silence are one: the longest.
+/// Adds a change unless it is a duplicate. Two waits, or two silences of one region, merge into the longer one.
 fn add(into: &mut Vec<Change>, change: &Change) {
     for known in into.iter_mut() {
         match (known, change) {
@@ -207,7 +207,7 @@ mod tests {
             vec![vec![silence(9)]],
         ];
         assert_eq!(smallest(&wanted), Some(vec![ask, silence(9)]));
-        assert_eq!(smallest(&wanted[..1]), Some(vec![pause]), "the first of equal ones");
+        assert_eq!(smallest(&wanted[..1]), Some(vec![pause]), "a tie goes to the first alternative");
         assert_eq!(smallest(&[Vec::new(), wanted[0].clone()]), None);
         assert_eq!(smallest(&[]), Some(Vec::new()));
     }

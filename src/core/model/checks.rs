@@ -17,15 +17,15 @@ pub const CHECKS_SINCE: u32 = 4;
 /// The cluster version from which nodes know [`Check::Storage`], [`Check::EventLog`] and enhanced alerting.
 pub const STORAGE_CHECKS_SINCE: u32 = 5;
 
-/// Every renewal carries the causes into the Raft log.
+/// The maximum length of a cause. It is bounded because every renewal writes the causes to the Raft log.
 const CAUSE_BYTES_MAX: usize = 200;
 /// Key prefix for the last validation round that a worker finished.
 const ROUND: &str = "validated ";
-/// Key prefix for the token that every entry of a worker's cache was read under.
+/// Key prefix for the token under which every entry of a worker's cache was read.
 const CACHE_TOKEN: &str = "cached under ";
 /// Key that is present while a check keeps failing after a rejoin or a merge.
 const ESCALATED: &str = "escalated";
-/// Key that is present from the loss of a session until the same process holds the scope.
+/// Key that is present after a process loses its session, until the same process holds the scope.
 const RESUMED: &str = "resumed";
 
 /// A check of one region's copy of a scope.
@@ -60,7 +60,7 @@ pub enum Check {
 }
 
 impl Check {
-    /// Every check, in the order of display.
+    /// All checks, in display order.
     pub const ALL: [Self; 13] = [
         Self::Chain,
         Self::Writable,
@@ -104,10 +104,10 @@ impl Check {
         }
     }
 
-    /// Returns whether a failure keeps a region from becoming the holder.
+    /// Returns whether a failure of this check prevents a region from becoming the holder.
     ///
-    /// A damaged copy does not serve the affected rows, so it is better than no holder in an emergency. The
-    /// last group describes the market or the current holder, which a move does not make worse.
+    /// A damaged copy does not serve the affected rows, so it is better than no holder in an emergency. The checks that
+    /// never block describe the market or the current holder, which a move does not make worse.
     pub fn blocks(self, kind: Kind) -> bool {
         match self {
             Self::Chain | Self::Writable => true,
@@ -119,7 +119,8 @@ impl Check {
         }
     }
 
-    /// Returns whether the check fails in every region while a scope has no writer, and passes again with one.
+    /// Returns whether the check fails in every region while a scope has no writer, and passes again once it has a
+    /// writer.
     pub fn needs_writer(self) -> bool {
         matches!(self, Self::Staleness | Self::Coverage)
     }
@@ -165,7 +166,6 @@ impl CheckResult {
         }
     }
 
-    /// Returns whether this is a failure.
     pub fn is_failure(&self) -> bool {
         matches!(self, Self::Fail(_))
     }
@@ -185,7 +185,6 @@ pub struct CheckStatus {
 }
 
 impl CheckStatus {
-    /// Describes a result.
     pub fn new(check: Check, result: &CheckResult) -> Self {
         let cause = result.cause().to_owned();
         Self { check: check.to_string(), verdict: result.verdict(), cause }
@@ -201,12 +200,12 @@ pub fn round(promotion: PromotionId, step: Step) -> Option<u64> {
     }
 }
 
-/// How far a worker has validated its copy.
+/// The progress of a worker's validation of its copy.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Validated {
     /// The last requested round that has finished; 0 before the first.
     pub round: u64,
-    /// False from a start or a partition until the copy has been checked again.
+    /// False after a start or a partition, until the copy has been checked again.
     pub is_current: bool,
 }
 
@@ -283,14 +282,14 @@ impl ScopeReport {
         parts.join("; ")
     }
 
-    /// Records how far the copy is validated.
+    /// Records the validation progress of the copy.
     pub fn set_validated(&mut self, Validated { round, is_current }: Validated) {
         let verdict = if is_current { Verdict::Yes } else { Verdict::Inconclusive };
         self.checks.retain(|key, _| !key.starts_with(ROUND));
         self.checks.insert(format!("{ROUND}{round}"), verdict);
     }
 
-    /// Returns how far the copy is validated, or `None` if the worker does not validate on request.
+    /// Returns the validation progress of the copy, or `None` if the worker does not validate on request.
     pub fn validated(&self) -> Option<Validated> {
         self.checks.iter().find_map(|(key, verdict)| {
             let round = key.strip_prefix(ROUND)?.parse().ok()?;
@@ -298,7 +297,7 @@ impl ScopeReport {
         })
     }
 
-    /// Records that a check keeps failing after a rejoin or a merge of forks, which pages.
+    /// Records that a check keeps failing after a rejoin or a merge of forks. This state pages an operator.
     pub fn set_escalated(&mut self) {
         self.checks.insert(ESCALATED.to_owned(), Verdict::Yes);
     }
@@ -318,7 +317,7 @@ impl ScopeReport {
         self.checks.contains_key(RESUMED)
     }
 
-    /// Records that the cache holds nothing from before `token`.
+    /// Records that the cache holds no entry that was read under a token below `token`.
     pub fn set_cache_token(&mut self, token: Token) {
         self.checks.retain(|key, _| !key.starts_with(CACHE_TOKEN));
         self.checks.insert(format!("{CACHE_TOKEN}{token}"), Verdict::Yes);

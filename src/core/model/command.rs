@@ -1,7 +1,8 @@
-//! What enters the log: closed, conditional, and stamped by the leader.
+//! The commands in the Raft log: a closed set, each applied only if its preconditions hold, and timestamped by the
+//! leader.
 //!
-//! The payload structs are promises: [`codec`] writes them with a tag and golden bytes hold their shape.
-//! A changed shape is a new struct and a new tag.
+//! The payload structs are stable formats: [`codec`] writes them with a tag, and golden tests pin their bytes. A
+//! changed payload needs a new struct and a new tag.
 
 pub mod codec;
 
@@ -26,120 +27,119 @@ use crate::types::time::{LogTime, Millis, Stamp};
 use crate::types::token::Token;
 use serde::{Deserialize, Serialize};
 
-/// One entry of the log.
+/// A command in the Raft log, with its metadata.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Entry {
-    /// Set by the leader on receipt, in append order.
+    /// The time at which the leader received the command, assigned in append order.
     pub stamp: Stamp,
-    /// Who stands behind it, verified by certificate where it entered.
+    /// The sender, authenticated by certificate at the node that received the command.
     pub actor: Actor,
-    /// The node it came in through, when that was not the leader.
+    /// The node that received the command, if it was not the leader.
     pub via: Option<u64>,
-    /// Idempotency, where the sender chose a key.
+    /// The idempotency key, if the sender chose one.
     pub request: Option<RequestKey>,
-    /// What to do.
     pub command: Command,
 }
 
-/// What to do. `apply` is the check: each is refused unless the machine allows it.
+/// An operation on the state machine. `apply` validates each command, and refuses it unless the state allows it.
 ///
-/// Before cluster version 3 nodes forward commands as JSON, so its names are those of the released program.
+/// Before cluster version 3, nodes forward commands as JSON, so the serialized names must match the released program.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Command {
-    /// The first entry of a cluster.
+    /// Initializes the cluster, as its first command.
     Found(Found),
-    /// A worker starts.
+    /// Opens a session for a worker or an application.
     OpenSession(OpenSession),
-    /// A worker goes on.
+    /// Renews a session and its leases.
     Renew(Renew),
-    /// A worker that has stopped gives everything back.
+    /// Ends the session of a stopped worker and releases all its leases.
     EndSession(EndSession),
-    /// Opens the next epoch for a candidate.
+    /// Reserves the next epoch's token for a candidate.
     Reserve(Reserve),
-    /// Gives the lease to the reserved candidate.
+    /// Grants the lease to the reserved candidate.
     Grant(Grant),
-    /// The holder gives one lease back.
+    /// Releases one lease at its holder's request.
     Release(Release),
-    /// The holder, stopped for good, passes its lease on.
+    /// Gives up the lease during a switchover, after the holder has permanently stopped writing under it.
     Handover(Handover),
-    /// Asks for a change of region.
+    /// Requests that a scope move to another region.
     RequestPromotion(RequestPromotion),
-    /// Stands behind one.
+    /// Approves a promotion.
     Approve(Approve),
-    /// Says no to one.
+    /// Denies a promotion.
     Deny(Deny),
-    /// Withdraws one.
+    /// Withdraws a promotion.
     Cancel(Cancel),
-    /// A step begins.
+    /// Records that a promotion step has started.
     StepStarted(StepStarted),
-    /// A step is over, or had nothing to do.
+    /// Records that a promotion step has finished or was skipped.
     StepDone(StepDone),
-    /// A step failed for good.
+    /// Records that a promotion step has failed permanently.
     StepFailed(StepFailed),
-    /// Undoes a promotion before its grant, or a regrant that did not come off.
+    /// Undoes a promotion before its grant, or a regrant that did not complete.
     Rollback(Rollback),
-    /// What a region sees.
+    /// Records the observations of a region's node.
     Report(Report),
-    /// How a region stands toward its peers.
+    /// Sets a region's connectivity state.
     SetLink(SetLink),
-    /// Maintenance begins.
+    /// Pauses a scope for maintenance.
     Pause(PauseScope),
-    /// Maintenance ends.
+    /// Ends a scope's maintenance pause.
     Unpause(Unpause),
-    /// A conflict for a person.
+    /// Opens a review of a conflict that a user must decide.
     OpenReview(OpenReview),
-    /// A person settles it.
+    /// Records a user's decision on a review.
     DecideReview(DecideReview),
-    /// Raises the cluster's version.
+    /// Raises the cluster version.
     SetClusterVersion(SetClusterVersion),
-    /// Time passes.
+    /// Advances the state machine's time.
     Tick,
-    /// Asks for a change of rules.
+    /// Requests a rule change.
     ProposeRules(ProposeRules),
-    /// Stands behind one.
+    /// Approves a rule change.
     ApproveRules(ApproveRules),
-    /// Says no to one.
+    /// Denies a rule change.
     DenyRules(DenyRules),
-    /// Withdraws one.
+    /// Withdraws a rule change.
     CancelRules(CancelRules),
-    /// Makes a cluster from a backup.
+    /// Performs one step of restoring a cluster from a backup.
     Restore(Restore),
-    /// A region's control node is another one, or stands elsewhere.
+    /// Replaces a region's node or changes its addresses.
     #[serde(rename = "SetSeat", alias = "SetNodeAddress")]
     SetNodeAddress(NodeAddress),
-    /// Which regions' nodes shall lead.
+    /// Sets the regions whose nodes are preferred as Raft leader.
     PreferLeader(PreferLeader),
-    /// A control node was taken out of the membership.
+    /// Records that a node was removed from the Raft membership.
     #[serde(rename = "LeaveSeat", alias = "RemoveNode")]
     RemoveNode(RemoveNode),
-    /// A node denied somebody access.
+    /// Records that a node denied access to a client.
     TurnedAway(TurnedAway),
-    /// People were notified, or could not be.
+    /// Records whether a notification was delivered.
     NotificationResult(NotificationResult),
-    /// The work in a drained region is over.
+    /// Ends the maintenance of a drained region, so that its scopes move back.
     RestoreRegion(RestoreRegion),
-    /// One person alone moves a scope.
+    /// Lets one approver run a promotion without the other approvals.
     BreakGlass(BreakGlass),
-    /// Somebody else has looked at that.
+    /// Records another approver's review of a break-glass promotion.
     ReviewGlass(ReviewGlass),
-    /// Takes back in what was cut off.
+    /// Orders a scope's holder to merge the scope's forks.
     Reconcile(Reconcile),
-    /// Somebody is at a conflict.
+    /// Records that a user is working on a review.
     ClaimReview(ClaimReview),
-    /// A region's trades were compared with others'.
+    /// Records the result of comparing a region's trades with those of other regions.
     CompareTrades(CompareTrades),
-    /// Creates the cluster at a version, in one commit.
+    /// Initializes the cluster and sets its version in one commit.
     Initialize(Initialize),
-    /// A worker is about to change stored history at a user's request.
+    /// Records that a worker is about to change stored history at a user's request.
     AuditDataAct(AuditDataAct),
-    /// Records an incident that pages, or more scopes that it affects.
+    /// Records an incident that pages, or additional scopes that the incident affects.
     OpenIncident(OpenIncident),
-    /// Records its end.
+    /// Records the end of an incident.
     CloseIncident(CloseIncident),
 }
 
 impl Command {
-    /// The cluster version that has it.
+    /// Returns the first cluster version that supports this command.
     pub fn since(&self) -> u32 {
         match self {
             Self::PreferLeader(_)
@@ -165,8 +165,11 @@ impl Command {
         }
     }
 
-    /// What it is about, as its refusal is audited: a scope, a promotion, a rule change, `cluster`. None
-    /// where refusals are not audited: the cluster's own parts ask again and again.
+    /// Returns the audit subject for a refusal of this command, such as a scope, a promotion, a rule change or
+    /// `cluster`.
+    ///
+    /// Returns `None` for commands whose refusals are not audited, because the cluster's own components keep retrying
+    /// them.
     pub fn subject(&self) -> Option<String> {
         Some(match self {
             Self::RequestPromotion(request) => request.scope.to_string(),
@@ -194,7 +197,7 @@ impl Command {
         })
     }
 
-    /// Its word, for logs.
+    /// Returns the command's name for logs.
     pub fn as_str(&self) -> &'static str {
         match self {
             Self::Found(_) | Self::Initialize(_) => "found",
@@ -244,432 +247,339 @@ impl Command {
     }
 }
 
-/// See [`Command::Found`].
+/// The id and initial configuration of a new cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Found {
-    /// The id drawn for it.
     pub id: ClusterId,
-    /// What it starts from.
     pub config: ClusterConfig,
 }
 
-/// See [`Command::Initialize`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Initialize {
-    /// The cluster's id and configuration.
     pub cluster: Found,
     /// The highest version that all nodes support.
     pub version: u32,
 }
 
-/// See [`Command::OpenSession`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OpenSession {
-    /// Worker and boot id.
     pub session: SessionKey,
     /// The worker's region, from its certificate.
     pub region: RegionName,
-    /// Where others reach it.
     pub addresses: WorkerAddresses,
 }
 
-/// See [`Command::Renew`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Renew {
-    /// The session.
     pub session: SessionKey,
-    /// The last one plus one; the same again is answered again and changes nothing.
+    /// The previous renewal's number plus one. Repeating the previous number gets a response but changes nothing.
     pub seq: u64,
-    /// What the worker did and sees.
     pub report: WorkerReport,
 }
 
-/// See [`Command::EndSession`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EndSession {
-    /// The session.
     pub session: SessionKey,
 }
 
-/// See [`Command::Reserve`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Reserve {
-    /// The scope.
     pub scope: ScopeId,
-    /// The promotion; none for a first grant or a regrant.
+    /// `None` for a first grant or a regrant.
     pub promotion: Option<PromotionId>,
-    /// Who shall hold it.
+    /// The session that will hold the lease.
     pub candidate: SessionKey,
 }
 
-/// See [`Command::Grant`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Grant {
-    /// The scope.
     pub scope: ScopeId,
     /// The reserved token.
     pub token: Token,
 }
 
-/// See [`Command::Release`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Release {
-    /// The holder.
+    /// The holder's session.
     pub session: SessionKey,
-    /// The scope.
     pub scope: ScopeId,
-    /// Its token.
     pub token: Token,
-    /// The end of its chain.
+    /// The end position of the holder's chain.
     pub end: Position,
-    /// Keep the scope for this worker's return for so long.
+    /// How long to keep the scope for this worker's return.
     pub keep_for: Option<Millis>,
 }
 
-/// See [`Command::Handover`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Handover {
-    /// The holder.
+    /// The holder's session.
     pub session: SessionKey,
-    /// The switchover.
     pub promotion: PromotionId,
-    /// The holder's token.
     pub token: Token,
-    /// The barrier: the last record of its token.
+    /// The barrier: the last record written under the holder's token.
     pub end: Position,
 }
 
-/// See [`Command::RequestPromotion`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RequestPromotion {
-    /// Kind.
     pub kind: Kind,
-    /// The scope.
     pub scope: ScopeId,
-    /// The region that holds it, as the requester believes; checked where given.
+    /// The expected current holder. If set, the request is refused when another region holds the scope.
     pub from: Option<RegionName>,
-    /// The target.
     pub to: RegionName,
-    /// Why.
     pub reason: Option<String>,
-    /// Go only if the plan is this one.
+    /// The expected plan hash. If set, the request is refused when the current plan differs.
     pub plan: Option<Hash>,
 }
 
-/// See [`Command::Approve`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Approve {
-    /// Which.
     pub promotion: PromotionId,
-    /// Why; needed where the requester gave none.
+    /// Required if the requester gave no reason.
     pub reason: Option<String>,
-    /// Serial of the certificate, for the audit.
+    /// The serial number of the approver's certificate, for the audit log.
     pub certificate: Option<String>,
 }
 
-/// See [`Command::BreakGlass`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BreakGlass {
-    /// Which.
     pub promotion: PromotionId,
-    /// Why; needed.
+    /// The justification, which must not be blank.
     pub reason: String,
-    /// Serial of the certificate, for the audit.
+    /// The serial number of the approver's certificate, for the audit log.
     pub certificate: Option<String>,
 }
 
-/// See [`Command::ReviewGlass`].
+/// A second approver's review of a break-glass promotion.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReviewGlass {
-    /// Which.
     pub promotion: PromotionId,
-    /// What came of looking at it.
+    /// The reviewer's findings.
     pub reason: String,
 }
 
-/// See [`Command::Deny`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Deny {
-    /// Which.
     pub promotion: PromotionId,
-    /// Why.
     pub reason: String,
 }
 
-/// See [`Command::Cancel`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Cancel {
-    /// Which.
     pub promotion: PromotionId,
 }
 
-/// See [`Command::StepStarted`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StepStarted {
-    /// Which.
     pub promotion: PromotionId,
-    /// The step.
     pub step: Step,
-    /// Which try.
     pub attempt: u32,
 }
 
-/// See [`Command::StepDone`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StepDone {
-    /// Which.
     pub promotion: PromotionId,
-    /// The step.
     pub step: Step,
-    /// Which try.
     pub attempt: u32,
-    /// What came of it.
     pub done: Done,
 }
 
-/// What came of a step.
+/// The result of a finished promotion step.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Done {
-    /// Done; a sentence for `history`.
+    /// The step succeeded. The text is shown by `replication history`.
     Note(String),
-    /// Nothing to do, and why.
+    /// The step had nothing to do, for the given reason.
     Skipped(String),
-    /// `drain`: the barrier that target and replica have.
+    /// The result of `drain`: the barrier that the target and the replica have reached.
     Barrier(Position),
-    /// `seal`: each sink's end.
+    /// The result of `seal`.
     Sealed {
-        /// Region and end of each sealed sink.
+        /// The region and end position of each sealed sink.
         ends: Vec<(RegionName, Position)>,
-        /// Regions not reached.
+        /// The regions whose sinks could not be reached.
         unsealed: Vec<RegionName>,
     },
 }
 
-/// See [`Command::StepFailed`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StepFailed {
-    /// Which.
     pub promotion: PromotionId,
-    /// The step.
     pub step: Step,
-    /// Which try.
     pub attempt: u32,
-    /// Why.
     pub why: String,
 }
 
-/// See [`Command::Rollback`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Rollback {
-    /// The scope.
     pub scope: ScopeId,
-    /// The promotion; none for a regrant.
+    /// `None` for a regrant.
     pub promotion: Option<PromotionId>,
-    /// Why.
     pub why: String,
 }
 
-/// See [`Command::Report`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Report {
-    /// Whose.
     pub region: RegionName,
-    /// What it sees.
     pub report: RegionReport,
 }
 
-/// See [`Command::SetLink`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SetLink {
-    /// Which region.
     pub region: RegionName,
-    /// How it stands.
     pub link: Link,
 }
 
-/// See [`Command::Pause`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PauseScope {
-    /// The scope.
     pub scope: ScopeId,
-    /// Why.
     pub reason: String,
-    /// For how long.
+    /// The duration of the pause.
     pub span: Millis,
 }
 
-/// See [`Command::Unpause`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Unpause {
-    /// The scope.
     pub scope: ScopeId,
 }
 
-/// See [`Command::OpenReview`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OpenReview {
-    /// The scope.
     pub scope: ScopeId,
-    /// What differs.
+    /// A description of the conflict.
     pub what: String,
 }
 
-/// See [`Command::DecideReview`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DecideReview {
-    /// Which.
     pub review: u64,
-    /// How.
     pub decision: String,
 }
 
-/// See [`Command::ClaimReview`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClaimReview {
-    /// Which.
     pub review: u64,
 }
 
-/// See [`Command::AuditDataAct`]. It changes the audit only.
+/// A worker's announcement of a destructive data change. It changes only the audit log.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AuditDataAct {
-    /// The worker's session.
     pub session: SessionKey,
-    /// What will change, and who asked for it.
+    /// The planned change and its requester.
     pub act: crate::model::data_act::DataAct,
 }
 
-/// See [`Command::CompareTrades`]. It changes the audit, and leaves to people what has two values.
+/// The result of a trade comparison. It is audited, and conflicting trades open a review for users.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CompareTrades {
-    /// The worker's that did it.
+    /// The session of the worker that ran the comparison.
     pub session: SessionKey,
-    /// What came of it.
+    /// The result of the comparison.
     pub found: ComparedTrades,
 }
 
-/// See [`Command::Reconcile`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Reconcile {
-    /// The scope.
     pub scope: ScopeId,
-    /// The forks that were looked at, by their [`crate::model::reconcile::digest`].
+    /// The [`crate::model::reconcile::digest`] of the forks that the user inspected.
     pub forks: Hash,
-    /// Why; needed.
+    /// The justification, which must not be blank.
     pub reason: String,
 }
 
-/// See [`Command::SetClusterVersion`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SetClusterVersion {
-    /// To which.
     pub version: u32,
 }
 
-/// See [`Command::ProposeRules`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ProposeRules {
-    /// What.
     pub change: rules::Change,
-    /// Why.
     pub reason: Option<String>,
 }
 
-/// See [`Command::ApproveRules`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ApproveRules {
-    /// Which.
     pub rule: RuleId,
-    /// Why; needed where the requester gave none.
+    /// Required if the requester gave no reason.
     pub reason: Option<String>,
-    /// Serial of the certificate, for the audit.
+    /// The serial number of the approver's certificate, for the audit log.
     pub certificate: Option<String>,
 }
 
-/// See [`Command::DenyRules`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DenyRules {
-    /// Which.
     pub rule: RuleId,
-    /// Why.
     pub reason: String,
 }
 
-/// See [`Command::CancelRules`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CancelRules {
-    /// Which.
     pub rule: RuleId,
 }
 
-/// See [`Command::RemoveNode`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RemoveNode {
-    /// Its region.
     pub region: RegionName,
-    /// The node.
     pub node: u64,
 }
 
-/// See [`Command::PreferLeader`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PreferLeader {
-    /// The first whose node is well leads; none is no preference.
+    /// Regions in order of preference: the first with a healthy node leads. Empty for no preference.
     pub regions: Vec<RegionName>,
 }
 
-/// See [`Command::TurnedAway`]. Refused before it came to the log: a role that is missing, a certificate
-/// that is not let in, a command in somebody else's name. It changes the audit alone.
+/// A request that a node rejected before it reached the Raft log, because of a missing role, a rejected certificate or
+/// a command sent under another identity. It changes only the audit log.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TurnedAway {
-    /// Who: as verified, or the node itself where nobody was.
+    /// The authenticated client, or the node itself if the client was not authenticated.
     pub who: Actor,
-    /// What they came for: `P-3`, `/v1/pauses`, `login`; at most [`TurnedAway::SUBJECT_MAX`] bytes.
+    /// The target of the request, such as `P-3`, `/v1/pauses` or `login`; at most [`TurnedAway::SUBJECT_MAX`] bytes.
     pub subject: String,
-    /// Why not; at most [`TurnedAway::WHY_MAX`] bytes.
+    /// The reason for the denial; at most [`TurnedAway::WHY_MAX`] bytes.
     pub why: String,
 }
 
 impl TurnedAway {
-    /// Longer subjects are refused.
+    /// The maximum length of `subject` in bytes. The state machine refuses a longer subject.
     pub const SUBJECT_MAX: usize = 128;
-    /// Longer reasons are refused.
+    /// The maximum length of `why` in bytes. The state machine refuses a longer reason.
     pub const WHY_MAX: usize = 512;
 
-    /// Cut to what is taken.
+    /// Creates the payload, truncating `subject` and `why` to their limits.
     pub fn new(who: Actor, subject: &str, why: &str) -> Self {
         Self { who, subject: cut(subject, Self::SUBJECT_MAX), why: cut(why, Self::WHY_MAX) }
     }
 }
 
-/// See [`Command::NotificationResult`]. Of the leader's controller, or of a person who tries the drivers.
+/// The result of a notification delivery, submitted by the leader's controller or by a user who tests the drivers.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NotificationResult {
-    /// What was told, through which driver.
+    /// The notice and the driver.
     pub call: CallKey,
-    /// Tries so far.
+    /// The number of delivery attempts so far.
     pub tries: u32,
-    /// Why it was not taken; at most [`crate::model::notify::Receipt::WHY_MAX`] bytes.
+    /// The cause, if the delivery failed; at most [`crate::model::notify::Receipt::WHY_MAX`] bytes.
     pub failed: Option<String>,
-    /// It was heard, and the answer is no, for that reason.
+    /// Whether the driver received the notice and refused the move. `failed` then holds its reason.
     pub refused: bool,
 }
 
 impl NotificationResult {
-    /// Cut to what is taken.
+    /// Creates a result that is not a refusal, truncating `failed` to its limit.
     pub fn new(call: CallKey, tries: u32, failed: Option<&str>) -> Self {
         Self { call, tries, failed: failed.map(|why| cut(why, Receipt::WHY_MAX)), refused: false }
     }
 }
 
-/// See [`Command::RestoreRegion`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RestoreRegion {
-    /// Which.
     pub region: RegionName,
 }
 
-/// So many bytes of a text, and a sign where there was more.
+/// Truncates text to at most `max_bytes` bytes, ending it with `…` if it was longer.
 pub(crate) fn cut(text: &str, most: usize) -> String {
     match text.len() > most {
         true => format!("{}…", &text[..text.floor_char_boundary(most - '…'.len_utf8())]),
@@ -677,7 +587,7 @@ pub(crate) fn cut(text: &str, most: usize) -> String {
     }
 }
 
-/// What a command's sender learns.
+/// The result that the sender of a command receives.
 pub type Answer = Result<Outcome, Refusal>;
 
 /// The result of a command.

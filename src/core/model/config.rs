@@ -23,7 +23,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::str::FromStr;
 
-/// A cluster's identity: a disk of another one stops.
+/// A cluster's random id, generated at initialization or restore. Sessions of another cluster are rejected.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ClusterId(pub u128);
 
@@ -147,7 +147,7 @@ pub struct ClusterConfig {
 }
 
 impl ClusterConfig {
-    /// A driver by its name, whatever it is for.
+    /// Looks up a notification or traffic driver by name.
     pub fn driver(&self, name: &Name) -> Option<&Driver> {
         self.notify.drivers.get(name).or_else(|| self.traffic.get(name))
     }
@@ -166,42 +166,40 @@ impl ClusterConfig {
         version.max(self.notify.since())
     }
 
-    /// Names and aliases, for [`crate::types::region::resolve`].
+    /// Returns the aliases of each region, for [`crate::types::region::resolve`].
     pub fn names(&self) -> BTreeMap<RegionName, Vec<String>> {
         self.regions.iter().map(|(name, r)| (name.clone(), r.aliases.clone())).collect()
     }
 
-    /// The region a control node stands in.
+    /// Returns the region of the node with this id.
     pub fn region_of(&self, node: u64) -> Option<&RegionName> {
         self.regions.iter().find(|(_, region)| region.node == node).map(|(name, _)| name)
     }
 }
 
-/// The cluster as the machine keeps it.
+/// The state machine's record of the cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Cluster {
-    /// Its identity.
     pub id: ClusterId,
-    /// Gates new commands during a rolling upgrade.
+    /// The cluster version, which gates new commands during a rolling upgrade.
     pub version: u32,
-    /// Raised by every restore; the first half of every token.
+    /// The first part of every fencing token. Every restore raises it.
     pub incarnation: u32,
-    /// What it agreed on.
     pub config: ClusterConfig,
 }
 
 /// The highest `cluster_version` that this program supports.
 pub const CLUSTER_VERSION: u32 = 5;
 
-/// The lowest one it still takes part in.
+/// The lowest `cluster_version` that this program supports.
 pub const CLUSTER_VERSION_MIN: u32 = 1;
 
-/// The first cluster version that tells outages and clean releases from crashes, asks for approval where a limit
-/// stops the controller, and has jobs and detection times per scope.
+/// The first cluster version that distinguishes outages and clean releases from crashes, requests approval when a limit
+/// stops the controller, and supports jobs and per-scope detection times.
 pub const LIVENESS_SINCE: u32 = 5;
 
 /// The first cluster version in which a scope may have a retention.
 pub const RETENTION_SINCE: u32 = 5;
 
-/// The shortest retention. The event log, from which a tier is refilled, keeps a day.
+/// The minimum retention of a scope. The event log, from which a tier is refilled, keeps one day of data.
 pub const RETENTION_MIN: Millis = Millis::days(2);

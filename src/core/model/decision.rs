@@ -80,7 +80,7 @@ pub enum PredicateName {
 }
 
 impl PredicateName {
-    /// The word in tables and JSON.
+    /// Returns the name in tables and JSON.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Residency => "residency",
@@ -135,18 +135,18 @@ pub struct Predicate {
 }
 
 impl Predicate {
-    /// Whether it refuses.
+    /// Returns whether this predicate blocks the promotion: it is hard, and its verdict is not `yes`.
     pub fn blocks(&self) -> bool {
         self.hard && self.verdict != Verdict::Yes
     }
 
-    /// Returns one line for users.
+    /// Returns a one-line description for users.
     pub fn summary(&self) -> String {
         format!("{}: {} (needs: {})", self.name, self.value, self.threshold)
     }
 }
 
-/// Hashed into the audit chain; users are shown [`Predicate::summary`].
+/// This text is hashed into the audit chain. Users are shown [`Predicate::summary`] instead.
 impl fmt::Display for Predicate {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} is {}, needs {}", self.name, self.value, self.threshold)
@@ -193,7 +193,7 @@ pub struct Decision {
 }
 
 impl Decision {
-    /// Predicates that refuse, people aside.
+    /// Returns the predicates that block the promotion, except the one for missing approvals.
     pub fn blocking(&self) -> impl Iterator<Item = &Predicate> {
         self.predicates.iter().filter(|p| p.blocks() && p.name != PredicateName::People)
     }

@@ -1,18 +1,15 @@
-//! Draining a region: what may move leaves it, nobody is notified about it, and in the end it takes back
-//! what was its own.
+//! Region drains: the movable scopes leave a region for maintenance, its alerts are silenced, and the scopes return
+//! afterwards.
 //!
-//! People agree once, to the region, the time and the reason (`R-n`, [`crate::model::rules`]). Each switchover
-//! away follows from that, and each one back, and carries their names; the step runner asks for them
-//! ([`crate::controller::steps`]).
+//! Users approve the region, the duration and the reason once, as a rule change ([`crate::model::rules`]). The step
+//! runner ([`crate::controller::steps`]) requests each switchover out of the region and back, and each carries those
+//! approvals. A drain stops no process: that is left to the operator.
 //!
-//! What always holds:
-//!  1. one region is drained at a time: two would leave no quorum;
-//!  2. until its time is over or it is restored, the region takes no scope and shall not lead, and what
-//!     is wrong there wakes nobody;
-//!  3. a scope that a person moved on meanwhile stays where that person wanted it.
-//!
-//! Deliberately absent: stopping anything. That is for whoever works there.
-//! Next: `machine/drains.rs` for how a drain begins and ends, `drain/moves.rs` for where scopes go.
+//! Invariants:
+//!  1. Only one region is drained at a time, because two would leave no quorum.
+//!  2. Until the drain expires or the region is restored, the region receives no scope, should not be the Raft leader,
+//!     and its faults page no one.
+//!  3. A scope that a user moves elsewhere during the drain stays where the user moved it.
 
 use crate::model::promotion::{Approval, Promotion};
 use crate::model::rules::{self, RuleId};
@@ -62,23 +59,25 @@ pub enum Stage {
 }
 
 impl Drain {
-    /// A protection ends when both clocks have passed.
+    /// Returns whether the drain has expired. A drain is a protection, so both log time and wall time must have reached
+    /// its end.
     pub fn is_over(&self, now: Stamp) -> bool {
         now.log >= self.until_log && now.wall >= self.until_wall
     }
 
-    /// Whether the region takes no scope and no lead.
+    /// Returns whether the region is currently excluded from receiving scopes and Raft leadership.
     pub fn is_cordoned(&self, now: Stamp) -> bool {
         self.stage == Stage::Away && !self.is_over(now)
     }
 
-    /// Whether a promotion follows from it: those who agreed to it stand under that, and for it.
+    /// Returns whether a promotion was requested for this drain: it is preapproved, with exactly this drain's
+    /// approvals.
     pub fn asked_for(&self, promotion: &Promotion) -> bool {
         let names = || rules::names(&self.people, self.rule, promotion.opened);
         promotion.was_agreed_before() && promotion.approvals == names()
     }
 
-    /// Whether it stands behind a scope's move to that region.
+    /// Returns whether this drain's approvals cover moving `scope` to the region `to`.
     pub fn covers(&self, scope: &Scope, to: &RegionName, now: Stamp) -> bool {
         match self.stage {
             Stage::Away => {

@@ -1,16 +1,16 @@
-//! The holder's side of a lease, as a pure function of what it sent, got back and reads on its clock.
+//! Lease tracking on the holder's side, as a pure function of the renewals sent, the responses and the clock.
 //!
-//! Times are nanoseconds of this machine's CLOCK_BOOTTIME, handed in. Authority comes only from the
-//! answer to the session's own outstanding renewal: never from a replica, never from a push.
+//! The caller passes in times as nanoseconds of the host's CLOCK_BOOTTIME, and handles the network, retries and the end
+//! of a lease. The right to write comes only from the response to the session's own outstanding renewal, never from a
+//! replica or a pushed update.
 //!
-//! What always holds:
-//!  1. a lease's deadline counts from the *first* attempt of the renewal that extended it;
-//!  2. only the outstanding (cluster, session, seq) counts, and only leases that its answer lists;
-//!  3. from the moment a release or hand-over is sent, its token is never acted under again, unless
-//!     the log shows it refused;
-//!  4. past the deadline nothing revives a lease but a later renewal that lists it.
-//!
-//! Deliberately absent: the network, retries, what to do when a lease ends (`worker/session/client.rs`).
+//! Invariants:
+//!  1. A lease's deadline is counted from the *first* attempt of the renewal that extended it.
+//!  2. Only a response that matches the outstanding (cluster, session, seq) is accepted, and it extends only the leases
+//!     that it lists.
+//!  3. Once a release or handover is sent, the holder never acts under that token again, unless the Raft log shows that
+//!     the request was refused.
+//!  4. After its deadline, a lease is revived only by a later renewal that lists it.
 
 use crate::model::command::Renewed;
 use crate::model::config::ClusterId;
@@ -20,29 +20,29 @@ use crate::types::time::Timing;
 use crate::types::token::Token;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// A moment on this machine's CLOCK_BOOTTIME, in nanoseconds.
+/// A reading of the host's CLOCK_BOOTTIME, in nanoseconds.
 pub type BootNs = u64;
 
 /// A lease as its holder sees it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct HeldLease {
-    /// The token to show.
+    /// The fencing token to send with every write.
     pub token: Token,
-    /// The position the first record under it follows.
+    /// The position after which this lease's first record is written.
     pub start: crate::types::position::Position,
-    /// Not a nanosecond later.
+    /// The holder may act only strictly before this time.
     pub deadline: BootNs,
 }
 
-/// An attempt that waits for its answer.
+/// A renewal that is waiting for its response.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Outstanding {
     seq: u64,
-    /// Read before the first attempt left; a retry keeps it.
+    /// The clock reading from before the first attempt was sent. Retries do not change it.
     first_sent: BootNs,
 }
 
-/// One session's leases, as far as their holder may act on them.
+/// The leases of one session, with the deadlines until which the holder may act on them.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct HeldLeases {
     timing: Timing,
@@ -51,14 +51,14 @@ pub struct HeldLeases {
     seq: u64,
     outstanding: Option<Outstanding>,
     held: BTreeMap<ScopeId, HeldLease>,
-    /// The deadline of the leases that the last answer extended.
+    /// The deadline of the leases that the last response extended.
     session_deadline: BootNs,
-    /// Tokens given up: a late answer must not revive them.
+    /// Relinquished tokens, which a late response must not revive.
     given_up: BTreeSet<(ScopeId, Token)>,
 }
 
 impl HeldLeases {
-    /// After the session was opened. Nothing is held yet.
+    /// Creates the state for a newly opened session, which holds no lease yet.
     pub fn new(timing: Timing, opened: &Renewed) -> Self {
         Self {
             timing,
@@ -72,24 +72,22 @@ impl HeldLeases {
         }
     }
 
-    /// The session it keeps.
     pub fn session(&self) -> &SessionKey {
         &self.session
     }
 
-    /// The cluster the session is with.
     pub fn cluster(&self) -> ClusterId {
         self.cluster
     }
 
-    /// Before each attempt, with the clock read before it: the number to send. While an attempt is
-    /// outstanding this is a retry and keeps the first attempt's time.
+    /// Starts a renewal attempt and returns the sequence number to send. `now` must be read before sending. If a
+    /// renewal is outstanding, this is a retry and keeps the first attempt's number and time.
     pub fn attempt(&mut self, now: BootNs) -> u64 {
         let next = self.seq + 1;
         self.outstanding.get_or_insert(Outstanding { seq: next, first_sent: now }).seq
     }
 
-    /// An answer arrived. Whether it was the one that counts.
+    /// Applies a renewal response. Returns `false` and changes nothing unless it matches the outstanding renewal.
     pub fn answered(&mut self, answer: &Renewed) -> bool {
         let counts = answer.cluster == self.cluster && answer.session == self.session;
         let Some(sent) = self.outstanding.take_if(|o| counts && o.seq == answer.seq) else {
@@ -105,47 +103,50 @@ impl HeldLeases {
                 self.held.insert(lease.scope.clone(), held);
             }
         }
-        // A lease that is not listed ends at its previous deadline.
+        // A lease that the response does not list expires at its previous deadline.
         self.held.retain(|_, held| held.deadline > sent.first_sent);
         self.session_deadline = deadline;
         true
     }
 
-    /// Returns whether leases have expired because the cluster stopped answering. A lease that an answer
-    /// did not extend expires alone and leaves the session's other leases as they are.
+    /// Returns whether leases have expired because the cluster stopped responding. A lease that a response did not
+    /// extend expires on its own, without affecting the session's other leases.
     pub fn has_session_expired(&self, now: BootNs) -> bool {
         now >= self.session_deadline && !self.held.is_empty()
     }
 
-    /// Whether a write may be made visible now, and under which token. Read at the check; the token
-    /// travels with the write.
+    /// Returns the token under which a write may be made visible, or `None` without a live lease. `now` must be read at
+    /// the time of the check, and the token must accompany the write.
     pub fn may_act(&self, scope: &ScopeId, now: BootNs) -> Option<Token> {
         self.held.get(scope).filter(|held| now < held.deadline).map(|held| held.token)
     }
 
-    /// The lease, live or past its deadline.
+    /// Returns the scope's lease, even if its deadline has passed.
     pub fn held(&self, scope: &ScopeId) -> Option<HeldLease> {
         self.held.get(scope).copied()
     }
 
-    /// All leases.
+    /// Returns all leases, including any whose deadline has passed.
     pub fn all(&self) -> impl Iterator<Item = (&ScopeId, &HeldLease)> {
         self.held.iter()
     }
 
-    /// Before a release or hand-over is sent: the token is never acted under again.
+    /// Gives up a lease, so that the holder never acts under its token again. Must be called before a release or
+    /// handover is sent.
     pub fn relinquish(&mut self, scope: &ScopeId) -> Option<Token> {
         let held = self.held.remove(scope)?;
         self.given_up.insert((scope.clone(), held.token));
         Some(held.token)
     }
 
-    /// The log shows that the release or hand-over was refused: a later renewal may list it again.
+    /// Allows a later renewal to revive a relinquished token. Call this only once the Raft log shows that the release
+    /// or handover was refused.
     pub fn refused(&mut self, scope: &ScopeId, token: Token) {
         self.given_up.remove(&(scope.clone(), token));
     }
 
-    /// The clock's rate is off by more than it may be: nothing counted on it stands.
+    /// Relinquishes all leases and returns their scopes. Used when the session ends, or when the clock's rate error
+    /// exceeds its bound and so invalidates every deadline.
     pub fn drop_all(&mut self) -> Vec<ScopeId> {
         let all: Vec<ScopeId> = self.held.keys().cloned().collect();
         for scope in &all {
@@ -205,10 +206,10 @@ mod tests {
         leases.attempt(0);
         let mut other = answer(1, &[TOKEN]);
         other.cluster = ClusterId(8);
-        assert!(!leases.answered(&other), "another cluster's");
-        assert!(!leases.answered(&answer(2, &[TOKEN])), "another number");
+        assert!(!leases.answered(&other), "response from another cluster");
+        assert!(!leases.answered(&answer(2, &[TOKEN])), "wrong sequence number");
         assert!(leases.answered(&answer(1, &[TOKEN])));
-        assert!(!leases.answered(&answer(1, &[TOKEN])), "twice");
+        assert!(!leases.answered(&answer(1, &[TOKEN])), "duplicate response");
     }
 
     #[test]
@@ -245,8 +246,8 @@ mod tests {
     }
 
     proptest! {
-        /// Whatever is lost, late or repeated, no deadline lies beyond the first attempt of an
-        /// answered renewal plus the holder's span.
+        /// Whichever messages are lost, delayed or duplicated, no deadline is later than the first attempt of an
+        /// acknowledged renewal plus [`Timing::holder_span`].
         #[test]
         fn no_deadline_outlives_its_first_attempt(
             events in prop::collection::vec(

@@ -1,4 +1,5 @@
-//! The replicated record of an incident that pages. It gives the incident one start and one end under every leader.
+//! The replicated record of an incident that pages. It keeps the incident's start and end the same across leader
+//! changes.
 
 use crate::model::promotion::{Kind, Promotion};
 use crate::model::scope::ScopeId;
@@ -15,17 +16,14 @@ const RECORDED_WITHIN: Millis = Millis::secs(2);
 /// An incident that has paged.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct IncidentRecord {
-    /// The incident when it was opened, with the scopes that it has affected since.
+    /// The incident as it was opened, plus the scopes that it has affected since.
     pub opening: OpenIncident,
-    /// Its start.
     pub began: Stamp,
-    /// The time at which it was confirmed.
+    /// The time at which the incident was confirmed.
     pub opened: Stamp,
-    /// Its end.
     pub ended: Option<Stamp>,
 }
 
-/// See [`Command::OpenIncident`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OpenIncident {
     /// See [`ActiveIncident::subject`].
@@ -36,22 +34,20 @@ pub struct OpenIncident {
     pub headline: String,
     /// The effect on users.
     pub effect: String,
-    /// The next action.
+    /// The action that an operator should take next.
     pub action: String,
-    /// The command for that action.
+    /// The command line that performs `action`.
     pub command: Option<String>,
-    /// The scopes that it affects.
+    /// The affected scopes.
     pub scopes: Vec<ScopeId>,
-    /// The time since its start.
+    /// The time since the incident began.
     pub lasting: Millis,
 }
 
-/// See [`Command::CloseIncident`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CloseIncident {
-    /// Its subject.
     pub subject: Name,
-    /// The time since it was last seen.
+    /// The time since the incident was last observed.
     pub ago: Millis,
 }
 
@@ -64,7 +60,8 @@ impl IncidentRecord {
             && promotion.ended.is_none_or(|end| end.log >= self.opened.log)
     }
 
-    /// Returns whether the incident was open for as long as a promotion, which then has no alert of its own.
+    /// Returns whether the incident was open for the promotion's whole duration. Such a promotion has no alert of its
+    /// own.
     pub fn covers(&self, promotion: &Promotion) -> bool {
         self.opened.log.since(promotion.opened.log) <= RECORDED_WITHIN
             && self.ended.is_none_or(|end| promotion.ended.is_some_and(|it| it.log <= end.log))

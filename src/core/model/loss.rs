@@ -29,20 +29,19 @@ pub struct Loss {
 }
 
 impl Loss {
-    /// Nothing.
+    /// Returns a loss that is known to be zero.
     pub fn none() -> Self {
         Self { known: true, ..Self::default() }
     }
 
-    /// Not known.
     pub fn unknown() -> Self {
         Self::default()
     }
 
-    /// Whether it is more than was agreed to.
+    /// Returns whether this loss is greater than the approved `ceiling`.
     pub fn exceeds(&self, ceiling: &Self) -> bool {
         match (self.known, ceiling.known) {
-            (_, false) => false, // Agreed to an unknown loss: that was the most.
+            (_, false) => false, // An approved unknown loss covers any loss.
             (false, true) => true,
             (true, true) => self.records > ceiling.records || self.rows > ceiling.rows,
         }

@@ -1,16 +1,13 @@
-//! Notifying people: what they are to be told, through what, and whom next when nobody answers.
+//! Notifications: notices for users, the drivers that deliver them, and escalation when users do not respond.
 //!
-//! Nothing is queued. What there is to tell follows from the machine ([`crate::machine::notify::due::notices`]); what was told stands
-//! in it as receipts; [`crate::machine::notify::due::calls`] is the difference. So whoever leads next goes on notifying where the last
-//! one stopped, and what was taken once is not sent again.
+//! There is no queue. The notices are derived from the state machine ([`crate::controller::notify::due::notices`]),
+//! deliveries are stored there as receipts, and [`crate::controller::notify::due::calls`] returns the difference. A new
+//! leader therefore continues where the previous one stopped, and does not resend a notice whose delivery is recorded.
 //!
-//! What always holds:
-//!  1. a call that was taken is never due again;
-//!  2. who comes later on the ladder is notified when their time has come, or at once when nobody before them
-//!     could be reached;
-//!  3. what is older than [`RELEVANT`] notifies nobody: a page about the past helps no one.
-//!
-//! Next: `due.rs` for what there is to tell, `silence.rs` for what follows when nobody answers, `firing.rs` for receivers that forget.
+//! Invariants:
+//!  1. A delivery that has succeeded is never due again.
+//!  2. A later escalation level is notified after its delay, or immediately if delivery to all earlier levels failed.
+//!  3. A notice older than [`NOTICE_AGE_MAX`] is not sent, because a page about the past is of no use.
 
 use crate::model::config::CLUSTER_VERSION_MIN;
 use crate::model::incident::INCIDENTS_SINCE;
@@ -25,11 +22,12 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fmt;
 
-/// Older news notifies nobody.
+/// The age from which a notice is no longer sent.
 pub const RELEVANT: Millis = Millis::mins(60);
-/// A region that is cut off for so long is critical.
+/// A region's isolation becomes critical after this long.
 pub const LONG_ISOLATED: Millis = Millis::mins(30);
-/// Receipts are kept for so long; what they are about is not told any more by then.
+/// How long receipts are kept, after which their notices are too old to be sent again. The receipt of a traffic notice
+/// that is still current is kept longer.
 pub(crate) const RECEIPT_KEPT: Millis = Millis::mins(120);
 
 /// Notification settings. Without drivers, no notifications are sent.
@@ -44,7 +42,7 @@ pub struct Notify {
 }
 
 impl Notify {
-    /// More serve nobody, and each has a receipt for each notice.
+    /// The maximum number of drivers. More would not be useful, and each driver stores a receipt for each notice.
     pub const DRIVERS_MAX: usize = 8;
 
     /// Returns the first cluster version that can store these settings.
@@ -65,7 +63,7 @@ pub struct EscalationLevel {
     pub ring: Vec<Name>,
 }
 
-/// Under its released name: before cluster version 3 a hash of this text is part of the state.
+/// Prints the released type name, because before cluster version 3 a hash of this `Debug` text is part of the state.
 impl fmt::Debug for EscalationLevel {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Rung").field("after", &self.after).field("ring", &self.ring).finish()
@@ -125,7 +123,6 @@ pub enum Way {
 }
 
 impl Way {
-    /// Its word.
     pub fn as_str(&self) -> &'static str {
         match self {
             Self::Webhook { .. } => "webhook",
@@ -137,7 +134,7 @@ impl Way {
         }
     }
 
-    /// Returns the address, unless it runs a program.
+    /// Returns the receiver's URL, or `None` for a driver that runs a program.
     pub fn url(&self) -> Option<&String> {
         match self {
             Self::Webhook { url }
@@ -149,7 +146,6 @@ impl Way {
         }
     }
 
-    /// Returns the same for changing it.
     pub(crate) fn url_mut(&mut self) -> Option<&mut String> {
         match self {
             Self::Webhook { url }
@@ -166,7 +162,7 @@ impl Way {
         matches!(self, Self::Pagerduty { .. } | Self::Opsgenie { .. })
     }
 
-    /// Whether it has to be told again what stands.
+    /// Returns whether the receiver forgets active alerts unless they are sent again.
     pub fn forgets(&self) -> bool {
         matches!(self, Self::Alertmanager { .. })
     }
@@ -209,7 +205,6 @@ pub enum Event {
 }
 
 impl Event {
-    /// Its word.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Asked => "asked",
@@ -250,7 +245,7 @@ pub struct NoticeKey {
 }
 
 impl fmt::Display for NoticeKey {
-    /// `P-3/asked/61200`, as receivers see it.
+    /// Formats the id that receivers see, such as `P-3/asked/61200`.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}/{}/{}", self.subject, self.event, self.at.0)
     }
@@ -284,60 +279,59 @@ pub struct Receipt {
 }
 
 impl Receipt {
-    /// Longer reasons are refused.
+    /// The maximum length of `failed` in bytes. The state machine refuses a longer reason.
     pub const WHY_MAX: usize = 256;
 
-    /// Whether there is nothing more to try.
+    /// Returns whether no retry is needed, because the notice was delivered or the receiver refused the move.
     pub fn is_over(&self) -> bool {
         self.failed.is_none() || self.refused
     }
 }
 
-/// How far a notice goes.
+/// The escalation levels that receive a notice.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Reach {
-    /// Whoever comes first on the ladder.
+enum Reach {
+    /// The first level. A later level is used only if all earlier deliveries failed.
     First,
-    /// Up the ladder, as time passes.
+    /// Each level in turn, once its delay has passed.
     Ladder,
-    /// Everybody at once.
+    /// All levels at once.
     Everybody,
-    /// The levels that the ladder reached within this time.
+    /// The levels that escalation reaches within this time.
     Within(Millis),
-    /// Only drivers that keep alerts open, if the notice resolves one.
+    /// No level. A notice that resolves an alert still goes to the drivers that keep alerts open.
     Nobody,
 }
 
-/// What people are to be told.
+/// A notification about one event, before it is delivered through a driver.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Notice {
-    /// Its name.
     pub key: NoticeKey,
-    /// When it happened.
+    /// The time of the event.
     pub at: Stamp,
-    /// Whether it asks for something.
+    /// Whether the notice calls for action, and so pages.
     pub urgent: bool,
-    /// What it is about, as the audit knows it.
+    /// The affected scope, if any.
     pub scope: Option<ScopeId>,
-    /// One sentence.
+    /// A one-sentence description of the event.
     pub summary: String,
-    /// What may be lost.
+    /// A description of the possible data loss.
     pub loss: Option<String>,
-    /// The line to type.
+    /// The command line that the user should run.
     pub command: Option<String>,
-    /// How long it stands by itself; none where it ends with what it is about.
+    /// The time at which the notice expires, or `None` if it lasts as long as its cause.
     pub until: Option<WallTime>,
-    /// Who writes what it is about, where that is the news.
+    /// The scope's writer, if the notice announces a change of writer.
     pub leads: Option<Lead>,
-    /// The alert that it opens, updates or resolves. All notices of one incident have the same.
+    /// The alert that this notice opens, updates or resolves. All notices of one incident share an alert.
     pub alert: Name,
-    /// Whether it resolves that alert.
+    /// Whether this notice resolves `alert`.
     pub resolves: bool,
     pub(crate) reach: Reach,
 }
 
 impl Notice {
-    /// For trying the drivers.
+    /// Creates a notice for testing the drivers.
     pub fn test(at: Stamp, by: &str) -> Self {
         let key = NoticeKey { subject: Name::new("notify"), event: Event::Test, at: at.log };
         let summary = format!("test notification from {by}; no action is needed");
@@ -366,19 +360,16 @@ impl Notice {
     }
 }
 
-/// A call that is due.
+/// A notice that is due for delivery through one driver.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Call {
-    /// What to tell.
     pub notice: Notice,
-    /// Through which driver.
     pub driver: Name,
-    /// Why nobody took it yet, once that is written down.
+    /// The cause of the last failed attempt, once a receipt records it.
     pub failed: Option<String>,
 }
 
 impl Call {
-    /// Its name.
     pub fn key(&self) -> CallKey {
         CallKey { notice: self.notice.key.clone(), driver: self.driver.clone() }
     }

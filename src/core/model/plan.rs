@@ -1,4 +1,4 @@
-//! Plans: the steps of a promotion, fixed before it runs, so that running leaves nothing to decide.
+//! Promotion plans: the steps are fixed before a promotion runs, so that its execution makes no decisions.
 
 use crate::model::promotion::Kind;
 use crate::model::scope::{ScopeId, ScopePolicy};
@@ -38,7 +38,7 @@ pub enum Step {
 }
 
 impl Step {
-    /// All of them, in order.
+    /// All steps, in execution order.
     pub const ALL: [Self; 11] = [
         Self::Preflight,
         Self::Drain,
@@ -53,7 +53,7 @@ impl Step {
         Self::Report,
     ];
 
-    /// The word in plans, tables and metrics.
+    /// Returns the name in plans, tables and metrics.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Preflight => "preflight",
@@ -70,13 +70,13 @@ impl Step {
         }
     }
 
-    /// How long a step may take before it fails, or after the grant before it alarms.
+    /// Returns the step's time limit. Exceeding it fails the step, or raises an alert if the lease is already granted.
     pub fn deadline(self, run_out: Millis) -> Millis {
         match self {
             Self::Preflight | Self::Reserve | Self::Report => Millis::secs(10),
             Self::Drain | Self::Seal => Millis::secs(30),
             Self::FetchTail => Millis::mins(2),
-            // A grant waits for the old lease at most once.
+            // A grant waits for at most one expiry of the old lease.
             Self::Grant => Millis(run_out.0 + 10_000),
             Self::Activate | Self::Validate => Millis::secs(60),
             Self::InvalidateCaches | Self::Redirect => Millis::secs(30),
@@ -113,7 +113,6 @@ pub struct Plan {
 }
 
 impl Plan {
-    /// Plans a promotion.
     pub fn new(
         scope: &ScopeId,
         kind: Kind,
@@ -149,7 +148,7 @@ impl Plan {
         !self.steps.contains(&Step::Grant)
     }
 
-    /// What `--plan` names and an approval binds.
+    /// Returns the hash that `--plan` refers to and that approvals are bound to.
     pub fn hash(&self) -> Hash {
         let mut text = format!(
             "plan 1\n{} {} {} {} v{} n{}\n",

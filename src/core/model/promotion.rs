@@ -1,8 +1,8 @@
-//! Promotions: a change of the assigned region that somebody asked for.
+//! Promotions: requested changes of a scope's assigned region.
 //!
-//! A request is cheap to make and harmless to hold. People stand behind it one by one; each approval
-//! binds [`BoundFacts`]. Once enough have, steps run ([`crate::controller::steps`]); the point of no return is the
-//! grant. Past `Reserve` it always ends in `done`, `rolled_back` or `superseded`.
+//! A request is cheap to make and has no effect while it waits. Users approve it one by one, and each approval is bound
+//! to the [`BoundFacts`]. With enough approvals the steps run ([`crate::controller::steps`]); the grant is the point of
+//! no return. After `Reserve`, a promotion always ends as `done`, `rolled_back` or `superseded`.
 
 use crate::model::decision::{PredicateName, Verdict};
 use crate::model::loss::Loss;
@@ -19,10 +19,11 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::str::FromStr;
 
-/// The controller ends most steps at their deadline; this leaves it the time to commit that.
+/// The grace period after a step's deadline. The controller ends most steps at their deadline, and needs time to commit
+/// that.
 const OVERDUE_AFTER: Millis = Millis::secs(3);
 
-/// `P-7`.
+/// A promotion's id, displayed as `P-7`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct PromotionId(pub u64);
 
@@ -58,10 +59,10 @@ pub enum Kind {
 }
 
 impl Kind {
-    /// All of them, the least costly first.
+    /// All kinds, the least costly first.
     pub const ALL: [Self; 3] = [Self::Switchover, Self::Failover, Self::Emergency];
 
-    /// The word operators type.
+    /// Returns the name that operators type.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Switchover => "switchover",
@@ -70,7 +71,7 @@ impl Kind {
         }
     }
 
-    /// What stands before it in a sentence.
+    /// Returns the indefinite article for the kind's name: `a` or `an`.
     pub fn article(self) -> &'static str {
         match self {
             Self::Switchover | Self::Failover => "a",
@@ -130,7 +131,8 @@ pub struct Difference {
 }
 
 impl BoundFacts {
-    /// What `now` changed of what was bound. Values may move freely; a smaller loss is no change.
+    /// Returns the bound facts that differ in `now`. Predicates are compared by verdict, not by value, and a smaller
+    /// loss is not a difference.
     pub fn differences(&self, now: &Self) -> Vec<Difference> {
         let mut found = Vec::new();
         let mut check = |field: &str, bound: String, now: String| {
@@ -224,11 +226,10 @@ pub enum Outcome {
 }
 
 impl Outcome {
-    /// Every outcome's one word.
+    /// The [`Outcome::as_str`] name of every outcome.
     pub const WORDS: [&str; 7] =
         ["done", "rolled_back", "superseded", "denied", "cancelled", "expired", "void"];
 
-    /// The outcome's one word.
     pub fn as_str(&self) -> &'static str {
         match self {
             Self::Done => "done",
@@ -360,50 +361,50 @@ pub struct Promotion {
 }
 
 impl Promotion {
-    /// How many more people it needs.
+    /// Returns the number of approvals still needed.
     pub fn people_missing(&self) -> u32 {
         self.people_needed.saturating_sub(u32::try_from(self.approvals.len()).unwrap_or(u32::MAX))
     }
 
-    /// Whether it is still open.
+    /// Returns whether the promotion is waiting or running.
     pub fn is_open(&self) -> bool {
         !matches!(self.state, State::Ended(_))
     }
 
-    /// Whether the grant was made: there is no way back but another promotion.
+    /// Returns whether the lease was granted, after which only another promotion can move the scope back.
     pub fn is_past_grant(&self) -> bool {
         self.start.is_some()
     }
 
-    /// Whether nobody is asked about it: people agreed before there was a promotion, to a time or to a drain, or it
-    /// is a feed that another region stands in for. The controller asks for a switchover for nothing else.
+    /// Returns whether the promotion needs no approvals of its own: it is a scheduled switchover or part of a drain,
+    /// both approved in advance, or it switches a feed to or from another region's stand-in. These are the only
+    /// switchovers that the controller requests.
     pub fn was_agreed_before(&self) -> bool {
         self.requester == Actor::Controller && self.kind == Kind::Switchover
     }
 
-    /// Whether it was undone before its grant.
     pub fn was_rolled_back(&self) -> bool {
         matches!(self.state, State::Ended(Outcome::RolledBack { .. }))
     }
 
-    /// Whether a person ended it before it ran.
+    /// Returns whether a user denied or cancelled the promotion.
     pub fn ended_by_a_person(&self) -> bool {
         matches!(&self.state, State::Ended(Outcome::Denied { .. } | Outcome::Cancelled { .. }))
     }
 
-    /// The record of a step, if the plan has it.
+    /// Returns the record of a step, or `None` if the plan does not include the step.
     pub fn step(&self, step: Step) -> Option<&StepRecord> {
         self.steps.iter().find(|record| record.step == step)
     }
 
-    /// The first step that is not over.
+    /// Returns the first step that is pending or started.
     pub fn current(&self) -> Option<&StepRecord> {
         self.steps
             .iter()
             .find(|record| matches!(record.state, StepState::Pending | StepState::Started))
     }
 
-    /// Returns the step of a running promotion that has missed its deadline, and when that passed.
+    /// Returns the current step of a running promotion if it is overdue, and the time at which it became overdue.
     pub fn overdue(&self, now: LogTime, session_expiry: Millis) -> Option<(Step, LogTime)> {
         let record = self.current().filter(|_| self.state == State::Running)?;
         let previous_end = self.steps.iter().filter_map(|it| it.ended).max_by_key(|at| at.log);
@@ -412,7 +413,7 @@ impl Promotion {
         (now > due).then_some((record.step, due))
     }
 
-    /// Whether a step is being done.
+    /// Returns whether the promotion is running and `step` is in progress.
     pub fn is_at(&self, step: Step) -> bool {
         self.state == State::Running
             && self.current().is_some_and(|r| r.step == step && r.state == StepState::Started)

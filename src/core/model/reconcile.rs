@@ -1,15 +1,13 @@
-//! Reconciling: what was cut off when a scope moved is taken back in, as far as rules can settle it.
+//! Reconciliation: merging the forks that diverged when a scope moved, as far as rules can resolve them.
 //!
-//! A fork's rows are whole candles, and each knows which trades it is made of. So what leads now and what
-//! was cut off can be put together without counting anything twice. A person says so for the forks they
-//! looked at; whoever holds the scope does it, under its own token, and tells what became of each row.
+//! A fork's rows are whole candles, and each records the trades that it contains, so forks and current data can be
+//! merged without counting a trade twice. A user orders the merge for the forks that they inspected. The scope's holder
+//! performs it under its own token, and reports the result for each row.
 //!
-//! What always holds:
-//!  1. nothing is taken away: forks stay where they are, and a row that leads only gains trades;
-//!  2. each row of a fork has one fate, and they add up ([`Fates::rows`]);
-//!  3. the same forks give the same, in whatever order; doing it twice changes nothing the second time.
-//!
-//! Next: `machine/reconcile.rs` for who may, `warm/reconcile.rs` of the worker for the rules.
+//! Invariants:
+//!  1. No data is removed: forks are kept, and a current row only gains trades.
+//!  2. Each row of a fork has exactly one result, so the counts add up to [`Fates::rows`].
+//!  3. The same forks give the same result in any order, and a repeated merge changes nothing.
 
 use crate::model::report::Fork;
 use crate::model::scope::ScopeId;
@@ -22,10 +20,10 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::ops::AddAssign;
 
-/// What is kept where.
+/// The forks that each region keeps.
 pub type Forks = BTreeMap<RegionName, Vec<Fork>>;
 
-/// Names a set of forks: equal where the same is kept in the same regions.
+/// Returns a hash that identifies a set of forks. It is equal if the same regions keep the same forks, in any order.
 pub fn digest(forks: &Forks) -> Hash {
     let mut lines: Vec<String> = forks
         .iter()
@@ -54,7 +52,7 @@ pub struct Fates {
 }
 
 impl Fates {
-    /// All rows.
+    /// Returns the total number of rows.
     pub fn rows(&self) -> u64 {
         let Self { merged, duplicate, superseded, quarantined } = self;
         merged + duplicate + superseded + quarantined

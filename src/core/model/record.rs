@@ -1,4 +1,5 @@
-//! The records the machine is made of: what `raft/` stores one by one and snapshots as a whole.
+//! The records that make up the state machine's state. The Raft layer stores them individually and snapshots them
+//! together.
 
 use crate::model::audit::{AuditEntry, AuditHead, Mark};
 use crate::model::break_glass::BrokenGlass;
@@ -19,104 +20,77 @@ use crate::types::region::RegionName;
 use crate::types::time::Stamp;
 use serde::{Deserialize, Serialize};
 
-/// Names one record. Its order is the order of a snapshot.
+/// The key of a record. Snapshots list records in key order.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum RecordKey {
-    /// LogTime and wall clock of the last entry, and the id counters.
+    /// The LogTime and wall time of the last entry, and the id counters.
     Clock,
-    /// Cluster id, version, configuration.
+    /// The cluster's id, version and configuration.
     Cluster,
-    /// A region.
     Region(RegionName),
-    /// A session.
     Session(SessionKey),
-    /// A scope.
     Scope(ScopeId),
-    /// A promotion.
     Promotion(PromotionId),
-    /// An idempotent request.
+    /// The stored result of a request with an idempotency key.
     Request(RequestKey),
-    /// A review.
     Review(u64),
-    /// The head of the audit chain.
     AuditHead,
-    /// One of the last audit entries.
+    /// A recent audit entry, by sequence number.
     Audit(u64),
     /// A rule change.
     Rule(RuleId),
-    /// How far a restore has come.
+    /// The progress of a restore from a backup.
     Restored,
-    /// Which regions' nodes shall lead.
+    /// The regions whose nodes are preferred as Raft leader.
     Preference,
-    /// Whether a call to people was taken.
+    /// The result of a notification delivery.
     Receipt(CallKey),
-    /// A region that is drained.
     Drain(RegionName),
-    /// A promotion that somebody moved alone.
+    /// A break-glass promotion that awaits review.
     Glass(PromotionId),
-    /// A switchover at a time.
+    /// A scheduled switchover.
     Scheduled(ScopeId),
-    /// When a scope's forks were last taken back in.
+    /// The latest merge of a scope's forks.
     Reconciliation(ScopeId),
-    /// Where the audit begins, and may begin later.
+    /// The audit log's retention marks: its current start, and the positions at which it may be truncated later.
     AuditMarks,
     /// A scope that was removed from the configuration.
     Retired(ScopeId),
-    /// A subject's latest incident.
+    /// The latest incident of a subject, such as a region.
     Incident(Name),
 }
 
-/// One record's content. Short-lived on its way to or from a store, so its size matters little.
+/// The content of a record. Values exist only briefly on their way to or from storage, so the enum's size matters
+/// little.
 #[allow(clippy::large_enum_variant)]
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Record {
-    /// See [`RecordKey::Clock`].
     Clock(Clock),
-    /// See [`RecordKey::Cluster`].
     Cluster(Cluster),
-    /// See [`RecordKey::Region`].
     Region(RegionRecord),
-    /// See [`RecordKey::Session`].
     Session(Session),
-    /// See [`RecordKey::Scope`].
     Scope(Scope),
-    /// See [`RecordKey::Promotion`].
     Promotion(Promotion),
-    /// See [`RecordKey::Request`].
     Request(Request),
-    /// See [`RecordKey::Review`].
     Review(Review),
-    /// See [`RecordKey::AuditHead`].
     AuditHead(AuditHead),
-    /// See [`RecordKey::Audit`].
     Audit(AuditEntry),
-    /// See [`RecordKey::Rule`].
     Rule(RuleChange),
-    /// See [`RecordKey::Restored`].
     Restored(Restored),
-    /// See [`RecordKey::Preference`].
     Preference(Vec<RegionName>),
-    /// See [`RecordKey::Receipt`].
     Receipt(Receipt),
-    /// See [`RecordKey::Drain`].
     Drain(Drain),
-    /// See [`RecordKey::Glass`].
     Glass(BrokenGlass),
-    /// See [`RecordKey::Scheduled`].
     Scheduled(Scheduled),
-    /// See [`RecordKey::Reconciliation`].
     Reconciliation(Reconciliation),
-    /// See [`RecordKey::AuditMarks`].
     AuditMarks(Vec<Mark>),
-    /// See [`RecordKey::Retired`].
     Retired(Scope),
-    /// See [`RecordKey::Incident`].
     Incident(IncidentRecord),
 }
 
 macro_rules! borrowed {
     ($($name:ident($content:ty)),* $(,)?) => {
-        /// A record where it stands in the machine: most are written out, and not kept.
+        /// A record borrowed from the state machine. Most records are only serialized, which needs no copy.
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
         #[allow(missing_docs)]
         pub enum RecordRef<'a> {
@@ -124,7 +98,7 @@ macro_rules! borrowed {
         }
 
         impl RecordRef<'_> {
-            /// A copy that stands on its own.
+            /// Returns an owned copy.
             pub fn to_record(self) -> Record {
                 match self {
                     $(Self::$name(content) => Record::$name(content.to_owned()),)*
@@ -150,14 +124,12 @@ borrowed! {
     Reconciliation(Reconciliation), AuditMarks([Mark]), Retired(Scope), Incident(IncidentRecord),
 }
 
-/// The machine's time and counters.
+/// The state machine's time and id counters.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Clock {
-    /// The highest stamp applied.
+    /// The highest timestamp of any applied entry.
     pub now: Stamp,
-    /// Number of the next promotion.
     pub next_promotion: u64,
-    /// Number of the next review.
     pub next_review: u64,
 }
 

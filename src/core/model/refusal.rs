@@ -1,4 +1,4 @@
-//! How no is said: an answer with its reason, computed alike on every node.
+//! The reasons for which the state machine refuses a command. Every node computes the same refusal.
 
 use crate::model::decision::Predicate;
 use crate::model::promotion::{Difference, Kind, PromotionId};
@@ -410,7 +410,7 @@ fn changed(differences: &[Difference]) -> String {
 }
 
 impl Refusal {
-    /// A stable word for problem documents, counters and the audit.
+    /// Returns a stable identifier for problem documents, metrics and the audit log.
     pub fn kind(&self) -> &'static str {
         match self {
             Self::NotFounded => "not_founded",
@@ -500,7 +500,7 @@ impl Refusal {
         }
     }
 
-    /// The predicates of a refusal, where it has some.
+    /// Returns the evaluated predicates, or an empty slice if the refusal has none.
     pub fn predicates(&self) -> &[Predicate] {
         match self {
             Self::Predicates { predicates, .. } => predicates,

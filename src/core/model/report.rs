@@ -1,6 +1,6 @@
-//! What was seen: workers' reports inside renewals, regions' reports through the log.
+//! Status reports. Workers send theirs with each renewal, and each region's node commits its own to the Raft log.
 //!
-//! Facts only, no verdicts. [`crate::machine::diagnose`] makes sense of them.
+//! Reports contain only observations; [`crate::machine::diagnose`] interprets them.
 
 use crate::model::decision::Verdict;
 use crate::model::reconcile::ReconcileResult;
@@ -81,12 +81,12 @@ pub struct ScopeReport {
     pub carried: Option<ReconcileResult>,
 }
 
-/// A check of this name and a symbol says whether the scope's candles of it go on, or would, where the
-/// worker is: `covers BTC/USD`. It is in doubt while they do not, and left out while they do.
+/// The name prefix of per-symbol checks, such as `covers BTC/USD`. The check is inconclusive while the worker could not
+/// continue the scope's candles for that symbol, and is omitted otherwise.
 pub const COVERS: &str = "covers ";
 
 impl ScopeReport {
-    /// Symbols of the scope for which no trades arrive there.
+    /// Returns the scope's symbols for which the worker receives no trades.
     pub fn uncovered(&self) -> impl Iterator<Item = &str> {
         let doubted = self.checks.iter().filter(|(_, verdict)| **verdict != Verdict::Yes);
         doubted.filter_map(|(name, _)| name.strip_prefix(COVERS))
@@ -122,8 +122,8 @@ pub struct Fork {
 }
 
 impl Fork {
-    /// Written without any lease, by a region that was cut off and is configured to go on (`partition_writes:
-    /// fork`): a chain of its own, with numbers of its own, and no epoch's.
+    /// Returns whether an isolated region wrote this fork without a lease (`partition_writes: fork`). Such a fork is a
+    /// separate chain with its own sequence numbers, and belongs to no epoch.
     pub fn is_isolated(&self) -> bool {
         self.token == Token::NONE
     }
@@ -196,8 +196,8 @@ pub struct RegionReport {
 }
 
 impl RegionReport {
-    /// Since when that is so, by the report alone: a silent feed tells for how long, across reconnecting,
-    /// new sessions and whatever kept reports away; everything else is so since it is told.
+    /// Returns when a fault began, judging by this report alone. A silent feed reports how long it has been silent,
+    /// even across reconnects, new sessions and gaps between reports. Any other fault counts from `now`.
     pub fn since(&self, trouble: &Trouble, now: LogTime) -> LogTime {
         match trouble {
             Trouble::Venue(venue) => {
@@ -220,43 +220,42 @@ pub struct Answers {
 }
 
 impl Answers {
-    /// Errors among them, in permille.
+    /// Returns the share of responses that were server errors, in permille.
     pub fn errors_permille(self) -> u32 {
         u32::try_from(self.errors.saturating_mul(1000) / self.all.max(1)).unwrap_or(1000)
     }
 }
 
-/// A region as the machine keeps it.
+/// The state machine's record of a region.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RegionRecord {
-    /// Its name.
     pub name: RegionName,
-    /// How it stands toward its peers.
+    /// The region's connectivity to the other regions.
     pub link: Link,
-    /// Its last committed report.
+    /// The region's last committed report.
     pub report: RegionReport,
-    /// When that was committed; none before the first.
+    /// The commit time of `report`, or `None` before the first report.
     pub reported_at: Option<LogTime>,
-    /// When its clock was last wrong, while its region is in quarantine for it
+    /// The last time at which the region's clock was wrong. Set only while the region is in clock quarantine
     /// ([`crate::machine::diagnose::CLOCK_QUARANTINE_MS`]).
     pub clock_wrong_at: Option<LogTime>,
-    /// What has been wrong in it, and since when, in every report since.
+    /// The region's current faults, each with the time since which it has been present in every report.
     pub troubles: BTreeMap<Trouble, LogTime>,
 }
 
-/// What is wrong in a region, as its reports and its neighbours' have it. [`crate::machine::diagnose`] says
-/// when each is so, and names a class after it.
+/// A fault in a region, according to its own and the other regions' reports. [`crate::machine::diagnose`] defines when
+/// each fault is present, and maps it to a diagnosis class.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Trouble {
-    /// Its disk is slow, full or failed.
+    /// The region's disk is slow, full or failed.
     Disk,
-    /// Too many of its answers are errors.
+    /// Too many of the region's API responses are errors.
     Errors,
-    /// Its wall clock is off.
+    /// The region's wall clock is skewed.
     Clock,
-    /// It answers everybody late, or stands still.
+    /// The region's node responds slowly to all peers, or stalls.
     Load,
-    /// It hears nothing that counts from a venue.
+    /// The region receives no valid data from this venue.
     Venue(String),
 }
 
@@ -286,5 +285,5 @@ impl FromStr for Trouble {
     }
 }
 
-// A key of a map, which JSON has only as text: recorded history is lines of it.
+// Serialized as text because it is a map key: recorded history is JSON lines, and JSON keys must be strings.
 crate::types::text::text_serde!(Trouble);

@@ -1,16 +1,14 @@
-//! A cluster from a backup: a new cluster that knows what another one knew.
+//! Restoring a backup into a new cluster.
 //!
-//! A backup is one moment of a machine: its records, and the audit up to there. It enters the log of
-//! a cluster that was founded by nobody, part by part, so that every node has it and a part that was
-//! lost is sent again. Its end makes the cluster: a new id, an incarnation above every one that was
-//! seen, no session, no lease, no open promotion. Then it waits: for people to agree that this
-//! backup is the one (`R-n`), and for a lease of the old cluster, wherever one may still be held, to
-//! have run out.
+//! A backup is a snapshot of the state machine's records, plus the audit log up to that point. It enters the Raft log
+//! of an uninitialized cluster in parts, so that every node has it and a lost part can be resent. The final step
+//! creates the cluster with a new id, an incarnation above every one seen, and no session, lease or open promotion. The
+//! cluster then waits for users to approve the backup as a rule change, and for any lease that may still be held from
+//! the old cluster to expire.
 //!
-//! What always holds: nothing is granted before both; a token of the restored cluster is above every
-//! token of the one it came from, as far as anybody could see.
-//!
-//! Next: `machine/restore.rs`, `docs/safety.md`.
+//! Invariants (see `docs/safety.md`):
+//!  1. No lease is granted until the restore is approved and the old cluster's leases have expired.
+//!  2. Every token of the restored cluster is above every token of the old cluster that could be observed.
 
 use crate::model::audit::{AuditHead, Mark};
 use crate::model::config::{Cluster, ClusterId};
@@ -22,54 +20,53 @@ use crate::types::region::RegionName;
 use crate::types::time::{LogTime, Stamp};
 use serde::{Deserialize, Serialize};
 
-/// One act of a restore.
+/// One step of a restore.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Restore {
-    /// Hash of the backup: parts of two never mix.
+    /// The hash of the backup, which keeps parts of different backups from mixing.
     pub backup: Hash,
-    /// What.
     pub act: Act,
 }
 
-/// See [`Restore`].
+/// The action of a [`Restore`] step.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Act {
-    /// A backup comes; one that was coming is forgotten.
+    /// Starts a restore, discarding any unfinished one.
     Begin(Box<Begin>),
-    /// Its next records.
+    /// Adds the next records of the backup.
     Part {
-        /// Counted from zero.
+        /// The part number, starting at 0.
         part: u32,
-        /// In the order of the backup.
+        /// The records, in the backup's order.
         records: Vec<Record>,
     },
-    /// That was all of it: be a cluster.
+    /// Creates the cluster after all parts have arrived.
     Finish(Finish),
 }
 
-/// What a backup begins with.
+/// The header of a backup.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Begin {
-    /// The cluster as it was.
+    /// The cluster's record at the time of the backup.
     pub cluster: Cluster,
-    /// Its time and counters.
+    /// The state machine's time and id counters at the time of the backup.
     pub clock: Clock,
-    /// Where its audit ended.
+    /// The head of the audit chain at the time of the backup.
     pub audit: AuditHead,
-    /// Where it began, and may begin later.
+    /// The audit log's retention marks. The first mark is the start of the log.
     pub marks: Vec<Mark>,
 }
 
-/// What a restored cluster is.
+/// The parameters that complete a restore.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Finish {
-    /// Parts that were sent.
+    /// The number of parts that were sent.
     pub parts: u32,
-    /// The id drawn for it.
+    /// The newly generated id of the restored cluster.
     pub id: ClusterId,
-    /// At least this incarnation: the Unix second.
+    /// The minimum incarnation of the restored cluster: the current Unix time in seconds.
     pub incarnation: u32,
-    /// Its nodes, which may stand elsewhere now.
+    /// The ids and addresses of the nodes, which may differ from those in the backup.
     pub seats: Vec<NodeAddress>,
 }
 
@@ -87,48 +84,46 @@ pub struct NodeAddress {
     pub api: String,
 }
 
-/// How far a restore has come.
+/// The record of a restore and its progress.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Restored {
-    /// Hash of the backup.
+    /// The hash of the backup.
     pub backup: Hash,
-    /// Who restores.
+    /// The user who runs the restore.
     pub by: OperatorId,
-    /// The cluster that it was taken of.
+    /// The cluster from which the backup was taken.
     pub from: ClusterId,
-    /// How far.
     pub progress: Progress,
 }
 
-/// See [`Restored`]. Short-lived where it is large.
+/// The stage of a restore. The large variant is short-lived.
 #[allow(clippy::large_enum_variant)]
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Progress {
-    /// Parts come in; there is no cluster yet.
+    /// Parts of the backup are arriving, and the cluster does not exist yet.
     Arriving {
-        /// What it began with.
+        /// The backup's header.
         begin: Begin,
-        /// The next part.
+        /// The number of the next expected part.
         next: u32,
     },
-    /// It is a cluster, and grants nothing before people agree.
+    /// The cluster exists, but grants no lease until users approve the restore.
     Waiting {
-        /// To what.
+        /// The rule change that users must approve.
         rule: RuleId,
-        /// Nothing is granted before this either.
+        /// No lease is granted before this time, even if the restore is approved.
         quiet_until: LogTime,
     },
-    /// They have.
+    /// Users have approved the restore.
     Agreed {
-        /// When.
         at: Stamp,
-        /// Nothing is granted before this.
+        /// No lease is granted before this time.
         quiet_until: LogTime,
     },
 }
 
 impl Restored {
-    /// The rule change that it waits for.
+    /// Returns the rule change whose approval the restore is waiting for, if any.
     pub fn waits_for(&self) -> Option<RuleId> {
         match self.progress {
             Progress::Waiting { rule, .. } => Some(rule),
@@ -136,7 +131,7 @@ impl Restored {
         }
     }
 
-    /// Until when nothing may be granted, people aside.
+    /// Returns the time before which no lease may be granted, regardless of approvals.
     pub fn quiet_until(&self) -> LogTime {
         match self.progress {
             Progress::Waiting { quiet_until, .. } | Progress::Agreed { quiet_until, .. } => {

@@ -1,11 +1,7 @@
-//! Rule changes: `R-n`, a change of what everybody is held to, which needs what promotions need.
+//! Rule changes (`R-n`): changes to the cluster's rules, which need approvals as promotions do.
 //!
-//! Somebody asks, others put their name to exactly that, and with the last name it applies, in the
-//! same entry. What was asked for never changes while it waits; when the world it was asked in has,
-//! it is void.
-//!
-//! Next: `machine/rules.rs` for how they are counted and applied, `restore.rs` for the one that a
-//! restored cluster waits for.
+//! One user proposes a change, and others approve exactly that change. It is applied in the same log entry as the last
+//! approval. A proposal never changes while it waits, and becomes void if the state that it was based on changes.
 
 use crate::model::config::ClusterId;
 use crate::model::config::edit::Edit;
@@ -20,7 +16,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::str::FromStr;
 
-/// `R-7`.
+/// A rule change's id, displayed as `R-7`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct RuleId(pub u64);
 
@@ -90,7 +86,7 @@ pub enum Change {
 }
 
 impl Change {
-    /// The role of who may ask for it.
+    /// Returns the role that a user needs to propose this change.
     pub fn asked_by(&self) -> Role {
         match self {
             Self::Drain { .. } | Self::Switchover { .. } => Role::Operator,
@@ -103,7 +99,7 @@ impl Change {
 }
 
 impl Change {
-    /// Whether it only begins with the last name under it, and may still be taken back.
+    /// Returns whether the last approval only schedules this change, so that it can still be cancelled afterwards.
     pub fn is_ahead(&self) -> bool {
         matches!(self, Self::Switchover { .. })
     }
@@ -174,7 +170,6 @@ pub enum Outcome {
 }
 
 impl Outcome {
-    /// The outcome's one word.
     pub fn as_str(&self) -> &'static str {
         match self {
             Self::Applied => "applied",
@@ -223,7 +218,7 @@ pub struct RuleChange {
     pub ended: Option<Stamp>,
 }
 
-/// The names of those who agreed to a rule change, as they stand under a promotion that follows from it.
+/// Returns a rule change's approvals in the form in which they are recorded on a promotion that results from it.
 pub fn names(
     people: &BTreeMap<OperatorId, Approval>,
     rule: RuleId,
@@ -235,12 +230,12 @@ pub fn names(
 }
 
 impl RuleChange {
-    /// Whether it waits for people.
+    /// Returns whether the rule change is waiting for approvals.
     pub fn is_open(&self) -> bool {
         self.state == State::Waiting
     }
 
-    /// How many more it takes.
+    /// Returns the number of approvals still needed.
     pub fn people_missing(&self) -> u32 {
         let have = u32::try_from(self.approvals.len()).unwrap_or(u32::MAX);
         self.people_needed.saturating_sub(have)

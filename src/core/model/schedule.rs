@@ -1,10 +1,8 @@
-//! A switchover at a time: people agree to it by day, and it goes by night.
+//! Scheduled switchovers: approved in advance, and started at a set time.
 //!
-//! They agree to where and when, not to what the world will be like. At that time it is asked for like any
-//! other, under their names, and every condition holds or it does not go. After [`WINDOW`] it has been
-//! missed: people are told, and nothing moves.
-//!
-//! Next: `machine/schedule.rs`.
+//! Users approve the target and the time, not the cluster's state at that time. The switchover is then requested like
+//! any other, with their approvals, and runs only if every condition holds. After [`ATTEMPT_WINDOW`] it counts as
+//! missed: users are notified, and the scope does not move.
 
 use crate::model::promotion::Approval;
 use crate::model::rules::RuleId;
@@ -15,9 +13,9 @@ use crate::types::time::{Millis, Stamp, WallTime};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// For so long it is tried.
+/// How long after its scheduled time a switchover is still attempted.
 pub const WINDOW: Millis = Millis::mins(30);
-/// Nobody knows what a later night needs.
+/// How far ahead a switchover may be scheduled. Needs further in the future cannot be foreseen.
 pub const AHEAD_MAX: Millis = Millis::mins(7 * 24 * 60);
 
 /// An approved, scheduled switchover.
@@ -43,7 +41,7 @@ pub struct Scheduled {
 }
 
 impl Scheduled {
-    /// Whether it shall go now.
+    /// Returns whether the scheduled time has come and the switchover is not marked as missed.
     pub fn is_due(&self, now: Stamp) -> bool {
         self.missed.is_none() && now.wall >= self.at
     }

@@ -1,4 +1,4 @@
-//! Scopes: what a lease covers, and the phases it goes through.
+//! Scopes, the units that leases cover, with their policies, phases and epochs.
 
 use crate::model::notify::OnSilence;
 use crate::model::promotion::PromotionId;
@@ -29,7 +29,7 @@ pub enum Tier {
 }
 
 impl Tier {
-    /// The word operators type.
+    /// Returns the name that operators type.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Hot => "hot",
@@ -56,17 +56,15 @@ impl FromStr for Tier {
     }
 }
 
-/// What a lease covers: a tier and a group, `warm/global`.
+/// A scope's id: a tier and a group, such as `warm/global`.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ScopeId {
-    /// The tier.
     pub tier: Tier,
-    /// The group inside it: `global`, a residency group such as `eu`, or for hot a region.
+    /// The group within the tier: `global`, a residency group such as `eu`, or a region for the hot tier.
     pub group: Name,
 }
 
 impl ScopeId {
-    /// Names a scope.
     pub fn new(tier: Tier, group: &str) -> Self {
         Self { tier, group: group.into() }
     }
@@ -76,10 +74,10 @@ impl ScopeId {
         self.tier == Tier::App
     }
 
-    /// Finds the one of these that somebody meant, in any letter case.
+    /// Finds this scope among `known`, ignoring case unless there is an exact match.
     ///
     /// # Errors
-    /// A sentence that lists them.
+    /// Returns a message that lists the known scopes.
     pub fn resolve<'a>(
         &self,
         known: impl Iterator<Item = &'a Self> + Clone,
@@ -243,14 +241,14 @@ pub struct ScopePolicy {
 }
 
 impl ScopePolicy {
-    /// Returns how many sinks must answer a seal before anyone may write: two where there are three or more. An
-    /// application has no data to find, so its candidate is enough.
+    /// Returns how many sinks must confirm a seal before a new holder may write: two if the scope has three or more
+    /// members, otherwise one. An application scope has no data to recover, so its candidate is enough.
     pub fn sinks_needed(&self, scope: &ScopeId) -> usize {
         if self.members.len() >= 3 && !scope.is_application() { 2 } else { 1 }
     }
 
-    /// Names what people have a say in, so that a plan made under other rules is another plan. Every
-    /// replica computes it: the text below is a format.
+    /// Returns a hash of the approval settings, so that a plan made under different settings is a different plan. Every
+    /// node computes it, so the hashed text is a stable format.
     pub fn fingerprint(&self) -> u32 {
         let mut text = format!("policy 1\n{} {}\n", self.mode, self.people);
         if let Some(silence) = &self.on_silence {
@@ -263,21 +261,18 @@ impl ScopePolicy {
     }
 }
 
-/// A lease: the right to write a scope, of one session, under one token.
+/// One session's right to write a scope under one token.
 ///
-/// It carries no expiry of its own: it ends with the session's last renewal, or with
-/// `withheld_from` where a renewal did not extend it ([`crate::machine::lease_expiry`]).
+/// A lease stores no expiry. Its expiry is counted from the session's last renewal, or from `withheld_from` if a
+/// renewal did not extend the lease ([`crate::machine::lease_expiry`]).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Lease {
-    /// The session that holds it.
     pub holder: SessionKey,
-    /// Its token.
     pub token: Token,
-    /// When it was granted.
     pub granted_at: LogTime,
-    /// The last renewal that extended it, once a later one did not.
+    /// The time of the last renewal that extended the lease. Set only once a later renewal has not extended it.
     pub withheld_from: Option<LogTime>,
-    /// The withheld renewal's reason.
+    /// The reason why the lease is not being extended.
     pub withheld_why: Option<Withheld>,
 }
 
@@ -310,29 +305,28 @@ pub struct Epoch {
     pub promotion: Option<PromotionId>,
 }
 
-/// A reserved token on its way to a grant.
+/// A token that is reserved but not yet granted.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Reservation {
-    /// The token, burnt if the grant does not come.
+    /// The reserved token. It is never reused, even if no grant follows.
     pub token: Token,
-    /// Who shall hold it.
+    /// The session that will hold the lease.
     pub candidate: SessionKey,
     /// The candidate's region.
     pub region: RegionName,
-    /// The promotion it belongs to; none for a first grant or a regrant.
+    /// `None` for a first grant or a regrant.
     pub promotion: Option<PromotionId>,
-    /// When it was reserved.
     pub at: LogTime,
-    /// Sinks that refuse below the token, with the end position each answered.
+    /// The sinks that reject lower tokens, with the end position that each reported.
     pub sealed: BTreeMap<RegionName, Position>,
-    /// Sinks that must answer before the grant.
+    /// The sinks that must confirm the seal before the grant.
     pub required: Vec<RegionName>,
-    /// Sinks that could not be reached; sealed on first contact, before anything else.
+    /// The sinks that could not be reached. Each is sealed on first contact, before any other operation.
     pub unsealed: Vec<RegionName>,
 }
 
 impl Reservation {
-    /// The highest end position a sealed sink answered: what the candidate must have.
+    /// Returns the highest end position that a sealed sink reported. The candidate must reach it before the grant.
     pub fn tail(&self) -> Position {
         self.sealed.values().copied().max().unwrap_or_default()
     }
@@ -355,80 +349,78 @@ pub struct Pause {
 }
 
 impl Pause {
-    /// A protection ends when both clocks have passed.
+    /// Returns whether the pause has expired. A pause is a protection, so both log time and wall time must have reached
+    /// its end.
     pub fn is_over(&self, now: Stamp) -> bool {
         now.log >= self.until_log && now.wall >= self.until_wall
     }
 }
 
-/// The longest pause that may be asked for.
+/// The maximum duration of a pause.
 pub const PAUSE_MAX: Millis = Millis::mins(24 * 60);
 
-/// A scope as the machine keeps it.
+/// The state machine's record of a scope.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Scope {
-    /// Its name.
     pub id: ScopeId,
-    /// What configuration says.
     pub policy: ScopePolicy,
-    /// How much the controller may do now.
+    /// The current mode, which limits what the controller may do without approval.
     pub mode: Mode,
-    /// Where it is in its life.
     pub phase: Phase,
-    /// Since when it has been in that phase.
     pub phase_since: LogTime,
-    /// The region that may be granted without people.
+    /// The region that may be granted the lease without approval.
     pub assigned: RegionName,
-    /// Raised by each change of `assigned`; approvals bind to it.
+    /// Incremented whenever `assigned` changes. Approvals are bound to this version.
     pub assignment_version: u64,
-    /// The lease, if one was granted and not given back.
+    /// The current lease, until it is released or removed on expiry.
     pub lease: Option<Lease>,
     /// The highest token ever reserved.
     pub highest: Token,
-    /// The epochs, oldest first; the last [`HISTORY_MAX`].
+    /// The last [`HISTORY_MAX`] epochs, oldest first.
     pub history: Vec<Epoch>,
-    /// A token on its way to a grant.
+    /// The token that is reserved but not yet granted, if any.
     pub reservation: Option<Reservation>,
-    /// The promotion that is moving it, once past its people.
+    /// The approved promotion that is moving the scope, if any.
     pub moving: Option<PromotionId>,
-    /// Maintenance.
+    /// The maintenance pause, if any.
     pub pause: Option<Pause>,
-    /// When the last regrants were made, oldest first.
+    /// The times of the latest regrants, oldest first.
     pub regrants: Vec<LogTime>,
-    /// Set when the holder gave its lease back, until the next grant. Before this time the scope is
-    /// kept for the holder's return and does not count as lost.
+    /// Set when the holder releases its lease, until the next grant. Before this time, the scope is kept for the
+    /// holder's return and does not count as lost.
     pub kept_until: Option<LogTime>,
     /// The last known end of the last holder's chain, from a committed report.
     pub last_known: Option<KnownEnd>,
-    /// The last record that each region is known to have written in isolation ([`crate::model::report::Fork::is_isolated`]).
+    /// For each region, the sequence number of the last record that it is known to have written in isolation
+    /// ([`crate::model::report::Fork::is_isolated`]).
     #[serde(default)]
     pub apart: BTreeMap<RegionName, u64>,
-    /// Log index that last changed what workers should be for it: the `rev` of its directives.
+    /// The log index that last changed the workers' desired state for this scope. It is the `rev` of the scope's
+    /// directives.
     pub rev: u64,
 }
 
-/// Reigns kept in the record; older ones stand in the audit.
+/// The maximum number of epochs in a scope's record. Older epochs remain in the audit log.
 pub const HISTORY_MAX: usize = 256;
 
-/// What the last holder was known to have, the measure of `behind`.
+/// The last reported end of a holder's chain, against which the `behind` predicate is measured.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KnownEnd {
-    /// Its region.
+    /// The holder's region.
     pub region: RegionName,
-    /// Its token then.
+    /// The holder's token at the time of the report.
     pub token: Token,
-    /// The end of its chain.
     pub end: Position,
-    /// Rows in the chain up to there.
+    /// The number of rows in the chain up to `end`.
     pub rows: u64,
-    /// Seal time of its last record, by its wall clock.
+    /// The seal time of the last record, by the holder's wall clock.
     pub sealed_at: WallTime,
-    /// When the report was committed.
+    /// The commit time of the report.
     pub at: LogTime,
 }
 
 impl Scope {
-    /// A scope as configured, before anyone held it.
+    /// Creates a vacant scope that has never had a holder.
     pub fn new(id: ScopeId, policy: ScopePolicy, now: LogTime, index: u64) -> Self {
         Self {
             id,
@@ -457,17 +449,17 @@ impl Scope {
         self.policy.sinks_needed(&self.id)
     }
 
-    /// Whether a token above the lease's is out: the lease will not be extended any more.
+    /// Returns whether a token above the lease's has been reserved. Such a lease is never extended again.
     pub fn is_superseded(&self) -> bool {
         self.lease.as_ref().is_some_and(|lease| lease.token < self.highest)
     }
 
-    /// The lease that a grant has to wait for: one that its holder may still act under.
+    /// Returns the lease that a grant must wait for, because its holder may still act under it.
     pub fn lease_to_outlast(&self) -> Option<&Lease> {
         self.lease.as_ref()
     }
 
-    /// The epoch that is on, or was last.
+    /// Returns the current or most recent epoch.
     pub fn epoch(&self) -> Option<&Epoch> {
         self.history.last()
     }

@@ -1,4 +1,4 @@
-//! Sessions: a worker's standing with the cluster, renewed as one whatever it holds.
+//! Sessions: a worker's registration with the cluster. One renewal covers all leases of a session.
 
 use crate::model::command::OpenSession;
 use crate::model::report::WorkerReport;
@@ -11,13 +11,13 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::str::FromStr;
 
-/// A worker as the log names it from cluster version 3 on, `us-east-1/w1`: the same id in another region
-/// is another worker.
+/// Returns a worker's name in the Raft log from cluster version 3 on, such as `us-east-1/w1`. The same id in another
+/// region is a different worker.
 pub fn worker_name(region: &str, id: &str) -> String {
     format!("{region}/{id}")
 }
 
-/// Region and id in such a name; older programs left the region out.
+/// Splits a worker's name into its region and id. Names written by older programs have no region.
 pub fn worker_named(name: &str) -> (Option<&str>, &str) {
     match name.split_once('/') {
         Some((region, id)) => (Some(region), id),
@@ -25,12 +25,12 @@ pub fn worker_named(name: &str) -> (Option<&str>, &str) {
     }
 }
 
-/// One life of one worker: its identity and the boot id it drew at start.
+/// A session's id: the worker's identity and a boot id that the worker generates.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct SessionKey {
     /// The worker's id from its certificate.
     pub worker: Name,
-    /// New for every session; see [`SessionKey::boot_of`].
+    /// Differs for every session; see [`SessionKey::boot_id`].
     pub boot: u64,
 }
 
@@ -40,8 +40,8 @@ impl SessionKey {
         u64::from(instance) << 32 | (random & u64::from(u32::MAX))
     }
 
-    /// Returns what stays the same when a worker restarts on the same host with the same data folder.
-    /// Only one process can have it at a time, because the folder is locked.
+    /// Returns the instance id, which stays the same when a worker restarts on the same host with the same data
+    /// directory. Only one process can have it at a time, because the directory is locked.
     pub fn instance(&self) -> u64 {
         self.boot >> 32
     }
@@ -49,7 +49,7 @@ impl SessionKey {
 
 impl fmt::Display for SessionKey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // Digits by hand: each renewal writes its session some ten times.
+        // Format the hex digits manually for speed: each renewal formats its session key about ten times.
         let digit = |at: usize| b"0123456789abcdef"[(self.boot >> (60 - 4 * at)) as usize & 0xF];
         let digits: [u8; 16] = std::array::from_fn(digit);
         let boot = str::from_utf8(&digits).unwrap_or_default();
@@ -85,27 +85,24 @@ pub struct WorkerAddresses {
     pub data: String,
 }
 
-/// A session as the machine keeps it.
+/// The state machine's record of a session.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Session {
-    /// Its key.
     pub key: SessionKey,
     /// The worker's region, from its certificate.
     pub region: RegionName,
-    /// Where it can be reached.
     pub addresses: WorkerAddresses,
-    /// When it was opened.
     pub opened_at: LogTime,
-    /// Number of its last committed renewal; opening is number 0.
+    /// The sequence number of the last committed renewal. Opening the session counts as number 0.
     pub renew_seq: u64,
-    /// When that was.
+    /// The time of the last committed renewal.
     pub renewed_at: LogTime,
-    /// It may not renew: a newer boot of the same worker has opened a session, or it records a
-    /// duplicate that was refused.
+    /// Whether the session may not renew, because a newer boot of the same worker has opened a session, or because this
+    /// record is of a refused duplicate.
     pub barred: bool,
-    /// What it reported with its last renewal.
+    /// The report sent with the last renewal.
     pub report: WorkerReport,
-    /// Where it holds a scope and makes no progress, by scope.
+    /// The scopes that the session holds without making progress.
     pub stalled: BTreeMap<ScopeId, Stall>,
 }
 

@@ -16,7 +16,6 @@ pub enum Severity {
 }
 
 impl Severity {
-    /// Its word.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Page => "page",

@@ -30,7 +30,7 @@ pub enum Objective {
     ClockSkew,
 }
 
-/// What an objective's values count.
+/// The unit of an objective's values.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Unit {
     /// Milliseconds; less is better.
@@ -44,24 +44,24 @@ pub enum Unit {
 /// An objective's limits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Thresholds {
-    /// The tier, or `None` for all.
+    /// The tier that the objective applies to, or `None` for all tiers.
     pub tier: Option<Tier>,
-    /// The name in output.
+    /// The display name.
     pub name: &'static str,
-    /// The unit of the three levels.
+    /// The unit of `target`, `warning` and `critical`.
     pub unit: Unit,
-    /// A breach ends when the value is back within this.
+    /// A breach ends when the value is back within this limit.
     pub target: u64,
-    /// A breach begins past this.
+    /// A breach begins when the value is worse than this limit.
     pub warning: u64,
-    /// Past this, somebody is paged.
+    /// An operator is paged when the value is worse than this limit.
     pub critical: u64,
     /// How long a breach may last.
     pub recovery: Option<Millis>,
 }
 
 impl Objective {
-    /// Every objective, in the order of display.
+    /// All objectives, in display order.
     pub const ALL: [Self; 8] = [
         Self::HotLag,
         Self::HotGaps,
@@ -87,7 +87,6 @@ impl Objective {
         }
     }
 
-    /// Returns the objective's limits.
     pub fn thresholds(self) -> Thresholds {
         use Tier::{Cold, Hot, Warm};
         let row = |tier, name, unit, [target, warning, critical]: [u64; 3], recovery_s: u64| {
@@ -144,7 +143,7 @@ pub struct RecoveryTimer {
 }
 
 impl RecoveryTimer {
-    /// Takes a sample at `now`, by a monotonic clock.
+    /// Records a sample. `now` is a reading of a monotonic clock.
     pub fn sample(&mut self, thresholds: &Thresholds, value: u64, now: Millis) {
         if thresholds.is_past(value, thresholds.warning) {
             self.breached_at.get_or_insert(now);

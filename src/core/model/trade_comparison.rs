@@ -1,4 +1,4 @@
-//! What came of comparing the trades that one region has with those of others.
+//! The result of comparing one region's trades with those of other regions.
 
 use crate::model::command::cut;
 use crate::types::region::RegionName;
@@ -27,12 +27,12 @@ pub struct ComparedTrades {
 }
 
 impl ComparedTrades {
-    /// Further ones are counted.
+    /// The maximum number of conflicts in `named`. Further conflicts are only counted.
     pub const NAMED_MAX: usize = 10;
-    /// A longer name is refused.
+    /// The maximum length of an item of `named`. The state machine refuses a longer item.
     pub const NAME_BYTES_MAX: usize = 512;
 
-    /// One more that is not the same everywhere.
+    /// Counts a trade that differs between regions, and lists its description if there is room.
     pub fn name(&mut self, conflict: &str) {
         self.conflicts += 1;
         if self.named.len() < Self::NAMED_MAX {
@@ -40,7 +40,7 @@ impl ComparedTrades {
         }
     }
 
-    /// Whether it is as short as it has to be.
+    /// Returns whether `named` is within the limits on count and length.
     pub fn fits(&self) -> bool {
         let short = |name: &String| name.len() <= Self::NAME_BYTES_MAX;
         self.named.len() <= Self::NAMED_MAX && self.named.iter().all(short)

@@ -1,4 +1,4 @@
-//! People: who may ask, who may approve, and how many it takes.
+//! Users, their roles, and the actors that submit commands.
 
 use crate::model::scope::{ScopeId, Tier};
 use crate::types::region::RegionName;
@@ -31,7 +31,7 @@ impl fmt::Display for OperatorId {
     }
 }
 
-/// `1 more person`, `2 more people`.
+/// Formats a number of missing approvers: `1 more person`, `2 more people`.
 pub fn more_people(missing: u32) -> String {
     format!("{missing} more {}", if missing == 1 { "person" } else { "people" })
 }
@@ -97,7 +97,8 @@ pub struct Person {
 }
 
 impl Person {
-    /// Whether this person has at least `role` for a scope moving to `region`.
+    /// Returns whether this user has at least `role` for moving `scope` to `region`. An argument of `None` matches a
+    /// grant for any tier or region.
     pub fn has(&self, role: Role, scope: Option<&ScopeId>, region: Option<&RegionName>) -> bool {
         self.grants.iter().any(|grant| {
             grant.role.includes(role)
@@ -116,7 +117,7 @@ impl Person {
         self.grants.iter().any(|grant| grant.role == Role::Backup)
     }
 
-    /// Whether this person has at least `role` whatever it is about.
+    /// Returns whether this user has at least `role` for all tiers and regions.
     pub fn has_everywhere(&self, role: Role) -> bool {
         self.grants.iter().any(|grant| {
             grant.role.includes(role) && grant.tier.is_none() && grant.region.is_none()
@@ -134,8 +135,8 @@ pub struct PeopleTable {
     pub people: BTreeMap<OperatorId, Person>,
 }
 
-/// An actor's line in the people table. Services stand there as `service:<id>`, so that a service
-/// named like a person has none of that person's roles.
+/// Looks up an actor in the table of users. Services are listed as `service:<id>`, so that a service with a user's name
+/// gets none of that user's roles.
 pub fn line_of<'p>(people: &'p BTreeMap<OperatorId, Person>, actor: &Actor) -> Option<&'p Person> {
     match actor {
         Actor::Person(id) => people.get(id),
@@ -166,7 +167,7 @@ pub enum Actor {
 impl FromStr for Actor {
     type Err = String;
 
-    /// As the audit writes it; `controller` goes without its article.
+    /// Parses an actor as the audit log writes it. Also accepts `controller` for `the controller`.
     fn from_str(text: &str) -> Result<Self, String> {
         let wrong = || {
             format!(

@@ -1,18 +1,17 @@
-//! Hash chains: for batches, manifests and the audit.
+//! Hash chains for batches, manifests and the audit log.
 //!
-//! Each link's hash covers the one before it and the record's bytes, so an edit, a removal or a
-//! reordering anywhere shows at that record.
+//! Each hash covers the previous hash and the record's bytes, so a modification, removal or reordering is detected at
+//! the affected record.
 
 use crate::types::position::{Hash, Position};
 
-/// Domain separation: a batch cannot be replayed as an audit entry.
+/// The kind of hash chain. It provides domain separation, so that a batch cannot be replayed as an audit entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Chain {
-    /// Audit entries.
     Audit,
-    /// Warm batches.
+    /// Batches of the warm tier.
     Batch,
-    /// Cold manifests.
+    /// Manifests of the cold tier.
     Manifest,
 }
 
@@ -25,7 +24,7 @@ impl Chain {
         }
     }
 
-    /// The position after `body` is appended at `end`.
+    /// Returns the position after appending `body` at `end`.
     pub fn append(self, end: Position, body: &[u8]) -> Position {
         let mut hasher = blake3::Hasher::new();
         hasher.update(self.label());
@@ -35,10 +34,10 @@ impl Chain {
         Position { seq: end.seq + 1, hash: Hash(*hasher.finalize().as_bytes()) }
     }
 
-    /// Follows a run of bodies from `start`.
+    /// Verifies consecutive records that follow `start`, and returns the end position.
     ///
     /// # Errors
-    /// The number of the first record whose hash is not the one claimed for it.
+    /// Returns the sequence number of the first record whose hash differs from the claimed hash.
     pub fn verify<'a>(
         self,
         start: Position,

@@ -1,7 +1,7 @@
-//! How far another wall clock is from one's own, from answers that carry it.
+//! Estimation of a remote wall clock's offset from timestamped responses.
 //!
-//! An answer's clock was read somewhere between question and answer, so each sample is right to half
-//! its round trip. Of the last few the quickest tells the most: the filter of NTP (RFC 5905, 10).
+//! The remote clock is read between the request and the response, so each sample is accurate to half its round trip. As
+//! in NTP's clock filter (RFC 5905, section 10), the recent sample with the shortest round trip is used.
 
 use serde::{Deserialize, Serialize};
 
@@ -16,27 +16,27 @@ pub struct Offset {
 }
 
 impl Offset {
-    /// What is certain of it, in milliseconds.
+    /// Returns the lower bound of the offset's magnitude, in milliseconds.
     pub fn certain_ms(self) -> u64 {
         self.ms.unsigned_abs().saturating_sub(self.within_ms)
     }
 
-    /// Seen from the other clock.
+    /// Returns the same offset as seen from the other clock.
     pub fn reversed(self) -> Self {
         Self { ms: self.ms.saturating_neg(), ..self }
     }
 }
 
-/// So many samples are chosen from.
+/// The number of recent samples from which the best is chosen.
 const SAMPLES: usize = 8;
 
-/// The last samples of one other clock.
+/// The most recent offset samples of one remote clock.
 #[derive(Clone, Debug, Default)]
 pub struct OffsetFilter(Vec<Offset>);
 
 impl OffsetFilter {
-    /// Its wall clock said `theirs` between `asked` and `answered` by our wall clock, in milliseconds,
-    /// `rtt_us` apart.
+    /// Adds a sample. The remote wall clock read `theirs` between `sent_at` and `received_at` on the local wall clock,
+    /// all in milliseconds. `rtt_us` is the round-trip time.
     pub fn take(&mut self, theirs: u64, (asked, answered): (u64, u64), rtt_us: u64) {
         let half_way = i128::from(asked) + (i128::from(answered) - i128::from(asked)) / 2;
         let ms = i64::try_from(i128::from(theirs) - half_way).unwrap_or(i64::MAX);
@@ -46,7 +46,8 @@ impl OffsetFilter {
         self.0.push(Offset { ms, within_ms: rtt_us.div_ceil(2000) });
     }
 
-    /// The other clock minus ours, by the quickest answer; none before the first.
+    /// Returns the remote clock minus the local clock, from the sample with the shortest round trip, or `None` without
+    /// samples.
     pub fn best(&self) -> Option<Offset> {
         self.0.iter().rev().min_by_key(|offset| offset.within_ms).copied()
     }
@@ -63,7 +64,7 @@ mod tests {
         assert_eq!(filter.best(), None);
         filter.take(10_040, (1_000, 1_080), 80_000);
         assert_eq!(filter.best(), Some(Offset { ms: 9_000, within_ms: 40 }));
-        // The way there took nothing, the way back a second.
+        // The request arrives instantly, and the response takes a second.
         filter.take(12_000, (3_000, 4_000), 1_000_000);
         assert_eq!(filter.best().map(Offset::certain_ms), Some(8_960));
         for at in 0..8 {
@@ -72,12 +73,12 @@ mod tests {
         assert_eq!(
             filter.best(),
             Some(Offset { ms: 0, within_ms: 10 }),
-            "a step is seen in the end"
+            "a clock step is eventually detected"
         );
     }
 
     proptest! {
-        /// Whatever the ways take, what is said holds the truth.
+        /// For any one-way delays, the true offset lies within the reported uncertainty.
         #[test]
         fn the_truth_lies_within(truth in -100_000i64..100_000, ways in prop::collection::vec((0u64..900, 0u64..900), 1..30)) {
             let mut filter = OffsetFilter::default();

@@ -1,12 +1,14 @@
-//! Values as bytes, the same in every program: what the log keeps, what nodes forward, and by what a
-//! command is known again. A name in the source is in none of them.
+//! The binary encoding of values, which is the same in every program.
+//!
+//! It is used for the Raft log, for forwarding between nodes, and to recognize a repeated command. The encoding
+//! contains no Rust identifiers.
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use bincode::config::{Configuration, Fixint, Limit, LittleEndian, NoLimit};
 
-/// The largest thing that is decoded: decoding may not claim more memory.
+/// The maximum number of bytes that decoding one value may claim.
 pub const VALUE_MAX: usize = 15 << 20;
 
 const CONFIG: Configuration<LittleEndian, Fixint, NoLimit> =
@@ -16,51 +18,49 @@ const READ: Configuration<LittleEndian, Fixint, Limit<VALUE_MAX>> = bincode::con
     .with_fixed_int_encoding()
     .with_limit::<VALUE_MAX>();
 
-/// Bytes that are no such value, or a value that has no bytes.
+/// A failure to decode or encode a value.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CodecError {
-    /// They end too early, or hold what the type has no place for.
+    /// The input is truncated, or is not valid for the type.
     #[error("body does not decode: {why}")]
     Body {
-        /// In the decoder's words.
+        /// The decoder's error message.
         why: String,
     },
-    /// There are more than the value takes.
+    /// Bytes remain after the value.
     #[error("{bytes} bytes after the end")]
     Trailing {
-        /// How many.
         bytes: usize,
     },
-    /// It has a tag that this program does not know.
+    /// The input has a tag that this program does not know.
     #[error("{what} {tag} is not known to this program; it was written by a newer one")]
     Newer {
-        /// What sort of thing.
+        /// The kind of value, such as `command`.
         what: &'static str,
-        /// Its tag.
         tag: u16,
     },
-    /// Its type cannot be written.
+    /// The value's type cannot be encoded.
     #[error("value does not encode: {why}")]
     Encode {
-        /// In the encoder's words.
+        /// The encoder's error message.
         why: String,
     },
 }
 
-/// Writes a value after what is in `out`.
+/// Appends the encoding of a value to `out`.
 ///
 /// # Errors
-/// Its type has no fixed shape.
+/// Fails if the type has no fixed binary layout.
 pub fn put<T: Serialize>(out: &mut Vec<u8>, value: &T) -> Result<(), CodecError> {
     bincode::serde::encode_into_std_write(value, out, CONFIG)
         .map(drop)
         .map_err(|error| CodecError::Encode { why: error.to_string() })
 }
 
-/// Reads a value that fills `bytes`.
+/// Decodes a value.
 ///
 /// # Errors
-/// They are not exactly one.
+/// Fails unless `bytes` holds exactly one valid value.
 pub fn get<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, CodecError> {
     let (value, used) = bincode::serde::decode_from_slice(bytes, READ)
         .map_err(|error| CodecError::Body { why: error.to_string() })?;

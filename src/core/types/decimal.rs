@@ -1,6 +1,6 @@
-//! Exact numbers of money as text.
+//! Exact formatting of fixed-point decimal amounts.
 
-/// The number with exactly `scale` decimals: `render(5100, 8)` is `0.00005100`.
+/// Formats a number with exactly `scale` decimals: `render(5100, 8)` is `0.00005100`.
 pub fn render(mantissa: i128, scale: u8) -> String {
     let sign = if mantissa < 0 { "-" } else { "" };
     let scale = usize::from(scale);

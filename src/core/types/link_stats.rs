@@ -1,12 +1,12 @@
-//! The way to a peer, as its probes find it: now, usually, and how steadily.
+//! Probe statistics of the network path to a peer: reachability, usual round trip and stability.
 //!
-//! Nodes probe nodes (the control path), workers probe workers (the data path); both remember what
-//! came back in a [`PathMonitor`] and report it as a [`Path`].
+//! Nodes probe nodes (the control path), and workers probe workers (the data path). Both record the results in a
+//! [`PathMonitor`] and report them as a [`Path`].
 //!
-//! What always holds:
-//!  1. two lost probes are no outage;
-//!  2. time in which nobody looked is no time in which nobody answered;
-//!  3. what is remembered of a peer does not grow.
+//! Invariants:
+//!  1. Two lost probes in a row are not an outage.
+//!  2. Time during which the prober itself was stalled does not count as the peer's downtime.
+//!  3. The memory used per peer is bounded.
 
 use crate::types::time::Millis;
 use serde::{Deserialize, Serialize};
@@ -30,7 +30,7 @@ pub enum Reach {
 }
 
 impl Reach {
-    /// How long it has not answered; zero while it does.
+    /// Returns how long the peer has not responded, or zero if it is up.
     pub fn down_for(self) -> Millis {
         match self {
             Self::Up { .. } => Millis::ZERO,
@@ -63,24 +63,24 @@ pub struct Path {
 }
 
 impl Path {
-    /// A steady way with this round trip, in microseconds.
+    /// Returns a stable path with this round-trip time, in microseconds.
     pub fn up(rtt_us: u64) -> Self {
         let reach = Reach::Up { rtt_us };
         Self { reach, usual_us: rtt_us, changes: 0, heard_ago: None }
     }
 
-    /// A way that was there and has been silent for so long.
+    /// Returns a path that was up and has now been down for `for_ms`.
     pub fn down(for_ms: Millis) -> Self {
         Self { reach: Reach::Down { for_ms }, usual_us: 0, changes: 1, heard_ago: None }
     }
 
-    /// How long it has been silent; zero while it is not.
+    /// Returns how long the path has been down, or zero if it is up.
     pub fn down_for(self) -> Millis {
         self.reach.down_for()
     }
 
-    /// The better of two ways to the same region, with the unsteadiness of both: a region answers
-    /// when any of its processes does.
+    /// Merges two paths to the same region, taking the better reachability and the higher number of changes. A region
+    /// is reachable if any of its processes responds.
     pub fn or(self, other: Self) -> Self {
         let reach = match (self.reach, other.reach) {
             (Reach::Up { rtt_us: a }, Reach::Up { rtt_us: b }) => Reach::Up { rtt_us: a.min(b) },
@@ -102,43 +102,45 @@ impl Path {
     }
 }
 
-/// Whose last probe came in within this is heard: probes come once a second, and some may be lost.
+/// Probes from a peer count as arriving if the last one is at most this old. Probes are sent once a second, and some
+/// may be lost.
 pub const HEARD_WITHIN: Millis = Millis::secs(4);
-/// How far back a [`Path`] remembers.
+/// The period that a [`Path`]'s statistics cover.
 pub const WINDOW: Millis = Millis::mins(MINUTES as u64);
-/// Answers whose median is the round trip of the moment: a single slow one is no slow peer.
+/// The number of recent responses whose median is the current round-trip time, so that one slow response does not make
+/// a peer look slow.
 pub const LATELY: usize = 5;
-/// So many probes in a row must fail.
+/// The number of consecutive failed probes after which a peer counts as down.
 const FAILED_BEFORE_DOWN: u32 = 3;
 const MINUTES: usize = 10;
 
-/// What a prober remembers of one peer. Its caller hands in the time: elapsed, on a clock that counts
-/// sleep, from whatever beginning.
+/// The probe history of one peer. The caller passes in the time, from a monotonic clock with any origin that keeps
+/// counting during suspend.
 #[derive(Clone, Debug, Default)]
 pub struct PathMonitor {
-    /// Newest last.
+    /// The most recent round-trip times in microseconds, newest last.
     lately: Vec<u64>,
     failed: u32,
-    /// When the first probe of those that failed in a row was sent.
+    /// The send time of the first probe in the current run of failures.
     failing_since: Millis,
-    /// What it counts as; none before the first verdict.
+    /// Whether the peer counts as up, or `None` before the first verdict.
     up: Option<bool>,
-    /// When a probe of its last came in here.
+    /// The arrival time of the last probe from the peer.
     heard: Option<Millis>,
     minutes: [Minute; MINUTES],
 }
 
-/// What happened in one minute.
+/// The probe statistics of one minute.
 #[derive(Clone, Copy, Debug, Default)]
 struct Minute {
-    /// Its number, counted from one, so that zero is a minute that never was.
+    /// The minute's number, starting at 1 so that 0 marks an unused slot.
     number: u64,
     least_us: Option<u64>,
     changes: u32,
 }
 
 impl PathMonitor {
-    /// A probe came back.
+    /// Records a probe that received a response.
     pub fn answered(&mut self, now: Millis, rtt_us: u64) {
         self.failed = 0;
         if self.lately.len() == LATELY {
@@ -150,7 +152,7 @@ impl PathMonitor {
         self.counts_as(now, true);
     }
 
-    /// A probe did not come back.
+    /// Records a probe that received no response.
     pub fn failed(&mut self, sent: Millis, now: Millis) {
         if self.failed == 0 {
             self.failing_since = sent;
@@ -162,28 +164,29 @@ impl PathMonitor {
         }
     }
 
-    /// A probe of its came in here at that time.
+    /// Records the arrival of a probe from the peer.
     pub fn heard(&mut self, at: Millis) {
         self.heard = self.heard.max(Some(at));
     }
 
-    /// The prober itself stood still for so long, up to now: nobody looked, and nobody listened.
+    /// Records that the prober itself was stalled for the last `span`. It could neither send nor receive probes, so
+    /// that time is not counted against the peer.
     pub fn record_stall(&mut self, span: Millis) {
         for at in [Some(&mut self.failing_since), self.heard.as_mut()].into_iter().flatten() {
             at.0 = at.0.saturating_add(span.0);
         }
     }
 
-    /// Whether the last probe came back, or none was sent yet.
+    /// Returns whether the last probe succeeded, or no probe has been recorded yet.
     pub fn is_up(&self) -> bool {
         self.failed == 0
     }
 
-    /// What to report; none before the first verdict.
+    /// Returns the path to report, or `None` until the peer has first counted as up or down.
     pub fn path(&self, now: Millis) -> Option<Path> {
         let reach = match self.up? {
             true => Reach::Up { rtt_us: median(&self.lately) },
-            // At least a millisecond: zero would read as an answer.
+            // Report at least one millisecond, because zero would mean that the peer is up.
             false => {
                 Reach::Down { for_ms: Millis(now.0.saturating_sub(self.failing_since.0).max(1)) }
             }
@@ -296,7 +299,7 @@ mod tests {
     }
 
     proptest! {
-        /// Against the plain definition over the whole list of what happened.
+        /// Compares the monitor with a direct computation over the full list of probes.
         #[test]
         fn a_watch_is_what_its_probes_say(probes in prop::collection::vec((1u64..40_000, prop::option::of(1u64..500_000)), 1..120)) {
             let mut watch = PathMonitor::default();

@@ -1,23 +1,22 @@
-//! Where a log stands: a dense sequence number and the hash of the chain up to it.
+//! Log positions: a gapless sequence number and the chain hash up to that record.
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use std::fmt;
 use std::str::FromStr;
 
-/// BLAKE3, 32 bytes; hex in text, raw in binary.
+/// A 32-byte BLAKE3 hash, serialized as hex in text formats and as raw bytes in binary formats.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Hash(pub [u8; 32]);
 
 impl Hash {
-    /// The hash before the first record.
+    /// The chain hash before the first record.
     pub const ZERO: Self = Self([0; 32]);
 
-    /// Hashes bytes.
     pub fn of(bytes: &[u8]) -> Self {
         Self(*blake3::hash(bytes).as_bytes())
     }
 
-    /// The first eight hex digits, for people.
+    /// Returns the first eight hex digits, for display.
     pub fn short(&self) -> String {
         self.to_string()[..8].to_owned()
     }
@@ -86,7 +85,7 @@ pub struct Position {
 }
 
 impl Position {
-    /// An empty chain.
+    /// The position of an empty chain.
     pub const START: Self = Self { seq: 0, hash: self::Hash::ZERO };
 }
 

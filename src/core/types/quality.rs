@@ -1,9 +1,9 @@
-//! How far a reader can trust a span of market data, and why.
+//! Data quality: how far a reader can trust a span of market data, and why.
 
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
-/// From this cluster version on, every warm and cold record says up to when each source is proven.
+/// The first cluster version in which every warm and cold record states the time up to which each source is proven.
 pub const PROOFS_SINCE: u32 = 5;
 
 /// The state of a span of one source's trades, from best to worst. A derived value has the worst state of its inputs.
@@ -21,16 +21,16 @@ pub enum Quality {
     Lost,
 }
 
-/// Why a span is not proven, from the mildest reason to the worst.
+/// The reason why a span of data is not proven complete, from the mildest to the worst.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Doubt {
-    /// The interval is open, or the venue's answer is still due.
+    /// The interval is still open, or the venue's confirmation is pending.
     Unconfirmed,
-    /// The span is of an import whose trade ids do not prove it.
+    /// The span was imported, and its trade ids do not prove that it is complete.
     Imported,
-    /// The span has left the warm tier. Each candle of the tables has its own quality.
+    /// The span has left the warm tier. Each candle in the cold tables has its own quality.
     Archived,
-    /// The venue's answer is overdue.
+    /// The venue's confirmation is overdue.
     Overdue,
     /// Nothing was recording the source.
     NotRecorded,
@@ -38,14 +38,13 @@ pub enum Doubt {
     Expired,
     /// Trades are known to be missing and may still be recovered.
     Repairing,
-    /// A candle is damaged, or was written under a clock in quarantine.
+    /// A candle is damaged, or was written while the writer's clock was in quarantine.
     Withheld,
-    /// Trades are lost.
     Lost,
 }
 
 impl Quality {
-    /// Returns the quality of a span with this doubt; `None` means that it is proven.
+    /// Returns the quality of a span that is unproven for this reason. `None` means that the span is proven.
     pub fn of(doubt: Option<Doubt>) -> Self {
         match doubt {
             None => Self::Proven,
@@ -61,7 +60,7 @@ impl Quality {
         }
     }
 
-    /// Returns the word in JSON and CSV.
+    /// Returns the name in JSON and CSV.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Proven => "proven",
@@ -73,7 +72,7 @@ impl Quality {
 }
 
 impl Doubt {
-    /// Returns the `reason` that readers get; it is empty for a proven span.
+    /// Returns the `reason` text that readers receive, which is empty for a proven span.
     pub fn reason(doubt: Option<Self>) -> &'static str {
         match doubt {
             None => "",
@@ -89,7 +88,7 @@ impl Doubt {
         }
     }
 
-    /// Returns whether no value may be derived from a span with this doubt.
+    /// Returns whether no value may be derived from a span that is unproven for this reason.
     pub fn voids_values(self) -> bool {
         Quality::of(Some(self)) >= Quality::Unknown
     }

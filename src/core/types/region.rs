@@ -1,4 +1,4 @@
-//! Regions and the names people use for them.
+//! Region names, their aliases, and a region's connectivity state.
 
 use crate::types::name::Name;
 use serde::{Deserialize, Serialize};
@@ -13,7 +13,6 @@ use std::fmt;
 pub struct RegionName(pub Name);
 
 impl RegionName {
-    /// The text itself.
     pub fn as_str(&self) -> &str {
         &self.0
     }
@@ -43,17 +42,17 @@ impl fmt::Display for RegionName {
     }
 }
 
-/// The aliases that ship, unless configuration says otherwise.
+/// The built-in aliases of each region, which apply unless the configuration overrides them.
 pub const SHIPPED_ALIASES: [(&str, &[&str]); 3] = [
     ("us-east-1", &["us-east"]),
     ("us-west-2", &["us-west"]),
     ("eu-west-1", &["eu-west", "eu-central"]),
 ];
 
-/// Finds the region somebody meant, by name or declared alias, in any letter case.
+/// Resolves user input to a region by name or alias, ignoring case.
 ///
 /// # Errors
-/// A sentence that lists the known regions and the nearest spelling.
+/// Returns a message that lists the known regions and suggests a similar name, if there is one.
 pub fn resolve(
     typed: &str,
     known: &BTreeMap<RegionName, Vec<String>>,
@@ -85,7 +84,7 @@ pub fn resolve(
     Err(format!("no region '{typed}'; known: {}{hint}", list.join(", ")))
 }
 
-/// Levenshtein distance, for "did you mean".
+/// Returns the Levenshtein distance, for "did you mean" suggestions.
 fn edits(a: &str, b: &str) -> usize {
     let mut row: Vec<usize> = (0..=b.chars().count()).collect();
     for (i, x) in a.chars().enumerate() {

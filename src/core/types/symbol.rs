@@ -1,26 +1,26 @@
-//! Pairs such as `BTC/USD`: one name each, however people and venues write it.
+//! Trading pairs such as `BTC/USD`, each with one canonical name however users and venues spell it.
 //!
-//! `parse` is for what people type, in a file, on a command line or in an address. What a venue sent
-//! and what lies on disk is read by [`Symbol::exact`], which changes nothing.
+//! `parse` normalizes user input from files, command lines and URLs. Names received from a venue or read from disk go
+//! through [`Symbol::parse_exact`], which does not normalize.
 
 use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::str::FromStr;
 use std::sync::Arc;
 
-/// A pair by the name that the program keeps it under: checked once, cheap to clone.
+/// The stored name of a trading pair. It is validated on construction and cheap to clone.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct Symbol(Arc<str>);
 
-/// What was written names no pair.
+/// The error for text that is not a valid trading pair.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("not a symbol: {text:?} (a pair is written BTC/USD)")]
 pub struct SymbolError {
     text: String,
 }
 
-/// Assets that Kraken's REST API and its older feed know by a code of their own.
+/// The asset codes of Kraken's REST API and older feed, each with its canonical name.
 const VENUE_CODES: [(&str, &str); 20] = [
     ("XBT", "BTC"),
     ("XXBT", "BTC"),
@@ -44,20 +44,22 @@ const VENUE_CODES: [(&str, &str); 20] = [
     ("ZUSD", "USD"),
 ];
 
-/// What pairs are quoted in, to find the border in `BTCUSD`; one that ends like another goes first.
+/// Known quote currencies, for splitting a pair such as `BTCUSD`. A code precedes any code that is its suffix, as
+/// `PYUSD` precedes `USD`.
 const QUOTES: [&str; 16] = [
     "PYUSD", "USDT", "USDC", "USDG", "USDQ", "EURC", "USD", "EUR", "GBP", "CAD", "AUD", "CHF",
     "JPY", "BTC", "XBT", "ETH",
 ];
 
 impl Symbol {
-    /// Longer than any pair a venue lists, short enough for a length byte on disk.
+    /// The maximum length in bytes: longer than any pair that a venue lists, and short enough for a one-byte length on
+    /// disk.
     pub const LEN_MAX: usize = 32;
 
-    /// Reads the name itself and no other spelling.
+    /// Parses a pair without normalizing its spelling.
     ///
     /// # Errors
-    /// It names no pair.
+    /// Fails if the text is not a valid `BASE/QUOTE` pair.
     pub fn exact(text: &str) -> Result<Self, SymbolError> {
         let plain = |part: &str| {
             !part.is_empty() && part.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'.')
@@ -70,17 +72,16 @@ impl Symbol {
         }
     }
 
-    /// The name.
     pub fn as_str(&self) -> &str {
         &self.0
     }
 
-    /// What is traded.
+    /// Returns the traded asset, such as `BTC` in `BTC/USD`.
     pub fn base(&self) -> &str {
         self.0.split('/').next().unwrap_or_default()
     }
 
-    /// What it is paid in.
+    /// Returns the currency of the price, such as `USD` in `BTC/USD`.
     pub fn quote(&self) -> &str {
         self.0.split('/').nth(1).unwrap_or_default()
     }
@@ -89,8 +90,8 @@ impl Symbol {
 impl FromStr for Symbol {
     type Err = SymbolError;
 
-    /// In any letter case, with `/`, `-`, `_` or nothing between the two, by a venue's codes as well:
-    /// `btc/usd`, `BTC-USD`, `BTCUSD`, `XBT/USD` and `XXBTZUSD` are all `BTC/USD`.
+    /// Parses a pair in any letter case, with `/`, `-`, `_` or no separator, and with Kraken's asset codes: `btc/usd`,
+    /// `BTC-USD`, `BTCUSD`, `XBT/USD` and `XXBTZUSD` are all `BTC/USD`.
     fn from_str(text: &str) -> Result<Self, SymbolError> {
         let written = text.trim();
         let parts = written.split_once(['/', '-', '_']).or_else(|| border(written));
@@ -102,7 +103,7 @@ impl FromStr for Symbol {
     }
 }
 
-/// Returns the stored name of a venue that has several, given in lower case.
+/// Maps an alias of a venue to its canonical name. `name` must be in lower case.
 pub fn venue_alias(name: &str) -> &str {
     match name {
         "binance.us" | "binance-us" | "binanceus" => "binance",
@@ -111,7 +112,7 @@ pub fn venue_alias(name: &str) -> &str {
     }
 }
 
-/// Where the quote begins in a pair that is written in one word.
+/// Splits a pair that has no separator into its base and quote.
 fn border(text: &str) -> Option<(&str, &str)> {
     let is_code = |part: &str| {
         part.len() == 4 && VENUE_CODES.iter().any(|(code, _)| code.eq_ignore_ascii_case(part))
@@ -128,7 +129,7 @@ fn border(text: &str) -> Option<(&str, &str)> {
     })
 }
 
-/// An asset's one name. Tokenized shares end in a small `x`, which belongs to it: `AAPLx`.
+/// Returns an asset's canonical name. Tokenized shares keep their lowercase `x` suffix, as in `AAPLx`.
 fn asset(written: &str) -> String {
     let share = written.strip_suffix('x').filter(|ticker| {
         !ticker.is_empty() && ticker.bytes().all(|b| b.is_ascii_uppercase() || b == b'.')
@@ -200,7 +201,7 @@ mod tests {
         for text in
             ["", "BTC", "USD", "BTC/", "/USD", "BTC/USD/EUR", "BTC USD", "../etc/passwd", "a\n/b"]
         {
-            assert!(text.parse::<Symbol>().is_err(), "{text:?} was taken for a pair");
+            assert!(text.parse::<Symbol>().is_err(), "{text:?} was accepted as a pair");
         }
         assert!(format!("{}/USD", "A".repeat(40)).parse::<Symbol>().is_err());
     }

@@ -1,6 +1,6 @@
 //! Serialization of ids and names as text.
 
-/// Serialises a type as the text of its `Display` and `FromStr`.
+/// Implements `Serialize` and `Deserialize` for a type through its `Display` and `FromStr`.
 macro_rules! text_serde {
     ($name:ty) => {
         impl serde::Serialize for $name {

@@ -1,11 +1,11 @@
-//! Time as the cluster counts it, and the arithmetic of leases.
+//! The cluster's time types and the timing arithmetic of leases.
 //!
-//! [`LogTime`] is elapsed time that only committed entries advance; leases use it alone.
-//! [`WallTime`] rides along for people: it may refuse a permission, never extend one.
+//! [`LogTime`] is elapsed time that only committed entries advance, and is the only time that leases use. [`WallTime`]
+//! accompanies it for users; it may deny a permission but never extend one.
 //!
-//! What always holds: the holder gives ρ and the guard away ([`Timing::holder_span`]), the cluster
-//! waits ρ longer ([`Timing::expiry`]), so a successor starts at least the guard after the holder
-//! stopped. `docs/safety.md` carries the proof.
+//! Invariant: the holder shortens its lease by the clock rate error ρ and the guard interval ([`Timing::holder_span`]),
+//! and the cluster lengthens its wait by ρ ([`Timing::expiry`]), so a successor starts at least the guard interval
+//! after the holder stopped. `docs/safety.md` has the proof.
 
 use serde::{Deserialize, Serialize};
 use std::fmt;
@@ -20,39 +20,34 @@ use std::ops::{Add, Sub};
 pub struct Millis(pub u64);
 
 impl Millis {
-    /// No time at all.
     pub const ZERO: Self = Self(0);
 
-    /// A span of whole seconds.
     pub const fn secs(secs: u64) -> Self {
         Self(secs * 1000)
     }
 
-    /// A span of whole minutes.
     pub const fn mins(mins: u64) -> Self {
         Self::secs(mins * 60)
     }
 
-    /// A span of whole days.
     pub const fn days(days: u64) -> Self {
         Self::mins(days * 24 * 60)
     }
 
-    /// The same span for the standard library's timers.
     pub const fn to_duration(self) -> std::time::Duration {
         std::time::Duration::from_millis(self.0)
     }
 }
 
 impl From<std::time::Duration> for Millis {
-    /// Whole milliseconds; the longest span there is for one that is longer.
+    /// Rounds down to whole milliseconds, and saturates at `u64::MAX`.
     fn from(span: std::time::Duration) -> Self {
         Self(u64::try_from(span.as_millis()).unwrap_or(u64::MAX))
     }
 }
 
 impl fmt::Display for Millis {
-    /// `840 ms`, `9.4 s`, `63 s`, `12 min`: as an operator would say it.
+    /// Formats the duration for operators: `840 ms`, `9.4 s`, `63 s`, `12 min`.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.0 {
             ms @ 0..1_000 => write!(f, "{ms} ms"),
@@ -72,7 +67,7 @@ impl fmt::Display for Millis {
 pub struct LogTime(pub u64);
 
 impl LogTime {
-    /// How long ago `earlier` was; zero when it lies ahead.
+    /// Returns the time elapsed since `earlier`, or zero if `earlier` is later.
     pub fn since(self, earlier: Self) -> Millis {
         Millis(self.0.saturating_sub(earlier.0))
     }
@@ -100,16 +95,16 @@ impl fmt::Display for LogTime {
 pub struct WallTime(pub u64);
 
 impl WallTime {
-    /// How long ago `earlier` was; zero when it lies ahead.
+    /// Returns the time elapsed since `earlier`, or zero if `earlier` is later.
     pub fn since(self, earlier: Self) -> Millis {
         Millis(self.0.saturating_sub(earlier.0))
     }
 
-    /// Reads RFC 3339: `2025-01-01T00:00:00Z`, or with an offset, `2025-01-01T01:00:00+01:00`. Also as
-    /// queries bring it, where a `+` that nobody escaped has become a space.
+    /// Parses an RFC 3339 time, such as `2025-01-01T00:00:00Z` or `2025-01-01T01:00:00+01:00`. Accepts a space for the
+    /// `+`, because an unescaped `+` in a URL query decodes to a space.
     ///
     /// # Errors
-    /// A sentence that says what a time looks like.
+    /// Returns a message that describes the expected format.
     pub fn parse(text: &str) -> Result<Self, String> {
         let wrong = || format!("'{text}' is not a time like 2025-01-01T00:00:00Z");
         let (date, rest) = text.trim().split_at_checked(10).ok_or_else(wrong)?;
@@ -173,7 +168,7 @@ impl Sub<Millis> for WallTime {
 }
 
 impl fmt::Display for WallTime {
-    /// RFC 3339 in UTC, with milliseconds when there are any.
+    /// Formats the time as RFC 3339 in UTC, with milliseconds unless they are zero.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (secs, millis) = (self.0 / 1000, self.0 % 1000);
         let (year, month, day) = civil_from_days(secs / 86_400);
@@ -186,7 +181,7 @@ impl fmt::Display for WallTime {
     }
 }
 
-/// How far ahead of UTC a zone is: `Z`, `+01:00`, `-0530`, and ` 01:00` for a plus that a URL lost.
+/// Parses a UTC offset into milliseconds: `Z`, `+01:00`, `-0530`, or ` 01:00` where URL decoding replaced the `+`.
 fn offset_ms(zone: &str) -> Option<i64> {
     if zone.eq_ignore_ascii_case("Z") {
         return Some(0);
@@ -221,7 +216,7 @@ fn days_in_month(year: u64, month: u64) -> u64 {
     }
 }
 
-/// Days since 1970-01-01 of a Gregorian date.
+/// Returns the number of days from 1970-01-01 to a Gregorian date.
 fn days_from_civil(year: u64, month: u64, day: u64) -> u64 {
     let years = |y: u64| y * 365 + y / 4 - y / 100 + y / 400;
     let to_year = years(year - 1) - years(1969);
@@ -254,7 +249,7 @@ pub struct Stamp {
 }
 
 impl Stamp {
-    /// Returns the moment a span before this one, on both clocks.
+    /// Returns the timestamp that is `span` earlier on both clocks.
     pub fn earlier(self, span: Millis) -> Self {
         Self { log: LogTime(self.log.0.saturating_sub(span.0)), wall: self.wall - span }
     }
@@ -295,8 +290,8 @@ impl std::str::FromStr for Profile {
     }
 }
 
-/// Pieces of 256 KiB, one a round trip: 25 MiB of snapshot, ten times what three tiers and a year of
-/// promotions come to.
+/// The number of 256 KiB chunks, one per round trip, that a snapshot transfer is budgeted for. The resulting 25 MiB is
+/// ten times the state of three tiers and a year of promotions.
 pub const SNAPSHOT_PIECES: u64 = 100;
 
 /// The timings of leases and elections. [`Timing::check`] validates them.
@@ -326,7 +321,7 @@ pub struct Timing {
 }
 
 impl Timing {
-    /// The timings of each profile.
+    /// Returns the timings of a profile.
     pub const fn of(profile: Profile) -> Self {
         match profile {
             Profile::Wan => Self {
@@ -368,35 +363,35 @@ impl Timing {
         }
     }
 
-    /// How long after `t_send` a holder may act: `TTL·(1−ρ) − G`, rounded down.
+    /// Returns how long a holder may act after it first sent a renewal: `TTL·(1−ρ) − G`, rounded down.
     pub fn holder_span(&self) -> Millis {
         let give = (self.ttl.0 * u64::from(self.rate_error_permille)).div_ceil(1000);
         Millis(self.ttl.0.saturating_sub(give).saturating_sub(self.guard.0))
     }
 
-    /// How long after the last renewal a lease has run out: `TTL·(1+ρ)`, rounded up, and one more
-    /// millisecond because stamps are rounded down to whole ones.
+    /// Returns how long after its last renewal a lease expires: `TTL·(1+ρ)`, rounded up, plus one millisecond because
+    /// timestamps are rounded down to whole milliseconds.
     pub fn expiry(&self) -> Millis {
         let give = (self.ttl.0 * u64::from(self.rate_error_permille)).div_ceil(1000);
         Millis(self.ttl.0 + give + 1)
     }
 
-    /// Longest time from a leader's death to the next leader's first commit: the lease the followers
-    /// keep for it, a random wait, pre-vote, vote and append.
+    /// Returns the longest time from a leader's failure to the next leader's first commit: the leader lease that
+    /// followers honor, a random election delay, and one round trip each for pre-vote, vote and append.
     pub fn raft_failover(&self, rtt: Millis) -> Millis {
         Millis(self.election_max.0 * 2 + rtt.0 * 3)
     }
 
-    /// How long a snapshot may take to get through: [`SNAPSHOT_PIECES`] round trips of the largest that
-    /// the profile is meant for, and never less than ten seconds, for the disk at the other end.
+    /// Returns the timeout of a snapshot transfer: [`SNAPSHOT_PIECES`] times the profile's largest round trip, and at
+    /// least ten seconds to allow for the receiver's disk.
     pub fn snapshot_within(&self) -> Millis {
         Millis((self.rtt_max.0 * SNAPSHOT_PIECES).max(10_000))
     }
 
-    /// Whether a round trip of `rtt` and a sync of `fsync` fit these numbers.
+    /// Checks that these timings work with a round-trip time of `rtt` and a disk sync time of `fsync`.
     ///
     /// # Errors
-    /// Each rule that breaks, with its arithmetic.
+    /// Returns a message for each violated constraint, with its calculation.
     pub fn check(&self, rtt: Millis, fsync: Millis) -> Result<(), Vec<String>> {
         let mut wrong = Vec::new();
         let need = (rtt.0 + fsync.0) * 4;
@@ -505,14 +500,15 @@ mod tests {
             prop_assert_eq!(WallTime::parse(&WallTime(ms).to_string()).unwrap(), WallTime(ms));
         }
 
-        /// With both clocks off by ρ in the worst direction, the successor still starts G later.
+        /// Even with both clock rates off by ρ in the worst direction, the successor starts at least the guard interval
+        /// later.
         #[test]
         fn successor_starts_at_least_the_guard_after_the_holder_stopped(
             ttl in 1_000u64..60_000, permille in 0u32..50, guard in 1u64..500,
         ) {
             let timing = Timing { ttl: Millis(ttl), rate_error_permille: permille, guard: Millis(guard),
                 ..Timing::of(Profile::Wan) };
-            // True time, in thousandths of a millisecond: the holder's clock is slow, the leader's fast.
+            // Real time in microseconds, where the holder's clock runs slow and the leader's runs fast.
             let rho = u128::from(permille);
             let holder_stops = u128::from(timing.holder_span().0) * 1_000_000 / (1000 - rho);
             let run_out = u128::from(timing.expiry().0 - 1) * 1_000_000 / (1000 + rho);

@@ -1,21 +1,21 @@
-//! The fencing token: what a writer shows and a sink compares.
+//! The fencing token, which writers present and sinks compare.
 
 use std::fmt;
 use std::str::FromStr;
 
-/// Shown with every write. A sink turns away any token lower than the highest it has seen.
+/// A fencing token, sent with every write. A sink rejects any token lower than the highest that it has seen.
 ///
-/// Ordered by incarnation, then epoch: a cluster restored from a backup outranks its past.
+/// Tokens are ordered by incarnation, then epoch, so the tokens of a restored cluster are above its earlier tokens.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Token {
-    /// Raised by every restore from a backup; at least the Unix second of that restore.
+    /// Raised by every restore from a backup, to at least the Unix time of that restore in seconds.
     pub incarnation: u32,
-    /// Opened by every reserve, never used twice.
+    /// Incremented by every reservation, and never reused.
     pub epoch: u64,
 }
 
 impl Token {
-    /// The token before any: below every token that was ever reserved.
+    /// The initial token, which is lower than every reserved token.
     pub const NONE: Self = Self { incarnation: 0, epoch: 0 };
 
     /// Returns the token as one integer with the same order, `incarnation · 2³¹ + epoch`, which fits a signed 64-bit
@@ -25,7 +25,7 @@ impl Token {
         Some(i64::from(self.incarnation) << 31 | i64::from(epoch))
     }
 
-    /// The next epoch of the same incarnation.
+    /// Returns the token of the next epoch in the same incarnation.
     pub fn next(self) -> Self {
         Self { epoch: self.epoch + 1, ..self }
     }

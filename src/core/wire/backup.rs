@@ -1,4 +1,4 @@
-//! Backups and restores.
+//! API types for backups and restores.
 
 use crate::model::audit::AuditEntry;
 use crate::model::config::ClusterId;

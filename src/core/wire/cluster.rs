@@ -1,4 +1,4 @@
-//! Members, leadership, versions, and what nodes say of themselves.
+//! API types for cluster membership, leadership, versions and node status.
 
 use super::ReadAt;
 use crate::model::config::{CLUSTER_VERSION, CLUSTER_VERSION_MIN, ClusterConfig, ClusterId};
@@ -106,12 +106,12 @@ pub struct Versions {
 }
 
 impl Versions {
-    /// This program's.
+    /// The cluster versions that this program supports.
     pub const OWN: Self = Self { min: CLUSTER_VERSION_MIN, max: CLUSTER_VERSION };
 }
 
 impl Default for Versions {
-    /// Of a program that does not say.
+    /// Returns the versions assumed for a program that reports none.
     fn default() -> Self {
         Self { min: 1, max: 1 }
     }

@@ -1,4 +1,4 @@
-//! `GET /v1/cluster/credentials`: who presents and trusts what.
+//! API types for the certificates that each process presents and trusts.
 
 use crate::types::region::RegionName;
 use crate::types::time::{Millis, WallTime};
@@ -40,7 +40,8 @@ pub struct Expiry {
 }
 
 impl Expiry {
-    /// Warnings begin 30 days before the end, or for a short lifetime when a third of it is left.
+    /// Creates an expiry whose warnings begin 30 days before `until`, or when a third of the lifetime is left if that
+    /// is later.
     pub fn new(kind: &str, from: WallTime, until: WallTime) -> Self {
         let notice = Millis(until.since(from).0 / 3).min(Millis::days(30));
         Self { kind: kind.to_owned(), renew_from: until - notice, until }

@@ -1,4 +1,4 @@
-//! Coverage, validation and service levels, as a worker reports them.
+//! API types for the coverage, validation results and service levels that a worker reports.
 
 use super::{HotTrade, IdSpan};
 use crate::model::checks::CheckStatus;

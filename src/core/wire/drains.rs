@@ -1,4 +1,4 @@
-//! Draining a region, as people ask for it and follow it.
+//! API types for requesting and monitoring a region drain.
 
 use crate::model::drain::{Drain, Move};
 use crate::types::region::RegionName;

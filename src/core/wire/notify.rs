@@ -1,4 +1,4 @@
-//! Notifying people: what is sent to whoever notifies them, and how that stands.
+//! API types for notifications: the payload sent to drivers, and the delivery status.
 
 use super::ReadAt;
 use crate::model::audit::Signed;
@@ -57,7 +57,7 @@ pub struct NoticeSent {
 }
 
 impl NoticeSent {
-    /// A notice of that cluster.
+    /// Builds the payload for a notice, without an audit checkpoint.
     pub fn of(notice: &Notice, cluster: &Cluster) -> Self {
         let severity = match notice.key.event {
             _ if notice.urgent => Severity::Page,

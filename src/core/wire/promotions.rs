@@ -1,4 +1,4 @@
-//! Asking for, looking at and standing behind promotions; pauses.
+//! API types for requesting, inspecting and approving promotions, and for pauses.
 
 use super::ReadAt;
 use crate::machine::silence::Silence;
@@ -93,7 +93,7 @@ pub struct PromotionStatus {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-// The released schema name.
+// The API schema keeps the released name `WordRequest`.
 #[cfg_attr(feature = "openapi", schema(as = WordRequest))]
 pub struct ReasonRequest {
     /// The reason.

@@ -1,4 +1,4 @@
-//! `/v1/regions/{region}/failover`.
+//! API types for `/v1/regions/{region}/failover`, which fails over all scopes of a region.
 
 use crate::controller::region_failover::ScopeFailover;
 use crate::types::region::RegionName;

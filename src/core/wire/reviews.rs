@@ -1,4 +1,4 @@
-//! What only people settle.
+//! API types for conflicts that only users can resolve, such as merging forks.
 
 use crate::model::scope::Tier;
 use crate::types::position::Hash;

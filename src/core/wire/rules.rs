@@ -1,4 +1,4 @@
-//! `R-n`: changes of the rules, as people propose and see them.
+//! API types for proposing and inspecting rule changes (`R-n`).
 
 use crate::model::config::edit::Edit;
 use crate::model::rules::RuleChange;

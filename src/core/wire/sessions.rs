@@ -1,4 +1,4 @@
-//! What workers send and are answered.
+//! API types for sessions: opening, renewal, lease release and handover.
 
 use crate::controller::directive::Directive;
 use crate::model::command::Renewed;

@@ -1,4 +1,4 @@
-//! What would have been decided: `POST /v1/simulations`.
+//! API types for `POST /v1/simulations`, which replays recorded reports to show what would have been decided.
 
 use crate::controller::refusal_ledger::RefusedSpan;
 use crate::model::config::ClusterConfig;
@@ -112,7 +112,7 @@ pub enum Afterwards {
 }
 
 impl SimulatedAsk {
-    /// Whether it turned out not to have been needed.
+    /// Returns whether the holder recovered and kept the scope, so that the promotion was not needed.
     pub fn was_unnecessary(&self) -> bool {
         self.then == Afterwards::CameBack
     }

@@ -1,4 +1,4 @@
-//! `GET /v1/status` and what it is made of: scopes, sinks, regions, sessions, leases.
+//! API types for the status of scopes, sinks, regions, sessions and leases.
 
 use super::ReadAt;
 use crate::machine::diagnose::Diagnosis;

@@ -1,4 +1,4 @@
-//! What a worker's own API answers: its journal, its candles.
+//! Response types of a worker's API: its write journal, and the data of the hot, warm and cold tiers.
 
 use super::ForkStatus;
 use crate::model::reconcile::Fates;

@@ -1,5 +1,6 @@
-//! Checkpoints: how far the audit goes and what it comes to, signed by a node, kept where the cluster cannot
-//! reach. Whoever has one can tell later that nothing before it was touched.
+//! Audit checkpoints: the audit log's end position and Merkle root, signed by a node.
+//!
+//! A checkpoint is stored out of the cluster's reach, and proves later that no entry up to its end was modified.
 
 use super::AuditEntry;
 use super::tree::{Beside, root_above};
@@ -24,7 +25,7 @@ pub struct Checkpoint {
 }
 
 impl Checkpoint {
-    /// What is signed.
+    /// Returns the bytes that the node signs.
     pub fn message(&self) -> Vec<u8> {
         let Self { cluster, end, root, at } = self;
         let Position { seq, hash } = end;
@@ -62,10 +63,10 @@ pub struct Proof {
 }
 
 impl Proof {
-    /// Whether the entry leads to the root that was signed. Who signed it is another question.
+    /// Verifies that the entry hashes to the checkpoint's Merkle root. Does not verify the signature or the signer.
     ///
     /// # Errors
-    /// What does not fit.
+    /// Returns a description of the mismatch.
     pub fn leads_to_root(&self) -> Result<(), &'static str> {
         let before = self.entry.seq.checked_sub(1).ok_or("entries are counted from one")?;
         let start = Position { seq: before, hash: self.before };

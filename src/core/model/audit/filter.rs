@@ -1,32 +1,31 @@
-//! Which entries somebody asks for: by whom, about what, when.
+//! Filtering of audit entries by actor, subject, text and time.
 
 use super::AuditEntry;
 use crate::model::session::worker_named;
 use crate::model::users::Actor;
 use crate::types::time::WallTime;
 
-/// All that is given has to hold; nothing given is every entry. Plain data.
+/// Criteria for audit entries. An entry must meet every criterion that is set, so an empty filter matches all entries.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Filter {
-    /// Whose acts.
+    /// The actor of the entry.
     pub by: Option<Actor>,
-    /// What they are about or name: `P-7`, `warm/global`.
+    /// An object that the entry's subject or detail names, such as `P-7` or `warm/global`.
     pub about: Option<String>,
     /// Words that must all occur in the actor, action, subject or detail, in any letter case.
     pub search: Option<String>,
-    /// Not before this.
+    /// The earliest time, inclusive.
     pub since: Option<WallTime>,
-    /// Not after this.
+    /// The latest time, inclusive.
     pub until: Option<WallTime>,
 }
 
 impl Filter {
-    /// Whether it lets every entry through.
+    /// Returns whether no criterion is set.
     pub fn is_open(&self) -> bool {
         *self == Self::default()
     }
 
-    /// Whether it lets this one through.
     pub fn takes(&self, entry: &AuditEntry) -> bool {
         self.by.as_ref().is_none_or(|by| means(by, &entry.actor))
             && self.about.as_ref().is_none_or(|about| entry.names(about))
@@ -36,11 +35,11 @@ impl Filter {
     }
 }
 
-/// Whether an identity as typed is this one; people are found in any letter case.
+/// Returns whether the identity that a user typed refers to `actor`. User names are compared case-insensitively.
 fn means(typed: &Actor, actor: &Actor) -> bool {
     match (typed, actor) {
         (Actor::Person(typed), Actor::Person(id)) => typed.0.eq_ignore_ascii_case(&id.0),
-        // Without its region a worker's id means all that have it.
+        // A worker id without a region matches that id in every region.
         (Actor::Worker(typed), Actor::Worker(name)) => {
             typed == name || worker_named(name).1 == typed
         }
@@ -55,12 +54,12 @@ impl AuditEntry {
         words.to_lowercase().split_whitespace().all(|word| text.contains(word))
     }
 
-    /// Whether it is about `what`, alone or among others: `warm/global P-7` is about two things.
+    /// Returns whether `object` is the entry's subject, or one of several such as in `warm/global P-7`.
     pub fn is_about(&self, what: &str) -> bool {
         self.subject == what || self.subject.split(' ').any(|word| word == what)
     }
 
-    /// Whether it is about `what` or names it as a word of its sentence.
+    /// Returns whether `object` is a subject of the entry, or occurs as a whole word in its detail.
     pub fn names(&self, what: &str) -> bool {
         let inside = |c: char| c.is_alphanumeric() || matches!(c, '-' | '_' | '/' | '.');
         self.is_about(what)

@@ -1,29 +1,29 @@
-//! How long the audit is kept, and how what is kept stays provable.
+//! Retention of the audit log, such that the retained entries stay verifiable.
 //!
-//! Now and then the chain's head is marked. What lies before a mark is given up whole, once all of it is older
-//! than entries are kept. The mark stays: the chain goes on from its hash and short proofs from its tree, as if
-//! nothing were gone.
+//! The chain's head is periodically saved as a mark. The entries before a mark are dropped together, once all of them
+//! have reached the retention period. The mark stays: the chain continues from its hash and inclusion proofs from its
+//! Merkle tree, as if no entry had been dropped.
 //!
-//! Counted by LogTime, which no clock that is set wrong can drive on.
+//! Age is measured in LogTime, which a wrong wall clock cannot advance.
 
 use super::AuditHead;
 use crate::types::time::{LogTime, Millis};
 use serde::{Deserialize, Serialize};
 
-/// An entry lives longer than it has to by one part in so many: a month, of two years.
+/// The number of marks per retention period. An entry outlives the period by about one mark interval: a month if the
+/// period is two years.
 const PARTS: u64 = 24;
 
-/// The chain's head as it once was.
+/// A saved head of the audit chain.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Mark {
-    /// Every entry before it was written until then, every one behind it from then on.
+    /// Entries up to `head` were written at or before this time, and later entries at or after it.
     pub at: LogTime,
-    /// The head.
     pub head: AuditHead,
 }
 
-/// Marks where an entry is about to follow `head`, and gives up what was `kept` for long enough. Whether
-/// anything changed.
+/// Adds a mark at `head` if one is due, and drops the marks whose entries have all reached the `retention`. Call this
+/// before appending an entry. Returns whether `marks` changed.
 pub fn pass(marks: &mut Vec<Mark>, head: &AuditHead, now: LogTime, kept: Millis) -> bool {
     let is_due = marks.last().is_none_or(|mark| now.since(mark.at).0 >= kept.0 / PARTS);
     if is_due {

@@ -1,7 +1,7 @@
-//! The sentences of a promotion's entries: written by the machine and read back by whoever reports.
+//! Formatting and parsing of the detail text in a promotion's audit entries.
 //!
-//! An entry is kept for years after the machine has let go of what it was about, so what it says must
-//! be readable without it. Writing and reading stand side by side, that they cannot drift apart.
+//! The state machine writes the text and reports parse it. An entry outlives the promotion's record by years, so its
+//! text must be self-contained. Both directions are in this file so that they stay consistent.
 
 use crate::model::decision::Decision;
 use crate::model::promotion::{Kind, Promotion};
@@ -11,11 +11,11 @@ use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::str::FromStr;
 
-/// Between the conditions of a bundle; none of them has it inside.
+/// Separates the conditions in an `evidence` entry, and never occurs inside a condition.
 const NEXT: &str = " | ";
 
-/// The entry `evidence`: what was decided about, then every condition with its verdict, its value and who
-/// says so. The hash in the promotion is of this text.
+/// Formats the detail of an `evidence` entry: the evaluated move, then each condition with its verdict, value and
+/// source. The promotion stores the hash of this text.
 pub fn evidence(decision: &Decision) -> String {
     let Decision { kind, scope, from, to, predicates, .. } = decision;
     let mut text = format!("{kind} {scope} {from} -> {to}");
@@ -28,36 +28,32 @@ pub fn evidence(decision: &Decision) -> String {
     text
 }
 
-/// The conditions of such an entry, one by one.
+/// Splits the detail of an `evidence` entry into its conditions.
 pub fn conditions(evidence: &str) -> impl Iterator<Item = &str> {
     evidence.split(NEXT).skip(1)
 }
 
-/// What was asked for, as the entry `request` of a promotion says it.
+/// The detail of a promotion's `request` audit entry.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RequestSummary {
-    /// Kind.
     pub kind: Kind,
-    /// Which scope.
     pub scope: ScopeId,
-    /// From.
     pub from: RegionName,
-    /// To.
     pub to: RegionName,
-    /// Why; `none given` when a script gave none.
+    /// The requester's reason, or `none given`.
     pub reason: String,
-    /// First digits of the plan's hash.
+    /// The first digits of the plan's hash.
     pub plan: String,
-    /// The most that could be lost, as then computed.
+    /// The maximum data loss, as computed at the time of the request.
     pub loss: String,
-    /// First digits of the hash over every predicate with its value.
+    /// The first digits of the hash over all predicates and their values.
     pub evidence: String,
-    /// People still missing at that moment.
+    /// The number of approvals still needed at the time of the request.
     pub missing: u32,
 }
 
 impl RequestSummary {
-    /// What is said of a promotion as it is opened.
+    /// Summarizes a newly opened promotion.
     pub fn of(p: &Promotion) -> Self {
         Self {
             kind: p.kind,
@@ -87,7 +83,7 @@ impl fmt::Display for RequestSummary {
 impl FromStr for RequestSummary {
     type Err = String;
 
-    /// From both ends inwards: the reason in the middle is anybody's text.
+    /// Parses from both ends inwards, because the reason in the middle is arbitrary user text.
     fn from_str(text: &str) -> Result<Self, String> {
         let parts = || {
             let (what, rest) = text.split_once(": ")?;
@@ -117,13 +113,13 @@ impl FromStr for RequestSummary {
     }
 }
 
-/// What the entry `approve` of a promotion says.
+/// Formats the detail of a promotion's `approve` audit entry.
 pub fn approval(p: &Promotion, reason: Option<&str>) -> String {
     let (reason, missing) = (reason.unwrap_or("none given"), p.people_missing());
     format!("{} {} -> {}: {reason}; {missing} more needed", p.scope, p.from, p.to)
 }
 
-/// How many people were missing after an approval, by its entry.
+/// Parses the number of approvals still needed from the detail of an `approve` entry.
 pub fn more_needed(detail: &str) -> Option<u32> {
     detail.rsplit_once("; ")?.1.strip_suffix(" more needed")?.parse().ok()
 }
@@ -134,7 +130,7 @@ mod tests {
     use proptest::prelude::*;
 
     proptest! {
-        /// Whatever a person gives as a reason, even another entry's sentence.
+        /// The reason may be any text, even text that imitates an audit entry.
         #[test]
         fn what_was_asked_reads_back(
             reason in prop_oneof![

@@ -1,8 +1,8 @@
-//! A tree over the audit's chain, as RFC 6962 has it: that an entry is among a million others is shown by
-//! twenty hashes, and by the root that somebody signed.
+//! An RFC 6962 Merkle tree over the audit chain. Twenty hashes and a signed root prove that an entry is one of a
+//! million.
 //!
-//! A leaf stands for an entry's chain hash, which covers everything before it. So an entry that an earlier
-//! checkpoint ended with, proven under a later one, shows that nothing before it was touched in between.
+//! Each leaf is derived from an entry's chain hash, which covers all earlier entries. Proving the last entry of an
+//! earlier checkpoint under a later checkpoint therefore shows that no entry up to it was modified in between.
 
 use crate::types::position::Hash;
 use serde::{Deserialize, Serialize};
@@ -27,10 +27,10 @@ pub enum Beside {
 }
 
 impl MerkleTree {
-    /// Takes in the entry that makes them `count`, by its chain hash.
+    /// Adds the chain hash of the next entry. `count` is the number of entries including the new one.
     pub fn push(&mut self, count: u64, entry: Hash) {
         let mut node = leaf(entry);
-        // Each trailing zero of the new number joins two subtrees of the same size.
+        // Each trailing zero bit of the new count merges two subtrees of equal size.
         for _ in 0..count.trailing_zeros() {
             let Some(left) = self.peaks.pop() else { break };
             node = parent(left, node);
@@ -38,7 +38,7 @@ impl MerkleTree {
         self.peaks.push(node);
     }
 
-    /// The hash over all of them; zero of none.
+    /// Returns the Merkle root, or the zero hash for an empty tree.
     pub fn root(&self) -> Hash {
         let mut peaks = self.peaks.iter().rev().copied();
         let last = peaks.next().unwrap_or(Hash::ZERO);
@@ -54,7 +54,7 @@ fn parent(left: Hash, right: Hash) -> Hash {
     Hash::of(&[&[1], &left.0[..], &right.0[..]].concat())
 }
 
-/// Where the way from an entry leads, past what stands beside it.
+/// Computes the Merkle root from an entry's chain hash and the sibling hashes of its inclusion proof.
 pub fn root_above(entry: Hash, way: &[Beside]) -> Hash {
     way.iter().fold(leaf(entry), |node, beside| match beside {
         Beside::Left(left) => parent(*left, node),
@@ -62,27 +62,28 @@ pub fn root_above(entry: Hash, way: &[Beside]) -> Hash {
     })
 }
 
-/// Finds the way of one entry while all of them go by in order: what is kept is one hash a level.
+/// Builds the inclusion proof of one entry from a stream of all entries in order, in memory proportional to the tree's
+/// height.
 #[derive(Clone, Debug)]
 pub struct ProofBuilder {
-    /// The entry's number.
+    /// The sequence number of the entry to prove.
     entry: u64,
-    /// So many went by.
+    /// The number of entries added so far.
     count: u64,
-    /// Subtrees so far; whether the entry is in it.
+    /// The root of each complete subtree, and whether that subtree contains the entry to prove.
     peaks: Vec<(Hash, bool)>,
     beside: Vec<Beside>,
 }
 
 impl ProofBuilder {
-    /// Of the entry with that number, counted from one. The first `count` entries, which it is none of, went
-    /// by before and came to `tree`.
+    /// Starts a proof for sequence number `entry`, counted from 1. `tree` covers the first `count` entries, which must
+    /// not include `entry`.
     pub fn of(entry: u64, count: u64, tree: &MerkleTree) -> Self {
         let peaks = tree.peaks.iter().map(|peak| (*peak, false)).collect();
         Self { entry, count, peaks, beside: Vec::new() }
     }
 
-    /// The next entry, by its chain hash.
+    /// Adds the chain hash of the next entry.
     pub fn pass(&mut self, entry: Hash) {
         self.count += 1;
         let mut node = (leaf(entry), self.count == self.entry);
@@ -93,7 +94,7 @@ impl ProofBuilder {
         self.peaks.push(node);
     }
 
-    /// What stands beside the way to the root over all that went by; none where the entry did not.
+    /// Returns the sibling hashes from the entry up to the root, or `None` if the entry was never added.
     pub fn end(mut self) -> Option<Vec<Beside>> {
         let mut node = self.peaks.pop()?;
         while let Some(left) = self.peaks.pop() {
@@ -147,7 +148,7 @@ mod tests {
             prop_assert_eq!(root_above(entry(of), &way), root);
             prop_assert!(way.len() <= 8);
             prop_assert_ne!(root_above(entry(of + 1), &way), root);
-            // Whatever is gone before it, its way is the same.
+            // The proof is the same however many earlier entries were dropped.
             for gone in 0..of {
                 prop_assert_eq!(way_after(gone, of, count), Some(way.clone()));
             }

@@ -1,17 +1,18 @@
-//! Commands as bytes: a tag that is written here, whatever the order of the enum in the source, and the
-//! payload struct.
+//! The binary encoding of commands: a tag and the payload struct.
+//!
+//! Tags are assigned here, so they do not depend on the order of the enum's variants.
 
 use super::Command;
 use crate::types::codec::{CodecError, get, put};
 use crate::types::position::Hash;
 
-/// Writes the tag table once: both directions and the list of all tags come from it.
+/// Generates the encoder, the decoder and the list of tags from one table.
 macro_rules! tags {
     ($($tag:literal $name:ident),* $(,)?; $($unit_tag:literal $unit:ident),* $(,)?) => {
-        /// Writes its payload after what is in `out`; the tag stands elsewhere.
+        /// Appends a command's payload to `out`, without the tag.
         ///
         /// # Errors
-        /// Its payload has no fixed shape.
+        /// Fails if the payload's type has no fixed binary layout.
         pub fn put_payload(out: &mut Vec<u8>, command: &Command) -> Result<(), CodecError> {
             match command {
                 $(Command::$name(payload) => put(out, payload),)*
@@ -19,10 +20,10 @@ macro_rules! tags {
             }
         }
 
-        /// Reads what [`put_payload`] wrote for a command of that tag.
+        /// Decodes a payload that [`put_payload`] wrote for a command with this tag.
         ///
         /// # Errors
-        /// It is no such payload, or a newer program wrote it.
+        /// Fails if the payload is malformed, or if the tag is from a newer program.
         pub fn get_payload(tag: u16, bytes: &[u8]) -> Result<Command, CodecError> {
             Ok(match tag {
                 $($tag => Command::$name(get(bytes)?),)*
@@ -31,7 +32,7 @@ macro_rules! tags {
             })
         }
 
-        /// The tag a command is written under.
+        /// Returns the tag that identifies a command's type in the encoding.
         pub fn tag(command: &Command) -> u16 {
             match command {
                 $(Command::$name(_) => $tag,)*
@@ -59,18 +60,17 @@ tags! {
     24 Tick,
 }
 
-/// `tag u16 | payload`.
+/// Encodes a command as `tag u16 | payload`.
 ///
 /// # Errors
-/// Its payload has no fixed shape.
+/// Fails if the payload's type has no fixed binary layout.
 pub fn encode(command: &Command) -> Result<Vec<u8>, CodecError> {
     let mut bytes = tag(command).to_le_bytes().to_vec();
     put_payload(&mut bytes, command)?;
     Ok(bytes)
 }
 
-/// # Errors
-/// They are no command that this program knows.
+/// Decodes a command. Fails if the bytes are not a command that this program knows.
 pub fn decode(bytes: &[u8]) -> Result<Command, CodecError> {
     let (tag, payload) = bytes
         .split_first_chunk()
@@ -78,7 +78,7 @@ pub fn decode(bytes: &[u8]) -> Result<Command, CodecError> {
     get_payload(u16::from_le_bytes(*tag), payload)
 }
 
-/// What tells one command from another; all that cannot be written are alike.
+/// Returns the hash of a command's encoding. All commands that cannot be encoded have the same hash.
 pub fn hash(command: &Command) -> Hash {
     Hash::of(&encode(command).unwrap_or_default())
 }

@@ -1,4 +1,4 @@
-//! Compares two configurations, and checks that one can still be changed.
+//! Diffing of configurations, and checks that a configuration leaves enough admins and approvers.
 
 use super::ClusterConfig;
 use super::edit::{Edit, Placement, Ruling};
@@ -6,10 +6,10 @@ use crate::model::users::{OperatorId, Person, Role};
 use std::collections::{BTreeMap, BTreeSet};
 
 impl ClusterConfig {
-    /// Returns the edits that turn this configuration into another one. Each depends only on earlier ones.
+    /// Returns the edits that turn this configuration into `other`. Each edit depends only on earlier edits.
     ///
     /// # Errors
-    /// The differences that no edit can make, each with what to do instead.
+    /// Returns a message for each difference that no edit can make, with the reason or the alternative.
     pub fn edits_to(&self, other: &Self) -> Result<Vec<Edit>, Vec<String>> {
         let fixed = self.fixed(other);
         if !fixed.is_empty() {
@@ -113,7 +113,7 @@ impl ClusterConfig {
         found
     }
 
-    /// Scopes that need more approvers than there are, and so could never be moved.
+    /// Returns a message for each multi-region scope that needs more approvers than exist, and so could never be moved.
     pub fn stuck(&self) -> Vec<String> {
         let moves = self.scopes.iter().filter(|(_, policy)| policy.members.len() > 1);
         let stuck = moves.filter_map(|(id, policy)| {
@@ -127,13 +127,14 @@ impl ClusterConfig {
         stuck.collect()
     }
 
-    /// Distinct humans that a change of these rules takes: as many as the most cautious scope asks for.
+    /// Returns the number of distinct approvers that a rule change needs: the highest number that any scope requires.
     pub fn people_for_rules(&self) -> u32 {
         const DEFAULT: u32 = 2;
         self.scopes.values().map(|policy| policy.people).max().unwrap_or(DEFAULT)
     }
 
-    /// Why nobody could change this configuration any more.
+    /// Returns why no user could change this configuration again, if it has no global admin or too few global
+    /// approvers.
     pub fn closed(&self) -> Option<String> {
         let able = |role| self.humans().filter(|person| person.has_everywhere(role)).count();
         let (approvers, needed) = (able(Role::Approver), self.people_for_rules());
@@ -149,7 +150,7 @@ impl ClusterConfig {
         })
     }
 
-    /// The people of the table; services approve nothing.
+    /// Returns the configured users without the services, which cannot approve.
     fn humans(&self) -> impl Iterator<Item = &Person> {
         let human = |(id, _): &(&OperatorId, &Person)| !id.0.starts_with("service:");
         self.people.iter().filter(human).map(|(_, person)| person)

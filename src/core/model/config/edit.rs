@@ -1,9 +1,8 @@
 //! Edits: the changes that users can make to the configuration of a running cluster.
 //!
-//! An edit names the old and the new value and applies only where the old one is found, so concurrent changes are
-//! detected, and the inverse of an edit reverts it. [`Edit::lines`] is hashed into the audit chain.
-//!
-//! Next: `diff.rs` derives edits, `machine/configure.rs` applies them.
+//! An edit carries the old and the new value, and applies only if the current value equals the old one. Concurrent
+//! changes are therefore detected, and the inverse of an edit reverts it. [`Edit::lines`] is hashed into the audit
+//! chain.
 
 use super::RETENTION_SINCE;
 use super::market::{Listing, MARKET_SINCE, SymbolMaps};
@@ -21,7 +20,7 @@ use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-/// What stands for nothing in a line that people read.
+/// The placeholder for an absent or empty value in an edit's description.
 const NOTHING: &str = "–";
 
 /// The parts of a scope's policy that can change while it has a holder.
@@ -48,7 +47,7 @@ impl Ruling {
         }
     }
 
-    /// Puts it in force.
+    /// Copies these settings into a scope's policy.
     pub fn rule(&self, policy: &mut ScopePolicy) {
         policy.mode = self.mode;
         policy.people = self.people;
@@ -72,7 +71,7 @@ impl Placement {
         Self { primary: policy.primary.clone(), members: policy.members.clone() }
     }
 
-    /// Changes a policy to this placement.
+    /// Copies this placement into a scope's policy.
     pub fn place(&self, policy: &mut ScopePolicy) {
         (policy.primary, policy.members) = (self.primary.clone(), self.members.clone());
     }
@@ -213,7 +212,7 @@ pub enum Edit {
 }
 
 impl Edit {
-    /// The same the other way round.
+    /// Returns the edit that reverts this edit.
     pub fn inverse(self) -> Self {
         match self {
             Self::Person { id, was, becomes } => Self::Person { id, was: becomes, becomes: was },
@@ -270,10 +269,10 @@ impl Edit {
         }
     }
 
-    /// Changes a configuration in which stands what the edit says.
+    /// Applies the edit, if the configuration has the old value that the edit expects.
     ///
     /// # Errors
-    /// Something else stands there: where, in words.
+    /// Returns a message with the setting's path if the current value differs or the scope's placement is invalid.
     pub fn apply(&self, config: &mut ClusterConfig) -> Result<(), String> {
         let done = match self {
             Self::Person { id, was, becomes } => swap_entry(&mut config.people, id, was, becomes),
@@ -326,7 +325,7 @@ impl Edit {
         }
     }
 
-    /// Where it is in `cluster.yaml`.
+    /// Returns the path of the edited setting in `cluster.yaml`.
     fn place(&self) -> String {
         match self {
             Self::Person { id, .. } => format!("people.{id}"),
@@ -347,7 +346,7 @@ impl Edit {
         }
     }
 
-    /// Each value that differs, as `limits.detection: 60 s → 30 s`.
+    /// Returns one line for each changed value, such as `limits.detection: 1m → 30s`.
     pub fn lines(&self) -> Vec<String> {
         let (was, becomes) = match self {
             Self::Person { was, becomes, .. } => (person(was.as_ref()), person(becomes.as_ref())),
@@ -428,7 +427,7 @@ fn add(config: &mut ClusterConfig, id: &ScopeId, policy: &ScopePolicy) -> Result
     Ok(())
 }
 
-/// Puts one value in the place of another; whether that other one stood there.
+/// Sets `place` to `becomes` if it equals `was`, and returns whether it did.
 fn swap<T: Clone + PartialEq>(place: &mut T, was: &T, becomes: &T) -> bool {
     let fits = *place == *was;
     if fits {
@@ -437,7 +436,7 @@ fn swap<T: Clone + PartialEq>(place: &mut T, was: &T, becomes: &T) -> bool {
     fits
 }
 
-/// Replaces, adds or removes a map's entry; returns whether it was as expected.
+/// Replaces, adds or removes a map entry if its current value equals `was`, and returns whether it did.
 fn swap_entry<K: Clone + Ord, V: Clone + PartialEq>(
     map: &mut BTreeMap<K, V>,
     key: &K,
@@ -453,7 +452,7 @@ fn swap_entry<K: Clone + Ord, V: Clone + PartialEq>(
     fits
 }
 
-/// Lists only what is added and removed: a scope may have a thousand symbols.
+/// Describes a listing change by its additions and removals only, because a scope may have a thousand symbols.
 fn listing_lines(place: &str, was: Option<&Listing>, becomes: Option<&Listing>) -> Vec<String> {
     let sets = |listing: Option<&Listing>| -> [BTreeSet<String>; 2] {
         let sets = |it: &Listing| {
@@ -500,7 +499,7 @@ fn placement(placement: &Placement) -> Values {
     values([("primary", placement.primary.to_string()), ("members", members.join(", "))])
 }
 
-/// Values of one edit by their keys, as people read them.
+/// The display text of an edit's values, by configuration key.
 type Values = BTreeMap<String, String>;
 
 fn plain(text: String) -> Values {
@@ -586,7 +585,7 @@ fn drivers(drivers: &BTreeMap<Name, Driver>) -> Values {
     drivers.iter().map(|(name, driver)| (name.to_string(), shown(driver))).collect()
 }
 
-/// A span as the file has it, and to the millisecond: `90s`, `10m`, `730d`.
+/// Formats a duration in the syntax of `cluster.yaml`, without rounding: `90s`, `10m`, `730d`.
 pub fn exact(span: Millis) -> String {
     match span.0 {
         ms if ms % 1000 != 0 => format!("{ms}ms"),

@@ -1,8 +1,8 @@
 //! The serialized forms of [`ClusterConfig`].
 //!
-//! Released programs store it in bincode, which cannot skip a field. A configuration without `market`,
-//! `services`, `detection` and `retention` keeps their bytes. Each of these fields that is present sets a flag in
-//! `version` and is appended.
+//! Released programs store the configuration in bincode, which cannot skip a field. A configuration without `market`,
+//! `services`, `detection` and `retention` encodes to the same bytes as in those programs. Each of these fields that is
+//! present sets a flag in `version` and is appended.
 
 use super::ClusterConfig;
 use serde::de::{self, SeqAccess, Visitor};
@@ -120,7 +120,7 @@ where
     if flag == 0 { Ok(T::default()) } else { required(fields) }
 }
 
-/// Before cluster version 3 a hash of this text is part of the state, so empty new fields are left out.
+/// Before cluster version 3, a hash of this `Debug` text is part of the state, so newer fields are omitted when empty.
 impl fmt::Debug for ClusterConfig {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut fields = f.debug_struct("ClusterConfig");

@@ -14,7 +14,7 @@ pub const MARKET_SINCE: u32 = 4;
 /// The names of the supported venues. The first is the default.
 pub const VENUES: [&str; 4] = ["kraken", "binance", "coinbase", "okx"];
 
-/// By venue, configured currencies or pairs and the venue's own names for them.
+/// For each venue, a map from configured currencies or pairs to the venue's own names for them.
 pub type SymbolMaps = BTreeMap<String, BTreeMap<String, String>>;
 
 /// The replicated symbol lists.
@@ -29,7 +29,7 @@ pub struct Market {
 }
 
 impl Market {
-    /// Returns whether nothing is replicated.
+    /// Returns whether no listing and no symbol map is configured.
     pub fn is_empty(&self) -> bool {
         self.scopes.is_empty() && self.maps.is_empty()
     }
@@ -71,7 +71,7 @@ pub struct Assignment {
 /// Validates one entry of a symbol map and returns it in canonical spelling.
 ///
 /// # Errors
-/// The two sides are not both currencies or both pairs.
+/// Fails unless both sides are valid currencies or both are valid pairs.
 pub fn map_entry(from: &str, to: &str) -> Result<(String, String), String> {
     let pair = |text: &str| text.parse::<Symbol>().map_err(|error| error.to_string());
     let currency = |text: &str| Ok::<_, String>(pair(&format!("A/{text}"))?.quote().to_owned());

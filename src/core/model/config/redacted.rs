@@ -1,11 +1,11 @@
-//! Addresses of drivers as people may see them: whoever knows a webhook's address can call it.
+//! Redaction of driver URLs for display, because knowing a webhook's URL is enough to call it.
 //!
-//! Past the host there is often a token, before it a password: both are shown as `***`. What is shown can be
-//! handed back: [`Secrets::restore`] puts the address that is meant in its place, so that a configuration is
-//! edited without knowing them. Behind the stars stands which one is meant, where that is not the one in force:
-//! `***R-7` as R-7 put it there, `***R-7.was` as it was before.
+//! A URL often has a token after the host or a password before it, so it is displayed as `scheme://host/***`. A
+//! redacted URL can be submitted again: [`Secrets::restore`] substitutes the real URL, so that users can edit a
+//! configuration without knowing its secrets. A tag after `***` identifies a URL other than the current one: `***R-7`
+//! is the URL that rule change R-7 set, and `***R-7.was` is the URL that it replaced.
 //!
-//! Deliberately absent: addresses of `file://`, which name a file on each node and are no secret.
+//! `file://` URLs are not redacted: they name a file on each node and are not secret.
 
 use super::ClusterConfig;
 use super::edit::Edit;
@@ -20,7 +20,7 @@ const NEW: &str = "new";
 
 type Drivers = BTreeMap<Name, Driver>;
 
-/// `https://hooks.example/T0/s3cret` as `https://hooks.example/***`, with `which` behind the stars.
+/// Redacts `https://hooks.example/T0/s3cret` to `https://hooks.example/***`, followed by `tag`.
 fn masked(url: &str, which: &str) -> String {
     let Some((scheme, rest)) = url.split_once("://") else { return url.to_owned() };
     let (authority, path) = rest.split_at(rest.find(['/', '?', '#']).unwrap_or(rest.len()));
@@ -32,7 +32,7 @@ fn masked(url: &str, which: &str) -> String {
     }
 }
 
-/// What stands behind the stars of an address that was shown.
+/// Returns the tag after `***`, or `None` if the URL is not redacted.
 fn stars(url: &str) -> Option<&str> {
     let (_, rest) = url.split_once("://")?;
     rest.split_once('/')?.1.strip_prefix(STARS)
@@ -47,7 +47,7 @@ fn mask(drivers: &mut Drivers, which: impl Fn(&Name, &str) -> String) {
 }
 
 impl Edit {
-    /// The drivers that it changes, as they are and as they shall be.
+    /// Returns the old and the new drivers, if this edit changes drivers.
     fn drivers(&self) -> Option<(&Drivers, &Drivers)> {
         match self {
             Self::Notify { was, becomes } => Some((&was.drivers, &becomes.drivers)),
@@ -64,7 +64,8 @@ impl Edit {
         }
     }
 
-    /// For people: `before` and `after` tell an address that changes from the one that it becomes.
+    /// Returns a copy with redacted URLs. A URL that changes is tagged `before` in the old value and `after` in the
+    /// new.
     fn masked(&self, before: &str, after: &str) -> Self {
         let mut edit = self.clone();
         let stays = |drivers: &Drivers, name: &Name, url: &str| {
@@ -78,12 +79,12 @@ impl Edit {
         edit
     }
 
-    /// One that nobody has asked for yet.
+    /// Redacts an edit that has not been proposed yet.
     pub fn shown(&self) -> Self {
         self.masked("", NEW)
     }
 
-    /// One as [`Edit::shown`] tells it, with the new addresses of the configuration that was wanted.
+    /// Replaces the new URLs that [`Edit::redacted`] hid with the real URLs from the desired configuration.
     pub fn with_addresses_of(mut self, wanted: &ClusterConfig) -> Self {
         if let Some((_, becomes)) = self.drivers_mut() {
             for (name, driver) in becomes {
@@ -98,14 +99,14 @@ impl Edit {
         self
     }
 
-    /// One of that rule change.
+    /// Redacts an edit that belongs to the rule change `rule`.
     pub fn shown_in(&self, rule: RuleId) -> Self {
         self.masked(&format!("{rule}{BEFORE}"), &rule.to_string())
     }
 }
 
 impl Change {
-    /// For people, as a part of that rule change.
+    /// Returns a copy with redacted URLs, tagged with the id of the rule change.
     pub fn shown(&self, rule: RuleId) -> Self {
         match self {
             Self::Configuration { edits } => Self::Configuration {
@@ -117,7 +118,7 @@ impl Change {
 }
 
 impl ClusterConfig {
-    /// For people.
+    /// Returns a copy with redacted driver URLs.
     pub fn shown(&self) -> Self {
         let mut config = self.clone();
         mask(&mut config.notify.drivers, |_, _| String::new());
@@ -125,8 +126,8 @@ impl ClusterConfig {
         config
     }
 
-    /// This one beside `known`, which it is compared with: addresses that were taken from what is shown are
-    /// those that stand there, and where `known` is itself only shown, so is this.
+    /// Prepares this configuration for comparison with `known`. If `known` is redacted, redacts this one too. Otherwise
+    /// replaces each redacted URL with the URL in `known` that it stands for.
     pub fn beside(mut self, known: &Self) -> Self {
         if known.hidden().is_some() {
             return self.shown();
@@ -141,7 +142,7 @@ impl ClusterConfig {
         self
     }
 
-    /// A driver whose address was taken from what is shown, and leads nowhere.
+    /// Returns the name of a driver whose URL is redacted and therefore unusable, if there is one.
     pub fn hidden(&self) -> Option<&Name> {
         let mut drivers = self.notify.drivers.iter().chain(&self.traffic);
         let hidden = |driver: &Driver| driver.way.url().is_some_and(|url| stars(url).is_some());
@@ -149,19 +150,19 @@ impl ClusterConfig {
     }
 }
 
-/// Where the addresses are that `***` stands for.
+/// The sources of the real URLs behind redacted ones.
 pub struct Secrets<'a> {
-    /// What is in force.
+    /// The current configuration.
     pub config: &'a ClusterConfig,
-    /// What changed it.
+    /// The rule changes, which resolve tags such as `***R-7`.
     pub rules: &'a BTreeMap<RuleId, RuleChange>,
 }
 
 impl Secrets<'_> {
-    /// Edits as somebody made them from what was shown, with the addresses that are meant.
+    /// Replaces the redacted URLs in a user's edits with the real URLs.
     ///
     /// # Errors
-    /// Stars that stand for nothing.
+    /// Fails if a redacted URL refers to no known URL.
     pub fn restore(&self, mut edits: Vec<Edit>) -> Result<Vec<Edit>, String> {
         for edit in &mut edits {
             let Some((was, becomes)) = edit.drivers_mut() else { continue };
@@ -248,7 +249,7 @@ mod tests {
             ("file:///etc/cryptorun/pager.url", "file:///etc/cryptorun/pager.url"),
         ] {
             assert_eq!(masked(url, ""), shown);
-            assert_eq!(masked(shown, "new"), shown, "what is shown is shown again as it is");
+            assert_eq!(masked(shown, "new"), shown, "redaction is idempotent");
         }
     }
 
@@ -275,13 +276,13 @@ mod tests {
         let told = edits[0].shown();
         let filled = told.clone().with_addresses_of(&new);
         let secrets = Secrets { config: &old, rules: &BTreeMap::new() };
-        assert_eq!(secrets.restore(vec![filled]).as_ref(), Ok(&edits), "a file's own are taken");
+        assert_eq!(secrets.restore(vec![filled]).as_ref(), Ok(&edits), "new URLs come from the desired configuration");
         let asked = told.to_string();
         assert!(asked.contains("/*** → ") && asked.contains("/***new"), "{asked}");
         let rules = BTreeMap::from([(RuleId(7), rule(7, edits.clone()))]);
         let Change::Configuration { edits: seen } = rules[&RuleId(7)].change.shown(RuleId(7))
         else {
-            panic!("it is one")
+            panic!("expected a configuration change")
         };
         let text = seen[0].to_string();
         assert!(text.contains("/***R-7.was") && !text.contains("/one") && !text.contains("/two"));

@@ -1,16 +1,16 @@
-//! What a key of `data_sources.yaml` does in a cluster.
+//! The effect of each key of `data_sources.yaml` on a cluster.
 
 use serde::Serialize;
 
-/// A key of the file, with what follows from it. Plain data.
+/// A key of `data_sources.yaml`, with its value and effect.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct SourceKey {
-    /// `cold.streaming.replication.primary_region`.
+    /// The dotted path, such as `cold.streaming.replication.primary_region`.
     pub key: String,
-    /// As the file has it.
+    /// The value as written in the file.
     pub value: String,
-    /// What it does, or what holds instead.
+    /// A description of the key's effect, or of the behavior that applies instead.
     pub effect: String,
-    /// The cluster says something else, and that holds.
+    /// Whether the cluster's configuration conflicts with this value and overrides it.
     pub contradicted: bool,
 }

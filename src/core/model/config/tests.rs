@@ -1,4 +1,4 @@
-//! Two configurations differ by edits, and by nothing else.
+//! Tests of configuration edits and of the failover timeline.
 
 use super::edit::Edit;
 use super::{ClusterConfig, Limits};
@@ -71,7 +71,7 @@ proptest! {
         prop_assert_eq!(edits.is_empty(), one == other);
         let mut config = one.clone();
         for edit in &edits {
-            prop_assert!(!edit.lines().is_empty(), "what differs is said: {:?}", edit);
+            prop_assert!(!edit.lines().is_empty(), "every edit has a description: {:?}", edit);
             prop_assert_eq!(edit.apply(&mut config), Ok(()));
         }
         prop_assert_eq!(&config, &other);
@@ -81,7 +81,7 @@ proptest! {
         prop_assert_eq!(&config, &one);
         for edit in edits.into_iter().map(Edit::inverse) {
             let second = edit.apply(&mut config);
-            prop_assert!(second.is_err() && config == one, "it applies to nothing else");
+            prop_assert!(second.is_err() && config == one, "an edit applies only to its expected old value");
         }
     }
 }

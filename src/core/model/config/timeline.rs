@@ -1,7 +1,7 @@
-//! The timeline: what follows when a scope's holder is gone, and after how long.
+//! The timeline of events that follow the loss of a scope's holder.
 //!
-//! Each of these is a timer of its own, set in a place of its own. Put in their order they answer the
-//! question that people have: what happens to us, and when?
+//! Each event has its own timer, and the timers are configured in different places. The timeline sorts them to show
+//! users what happens and when.
 
 use super::{ClusterConfig, Limits};
 use crate::model::notify::LONG_ISOLATED;
@@ -9,19 +9,19 @@ use crate::model::scope::{Mode, ScopeId};
 use crate::types::time::Millis;
 use serde::Serialize;
 
-/// Something that follows, so long after the holder's last sign of life.
+/// An event that follows the loss of a scope's holder.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct TimelineEvent {
-    /// When, at the earliest.
+    /// The earliest time of the event, counted from the holder's last sign of life.
     pub after: Millis,
-    /// What.
+    /// A description of the event.
     pub what: String,
-    /// The setting behind it.
+    /// The name of the setting that determines the time.
     pub by: &'static str,
 }
 
 impl ClusterConfig {
-    /// What follows for a scope, in its order; none for one that is not configured.
+    /// Returns a scope's timeline in chronological order, or `None` if the scope is not configured.
     pub fn timeline(&self, scope: &ScopeId) -> Option<Vec<TimelineEvent>> {
         let policy = self.scopes.get(scope)?;
         let (timing, limits) = (&self.timing, &self.limits);
